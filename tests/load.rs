@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::process::Output;
+use std::process::{Child, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::JoinHandle;
@@ -12,6 +12,8 @@ use std::time::Duration;
 use serde_json::Value;
 use tidings::swarm::{Counts, Event};
 use tidings::testkit::binary::command;
+use tidings::testkit::load_report::interrupt;
+use tidings::testkit::wait::{wait_for, wait_until};
 use tidings::wire::udp::{
     ConnectionId, Request, parse_request, write_announce, write_connect, write_error, write_scrape, write_scrape_entry,
 };
@@ -180,6 +182,54 @@ fn after_a_mixed_load_the_tracker_has_the_expected_peers() {
     assert_eq!(tracker.stop().1, 8, "one connect per source");
 }
 
+fn start_load(tracker: &Tracker, args: &str) -> Child {
+    let args = format!("load --json --target udp://{} {ANSWERED} {args}", tracker.addr);
+    command(None).args(args.split_whitespace()).stdout(Stdio::piped()).spawn().unwrap()
+}
+
+/// The report of a load that has to succeed, well before five minutes have passed.
+fn report(mut load: Child) -> Value {
+    wait_until("the load ends", || load.try_wait().unwrap().is_some());
+    let output = load.wait_with_output().unwrap();
+    assert!(output.status.success(), "{}", output.status);
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+#[test]
+fn ctrl_c_ends_the_load_which_still_verifies_and_reports() {
+    for mode in ["closed", "open --rate 500"] {
+        let tracker = Tracker::start(Fault::None);
+        let load = start_load(&tracker, &format!("--mode {mode} --fill --duration 5m --verify --max-loss 0"));
+        interrupt(&load);
+        let json = report(load);
+        assert!(json["load"]["seconds"].as_f64().unwrap() < 300.0, "{json}");
+        assert!(json["verify"]["recall"]["known"].as_u64().unwrap() > 0, "{json}");
+    }
+}
+
+#[test]
+fn another_ctrl_c_ends_the_run_without_results() {
+    let tracker = Tracker::start(Fault::None);
+    let mut load = start_load(&tracker, "--duration 5m --verify --verify-after 5m");
+    // Signals that follow each other closely may arrive as one.
+    wait_until("the run ends", || {
+        interrupt(&load);
+        load.try_wait().unwrap().is_some()
+    });
+    let output = load.wait_with_output().unwrap();
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0));
+}
+
+#[test]
+fn verify_within_waits_for_late_peers_but_not_forever() {
+    let tracker = Tracker::start(Fault::None);
+    let waiting = start_load(&tracker, &format!("--verify-at udp://{} --verify-within 5m", tracker.addr));
+    let (output, json) = load(&tracker, &format!("{ANSWERED} --verify --verify-within 1s"));
+    assert_eq!((output.status.code(), &json["verify"]["recall"]["known"]), (Some(1), &0.into()));
+    load(&tracker, &format!("{ANSWERED} --fill --duration 0s"));
+    assert_eq!(report(waiting)["verify"]["recall_at"][format!("udp://{}", tracker.addr)]["known"], 1000);
+}
+
 #[test]
 fn connect_each_connects_before_every_announce() {
     let tracker = Tracker::start(Fault::None);
@@ -220,9 +270,12 @@ fn forgotten_peers_are_noticed() {
 fn errors_and_malformed_replies_fail_the_run() {
     for (fault, counter, text) in [(Fault::Refuses, "errors", "go away"), (Fault::Truncates, "malformed", "announce")] {
         let tracker = Tracker::start(fault);
-        let (output, json) = load(&tracker, &format!("{SMALL} --duration 1s --scrapes 0 --deadline 1s"));
+        // On a busy machine a run may end before any reply. A truncated reply waits for all of the deadline, so that is short.
+        let (output, json) = wait_for("a run counts the fault", || {
+            let run = load(&tracker, &format!("{SMALL} --duration 1s --scrapes 0 --deadline 1s"));
+            (run.1["load"][counter]["count"].as_u64().unwrap() > 0).then_some(run)
+        });
         assert_eq!(output.status.code(), Some(1));
-        assert!(json["load"][counter]["count"].as_u64().unwrap() > 0);
         assert!(json["load"][counter]["texts"][0].as_str().unwrap().contains(text));
         assert_eq!(json["load"]["announce"]["answers"], 0);
     }

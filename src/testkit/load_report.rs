@@ -1,14 +1,41 @@
 //! `tidings load` in tests, and its report.
 
+use std::process::Child;
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::figures::{Figures, choose};
+use super::figures::{Figures, choose, is_full};
+use super::wait::wait_until;
 
 /// Flags for loads of quick tests. Nodes on a busy machine drop requests that have waited for more than a second; clients then
 /// ask again, here for up to two minutes.
 pub const PATIENCE: [&str; 4] = ["--deadline", "3s", "--tries", "40"];
+
+/// The duration, in seconds, of a load that a quick test ends itself. Only a scenario that hangs takes this long.
+pub const UNTIL_ENDED: u64 = 600;
+/// How long such a load goes on after its scenario, so that clients also meet the final state.
+pub const AFTERMATH: Duration = Duration::from_secs(2);
+
+/// Ends the mixed load of a process as Ctrl-C does, once it has begun.
+pub fn interrupt(load: &Child) {
+    wait_until("the load handles SIGINT", || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", load.id())).unwrap();
+        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
+        u64::from_str_radix(caught.trim(), 16).unwrap() & (1 << (Signal::INT.as_raw() - 1)) != 0
+    });
+    kill_process(Pid::from_child(load), Signal::INT).unwrap();
+}
+
+/// Checks that a load has outlasted its scenario. The quick form then ends it; at full scale it runs for all of its duration.
+pub fn end_after_scenario(load: &mut Child) {
+    assert!(load.try_wait().unwrap().is_none(), "the load ended too early");
+    if !is_full() {
+        std::thread::sleep(AFTERMATH);
+        interrupt(load);
+    }
+}
 
 /// The report of a load.
 pub struct Report(Value);

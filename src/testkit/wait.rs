@@ -3,9 +3,11 @@
 
 #![expect(clippy::disallowed_methods, reason = "waits for processes and threads in real time")]
 
-use std::fmt::Display;
+use std::fmt::{Debug, Display};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
+
+use super::figures::is_full;
 
 /// Only what will never happen takes this long.
 pub const DEADLINE: Duration = Duration::from_secs(120);
@@ -46,6 +48,20 @@ pub fn wait_while<T, E: Display>(what: &str, mut look: impl FnMut() -> Result<T,
         }
         sleep(POLL);
     }
+}
+
+/// Checks what holds at once unless the machine is busy: full scale looks once, the quick form waits for it.
+///
+/// # Panics
+///
+/// If `look` does not return `expected`.
+#[track_caller]
+pub fn settles_at<T: PartialEq + Debug>(what: &str, expected: T, mut look: impl FnMut() -> T) {
+    wait_while(what, || {
+        let found = look();
+        assert!(found == expected || !is_full(), "{what}: {found:?} instead of {expected:?}");
+        if found == expected { Ok(()) } else { Err(format!("{found:?} instead of {expected:?}")) }
+    });
 }
 
 /// [`wait_until`] for conditions that have to be awaited.

@@ -31,6 +31,8 @@ Examples:
   HTTP over 64 keep-alive connections:
     tidings load --target http://127.0.0.1:6969/announce --sources 64 --window 1
 
+Ctrl-C ends the mixed load early; the run still verifies and prints its results. A second one ends it at once.
+
 Exit codes: 0 all answers were correct, 1 an error, a malformed answer, or too much loss (--max-loss, --min-known),
 2 a wrong command line.";
 
@@ -89,6 +91,9 @@ pub struct Args {
     /// Time to wait before --verify: changes reach other regions a little later than they are acknowledged.
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = humantime::parse_duration)]
     pub verify_after: Duration,
+    /// After --verify-after, wait up to this much longer while scrapes do not have the expected counts.
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = humantime::parse_duration)]
+    pub verify_within: Duration,
     /// Send an unanswered request to the next target, as clients do with the next tracker of a torrent, and count it as lost
     /// only when none has answered.
     #[arg(long)]
@@ -155,6 +160,7 @@ impl Args {
             tries,
             verify_at: self.verify_at.iter().cloned().zip(verify_at).collect(),
             verify_after: self.verify_after,
+            verify_within: self.verify_within,
             open: self.open_loop()?,
             duration: self.duration.unwrap_or(Duration::from_secs(if verify { 0 } else { 10 })),
             swarms: self.swarms.get(),
@@ -177,6 +183,7 @@ impl Args {
     fn check_ranges(&self) -> anyhow::Result<()> {
         ensure!(self.duration.is_none_or(|it| it <= Duration::from_secs(86_400)), "--duration is at most 24h");
         ensure!(self.verify_after <= Duration::from_secs(3600), "--verify-after is at most 1h");
+        ensure!(self.verify_within <= Duration::from_secs(3600), "--verify-within is at most 1h");
         let deadlines = Duration::from_millis(1)..=Duration::from_secs(60);
         ensure!(self.deadline.is_none_or(|it| deadlines.contains(&it)), "--deadline is between 1ms and 60s");
         ensure!(self.mix.completes + self.mix.stops <= 1.0, "--completes and --stops together are at most 1");

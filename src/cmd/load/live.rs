@@ -39,6 +39,7 @@ impl LiveLoad {
             tries: tries(targets),
             verify_at: Vec::new(),
             verify_after: Duration::ZERO,
+            verify_within: Duration::ZERO,
             open: Some((rate, Arrivals::Poisson)),
             duration: PHASE,
             swarms: SWARMS,

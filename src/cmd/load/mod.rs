@@ -10,6 +10,7 @@ mod census;
 mod engine;
 mod flights;
 mod http;
+mod interrupt;
 mod job;
 mod live;
 mod pacer;

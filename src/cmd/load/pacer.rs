@@ -45,6 +45,11 @@ impl Pacer {
         Some(due)
     }
 
+    /// Brings the end forward. Requests that were due before it stay due.
+    pub fn end_by(&mut self, end: Nanos) {
+        self.end = self.end.min(end);
+    }
+
     /// The due time of the next request; `None` after the end.
     pub fn next(&self) -> Option<Nanos> {
         let next = self.next as Nanos;

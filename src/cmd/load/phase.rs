@@ -56,7 +56,7 @@ pub fn run_phase<'a>(
     sockets.prepare()?;
     let start = sockets.core().now();
     sockets.core().tally = Tally::begin(start, SystemClock::start().now().wall_millis);
-    let until = pace.duration().map(|duration| start + duration);
+    let mut until = pace.duration().map(|duration| start + duration);
     let mut pacer = pace.pacer(sockets.core().spec, worker, start);
     let sources = (0..).take_while(|source| sockets.source(*source).is_some()).count();
     sockets.core().ready = if pacer.is_some() { Vec::new() } else { (0..sources).rev().collect() };
@@ -64,6 +64,12 @@ pub fn run_phase<'a>(
     let (mut next_source, mut last_send) = (0, start);
     loop {
         let now = sockets.core().now();
+        if progress.is_ended() {
+            until = until.map(|until| until.min(now.max(start + 1)));
+            if let Some(pacer) = &mut pacer {
+                pacer.end_by(now);
+            }
+        }
         let sending = until.is_none_or(|until| now < until);
         sockets.maintain(workload, now, sending);
         let sent = sockets.core().tally.sent;

@@ -211,6 +211,7 @@ pub mod tests {
             tries: 1,
             verify_at: Vec::new(),
             verify_after: Duration::ZERO,
+            verify_within: Duration::ZERO,
             open: None,
             duration: Duration::ZERO,
             swarms,

@@ -1,19 +1,20 @@
 //! The progress of running phases, for other threads and on the terminal.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::tally::Tally;
 
-/// What running phases have done so far.
+/// What running phases have done so far, and whether they should go on.
 #[derive(Debug, Default)]
 pub struct Progress {
     answers: AtomicU64,
     failed: AtomicU64,
     resent: AtomicU64,
     slowest: AtomicU64,
+    ended: AtomicBool,
 }
 
 /// The part of a phase that its worker has reported.
@@ -33,6 +34,15 @@ impl Progress {
         self.failed.fetch_add(reported.failed - failed, Relaxed);
         self.resent.fetch_add(reported.resent - resent, Relaxed);
         self.slowest.fetch_max(std::mem::take(&mut tally.slowest), Relaxed);
+    }
+
+    /// Ends phases that run for a time. They still wait for the requests under way.
+    pub fn end(&self) {
+        self.ended.store(true, Relaxed);
+    }
+
+    pub fn is_ended(&self) -> bool {
+        self.ended.load(Relaxed)
     }
 
     /// Correct answers of all kinds.

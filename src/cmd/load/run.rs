@@ -1,21 +1,28 @@
 //! A run of `tidings load`: its phases, what they print, and why it fails.
 
 use std::io::IsTerminal;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use anyhow::Context;
 use serde_json::{Map, Value, json};
 
 use super::args::Args;
 use super::engine::Engine;
+use super::interrupt::end_on_interrupt;
 use super::phase::Pace;
 use super::population::Population;
-use super::progress::Bar;
+use super::progress::{Bar, Progress};
 use super::report::Phase;
-use super::spec::Spec;
+use super::spec::{Spec, Target};
 use super::tally::Tally;
 use super::verify::{Findings, Pass, Verify};
 use super::workload::{Fill, MixedLoad};
 use crate::cmd::failure::Failure;
 use crate::cmd::output::print;
+
+/// The pause between two rounds of scrapes of `--verify-within`.
+const SCRAPE_PAUSE: Duration = Duration::from_secs(1);
 
 impl Args {
     /// Runs the load and prints the results.
@@ -52,7 +59,11 @@ fn run_phases(spec: &Spec, show: bool) -> anyhow::Result<Vec<Phase>> {
     if !spec.duration.is_zero() {
         let bar = Bar::new(show, "load", None, Some(spec.duration));
         let pace = if spec.open.is_some() { Pace::Open(spec.duration) } else { Pace::Closed(spec.duration) };
-        let tally = engine.run(|worker| MixedLoad::new(&population, spec.mix, worker), pace, &bar)?;
+        let progress = Arc::new(Progress::default());
+        end_on_interrupt(progress.clone()).context("cannot listen for signals")?;
+        let tally =
+            engine.run_watched(|worker| MixedLoad::new(&population, spec.mix, worker), pace, &bar, &progress)?;
+        progress.end();
         phases.push(Phase { name: "load", tally, recall: Vec::new() });
     }
     if spec.verify {
@@ -60,9 +71,40 @@ fn run_phases(spec: &Spec, show: bool) -> anyhow::Result<Vec<Phase>> {
             population.assume_filled();
         }
         std::thread::sleep(spec.verify_after);
+        wait_for_counts(spec, &population, &mut engine, show)?;
         phases.push(verify(spec, &population, &mut engine, show)?);
     }
     Ok(phases)
+}
+
+/// Waits until all trackers to verify count the expected peers, or `--verify-within` has passed. It only scrapes, which changes
+/// no swarm, and leaves the verdict to the verification.
+#[expect(clippy::disallowed_methods, reason = "waits for other processes in real time")]
+fn wait_for_counts(spec: &Spec, population: &Population, engine: &mut Engine<'_>, show: bool) -> anyhow::Result<()> {
+    let bar = Bar::new(show, "wait", None, None);
+    let agrees = |engine: &mut Engine<'_>| -> anyhow::Result<bool> {
+        let findings = Findings::new(population, false);
+        engine.run(|_| Verify::new(&findings, Pass::Scrape), Pace::All, &bar)?;
+        let recall = findings.recall();
+        Ok(recall.known == recall.expected && recall.extra == 0)
+    };
+    let began = Instant::now();
+    while began.elapsed() < spec.verify_within {
+        let mut all_agree = !spec.verify_at.is_empty() || agrees(engine)?;
+        for (_, target) in &spec.verify_at {
+            all_agree = all_agree && agrees(&mut Engine::new(&alone(spec, target), population)?)?;
+        }
+        if all_agree {
+            break;
+        }
+        std::thread::sleep(SCRAPE_PAUSE.min(spec.verify_within.saturating_sub(began.elapsed())));
+    }
+    Ok(())
+}
+
+/// The spec for asking one tracker and no other.
+fn alone(spec: &Spec, target: &Target) -> Spec {
+    Spec { targets: vec![target.clone()], failover: false, tries: 1, ..spec.clone() }
 }
 
 /// Verifies the targets, or those of `--verify-at` one after the other, in two passes: scrapes would count an observer.
@@ -85,8 +127,7 @@ fn verify(spec: &Spec, population: &Population, engine: &mut Engine<'_>, show: b
     let findings: Vec<_> = spec.verify_at.iter().map(|_| Findings::new(population, true)).collect();
     for pass in [Pass::Scrape, Pass::Look] {
         for ((_, target), findings) in spec.verify_at.iter().zip(&findings) {
-            let alone = Spec { targets: vec![target.clone()], failover: false, tries: 1, ..spec.clone() };
-            run(&mut Engine::new(&alone, population)?, findings, pass)?;
+            run(&mut Engine::new(&alone(spec, target), population)?, findings, pass)?;
         }
     }
     recall.extend(spec.verify_at.iter().zip(&findings).map(|((url, _), it)| (Some(url.clone()), it.recall())));

@@ -48,6 +48,8 @@ pub struct Spec {
     pub verify_at: Vec<(String, Target)>,
     /// How long to wait before the verification.
     pub verify_after: Duration,
+    /// How much longer to wait while scrapes do not have the expected counts.
+    pub verify_within: Duration,
     /// Requests per second and their gaps; `None` for a closed loop.
     pub open: Option<(u32, Arrivals)>,
     /// Length of the mixed load.
