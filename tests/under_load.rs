@@ -203,10 +203,11 @@ fn a_large_swarm_that_expires_at_once_does_not_hold_up_other_swarms() {
     wait_until("peers expire", || expired(&tracker.metrics()) > 0.0);
     sleep(Duration::from_secs(choose(1, 10)));
 
-    // One host keeps announcing to that swarm, and others to theirs.
+    // One host keeps announcing to that swarm, and others to theirs. It has too few peers to fill a reply, so a selection
+    // without a bound would look at all expired ones.
     let open_loop =
         format!("--mode open --rate {rate} --duration {}s --deadline {}", choose(1, 20), choose("30s", "2s"));
-    let mut announcing = spawn(cores[1], target, &format!("--swarms 1 --peers 1000 --sources 1 {open_loop}"));
+    let mut announcing = spawn(cores[1], target, &format!("--swarms 1 --peers 10 --sources 1 {open_loop}"));
     let others = format!("--seed 2 --swarms 1000 --peers 10000 {open_loop}");
     let json = load(cores[1], target, &others);
     announcing.wait().unwrap();

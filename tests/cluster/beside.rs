@@ -12,11 +12,11 @@ use socket2::{Domain, Socket, Type};
 use tidings::clock::{Clock, SystemClock};
 
 use super::attacks::clients;
+use super::backlog::fill;
 use super::load::Load;
 use tidings::testkit::cluster::Cluster;
 use tidings::testkit::figures::{Figures, choose};
 use tidings::testkit::http;
-use tidings::testkit::network::Network;
 use tidings::testkit::wait::wait_until;
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
@@ -59,9 +59,10 @@ impl Beside {
 
 /// Runs an attack on a cluster of three nodes until the given time.
 fn attack(settings: &[&'static str], act: impl FnOnce(&mut Cluster, Instant, &mut Figures)) {
-    let mut cluster = Cluster::new(Network::loopback(), settings);
-    NODES.iter().for_each(|node| cluster.start_node(node));
-    cluster.wait_ready();
+    attack_on(Cluster::start(&NODES, settings), act);
+}
+
+fn attack_on(mut cluster: Cluster, act: impl FnOnce(&mut Cluster, Instant, &mut Figures)) {
     let beside = Beside::start(&cluster, &NODES[..2]);
     let mut figures = Figures::default();
     act(&mut cluster, Instant::now() + Duration::from_secs(choose(4, 15)), &mut figures);
@@ -75,7 +76,7 @@ fn attack(settings: &[&'static str], act: impl FnOnce(&mut Cluster, Instant, &mu
 }
 
 /// A connection from an address of its own, as of a botnet.
-fn connect(target: SocketAddr, from: u16) -> Option<TcpStream> {
+pub(super) fn connect(target: SocketAddr, from: u16) -> Option<TcpStream> {
     let [high, low] = from.to_be_bytes();
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::from(([127, 80, high, low.max(1)], 0)).into()).unwrap();
@@ -231,7 +232,10 @@ fn slow_http() {
 
 #[test]
 fn unread_full_scrapes() {
-    attack(&["announce.full_scrape=true"], |cluster, until, _| {
+    let cluster = Cluster::start(&NODES, &["announce.full_scrape=true"]);
+    // At full scale, a list of all info hashes for each scrape would take 600 MB.
+    fill(&cluster, "eu-1", choose(1_000, 200_000));
+    attack_on(cluster, |cluster, until, _| {
         let mut unread = Vec::new();
         for from in 0..choose(40, 150) {
             let Some(mut stream) = connect(cluster.announce("eu-1"), 0x6000 + from) else { continue };

@@ -9,8 +9,10 @@
     reason = "what clients of running processes wait for is measured by the real clock"
 )]
 
+mod admission;
 mod agreement;
 mod attacks;
+mod backlog;
 mod beside;
 mod borders;
 mod chaos;

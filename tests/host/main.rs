@@ -5,6 +5,7 @@ mod descriptors;
 mod disk;
 mod doctor;
 mod families;
+mod greed;
 mod mtu;
 mod output;
 mod restart;

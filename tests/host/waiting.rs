@@ -75,6 +75,32 @@ fn a_name_that_cannot_be_resolved_is_no_mistake_in_the_settings() {
     assert!(started.log().contains("cannot look up cluster.advertise"), "{}", started.log());
 }
 
+/// Service managers restart after exit code 1, but not after 2. This waits for the default of `node.start_timeout`.
+#[test]
+fn obstacles_that_may_pass_end_the_start_with_exit_code_1() {
+    if let Some(missing) = namespace::missing() {
+        return skipped("obstacles_that_may_pass_end_the_start_with_exit_code_1", &missing);
+    }
+    let host = Namespace::create();
+    host.ip(&["link", "set", "lo", "up"]);
+    let dir = TempDir::new().unwrap();
+    let data = format!("node.data_dir={}", dir.path().join("data").display());
+    let _first = TrackerProcess::start(std::slice::from_ref(&data));
+    let udp = format!("announce.udp=[\"{ADDRESS}:6969\"]");
+    let secret = dir.path().join("secret");
+    fs::write(&secret, "5a".repeat(32)).unwrap();
+    let secret = format!("cluster.secret_file={}", secret.display());
+    let cluster = ["cluster.gossip=0.0.0.0:7071", "cluster.link=0.0.0.0:7072", "cluster.insecure=true"];
+    let name = [&cluster[..], &["cluster.advertise=tidings-1.invalid", &secret]].concat();
+
+    let obstacles = [vec![data.as_str()], vec![udp.as_str()], name];
+    let mut started = obstacles.map(|settings| Started::in_namespace(&host, &[&FREE[..], &settings].concat()));
+    let codes = started.each_mut().map(|it| it.wait().code());
+    let logs = started.each_ref().map(Started::log);
+    assert_eq!(codes, [Some(1); 3], "{logs:#?}");
+    assert!(logs.iter().all(|log| log.contains("cannot start yet")), "{logs:#?}");
+}
+
 #[test]
 fn a_data_directory_and_a_port_are_waited_for() {
     let dir = TempDir::new().unwrap();
