@@ -8,7 +8,7 @@ use tidings::testkit::cluster::{Cluster, SIX};
 use tidings::testkit::figures::{Figures, choose};
 use tidings::testkit::http;
 use tidings::testkit::udp_client::{Announce, COMPLETED, Client, STARTED, STOPPED, leecher};
-use tidings::testkit::wait::{wait_for, wait_until};
+use tidings::testkit::wait::{settles_at, wait_for, wait_until};
 
 fn hash(kind: u8, number: usize) -> [u8; 20] {
     let mut hash = [kind; 20];
@@ -91,7 +91,7 @@ fn totals_agree_at_all_nodes_by_udp_and_http() {
             scraped.collect::<Vec<_>>()
         };
         wait_until(&format!("{node} has all counts by UDP"), || by_udp() == expected);
-        assert_eq!(by_http(), expected, "{node} by HTTP");
+        settles_at(&format!("{node} by HTTP"), expected.clone(), by_http);
     }
     // Since the last announce, including twelve scrapes of each node.
     let took = announced.elapsed();

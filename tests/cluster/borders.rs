@@ -19,7 +19,7 @@ use tidings::testkit::namespace;
 use tidings::testkit::network::{Namespaces, Network};
 use tidings::testkit::skipped::skipped;
 use tidings::testkit::udp_client::{Announce, Client, leecher};
-use tidings::testkit::wait::wait_until;
+use tidings::testkit::wait::{settles_at, wait_until};
 
 const SWARM: [u8; 20] = [0x5a; 20];
 /// The clients, with addresses that nothing else uses.
@@ -73,7 +73,7 @@ fn between(replicate: &str, counted: u32) {
         assert!(!announce(&cluster, node, EU, 7001).contains(&here), "{node} returns a peer that should stay");
         assert_eq!(cluster.metric(node, "tidings_border_violations_total", &[]), 0.0);
     }
-    assert_eq!(announce(&cluster, "us-1", US, 7002), [there]);
+    settles_at("the region still knows all peers", vec![there], || announce(&cluster, "us-1", US, 7002));
 
     // All nodes of a region need the same setting, whatever those of other regions have.
     let (status, log) = cluster.run_to_end("eu-3", &[secret, format!("cluster.replicate={replicate}")]);

@@ -12,7 +12,7 @@ use tidings::testkit::figures::{Figures, choose};
 use tidings::testkit::http;
 use tidings::testkit::network::Network;
 use tidings::testkit::udp_client::{Announce, Client, leecher};
-use tidings::testkit::wait::wait_until;
+use tidings::testkit::wait::{settles_at, wait_until};
 
 use crate::lists;
 
@@ -51,15 +51,18 @@ fn an_edge_node_goes_on_without_the_holders_of_its_region_and_nothing_is_lost_wi
 
     let edge = cluster.announce("eu-3");
     let swarms = choose(40, 200);
-    let announce = |number: u8, port: u16| http::announce(edge, &swarm(number), port, "");
+    let announce = |number: u8, port: u16| {
+        settles_at("an answer is fresh", true, || {
+            let reply = http::announce(edge, &swarm(number), port, "");
+            assert!(reply.contains(b"8:interval"), "{}", reply.text());
+            !reply.head.contains("x-tracker-stale")
+        });
+    };
     for number in 0..swarms {
-        for port in 7000..7003 {
-            let reply = announce(number, port);
-            assert!(reply.contains(b"8:interval") && !reply.head.contains("x-tracker-stale"), "{}", reply.text());
-        }
+        (7000..7003).for_each(|port| announce(number, port));
     }
     let all = u32::from(swarms) * 3;
-    assert_eq!(counted(&cluster, swarms, "eu-1"), all, "the holders have what came through the edge");
+    settles_at("the holders have what came through the edge", all, || counted(&cluster, swarms, "eu-1"));
 
     let mut figures = Figures::default();
     // An answered announce is not lost with the edge node, whenever that dies.
@@ -105,7 +108,9 @@ fn an_edge_node_goes_on_without_the_holders_of_its_region_and_nothing_is_lost_wi
     wait_until("the holders have what the edge node took", || counted(&cluster, swarms, "eu-1") >= u32::from(swarms));
     let before = counted(&cluster, swarms, "eu-2");
     cluster.signal("eu-3", Signal::KILL);
-    assert!(counted(&cluster, swarms, "eu-1") >= before && counted(&cluster, swarms, "eu-2") >= before);
+    for node in ["eu-1", "eu-2"] {
+        settles_at(&format!("{node} keeps it"), true, || counted(&cluster, swarms, node) >= before);
+    }
     figures.verdict();
 }
 

@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use super::load::Load;
 use tidings::testkit::cluster::{Cluster, SIX};
 use tidings::testkit::figures::{Figures, choose};
+use tidings::testkit::load_report::UNTIL_ENDED;
 
 fn population(seconds: u64) -> String {
     let (rate, peers, swarms) = choose((800, 6000, 200), (10_000, 100_000, 2000));
@@ -21,10 +22,8 @@ fn population(seconds: u64) -> String {
 fn a_third_node_joins_each_region_and_an_old_one_leaves() {
     let mut cluster = Cluster::start(&SIX, &["cluster.ack=replica"]);
     let staying = &["eu-2", "us-2", "ap-2"];
-    // Several times as long as it takes on a machine of its own.
-    let seconds = choose(60, 90);
-    let mut load =
-        Load::start(&cluster, "eu", staying, &["eu-2", "eu-3", "us-3", "ap-2", "ap-3"], &population(seconds));
+    let seconds = choose(UNTIL_ENDED, 90);
+    let load = Load::start(&cluster, "eu", staying, &["eu-2", "eu-3", "us-3", "ap-2", "ap-3"], &population(seconds));
     sleep(Duration::from_secs(3));
     for node in ["eu-3", "us-3", "ap-3"] {
         cluster.start_node(node);
@@ -33,10 +32,7 @@ fn a_third_node_joins_each_region_and_an_old_one_leaves() {
     for node in ["eu-1", "us-1", "ap-1"] {
         cluster.leave(node);
     }
-    if !load.lasted() {
-        return;
-    }
-    let report = load.finish();
+    let report = load.end();
     let mut figures = Figures::default();
     report.judge(&mut figures, 0);
     let [p99, max] = report.latency(1.0, f64::INFINITY);
@@ -49,8 +45,8 @@ fn a_third_node_joins_each_region_and_an_old_one_leaves() {
 #[test]
 fn a_rolling_restart_loses_nothing() {
     let mut cluster = Cluster::start(&SIX, &["cluster.ack=replica"]);
-    let seconds = choose(75, 150);
-    let mut load = Load::start(&cluster, "eu", &SIX, &SIX, &format!("{} --failover", population(seconds)));
+    let seconds = choose(UNTIL_ENDED, 150);
+    let load = Load::start(&cluster, "eu", &SIX, &SIX, &format!("{} --failover", population(seconds)));
     sleep(Duration::from_secs(2));
     for &node in choose(&SIX[..3], &SIX[..]) {
         let began = Instant::now();
@@ -62,10 +58,7 @@ fn a_rolling_restart_loses_nothing() {
         cluster.wait_ready();
         println!("{node} stopped in {stopped:.1?} and is back after {:.1?}", began.elapsed());
     }
-    if !load.lasted() {
-        return;
-    }
-    let report = load.finish();
+    let report = load.end();
     let mut figures = Figures::default();
     report.judge(&mut figures, 0);
     figures.verdict();

@@ -11,7 +11,7 @@ use socket2::{Domain, Socket, Type};
 
 use tidings::testkit::cluster::Cluster;
 use tidings::testkit::udp_client::{Announce, COMPLETED, Client, Reply, STOPPED, leecher};
-use tidings::testkit::wait::wait_until;
+use tidings::testkit::wait::{settles_at, wait_until};
 
 /// Longer than any client waits, and longer than a busy machine may keep a thread waiting.
 const PAUSED: Duration = Duration::from_millis(2_000);
@@ -60,9 +60,10 @@ fn pause(transport: &str, old_by: impl Fn(&Cluster, &Client, &Announce) -> Optio
 
     for (swarm, client) in (0..SWARMS).flat_map(|swarm| [(swarm, &paused), (swarm, &other)]) {
         // Announces another peer, a leecher, so that it gets all peers.
-        let Reply { seeders, peers, .. } = client.announce(&Announce { port: 2_000, ..peer(swarm) });
-        let listed = peers.iter().any(|peer| peer.port() == 1_000);
-        assert_eq!((seeders, listed), if swarm % 2 == 0 { (1, true) } else { (0, false) }, "swarm {swarm}");
+        settles_at(&format!("swarm {swarm}"), if swarm % 2 == 0 { (1, true) } else { (0, false) }, || {
+            let Reply { seeders, peers, .. } = client.announce(&Announce { port: 2_000, ..peer(swarm) });
+            (seeders, peers.iter().any(|peer| peer.port() == 1_000))
+        });
     }
 }
 

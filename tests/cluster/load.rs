@@ -7,7 +7,7 @@ use tidings::clock::{Clock, SystemClock};
 use tidings::testkit::binary::binary;
 use tidings::testkit::cluster::Cluster;
 use tidings::testkit::figures::is_full;
-use tidings::testkit::load_report::PATIENCE;
+use tidings::testkit::load_report::{PATIENCE, end_after_scenario};
 pub use tidings::testkit::load_report::{Recall, Report};
 
 /// The time, in milliseconds since the Unix epoch.
@@ -15,8 +15,10 @@ pub fn now_millis() -> u64 {
     SystemClock::start().now().wall_millis
 }
 
-/// Time between the end of a load and the check of its peers: enough for a busy machine to replicate them.
+/// Time between the end of a load and the check of its peers.
 const VERIFY_AFTER: &str = "5s";
+/// How much longer the quick form waits for a busy machine to replicate them. A test that loses a peer waits all of it.
+const VERIFY_WITHIN: &str = "20s";
 
 /// A running load.
 pub struct Load(Child);
@@ -31,7 +33,7 @@ impl Load {
             command.args(["--verify-after", VERIFY_AFTER]);
         }
         if !is_full() {
-            command.args(PATIENCE);
+            command.args(PATIENCE).args(["--verify-within", VERIFY_WITHIN]);
         }
         for (flag, nodes) in [("--target", at), ("--verify-at", verify_at)] {
             nodes.iter().for_each(|node| _ = command.args([flag, &url(cluster, node)]));
@@ -39,15 +41,10 @@ impl Load {
         Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
     }
 
-    /// Whether it is still running. If it is not, its peers were checked too early to say anything about nodes that restarted
-    /// since. At full scale this fails the test; in the quick form the machine was too busy to judge.
-    pub fn lasted(&mut self) -> bool {
-        let lasted = self.0.try_wait().unwrap().is_none();
-        assert!(lasted || !is_full(), "the load ended too early");
-        if !lasted {
-            println!("NOT JUDGED: the load ended before all nodes were restarted; this machine is too busy");
-        }
-        lasted
+    /// Like [`Self::finish`], for a load that has to outlast its scenario, which is over now.
+    pub fn end(mut self) -> Report {
+        end_after_scenario(&mut self.0);
+        self.finish()
     }
 
     /// Waits for the end of a load that only verifies.

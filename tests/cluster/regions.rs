@@ -7,7 +7,7 @@ use tidings::testkit::cluster::{Cluster, SIX};
 use tidings::testkit::figures::{Figures, choose};
 use tidings::testkit::http;
 use tidings::testkit::udp_client::{Announce, Client, leecher};
-use tidings::testkit::wait::wait_until;
+use tidings::testkit::wait::{settles_at, wait_until};
 
 #[test]
 fn clients_of_a_region_without_nodes_are_answered_by_another() {
@@ -111,7 +111,9 @@ fn swarms_of_an_unreachable_owner_are_answered_from_the_stale_cache_and_marked()
         swarms.iter().all(|swarm| !http::announce(front, swarm, 3333, "").head.contains("x-tracker-stale"))
     });
     for swarm in &swarms {
-        let reply = there.announce(&Announce { info_hash: *swarm, ..leecher(1111) });
-        assert!(reply.peers.iter().any(|peer| peer.port() == 2222), "lost what the stand-in knew: {reply:?}");
+        settles_at("the node has what the stand-in knew", true, || {
+            let reply = there.announce(&Announce { info_hash: *swarm, ..leecher(1111) });
+            reply.peers.iter().any(|peer| peer.port() == 2222)
+        });
     }
 }

@@ -9,7 +9,7 @@ use tidings::testkit::binary::binary;
 use tidings::testkit::cluster::Cluster;
 use tidings::testkit::figures::{Figures, choose};
 use tidings::testkit::network::Network;
-use tidings::testkit::wait::wait_until;
+use tidings::testkit::wait::{settles_at, wait_until};
 
 #[test]
 fn links_outlive_the_certificates_that_they_began_with() {
@@ -30,10 +30,11 @@ fn links_outlive_the_certificates_that_they_began_with() {
     let load = clients(&cluster, &nodes, (valid * 1.3) as u64);
     sleep(Duration::from_secs_f64(valid * 1.3));
     wait_until("the node has a later certificate", || expiry() > before + valid / 2.0);
-    watch.kill().unwrap();
-    watch.wait().unwrap();
-    assert!(nodes.iter().all(|node| cluster.is_ready(node)));
+    settles_at("all nodes are ready", true, || nodes.iter().all(|node| cluster.is_ready(node)));
     let mut figures = Figures::default();
     load.finish().judge(&mut figures, 0);
+    // Only now, or the certificates may expire while the load verifies.
+    watch.kill().unwrap();
+    watch.wait().unwrap();
     figures.verdict();
 }

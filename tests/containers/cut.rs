@@ -7,7 +7,8 @@ use super::cluster::{Cluster, NODES};
 use super::engine::docker;
 use super::load::{self, Loads, Plan, RATE};
 use super::stage::Stage;
-use tidings::testkit::figures::{Figures, choose};
+use tidings::testkit::figures::{Figures, choose, is_full};
+use tidings::testkit::load_report::UNTIL_ENDED;
 use tidings::testkit::wait::wait_until;
 
 /// The nodes of the region. Without the backbone they do not even reach each other.
@@ -21,14 +22,14 @@ pub fn a_region_without_the_backbone(stage: &Stage) {
         let seconds = choose(10, 60);
         let plan = Plan {
             rate: choose(RATE[0], RATE[1]),
-            seconds: seconds + 2,
+            seconds: choose(UNTIL_ENDED, seconds + 2),
             at: &NODES,
             verify_at: &NODES,
             // After the repair, because the check also expects the peers from the other side of the cut.
             verify_after: choose(60, EQUAL.as_secs() + 2),
             failover: false,
         };
-        let loads = Loads::start(cluster, &plan);
+        let mut loads = Loads::start(cluster, &plan);
         sleep(Duration::from_secs(2));
         for node in CUT {
             docker(&["network", "disconnect", &cluster.network("backbone"), &cluster.container(node)]);
@@ -36,6 +37,10 @@ pub fn a_region_without_the_backbone(stage: &Stage) {
         let cut = Instant::now();
         wait_until("the other nodes see the region down", || is_down(cluster));
         sleep(Duration::from_secs(seconds).saturating_sub(cut.elapsed()));
+        if !is_full() {
+            // Before the repair, so that later announces cannot make up for what it misses.
+            loads.end();
+        }
         for node in CUT {
             let (ip, container) = (cluster.backbone(node).to_string(), cluster.container(node));
             docker(&["network", "connect", "--ip", &ip, &cluster.network("backbone"), &container]);

@@ -8,6 +8,7 @@ use super::engine::{docker, try_docker};
 use super::load::{self, Loads, Plan, RATE, all_but};
 use super::stage::Stage;
 use tidings::testkit::figures::{Figures, choose, is_full};
+use tidings::testkit::load_report::UNTIL_ENDED;
 
 /// `docker kill`, and `docker start` after the load.
 pub fn clients_do_not_notice_a_killed_node(stage: &Stage) {
@@ -45,13 +46,13 @@ fn fail(cluster: &Cluster, figures: &mut Figures, command: &str, node: &str, the
         others.iter().copied().filter(|other| other.ends_with(&node[2..]) || other[..2] == node[..2]).collect();
     let plan = Plan {
         rate: choose(RATE[0], RATE[1]),
-        seconds: choose(12, 20),
+        seconds: choose(UNTIL_ENDED, 20),
         at: &others,
         verify_at: &verify_at,
         verify_after: choose(30, 2),
         failover: false,
     };
-    let loads = Loads::start(cluster, &plan);
+    let mut loads = Loads::start(cluster, &plan);
     sleep(Duration::from_secs(choose(3, 5)));
     let unreplicated = cluster.unreplicated(node);
     sleep(Duration::from_secs(1));
@@ -64,5 +65,10 @@ fn fail(cluster: &Cluster, figures: &mut Figures, command: &str, node: &str, the
         docker(&arguments);
     }
     then();
+    if !is_full() {
+        // The load goes on while the other nodes notice.
+        sleep(Duration::from_secs(if command == "pause" { 2 } else { 6 }));
+        loads.end();
+    }
     load::judge(figures, &format!("{command} {node}"), &loads.finish(), may_miss, Some(happened));
 }

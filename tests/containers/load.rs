@@ -9,7 +9,7 @@ use tidings::clock::{Clock, SystemClock};
 use super::cluster::{Cluster, NODES, REGIONS};
 use super::engine::{command, docker, try_docker};
 use tidings::testkit::figures::{Figures, choose, is_full};
-use tidings::testkit::load_report::{PATIENCE, Report};
+use tidings::testkit::load_report::{AFTERMATH, PATIENCE, Report};
 use tidings::testkit::wait::wait_until;
 
 /// Announces per second over all regions: in the quick form, and at full scale.
@@ -33,7 +33,7 @@ pub struct Plan<'a> {
     pub at: &'a [&'a str],
     /// The nodes that are asked for all acknowledged peers at the end.
     pub verify_at: &'a [&'a str],
-    /// Seconds from the end of the load until then.
+    /// Seconds from the end of the load until then. The quick form goes on as soon as the nodes have the expected counts.
     pub verify_after: u64,
     /// Whether clients try the other node of their region if one does not answer.
     pub failover: bool,
@@ -52,9 +52,16 @@ impl Loads {
         loads
     }
 
-    /// Whether all of them are running.
-    pub fn are_running(&mut self) -> bool {
-        self.0.iter_mut().all(|(_, child)| child.try_wait().unwrap().is_none())
+    /// Checks that they have outlasted their scenario. The quick form then ends them; at full scale they run for all of their
+    /// duration.
+    pub fn end(&mut self) {
+        assert!(self.0.iter_mut().all(|(_, child)| child.try_wait().unwrap().is_none()), "a load ended too early");
+        if !is_full() {
+            std::thread::sleep(AFTERMATH);
+            // Only once: a second signal ends a load without a report. As PID 1, a load that has not even begun ignores the
+            // signal, and is judged after all of its duration.
+            self.0.iter().for_each(|(name, _)| _ = docker(&["kill", "--signal", "INT", name]));
+        }
     }
 
     /// Waits for their end. Every step of a load has a deadline.
@@ -87,9 +94,10 @@ fn create(cluster: &Cluster, region: &str, plan: &Plan<'_>) -> String {
     // Swarms are so small that every peer is in the lists. All sources of a container have one address, with room for
     // 64,512 peers.
     let (peers, swarms) = choose((2000, 67), (33_000, 660));
+    let wait = choose("--verify-after 2s --verify-within", "--verify-after");
     let mut words = format!(
         "load --json --min-known 0 --mode open --rate {rate} --duration {seconds}s --peers {peers} --swarms {swarms} \
-         --sources 16 --spread uniform --stops 0.02 --scrapes 0 --seed {seed} --verify-after {after}s"
+         --sources 16 --spread uniform --stops 0.02 --scrapes 0 --seed {seed} {wait} {after}s"
     );
     let here = plan.at.iter().filter(|node| node.starts_with(region));
     here.for_each(|node| words += &format!(" --target udp://{node}:6969"));

@@ -6,17 +6,18 @@ use super::cluster::NODES;
 use super::engine::docker;
 use super::load::{self, Loads, Plan, RATE};
 use super::stage::Stage;
-use tidings::testkit::figures::{Figures, choose, is_full};
+use tidings::testkit::figures::{Figures, choose};
+use tidings::testkit::load_report::UNTIL_ENDED;
 
 /// `docker stop`, which hands everything over, and `docker start`, container by container.
 pub fn a_rolling_restart_loses_nothing(stage: &Stage) {
     stage.with(|cluster| {
         let plan = Plan {
             rate: choose(RATE[0], RATE[1]),
-            seconds: choose(75, 150),
+            seconds: choose(UNTIL_ENDED, 150),
             at: &NODES,
             verify_at: &NODES,
-            verify_after: choose(5, 2),
+            verify_after: choose(30, 2),
             failover: true,
         };
         let mut loads = Loads::start(cluster, &plan);
@@ -31,11 +32,7 @@ pub fn a_rolling_restart_loses_nothing(stage: &Stage) {
             cluster.wait_ready();
             println!("{node} stopped in {stopped:.1?} and is back after {:.1?}", began.elapsed());
         }
-        let lasted = loads.are_running();
-        assert!(lasted || !is_full(), "the load ended too early");
-        if !lasted {
-            return println!("NOT JUDGED: the load ended before the nodes were restarted; this machine is too busy");
-        }
+        loads.end();
         load::judge(&mut figures, "rolling restart", &loads.finish(), 0, None);
         figures.verdict();
     });

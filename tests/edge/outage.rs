@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use tidings::testkit::binary::command;
+use tidings::testkit::binary::{binary, command};
 use tidings::testkit::figures::{Figures, choose, is_full};
-use tidings::testkit::load_report::{PATIENCE, Report};
+use tidings::testkit::load_report::{PATIENCE, Report, UNTIL_ENDED, end_after_scenario};
 use tidings::testkit::namespace;
 use tidings::testkit::skipped::{missing_program, skipped};
 use tidings::testkit::wait::wait_until;
@@ -22,7 +22,7 @@ use super::plays::People;
 use super::sites::{Process, SITES, Sites, turn};
 
 const SERVICE: &str = "198.51.100.1";
-/// How long clients announce during the outage, in seconds.
+/// How long clients announce during the outage at full scale, in seconds.
 const STORY: u64 = 45;
 
 /// What happened when.
@@ -71,7 +71,8 @@ fn story(sites: &mut Sites) {
     sites.wait_preferred();
     sites.wait_chosen(SERVICE, 1);
 
-    let mut load = command(None);
+    // Started like this, it does not outlive a test that fails.
+    let mut load = sites.router.command(&binary());
     load.args(["load", "--json", "--i-own-the-target", "--target", &format!("udp://{SERVICE}:6969"), "--mode", "open"]);
     load.args(["--rate", "500"]).args(choose(PATIENCE, ["--deadline", "500ms", "--tries", "3"]));
     load.args(["--spread", "uniform", "--swarms", "500"]);
@@ -85,17 +86,22 @@ fn story(sites: &mut Sites) {
         "--verify-after",
         "1s",
         "--duration",
-        &format!("{STORY}s"),
+        &format!("{}s", choose(UNTIL_ENDED, STORY)),
     ]);
     (1..=SITES).for_each(|at| _ = load.args(["--verify-at", &format!("udp://10.98.{at}.1:6969")]));
-    let load = load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    load.args(["--verify-within", choose("30s", "0s")]);
+    let mut load = load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let client = Client::start(socket("10.98.250.1:0".parse().unwrap(), format!("{SERVICE}:6969").parse().unwrap()));
     let line = TimeLine(Instant::now());
     line.add("clients of region 1 announce to its site");
     sleep(Duration::from_secs(2));
     let node = || {
         let mut probe = command(None);
-        let output = probe.args(["probe", "--json", "--target", &format!("udp://{SERVICE}:6969")]).output().unwrap();
+        probe.args(["probe", "--json", "--target", &format!("udp://{SERVICE}:6969")]);
+        if !is_full() {
+            probe.args(["--timeout", "60s", "--slow", "30s"]);
+        }
+        let output = probe.output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         assert!(output.status.success(), "{text}");
         (1..=SITES).find(|at| text.contains(&format!("site-{at}")))
@@ -135,14 +141,11 @@ fn story(sites: &mut Sites) {
     line.add("two people have approved that its clients come back, and they do");
     wait_until("the name servers have all addresses", || have(3));
     line.add("all name servers have its address again");
-    let lasted = line.0.elapsed() < Duration::from_secs(STORY);
+    let lasted = line.0.elapsed() < Duration::from_secs(choose(UNTIL_ENDED, STORY));
+    assert!(lasted, "the clients have stopped before the end of the story");
+    end_after_scenario(&mut load);
     let output = load.wait_with_output().unwrap();
-    if lasted {
-        Report::read(&output.stdout, &output.stderr).judge(&mut figures, 0);
-    } else {
-        assert!(!is_full(), "the clients have stopped before the end of the story");
-        println!("NOT JUDGED: the clients have stopped before the end of the story; this machine is too busy");
-    }
+    Report::read(&output.stdout, &output.stderr).judge(&mut figures, 0);
 
     // Clients are served without agents, name servers and control sockets.
     sites.sites.iter_mut().for_each(|site| site.agent.signal(Signal::KILL));
@@ -161,10 +164,8 @@ fn story(sites: &mut Sites) {
         "--window",
         "4096",
     ]);
-    let output = load
-        .args(["--spread", "uniform", "--peers", "50000", "--tries", "1", "--deadline", choose("30s", "2s")])
-        .output();
-    let output = output.unwrap();
+    load.args(["--spread", "uniform", "--peers", "50000"]);
+    let output = load.args(choose(PATIENCE, ["--deadline", "2s", "--tries", "1"])).output().unwrap();
     let report = Report::read(&output.stdout, &output.stderr);
     println!("{} answers without agents, name servers and control sockets", report.answers());
     figures.none("errors without anything that steers", report.errors());

@@ -18,7 +18,7 @@ use tidings::testkit::metrics::Metrics;
 use tidings::testkit::namespace;
 use tidings::testkit::skipped::{missing_program, skipped};
 
-use super::sites::{SITES, Site, Sites, turn};
+use super::sites::{SHIPPED_TIMEOUT, SITES, Site, Sites, turn};
 
 const SERVICE: &str = "198.51.100.1";
 
@@ -162,7 +162,7 @@ fn no_history_takes_the_address_of_real_sites_away() {
     let seed = number("SEED", rand::random_range(0..1_000_000));
     println!("SEED={seed}");
     let _turn = turn();
-    let mut sites = Sites::start();
+    let mut sites = Sites::start_with(SHIPPED_TIMEOUT);
     ["198.51.100.1", "2001:db8:5::1"].iter().for_each(|service| sites.wait_chosen(service, 1));
     // The router logs each route that it adds to its kernel or removes from it.
     let log = || fs::read_to_string(sites.dir().join("router.bird.log")).unwrap();
@@ -188,7 +188,7 @@ fn a_tracker_that_comes_and_goes_changes_few_routes() {
         return skipped("a_tracker_that_comes_and_goes_changes_few_routes", &missing);
     }
     let _turn = turn();
-    let mut sites = Sites::start();
+    let mut sites = Sites::start_with(SHIPPED_TIMEOUT);
     sites.wait_chosen(SERVICE, 1);
     let changes = |site: &Site| {
         let metrics = site.enter(|| http::get("127.0.0.1:7081".parse().unwrap(), "/metrics").text());

@@ -67,12 +67,24 @@ pub struct Sites {
     dir: TempDir,
 }
 
+/// For tests whose trackers hang only briefly, and which do not mind a check that fails because the machine is busy.
+pub const SHIPPED_TIMEOUT: &str = "timeout_ms = 300 ";
+
+fn check_timeout() -> &'static str {
+    choose("timeout_ms = 2000 ", SHIPPED_TIMEOUT)
+}
+
 impl Sites {
     /// Starts sites with a single node each.
     pub fn start() -> Self {
+        Self::start_with(check_timeout())
+    }
+
+    /// Like [`Self::start`], with this line in the settings of the agents instead of [`SHIPPED_TIMEOUT`].
+    pub fn start_with(timeout: &str) -> Self {
         let dir = TempDir::new().unwrap();
         fs::write(dir.path().join("secret"), "5a".repeat(32)).unwrap();
-        Self::start_in(dir)
+        Self::start_in(dir, timeout)
     }
 
     /// Starts sites whose nodes are one cluster.
@@ -82,14 +94,14 @@ impl Sites {
         command.args(["keys", "init"]).arg(dir.path().join("keys")).arg("--node");
         let output = command.args((1..=SITES).map(|number| format!("site-{number}"))).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        Self::start_in(dir)
+        Self::start_in(dir, check_timeout())
     }
 
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    fn start_in(dir: TempDir) -> Self {
+    fn start_in(dir: TempDir, timeout: &str) -> Self {
         let router = Namespace::create();
         for arguments in [
             &["link", "set", "lo", "up"][..],
@@ -105,7 +117,7 @@ impl Sites {
         let conf = dir.path().join("router.conf");
         fs::write(&conf, router_conf()).unwrap();
         let bird = bird(&router, &conf);
-        let start = |(number, namespace)| Site::start(number, namespace, dir.path());
+        let start = |(number, namespace)| Site::start(number, namespace, dir.path(), timeout);
         let sites = (1..).zip(namespaces).map(start).collect();
         Self { sites, router, _bird: bird, dir }
     }
@@ -194,13 +206,15 @@ fn bird(namespace: &Namespace, conf: &Path) -> Process {
 }
 
 impl Site {
-    fn start(number: usize, namespace: Namespace, dir: &Path) -> Self {
+    fn start(number: usize, namespace: Namespace, dir: &Path, timeout: &str) -> Self {
         let shipped = fs::read_to_string(SHIPPED).unwrap();
         let conf =
             shipped.replace("10.98.1.", &format!("10.98.{number}.")).replace("fd98:1::", &format!("fd98:{number}::"));
         fs::write(dir.join(format!("site{number}.conf")), conf).unwrap();
         let path = |name: &str| dir.join(format!("site{number}{name}")).display().to_string();
+        assert!(EXAMPLE.contains(SHIPPED_TIMEOUT));
         let settings = EXAMPLE
+            .replace(SHIPPED_TIMEOUT, timeout)
             .replace("eu-1", &format!("site-{number}"))
             .replace("/var/lib/tidings-edge/drained", &path(".drained"))
             .replace("/run/bird/bird.ctl", &path(".ctl"));

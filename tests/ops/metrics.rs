@@ -22,10 +22,11 @@ async fn promtool_accepts_the_metrics() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_blocked_thread_shows_as_event_loop_lag() {
     let (node, ops) = node(settings()).await;
-    let hang = Hang::start(&node).await;
-    sleep(Duration::from_millis(700)).await;
-    drop(hang);
+    // Repeated, because on a busy machine the thread may be blocked before it has set its first timer.
     eventually("a lag above half a second is counted", async || {
+        let hang = Hang::start(&node).await;
+        sleep(Duration::from_millis(700)).await;
+        drop(hang);
         let metrics = scrape(ops).await;
         let of = |rest: &str| metrics[&format!("tidings_event_loop_lag_seconds_{rest}")];
         of(r#"count{thread="serve-0"}"#) > of(r#"bucket{thread="serve-0",le="0.5"}"#)
@@ -111,11 +112,17 @@ async fn snapshots_have_metrics_where_a_data_directory_is_set() {
     assert!(get_json(ops, "/api/v1/node").await.1["snapshots"].is_null());
     without.stop().await;
 
+    let unused = tempfile::tempdir().unwrap();
+    let mut seldom = settings();
+    (seldom.node.data_dir, seldom.node.snapshot_interval) = (Some(unused.path().into()), 3600);
+    let (early, ops) = node(seldom).await;
+    assert!(get_json(ops, "/api/v1/node").await.1["snapshots"]["last"].is_null());
+    early.stop().await;
+
     let dir = tempfile::tempdir().unwrap();
     let mut settings = settings();
     (settings.node.data_dir, settings.node.snapshot_interval) = (Some(dir.path().into()), 1);
     let (first, ops) = node(settings.clone()).await;
-    assert!(get_json(ops, "/api/v1/node").await.1["snapshots"]["last"].is_null());
     announce(&first, 1000, 5, Event::Started, false).await;
     let records = async || scrape(ops).await["tidings_snapshot_last_records"];
     eventually("a snapshot has all five peers", async || records().await == 5.0).await;

@@ -8,6 +8,7 @@ use super::exchange;
 use super::namespace::{Host, IPV4};
 use super::process::{Process, wait_until};
 use super::tracker::{Scheme, Tracker};
+use tidings::testkit::figures::choose;
 use tidings::testkit::http;
 use tidings::testkit::namespace::missing;
 use tidings::testkit::routed_path::RoutedPath;
@@ -55,6 +56,8 @@ impl Proxy {
         let (tracker, directory_text) = (Scheme::Http4.address(), directory.display());
         let config = directory.join("proxy.conf");
         let mut command = host.command(Path::new(self.program()));
+        // Without this, HAProxy gives a check only as long as the time between two of them.
+        let patience = choose("timeout check 60s\n ", "");
         let text = match self {
             Self::Haproxy { forwarded } => {
                 let header =
@@ -63,7 +66,7 @@ impl Proxy {
                 format!(
                     "defaults\n mode http\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n\
                      listen tracker\n bind {}:{PORT}\n {header}\n option httpchk\n source {PROXY}\n \
-                     server it {tracker} check inter 200ms fall 1\n",
+                     {patience}server it {tracker} check inter 200ms fall 1\n",
                     IPV4.0
                 )
             }
@@ -72,7 +75,7 @@ impl Proxy {
                 format!(
                     "defaults\n mode tcp\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n\
                      listen tracker\n bind {}:{PORT}\n source {PROXY}\n \
-                     server it {tracker} {send} check inter 200ms fall 1\n",
+                     {patience}server it {tracker} {send} check inter 200ms fall 1\n",
                     IPV4.0
                 )
             }

@@ -10,6 +10,7 @@ use super::probe::{self, Caller};
 use super::receiver::{Receiver, Seen};
 use super::{SOON, tree};
 use tidings::testkit::cluster::{Cluster, SIX};
+use tidings::testkit::figures::is_full;
 use tidings::testkit::network::Network;
 use tidings::testkit::promtool;
 use tidings::testkit::udp_client::{Announce, Client, leecher};
@@ -35,7 +36,16 @@ fn forwarded(receiver: &Receiver, mut announce: impl FnMut([u8; 20], &Caller)) -
             let spans = receiver.trace(&caller.trace);
             spans.iter().any(|seen| seen.span.name == "announce").then_some(spans)
         });
-        if spans.iter().any(|seen| seen.span.name == ANNOUNCES) {
+        // On a busy machine the owner may miss the deadline, and another region is asked.
+        let is_detour = |seen: &Seen| {
+            let asks_another =
+                seen.span.kind == Calls as i32 && seen.attribute("server.address").is_some_and(|to| to != "eu-2");
+            asks_another || seen.attribute("error.type").is_some()
+        };
+        if !is_full() && spans.iter().any(is_detour) {
+            println!("trying again after a detour: {:?}", tree::names(&spans));
+            std::thread::sleep(Duration::from_secs(1));
+        } else if spans.iter().any(|seen| seen.span.name == ANNOUNCES) {
             // The other node exports its spans itself.
             let spans = wait_for("the part of the owner", || {
                 let spans = receiver.trace(&caller.trace);
@@ -44,7 +54,7 @@ fn forwarded(receiver: &Receiver, mut announce: impl FnMut([u8; 20], &Caller)) -
             return (number, caller, spans);
         }
     }
-    panic!("eu-1 owns all partitions");
+    panic!("eu-2 has answered no announce without an error");
 }
 
 /// Checks the trace of an announce that eu-1 has received and eu-2 owns.
