@@ -2,7 +2,9 @@
 //! nothing here goes through UTF-8, and `+` is a plus.
 
 use std::fmt;
+use std::hint::select_unpredictable;
 
+use memchr::{memchr, memchr2};
 use percent_encoding::percent_decode;
 
 use crate::swarm::{Event, InfoHash};
@@ -153,14 +155,20 @@ const KEYS: [&[u8]; 25] = [
 /// The keys and values, still encoded. A key without `=` has an empty value; further `=` belong to the value.
 fn pairs(query: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     // Nearly all queries hold no other separator.
-    let plain = !query.contains(&b';') && !query.contains(&b'?');
-    query.split(|byte| *byte == b'&').flat_map(move |mut rest| {
-        std::iter::from_fn(move || {
-            let text = (!rest.is_empty()).then_some(rest)?;
-            let (pair, tail) = if plain { (key_and_value(text, text.len()), &[][..]) } else { split_pair(text) };
-            rest = tail;
-            Some(pair)
-        })
+    let plain = memchr2(b';', b'?', query).is_none();
+    // What is left of the text up to the next `&`, and what follows that.
+    let (mut text, mut rest) = (&[][..], query);
+    std::iter::from_fn(move || {
+        while text.is_empty() {
+            (text, rest) = match memchr(b'&', rest) {
+                Some(at) => (&rest[..at], &rest[at + 1..]),
+                None if rest.is_empty() => return None,
+                None => (rest, &[][..]),
+            };
+        }
+        let (pair, tail) = if plain { (key_and_value(text, text.len()), &[][..]) } else { split_pair(text) };
+        text = tail;
+        Some(pair)
     })
 }
 
@@ -169,7 +177,7 @@ fn split_pair(text: &[u8]) -> ((&[u8], &[u8]), &[u8]) {
     let equals = text.iter().position(|byte| *byte == b'=');
     // Twenty raw bytes may hold any separator.
     let fixed = equals.filter(|at| matches!(&text[..*at], b"info_hash" | b"peer_id"));
-    let start = fixed.map_or(0, |at| at + 1 + encoded_len(&text[at + 1..], 20));
+    let start = fixed.map_or(0, |at| decode_20(&text[at + 1..]).map_or(text.len(), |(_, len)| at + 1 + len));
     let is_separator =
         |at: &usize| matches!(text[*at], b';' | b'?') && begins_with_key(text.get(at + 1..).unwrap_or_default());
     let end = (start..text.len()).find(is_separator).unwrap_or(text.len());
@@ -189,32 +197,40 @@ fn begins_with_key(text: &[u8]) -> bool {
     KEYS.iter().any(|key| text.strip_prefix(*key).is_some_and(|rest| rest.first() == Some(&b'=')))
 }
 
-/// The length of the first `decoded` bytes of a percent-encoded text, or of all of it if it has fewer. A `%` without
-/// two digits counts as a byte, as it does for [`percent_decode`].
-fn encoded_len(text: &[u8], decoded: usize) -> usize {
-    let is_escape = |rest: &[u8]| matches!(rest, [b'%', a, b, ..] if a.is_ascii_hexdigit() && b.is_ascii_hexdigit());
-    let mut len = 0;
-    for _ in 0..decoded {
-        match text.get(len..) {
-            None | Some([]) => break,
-            Some(rest) => len += if is_escape(rest) { 3 } else { 1 },
+/// The value of each hexadecimal digit, and more than 15 for all other bytes.
+const HEX_DIGITS: [u8; 256] = {
+    let mut table = [u8::MAX; 256];
+    let mut byte = 0;
+    while byte < 256 {
+        if let Some(value) = (byte as u8 as char).to_digit(16) {
+            table[byte] = value as u8;
         }
+        byte += 1;
     }
-    len
+    table
+};
+
+/// The first 20 bytes of a percent-encoded text, and the length of their encoding; `None` if it has fewer. A `%` without two
+/// digits counts as a byte.
+///
+/// [`percent_decode`] does the same with branches, which the processor cannot predict for the random bytes of an info hash.
+fn decode_20(text: &[u8]) -> Option<([u8; 20], usize)> {
+    let digit = |at: usize| text.get(at).map_or(u8::MAX, |byte| HEX_DIGITS[usize::from(*byte)]);
+    let (mut decoded, mut at) = ([0; 20], 0);
+    for slot in &mut decoded {
+        let (byte, high, low) = (*text.get(at)?, digit(at + 1), digit(at + 2));
+        let is_escape = (byte == b'%') & (high | low < 16);
+        *slot = select_unpredictable(is_escape, high << 4 | low, byte);
+        at += select_unpredictable(is_escape, 3, 1);
+    }
+    Some((decoded, at))
 }
 
 fn parse_info_hash(value: &[u8]) -> Result<InfoHash, QueryError> {
-    let mut hash = [0; 20];
-    let mut len = 0;
-    for byte in percent_decode(value) {
-        if let Some(slot) = hash.get_mut(len) {
-            *slot = byte;
-        }
-        len += 1;
-    }
-    match len {
-        20 => Ok(InfoHash(hash)),
-        40 if percent_decode(value).all(|byte| byte.is_ascii_hexdigit()) => Err(QueryError::HexInfoHash),
+    let is_hex = || percent_decode(value).count() == 40 && percent_decode(value).all(|byte| byte.is_ascii_hexdigit());
+    match decode_20(value) {
+        Some((hash, len)) if len == value.len() => Ok(InfoHash(hash)),
+        _ if is_hex() => Err(QueryError::HexInfoHash),
         _ => Err(QueryError::InfoHashLength),
     }
 }

@@ -14,6 +14,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
+use memchr::memchr;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A stream whose incoming HTTP/1 request lines are repaired.
@@ -119,8 +120,7 @@ impl Repair {
             match self.at {
                 At::Off => return chunk.len(),
                 At::Target => {
-                    let rest = &chunk[index..];
-                    index += rest.iter().position(|byte| !URI_BYTES[usize::from(*byte)]).unwrap_or(rest.len());
+                    index += uri_prefix(&chunk[index..]);
                     match chunk[index..] {
                         [] => {}
                         [b' ', b'H', ..] => {
@@ -135,7 +135,7 @@ impl Repair {
                 At::Version | At::Headers(_) => {
                     // Line by line, as nothing but an empty line matters here.
                     let rest = &chunk[index..];
-                    let line = rest.iter().position(|byte| *byte == b'\n');
+                    let line = memchr(b'\n', rest);
                     let empty = self.at == At::Headers(true)
                         && rest[..line.unwrap_or(rest.len())].iter().all(|byte| *byte == b'\r');
                     self.at = match (line, empty) {
@@ -209,6 +209,16 @@ impl Repair {
             (at, _) => at,
         };
     }
+}
+
+/// How many bytes at the start of `text` are [`URI_BYTES`].
+fn uri_prefix(text: &[u8]) -> usize {
+    const BLOCK: usize = 8;
+    let is_allowed = |byte: &u8| URI_BYTES[usize::from(*byte)];
+    // One branch for each block instead of one for each byte.
+    let is_clean = |block: &&[u8; BLOCK]| block.iter().fold(true, |all, byte| all & is_allowed(byte));
+    let clean = BLOCK * text.as_chunks().0.iter().take_while(is_clean).count();
+    clean + text[clean..].iter().take_while(|byte| is_allowed(byte)).count()
 }
 
 /// The bytes that a target may hold as they are (RFC 3986). `#` is not among them: a fragment is never sent.

@@ -207,7 +207,8 @@ impl Session {
             trace.describe(&self.summary(&announce));
         }
 
-        let times = BatchTimes { received, handed: traces.now(), began: Duration::ZERO };
+        // Nothing has waited since, so the clock is not read again.
+        let times = BatchTimes { received, handed: received, began: Duration::ZERO };
         let answer = self.context.router.announce_by_http(announce, trace, times).await;
         let answered = self.context.answers.now();
         if !sampled && traces.is_on() {
