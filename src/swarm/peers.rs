@@ -187,16 +187,12 @@ impl<F: AddressFamily> Peers<F> {
             return many.counts();
         }
         let mut counts = Counts::default();
+        // Sums instead of a `match`: the processor cannot predict roles.
         for record in self.records() {
-            match record.role() {
-                Role::Leecher => counts.leechers += 1,
-                Role::PartialSeed => {
-                    counts.leechers += 1;
-                    counts.partial_seeds += 1;
-                }
-                Role::Seeder => counts.seeders += 1,
-                Role::Stopped => {}
-            }
+            let role = record.role();
+            counts.leechers += u32::from(matches!(role, Role::Leecher | Role::PartialSeed));
+            counts.partial_seeds += u32::from(role == Role::PartialSeed);
+            counts.seeders += u32::from(role == Role::Seeder);
         }
         counts
     }
@@ -208,13 +204,15 @@ impl<F: AddressFamily> Peers<F> {
             return many.select(selection, out);
         }
         let &PeerSelection { asker, role, want, now, ttl, random } = selection;
-        let of_use =
-            |record: &&Record<F>| record.key != asker && !record.expired(now, ttl) && useful(role, record.role());
-        let others = self.records().iter().filter(of_use);
-        let count = others.clone().count();
+        // Every key is written and only those of use are counted, which needs no branch.
+        let (mut keys, mut count) = ([asker; SEVERAL], 0);
+        for record in self.records() {
+            keys[count] = record.key;
+            count += usize::from((record.key != asker) & !record.expired(now, ttl) & useful(role, record.role()));
+        }
         let start = ((random >> 32) * count as u64) >> 32;
-        let chosen = others.cycle().skip(start as usize).take(want.min(count));
-        chosen.for_each(|record| out.extend_from_slice(record.key.as_ref()));
+        let (last, first) = keys[..count].split_at(start as usize);
+        first.iter().chain(last).take(want).for_each(|key| out.extend_from_slice(key.as_ref()));
         false
     }
 
@@ -252,9 +250,5 @@ fn few<F: AddressFamily>(records: &[Record<F>]) -> Option<Peers<F>> {
 
 /// Whether a peer with the role `other` is of use to one with the role `asker`.
 fn useful(asker: Role, other: Role) -> bool {
-    match other {
-        Role::Leecher => true,
-        Role::PartialSeed | Role::Seeder => asker == Role::Leecher,
-        Role::Stopped => false,
-    }
+    (other == Role::Leecher) | (asker == Role::Leecher) & (other != Role::Stopped)
 }
