@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use super::stale::SwarmAnswer;
 use super::{ClusterRouting, Router};
 use crate::cluster::{NodeId, NodeIndex};
 use crate::link::{Class, Completion, LinkError};
@@ -135,6 +136,7 @@ impl Forwarding {
         let slow = self.cluster.traces.is_slow(self.times.received, now);
         let usual = self.cluster.emergency.interval(now);
         let mut out = ReplyWriter::new(self.outbox.as_deref());
+        let mut to_cache = Vec::with_capacity(self.requests.len());
         for reply in announces::replies(bytes).map_while(Result::ok) {
             let Some(mut request) = self.requests.get_mut(usize::from(reply.index)).and_then(Option::take) else {
                 continue;
@@ -143,7 +145,7 @@ impl Forwarding {
                 self.trace_unsampled(&request, Unsampled::Slow, now);
             }
             let family = request.announce.peer.family();
-            self.cluster.stale.put(request.hash, family, &reply.counts, reply.peers, now);
+            to_cache.push(SwarmAnswer { hash: request.hash, family, counts: reply.counts, peers: reply.peers });
             if let Some(trace) = &mut request.trace {
                 trace.end_call(None);
             }
@@ -155,6 +157,7 @@ impl Forwarding {
             writer.promise_flush();
         }
         out.finish(None, self.times, &self.cluster.answers, &self.cluster.traces);
+        self.cluster.stale.put(to_cache, now);
         if let Some(outbox) = &self.outbox {
             outbox.flush();
         }

@@ -22,6 +22,16 @@ pub struct StaleCache {
     pub served: AtomicU64,
 }
 
+/// What another node has returned for a swarm.
+pub struct SwarmAnswer<'a> {
+    /// The keyed hash of its info hash.
+    pub hash: u64,
+    pub family: Family,
+    pub counts: Counts,
+    /// In the compact form of the family.
+    pub peers: &'a [u8],
+}
+
 struct Entry {
     at: Duration,
     counts: Counts,
@@ -40,17 +50,15 @@ impl StaleCache {
         Self { entries, ttl, served: AtomicU64::new(0) }
     }
 
-    /// Stores an answer for the swarm with this keyed hash.
-    pub fn put(&self, hash: u64, family: Family, counts: &Counts, peers: &[u8], now: Duration) {
+    /// Stores the answers of a batch.
+    pub fn put(&self, mut answers: Vec<SwarmAnswer<'_>>, now: Duration) {
         let Some(entries) = &self.entries else { return };
-        // An empty list helps no client.
-        if peers.is_empty() {
-            return;
-        }
         let mut entries = entries.lock();
-        let fresh = entries.peek(&(hash, family)).is_some_and(|entry| now.saturating_sub(entry.at) < FRESH);
-        if !fresh {
-            entries.put((hash, family), Entry { at: now, counts: *counts, peers: peers.into() });
+        let is_fresh = |entry: &Entry| now.saturating_sub(entry.at) < FRESH;
+        // All are looked up first, so that their cache misses overlap. An empty list helps no client.
+        answers.retain(|it| !it.peers.is_empty() && !entries.peek(&(it.hash, it.family)).is_some_and(is_fresh));
+        for SwarmAnswer { hash, family, counts, peers } in answers {
+            entries.put((hash, family), Entry { at: now, counts, peers: peers.into() });
         }
     }
 
@@ -79,16 +87,20 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
+    fn answer(hash: u64, counts: Counts, peers: &[u8]) -> Vec<SwarmAnswer<'_>> {
+        vec![SwarmAnswer { hash, family: Family::V4, counts, peers }]
+    }
+
     #[test]
     fn it_keeps_the_last_answer_for_as_long_as_its_peers_live() {
         let cache = StaleCache::new(2, 60 * SECOND);
         let counts = Counts { seeders: 1, ..Counts::default() };
-        cache.put(1, Family::V4, &counts, &[1; 12], SECOND);
+        cache.put(answer(1, counts, &[1; 12]), SECOND);
         assert_eq!(cache.get(1, Family::V4, 50, 61 * SECOND), Some((counts, vec![1; 12])));
         assert_eq!(cache.get(1, Family::V4, 1, 61 * SECOND), Some((counts, vec![1; 6])));
         assert_eq!(cache.get(1, Family::V6, 1, SECOND), None);
         assert_eq!(cache.get(1, Family::V4, 50, 62 * SECOND), None);
-        cache.put(1, Family::V4, &counts, &[2; 6], 3 * SECOND);
+        cache.put(answer(1, counts, &[2; 6]), 3 * SECOND);
         assert_eq!(cache.get(1, Family::V4, 50, 3 * SECOND).unwrap().1, [2; 6]);
         assert_eq!(cache.served.load(Relaxed), 3);
         let held = || cache.entries.as_ref().unwrap().lock().len();
@@ -101,11 +113,11 @@ mod tests {
     #[test]
     fn it_is_bounded_and_can_be_off() {
         let cache = StaleCache::new(2, SECOND);
-        (0..3).for_each(|hash| cache.put(hash, Family::V4, &Counts::default(), &[0; 6], SECOND));
+        (0..3).for_each(|hash| cache.put(answer(hash, Counts::default(), &[0; 6]), SECOND));
         let held: Vec<_> = (0..3).filter(|hash| cache.get(*hash, Family::V4, 1, SECOND).is_some()).collect();
         assert_eq!(held, [1, 2]);
         let off = StaleCache::new(0, SECOND);
-        off.put(0, Family::V4, &Counts::default(), &[0; 6], SECOND);
+        off.put(answer(0, Counts::default(), &[0; 6]), SECOND);
         assert_eq!(off.get(0, Family::V4, 1, SECOND), None);
     }
 }

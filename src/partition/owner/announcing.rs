@@ -55,6 +55,9 @@ impl State {
         let outbox = self.outbox.clone();
         let by_udp = requests.iter().any(|request| matches!(request.reply_to, AnnounceReplyTo::Udp(_)));
         let mut out = ReplyWriter::new(by_udp.then_some(&*outbox));
+        if peer.is_some() {
+            out.reserve_for_peer(requests.len());
+        }
         let mut pending = PendingAcks::default();
         let emergency = &self.common.emergency;
         let [usual, stale] = [emergency.interval(now.uptime), emergency.stale_interval(now.uptime)];

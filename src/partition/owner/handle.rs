@@ -202,8 +202,10 @@ impl Owners {
         hash_of: impl Fn(&T) -> u64,
     ) -> impl Iterator<Item = (OwnerHandle, Vec<T>)> {
         let handles = self.handles.load_full();
-        let mut groups: Vec<Vec<T>> = Vec::new();
-        groups.resize_with(handles.len(), Vec::new);
+        let items = items.into_iter();
+        // Room for twice an even share, so that groups seldom have to grow.
+        let room = (2 * items.size_hint().1.unwrap_or(0)).checked_div(handles.len()).unwrap_or(0);
+        let mut groups: Vec<Vec<T>> = handles.iter().map(|_| Vec::with_capacity(room)).collect();
         for item in items {
             // None only while there are no owners at all.
             if let Some(group) = groups.get_mut(self.owner_of(self.partition(hash_of(&item)), handles.len()).0) {

@@ -11,6 +11,9 @@ use crate::telemetry::trace::{AnsweredFrom, BatchTimes, RequestTrace, TraceConte
 use crate::wire::peer::{Reply, announces};
 use crate::wire::udp;
 
+/// Bytes of a reply to another node that has 30 IPv4 peers.
+const USUAL_REPLY: usize = 200;
+
 /// The answer to an announce.
 #[derive(Clone, Copy)]
 pub struct Answer<'a> {
@@ -44,6 +47,11 @@ impl<'a> ReplyWriter<'a> {
     pub fn new(outbox: Option<&'a Outbox>) -> Self {
         let udp = outbox.map(Outbox::writer);
         Self { udp, tally: Tally::default(), traced: None, part: Vec::new(), part_traces: Vec::new() }
+    }
+
+    /// Makes room for this many replies of a usual size to another node.
+    pub fn reserve_for_peer(&mut self, replies: usize) {
+        self.part.reserve(replies * USUAL_REPLY);
     }
 
     /// Sends what was written: the datagrams with the outbox's next flush, the rest now. Returns the uptime if there were
