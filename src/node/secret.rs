@@ -17,7 +17,7 @@ const MAX_CONNECTION_ID_KEYS: usize = 16;
 
 /// Keys of 16 secret bytes.
 ///
-/// The file holds 64 hexadecimal digits on its first line: 32 for placement, which stay as long as the cluster, and 32 for
+/// The file holds 64 hexadecimal digits on its first line: 32 for placement, which stay while the cluster runs, and 32 for
 /// the key that makes connection ids. Each further line holds 32 digits, another key whose ids are still accepted, so that
 /// this key can be rotated. Text from a `#` on is a comment.
 #[derive(Clone)]

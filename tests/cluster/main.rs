@@ -26,6 +26,7 @@ mod late;
 mod lists;
 mod load;
 mod newcomers;
+mod placement_key;
 mod regions;
 mod renewal;
 mod standing;

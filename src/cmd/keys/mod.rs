@@ -24,7 +24,7 @@ use authority::{CA_KEY, DAY, now};
 use error::KeysError;
 use node_dirs::SharedFiles;
 pub(super) use renewal::not_after;
-use rotate::{Step, What};
+use rotate::{SharedKey, Step, What};
 
 /// The longest pause between two looks at the certificates.
 const PAUSE: Duration = Duration::from_secs(3600);
@@ -54,7 +54,7 @@ enum Action {
     Renew(Renew),
     /// Exclude nodes: no other node accepts their certificates any more
     Revoke(Revoke),
-    /// Replace a key that all nodes share, or the authority, one step at a time, while the cluster runs
+    /// Replace a key that all nodes share, or the authority
     Rotate(Rotate),
 }
 
@@ -125,7 +125,9 @@ There are three steps. After each, copy the changed file to all nodes and send t
   use    the new key is used, the old one still accepted
   drop   the old key is no longer accepted
 Do each step only after the last one has reached every node; then nothing is interrupted. Without --step the next step is
-done. After `use`, wait three minutes before `drop`: clients may still have a connection id made with the old key.")]
+done. After `use`, wait three minutes before `drop`: clients may still have a connection id made with the old key.
+
+The placement key is the exception: it is replaced in one step, and all nodes have to be stopped and started again.")]
 struct Rotate {
     /// The directory with the keys of the whole cluster
     dir: PathBuf,
@@ -180,9 +182,11 @@ impl Action {
             Self::Add(nodes) => nodes.add(),
             Self::Renew(Renew { dir, nodes, validity, .. }) => renewal::renew(&dir, &nodes, validity.valid),
             Self::Revoke(Revoke { dir, nodes }) => revocation::revoke(&dir, &nodes),
-            Self::Rotate(Rotate { dir, what, step, validity }) => match what.shared_key() {
-                Some(key) => rotate::rotate(&dir, key, step),
-                None => authority_rotation::rotate(&dir, step, validity.valid),
+            Self::Rotate(Rotate { dir, what, step, validity }) => match what {
+                What::Gossip => rotate::rotate(&dir, SharedKey::Gossip, step),
+                What::ConnectionIds => rotate::rotate(&dir, SharedKey::ConnectionIds, step),
+                What::Authority => authority_rotation::rotate(&dir, step, validity.valid),
+                What::Placement => rotate::replace_placement_key(&dir, step),
             },
         }
     }

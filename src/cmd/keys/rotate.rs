@@ -1,4 +1,4 @@
-//! Replaces a key that all nodes share, in steps that interrupt nothing.
+//! Replaces a key that all nodes share, in steps that interrupt nothing; or the placement key, which takes a restart.
 
 use std::path::Path;
 
@@ -19,6 +19,8 @@ pub(super) enum What {
     ConnectionIds,
     /// The authority that signs the certificates of nodes, in ca.pem and ca.key
     Authority,
+    /// The key that assigns torrents to partitions, in secret; all nodes have to be stopped for it
+    Placement,
 }
 
 /// A step of a rotation.
@@ -48,21 +50,27 @@ struct Keys {
 
 /// Does a step, by default the next one, and returns what the operator has to do then.
 pub(super) fn rotate(dir: &Path, what: SharedKey, step: Option<Step>) -> Result<String, KeysError> {
-    let name = what.file();
-    let text = shared(dir, name)?;
-    let Some(mut keys) = Keys::parse(what, &text) else {
-        return Err(KeysError::Usage(format!("{name} in {} was not created by tidings keys", dir.display())));
-    };
+    let mut keys = Keys::read(dir, what)?;
     let step = keys.check(step).map_err(KeysError::Usage)?;
     keys.apply(step, || hex::encode(rand::random::<[u8; 32]>())[..what.digits()].to_owned());
-    let (text, nodes) = (keys.to_text(), current_dirs(dir)?);
-    let mut staged = Staged::default();
-    for node in &nodes {
-        stage(&mut staged, &node.join(name), &text)?;
-    }
-    publish(staged, dir)?;
+    let nodes = keys.write(dir, what)?;
     let again = format!("tidings keys rotate {} {}", dir.display(), what.name());
-    Ok(format!("{}\n{}\n", step.done(), step.next(name, nodes.len(), &again)))
+    Ok(format!("{}\n{}\n", step.done(), step.next(what.file(), nodes, &again)))
+}
+
+/// Replaces the placement key, and returns what the operator has to do then. There are no steps: nodes with different keys would
+/// look for a swarm in different partitions, so they refuse each other.
+pub(super) fn replace_placement_key(dir: &Path, step: Option<Step>) -> Result<String, KeysError> {
+    if step.is_some() {
+        return Err(KeysError::Usage("the placement key is replaced in one step: leave out --step".into()));
+    }
+    let mut keys = Keys::read(dir, SharedKey::ConnectionIds)?;
+    keys.prefix = hex::encode(rand::random::<[u8; 16]>());
+    let nodes = keys.write(dir, SharedKey::ConnectionIds)?;
+    Ok(format!(
+        "The placement key is replaced. Nodes with the old key refuse nodes with the new one.\n\
+         Now stop all {nodes} nodes, copy {SECRET} to each, and start them again.\n"
+    ))
 }
 
 /// A key that all nodes have in a file.
@@ -70,17 +78,6 @@ pub(super) fn rotate(dir: &Path, what: SharedKey, step: Option<Step>) -> Result<
 pub(super) enum SharedKey {
     Gossip,
     ConnectionIds,
-}
-
-impl What {
-    /// `None` for the authority, which is no key that nodes share.
-    pub(super) fn shared_key(self) -> Option<SharedKey> {
-        match self {
-            Self::Gossip => Some(SharedKey::Gossip),
-            Self::ConnectionIds => Some(SharedKey::ConnectionIds),
-            Self::Authority => None,
-        }
-    }
 }
 
 impl SharedKey {
@@ -135,6 +132,23 @@ impl Step {
 }
 
 impl Keys {
+    fn read(dir: &Path, what: SharedKey) -> Result<Self, KeysError> {
+        let name = what.file();
+        Self::parse(what, &shared(dir, name)?)
+            .ok_or_else(|| KeysError::Usage(format!("{name} in {} was not created by tidings keys", dir.display())))
+    }
+
+    /// Writes them for all nodes that are not revoked, and returns how many those are.
+    fn write(&self, dir: &Path, what: SharedKey) -> Result<usize, KeysError> {
+        let (text, nodes) = (self.to_text(), current_dirs(dir)?);
+        let mut staged = Staged::default();
+        for node in &nodes {
+            stage(&mut staged, &node.join(what.file()), &text)?;
+        }
+        publish(staged, dir)?;
+        Ok(nodes.len())
+    }
+
     fn parse(what: SharedKey, text: &str) -> Option<Self> {
         let last = text.lines().find_map(|line| line.strip_prefix(MARK)).and_then(|step| match step.trim() {
             "add" => Some(Step::Add),
