@@ -16,7 +16,7 @@ use super::kernel;
 pub const UDP_RECEIVE_BUFFER: i32 = 8 << 20;
 
 /// Maximum connections waiting to be accepted.
-const TCP_BACKLOG: i32 = 1024;
+pub const TCP_BACKLOG: i32 = 1024;
 
 /// Makes a UDP socket bound to `addr`. With `port_shared`, other sockets of this user may bind the same address, and the
 /// kernel spreads clients over them. A socket at an IPv6 address receives only IPv6, so that families never mix on one socket.

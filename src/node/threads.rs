@@ -121,8 +121,13 @@ impl Threads {
     pub fn serve(&mut self, frontends: &Frontends, proxies: &[IpNet], tick: Duration) -> io::Result<()> {
         let Frontends { udp, http } = frontends;
         let count = self.threads.len();
+        // Clients of a cluster have asked other nodes since, and may have announced something else there.
+        let waiting_is_late = self.inherited && udp.router.cluster().is_some();
         for (number, thread) in self.threads.iter_mut().enumerate() {
             for listener in thread.http.drain(..) {
+                if waiting_is_late {
+                    http.metrics.connections_refused.fetch_add(listener.close_waiting()? as u64, Relaxed);
+                }
                 let (context, pauses, stopped) = (http.clone(), thread.pauses.clone(), self.stop.subscribe());
                 thread.frontends.push(thread.runtime.spawn(async move {
                     if let Err(error) = http::serve(listener, context, pauses, stopped).await {
@@ -132,8 +137,7 @@ impl Threads {
             }
             for at in 0..thread.udp.len() {
                 let (sockets, outbox, pauses) = (thread.udp.clone(), thread.outbox.clone(), thread.pauses.clone());
-                // Clients of a cluster have asked other nodes since, and may have announced something else there.
-                let arrivals = match self.inherited && udp.router.cluster().is_some() {
+                let arrivals = match waiting_is_late {
                     true => Arrivals::inherited(pauses, udp.clock.uptime()),
                     false => Arrivals::new(pauses),
                 };

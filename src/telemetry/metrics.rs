@@ -105,7 +105,7 @@ pub const HTTP_CONNECTIONS_EVICTED: Metric = counter(
 pub const HTTP_CONNECTIONS_REFUSED: Metric = counter(
     "tidings_http_connections_refused_total",
     &[],
-    "HTTP connections closed at once because the limit was reached and no other could be closed.",
+    "HTTP connections closed at once: the limit was reached and no other could be closed, or they waited during a restart.",
 );
 pub const HTTP_CONNECTIONS_TIMED_OUT: Metric = counter(
     "tidings_http_connections_timed_out_total",

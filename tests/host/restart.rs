@@ -1,9 +1,9 @@
 //! Restarts by a service manager that keeps the sockets open, as systemd does with FileDescriptorStoreMax.
 
 use std::fs;
-use std::io::IoSliceMut;
+use std::io::{ErrorKind, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
 use std::process::Stdio;
@@ -16,9 +16,10 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use tidings::testkit::binary::command;
 use tidings::testkit::figures::{Figures, choose};
+use tidings::testkit::http;
 use tidings::testkit::load_report::Report;
 use tidings::testkit::udp_client::{Client, HASH, leecher};
-use tidings::testkit::wait::wait_until;
+use tidings::testkit::wait::{DEADLINE, wait_until};
 
 use super::{Started, after, own_address, set};
 
@@ -187,18 +188,24 @@ fn a_node_of_a_cluster_drops_announces_that_waited_for_it() {
     let data = TempDir::new().unwrap();
     let data_dir = format!("node.data_dir={}", data.path().display());
     let mut manager = Manager::new();
-    let tracker = manager.start(&["announce.udp=[\"127.0.0.1:0\"]", &data_dir]);
+    let tracker = manager.start(&["announce.udp=[\"127.0.0.1:0\"]", "announce.http=[\"127.0.0.1:0\"]", &data_dir]);
     manager.wait_until_ready(&tracker);
-    let udp = manager.addresses()[0];
+    let [udp, tcp] = manager.addresses()[..] else { panic!("two sockets are kept") };
     let client = Client::new(udp);
     stop(tracker);
     client.socket.send(&leecher(1).bytes(client.id, 7)).unwrap();
+    let mut waiting = TcpStream::connect(tcp).unwrap();
+    waiting.set_read_timeout(Some(DEADLINE)).unwrap();
+    write!(waiting, "GET {} HTTP/1.0\r\n\r\n", http::announce_target(&HASH, 3, "")).unwrap();
 
     let secret = format!("cluster.secret_file={}", data.path().join("secret").display());
     let [gossip, link] =
         [("gossip", 7071), ("link", 7072)].map(|(key, port)| format!("cluster.{key}={}", own_address(port)));
-    let tracker = manager.start(&[&listen(&[udp]), &data_dir, &secret, &gossip, &link]);
+    let listen_http = format!("announce.http=[\"{tcp}\"]");
+    let tracker = manager.start(&[&listen(&[udp]), &listen_http, &data_dir, &secret, &gossip, &link]);
     manager.wait_until_ready(&tracker);
+    assert_eq!(waiting.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
     assert_eq!(client.scrape(&[HASH]), [[0; 3]]);
     assert_eq!(client.announce(&leecher(2)).leechers, 1, "what comes later is served");
+    wait_until("by HTTP, too", || http::announce(tcp, &HASH, 4, "").contains(b"10:incompletei2e"));
 }

@@ -89,7 +89,8 @@ pub struct HttpMetrics {
     pub connections_accepted: AtomicU64,
     /// Connections that were closed for newer ones, as there were too many.
     pub connections_evicted: AtomicU64,
-    /// Connections that were closed at once, as there were too many and none could be closed for them.
+    /// Connections that were closed at once, as there were too many and none could be closed for them, or as they had
+    /// waited during a restart.
     pub connections_refused: AtomicU64,
     /// Connections that were closed because the next request did not arrive in time.
     pub connections_timed_out: AtomicU64,

@@ -40,6 +40,7 @@ use connection::Protocols;
 use listener::Listener;
 
 use crate::clock::Pauses;
+use crate::net::bind::TCP_BACKLOG;
 use crate::net::yield_once;
 
 /// How long open connections may take to finish their requests once the listener stops.
@@ -52,6 +53,20 @@ pub enum Listening {
     Tcp(TcpListener),
     /// For proxies on this host, which name the client of each request or connection.
     Unix(UnixListener),
+}
+
+impl Listening {
+    /// Closes the connections that wait to be accepted, and returns how many there were.
+    ///
+    /// # Errors
+    /// When the listener cannot be made non-blocking.
+    pub fn close_waiting(&self) -> io::Result<usize> {
+        // Unix sockets are made again at each start.
+        let Self::Tcp(listener) = self else { return Ok(0) };
+        listener.set_nonblocking(true)?;
+        // Linux queues one more than the backlog.
+        Ok((0..=TCP_BACKLOG).map_while(|_| listener.accept().ok()).count())
+    }
 }
 
 /// Serves the connections of `listener` on the current runtime, until `shutdown` turns true (or its sender is gone); then
