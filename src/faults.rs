@@ -26,6 +26,8 @@ pub static ADMIT_WRONG_CLOCKS: Fault = Fault::new();
 
 /// Records that are to stay in their region are sent to other regions.
 pub static SHARE_STAYING: Fault = Fault::new();
+/// Changed keys and certificates are not noticed, so that only a reload puts them to use.
+pub static IGNORE_CHANGED_FILES: Fault = Fault::new();
 
 /// What counts as a large batch for [`LOSE_LARGE_BATCHES`], in bytes: more than an owner of a simulation changes in a tick
 /// without a burst.

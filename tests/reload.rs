@@ -104,6 +104,8 @@ struct Tracker {
 
 impl Tracker {
     async fn start() -> Self {
+        // Otherwise the node loads good keys and certificates by itself within seconds.
+        tidings::faults::IGNORE_CHANGED_FILES.set(true);
         let dir = tempfile::tempdir().unwrap();
         write_files(dir.path(), true);
         let settings = settings(dir.path());

@@ -175,8 +175,7 @@ impl Node {
     /// When one of them cannot be used. Nothing changes then.
     pub fn reload(&self) -> Result<Installed, ReloadError> {
         let cluster = self.cluster.as_ref();
-        let loaded = Reloaded::load(&self.context.settings, &self.frontends, cluster, &*self.context.clock)
-            .inspect_err(|error| tracing::debug!(event = "reload_failed", %error, "a file cannot be used"))?;
+        let loaded = Reloaded::load(&self.context.settings, &self.frontends, cluster, &*self.context.clock)?;
         let installed = loaded.install(&self.frontends, cluster);
         tracing::debug!(event = "reload_installed", %installed, "reloaded files are in use");
         Ok(installed)

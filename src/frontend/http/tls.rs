@@ -168,7 +168,7 @@ impl Tls {
     /// Those of [`reload`](Self::reload).
     pub fn reload_if_changed(&self) -> Result<bool, TlsError> {
         let has_changed = |files: &Files| stamp(&files.cert, &files.key) != *files.tried.lock();
-        if !self.files.as_ref().is_some_and(has_changed) {
+        if !self.files.as_ref().is_some_and(has_changed) || crate::faults::IGNORE_CHANGED_FILES.is_on() {
             return Ok(false);
         }
         self.reload().map(|()| true)
@@ -187,15 +187,27 @@ impl Tls {
                 Ok(Ok(false)) => {}
                 Ok(Ok(true)) => {
                     trouble = None;
-                    tracing::info!(worker = "tls-reload", "serving the new certificate");
+                    tracing::info!(
+                        event = "certificate_reloaded",
+                        worker = "tls-reload",
+                        "serving the new certificate"
+                    );
                 }
                 // What cannot be read is tried each time.
                 Ok(Err(error)) if trouble.as_ref() == Some(&error.to_string()) => {}
                 Ok(Err(error)) => {
-                    tracing::warn!(worker = "tls-reload", "keeping the old certificate: {error}");
+                    tracing::warn!(
+                        event = "certificate_reload_failed",
+                        worker = "tls-reload",
+                        "keeping the old certificate: {error}"
+                    );
                     trouble = Some(error.to_string());
                 }
-                Err(error) => tracing::error!(worker = "tls-reload", "a reload failed: {error}"),
+                Err(error) => tracing::error!(
+                    event = "certificate_reload_failed",
+                    worker = "tls-reload",
+                    "a reload failed: {error}"
+                ),
             }
         }
     }

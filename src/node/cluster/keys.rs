@@ -17,6 +17,7 @@ use crate::cluster::gossip::keyring::KeyRing;
 use crate::cluster::key_dir::{CA, CERT, CRL, GOSSIP_KEYS, KEY};
 use crate::cluster::{KeyDir, KeyDirError, NodeId, PeerVerifier, peer_verifier};
 use crate::config::Settings;
+use crate::faults::IGNORE_CHANGED_FILES;
 use crate::link::{Identity, Links, Security};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -114,7 +115,7 @@ pub(super) async fn reload_changed(membership: Weak<impl Sized>, keys: Keys, lin
     while membership.strong_count() > 0 {
         sleep(POLL).await;
         let stamps = stamps(&keys.dir);
-        if stamps == known {
+        if stamps == known || IGNORE_CHANGED_FILES.is_on() {
             continue;
         }
         // If two files that belong together change one after the other, the second change leads to another attempt.
@@ -122,9 +123,13 @@ pub(super) async fn reload_changed(membership: Weak<impl Sized>, keys: Keys, lin
         match keys.load_again(&*clock) {
             Ok(files) => {
                 keys.install(&files, &links, &clock);
-                tracing::info!(worker = "keys-reload", "using the new keys of this node");
+                tracing::info!(event = "keys_reloaded", worker = "keys-reload", "using the new keys of this node");
             }
-            Err(error) => tracing::warn!(worker = "keys-reload", "keeping the old keys of this node: {error}"),
+            Err(error) => tracing::warn!(
+                event = "keys_reload_failed",
+                worker = "keys-reload",
+                "keeping the old keys of this node: {error}"
+            ),
         }
     }
 }
