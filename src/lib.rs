@@ -61,7 +61,7 @@
 //!
 //! # Modules
 //!
-//! In layers, lowest first: a module imports only those above it in this list. All of them are public for the tests and
+//! In layers, lowest first: a module imports only from lower layers. All of them are public for the tests and
 //! benchmarks of this repository, which exercise each layer by itself; [`node`], [`config`], [`clock`] and [`client`] are
 //! what a program that runs a tracker needs.
 //!

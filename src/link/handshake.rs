@@ -9,7 +9,7 @@ use super::api::LinkError;
 use super::connection::{End, Input};
 use super::limits::Class;
 use super::net::Stream;
-use super::security::{Identity, Secured, Security, linger, refusal};
+use super::security::{IdentityProof, Secured, Security, linger, refusal};
 use crate::cluster::NodeId;
 use crate::faults;
 use crate::wire::peer::{self, Frame, FrameError, Hello, Opening, Welcome};
@@ -224,9 +224,9 @@ impl Called {
 
 fn identify(security: &Security, secured: &Secured, node: &NodeId) -> Result<(), Mismatch> {
     match security.identify(secured.certificate.as_ref(), node) {
-        Identity::Proven => Ok(()),
-        Identity::Unproven => Err(Mismatch::Certificate(node.to_string())),
-        Identity::Revoked => Err(Mismatch::Revoked(node.to_string())),
+        IdentityProof::Proven => Ok(()),
+        IdentityProof::Unproven => Err(Mismatch::Certificate(node.to_string())),
+        IdentityProof::Revoked => Err(Mismatch::Revoked(node.to_string())),
     }
 }
 

@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The connections of others that are in their handshake.
 pub(super) struct Handshakes {
-    state: Mutex<State>,
+    state: Mutex<HandshakesState>,
     /// The most connections of all strangers together.
     total: usize,
     /// The most connections of one address.
@@ -27,7 +27,7 @@ pub(super) struct Handshakes {
 }
 
 #[derive(Default)]
-struct State {
+struct HandshakesState {
     /// By age, the oldest first.
     open: BTreeMap<u64, Open>,
     next: u64,
@@ -88,7 +88,7 @@ enum Room {
     None,
 }
 
-impl State {
+impl HandshakesState {
     fn room(&self, network: IpAddr, now: Instant, total: usize, per_address: usize) -> Room {
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
         self.open.values().for_each(|open| *counts.entry(open.network).or_default() += 1);

@@ -43,5 +43,5 @@ pub use link::Link;
 pub use links::{LinkConfig, Links};
 pub use reply_sender::ReplyTo;
 pub use round_trips::RoundTrip;
-pub use security::{Identity, Security, Verify};
+pub use security::{IdentityProof, Security, Verify};
 pub use status::{ClassStatus, InboundStatus, LinkState, LinkStatus};

@@ -11,12 +11,12 @@ const KEPT: usize = 1 << 20;
 
 /// The bytes on their way to one connection. Any thread adds to them; the connection's task takes them.
 pub(super) struct Outgoing {
-    state: Mutex<State>,
+    state: Mutex<OutgoingState>,
     /// Bytes that may wait.
     limit: usize,
 }
 
-struct State {
+struct OutgoingState {
     bytes: Vec<u8>,
     /// Bytes that the task has taken and not yet written.
     taken: usize,
@@ -42,7 +42,7 @@ pub(super) enum PushError {
 impl Outgoing {
     /// Nothing, with no connection yet.
     pub(super) fn new(limit: usize) -> Self {
-        let state = State { bytes: Vec::new(), taken: 0, open: false, waker: None, blocked: false };
+        let state = OutgoingState { bytes: Vec::new(), taken: 0, open: false, waker: None, blocked: false };
         Self { state: Mutex::new(state), limit }
     }
 

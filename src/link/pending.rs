@@ -30,10 +30,10 @@ struct Slot {
     /// How often the slot was used; with its position it makes the id of a request.
     generation: u32,
     deadline: Instant,
-    state: State,
+    state: SlotState,
 }
 
-enum State {
+enum SlotState {
     Free,
     Waiting(Box<dyn Completion>),
     /// The completion is being called with a part of the reply.
@@ -101,7 +101,7 @@ impl Pending {
             Some(at) => at as usize,
             None if table.slots.len() >= self.limit => return Err((completion, LinkError::Overloaded)),
             None => {
-                table.slots.push(Slot { generation: 0, deadline, state: State::Free });
+                table.slots.push(Slot { generation: 0, deadline, state: SlotState::Free });
                 table.slots.len() - 1
             }
         };
@@ -111,7 +111,7 @@ impl Pending {
         self.len.fetch_add(1, Ordering::Relaxed);
         let slot = &mut table.slots[at];
         slot.deadline = deadline;
-        slot.state = State::Waiting(completion);
+        slot.state = SlotState::Waiting(completion);
         Ok(u64::from(slot.generation) << 32 | at as u64)
     }
 
@@ -126,9 +126,9 @@ impl Pending {
     pub(super) fn take_for_part(&self, id: u64) -> Option<Box<dyn Completion>> {
         let mut table = self.table.lock();
         let at = table.find(id)?;
-        match std::mem::replace(&mut table.slots[at].state, State::BeingCalled) {
-            State::Waiting(completion) => Some(completion),
-            State::Free | State::BeingCalled => None,
+        match std::mem::replace(&mut table.slots[at].state, SlotState::BeingCalled) {
+            SlotState::Waiting(completion) => Some(completion),
+            SlotState::Free | SlotState::BeingCalled => None,
         }
     }
 
@@ -136,7 +136,7 @@ impl Pending {
     pub(super) fn put_back(&self, id: u64, completion: Box<dyn Completion>) {
         let mut table = self.table.lock();
         if let Some(at) = table.find(id) {
-            table.slots[at].state = State::Waiting(completion);
+            table.slots[at].state = SlotState::Waiting(completion);
         }
     }
 
@@ -150,7 +150,7 @@ impl Pending {
             }
             let mut earliest = None;
             for at in 0..table.slots.len() {
-                let Slot { deadline, state: State::Waiting(_), .. } = table.slots[at] else { continue };
+                let Slot { deadline, state: SlotState::Waiting(_), .. } = table.slots[at] else { continue };
                 if deadline <= now {
                     failed.extend(self.release(&mut table, at));
                 } else if earliest.is_none_or(|earliest| deadline < earliest) {
@@ -164,13 +164,13 @@ impl Pending {
 
     fn release(&self, table: &mut Table, at: usize) -> Option<Box<dyn Completion>> {
         let slot = &mut table.slots[at];
-        match std::mem::replace(&mut slot.state, State::Free) {
-            State::Free => None,
+        match std::mem::replace(&mut slot.state, SlotState::Free) {
+            SlotState::Free => None,
             state => {
                 slot.generation = slot.generation.wrapping_add(1);
                 table.free.push(at as u32);
                 self.len.fetch_sub(1, Ordering::Relaxed);
-                if let State::Waiting(completion) = state { Some(completion) } else { None }
+                if let SlotState::Waiting(completion) = state { Some(completion) } else { None }
             }
         }
     }
@@ -181,7 +181,7 @@ impl Table {
     fn find(&self, id: u64) -> Option<usize> {
         let at = id as u32 as usize;
         let slot = self.slots.get(at)?;
-        (slot.generation == (id >> 32) as u32 && !matches!(slot.state, State::Free)).then_some(at)
+        (slot.generation == (id >> 32) as u32 && !matches!(slot.state, SlotState::Free)).then_some(at)
     }
 }
 

@@ -65,9 +65,9 @@ impl ReplySender {
 /// Where the reply to a request goes. It may be sent from any thread, also in parts. When the last clone is dropped before a last
 /// reply was sent, the request is refused as [`Refusal::Overloaded`], so that the peer does not wait for it.
 #[derive(Clone)]
-pub struct ReplyTo(Arc<Answer>);
+pub struct ReplyTo(Arc<OpenReply>);
 
-struct Answer {
+struct OpenReply {
     connection: Arc<ReplySender>,
     id: u64,
     /// Bytes of the request.
@@ -82,13 +82,13 @@ impl ReplyTo {
     pub(super) fn new(connection: Arc<ReplySender>, id: u64, bytes: usize, traces: RequestTraces) -> Self {
         connection.unanswered.fetch_add(1, Relaxed);
         connection.unanswered_bytes.fetch_add(bytes, Relaxed);
-        Self(Arc::new(Answer { connection, id, bytes, traces, done: AtomicBool::new(false) }))
+        Self(Arc::new(OpenReply { connection, id, bytes, traces, done: AtomicBool::new(false) }))
     }
 
     /// Queues a reply, which is the last one or a part. Nothing happens after the last one, or when the connection is
     /// gone. A peer that leaves too many bytes unread loses the connection.
     pub fn send(&self, reply: &Reply, last: bool) {
-        let Answer { connection, id, done, bytes, .. } = &*self.0;
+        let OpenReply { connection, id, done, bytes, .. } = &*self.0;
         let answered = if last { done.swap(true, AcqRel) } else { done.load(Relaxed) };
         if answered {
             return;
@@ -111,7 +111,7 @@ impl ReplyTo {
     }
 }
 
-impl Drop for Answer {
+impl Drop for OpenReply {
     fn drop(&mut self) {
         if !*self.done.get_mut() {
             self.connection.unanswered.fetch_sub(1, Relaxed);

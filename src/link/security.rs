@@ -17,7 +17,7 @@ const READ_AHEAD: usize = 64 << 10;
 
 /// What a certificate proves about a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Identity {
+pub enum IdentityProof {
     /// The other side is that node.
     Proven,
     /// It is not, or no longer: the certificate is for another name or has expired.
@@ -27,7 +27,7 @@ pub enum Identity {
 }
 
 /// Verifies that a certificate is that of a node: at the beginning of a connection, and again while it lasts.
-pub type Verify = Arc<dyn Fn(&CertificateDer<'_>, &NodeId) -> Identity + Send + Sync>;
+pub type Verify = Arc<dyn Fn(&CertificateDer<'_>, &NodeId) -> IdentityProof + Send + Sync>;
 
 /// How a link is secured.
 #[derive(Clone)]
@@ -91,10 +91,12 @@ impl Security {
     }
 
     /// Whether the other side is the node that it says it is.
-    pub(super) fn identify(&self, certificate: Option<&CertificateDer<'_>>, node: &NodeId) -> Identity {
+    pub(super) fn identify(&self, certificate: Option<&CertificateDer<'_>>, node: &NodeId) -> IdentityProof {
         match self {
-            Self::Plain => Identity::Proven,
-            Self::Tls { verify, .. } => certificate.map_or(Identity::Unproven, |certificate| verify(certificate, node)),
+            Self::Plain => IdentityProof::Proven,
+            Self::Tls { verify, .. } => {
+                certificate.map_or(IdentityProof::Unproven, |certificate| verify(certificate, node))
+            }
         }
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::connection::End;
 use super::limits::LinkLimits;
 use super::net::Net;
-use super::security::{Identity, Security};
+use super::security::{IdentityProof, Security};
 use crate::clock::Clock;
 use crate::cluster::NodeId;
 use crate::wire::peer::Hello;
@@ -51,9 +51,9 @@ impl Shared {
         loop {
             let identity = security.borrow_and_update().identify(certificate, node);
             match identity {
-                Identity::Proven => {}
-                Identity::Unproven => return End::Unproven,
-                Identity::Revoked => {
+                IdentityProof::Proven => {}
+                IdentityProof::Unproven => return End::Unproven,
+                IdentityProof::Revoked => {
                     on_revoked();
                     sleep(REVOKED_GRACE).await;
                     return End::Revoked;

@@ -20,10 +20,10 @@ const STEP: Duration = Duration::from_secs(1);
 /// the least difference seen is that of a request that did not wait.
 #[derive(Default)]
 pub struct Lateness {
-    nodes: Mutex<HashMap<NodeId, Pace>>,
+    nodes: Mutex<HashMap<NodeId, SenderClock>>,
 }
 
-struct Pace {
+struct SenderClock {
     incarnation: u64,
     /// The least difference in milliseconds, as of `at`.
     least: i64,
@@ -56,12 +56,15 @@ impl Lateness {
             }
             return pace.is_late(difference, [now, Duration::from_millis(sent.millis)], millis(limit));
         }
-        nodes.insert(from.clone(), Pace { incarnation: sent.incarnation, least: difference, at: now, late: None });
+        nodes.insert(
+            from.clone(),
+            SenderClock { incarnation: sent.incarnation, least: difference, at: now, late: None },
+        );
         false
     }
 }
 
-impl Pace {
+impl SenderClock {
     /// `uptimes` are those of this node and of the sender.
     fn is_late(&mut self, difference: i64, uptimes: [Duration; 2], limit: i64) -> bool {
         if difference.saturating_sub(self.least) <= limit {

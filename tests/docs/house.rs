@@ -66,7 +66,7 @@ fn words_are_plain() {
     let pages = pages.map(|path| (name(&path), read(&path)));
     for (name, text) in sources(&["src", "tests", "benches"]).into_iter().chain(pages) {
         for (at, line) in text.lines().enumerate() {
-            let words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
+            let words = line.split(|c: char| !c.is_alphanumeric());
             let stilted = words.filter(|word| STILTED.iter().any(|stilted| word.eq_ignore_ascii_case(stilted)));
             found.extend(stilted.map(|word| format!("{name}:{}: {word}", at + 1)));
         }

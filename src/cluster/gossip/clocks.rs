@@ -65,11 +65,11 @@ fn is_far(millis: i64) -> bool {
 pub struct Clocks {
     /// This node holds partitions.
     established: AtomicBool,
-    known: Mutex<HashMap<NodeId, Known>>,
+    known: Mutex<HashMap<NodeId, KnownClock>>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct KnownClock {
     session: u64,
     counter: u64,
     wall: u64,
@@ -114,7 +114,7 @@ impl Clocks {
             known.retain(|_, known| now.uptime.saturating_sub(known.heard) <= FRESH);
         }
         if known.len() < MAX_NODES {
-            let mut fresh = Known::new(sealed, millis, now.uptime);
+            let mut fresh = KnownClock::new(sealed, millis, now.uptime);
             fresh.warn(&sealed.node);
             known.insert(sealed.node.clone(), fresh);
         }
@@ -136,7 +136,7 @@ impl Clocks {
     }
 }
 
-impl Known {
+impl KnownClock {
     fn new(sealed: &Sealed, millis: i64, uptime: Duration) -> Self {
         Self {
             session: sealed.session,

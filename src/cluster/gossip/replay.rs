@@ -31,7 +31,7 @@ pub struct Senders {
 
 #[derive(Debug)]
 struct Sender {
-    window: Window,
+    window: ReplayWindow,
     /// The latest wall time in its datagrams, in milliseconds.
     newest: u64,
 }
@@ -58,7 +58,7 @@ impl Senders {
                 return Err(Refused::Full);
             }
         }
-        let mut window = Window::default();
+        let mut window = ReplayWindow::default();
         window.take(counter);
         self.senders.insert(session, Sender { window, newest: wall });
         Ok(())
@@ -67,13 +67,13 @@ impl Senders {
 
 /// The last [`WINDOW`] counters of a sender, as a ring of bits.
 #[derive(Debug, Default)]
-struct Window {
+struct ReplayWindow {
     /// One more than the highest counter that was seen, 0 before any.
     end: u64,
     bits: [u64; WORDS],
 }
 
-impl Window {
+impl ReplayWindow {
     /// Marks a counter as seen; false if it was, or is too far behind.
     fn take(&mut self, counter: u64) -> bool {
         // The last counter of all could not be followed by another; no sender gets there.
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_counter_is_taken_once_and_late_ones_within_the_window() {
-        let mut window = Window::default();
+        let mut window = ReplayWindow::default();
         assert!(window.take(5000));
         assert!(!window.take(5000));
         assert!(window.take(5000 - WINDOW + 1));
@@ -123,7 +123,7 @@ mod tests {
     proptest! {
         #[test]
         fn the_window_agrees_with_a_set(steps in prop::collection::vec((0u64..3000, 0u64..1100), 1..300)) {
-            let (mut window, mut seen, mut highest) = (Window::default(), HashSet::new(), 0u64);
+            let (mut window, mut seen, mut highest) = (ReplayWindow::default(), HashSet::new(), 0u64);
             for (ahead, behind) in steps {
                 let counter = (highest + ahead / 10).saturating_sub(behind * u64::from(ahead % 3 != 0));
                 let fresh = (seen.is_empty() || counter + WINDOW > highest) && !seen.contains(&counter);

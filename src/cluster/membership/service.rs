@@ -21,7 +21,7 @@ mod gossiper;
 mod types;
 mod worker;
 
-use types::{Own, Shared};
+use types::{Own, SharedMembership};
 use worker::Worker;
 
 pub use types::{MembershipConfig, MembershipError, MembershipStatus};
@@ -31,7 +31,7 @@ const STOP: Duration = Duration::from_secs(3);
 
 /// This node's part in the cluster's membership. Dropping it ends gossip abruptly, as a crash would.
 pub struct Membership {
-    shared: Arc<Shared>,
+    shared: Arc<SharedMembership>,
     members: watch::Receiver<Arc<Members>>,
     conflict: watch::Receiver<Option<Conflict>>,
     clocks: Arc<Clocks>,
@@ -55,7 +55,7 @@ impl Membership {
         let conflict = watch::Sender::new(None);
         let stop = watch::Sender::new(false);
         let gossip = gossiper::start(&config, config.me.incarnation, &[], own.to_keys(), &*transport).await?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedMembership {
             own: Mutex::new(own),
             changed: Notify::new(),
             revoked: watch::Sender::default(),

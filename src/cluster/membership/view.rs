@@ -49,7 +49,7 @@ pub struct ObservedNode {
 pub struct View {
     me: Me,
     gossip: SocketAddr,
-    known: HashMap<Start, Known>,
+    known: HashMap<Start, KnownMember>,
     /// The clocks of other nodes that are too far from this one's.
     far: BTreeMap<NodeId, ClockReading>,
     ignored: u64,
@@ -57,7 +57,7 @@ pub struct View {
 }
 
 #[derive(Debug)]
-struct Known {
+struct KnownMember {
     since: Duration,
     was_alive: bool,
     heartbeat: u64,
@@ -149,7 +149,7 @@ impl View {
     }
 
     fn record(&mut self, heard: &ObservedNode, now: Duration) {
-        let known = self.known.entry(heard.start.clone()).or_insert(Known {
+        let known = self.known.entry(heard.start.clone()).or_insert(KnownMember {
             since: now,
             was_alive: false,
             heartbeat: heard.heartbeat,

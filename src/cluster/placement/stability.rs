@@ -57,18 +57,18 @@ impl FromIterator<StableMember> for StableMembers {
 #[derive(Debug)]
 pub struct StableMembership {
     stable_after: Duration,
-    known: BTreeMap<NodeId, Known>,
+    known: BTreeMap<NodeId, TrackedMember>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct TrackedMember {
     region: Region,
     weight: u16,
-    state: State,
+    state: Presence,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum State {
+enum Presence {
     Alive,
     /// Counts for placement until `until`.
     Dead {
@@ -81,9 +81,9 @@ enum State {
     },
 }
 
-impl Known {
+impl TrackedMember {
     fn counts(&self) -> bool {
-        !matches!(self.state, State::Gone { .. })
+        !matches!(self.state, Presence::Gone { .. })
     }
 }
 
@@ -100,17 +100,17 @@ impl StableMembership {
         for (id, guarded) in self.due(uptime) {
             if let Some(known) = self.known.get_mut(&id) {
                 known.state = match known.state {
-                    State::Dead { until, .. } if guarded => {
-                        State::Dead { until: until + self.stable_after * (GUARDED - 1), guarded }
+                    Presence::Dead { until, .. } if guarded => {
+                        Presence::Dead { until: until + self.stable_after * (GUARDED - 1), guarded }
                     }
-                    _ => State::Gone { since: uptime },
+                    _ => Presence::Gone { since: uptime },
                 };
             }
         }
         // If this was not called for long, the guard's time may be over as well.
         for known in self.known.values_mut() {
-            if matches!(known.state, State::Dead { until, guarded: true } if until <= uptime) {
-                known.state = State::Gone { since: uptime };
+            if matches!(known.state, Presence::Dead { until, guarded: true } if until <= uptime) {
+                known.state = Presence::Gone { since: uptime };
             }
         }
         let counting = self.known.iter().filter(|(_, known)| known.counts());
@@ -120,7 +120,7 @@ impl StableMembership {
     }
 
     fn record(&mut self, uptime: Duration, members: &Members) {
-        let dead = State::Dead { until: uptime + self.stable_after, guarded: false };
+        let dead = Presence::Dead { until: uptime + self.stable_after, guarded: false };
         for member in &members.0 {
             // An edge node holds nothing.
             if member.leaving || member.weight == 0 {
@@ -128,16 +128,16 @@ impl StableMembership {
                 continue;
             }
             let state = match self.known.get(&member.id).map(|known| known.state) {
-                _ if member.alive => State::Alive,
-                None | Some(State::Alive) => dead,
+                _ if member.alive => Presence::Alive,
+                None | Some(Presence::Alive) => dead,
                 Some(state) => state,
             };
-            let known = Known { region: member.region.clone(), weight: member.weight, state };
+            let known = TrackedMember { region: member.region.clone(), weight: member.weight, state };
             self.known.insert(member.id.clone(), known);
         }
         self.known.retain(|id, known| {
             let listed = members.get(id).is_some();
-            if !listed && known.state == State::Alive {
+            if !listed && known.state == Presence::Alive {
                 known.state = dead;
             }
             listed || known.counts() || self.stable_after > Self::removed_for(uptime, known)
@@ -146,10 +146,10 @@ impl StableMembership {
 
     /// The members due for removal, and whether the guard keeps them.
     fn due(&self, uptime: Duration) -> Vec<(NodeId, bool)> {
-        let due = |known: &Known| matches!(known.state, State::Dead { until, .. } if until <= uptime);
+        let due = |known: &TrackedMember| matches!(known.state, Presence::Dead { until, .. } if until <= uptime);
         let due = self.known.iter().filter(|(_, known)| due(known));
         due.map(|(id, known)| {
-            let fresh = matches!(known.state, State::Dead { guarded: false, .. });
+            let fresh = matches!(known.state, Presence::Dead { guarded: false, .. });
             (id.clone(), fresh && self.too_many_dead(uptime, &known.region))
         })
         .collect()
@@ -161,16 +161,16 @@ impl StableMembership {
             // A member removed longer ago no longer belongs to the region.
             if known.counts() || self.stable_after > Self::removed_for(uptime, known) {
                 all += 1;
-                dead += usize::from(known.state != State::Alive);
+                dead += usize::from(known.state != Presence::Alive);
             }
         }
         dead * 3 > all
     }
 
     /// How long ago the member was removed from placement.
-    fn removed_for(uptime: Duration, known: &Known) -> Duration {
+    fn removed_for(uptime: Duration, known: &TrackedMember) -> Duration {
         match known.state {
-            State::Gone { since } => uptime.saturating_sub(since),
+            Presence::Gone { since } => uptime.saturating_sub(since),
             _ => Duration::ZERO,
         }
     }

@@ -56,7 +56,7 @@ fn name(node: &NodeId) -> String {
 }
 
 fn verify() -> Verify {
-    Arc::new(|certificate, node| if names(certificate, node) { Identity::Proven } else { Identity::Unproven })
+    Arc::new(|certificate, node| if names(certificate, node) { IdentityProof::Proven } else { IdentityProof::Unproven })
 }
 
 fn names(certificate: &CertificateDer<'_>, node: &NodeId) -> bool {

@@ -18,7 +18,7 @@ use crate::cluster::key_dir::{CA, CERT, CRL, GOSSIP_KEYS, KEY};
 use crate::cluster::{KeyDir, KeyDirError, NodeId, PeerVerifier, peer_verifier};
 use crate::config::Settings;
 use crate::faults::IGNORE_CHANGED_FILES;
-use crate::link::{Identity, Links, Security};
+use crate::link::{IdentityProof, Links, Security};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// How often the files are looked at.
@@ -102,9 +102,9 @@ pub(super) fn security(files: &KeyDir, clock: Arc<dyn Clock>) -> Security {
         client: files.client.clone(),
         name: peer_verifier::node_name,
         verify: Arc::new(move |certificate, id| match verifier.verify(certificate, id, clock.now()) {
-            Ok(()) => Identity::Proven,
-            Err(rustls::Error::InvalidCertificate(CertificateError::Revoked)) => Identity::Revoked,
-            Err(_) => Identity::Unproven,
+            Ok(()) => IdentityProof::Proven,
+            Err(rustls::Error::InvalidCertificate(CertificateError::Revoked)) => IdentityProof::Revoked,
+            Err(_) => IdentityProof::Unproven,
         }),
     }
 }

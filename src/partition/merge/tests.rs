@@ -170,7 +170,7 @@ fn a_record_that_has_waited_too_long_is_expired_even_if_ages_overflow() {
 
 #[test]
 fn a_record_from_before_a_pause_of_its_virtual_machine_is_expired_although_it_seems_young() {
-    // The ages of records stood still; the wall clock was set after the pause. A stamp may be a quarter older than a peer.
+    // The ages of records did not advance; the wall clock was set after the pause. A stamp may be a quarter older than a peer.
     let longest = u64::from(TTL) * 1_250 + 60_000;
     for (paused, expired) in [(longest, 0), (longest + 1, 1), (86_400_000, 1)] {
         let mut woken = Node::new(PartitionCount::new(1), 5, WALL);

@@ -32,7 +32,7 @@ pub struct Arguments {
 
 pub struct Owner;
 
-pub struct State {
+pub struct OwnerState {
     pub(super) common: Arc<Common>,
     pub(super) outbox: Arc<Outbox>,
     status: Arc<Status>,
@@ -50,10 +50,10 @@ pub struct State {
 
 impl Actor for Owner {
     type Msg = Message;
-    type State = State;
+    type State = OwnerState;
     type Arguments = Arguments;
 
-    async fn pre_start(&self, _: ActorRef<Message>, arguments: Arguments) -> Result<State, ActorProcessingErr> {
+    async fn pre_start(&self, _: ActorRef<Message>, arguments: Arguments) -> Result<OwnerState, ActorProcessingErr> {
         let Arguments { common, outbox, status, seed } = arguments;
         let peer_ttl = common.emergency.peer_ttl(common.clock.uptime());
         let mut partitions = Partitions::new(common.hash, common.partitions, peer_ttl, &common.quota);
@@ -66,7 +66,7 @@ impl Actor for Owner {
             partitions.v6.keep_in_region();
         }
         let sweep = Sweep::new(common.clock.uptime());
-        Ok(State {
+        Ok(OwnerState {
             common,
             outbox,
             status,
@@ -84,7 +84,7 @@ impl Actor for Owner {
         &self,
         _: ActorRef<Message>,
         message: Message,
-        state: &mut State,
+        state: &mut OwnerState,
     ) -> Result<(), ActorProcessingErr> {
         let weight = message.weight();
         let now = state.common.clock.now();
@@ -108,7 +108,7 @@ impl Actor for Owner {
     }
 }
 
-impl State {
+impl OwnerState {
     /// Sends what has changed to replicas. Replies that wait for a replica leave once it has acknowledged.
     pub(super) fn flush(&mut self, now: Now, mut pending: PendingAcks) {
         if let Some(replication) = &self.common.replication {

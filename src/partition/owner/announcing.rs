@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use super::actor::State;
+use super::actor::OwnerState;
 use super::common::Common;
 use super::partitions::Partitions;
 use super::pending_acks::{PendingAcks, ReplyContext};
@@ -38,7 +38,7 @@ struct Moment {
     random: u64,
 }
 
-impl State {
+impl OwnerState {
     /// Applies the announces of a batch and replies to them.
     pub(super) fn answer(&mut self, batch: AnnounceBatch, now: Now) {
         if now.uptime > batch.until {
@@ -131,7 +131,7 @@ impl State {
         }
     }
 
-    /// [`State::apply`], with a span if the announce is traced.
+    /// [`OwnerState::apply`], with a span if the announce is traced.
     fn apply_traced(&mut self, request: &mut AnnounceRequest, now: Now, random: u64, peers: &mut Vec<u8>) -> Applied {
         if let Some(trace) = &mut request.trace {
             trace.steps().step_if(span::QUEUE, QUEUE_SPAN);

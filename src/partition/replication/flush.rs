@@ -30,12 +30,12 @@ pub struct Replication {
 }
 
 /// The batches of one flush for the nodes of this region, by node.
-struct Outgoing<'a> {
+struct OutgoingDeltas<'a> {
     routes: &'a Routes,
     batches: Vec<Vec<RecordBatch>>,
 }
 
-impl Outgoing<'_> {
+impl OutgoingDeltas<'_> {
     fn batch(&mut self, node: NodeIndex) -> &mut RecordBatch {
         let batches = &mut self.batches[node.index()];
         if batches.last().is_none_or(|batch| batch.bytes().len() >= BATCH_BYTES) {
@@ -97,7 +97,7 @@ impl Replication {
             return;
         }
         let batches = routes.table.indexes().map(|_| Vec::new()).collect();
-        let mut out = Outgoing { routes: &routes, batches };
+        let mut out = OutgoingDeltas { routes: &routes, batches };
         self.sort(&mut changes.v4, &mut out, cross_region, now);
         self.sort(&mut changes.v6, &mut out, cross_region, now);
         self.sort_causes(&mut changes.causes, &mut out, cross_region);
@@ -134,7 +134,7 @@ impl Replication {
     fn sort<F: AddressFamily>(
         &self,
         changes: &mut Vec<Change<F>>,
-        out: &mut Outgoing<'_>,
+        out: &mut OutgoingDeltas<'_>,
         cross_region: &mut CrossRegion,
         now: Now,
     ) {
@@ -164,7 +164,7 @@ impl Replication {
     }
 
     /// Notes the spans of traced changes on one of the batches that carry them.
-    fn sort_causes(&self, causes: &mut Vec<Cause>, out: &mut Outgoing<'_>, cross_region: &mut CrossRegion) {
+    fn sort_causes(&self, causes: &mut Vec<Cause>, out: &mut OutgoingDeltas<'_>, cross_region: &mut CrossRegion) {
         let routes = out.routes;
         for Cause { hash, context, forwarded } in causes.drain(..) {
             let partition = self.partitions.partition(hash);
@@ -271,7 +271,7 @@ mod tests {
             Change { hash: number.into(), info_hash, record, forwarded: true }
         };
         let mut changes: Vec<Change<V4>> = (1 << 24..(1 << 24) + 100_000).map(change).collect();
-        let mut out = Outgoing { routes: &routes, batches: routes.table.indexes().map(|_| Vec::new()).collect() };
+        let mut out = OutgoingDeltas { routes: &routes, batches: routes.table.indexes().map(|_| Vec::new()).collect() };
         replication.sort(&mut changes, &mut out, &mut CrossRegion::default(), Now::default());
 
         let replica = &out.batches[routes.table.index_of(&"eu-2".into()).unwrap().index()];

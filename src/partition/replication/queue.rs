@@ -35,11 +35,11 @@ pub struct DeltaQueue {
     link: Arc<Link>,
     clock: Arc<dyn Clock>,
     traces: Traces,
-    state: Mutex<State>,
+    state: Mutex<QueueState>,
 }
 
 #[derive(Default)]
-struct State {
+struct QueueState {
     /// Batches that a reply to a client waits for: sent first, so that they do not queue behind the hints for a node that
     /// has come back.
     urgent: VecDeque<Batch>,
@@ -73,7 +73,7 @@ pub struct QueueStatus {
     pub resent: u64,
 }
 
-impl State {
+impl QueueState {
     fn pop(&mut self) -> Option<Batch> {
         self.urgent.pop_front().or_else(|| self.waiting.pop_front())
     }
@@ -192,7 +192,7 @@ impl DeltaQueue {
         let mut released: Vec<PendingAck> = Vec::new();
         {
             let mut state = self.state.lock();
-            let State { urgent, waiting, .. } = &mut *state;
+            let QueueState { urgent, waiting, .. } = &mut *state;
             released.extend(urgent.iter_mut().filter_map(|batch| batch.ack.take()));
             waiting.append(urgent);
         }

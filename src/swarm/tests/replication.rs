@@ -123,7 +123,7 @@ fn everything_but_a_plain_renewal_is_replicated_at_once() {
 }
 
 #[test]
-fn partial_seeds_say_so_with_every_announce_and_are_told_once_per_quarter() {
+fn partial_seeds_say_so_with_every_announce_and_are_replicated_once_per_quarter() {
     let mut tracker = Tracker::<V6>::new();
     let mut replicated = 0;
     for _ in 0..100 {
@@ -134,7 +134,7 @@ fn partial_seeds_say_so_with_every_announce_and_are_told_once_per_quarter() {
 }
 
 #[test]
-fn peers_that_started_together_are_not_told_together() {
+fn peers_that_started_together_are_not_replicated_together() {
     let mut tracker = Tracker::<V4>::new();
     (0..1_000).for_each(|number| _ = tracker.replicated(number, Event::Started, false));
     let mut most = 0;

@@ -99,7 +99,7 @@ fn trap_24_stopped_and_started_keep_their_order() {
 }
 
 #[test]
-fn trap_25_seeders_and_partial_seeds_are_told_of_leechers_only() {
+fn trap_25_seeders_and_partial_seeds_get_leechers_only() {
     for (leechers, uploaders) in [(1, 1), (1, 2), (5, 20), (0, 40), (3, 300)] {
         let mut tracker = Tracker::<V4>::new();
         let wanted: Vec<_> = (0..leechers).map(key::<V4>).collect();

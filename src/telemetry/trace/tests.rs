@@ -157,7 +157,7 @@ fn a_probe_has_its_way_and_others_are_left_to_chance() {
 }
 
 #[test]
-fn slow_and_failed_announces_are_told_afterwards_but_not_too_many() {
+fn slow_and_failed_announces_are_traced_afterwards_but_not_too_many() {
     let (traces, queue) = traces(0.0);
     let millis = Duration::from_millis;
     assert!(traces.is_slow(millis(100), millis(350)) && !traces.is_slow(millis(100), millis(349)));

@@ -58,7 +58,7 @@ pub struct MembershipStatus {
 }
 
 /// State shared by the membership task and its handle.
-pub(super) struct Shared {
+pub(super) struct SharedMembership {
     pub(super) own: Mutex<Own>,
     /// Wakes the task when `own` has changed.
     pub(super) changed: Notify,

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::gossiper::{Gossip, observations, start};
-use super::types::{MembershipConfig, MembershipError, Shared};
+use super::types::{MembershipConfig, MembershipError, SharedMembership};
 use crate::clock::Clock;
 use crate::cluster::membership::conflict::Conflict;
 use crate::cluster::membership::events::diff;
@@ -36,7 +36,7 @@ pub(super) struct Worker {
     config: MembershipConfig,
     transport: Arc<dyn Transport>,
     clock: Arc<dyn Clock>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedMembership>,
     members: watch::Sender<Arc<Members>>,
     conflict: watch::Sender<Option<Conflict>>,
     view: View,
@@ -54,7 +54,7 @@ impl Worker {
         config: MembershipConfig,
         transport: Arc<dyn Transport>,
         clock: Arc<dyn Clock>,
-        shared: Arc<Shared>,
+        shared: Arc<SharedMembership>,
         members: watch::Sender<Arc<Members>>,
         conflict: watch::Sender<Option<Conflict>>,
     ) -> Self {

@@ -29,8 +29,8 @@ fn members(states: &[Is]) -> Members {
 impl StableMembership {
     /// The uptime when the next dead member is due to be removed, unless the guard keeps it.
     fn next_removal(&self) -> Option<Duration> {
-        let due = |known: &Known| match known.state {
-            State::Dead { until, .. } => Some(until),
+        let due = |known: &TrackedMember| match known.state {
+            Presence::Dead { until, .. } => Some(until),
             _ => None,
         };
         self.known.values().filter_map(due).min()

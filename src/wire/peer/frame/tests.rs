@@ -62,7 +62,7 @@ fn pings_and_requests_have_their_golden_bytes() {
 
 /// A node that does not know traces reads the same request: it ignores the flag and what follows the MessagePack.
 #[test]
-fn traces_follow_a_request_and_whoever_does_not_know_them_does_not_mind() {
+fn traces_follow_a_request_and_readers_that_do_not_know_them_ignore_them() {
     let contexts: Vec<_> = [b"0123456789abcdef01234567\x01", b"fedcba987654321076543210\x01"]
         .into_iter()
         .map(|bytes| TraceContext::from_bytes(bytes).unwrap())
