@@ -9,6 +9,7 @@ mod files;
 pub mod frontends;
 mod huge_pages;
 mod memory;
+mod operations;
 mod owner_restarts;
 mod patience;
 mod scrape_files;
@@ -21,7 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ractor::ActorRef;
-use tokio::sync::Notify;
 
 pub use self::cluster::{Cluster, ClusterError, ClusterParts, Identity, MemberSource};
 pub use self::core::Core;
@@ -35,6 +35,7 @@ pub use crate::ops::Addrs;
 use self::background::Background;
 use self::core::OWNER_TICK;
 use self::files::{Files, Reloaded};
+use self::operations::ReportedParts;
 use self::owner_restarts::OwnerRestarts;
 use self::patience::Patience;
 use self::sockets::Sockets;
@@ -127,28 +128,15 @@ impl Node {
         tracing::debug!(event = "frontends_serving", "frontends serving");
 
         // ---- Operations ----
-        let context = Arc::new(ops::Context {
-            settings,
-            addrs,
-            threads: threads.len(),
-            router: core.router.clone(),
-            udp: frontends.udp.clone(),
-            http: frontends.http.clone(),
-            outboxes: threads.outboxes().cloned().collect(),
-            udp_receive_bytes: threads.udp_receive_bytes(),
-            event_loops: threads.event_loops().chain([&background.control]).cloned().collect(),
-            answers: core.common.answers.clone(),
-            load: ops::LoadMeter::default(),
-            snapshots: snapshots.as_ref().map(Snapshots::status).cloned(),
-            cluster: cluster.as_ref().map(Cluster::view),
-            replication: core.common.replication.clone(),
-            lists,
-            certificate,
-            site: parking_lot::Mutex::default(),
-            leave: Arc::new(Notify::new()),
-            clock: core.common.clock.clone(),
-        });
-        start_reports(&context, cluster.as_ref());
+        let parts = ReportedParts {
+            core: &core,
+            frontends: &frontends,
+            threads: &threads,
+            background: &background,
+            snapshots: snapshots.as_ref(),
+            cluster: cluster.as_ref(),
+        };
+        let context = parts.start_reporting(settings, addrs, lists, certificate);
         let ops = ops_listener.map(|listener| ops::Server::start(listener, context.clone(), token)).transpose()?;
         tracing::debug!(event = "ops_started", addr = ?context.addrs.ops, "operations started");
 
@@ -300,18 +288,6 @@ async fn join_cluster(
     cluster.wait_until_joined().await?;
     tracing::debug!(event = "cluster_built", "cluster part started");
     Ok(cluster)
-}
-
-/// Measures the load of the node, and reports it to the other nodes and to the public, if they may ask for it.
-fn start_reports(context: &Arc<ops::Context>, cluster: Option<&Cluster>) {
-    tokio::spawn(ops::measure(Arc::downgrade(context)));
-    if context.settings.announce.statistics {
-        // Set here only.
-        let _ = context.http.statistics.set(Box::new(ops::statistics(context)));
-    }
-    if let Some(cluster) = cluster {
-        cluster.set_reports(Box::new(ops::Reports::new(context)));
-    }
 }
 
 /// `None` without a data directory.
