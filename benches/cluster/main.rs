@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
+use tidings::testkit::binary::binary;
 use tidings::testkit::http;
 use tidings::testkit::pinned::{LOAD_CORE, Pinned, SERVER_CORE};
 
@@ -25,7 +26,7 @@ const READY: Duration = Duration::from_secs(60);
 
 fn main() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let bench = Bench { binary: PathBuf::from(env!("CARGO_BIN_EXE_tidings")), dir: dir.path().to_owned() };
+    let bench = Bench { binary: binary(), dir: dir.path().to_owned() };
     bench.make_keys()?;
     bench.routing()?;
     bench.replication()?;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
+use tidings::testkit::binary::binary;
 
 use crate::args::{Args, Part};
 use crate::subject::Subject;
@@ -16,7 +17,7 @@ pub struct Tools {
     peers: Vec<PathBuf>,
     /// Where configurations, scripts and logs go.
     pub work: PathBuf,
-    /// The tracker of this package, built with the profile of the bench.
+    /// `TEST_BINARY`, or the tracker of this package, built with the profile of the bench.
     pub tidings: PathBuf,
     /// Another build of it.
     pub reference: Option<PathBuf>,
@@ -36,13 +37,8 @@ impl Tools {
         }
         let work = root.join("run");
         std::fs::create_dir_all(&work).with_context(|| format!("cannot make {}", work.display()))?;
-        let tools = Self {
-            peers,
-            work,
-            tidings: PathBuf::from(env!("CARGO_BIN_EXE_tidings")),
-            reference: args.reference.clone(),
-            bench: std::env::current_exe()?,
-        };
+        let tools =
+            Self { peers, work, tidings: binary(), reference: args.reference.clone(), bench: std::env::current_exe()? };
 
         let aquatic = args.subjects().any(|subject| matches!(subject, Subject::Aquatic | Subject::AquaticWildcard));
         if args.wants(Part::Udp) {
