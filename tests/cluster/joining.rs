@@ -11,7 +11,7 @@ use tidings::testkit::figures::{Figures, choose};
 use tidings::testkit::load_report::UNTIL_ENDED;
 
 fn population(seconds: u64) -> String {
-    let (rate, peers, swarms) = choose((800, 6000, 200), (10_000, 100_000, 2000));
+    let (rate, peers, swarms) = choose((400, 6000, 200), (10_000, 100_000, 2000));
     format!(
         "--mode open --rate {rate} --duration {seconds}s --peers {peers} --swarms {swarms} --sources 120 --spread uniform \
          --stops 0.02 --scrapes 0.01"

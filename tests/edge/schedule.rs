@@ -189,6 +189,8 @@ fn a_tracker_that_comes_and_goes_changes_few_routes() {
     }
     let _turn = turn();
     let mut sites = Sites::start_with(SHIPPED_TIMEOUT);
+    // A site that is chosen only as a last resort has no route to change.
+    sites.wait_preferred();
     sites.wait_chosen(SERVICE, 1);
     let changes = |site: &Site| {
         let metrics = site.enter(|| http::get("127.0.0.1:7081".parse().unwrap(), "/metrics").text());
