@@ -27,7 +27,7 @@ const BOUND: u64 = MAX_SKEW.as_millis() as u64;
 
 /// What an authentic datagram says about its sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sealed {
+pub struct SealHeader {
     /// Random, one for each start of a node.
     pub session: u64,
     /// Greater for later datagrams.
@@ -104,7 +104,7 @@ impl Clocks {
     }
 
     /// Measures the clock of an authentic datagram's sender. Logs it when it gets far off.
-    pub(crate) fn measure(&self, sealed: &Sealed, now: Now) {
+    pub(crate) fn measure(&self, sealed: &SealHeader, now: Now) {
         let millis = difference(sealed.wall, now.wall_millis);
         let mut known = self.known.lock();
         if let Some(known) = known.get_mut(&sealed.node) {
@@ -137,7 +137,7 @@ impl Clocks {
 }
 
 impl KnownClock {
-    fn new(sealed: &Sealed, millis: i64, uptime: Duration) -> Self {
+    fn new(sealed: &SealHeader, millis: i64, uptime: Duration) -> Self {
         Self {
             session: sealed.session,
             counter: sealed.counter,
@@ -150,7 +150,7 @@ impl KnownClock {
         }
     }
 
-    fn measure(&mut self, sealed: &Sealed, millis: i64, uptime: Duration) {
+    fn measure(&mut self, sealed: &SealHeader, millis: i64, uptime: Duration) {
         let warned = self.warned;
         if sealed.session != self.session {
             // One that is far off may be a replay; one that is near has passed the replay check.

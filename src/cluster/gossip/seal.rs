@@ -22,7 +22,7 @@ use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 use parking_lot::Mutex;
 
 use crate::clock::{Clock, MAX_SKEW};
-use crate::cluster::gossip::clocks::{Clocks, Sealed};
+use crate::cluster::gossip::clocks::{Clocks, SealHeader};
 use crate::cluster::gossip::keyring::{Key, KeyRing};
 use crate::cluster::gossip::replay::{MAX_SENDERS, Refused, Senders};
 use crate::cluster::membership::member::NodeId;
@@ -234,7 +234,7 @@ impl Seal {
             self.clocks.measure(&sealed, now);
             return Err(OpenError::TooOld { difference_secs: difference / 1000, empty: payload.is_empty() });
         }
-        let Sealed { session, counter, wall, .. } = sealed;
+        let SealHeader { session, counter, wall, .. } = sealed;
         match self.senders.lock().take(session, counter, wall, now.wall_millis.saturating_sub(allowed)) {
             Ok(()) => {}
             Err(Refused::Replayed) => return Err(OpenError::Replayed),
@@ -270,7 +270,7 @@ impl Seal {
 }
 
 /// The header of an opened datagram, and its length; `None` if it is cut short.
-fn header(plain: &[u8]) -> Option<(Sealed, usize)> {
+fn header(plain: &[u8]) -> Option<(SealHeader, usize)> {
     let number = |at: usize| Some(u64::from_be_bytes(*plain.get(at..)?.first_chunk()?));
     let length = HEADER + usize::from(*plain.get(HEADER - 1)?);
     let id = std::str::from_utf8(plain.get(HEADER..length)?).ok()?;
@@ -280,7 +280,7 @@ fn header(plain: &[u8]) -> Option<(Sealed, usize)> {
     }
     let established = *plain.get(HEADER - 2)? != 0;
     let sealed =
-        Sealed { session: number(0)?, counter: number(8)?, wall: number(16)?, node: NodeId::from(id), established };
+        SealHeader { session: number(0)?, counter: number(8)?, wall: number(16)?, node: NodeId::from(id), established };
     Some((sealed, length))
 }
 

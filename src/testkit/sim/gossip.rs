@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::{Clock, MAX_SKEW, Now};
-use crate::cluster::gossip::clocks::{Clocks, Sealed};
+use crate::cluster::gossip::clocks::{Clocks, SealHeader};
 use crate::cluster::membership::advertised::Advertised;
 use crate::cluster::membership::pause_guard::PauseGuard;
 use crate::cluster::membership::view::{ObservedNode, Start, View};
@@ -154,7 +154,7 @@ fn measure(clocks: &Clocks, rumours: &Rumours, now: Now) -> bool {
     let Some((start, GossipState { heartbeat, wall, advertised })) = rumours.last() else { return false };
     let (node, established) = (advertised.me.id.clone(), !advertised.held.is_empty());
     let (session, counter, wall) = (start.generation, *heartbeat, *wall);
-    clocks.measure(&Sealed { session, counter, wall, node, established }, now);
+    clocks.measure(&SealHeader { session, counter, wall, node, established }, now);
     u128::from(wall.abs_diff(now.wall_millis)) <= MAX_SKEW.as_millis() || faults::ADMIT_WRONG_CLOCKS.is_on()
 }
 

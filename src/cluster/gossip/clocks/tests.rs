@@ -7,9 +7,9 @@ fn now(seconds: u64) -> Now {
 }
 
 /// A datagram of "b", whose clock is `ahead` seconds ahead, sealed at this uptime of ours.
-fn sealed(session: u64, counter: u64, ahead: i64, at: u64) -> Sealed {
+fn sealed(session: u64, counter: u64, ahead: i64, at: u64) -> SealHeader {
     let wall = now(at).wall_millis.saturating_add_signed(ahead * 1000);
-    Sealed { session, counter, wall, node: "b".into(), established: false }
+    SealHeader { session, counter, wall, node: "b".into(), established: false }
 }
 
 fn seconds(clocks: &Clocks, at: u64) -> Option<i64> {
@@ -55,7 +55,7 @@ fn repeated_datagrams_do_not_make_a_clock_wrong() {
 #[test]
 fn what_is_remembered_is_bounded() {
     let clocks = Clocks::default();
-    let node = |at: usize| Sealed { node: format!("n{at}").as_str().into(), ..sealed(at as u64, 0, 0, 0) };
+    let node = |at: usize| SealHeader { node: format!("n{at}").as_str().into(), ..sealed(at as u64, 0, 0, 0) };
     (0..MAX_NODES + 9).for_each(|at| clocks.measure(&node(at), now(0)));
     assert_eq!(clocks.readings(Duration::ZERO).len(), MAX_NODES);
     clocks.measure(&node(MAX_NODES + 1), now(61));

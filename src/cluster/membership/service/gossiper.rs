@@ -23,7 +23,7 @@ const DEAD_NODE_GRACE: Duration = Duration::from_secs(15 * 60);
 const DELETED_KEY_GRACE: Duration = DEAD_NODE_GRACE;
 
 /// One start of gossip.
-pub(super) struct Gossip {
+pub(super) struct Gossiper {
     pub(super) handle: ChitchatHandle,
     /// The version of this node's own state after the last write.
     written: Version,
@@ -37,7 +37,7 @@ pub(super) async fn start(
     more_seeds: &[SocketAddr],
     own: Vec<(String, String)>,
     transport: &dyn Transport,
-) -> Result<Gossip, MembershipError> {
+) -> Result<Gossiper, MembershipError> {
     let chitchat = ChitchatConfig {
         chitchat_id: ChitchatId::new(config.me.id.as_str(), generation, config.advertise),
         cluster_id: config.cluster.clone(),
@@ -63,10 +63,10 @@ pub(super) async fn start(
     let written = own.len() as Version;
     let started = chitchat::spawn_chitchat(chitchat, own, transport);
     let handle = timeout(START, started).await.map_err(|_| MembershipError::Seeds)?.map_err(MembershipError::Gossip)?;
-    Ok(Gossip { handle, written })
+    Ok(Gossiper { handle, written })
 }
 
-impl Gossip {
+impl Gossiper {
     /// Writes what this node advertises, unless another node has changed its state: then returns false. chitchat applies
     /// whatever others send of it, such as a version after which the next write would panic.
     pub(super) fn write(&mut self, chitchat: &mut Chitchat, own: Vec<(String, String)>) -> bool {

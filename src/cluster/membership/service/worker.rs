@@ -10,7 +10,7 @@ use chitchat::transport::Transport;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use super::gossiper::{Gossip, observations, start};
+use super::gossiper::{Gossiper, observations, start};
 use super::types::{MembershipConfig, MembershipError, SharedMembership};
 use crate::clock::Clock;
 use crate::cluster::membership::conflict::Conflict;
@@ -65,7 +65,7 @@ impl Worker {
     }
 
     /// Runs until `stop` turns true.
-    pub(super) async fn run(mut self, mut gossip: Gossip, mut stop: watch::Receiver<bool>) {
+    pub(super) async fn run(mut self, mut gossip: Gossiper, mut stop: watch::Receiver<bool>) {
         while self.watch(&mut gossip, &mut stop).await {
             // If it still runs, its socket is in the way.
             gossip.handle.abort();
@@ -79,7 +79,7 @@ impl Worker {
     }
 
     /// Keeps the members up to date. Returns true when gossip has to be restarted, and false when `stop` turns true.
-    async fn watch(&mut self, gossip: &mut Gossip, stop: &mut watch::Receiver<bool>) -> bool {
+    async fn watch(&mut self, gossip: &mut Gossiper, stop: &mut watch::Receiver<bool>) -> bool {
         let mut live = gossip.handle.chitchat().lock().await.live_nodes_watcher();
         let mut ticks = interval(period(&self.config));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -125,7 +125,7 @@ impl Worker {
     }
 
     /// Passes on what this node advertises, and updates the members. Returns false if another node has changed the former.
-    async fn refresh(&mut self, gossip: &mut Gossip) -> bool {
+    async fn refresh(&mut self, gossip: &mut Gossiper) -> bool {
         let now = self.started.elapsed();
         if let Some(late) = self.guard.wake(now) {
             tracing::warn!(
@@ -193,7 +193,7 @@ impl Worker {
     }
 
     /// Restarts gossip, retrying until it succeeds. Meanwhile announces continue between the last known members.
-    async fn restart(&mut self) -> Gossip {
+    async fn restart(&mut self) -> Gossiper {
         loop {
             let now = self.started.elapsed();
             self.restarts.retain(|at| now - *at < RESTARTS_WITHIN);
@@ -214,7 +214,7 @@ impl Worker {
         }
     }
 
-    async fn start(&mut self) -> Result<Gossip, MembershipError> {
+    async fn start(&mut self) -> Result<Gossiper, MembershipError> {
         // Other nodes ignore a start whose generation is not newer. The incarnation stays the same.
         self.generation = (self.generation + 1).max(self.clock.now().wall_millis);
         let own = self.shared.own.lock().to_keys();

@@ -1,6 +1,6 @@
 use super::*;
 use crate::clock::Now;
-use crate::cluster::gossip::clocks::Sealed;
+use crate::cluster::gossip::clocks::SealHeader;
 use crate::partition::manager::testing::{View, links, member, newcomer, until};
 
 const fn secs(seconds: u64) -> Duration {
@@ -20,7 +20,7 @@ async fn a_node_that_gossip_has_forgotten_stays_while_its_link_works() {
     assert_eq!(["eu-2", "eu-3"].map(|id| alive(&view, id)), [Some(true); 2]);
 
     // Its clock is two minutes behind.
-    let sealed = Sealed { session: 1, counter: 1, wall: 1, node: "eu-2".into(), established: true };
+    let sealed = SealHeader { session: 1, counter: 1, wall: 1, node: "eu-2".into(), established: true };
     view.gossip.clocks.measure(&sealed, Now { uptime: secs(1001), wall_millis: 120_001 });
     view.refresh(secs(1001));
     assert_eq!(["eu-2", "eu-3"].map(|id| alive(&view, id)), [None, Some(true)], "a refused node does not stay");
