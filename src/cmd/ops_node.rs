@@ -50,7 +50,7 @@ impl OpsArgs {
                 return Err(Failure::Settings(anyhow!("--ops and --config both name the node: give one of them")));
             }
             let hint = "check that the node is running and that this is its ops.listen".to_owned();
-            let token_hint = "name the file with it with --token-file".to_owned();
+            let token_hint = "pass that file with --token-file".to_owned();
             return Ok(OpsNode { client: ApiClient::new(ops, named), address: ops.clone(), hint, token_hint });
         }
         let settings = config::load(self.config.as_deref(), std::env::vars_os(), &[])?;
@@ -59,7 +59,7 @@ impl OpsArgs {
         let (token, token_hint) = match (named, settings.ops_token_file().map(|file| Token::read(&file))) {
             (Some(token), _) | (None, Some(Ok(token))) => (Some(token), "it has another one".to_owned()),
             (None, Some(Err(error))) => (None, format!("{error}, or name a file with --token-file")),
-            (None, None) => (None, "name the file with it with --token-file".to_owned()),
+            (None, None) => (None, "pass that file with --token-file, or the node's settings with --config".to_owned()),
         };
         Ok(OpsNode { client: ApiClient::new(&address, token), address, hint, token_hint })
     }

@@ -22,7 +22,7 @@ pub(super) fn renew(dir: &Path, nodes: &[String], valid: Duration) -> Result<Str
     let lines: String = nodes.iter().map(|id| format!("  {}\n", dir.join(id).display())).collect();
     Ok(format!(
         "Created new certificates of {} nodes, valid for {} days:\n{lines}\
-         Copy node.pem and node.key of each directory to its node, which takes them up by itself. Its links stay up.\n\
+         Copy node.pem and node.key of each directory to its node, which loads them by itself. Its links stay up.\n\
          A node that was revoked needs all files of its directory.\n",
         nodes.len(),
         valid.as_secs_f64() / DAY.as_secs_f64()

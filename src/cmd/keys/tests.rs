@@ -283,7 +283,7 @@ fn certificates_expire_and_are_renewed() {
 
     let before = [key_dir::CERT, key_dir::KEY].map(|name| fs::read(path("b").join(name)).unwrap());
     let said = run(&["renew", &dir, "--node", "a", "--days", "30"]).unwrap();
-    assert!(said.contains("1 nodes, valid for 30 days") && said.contains("takes them up"), "{said}");
+    assert!(said.contains("1 nodes, valid for 30 days") && said.contains("loads them"), "{said}");
     assert_eq!([key_dir::CERT, key_dir::KEY].map(|name| fs::read(path("b").join(name)).unwrap()), before);
     let renewed = load(&path("a"), "a").unwrap();
     assert_eq!(days_left(&renewed), 30);
