@@ -7,7 +7,7 @@
 #
 # With `--profile observability` there are Prometheus, Alertmanager, Grafana and Jaeger as well, from upstream images.
 #
-# Variables, from the environment or .env: TRACKER_IMAGE, TRACKER_NAME (prefix of the names of containers and networks),
+# Variables, from the environment or .env: TIDINGS_IMAGE, TRACKER_NAME (prefix of the names of containers and networks),
 # TRACKER_NET (first half of all addresses), TRACKER_PORTS (first digits of all published ports) and TRACKER_OTLP (the
 # collector of traces; http://jaeger:4317 with the profile).
 
@@ -22,7 +22,7 @@ x-settings: &settings
   TIDINGS_CLUSTER__SEEDS: '["${TRACKER_NET:-10.83}.0.11:7071", "${TRACKER_NET:-10.83}.0.21:7071", "${TRACKER_NET:-10.83}.0.31:7071"]'
 
 x-node: &node
-  image: ${TRACKER_IMAGE:-tidings}
+  image: ${TIDINGS_IMAGE:-tidings}
   command: [serve, --config, /etc/tidings.toml]
   depends_on:
     keys:
@@ -59,7 +59,7 @@ services:
   # Creates the keys of nodes that have none yet, and exits. Only this container sees the keys of all nodes, and that of the
   # authority, which can create nodes. Each node has a volume of its own, as Compose 1 cannot mount a part of a volume.
   keys:
-    image: ${TRACKER_IMAGE:-tidings}
+    image: ${TIDINGS_IMAGE:-tidings}
     container_name: ${TRACKER_NAME:-tidings}-keys
     command: [keys, init, --if-missing, /all-keys, --node, eu-1, eu-2, us-1, us-2, ap-1, ap-2]
     network_mode: none
@@ -182,7 +182,7 @@ services:
   # Probes the nodes as a client would, whenever Prometheus scrapes it.
   prober:
     <<: *observer
-    image: ${TRACKER_IMAGE:-tidings}
+    image: ${TIDINGS_IMAGE:-tidings}
     container_name: ${TRACKER_NAME:-tidings}-prober
     command: [probe, --listen, "0.0.0.0:7080", --vantage, backbone]
     healthcheck: {disable: true}

@@ -6,8 +6,8 @@
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
-use tidings::cluster::{Member, Members, NodeId, Placement, Region, RoutingTable, StableMember, StableMembers};
-use tidings::swarm::{Partition, PartitionCount};
+use tidings_cluster::{Member, Members, NodeId, Placement, Region, RoutingTable, StableMember, StableMembers};
+use tidings_swarm::{Partition, PartitionCount};
 
 const REPLICAS: u8 = 2;
 const REGIONS: [&str; 3] = ["ap", "eu", "us"];

@@ -8,16 +8,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use tidings::clock::Now;
-use tidings::partition::Partitions;
-use tidings::partition::anti_entropy::chunk::{MAX_CHUNK, chunk};
-use tidings::partition::anti_entropy::digest::{DigestWalk, Window};
-use tidings::partition::anti_entropy::scan::ScanScope;
-use tidings::partition::merge::merge_chunk;
-use tidings::swarm::{
-    AddressFamily, Announce, Event, Hlc, HlcTime, InfoHash, KeyedHash, PartitionCount, PeerAddr, Quota, Second, Store,
-    V4,
-};
+use tidings_common::clock::Now;
+use tidings_node::partition::Partitions;
+use tidings_node::partition::anti_entropy::chunk::{MAX_CHUNK, chunk};
+use tidings_node::partition::anti_entropy::digest::{DigestWalk, Window};
+use tidings_node::partition::anti_entropy::scan::ScanScope;
+use tidings_node::partition::merge::merge_chunk;
+use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
+use tidings_swarm::{AddressFamily, Hlc, HlcTime, KeyedHash, PartitionCount, Quota, Second, Store, V4};
 
 const SWARMS: u32 = 1_000_000;
 const PEERS: u32 = 2_000_000;

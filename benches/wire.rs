@@ -3,10 +3,10 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use tidings::swarm::{Counts, Event, Family, InfoHash, PeerList};
-use tidings::wire::bencode;
-use tidings::wire::query::{AnnounceQuery, ScrapeQuery};
-use tidings::wire::udp::{self, ConnectionId, TransactionId};
+use tidings_protocol::bencode;
+use tidings_protocol::query::{AnnounceQuery, ScrapeQuery};
+use tidings_protocol::udp::{self, ConnectionId, TransactionId};
+use tidings_protocol::{Counts, Event, Family, InfoHash, PeerList};
 
 const COUNTS: Counts = Counts { seeders: 300, leechers: 20, partial_seeds: 1, completed: 4000 };
 const QUERY: &[u8] = b"info_hash=%124Vx%9A%BC%DE%F1%23Eg%89%AB%CD%EF%124Vx%9A&peer_id=-TR4060-0123456789ab&port=51413\

@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
-use tidings::testkit::binary::binary;
-use tidings::testkit::http;
-use tidings::testkit::pinned::{LOAD_CORE, Pinned, SERVER_CORE};
+use tidings_testkit::binary::binary;
+use tidings_testkit::http;
+use tidings_testkit::pinned::{LOAD_CORE, Pinned, SERVER_CORE};
 
 /// Rounds of the comparison.
 const ROUNDS: usize = 5;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
-use tidings::testkit::binary::binary;
+use tidings_testkit::binary::binary;
 
 use crate::args::{Args, Part};
 use crate::subject::Subject;

@@ -10,7 +10,7 @@ use crate::args::Args;
 use crate::install::Tools;
 use crate::servers::{BareReply, Server, Transport};
 use crate::subject::Subject;
-use tidings::testkit::pinned::{LOAD_CORE, Pinned};
+use tidings_testkit::pinned::{LOAD_CORE, Pinned};
 
 /// Swarms to fill in.
 pub const SWARMS: u32 = 1_000_000;

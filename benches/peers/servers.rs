@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::install::Tools;
 use crate::subject::Subject;
-use tidings::testkit::pinned::{Pinned, SERVER_CORE};
+use tidings_testkit::pinned::{Pinned, SERVER_CORE};
 
 /// How long a server may take until it answers.
 const START_LIMIT: Duration = Duration::from_secs(20);

@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use crate::install::Tools;
 use crate::report::Sample;
 use crate::servers::{self, Server};
-use tidings::testkit::pinned::{LOAD_CORE, Pinned};
+use tidings_testkit::pinned::{LOAD_CORE, Pinned};
 
 /// `announce_peers_wanted` of the default mix.
 pub const PEERS_WANTED: usize = 30;

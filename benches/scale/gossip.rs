@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chitchat::transport::ChannelTransport;
-use tidings::clock::{Clock, Now};
-use tidings::cluster::gossip::seal::MAX_PAYLOAD;
-use tidings::cluster::{
+use tidings_cluster::gossip::seal::MAX_PAYLOAD;
+use tidings_cluster::{
     Me, Members, Membership, MembershipConfig, PartitionSet, Placement, StableMember, StableMembers,
 };
-use tidings::swarm::PartitionCount;
+use tidings_common::clock::{Clock, Now};
+use tidings_swarm::PartitionCount;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -177,7 +177,7 @@ async fn measure(nodes: usize, partitions: u16) -> String {
 
     let leaving = name(nodes);
     cluster.nodes[nodes].as_ref().expect("it runs").membership.set_leaving();
-    let left = |member: &tidings::cluster::Member| member.id.as_str() == leaving && member.leaving;
+    let left = |member: &tidings_cluster::Member| member.id.as_str() == leaving && member.leaving;
     let leave = cluster.until(|members| members.0.iter().any(left)).await;
 
     // It dies silently, and then so do all nodes of a region. The seeds in the other regions are left.

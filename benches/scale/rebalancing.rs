@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings::partition::{MemberState, SharedStatus};
+use tidings_node::partition::{MemberState, SharedStatus};
 
-use tidings::testkit::sim::World;
-use tidings::testkit::sim::chaos::Chaos;
-use tidings::testkit::sim::plan::{Event, NodeSpec, Plan, Profile};
-use tidings::testkit::sim::run::hosts;
+use tidings_testkit::sim::World;
+use tidings_testkit::sim::chaos::Chaos;
+use tidings_testkit::sim::plan::{Event, NodeSpec, Plan, Profile};
+use tidings_testkit::sim::run::hosts;
 
 const REGIONS: usize = 3;
 const REPLICAS: u8 = 2;

@@ -26,9 +26,9 @@ use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
 use super::peer_verifier::{PeerVerifier, server_name, verify_node};
-use crate::clock::Clock;
-use crate::cluster::gossip::keyring::{KeyRing, KeyRingError};
-use crate::cluster::membership::member::NodeId;
+use crate::gossip::keyring::{KeyRing, KeyRingError};
+use crate::membership::member::NodeId;
+use tidings_common::clock::Clock;
 
 /// The certificate of the cluster's authority.
 pub const CA: &str = "ca.pem";

@@ -15,8 +15,8 @@ use rustls::{CertificateError, RootCertStore};
 use webpki::{CertRevocationList, EndEntityCert, OwnedCertRevocationList};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-use crate::clock::Now;
-use crate::cluster::membership::member::NodeId;
+use crate::membership::member::NodeId;
+use tidings_common::clock::Now;
 
 /// The most lists of revoked certificates that are kept: the newest ones, as each holds all that was revoked before it and has
 /// not expired.

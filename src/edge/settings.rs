@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::health::Rules;
 use super::plays::PlaySettings;
-use crate::client::TrackerUrl;
+use tidings_protocol::client::TrackerUrl;
 
 /// A file with all settings, each explained.
 pub const EXAMPLE: &str = include_str!("example.toml");

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::https::https_client;
-use crate::slo::RUNBOOK;
+use tidings_common::slo::RUNBOOK;
 
 /// Messages that wait to be sent. Further ones are only logged.
 const WAITING: usize = 64;
@@ -197,7 +197,7 @@ mod tests {
     fn every_message_leads_to_a_section() {
         for subject in [Subject::Site, Subject::Address, Subject::Records, Subject::Certificate, Subject::Play] {
             let (page, anchor) = subject.section().split_once('#').unwrap();
-            let text = std::fs::read_to_string(format!("{}/docs/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+            let text = std::fs::read_to_string(format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
             let headings =
                 text.lines().filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches(['#', ' ']));
             assert!(headings.into_iter().any(|line| line.to_lowercase().replace(' ', "-") == anchor), "{anchor}");

@@ -101,7 +101,7 @@ impl<K: Copy + Ord + Hash> Busiest<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::swarm::InfoHash;
+    use tidings_protocol::InfoHash;
 
     fn hash(number: usize) -> InfoHash {
         let mut info_hash = InfoHash([0; 20]);

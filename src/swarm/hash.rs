@@ -3,7 +3,8 @@
 
 use siphasher::sip::SipHasher13;
 
-use super::{InfoHash, SwarmKey};
+use super::SwarmKey;
+use tidings_protocol::InfoHash;
 
 /// SipHash-1-3 under a secret key. Nodes that share the key agree on every partition.
 #[derive(Clone, Copy)]

@@ -4,13 +4,13 @@ use std::hint::black_box;
 use std::ops::RangeInclusive;
 use std::slice;
 
-use super::Counts;
 use super::hash::KeyedHash;
 use super::hosts::SwarmHosts;
 use super::index::Index;
 use super::record::{AddressFamily, Record, Second};
 use super::selection::PeerSelection;
 use super::stamp::Role;
+use tidings_protocol::Counts;
 
 /// Records in one dense array, ordered by class: leechers, then uploaders (seeders and partial seeds), then tombstones.
 /// So a random choice within a class is a random window, and the lengths of the classes are the counts. A peer that

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::InfoHash;
+use tidings_protocol::InfoHash;
 
 /// A partition's number, from 0 to the cluster's [`PartitionCount`] less one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]

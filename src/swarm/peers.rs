@@ -8,9 +8,10 @@ use std::ops::RangeInclusive;
 use super::hash::KeyedHash;
 use super::many::{Many, push};
 use super::record::{AddressFamily, Record, Second};
+use super::scan_order;
 use super::selection::PeerSelection;
 use super::stamp::Role;
-use super::{Counts, scan_order};
+use tidings_protocol::Counts;
 
 /// Peers that fit into a swarm's slot, which then takes 64 bytes for IPv4: one cache line.
 const FEW: usize = 2;

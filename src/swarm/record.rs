@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::stamp::{HlcTime, Role, Stamp};
-use super::{Family, PeerAddr};
+use tidings_protocol::{Family, PeerAddr};
 
 /// An address family at compile time: a store holds one, so that its records are as small as they can be.
 pub trait AddressFamily: Copy + Debug + Send + Sync + 'static {

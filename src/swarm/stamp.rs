@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use crate::clock;
+/// Maximum wall-clock skew between two nodes.
+///
+/// Stamps further in the future are rejected, so that one wrong clock cannot win over all later writes. For the same reason,
+/// a node with a larger skew cannot join the cluster.
+pub const MAX_SKEW: Duration = Duration::from_secs(60);
 
 /// Bits of the stamp below the clock: the peer's state.
 const STATE_BITS: u32 = 6;
@@ -131,9 +135,6 @@ pub struct ClockAhead {
 }
 
 impl Hlc {
-    /// How far ahead of our wall clock another node's reading may be.
-    pub const MAX_AHEAD: Duration = clock::MAX_SKEW;
-
     /// A new reading, later than all before. `wall` is milliseconds since the Unix epoch; it may jump.
     pub fn tick(&mut self, wall: u64) -> HlcTime {
         self.last = HlcTime(self.last.0 + 1).max(HlcTime::from_millis(wall));
@@ -143,10 +144,10 @@ impl Hlc {
     /// Takes another node's reading into account, so that our next one is later.
     ///
     /// # Errors
-    /// [`ClockAhead`] when it is more than [`Hlc::MAX_AHEAD`] ahead of `wall`; the clock does not move then.
+    /// [`ClockAhead`] when it is more than [`MAX_SKEW`] ahead of `wall`; the clock does not move then.
     pub fn observe(&mut self, seen: HlcTime, wall: u64) -> Result<(), ClockAhead> {
         let ahead = Duration::from_millis(seen.millis().saturating_sub(wall));
-        if ahead > Self::MAX_AHEAD {
+        if ahead > MAX_SKEW {
             return Err(ClockAhead { ahead });
         }
         self.last = self.last.max(seen);

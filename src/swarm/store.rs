@@ -7,6 +7,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::PartitionCount;
 use super::hash::KeyedHash;
 use super::index::{Index, MAX_POSITIONS};
 use super::peers::Peers;
@@ -15,7 +16,7 @@ use super::record::{AddressFamily, Record, Second};
 use super::selection::PeerSelection;
 use super::slab::Slab;
 use super::stamp::{HlcTime, Role, Stamp};
-use super::{Announce, Counts, Event, InfoHash, PartitionCount};
+use tidings_protocol::{Announce, Counts, Event, InfoHash};
 
 pub use replicated::Merged;
 

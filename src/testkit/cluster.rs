@@ -66,7 +66,8 @@ impl Cluster {
     /// that of the first node of its region, with its own number.
     pub fn config(&self, node: &str) -> PathBuf {
         let (region, number) = node.split_once('-').unwrap();
-        let file = |name: &str| Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("cluster-configs/{name}.toml"));
+        let file =
+            |name: &str| Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../cluster-configs/{name}.toml"));
         let own = fs::read_to_string(file(node)).ok();
         let text = own.unwrap_or_else(|| {
             let first = fs::read_to_string(file(&format!("{region}-1"))).unwrap();

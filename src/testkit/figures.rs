@@ -1,8 +1,8 @@
-//! How much a test does, and the figures that it prints for `tests/must_show`.
+//! How much a test does, and the figures that it prints for `tests/acceptance`.
 
 use std::time::Duration;
 
-/// Whether this run measures: the release binary at full scale, on a machine that does nothing else. `tests/must_show`
+/// Whether this run measures: the release binary at full scale, on a machine that does nothing else. `tests/acceptance`
 /// asks for it with `TEST_SCALE=full`.
 pub fn is_full() -> bool {
     std::env::var("TEST_SCALE").is_ok_and(|scale| scale == "full")
@@ -42,7 +42,7 @@ impl Figures {
         if is_full() {
             self.row(name, value, bound, good);
         } else {
-            println!("{name}: {} (tests/must_show asks for {})", value.to_string(), bound.to_string());
+            println!("{name}: {} (tests/acceptance asks for {})", value.to_string(), bound.to_string());
         }
     }
 

@@ -3,18 +3,18 @@
 
 use futures_util::FutureExt;
 
-use crate::access::shared::{Change, Entries, ListName};
-use crate::access::{BlocklistEntry, parse_blocklist_line};
-use crate::frontend::http::read_client;
-use crate::ops::{CertificateRequest, EmergencyRequest, ListRequest, PlayRequest, SiteReport};
-use crate::swarm::{Event, Family};
-use crate::wire::bencode::Value;
-use crate::wire::peer::{
+use tidings_cluster::rpc::{
     Frame, Opening, Parsed, Reply, Request, Welcome, decode, parse, traces, write_hello, write_ping, write_pong,
     write_refuse, write_reply, write_request, write_welcome,
 };
-use crate::wire::query::{AnnounceQuery, ScrapeQuery};
-use crate::wire::{spp, udp};
+use tidings_node::access::shared::{Change, Entries, ListName};
+use tidings_node::access::{BlocklistEntry, parse_blocklist_line};
+use tidings_node::frontend::http::read_client;
+use tidings_node::ops::{CertificateRequest, EmergencyRequest, ListRequest, PlayRequest, SiteReport};
+use tidings_protocol::bencode::Value;
+use tidings_protocol::query::{AnnounceQuery, ScrapeQuery};
+use tidings_protocol::{Event, Family};
+use tidings_protocol::{spp, udp};
 
 /// Bytes of a frame.
 const LIMIT: usize = 1 << 20;
@@ -85,7 +85,7 @@ pub fn http_query(query: &[u8]) {
 /// Any input to the bencode reader: no panic, no deep recursion, and what is accepted is canonical, so that writing it
 /// again gives the input.
 pub fn bencode(input: &[u8]) {
-    if let Ok(value) = crate::wire::bencode::parse(input) {
+    if let Ok(value) = tidings_protocol::bencode::parse(input) {
         let mut out = Vec::new();
         write(&mut out, &value);
         assert_eq!(out, input);

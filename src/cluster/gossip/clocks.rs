@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::clock::{MAX_SKEW, Now};
-use crate::cluster::membership::member::NodeId;
+use crate::membership::member::NodeId;
+use tidings_common::clock::Now;
+use tidings_swarm::MAX_SKEW;
 
 /// A node that was not heard for this long has no reading.
 const FRESH: Duration = Duration::from_secs(60);
@@ -104,7 +105,7 @@ impl Clocks {
     }
 
     /// Measures the clock of an authentic datagram's sender. Logs it when it gets far off.
-    pub(crate) fn measure(&self, sealed: &SealHeader, now: Now) {
+    pub fn measure(&self, sealed: &SealHeader, now: Now) {
         let millis = difference(sealed.wall, now.wall_millis);
         let mut known = self.known.lock();
         if let Some(known) = known.get_mut(&sealed.node) {

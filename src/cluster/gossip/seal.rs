@@ -21,11 +21,12 @@ use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 use parking_lot::Mutex;
 
-use crate::clock::{Clock, MAX_SKEW};
-use crate::cluster::gossip::clocks::{Clocks, SealHeader};
-use crate::cluster::gossip::keyring::{Key, KeyRing};
-use crate::cluster::gossip::replay::{MAX_SENDERS, Refused, Senders};
-use crate::cluster::membership::member::NodeId;
+use crate::gossip::clocks::{Clocks, SealHeader};
+use crate::gossip::keyring::{Key, KeyRing};
+use crate::gossip::replay::{MAX_SENDERS, Refused, Senders};
+use crate::membership::member::NodeId;
+use tidings_common::clock::Clock;
+use tidings_swarm::MAX_SKEW;
 
 /// The first byte of each datagram.
 pub const VERSION: u8 = 2;

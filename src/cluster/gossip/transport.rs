@@ -17,12 +17,12 @@ use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport};
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
-use crate::clock::Clock;
-use crate::cluster::gossip::blocks;
-use crate::cluster::gossip::clocks::Clocks;
-use crate::cluster::gossip::keyring::KeyRing;
-use crate::cluster::gossip::seal::{MAX_DATAGRAM, OpenError, Seal, SealCounts};
-use crate::cluster::membership::member::NodeId;
+use crate::gossip::blocks;
+use crate::gossip::clocks::Clocks;
+use crate::gossip::keyring::KeyRing;
+use crate::gossip::seal::{MAX_DATAGRAM, OpenError, Seal, SealCounts};
+use crate::membership::member::NodeId;
+use tidings_common::clock::Clock;
 
 /// How long a datagram may take through the loopback. A slower datagram was not a message.
 const CODEC: Duration = Duration::from_millis(200);

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use crate::cluster::membership::member::{Member, NodeId, PartitionSet, Region};
-use crate::config::Replicate;
-use crate::swarm::Partition;
+use crate::membership::member::{Member, NodeId, PartitionSet, Region};
+use tidings_common::config::Replicate;
+use tidings_swarm::Partition;
 
 /// This node's identity and settings; fixed while the node runs.
 #[derive(Clone, Debug, PartialEq, Eq)]

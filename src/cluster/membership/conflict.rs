@@ -3,10 +3,10 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use crate::clock::MAX_SKEW;
-use crate::cluster::gossip::clocks::side;
-use crate::cluster::membership::member::NodeId;
-use crate::config::Replicate;
+use crate::gossip::clocks::side;
+use crate::membership::member::NodeId;
+use tidings_common::config::Replicate;
+use tidings_swarm::MAX_SKEW;
 
 /// Why this node and others cannot form one cluster. Shown as one sentence that says what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! What has changed from one list of members to the next.
 
-use crate::cluster::membership::member::{Member, Members};
+use crate::membership::member::{Member, Members};
 
 /// A change in the state of a member. The partitions that it holds change all the time, so that is no event.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,8 +81,8 @@ impl MemberEvent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::swarm::Partition;
     use MemberEvent::*;
+    use tidings_swarm::Partition;
 
     #[test]
     fn each_change_is_reported_once() {

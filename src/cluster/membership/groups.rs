@@ -6,11 +6,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::clock::MAX_SKEW;
-use crate::cluster::gossip::clocks::ClockReading;
-use crate::cluster::membership::advertised::{Advertised, Me};
-use crate::cluster::membership::conflict::{Difference, Disagreement};
-use crate::cluster::membership::member::NodeId;
+use crate::gossip::clocks::ClockReading;
+use crate::membership::advertised::{Advertised, Me};
+use crate::membership::conflict::{Difference, Disagreement};
+use crate::membership::member::NodeId;
+use tidings_swarm::MAX_SKEW;
 
 /// What is known of a node that may be one of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

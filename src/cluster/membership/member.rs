@@ -4,9 +4,9 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::config::Replicate;
-use crate::swarm::{Partition, PartitionCount};
 use serde::{Deserialize, Serialize};
+use tidings_common::config::Replicate;
+use tidings_swarm::{Partition, PartitionCount};
 
 /// The name of a node, unique in its cluster (`node.id`).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]
@@ -68,7 +68,7 @@ pub struct Member {
     pub alive: bool,
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "test-util"))]
 impl Member {
     /// A live member that holds nothing. Its region is what comes before the `-` of its name.
     pub fn example(id: &str) -> Self {

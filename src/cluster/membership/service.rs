@@ -10,12 +10,12 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::clock::Clock;
-use crate::cluster::gossip::clocks::Clocks;
-use crate::cluster::membership::advertised::Advertised;
-use crate::cluster::membership::conflict::Conflict;
-use crate::cluster::membership::member::{Members, PartitionSet};
-use crate::cluster::membership::revocations;
+use crate::gossip::clocks::Clocks;
+use crate::membership::advertised::Advertised;
+use crate::membership::conflict::Conflict;
+use crate::membership::member::{Members, PartitionSet};
+use crate::membership::revocations;
+use tidings_common::clock::Clock;
 
 mod gossiper;
 mod types;

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::gossip::clocks::ClockReading;
-use crate::cluster::membership::advertised::{Advertised, AdvertisedError, Me};
-use crate::cluster::membership::conflict::{Conflict, Difference};
-use crate::cluster::membership::groups::{Group, Others};
-use crate::cluster::membership::member::{Member, Members, NodeId};
-use crate::faults;
+use crate::gossip::clocks::ClockReading;
+use crate::membership::advertised::{Advertised, AdvertisedError, Me};
+use crate::membership::conflict::{Conflict, Difference};
+use crate::membership::groups::{Group, Others};
+use crate::membership::member::{Member, Members, NodeId};
+use tidings_common::faults;
 
 /// By this time, echoes of an earlier start of this node and the state of newly seen nodes have arrived.
 const SETTLE: Duration = Duration::from_secs(3);

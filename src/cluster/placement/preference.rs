@@ -28,8 +28,8 @@ use std::hash::{BuildHasher, Hash, Hasher};
 
 use hashring::{DefaultHashBuilder, HashRing};
 
-use crate::cluster::{NodeId, Region, StableMember, StableMembers};
-use crate::swarm::{Partition, PartitionCount};
+use crate::{NodeId, Region, StableMember, StableMembers};
+use tidings_swarm::{Partition, PartitionCount};
 
 #[cfg(test)]
 mod tests;

@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
-use crate::cluster::placement::preference::RegionPlacement;
-use crate::cluster::{Member, Members, NodeId, Placement, Region};
-use crate::config::Replicate;
-use crate::swarm::{Partition, PartitionCount};
+use crate::placement::preference::RegionPlacement;
+use crate::{Member, Members, NodeId, Placement, Region};
+use tidings_common::config::Replicate;
+use tidings_swarm::{Partition, PartitionCount};
 
 #[cfg(test)]
 mod tests;

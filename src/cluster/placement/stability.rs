@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::cluster::{Members, NodeId, Region};
+use crate::{Members, NodeId, Region};
 
 #[cfg(test)]
 mod tests;

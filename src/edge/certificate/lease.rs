@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 
-use crate::edge::dns::{Change, DnsError, DnsServer, Kind, Plan, Record, RecordSet, Records, next_serial};
+use crate::dns::{Change, DnsError, DnsServer, Kind, Plan, Record, RecordSet, Records, next_serial};
 
 /// Seconds that resolvers may keep the records. The authorities ask the servers themselves.
 const TTL: u32 = 20;

@@ -12,8 +12,8 @@ use instant_acme::{
 
 use super::lease::Lease;
 use super::settings::CertificateSettings;
-use crate::edge::dns::DnsError;
-use crate::files;
+use crate::dns::DnsError;
+use tidings_common::files;
 
 /// A certificate chain and its private key, both PEM.
 pub struct Issued {

@@ -13,7 +13,7 @@ use super::error::{DEADLINE, DnsError};
 use super::plan::{Change, Plan, Records};
 use super::records::{Kind, Record, RecordSet};
 use super::server::DnsServer;
-use crate::edge::https::{HttpsClient, https_client};
+use crate::https::{HttpsClient, https_client};
 
 /// The longest answer that is read, in bytes.
 const MAX_ANSWER: usize = 16 << 20;

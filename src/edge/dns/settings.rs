@@ -17,10 +17,10 @@ use super::powerdns::PowerDns;
 use super::records::{Kind, Record, RecordSet};
 use super::rfc2136::UpdateServer;
 use super::server::DnsServer;
-use crate::client::{TrackerUrl, is_near};
-use crate::edge::EdgeSettingsError;
-use crate::edge::certificate::CertificateSettings;
-use crate::edge::plays::{Known, State};
+use crate::EdgeSettingsError;
+use crate::certificate::CertificateSettings;
+use crate::plays::{Known, State};
+use tidings_protocol::client::{TrackerUrl, is_near};
 
 /// A file with all settings, each explained.
 pub const EXAMPLE: &str = include_str!("example.toml");

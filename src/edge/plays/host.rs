@@ -12,7 +12,7 @@ use super::judge::{Judged, Outcome, Submission, judge};
 use super::settings::PlaySettings;
 use super::signature::SignatureError;
 use super::state::{PlannedEmergency, State};
-use crate::files;
+use tidings_common::files;
 
 /// How long after its publication a site may begin emergency mode, in milliseconds. People may have ended it since, while the
 /// site was away.

@@ -18,7 +18,7 @@ pub struct PlaySettings {
 }
 
 impl PlaySettings {
-    pub(in crate::edge) fn check(&self, node: &str) -> Result<(), String> {
+    pub(crate) fn check(&self, node: &str) -> Result<(), String> {
         match self.sites.iter().any(|site| site == node) {
             true => Ok(()),
             false => Err(format!("plays.sites must hold the node of this site, {node:?}")),

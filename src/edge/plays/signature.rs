@@ -10,7 +10,7 @@ use std::thread::sleep;
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::judge::{Approvals, Submission};
-use crate::files;
+use tidings_common::files;
 
 /// The purpose of the signatures, so that none made for something else counts: `ssh-keygen -Y sign -n tidings-play`.
 pub const NAMESPACE: &str = "tidings-play";

@@ -5,8 +5,9 @@ use std::ops::RangeInclusive;
 use super::super::index::scan_order;
 use super::super::record::{AddressFamily, Record};
 use super::super::stamp::Role;
-use super::{InfoHash, Store};
-use crate::swarm::Partition;
+use super::Store;
+use crate::Partition;
+use tidings_protocol::InfoHash;
 
 /// The most records of a swarm that are removed in one step, as each has to be subtracted from its host's count.
 const MAX_FORGOTTEN: usize = 8192;

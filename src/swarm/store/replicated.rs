@@ -17,7 +17,8 @@
 //! one, counts that peer again when it receives it; nothing in the store could prevent that.
 
 use super::super::record::{AddressFamily, Record, Second};
-use super::{InfoHash, Store};
+use super::Store;
+use tidings_protocol::InfoHash;
 
 /// The outcome of merging a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,6 +13,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use tidings_protocol::{Announce, Counts, Event, Family, InfoHash, PeerAddr};
+
 use super::*;
 
 /// The lifetime of a peer in these tests, in seconds.

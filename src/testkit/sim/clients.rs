@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::swarm::{Announce, AnnounceReply, Counts, Event, Family, InfoHash};
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
+use tidings_protocol::{Announce, AnnounceReply, Counts, Event, Family, InfoHash};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 

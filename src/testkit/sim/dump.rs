@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::PartitionSet;
-use crate::node::Cluster;
-use crate::partition::anti_entropy::digest::{DigestWalk, Window};
-use crate::partition::{ManagerStatus, Owners, Partitions, SharedRoutes};
-use crate::swarm::{
-    AddressFamily, Counts, InfoHash, Partition, PartitionCount, PeerAddr, Record, Role, Second, Stamp, Store,
-};
+use tidings_cluster::PartitionSet;
+use tidings_node::partition::anti_entropy::digest::{DigestWalk, Window};
+use tidings_node::partition::{ManagerStatus, Owners, Partitions, SharedRoutes};
+use tidings_node::server::Cluster;
+use tidings_protocol::{Counts, InfoHash, PeerAddr};
+use tidings_swarm::{AddressFamily, Partition, PartitionCount, Record, Role, Second, Stamp, Store};
 
 use super::plan::TTL;
 

@@ -7,17 +7,18 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::{Clock, MAX_SKEW, Now};
-use crate::cluster::gossip::clocks::{Clocks, SealHeader};
-use crate::cluster::membership::advertised::Advertised;
-use crate::cluster::membership::pause_guard::PauseGuard;
-use crate::cluster::membership::view::{ObservedNode, Start, View};
-use crate::cluster::{Me, Members, PartitionSet};
-use crate::faults;
-use crate::partition::Gossip;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use tidings_cluster::gossip::clocks::{Clocks, SealHeader};
+use tidings_cluster::membership::advertised::Advertised;
+use tidings_cluster::membership::pause_guard::PauseGuard;
+use tidings_cluster::membership::view::{ObservedNode, Start, View};
+use tidings_cluster::{Me, Members, PartitionSet};
+use tidings_common::clock::{Clock, Now};
+use tidings_common::faults;
+use tidings_node::partition::Gossip;
+use tidings_swarm::MAX_SKEW;
 use tokio::sync::{Notify, watch};
 use tokio::time::interval;
 

@@ -18,9 +18,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::clock::{Clock, MAX_SKEW, Now};
-use crate::partition::{Owners, SharedRoutes, SharedStatus};
 use parking_lot::Mutex;
+use tidings_common::clock::{Clock, Now};
+use tidings_node::partition::{Owners, SharedRoutes, SharedStatus};
+use tidings_swarm::MAX_SKEW;
 use tokio::sync::mpsc::UnboundedSender;
 
 use faults::FaultLog;

@@ -7,10 +7,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use crate::link::net::{Listener, Net, Stream};
-use crate::wire::peer::{Frame, Parsed, Refusal, Reply, Request, decode, parse};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use tidings_cluster::link::net::{Listener, Net, Stream};
+use tidings_cluster::rpc::{Frame, Parsed, Refusal, Reply, Request, decode, parse};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 

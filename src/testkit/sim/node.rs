@@ -1,24 +1,24 @@
-//! A simulated node: the parts of `crate::node::Node`, without threads, files and frontends.
+//! A simulated node: the parts of `tidings_node::server::Node`, without threads, files and frontends.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::clock::{Clock, Pauses};
-use crate::cluster::Me;
-use crate::config::Settings;
-use crate::faults;
-use crate::frontend::udp::Arrivals;
-use crate::link::{Security, VERSIONS};
-use crate::net::outbox::Outbox;
-use crate::node::core::OWNER_TICK;
-use crate::node::{Cluster, ClusterParts, Core, Identity, MemberSource};
-use crate::partition::{OwnerThread, Owners};
-use crate::router::Router;
-use crate::telemetry::trace::Traces;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
+use tidings_cluster::Me;
+use tidings_cluster::link::{Security, VERSIONS};
+use tidings_common::clock::{Clock, Pauses};
+use tidings_common::config::Settings;
+use tidings_common::faults;
+use tidings_common::telemetry::trace::Traces;
+use tidings_node::frontend::udp::Arrivals;
+use tidings_node::net::outbox::Outbox;
+use tidings_node::partition::{OwnerThread, Owners};
+use tidings_node::router::Router;
+use tidings_node::server::core::OWNER_TICK;
+use tidings_node::server::{Cluster, ClusterParts, Core, Identity, MemberSource};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{interval, sleep};
 use turmoil::net::UdpSocket;

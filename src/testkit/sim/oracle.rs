@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::swarm::{AddressFamily, Family, PeerAddr, PeerList, V4, V6};
+use tidings_protocol::{Family, PeerAddr, PeerList};
+use tidings_swarm::{AddressFamily, V4, V6};
 
 /// A swarm and a peer.
 pub type Key = (u32, PeerAddr);

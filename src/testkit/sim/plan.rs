@@ -3,11 +3,11 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use crate::clock::MAX_SKEW;
-use crate::config::Ack;
-use crate::swarm::{Hlc, InfoHash, PeerAddr};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use tidings_common::config::Ack;
+use tidings_protocol::{InfoHash, PeerAddr};
+use tidings_swarm::MAX_SKEW;
 
 /// Lifetime of a peer, in seconds.
 pub const TTL: u16 = 120;
@@ -298,7 +298,7 @@ impl Plan {
             }
             _ => None,
         });
-        let believed = future.max().unwrap_or_default().saturating_sub(Hlc::MAX_AHEAD);
+        let believed = future.max().unwrap_or_default().saturating_sub(MAX_SKEW);
         // The comparisons after a cut may come before that; an owner compares every 45 s, in turns with up to two copies of its
         // region and one of each of two other regions, and once more to replicate the result within its region.
         self.end = self.faults_end.max(believed) + secs(5 * 45);
@@ -341,7 +341,7 @@ impl Plan {
             || self.events.iter().any(|(_, event)| matches!(event, Event::Clock { .. }))
     }
 
-    /// Whether a clock may be off by more than `Hlc::MAX_AHEAD`.
+    /// Whether a clock may be off by more than `MAX_SKEW`.
     pub fn wild_clocks(&self) -> bool {
         self.profile == Profile::Clocks
     }

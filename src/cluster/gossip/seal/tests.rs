@@ -3,7 +3,7 @@ use std::collections::HashSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::clock::Now;
+use tidings_common::clock::Now;
 
 /// A clock that shows the time it was set to.
 #[derive(Default)]

@@ -2,7 +2,7 @@ use chitchat::{ChitchatMessage, ProtocolVersion};
 use tokio::time::Instant;
 
 use super::*;
-use crate::clock::{Now, SystemClock};
+use tidings_common::clock::{Now, SystemClock};
 
 /// Only what never happens takes this long.
 const LONG: Duration = Duration::from_secs(60);

@@ -8,8 +8,8 @@ use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDete
 use tokio::time::timeout;
 
 use super::types::{MembershipConfig, MembershipError};
-use crate::cluster::membership::advertised::Advertised;
-use crate::cluster::membership::view::{ObservedNode, Start};
+use crate::membership::advertised::Advertised;
+use crate::membership::view::{ObservedNode, Start};
 
 /// How long a start may take; nearly all of it is looking up the seeds' host names.
 const START: Duration = Duration::from_secs(20);

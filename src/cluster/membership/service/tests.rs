@@ -11,12 +11,12 @@ use chitchat::transport::{ChannelTransport, RecvOutcome, SendOutcome, Socket, Tr
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::clock::{Now, SystemClock};
-use crate::cluster::gossip::SealedTransport;
-use crate::cluster::gossip::keyring::KeyRing;
-use crate::cluster::membership::advertised::Me;
-use crate::cluster::membership::member::NodeId;
-use crate::swarm::Partition;
+use crate::gossip::SealedTransport;
+use crate::gossip::keyring::KeyRing;
+use crate::membership::advertised::Me;
+use crate::membership::member::NodeId;
+use tidings_common::clock::{Now, SystemClock};
+use tidings_swarm::Partition;
 
 mod forged;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::cluster::gossip::clocks::Clocks;
-use crate::cluster::membership::advertised::{Advertised, Me};
-use crate::cluster::membership::revocations;
+use crate::gossip::clocks::Clocks;
+use crate::membership::advertised::{Advertised, Me};
+use crate::membership::revocations;
 
 #[derive(Clone, Debug)]
 pub struct MembershipConfig {

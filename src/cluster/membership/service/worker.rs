@@ -12,13 +12,13 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::gossiper::{Gossiper, observations, start};
 use super::types::{MembershipConfig, MembershipError, SharedMembership};
-use crate::clock::Clock;
-use crate::cluster::membership::conflict::Conflict;
-use crate::cluster::membership::events::diff;
-use crate::cluster::membership::member::Members;
-use crate::cluster::membership::pause_guard::PauseGuard;
-use crate::cluster::membership::revocations;
-use crate::cluster::membership::view::View;
+use crate::membership::conflict::Conflict;
+use crate::membership::events::diff;
+use crate::membership::member::Members;
+use crate::membership::pause_guard::PauseGuard;
+use crate::membership::revocations;
+use crate::membership::view::View;
+use tidings_common::clock::Clock;
 
 /// After [`MAX_RESTARTS`] failures within this time the next restarts take longer.
 const RESTARTS_WITHIN: Duration = Duration::from_secs(60);

@@ -1,7 +1,7 @@
 use super::*;
-use crate::cluster::membership::member::PartitionSet;
-use crate::config::Replicate;
-use crate::swarm::Partition;
+use crate::membership::member::PartitionSet;
+use tidings_common::config::Replicate;
+use tidings_swarm::Partition;
 
 const OURS: u64 = 1_000;
 

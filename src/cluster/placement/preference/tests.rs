@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::swarm::{Partition, PartitionCount};
+use tidings_swarm::{Partition, PartitionCount};
 
 fn members(ids: impl IntoIterator<Item = String>) -> StableMembers {
     weighted(ids.into_iter().map(|id| (id, 1)))

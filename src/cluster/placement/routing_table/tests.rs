@@ -1,8 +1,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::cluster::{NodeIndex, PartitionSet, StableMember, StableMembers};
-use crate::swarm::{Partition, PartitionCount};
+use crate::{NodeIndex, PartitionSet, StableMember, StableMembers};
+use tidings_swarm::{Partition, PartitionCount};
 
 const PARTITIONS: PartitionCount = PartitionCount::new(16);
 

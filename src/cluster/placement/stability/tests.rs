@@ -1,5 +1,5 @@
 use super::*;
-use crate::cluster::Member;
+use crate::Member;
 
 const STABLE: Duration = Duration::from_secs(60);
 

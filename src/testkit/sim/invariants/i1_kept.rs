@@ -10,14 +10,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::config::Ack;
-use crate::swarm::{Partition, Role};
+use tidings_common::config::Ack;
+use tidings_swarm::{Partition, Role};
 
-use crate::testkit::sim::World;
-use crate::testkit::sim::dump::Dump;
-use crate::testkit::sim::faults::FaultLog;
-use crate::testkit::sim::oracle::{Key, Op, Returned, alive};
-use crate::testkit::sim::plan::{Profile, TTL, info_hash};
+use crate::sim::World;
+use crate::sim::dump::Dump;
+use crate::sim::faults::FaultLog;
+use crate::sim::oracle::{Key, Op, Returned, alive};
+use crate::sim::plan::{Profile, TTL, info_hash};
 
 pub const NAME: &str = "I1 kept";
 /// A peer is in all copies for this long after its last announce.

@@ -7,12 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::partition::MemberState;
-use crate::swarm::{Partition, Role};
+use tidings_node::partition::MemberState;
+use tidings_swarm::{Partition, Role};
 
-use crate::testkit::sim::World;
-use crate::testkit::sim::dump::{Copy, Dump};
-use crate::testkit::sim::plan::TTL;
+use crate::sim::World;
+use crate::sim::dump::{Copy, Dump};
+use crate::sim::plan::TTL;
 
 pub const NAME: &str = "I2 equal";
 const YOUNG: u16 = TTL * 3 / 4 - 3;
@@ -62,12 +62,12 @@ fn differ(one: &Copy, other: &Copy) -> Vec<String> {
     for ((info_hash, peer), held) in one.records.iter().filter(|(_, held)| held.age < YOUNG) {
         let theirs = other.records.get(&(*info_hash, *peer));
         if theirs.is_none_or(|theirs| theirs.stamp != held.stamp) {
-            let ago = |held: &crate::testkit::sim::dump::Held| {
+            let ago = |held: &crate::sim::dump::Held| {
                 format!(
                     "{:?} {} s old, stamped {}",
                     held.role,
                     held.age,
-                    held.stamp.time().millis().cast_signed() - crate::testkit::sim::EPOCH.cast_signed()
+                    held.stamp.time().millis().cast_signed() - crate::sim::EPOCH.cast_signed()
                 )
             };
             let theirs = theirs.map_or("missing".to_owned(), ago);

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use crate::testkit::sim::World;
-use crate::testkit::sim::clients::PATIENCE;
-use crate::testkit::sim::oracle::Returned;
-use crate::testkit::sim::plan::TTL;
+use crate::sim::World;
+use crate::sim::clients::PATIENCE;
+use crate::sim::oracle::Returned;
+use crate::sim::plan::TTL;
 
 pub const NAME: &str = "I3 lifetime";
 const SLACK: Duration = Duration::from_secs(4);

@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::swarm::{Partition, Role};
+use tidings_swarm::{Partition, Role};
 
-use crate::testkit::sim::World;
-use crate::testkit::sim::dump::Dump;
-use crate::testkit::sim::plan::info_hash;
+use crate::sim::World;
+use crate::sim::dump::Dump;
+use crate::sim::plan::info_hash;
 
 pub const NAME: &str = "I4 stopped";
 

@@ -1,9 +1,9 @@
 //! I5: no request is forwarded twice. Every announce has a unique number; a node may forward only announces that clients
 //! have sent to it.
 
-use crate::wire::peer::announces;
+use tidings_cluster::rpc::announces;
 
-use crate::testkit::sim::World;
+use crate::sim::World;
 
 pub const NAME: &str = "I5 one hop";
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::testkit::sim::World;
-use crate::testkit::sim::dump::{Dump, in_flight};
-use crate::testkit::sim::node::IN_FLIGHT;
+use crate::sim::World;
+use crate::sim::dump::{Dump, in_flight};
+use crate::sim::node::IN_FLIGHT;
 
 pub const NAME: &str = "I6 bounded";
 /// The batch that exceeds the bound is kept: the changes that an owner makes in one tick.

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use crate::testkit::sim::World;
-use crate::testkit::sim::plan::{Event, Profile, name};
+use crate::sim::World;
+use crate::sim::plan::{Event, Profile, name};
 
 pub const NAME: &str = "I7 answers";
 /// Twice `cluster.deadline`, what the node itself needs, and some rounding.

@@ -1,7 +1,7 @@
 //! I8: a request for another incarnation of a node is refused.
 
-use crate::testkit::sim::World;
-use crate::testkit::sim::plan::name;
+use crate::sim::World;
+use crate::sim::plan::name;
 
 pub const NAME: &str = "I8 fencing";
 

@@ -7,8 +7,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::testkit::sim::World;
-use crate::testkit::sim::plan::Profile;
+use crate::sim::World;
+use crate::sim::plan::Profile;
 
 pub const NAME: &str = "I9 economy";
 

@@ -1,0 +1,1 @@
+//! Types and client for the Tidings admin API.

@@ -1,7 +1,0 @@
-//! The `tidings` binary: see `tidings --help`.
-
-use std::process::ExitCode;
-
-fn main() -> ExitCode {
-    tidings::cmd::main()
-}

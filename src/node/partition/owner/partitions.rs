@@ -1,0 +1,73 @@
+//! The partitions that one owner holds.
+
+use std::sync::Arc;
+
+use crate::partition::replication::Changes;
+use tidings_common::clock::Now;
+use tidings_protocol::{Counts, Family, InfoHash};
+use tidings_swarm::{
+    Busiest, ClockAhead, Hlc, HlcTime, KeyedHash, PartitionCount, Quota, Sampler, Store, SwarmKey, V4, V6,
+};
+
+/// The data of an owner.
+pub struct Partitions {
+    /// IPv4 peers.
+    pub v4: Store<V4>,
+    /// IPv6 peers.
+    pub v6: Store<V6>,
+    /// Changes to be replicated at the next flush.
+    pub changes: Changes,
+    /// Which swarms get the most announces.
+    pub busiest: Busiest<InfoHash>,
+    /// Chooses the announces that `busiest` counts.
+    pub(super) sampler: Sampler,
+    /// Stamps records.
+    pub(super) hlc: Hlc,
+}
+
+impl Partitions {
+    /// Empty ones; for the arguments see [`Store::new`].
+    pub fn new(hash: KeyedHash, partitions: PartitionCount, peer_ttl: u16, quota: &Arc<Quota>) -> Self {
+        Self {
+            v4: Store::new(hash, partitions, peer_ttl, quota.clone()),
+            v6: Store::new(hash, partitions, peer_ttl, quota.clone()),
+            changes: Changes::default(),
+            busiest: Busiest::default(),
+            sampler: Sampler::default(),
+            hlc: Hlc::default(),
+        }
+    }
+
+    /// Sets the lifetime of peers, in seconds.
+    pub fn set_peer_ttl(&mut self, peer_ttl: u16) {
+        self.v4.set_ttl(peer_ttl);
+        self.v6.set_ttl(peer_ttl);
+    }
+
+    /// Forgets all records and changes, and returns how many records there were.
+    pub fn clear(&mut self) -> usize {
+        self.changes = Changes::default();
+        self.v4.clear() + self.v6.clear()
+    }
+
+    /// Advances the clock past the stamp of a record that was made elsewhere or earlier.
+    ///
+    /// # Errors
+    /// See [`Hlc::observe`].
+    pub fn observe(&mut self, seen: HlcTime, now: Now) -> Result<(), ClockAhead> {
+        self.hlc.observe(seen, now.wall_millis)
+    }
+
+    /// A time later than all that this node has seen.
+    pub fn tick(&mut self, now: Now) -> HlcTime {
+        self.hlc.tick(now.wall_millis)
+    }
+
+    /// The counts of a swarm in one family.
+    pub fn counts(&self, family: Family, key: &SwarmKey) -> Counts {
+        match family {
+            Family::V4 => self.v4.counts(key.hash, &key.info_hash),
+            Family::V6 => self.v6.counts(key.hash, &key.info_hash),
+        }
+    }
+}

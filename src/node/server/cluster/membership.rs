@@ -1,0 +1,86 @@
+//! How a node learns of the other members, and advertises itself to them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chitchat::transport::Transport;
+use tokio::sync::watch;
+
+use super::error::ClusterError;
+use super::identity::Identity;
+use crate::partition::Gossip;
+use tidings_cluster::gossip::clocks::Clocks;
+use tidings_cluster::{Conflict, Members, Membership, MembershipConfig, PartitionSet};
+use tidings_common::clock::Clock;
+use tidings_common::config::Settings;
+
+/// The time between two rounds of gossip.
+const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Where the list of members comes from.
+pub enum MemberSource {
+    /// Gossip over this transport.
+    Gossip(Arc<dyn Transport>),
+    /// A simulation's replacement for gossip.
+    Simulated { members: watch::Receiver<Arc<Members>>, gossip: Arc<dyn Gossip> },
+}
+
+/// A started [`MemberSource`].
+pub(super) struct MembershipHandle {
+    pub members: watch::Receiver<Arc<Members>>,
+    pub gossip: Arc<dyn Gossip>,
+    pub conflict: watch::Receiver<Option<Conflict>>,
+    /// `None` when simulated.
+    pub membership: Option<Arc<Membership>>,
+}
+
+impl MembershipHandle {
+    pub async fn start(
+        settings: &Settings,
+        identity: &Identity,
+        source: MemberSource,
+        clocks: Arc<Clocks>,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<Self, ClusterError> {
+        let transport = match source {
+            MemberSource::Gossip(transport) => transport,
+            MemberSource::Simulated { members, gossip } => {
+                return Ok(Self { members, gossip, conflict: watch::channel(None).1, membership: None });
+            }
+        };
+
+        let addr = identity.gossip;
+        let config = MembershipConfig {
+            cluster: settings.cluster.name.clone(),
+            me: identity.me.clone(),
+            listen: addr,
+            advertise: identity.gossip_advertised,
+            seeds: settings.cluster.seeds.clone(),
+            gossip_interval: GOSSIP_INTERVAL,
+            clocks,
+        };
+        let membership = Membership::start(config, transport, clock.clone()).await;
+        let membership =
+            Arc::new(membership.map_err(|error| ClusterError::Gossip { addr, reason: error.to_string() })?);
+
+        let (members, conflict) = (membership.members(), membership.conflict());
+        Ok(Self { members, gossip: Arc::new(GossipHandle(membership.clone())), conflict, membership: Some(membership) })
+    }
+}
+
+/// Advertises this node by gossip.
+struct GossipHandle(Arc<Membership>);
+
+impl Gossip for GossipHandle {
+    fn set_held(&self, held: PartitionSet) {
+        self.0.set_held(held);
+    }
+
+    fn set_leaving(&self) {
+        self.0.set_leaving();
+    }
+
+    fn clocks(&self) -> &Clocks {
+        self.0.clocks()
+    }
+}

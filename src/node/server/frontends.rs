@@ -1,0 +1,87 @@
+//! The part of a node that clients talk to: what its UDP and HTTP frontends share.
+
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwap;
+use hyper::header::InvalidHeaderName;
+
+use super::core::Core;
+use super::secret::Secret;
+use crate::access::{Access, FileLists};
+use crate::frontend::external::External;
+use crate::frontend::http::{Connections, FullScrape, HttpContext, HttpMetrics, HttpOptions, Tls};
+use crate::frontend::udp::{ConnectionIds, UdpContext};
+use crate::router::FullScrapes;
+use tidings_common::config::Settings;
+use tidings_protocol::answered_by::AnsweredBy;
+
+pub struct Frontends {
+    pub udp: Arc<UdpContext>,
+    pub http: Arc<HttpContext>,
+}
+
+impl Frontends {
+    /// # Errors
+    /// When `announce.proxy_header` is not the name of a header.
+    pub fn new(
+        settings: &Settings,
+        core: &Core,
+        secret: &Secret,
+        lists: FileLists,
+        tls: Option<Arc<Tls>>,
+    ) -> Result<Self, InvalidHeaderName> {
+        let options = HttpOptions::new(settings)?;
+        let access = Arc::new(Access::new(lists, settings, rand::random(), core.common.emergency.clone()));
+        let udp = udp_context(settings, core, secret, access.clone());
+        let http = http_context(options, core, access, tls, settings.announce.full_scrape);
+        Ok(Self { udp: Arc::new(udp), http: Arc::new(http) })
+    }
+}
+
+fn udp_context(settings: &Settings, core: &Core, secret: &Secret, access: Arc<Access>) -> UdpContext {
+    let announce = &settings.announce;
+    UdpContext {
+        router: core.router.clone(),
+        connection_ids: ArcSwap::from_pointee(ConnectionIds::new(&secret.connection_ids)),
+        access,
+        external: External { ipv4: announce.external_ipv4, ipv6: announce.external_ipv6 },
+        default_peers: announce.default_peers,
+        max_peers: announce.max_peers,
+        reply_bytes: settings.limits.udp_reply_bytes,
+        answered_by: AnsweredBy { node: settings.node.id.clone(), region: settings.node.region.clone() },
+        clock: core.common.clock.clone(),
+        traces: core.common.traces.clone(),
+        metrics: Default::default(),
+    }
+}
+
+/// With `full_scrape`, a scrape without an info hash lists every swarm.
+pub fn http_context(
+    options: HttpOptions,
+    core: &Core,
+    access: Arc<Access>,
+    tls: Option<Arc<Tls>>,
+    full_scrape: bool,
+) -> HttpContext {
+    let scrapes = full_scrape.then(|| Arc::new(FullScrapes::new(core.router.clone())));
+    let start = |scrapes: Arc<FullScrapes>| -> Box<FullScrape> {
+        Box::new(move |family| {
+            let scrapes = scrapes.clone();
+            Box::pin(async move { scrapes.start(family).await })
+        })
+    };
+    let connections = Arc::new(Connections::new(options.connections, options.connections_per_address));
+    HttpContext {
+        statistics: OnceLock::new(),
+        options,
+        router: core.router.clone(),
+        access,
+        tls,
+        full_scrape: scrapes.map(start),
+        random: rand::random,
+        traces: core.common.traces.clone(),
+        answers: core.common.answers.clone(),
+        connections,
+        metrics: Arc::new(HttpMetrics::default()),
+    }
+}

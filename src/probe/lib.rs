@@ -1,0 +1,1 @@
+//! Synthetic monitoring for BitTorrent trackers.

@@ -1,0 +1,256 @@
+//! The query string of HTTP announces and scrapes (BEP 3, 7, 21, 23, 48), as bytes: an info hash is not text, so
+//! nothing here goes through UTF-8, and `+` is a plus.
+
+use std::fmt;
+use std::hint::select_unpredictable;
+
+use memchr::{memchr, memchr2};
+use percent_encoding::percent_decode;
+
+use crate::{Event, InfoHash};
+
+/// An announce over HTTP. Addresses that a client claims to have (`ip`, `ipv4`, `ipv6`) are ignored: trusting them
+/// would let clients direct peers at a victim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AnnounceQuery {
+    /// The swarm.
+    pub info_hash: InfoHash,
+    /// The port on which the peer accepts connections. Zero only if the peer has stopped.
+    pub port: u16,
+    /// What happened; [`Event::None`] for anything unknown.
+    pub event: Event,
+    /// `left` is zero. A missing, huge or negative `left` (magnet links) is a leecher's.
+    pub seeder: bool,
+    /// How many peers the client wants; `None` for the tracker's default.
+    pub num_want: Option<u32>,
+    /// Peers as one string (the default since BEP 23) instead of a list of dictionaries.
+    pub compact: bool,
+    /// The list of dictionaries may omit the peer ids. It always does, see [`write_announce`].
+    ///
+    /// [`write_announce`]: super::bencode::write_announce
+    pub no_peer_id: bool,
+}
+
+/// A scrape over HTTP.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScrapeQuery {
+    /// The swarms, in the order of the query. An empty list requests the counts of every swarm (a full scrape).
+    pub info_hashes: Vec<InfoHash>,
+}
+
+/// Why a query cannot be served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueryError {
+    /// An announce for no swarm.
+    NoInfoHash,
+    /// The info hash is in hexadecimal, a common mistake.
+    HexInfoHash,
+    /// The info hash is not 20 bytes long.
+    InfoHashLength,
+    /// The port is missing, 0 or not a port.
+    Port,
+}
+
+impl QueryError {
+    /// The failure reason to be sent.
+    pub const fn message(self) -> &'static str {
+        match self {
+            Self::NoInfoHash => "info_hash is missing",
+            Self::HexInfoHash => "info_hash is in hexadecimal: send its 20 raw bytes, percent-encoded",
+            Self::InfoHashLength => "info_hash must be 20 raw bytes, percent-encoded",
+            Self::Port => "port must be a number from 1 to 65535",
+        }
+    }
+}
+
+impl fmt::Display for QueryError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.message())
+    }
+}
+
+impl std::error::Error for QueryError {}
+
+impl AnnounceQuery {
+    /// Parses what follows the `?` of the URL. If a key is given more than once, its last value counts.
+    pub fn parse(query: &[u8]) -> Result<Self, QueryError> {
+        let [mut info_hash, mut port, mut event, mut left, mut num_want, mut compact, mut no_peer_id] = [None; 7];
+        for (key, value) in pairs(query) {
+            let slot = match key {
+                b"info_hash" => &mut info_hash,
+                b"port" => &mut port,
+                b"event" => &mut event,
+                b"left" => &mut left,
+                b"numwant" => &mut num_want,
+                b"compact" => &mut compact,
+                b"no_peer_id" => &mut no_peer_id,
+                _ => continue,
+            };
+            *slot = Some(value);
+        }
+        let info_hash = parse_info_hash(info_hash.ok_or(QueryError::NoInfoHash)?)?;
+        let event = event.map_or(Event::None, parse_event);
+        let port = port.and_then(number).and_then(|port| u16::try_from(port).ok()).ok_or(QueryError::Port)?;
+        // Some clients stop with port 0; as they only leave, it does no harm.
+        if port == 0 && event != Event::Stopped {
+            return Err(QueryError::Port);
+        }
+        Ok(Self {
+            info_hash,
+            port,
+            event,
+            seeder: left.and_then(number) == Some(0),
+            num_want: num_want.and_then(number).map(|n| u32::try_from(n).unwrap_or(u32::MAX)),
+            compact: compact != Some(b"0"),
+            no_peer_id: no_peer_id.is_some_and(|value| value != b"0"),
+        })
+    }
+}
+
+/// The peer id in the query of an announce, if it has one.
+pub fn peer_id(query: &[u8]) -> Option<[u8; 20]> {
+    let (_, value) = pairs(query).filter(|&(key, _)| key == b"peer_id").last()?;
+    parse_info_hash(value).ok().map(|InfoHash(bytes)| bytes)
+}
+
+impl ScrapeQuery {
+    /// Parses what follows the `?` of the URL. Info hashes beyond the first `max` are ignored.
+    pub fn parse(query: &[u8], max: usize) -> Result<Self, QueryError> {
+        let info_hashes = pairs(query).filter(|&(key, _)| key == b"info_hash").take(max);
+        let info_hashes = info_hashes.map(|(_, value)| parse_info_hash(value)).collect::<Result<_, _>>()?;
+        Ok(Self { info_hashes })
+    }
+}
+
+/// Keys that clients send. Some clients separate them by `;`, and some add `?info_hash=…` to a URL that already has a
+/// query, such as `/announce?passkey=x`. So `;` and `?` are separators, but only before one of these keys.
+const KEYS: [&[u8]; 25] = [
+    b"info_hash",
+    b"peer_id",
+    b"port",
+    b"uploaded",
+    b"downloaded",
+    b"left",
+    b"event",
+    b"numwant",
+    b"num_want",
+    b"compact",
+    b"no_peer_id",
+    b"key",
+    b"ip",
+    b"ipv4",
+    b"ipv6",
+    b"trackerid",
+    b"corrupt",
+    b"redundant",
+    b"supportcrypto",
+    b"requirecrypto",
+    b"cryptoport",
+    b"azudp",
+    b"azhttp",
+    b"passkey",
+    b"authkey",
+];
+
+/// The keys and values, still encoded. A key without `=` has an empty value; further `=` belong to the value.
+fn pairs(query: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    // Nearly all queries hold no other separator.
+    let plain = memchr2(b';', b'?', query).is_none();
+    // What is left of the text up to the next `&`, and what follows that.
+    let (mut text, mut rest) = (&[][..], query);
+    std::iter::from_fn(move || {
+        while text.is_empty() {
+            (text, rest) = match memchr(b'&', rest) {
+                Some(at) => (&rest[..at], &rest[at + 1..]),
+                None if rest.is_empty() => return None,
+                None => (rest, &[][..]),
+            };
+        }
+        let (pair, tail) = if plain { (key_and_value(text, text.len()), &[][..]) } else { split_pair(text) };
+        text = tail;
+        Some(pair)
+    })
+}
+
+/// The first key and value of `text`, which holds no `&`, and what follows their separator.
+fn split_pair(text: &[u8]) -> ((&[u8], &[u8]), &[u8]) {
+    let equals = text.iter().position(|byte| *byte == b'=');
+    // Twenty raw bytes may hold any separator.
+    let fixed = equals.filter(|at| matches!(&text[..*at], b"info_hash" | b"peer_id"));
+    let start = fixed.map_or(0, |at| decode_20(&text[at + 1..]).map_or(text.len(), |(_, len)| at + 1 + len));
+    let is_separator =
+        |at: &usize| matches!(text[*at], b';' | b'?') && begins_with_key(text.get(at + 1..).unwrap_or_default());
+    let end = (start..text.len()).find(is_separator).unwrap_or(text.len());
+    (key_and_value(text, end), text.get(end + 1..).unwrap_or_default())
+}
+
+/// The key and the value of the first `end` bytes of `text`.
+fn key_and_value(text: &[u8], end: usize) -> (&[u8], &[u8]) {
+    match text[..end].iter().position(|byte| *byte == b'=') {
+        Some(at) => (&text[..at], &text[at + 1..end]),
+        None => (&text[..end], &[]),
+    }
+}
+
+/// Whether `text` begins with a known key and `=`.
+fn begins_with_key(text: &[u8]) -> bool {
+    KEYS.iter().any(|key| text.strip_prefix(*key).is_some_and(|rest| rest.first() == Some(&b'=')))
+}
+
+/// The value of each hexadecimal digit, and more than 15 for all other bytes.
+const HEX_DIGITS: [u8; 256] = {
+    let mut table = [u8::MAX; 256];
+    let mut byte = 0;
+    while byte < 256 {
+        if let Some(value) = (byte as u8 as char).to_digit(16) {
+            table[byte] = value as u8;
+        }
+        byte += 1;
+    }
+    table
+};
+
+/// The first 20 bytes of a percent-encoded text, and the length of their encoding; `None` if it has fewer. A `%` without two
+/// digits counts as a byte.
+///
+/// [`percent_decode`] does the same with branches, which the processor cannot predict for the random bytes of an info hash.
+fn decode_20(text: &[u8]) -> Option<([u8; 20], usize)> {
+    let digit = |at: usize| text.get(at).map_or(u8::MAX, |byte| HEX_DIGITS[usize::from(*byte)]);
+    let (mut decoded, mut at) = ([0; 20], 0);
+    for slot in &mut decoded {
+        let (byte, high, low) = (*text.get(at)?, digit(at + 1), digit(at + 2));
+        let is_escape = (byte == b'%') & (high | low < 16);
+        *slot = select_unpredictable(is_escape, high << 4 | low, byte);
+        at += select_unpredictable(is_escape, 3, 1);
+    }
+    Some((decoded, at))
+}
+
+fn parse_info_hash(value: &[u8]) -> Result<InfoHash, QueryError> {
+    let is_hex = || percent_decode(value).count() == 40 && percent_decode(value).all(|byte| byte.is_ascii_hexdigit());
+    match decode_20(value) {
+        Some((hash, len)) if len == value.len() => Ok(InfoHash(hash)),
+        _ if is_hex() => Err(QueryError::HexInfoHash),
+        _ => Err(QueryError::InfoHashLength),
+    }
+}
+
+fn parse_event(value: &[u8]) -> Event {
+    match value {
+        b"started" => Event::Started,
+        b"completed" => Event::Completed,
+        b"stopped" => Event::Stopped,
+        b"paused" => Event::Paused,
+        _ => Event::None,
+    }
+}
+
+/// Decimal digits and nothing else. A number that is too large for a `u64` becomes its largest value.
+fn number(digits: &[u8]) -> Option<u64> {
+    let digit = |byte: &u8| byte.is_ascii_digit().then(|| u64::from(byte - b'0'));
+    let (first, rest) = digits.split_first()?;
+    rest.iter().try_fold(digit(first)?, |sum, byte| Some(sum.saturating_mul(10).saturating_add(digit(byte)?)))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,26 @@
+//! Swarms and their peers. Pure: no I/O, no async, no clock and no randomness of its own.
+
+mod busiest;
+mod hash;
+mod hosts;
+mod index;
+mod many;
+mod partition;
+mod peers;
+mod quota;
+mod record;
+mod selection;
+mod slab;
+mod stamp;
+mod store;
+#[cfg(test)]
+mod tests;
+
+pub use busiest::{Busiest, SAMPLED, Sampler};
+pub use hash::KeyedHash;
+pub use index::scan_order;
+pub use partition::{Partition, PartitionCount, SwarmKey};
+pub use quota::{Quota, Totals};
+pub use record::{AddressFamily, Record, Second, V4, V6};
+pub use stamp::{ClockAhead, Hlc, HlcTime, MAX_SKEW, Role, Stamp};
+pub use store::{Merged, Outcome, Store};

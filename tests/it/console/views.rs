@@ -1,0 +1,123 @@
+//! The API of a cluster.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tidings_common::clock::{Clock, SystemClock};
+use tidings_testkit::figures::Figures;
+use tidings_testkit::http;
+use tidings_testkit::openapi::mistakes;
+use tidings_testkit::wait::{wait_for, wait_until};
+
+use super::{NODES, cluster, entry, json, warns};
+
+const HASH: [u8; 20] = *b"a swarm of two peers";
+
+/// A single test, as a cluster takes a while to start.
+#[test]
+fn every_node_shows_the_whole_cluster() {
+    let mut cluster = cluster();
+    for port in [1000, 1001] {
+        assert_eq!(http::announce(cluster.announce("eu-1"), &HASH, port, "").status, 200);
+    }
+
+    // ---- All is well ----
+    wait_until("the load, the swarm and the round trips are shown", || {
+        let report = json(&cluster, "us-1", "/api/v1/nodes");
+        let summary = |node| &entry(&report, node)["report"];
+        NODES.iter().all(|node| summary(node)["links"].as_array().is_some_and(|links| links.len() == 2))
+            && summary("eu-1")["load"]["p99_millis"].is_f64()
+            && summary("us-1")["peers"] == 2
+            && summary("eu-2")["links"].as_array().unwrap().iter().all(|link| link["p95_millis"].is_f64())
+    });
+    for node in NODES {
+        let report = wait_for(&format!("{node} has no warnings"), || {
+            let report = json(&cluster, node, "/api/v1/nodes");
+            report["warnings"].as_array().unwrap().is_empty().then_some(report)
+        });
+        assert_eq!(report["node"], node);
+        for other in NODES {
+            let entry = entry(&report, other);
+            assert_eq!((&entry["state"], &entry["answer"]), (&"up".into(), &"reported".into()), "{report:#}");
+            assert_eq!(entry["report"]["version"], env!("CARGO_PKG_VERSION"));
+            assert_eq!(entry["report"]["held"], 64, "both nodes of a region hold all");
+            assert_eq!(entry["took_millis"].is_null(), node == other);
+        }
+        let owned = |node| entry(&report, node)["report"]["owned"].as_u64().unwrap();
+        assert_eq!((owned("eu-1") + owned("eu-2"), owned("us-1")), (64, 64));
+    }
+    every_answer_is_as_described(&cluster);
+
+    let partitions = json(&cluster, "eu-2", "/api/v1/partitions");
+    let count = |node: &str, of: &str| entry(&partitions, node)[of].as_array().unwrap().len();
+    assert_eq!(count("eu-1", "owned") + count("eu-2", "owned"), 64);
+    assert_eq!(NODES.map(|node| count(node, "held")), [64; 3]);
+
+    let hash: String = HASH.iter().map(|byte| format!("{byte:02x}")).collect();
+    wait_until("both regions know the swarm", || {
+        let swarm = json(&cluster, "us-1", &format!("/api/v1/swarms/{hash}"));
+        let regions = swarm["regions"].as_array().unwrap();
+        regions.len() == 2 && regions.iter().all(|region| region["counts"]["leechers"] == 2)
+    });
+
+    // ---- A node hangs: it is in the list, and the others do not wait for it ----
+    cluster.signal("eu-2", Signal::STOP);
+    wait_until("a node that hangs is shown as not answering", || {
+        let report = json(&cluster, "us-1", "/api/v1/nodes");
+        let entry = entry(&report, "eu-2");
+        entry["answer"] == "not_answering"
+            && entry["report"].is_null()
+            && report["warnings"].as_array().unwrap().len() == 1
+    });
+    wait_until("only its events are missing", || {
+        json(&cluster, "us-1", "/api/v1/events")["missing"] == serde_json::json!(["eu-2"])
+    });
+    let mut figures = Figures::default();
+    for view in ["", "partitions", "network", "swarms", "events", "traces"] {
+        // Long enough that the report for the last view is not reused.
+        sleep(Duration::from_millis(600));
+        let began = SystemClock::start();
+        cluster.get("us-1", &format!("/console/{view}")).unwrap();
+        let took = began.now().uptime;
+        figures.within(&format!("page {view:?} while a node hangs"), took, Duration::from_millis(300));
+    }
+    figures.verdict();
+    cluster.signal("eu-2", Signal::CONT);
+    wait_until("it answers again", || entry(&json(&cluster, "us-1", "/api/v1/nodes"), "eu-2")["answer"] == "reported");
+
+    // ---- A node dies ----
+    cluster.signal("eu-2", Signal::KILL);
+    wait_until("its death is a warning and an event", || {
+        let events = json(&cluster, "us-1", "/api/v1/events");
+        let seen = |name: &str, node: &str, about: &str| {
+            let events = events["events"].as_array().unwrap();
+            events.iter().any(|it| it["name"] == name && it["node"] == node && it["fields"]["node"] == about)
+        };
+        warns(&json(&cluster, "us-1", "/api/v1/nodes"), "node_down", "eu-2")
+            && seen("member_down", "us-1", "eu-2")
+            && seen("partitions_taken_over", "eu-1", "eu-2")
+    });
+    cluster.signal("eu-1", Signal::HUP);
+    wait_until("a reload is an event", || {
+        let events = json(&cluster, "us-1", "/api/v1/events");
+        let events = events["events"].as_array().unwrap();
+        events.iter().any(|event| event["name"] == "reload_completed" && event["node"] == "eu-1")
+    });
+}
+
+fn every_answer_is_as_described(cluster: &tidings_testkit::cluster::Cluster) {
+    let document = json(cluster, "us-1", "/api/v1/openapi.json");
+    let paths = document["paths"].as_object().unwrap();
+    let hash: String = HASH.iter().map(|byte| format!("{byte:02x}")).collect();
+    // Others need the id of a trace, or a token; tests/ops checks those.
+    let needs_token = |path: &str| path.starts_with("/api/v1/lists") || path == "/api/v1/plays";
+    let skipped = |path: &str| path.ends_with(".json") || path.ends_with("{id}") || needs_token(path);
+    let described = paths.iter().filter(|(path, item)| item.get("get").is_some() && !skipped(path));
+    let described: Vec<&String> = described.map(|(path, _)| path).collect();
+    assert!(described.len() >= 6, "{described:?}");
+    for path in described {
+        let answer = json(cluster, "us-1", &path.replace("{hex}", &hash));
+        assert_eq!(mistakes(&document, path, &answer), Vec::<String>::new(), "{path}: {answer:#}");
+    }
+}

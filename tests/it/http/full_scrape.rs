@@ -1,0 +1,165 @@
+//! Full scrapes, and clients that do not read theirs.
+
+use std::io::Write;
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use socket2::{Domain, Socket, Type};
+use tidings_node::frontend::http::{Action, HttpContext, HttpOptions, Outcome};
+use tidings_node::router::{FullScrapeError, FullScrapes, Router};
+use tidings_protocol::bencode;
+use tidings_protocol::{Announce, Event, Family, InfoHash, PeerAddr};
+use tidings_testkit::wait::wait_until;
+
+use super::harness::{Client, Tracker, context, options, start_owner};
+
+/// Gives each of `count` swarms a peer.
+async fn fill(router: &Router, count: u32) {
+    let announce = |number: u32| {
+        let mut info_hash = InfoHash([7; 20]);
+        info_hash.0[..4].copy_from_slice(&number.to_be_bytes());
+        let peer = PeerAddr::new([198, 51, 100, 7].into(), 6881);
+        router.announce(Announce { info_hash, peer, event: Event::Started, seeder: true, num_want: 0 })
+    };
+    let numbers: Vec<u32> = (0..count).collect();
+    for numbers in numbers.chunks(64) {
+        // On a busy machine an owner may be late.
+        while join_all(numbers.iter().copied().map(announce)).await.iter().any(Result::is_err) {}
+    }
+}
+
+fn with_full_scrapes(scrapes: &Arc<FullScrapes>, context: HttpContext) -> HttpContext {
+    let scrapes = scrapes.clone();
+    let start = move |family| {
+        let scrapes = scrapes.clone();
+        Box::pin(async move { scrapes.start(family).await }) as _
+    };
+    HttpContext { full_scrape: Some(Box::new(start)), ..context }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unread_full_scrapes_share_a_list_and_are_few() {
+    let router = context(options()).router;
+    start_owner(router.clone()).await;
+    fill(&router, 5_000).await;
+    let scrapes = FullScrapes::new(router);
+
+    let mut unread = Vec::new();
+    for _ in 0..150 {
+        match scrapes.start(Family::V4).await {
+            Ok(scrape) => unread.push(scrape),
+            Err(error) => assert_eq!(error, FullScrapeError::Busy),
+        }
+    }
+    assert_eq!((unread.len(), scrapes.lists().await), (16, 1));
+
+    // A later scrape gets a new list, but at most two lists are held.
+    unread.truncate(8);
+    for (lists, starts) in [(2, true), (2, false)] {
+        tokio::time::sleep(Duration::from_secs(31)).await;
+        let started = scrapes.start(Family::V4).await;
+        assert_eq!(started.is_ok(), starts);
+        unread.extend(started);
+        assert_eq!(scrapes.lists().await, lists);
+    }
+
+    // A client that still does not read loses its place, and notices that its list is incomplete.
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    assert_eq!(scrapes.lists().await, 0);
+    let mut last = Ok(Vec::new());
+    while let Some(batch) = unread[0].recv().await {
+        last = batch;
+    }
+    assert!(last.is_err());
+
+    let mut whole = scrapes.start(Family::V4).await.unwrap();
+    let mut found = Vec::new();
+    while let Some(batch) = whole.recv().await {
+        found.extend(batch.unwrap());
+    }
+    assert_eq!(found.len(), 5_000);
+    assert!(found.is_sorted_by_key(|(info_hash, _)| *info_hash));
+}
+
+#[test]
+fn clients_that_do_not_read_their_full_scrape_are_few() {
+    let context = context(HttpOptions { connections: 1024, ..options() });
+    let scrapes = Arc::new(FullScrapes::new(context.router.clone()));
+    let tracker = Tracker::with(with_full_scrapes(&scrapes, context));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        fill(&tracker.context.router, 20_000).await;
+    });
+
+    let metrics = &tracker.context.metrics;
+    let outcomes = || {
+        [Outcome::Ok, Outcome::Limited, Outcome::Unavailable].map(|outcome| metrics.requests(Action::Scrape, outcome))
+    };
+    let mut unread = Vec::new();
+    // On a busy machine an owner may be late; then a scrape does not begin, or ends early.
+    wait_until("as many run as may", || {
+        unread.push(request_unread(tracker.addr));
+        outcomes()[0] >= 16
+    });
+    unread.extend((0..24).map(|_| request_unread(tracker.addr)));
+    wait_until("all are answered", || outcomes().iter().sum::<u64>() == unread.len() as u64);
+    // At least half of the later scrapes are refused: room for them comes only if a late owner ends an earlier one.
+    assert!(outcomes()[1..].iter().sum::<u64>() >= 12, "{:?}", outcomes());
+    assert!(runtime.block_on(scrapes.lists()) <= 2);
+
+    // Other requests are still served, and so are full scrapes once the unread ones are gone.
+    assert_eq!(tracker.get("/").status, 200);
+    drop(unread);
+    wait_until("their places are free", || runtime.block_on(scrapes.lists()) == 0);
+    wait_until("all swarms are listed", || files(&mut tracker.connect()) == Some(20_000));
+}
+
+#[test]
+fn a_full_scrape_too_many_gets_a_reason_and_is_no_failure_of_the_tracker() {
+    let mut context = context(options());
+    context.full_scrape = Some(Box::new(|_| Box::pin(async { Err(FullScrapeError::Busy) })));
+    assert_limited(&Tracker::with(context));
+}
+
+#[test]
+fn emergency_mode_refuses_full_scrapes_and_that_is_no_failure_of_the_tracker() {
+    let context = context(options());
+    let scrapes = Arc::new(FullScrapes::new(context.router.clone()));
+    let tracker = Tracker::with(with_full_scrapes(&scrapes, context));
+    let HttpContext { access, answers, .. } = &*tracker.context;
+    let now = answers.clock().now();
+    access.emergency().set_end(now.wall_millis + 3_600_000, now);
+    assert_limited(&tracker);
+}
+
+/// Asserts that a full scrape is refused, and counted as the client's fault.
+fn assert_limited(tracker: &Tracker) {
+    let refused = tracker.get("/scrape");
+    assert!(refused.failure().contains("try again later"));
+    assert_eq!(refused.int("retry in"), 5, "BEP 31, in minutes");
+    let count = |outcome| tracker.context.metrics.requests(Action::Scrape, outcome);
+    assert_eq!([Outcome::Limited, Outcome::Unavailable].map(count), [1, 0]);
+}
+
+/// Requests a full scrape on a connection with small buffers.
+fn request_unread(tracker: SocketAddr) -> TcpStream {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.set_recv_buffer_size(4096).unwrap();
+    socket.set_tcp_mss(536).unwrap();
+    socket.connect(&tracker.into()).unwrap();
+    let mut stream = TcpStream::from(socket);
+    stream.write_all(b"GET /scrape HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
+    stream
+}
+
+/// How many swarms a full scrape lists, if it is complete.
+fn files(client: &mut Client) -> Option<usize> {
+    client.send("GET /scrape HTTP/1.0\r\n\r\n");
+    let raw = client.rest();
+    let body = raw.windows(4).position(|bytes| bytes == b"\r\n\r\n")? + 4;
+    let parsed = bencode::parse(&raw[body..]).ok()?;
+    let bencode::Value::Dict(files) = parsed.get("files")? else { panic!() };
+    Some(files.len())
+}

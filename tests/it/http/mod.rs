@@ -1,0 +1,10 @@
+//! The HTTP frontend at byte level, through real sockets.
+
+mod abuse;
+mod announce;
+mod full_scrape;
+mod harness;
+mod protocol;
+mod proxy_protocol;
+mod tls;
+mod unix_socket;

@@ -1,0 +1,60 @@
+//! The PROXY protocol, from trusted load balancers and from clients that try to use it.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use tidings_testkit::wait::wait_until;
+
+use super::harness::{Client, HASH, Tracker, context, options};
+
+const PROXY: [u8; 4] = [127, 0, 0, 9];
+
+fn tracker() -> Tracker {
+    let mut options = options();
+    options.proxies.trusted = vec!["127.0.0.9/32".parse().unwrap()];
+    options.proxies.proxy_protocol = true;
+    Tracker::with(context(options))
+}
+
+/// The address that the tracker sees after a connection has begun with these bytes.
+fn seen(client: &mut Client, begin: &[u8]) -> Vec<u8> {
+    client.send(begin);
+    client.get(&format!("/announce?info_hash={HASH}&port=6881")).bytes("external ip").to_vec()
+}
+
+#[test]
+fn a_trusted_proxy_names_the_client_of_a_connection() {
+    let tracker = tracker();
+    let mut client = Client::from(PROXY, tracker.addr);
+    assert_eq!(seen(&mut client, b"PROXY TCP4 198.51.100.7 192.0.2.1 56324 443\r\n"), [198, 51, 100, 7]);
+    // This address counts for all requests of the connection, whatever their headers say.
+    client.send(format!("GET /announce?info_hash={HASH}&port=1 HTTP/1.1\r\nx-forwarded-for: 192.0.2.9\r\n\r\n"));
+    assert_eq!(client.reply().bytes("external ip"), [198, 51, 100, 7]);
+    let header = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xcb\0\x71\x05\xc0\0\x02\x01\xdc\x04\x01\xbb";
+    assert_eq!(seen(&mut Client::from(PROXY, tracker.addr), header), [203, 0, 113, 5]);
+}
+
+#[test]
+fn checks_of_the_proxy_itself_are_answered_but_cannot_announce() {
+    let tracker = tracker();
+    let mut check = Client::from(PROXY, tracker.addr);
+    check.send(b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0");
+    assert_eq!(check.get("/").status, 200);
+    let announced = check.get(&format!("/announce?info_hash={HASH}&port=6881"));
+    assert!(announced.failure().contains("proxy"), "{}", announced.failure());
+}
+
+#[test]
+fn a_proxy_without_the_header_and_a_stranger_with_it_are_not_served() {
+    let tracker = tracker();
+    for (from, bytes) in [
+        (PROXY, &b"GET / HTTP/1.1\r\nhost: tracker\r\n\r\n"[..]),
+        ([127, 0, 0, 1], b"PROXY TCP4 198.51.100.7 192.0.2.1 56324 443\r\nGET / HTTP/1.1\r\n\r\n"),
+    ] {
+        let mut client = Client::from(from, tracker.addr);
+        client.send(bytes);
+        client.ends();
+    }
+    wait_until("both are counted", || tracker.context.metrics.connections_malformed.load(Relaxed) == 2);
+    // Clients without a proxy are still served.
+    assert_eq!(tracker.get("/").status, 200);
+}

@@ -1,0 +1,38 @@
+//! HTTP from a proxy on the same host, over a Unix socket.
+
+use std::io::{Read, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+
+use tidings_testkit::http;
+use tidings_testkit::tracker::TrackerProcess;
+
+fn send(socket: &Path, before: &str, header: &str, port: u16) -> String {
+    let mut stream = UnixStream::connect(socket).unwrap();
+    let target = http::announce_target(&[7; 20], port, "");
+    write!(stream, "{before}GET {target} HTTP/1.1\r\nhost: tracker\r\nconnection: close\r\n{header}\r\n").unwrap();
+    let mut reply = Vec::new();
+    stream.read_to_end(&mut reply).unwrap();
+    String::from_utf8_lossy(&reply).into_owned()
+}
+
+#[test]
+fn a_proxy_at_the_unix_socket_names_its_clients() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("http.sock");
+    let settings = |more: &str| [format!("announce.http_socket={}", socket.display()), more.to_owned()];
+    let tracker = TrackerProcess::start(&settings("announce.proxy_protocol=false"));
+    assert_eq!(socket.metadata().unwrap().permissions().mode() & 0o777, 0o660);
+    assert!(send(&socket, "", "x-forwarded-for: 203.0.113.5\r\n", 6881).contains("8:interval"));
+    assert!(send(&socket, "", "", 6881).contains("failure reason"), "the proxy names no client");
+    let peers = http::compact_peers(&http::announce(tracker.http[0], &[7; 20], 6882, ""));
+    assert_eq!(peers, ["203.0.113.5:6881".parse().unwrap()]);
+
+    // The socket that it leaves behind does not prevent the next start.
+    tracker.kill();
+    let tracker = TrackerProcess::start(&settings("announce.proxy_protocol=true"));
+    assert!(send(&socket, "PROXY TCP4 203.0.113.6 192.0.2.1 4711 80\r\n", "", 6881).contains("8:interval"));
+    let peers = http::compact_peers(&http::announce(tracker.http[0], &[7; 20], 6882, ""));
+    assert_eq!(peers, ["203.0.113.6:6881".parse().unwrap()]);
+}

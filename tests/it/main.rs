@@ -1,0 +1,20 @@
+//! Integration tests: one node or a small cluster on loopback.
+
+#![expect(clippy::disallowed_methods, reason = "these tests run in real time")]
+
+mod access;
+mod announce;
+mod cli;
+mod console;
+mod docs;
+mod hostile;
+mod http;
+mod load;
+mod ops;
+mod probe;
+mod reload;
+mod slo;
+mod status;
+mod traces;
+mod udp_outcomes;
+mod warm_restart;

@@ -1,0 +1,121 @@
+//! Every metric and label in rules, dashboards and runbook exists.
+
+use std::collections::BTreeSet;
+
+use tidings_common::slo;
+use tidings_common::telemetry::metrics::{self, Kind, Metric};
+use tidings_common::telemetry::{edge_metrics, probe_metrics};
+
+use crate::slo::{read, rules};
+
+/// Labels that Prometheus or the rules add.
+const ADDED: [&str; 7] = ["job", "instance", "slo", "window", "alertname", "alertstate", "severity"];
+
+#[test]
+fn rules_and_dashboards_use_metrics_that_exist() {
+    let rules = rules();
+    let expressions = expressions(&rules);
+    assert!(expressions.len() > 50, "only {} expressions are found", expressions.len());
+    let queries = slo::dashboards().into_iter().flat_map(|dashboard| dashboard.panels).flat_map(|panel| panel.queries);
+    let queries: Vec<String> = queries.map(|query| query.expr).collect();
+    assert!(queries.len() > 50, "only {} queries are found", queries.len());
+    let wrong: BTreeSet<String> = expressions.iter().chain(&queries).flat_map(|expr| unknown(expr, &rules)).collect();
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn the_runbook_and_the_manual_name_metrics_that_exist() {
+    for page in ["docs/runbook.md", "docs/operations.md"] {
+        let text = read(page);
+        let names = words(&text).filter(|word| word.starts_with("tidings_") && word.len() > 10 && !word.ends_with('_'));
+        let wrong: BTreeSet<&str> =
+            names.filter(|name| metric(name).is_none() && all().all(|metric| metric.name != *name)).collect();
+        assert!(wrong.is_empty(), "{page}: {wrong:?}");
+    }
+}
+
+#[test]
+fn unknown_metrics_and_labels_are_found() {
+    let wrong = |expr: &str| unknown(expr, &rules());
+    assert_eq!(wrong("sum by (node) (tidings_link_up{node=\"a\",job=\"b\"} == 0)"), Vec::<String>::new());
+    assert_eq!(wrong("rate(tidings_announce_duration_seconds_bucket{le=\"0.1\"}[5m])"), Vec::<String>::new());
+    assert_eq!(wrong("tidings_link_upp"), ["tidings_link_upp is no metric"]);
+    assert_eq!(wrong("tidings_link_up{nodes=\"a\"}"), ["tidings_link_up has no label nodes"]);
+    assert_eq!(wrong("tidings:slo_good:rate5m"), ["tidings:slo_good:rate5m is not recorded"]);
+    assert_eq!(wrong("sum by (nodes) (tidings_link_up)"), ["no metric has a label nodes"]);
+}
+
+/// The expressions of a file of rules.
+fn expressions(rules: &str) -> Vec<String> {
+    let blocks = rules.split("expr: |-\n").skip(1);
+    let lines =
+        |block: &str| block.lines().take_while(|line| line.starts_with("      ")).collect::<Vec<_>>().join("\n");
+    blocks.map(lines).collect()
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != ':')
+}
+
+fn all() -> impl Iterator<Item = &'static Metric> {
+    metrics::ALL.iter().chain(probe_metrics::ALL).chain(edge_metrics::ALL).copied()
+}
+
+/// The metric of a series.
+fn metric(series: &str) -> Option<&'static Metric> {
+    let of_histogram = |suffix: &str| {
+        let name = series.strip_suffix(suffix)?;
+        all().find(|metric| metric.name == name && metric.kind == Kind::Histogram)
+    };
+    let exact = all().find(|metric| metric.name == series && metric.kind != Kind::Histogram);
+    exact.or_else(|| ["_bucket", "_sum", "_count"].into_iter().find_map(of_histogram))
+}
+
+/// Metrics, labels and recorded series in an expression that do not exist.
+fn unknown(expr: &str, rules: &str) -> Vec<String> {
+    let mut wrong = Vec::new();
+    let mut rest = expr;
+    while let Some(at) = rest.find("tidings") {
+        // Within a string, as in job="tidings".
+        let quoted = rest[..at].ends_with('"') || rest[..at].ends_with('-');
+        let end =
+            rest[at..].find(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != ':').unwrap_or(rest.len() - at);
+        let (series, after) = rest[at..].split_at(end);
+        rest = after;
+        if quoted {
+            continue;
+        }
+        let labels = after.strip_prefix('{').and_then(|labels| labels.split_once('}')).map_or("", |(labels, _)| labels);
+        let known: Vec<&str> = if series.contains(':') {
+            if !rules.contains(&format!("- record: {series}\n")) {
+                wrong.push(format!("{series} is not recorded"));
+            }
+            ADDED.into_iter().chain(["target"]).collect()
+        } else if let Some(metric) = metric(series) {
+            let le = (metric.kind == Kind::Histogram).then_some("le");
+            metric.labels.iter().copied().chain(ADDED).chain(le).collect()
+        } else {
+            wrong.push(format!("{series} is no metric"));
+            continue;
+        };
+        for name in matchers(labels).filter(|name| !known.contains(name)) {
+            wrong.push(format!("{series} has no label {name}"));
+        }
+    }
+    let every: BTreeSet<&str> = all().flat_map(|metric| metric.labels).copied().chain(ADDED).chain(["le"]).collect();
+    for keyword in ["by (", "on (", "group_left (", "ignoring ("] {
+        let lists = expr.split(keyword).skip(1).filter_map(|rest| rest.split_once(')'));
+        let names = lists.flat_map(|(list, _)| list.split(',')).map(str::trim).filter(|name| !name.is_empty());
+        wrong.extend(names.filter(|name| !every.contains(name)).map(|name| format!("no metric has a label {name}")));
+    }
+    wrong
+}
+
+/// The names of labels between braces.
+fn matchers(labels: &str) -> impl Iterator<Item = &str> {
+    // Values have no quotes within them.
+    let outside = labels.split('"').step_by(2);
+    outside
+        .map(|part| part.trim_start_matches(',').trim_end_matches(['=', '~', '!']).trim())
+        .filter(|name| !name.is_empty())
+}

@@ -1,0 +1,47 @@
+//! Objectives, alerts, dashboards and runbook, checked with the tools of operators: promtool, amtool, Prometheus, Alertmanager.
+
+mod cases;
+mod catalogue;
+mod commands;
+mod inhibition;
+mod live;
+mod promtool;
+mod runbook;
+mod shipped;
+mod watch;
+
+use std::fs;
+use std::path::Path;
+
+use tidings_common::config::Settings;
+use tidings_common::slo;
+
+/// The rules with default settings.
+fn rules() -> String {
+    slo::rules(&Settings::default(), slo::RUNBOOK)
+}
+
+/// A file of this repository.
+fn read(path: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+    fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// The names of all alerts, without repeats.
+fn alert_names(rules: &str) -> Vec<&str> {
+    let mut names: Vec<&str> = rules.lines().filter_map(|line| line.trim_start().strip_prefix("- alert: ")).collect();
+    names.dedup();
+    names
+}
+
+/// Writes a certificate for a host that expires early in a year as `cert.pem`. Its key, `key.pem`, stays the same.
+fn write_certificate(dir: &Path, host: &str, until: i32) {
+    let file = dir.join("key.pem");
+    if !file.exists() {
+        fs::write(&file, rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    }
+    let key = rcgen::KeyPair::from_pem(&fs::read_to_string(file).unwrap()).unwrap();
+    let mut params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
+    params.not_after = rcgen::date_time_ymd(until, 1, 2);
+    fs::write(dir.join("cert.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+}

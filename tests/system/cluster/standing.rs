@@ -1,0 +1,197 @@
+//! Nodes within this process that may not, or cannot, take part in their cluster: what their operators and clients see.
+
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use serde_json::Value;
+use tempfile::TempDir;
+use tidings_cluster::link::VERSIONS;
+use tidings_cluster::{Me, Membership, MembershipConfig, PartitionSet, SealedTransport};
+use tidings_common::clock::{Clock, Now, SystemClock};
+use tidings_common::config::Settings;
+use tidings_node::server::{Node, Secret};
+use tidings_swarm::PartitionCount;
+use tidings_testkit::http;
+use tidings_testkit::wait::eventually;
+use tokio::task::block_in_place;
+
+const LOCALHOST: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
+
+/// A clock that is wrong by some seconds.
+struct Wrong(SystemClock, AtomicI64);
+
+impl Wrong {
+    fn by(seconds: i64) -> Arc<Self> {
+        Arc::new(Self(SystemClock::start(), AtomicI64::new(seconds)))
+    }
+}
+
+impl Clock for Wrong {
+    fn now(&self) -> Now {
+        let now = self.0.now();
+        let wrong = self.1.load(Ordering::Relaxed) * 1000;
+        Now { wall_millis: now.wall_millis.saturating_add_signed(wrong), ..now }
+    }
+}
+
+fn udp() -> SocketAddr {
+    UdpSocket::bind(LOCALHOST).unwrap().local_addr().unwrap()
+}
+
+fn tcp() -> SocketAddr {
+    TcpListener::bind(LOCALHOST).unwrap().local_addr().unwrap()
+}
+
+fn settings(dir: &Path, id: &str, seeds: &[SocketAddr]) -> Settings {
+    let mut settings = Settings::default();
+    settings.node.id = id.into();
+    (settings.announce.udp, settings.announce.http) = (vec![LOCALHOST], vec![LOCALHOST]);
+    settings.announce.threads = 1;
+    settings.ops.listen = Some(LOCALHOST);
+    let cluster = &mut settings.cluster;
+    (cluster.gossip, cluster.link) = (Some(udp()), Some(tcp()));
+    cluster.partitions = 8;
+    cluster.seeds = seeds.iter().map(SocketAddr::to_string).collect();
+    cluster.secret_file = Some(dir.join("secret"));
+    cluster.leave_timeout = 0;
+    std::fs::write(dir.join("secret"), "42".repeat(32)).unwrap();
+    settings
+}
+
+fn get(node: &Node, path: &str) -> (u16, Value, String) {
+    let reply = block_in_place(|| http::get(node.addrs().ops.unwrap(), path));
+    let text = reply.text();
+    (reply.status, serde_json::from_str(&text).unwrap_or_default(), text)
+}
+
+/// Whether a node is ready, and the result of the check whether it takes part in the cluster.
+fn readiness(node: &Node) -> (bool, String) {
+    let (status, report, text) = get(node, "/readyz");
+    let checks = report["checks"].as_array().unwrap_or_else(|| panic!("{text}"));
+    let cluster = checks.iter().find(|check| check["target"] == "cluster").unwrap();
+    (status == 200, cluster["error"].as_str().unwrap_or_default().to_owned())
+}
+
+fn members_up(node: &Node) -> Vec<String> {
+    let (_, status, _) = get(node, "/api/v1/cluster");
+    let members = status["members"].as_array().unwrap().iter().filter(|member| member["state"] == "up");
+    members.map(|member| member["id"].as_str().unwrap().to_owned()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_clock_is_a_day_off_says_so_and_takes_no_part() {
+    let dir = TempDir::new().unwrap();
+    let a = settings(dir.path(), "a", &[]);
+    let seeds = [a.cluster.gossip.unwrap()];
+    let (b, c) = (settings(dir.path(), "b", &seeds), settings(dir.path(), "c", &seeds));
+    let clocks = [0, 0, -86_400].map(Wrong::by);
+    let [a, b, c] = [(a, 0), (b, 1), (c, 2)].map(|(settings, at)| {
+        let clock: Arc<dyn Clock> = clocks[at].clone();
+        async move { Node::start(settings, clock, None).await.unwrap() }
+    });
+    let (a, b, c) = tokio::join!(a, b, c);
+
+    eventually("c is not ready", async || {
+        let (ready, error) = readiness(&c);
+        !ready && error.starts_with("the clock of node a is 86400.") && error.contains("ahead of this node's")
+    })
+    .await;
+    for node in [&a, &b] {
+        eventually("the others are one cluster and ready", async || {
+            members_up(node) == ["a", "b"] && readiness(node).0
+        })
+        .await;
+    }
+    eventually("the skew is in the status", async || {
+        let (_, status, _) = get(&a, "/api/v1/cluster");
+        let clocks = status["clocks"].as_array().unwrap();
+        clocks.iter().any(|clock| {
+            clock["node"] == "c" && clock["refused"] == true && clock["skew_seconds"].as_f64().unwrap() < -86_399.0
+        }) && status["conflict"].as_str().is_some_and(|conflict| conflict.contains("the clock of node c"))
+    })
+    .await;
+    let (_, _, metrics) = get(&a, "/metrics");
+    assert!(metrics.contains("tidings_cluster_clock_skew_seconds{node=\"c\"} -86"), "{metrics}");
+    let answer = block_in_place(|| http::announce(c.addrs().http[0], &[7; 20], 1, ""));
+    assert!(answer.contains(b"13:tracker stale"), "{} {}", answer.text(), get(&c, "/api/v1/cluster").2);
+
+    clocks[2].1.store(0, Ordering::Relaxed);
+    for node in [&a, &b, &c] {
+        eventually("all are one cluster and ready", async || {
+            members_up(node) == ["a", "b", "c"] && readiness(node) == (true, String::new())
+        })
+        .await;
+    }
+    tokio::join!(a.stop(), b.stop(), c.stop());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_hears_others_but_reaches_none_is_not_ready() {
+    let dir = TempDir::new().unwrap();
+    let settings = settings(dir.path(), "a", &[]);
+    let secret = Secret::load(&settings).unwrap().fingerprint();
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock::start());
+    let addr = udp();
+    let config = MembershipConfig {
+        cluster: settings.cluster.name.clone(),
+        me: Me {
+            id: "b".into(),
+            region: settings.node.region.as_str().into(),
+            incarnation: clock.now().wall_millis,
+            // Nothing listens there.
+            link: tcp(),
+            weight: 1,
+            replicate: Default::default(),
+            partitions: 8,
+            replicas: 2,
+            peer_ttl: settings.announce.peer_ttl,
+            secret,
+            versions: VERSIONS,
+        },
+        listen: addr,
+        advertise: addr,
+        seeds: vec![settings.cluster.gossip.unwrap().to_string()],
+        gossip_interval: Duration::from_millis(100),
+        clocks: Arc::default(),
+    };
+    let transport = SealedTransport::new(&config.cluster, "b".into(), None, clock.clone());
+    let (other, node) = tokio::join!(
+        Membership::start(config, Arc::new(transport), clock.clone()),
+        Node::start(settings, clock.clone(), None)
+    );
+    let (other, node) = (other.unwrap(), node.unwrap());
+    other.set_held(PartitionSet::all(PartitionCount::new(8)));
+    eventually("it is not ready", async || {
+        let (ready, error) = readiness(&node);
+        !ready && error.starts_with("no other node answers at its link address, although gossip arrives")
+    })
+    .await;
+    other.stop().await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_stays_ready_when_the_only_other_one_stops() {
+    let dir = TempDir::new().unwrap();
+    let a = settings(dir.path(), "a", &[]);
+    let b = settings(dir.path(), "b", &[a.cluster.gossip.unwrap()]);
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock::start());
+    let (a, b) = tokio::join!(Node::start(a, clock.clone(), None), Node::start(b, clock.clone(), None));
+    let (a, b) = (a.unwrap(), b.unwrap());
+    eventually("both are ready, and a holds everything", async || {
+        readiness(&a).0 && readiness(&b).0 && members_up(&a) == ["a", "b"] && get(&a, "/api/v1/cluster").1["held"] == 8
+    })
+    .await;
+    b.stop().await;
+    // The links end at once; gossip notices it some seconds later.
+    eventually("a knows that b is down", async || {
+        assert_eq!(readiness(&a).1, "", "its load balancer would have no node left");
+        let (_, status, _) = get(&a, "/api/v1/cluster");
+        status["members"].as_array().unwrap().iter().any(|member| member["state"] == "down")
+    })
+    .await;
+    a.stop().await;
+}

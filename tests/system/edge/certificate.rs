@@ -1,0 +1,344 @@
+//! A certificate from a real authority (Pebble), for all nodes of a cluster, whichever agent dies meanwhile.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use rustls::crypto::ring;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+use tidings_testkit::binary::command;
+use tidings_testkit::cluster::{Cluster, SIX};
+use tidings_testkit::figures::{Figures, choose, is_full};
+use tidings_testkit::network::Network;
+use tidings_testkit::skipped::{missing_program, skipped};
+use tidings_testkit::wait::{wait_for, wait_until};
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::name_servers::{PROGRAMS, SECRET, Server, settings};
+use super::sites::Process;
+
+const NAME: &str = "announce.tracker.test";
+/// How long certificates are valid that renew themselves, in seconds. That happens when a third of it is left.
+const VALID: u64 = 30;
+
+fn free_port() -> u16 {
+    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+}
+
+struct Authority {
+    _process: Process,
+    directory: String,
+    /// The root certificate of its own HTTPS.
+    roots: PathBuf,
+    management: u16,
+}
+
+impl Authority {
+    /// Starts one that asks this name server, and whose certificates are valid for so many seconds.
+    fn start(dir: &Path, number: usize, dns: SocketAddr, valid: u64) -> Self {
+        let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let dir = dir.join(format!("pebble{number}"));
+        fs::create_dir(&dir).unwrap();
+        let (roots, key) = (dir.join("pebble.pem"), dir.join("pebble.key"));
+        fs::write(&roots, own.cert.pem()).unwrap();
+        fs::write(&key, own.signing_key.serialize_pem()).unwrap();
+        let [port, management] = [free_port(), free_port()];
+        let config = serde_json::json!({ "pebble": {
+            "listenAddress": format!("127.0.0.1:{port}"), "managementListenAddress": format!("127.0.0.1:{management}"),
+            "certificate": roots, "privateKey": key, "httpPort": 5002, "tlsPort": 5001, "certificateValidityPeriod": valid,
+        }});
+        fs::write(dir.join("pebble.json"), config.to_string()).unwrap();
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL", "pebble", "-strict", "-dnsserver", &dns.to_string(), "-config"]);
+        command.arg(dir.join("pebble.json")).env("PEBBLE_VA_SLEEPTIME", "4");
+        let process = Process::spawn(command, &dir.join("pebble.log"));
+        wait_until("the authority listens", || TcpStream::connect(("127.0.0.1", management)).is_ok());
+        Self { _process: process, directory: format!("https://localhost:{port}/dir"), roots, management }
+    }
+
+    /// The root of the certificates that it issues.
+    fn issuer(&self) -> Vec<u8> {
+        self.ask("roots/0")
+    }
+
+    /// Whether it has revoked a certificate that it has issued.
+    fn has_revoked(&self, certificate: &CertificateDer<'_>) -> bool {
+        let (_, parsed) = X509Certificate::from_der(certificate).unwrap();
+        let answer = self.ask(&format!("cert-status-by-serial/{}", hex::encode(parsed.raw_serial())));
+        let answer: serde_json::Value = serde_json::from_slice(&answer).unwrap();
+        answer["Status"] == "Revoked"
+    }
+
+    fn ask(&self, path: &str) -> Vec<u8> {
+        let url = format!("https://localhost:{}/{path}", self.management);
+        let output = Command::new("curl").args(["-sf", "--cacert"]).arg(&self.roots).arg(url).output().unwrap();
+        assert!(output.status.success());
+        output.stdout
+    }
+}
+
+/// The certificate that a node serves; `None` if a client that trusts these roots refuses it.
+fn served_certificate(cluster: &Cluster, node: &str, roots: &Path) -> Option<CertificateDer<'static>> {
+    let mut connection = connect(cluster, node, roots);
+    connection.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").ok()?;
+    Some(connection.conn.peer_certificates()?.first()?.clone().into_owned())
+}
+
+/// When the certificate that a node serves expires, in seconds since the Unix epoch.
+fn served_until(cluster: &Cluster, node: &str, roots: &Path) -> Option<i64> {
+    let certificate = served_certificate(cluster, node, roots)?;
+    let (_, parsed) = X509Certificate::from_der(&certificate).ok()?;
+    Some(parsed.validity().not_after.timestamp())
+}
+
+fn public_key(certificate: &CertificateDer<'_>) -> Vec<u8> {
+    let (_, parsed) = X509Certificate::from_der(certificate).unwrap();
+    parsed.public_key().raw.to_vec()
+}
+
+type Connection = StreamOwned<ClientConnection, TcpStream>;
+
+/// A connection over TLS.
+fn connect(cluster: &Cluster, node: &str, roots: &Path) -> Connection {
+    let mut store = RootCertStore::empty();
+    CertificateDer::pem_file_iter(roots).unwrap().for_each(|root| store.add(root.unwrap()).unwrap());
+    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let config =
+        config.with_safe_default_protocol_versions().unwrap().with_root_certificates(store).with_no_client_auth();
+    let session = ClientConnection::new(Arc::new(config), NAME.try_into().unwrap()).unwrap();
+    StreamOwned::new(session, TcpStream::connect(cluster.announce(node)).unwrap())
+}
+
+/// A request that leaves the connection open.
+fn ask(connection: &mut Connection) {
+    connection.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
+    let mut answer = Vec::new();
+    while !answer.ends_with(b"torrent.\n") {
+        let mut buffer = [0; 1024];
+        let length = connection.read(&mut buffer).unwrap();
+        assert!(length > 0, "closed after {}", String::from_utf8_lossy(&answer));
+        answer.extend(&buffer[..length]);
+    }
+}
+
+fn missing() -> Option<String> {
+    PROGRAMS.into_iter().chain(["pebble", "curl"]).find_map(missing_program)
+}
+
+fn data_dir(dir: &Path, node: &str) -> PathBuf {
+    dir.join(format!("{node}-data"))
+}
+
+/// Starts nodes that share a certificate.
+fn start(nodes: &[&str]) -> Cluster {
+    let mut cluster = Cluster::new(Network::loopback(), &["tls.shared=true"]);
+    for node in nodes {
+        let dir = data_dir(cluster.dir.path(), node);
+        cluster.start_node_with(node, &[format!("node.data_dir={}", dir.display())]);
+    }
+    cluster.wait_ready();
+    cluster
+}
+
+/// Settings for `tidings edge certificate` beside a node. An order may take so many seconds.
+fn agent_settings(cluster: &Cluster, node: &str, servers: &[Server], authority: &Authority, timeout: u32) -> PathBuf {
+    let dir = cluster.dir.path();
+    let path = settings(dir, node, servers, &["192.0.2.1"], SECRET, "us");
+    let section = format!(
+        "[certificate]\nnames = [{NAME:?}]\ndirectories = [{:?}]\ncontact = []\naccounts = {:?}\nroots = {:?}\n\
+         ops = \"{}:7070\"\ntoken_file = {:?}\ntimeout = {timeout}\n",
+        authority.directory,
+        accounts(dir, node),
+        authority.roots,
+        cluster.announce(node).ip(),
+        data_dir(dir, node).join("ops-token"),
+    );
+    fs::write(&path, fs::read_to_string(&path).unwrap() + &section).unwrap();
+    path
+}
+
+/// Where an agent keeps its accounts.
+fn accounts(dir: &Path, node: &str) -> PathBuf {
+    dir.join(format!("accounts-{node}"))
+}
+
+/// An agent that looks every second.
+fn start_agent(settings: &Path, log: &Path) -> Process {
+    let mut command = command(None);
+    command.args(["edge", "certificate", "--every", "1s", "--config"]).arg(settings).env("TIDINGS_LOG", "debug");
+    Process::spawn(command, log)
+}
+
+#[test]
+fn all_nodes_serve_a_certificate_that_renews_itself() {
+    if let Some(missing) = missing() {
+        return skipped("all_nodes_serve_a_certificate_that_renews_itself", &missing);
+    }
+    let nodes = choose(&SIX[1..4], &SIX[..]);
+    let cluster = start(nodes);
+    let dir = cluster.dir.path();
+    let servers: Vec<Server> = (0..3).map(|number| Server::new(dir, number)).collect();
+    // One authority asks Knot, the other asks BIND.
+    let authorities = [0, 1].map(|number| Authority::start(dir, number, servers[number].addr, VALID));
+    let roots = dir.join("roots.pem");
+    fs::write(&roots, authorities.each_ref().map(Authority::issuer).concat()).unwrap();
+    let served = |node: &str| served_until(&cluster, node, &roots);
+    assert_eq!(served(nodes[0]), None);
+
+    // An agent for each of two nodes, with an authority of its own.
+    let agent = |at: usize| {
+        let settings = agent_settings(&cluster, nodes[at], &servers, &authorities[at], 10);
+        start_agent(&settings, &dir.join(format!("agent-{}.log", nodes[at])))
+    };
+    let log = |at: usize| fs::read_to_string(dir.join(format!("agent-{}.log", nodes[at]))).unwrap_or_default();
+    let validity = || {
+        let report: serde_json::Value =
+            serde_json::from_str(&cluster.get(nodes[2], "/api/v1/certificate").unwrap()).unwrap();
+        report["not_after"].as_i64().unwrap()
+    };
+    let mut figures = Figures::default();
+    let mut agents = [agent(0), agent(1)];
+
+    // At each step of an order, the agent that orders is killed, and the other one finishes.
+    for step in choose(&["published"][..], &["account", "published", "ready", "finalized"]) {
+        let text = format!("step=\"{step}\"");
+        // An order may be complete before the signal arrives; then this interrupts the next one.
+        let took = wait_for(&format!("an order is interrupted at the step {step}: {}{}", log(0), log(1)), || {
+            let before = validity();
+            let counts = [0, 1].map(|at| log(at).matches(&text).count());
+            let at = soon(|| (0..2).find(|at| log(*at).matches(&text).count() > counts[*at]));
+            agents[at].signal(Signal::KILL);
+            let (killed, is_done) = (Instant::now(), validity() > before);
+            wait_until(&format!("the other agent finishes: {}", log(1 - at)), || validity() > before);
+            let took = killed.elapsed();
+            agents[at] = agent(at);
+            (!is_done).then_some(took)
+        });
+        figures.within(
+            &format!(
+                "until another agent has finished after a death at the step {step}, of which 20 s belong to the first"
+            ),
+            took,
+            Duration::from_secs(30),
+        );
+    }
+
+    // Open connections outlive the certificate with which they began.
+    let mut open = connect(&cluster, nodes[0], &roots);
+    ask(&mut open);
+    let mut before = validity();
+    for _ in 0..choose(1, 5) {
+        wait_until("the certificate is renewed", || validity() > before);
+        let changed = Instant::now();
+        before = validity();
+        wait_until("all nodes serve the new one", || nodes.iter().all(|node| served(node) >= Some(before)));
+        figures.within("until all nodes serve a renewed certificate", changed.elapsed(), Duration::from_secs(10));
+        ask(&mut open);
+    }
+
+    if is_full() {
+        // Without agents the certificate expires, which clients notice, and the next agent repairs that.
+        agents.iter_mut().for_each(|agent| agent.signal(Signal::KILL));
+        wait_until("clients refuse the certificate", || served(nodes[0]).is_none());
+        let (began, _agent) = (Instant::now(), agent(0));
+        wait_until("all nodes serve a new one", || nodes.iter().all(|node| served(node).is_some()));
+        figures.within(
+            "until all nodes serve a certificate after the old one has ended",
+            began.elapsed(),
+            Duration::from_secs(30),
+        );
+    }
+
+    let [first, second] = [0, 1].map(|at| orders(&log(at)));
+    let overlap = |(begin, end): &&(String, String)| second.iter().any(|(other, until)| other < end && begin < until);
+    println!("orders: {first:?}, {second:?}");
+    assert!(first.len() + second.len() > 1);
+    figures.none("orders at the same time as another one", first.iter().filter(overlap).count() as u64);
+    figures.verdict();
+}
+
+#[test]
+fn a_certificate_whose_key_was_stolen_is_replaced_and_revoked() {
+    if let Some(missing) = missing() {
+        return skipped("a_certificate_whose_key_was_stolen_is_replaced_and_revoked", &missing);
+    }
+    let nodes = &SIX[1..4];
+    let cluster = start(nodes);
+    let dir = cluster.dir.path();
+    let servers: Vec<Server> = (0..3).map(|number| Server::new(dir, number)).collect();
+    let authorities = [0, 1].map(|number| Authority::start(dir, number, servers[number].addr, 86_400));
+    let roots = dir.join("roots.pem");
+    fs::write(&roots, authorities.each_ref().map(Authority::issuer).concat()).unwrap();
+    // The certificate that all nodes serve, once its key is not this one.
+    let served = |old: Option<&CertificateDer<'_>>| {
+        wait_for("all nodes serve the same new certificate", || {
+            let mut all = nodes.iter().map(|node| served_certificate(&cluster, node, &roots));
+            let first = all.next()??;
+            let is_new = old.is_none_or(|old| public_key(old) != public_key(&first));
+            (is_new && all.all(|other| other.as_ref() == Some(&first))).then_some(first)
+        })
+    };
+    let settings = [0, 1].map(|at| agent_settings(&cluster, nodes[at], &servers, &authorities[at], 60));
+    let run = |at: usize, arguments: &[&str]| {
+        // Exit code 1 means that another attempt may succeed.
+        wait_for(&format!("{arguments:?} ends"), || {
+            let mut command = command(None);
+            let output = command.args(["edge", "certificate", "--config"]).arg(&settings[at]).args(arguments).output();
+            let output = output.unwrap();
+            println!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+            output.status.code().filter(|code| *code != 1)
+        })
+    };
+
+    assert_eq!(run(0, &["--renew"]), 2, "there is none to replace");
+    // It goes on while others replace its certificates.
+    let _agent = start_agent(&settings[0], &dir.join("agent.log"));
+    let first = served(None);
+    assert!(!authorities[0].has_revoked(&first));
+    assert_eq!(run(0, &["--renew"]), 0);
+    let second = served(Some(&first));
+    assert!(authorities[0].has_revoked(&first) && !authorities[0].has_revoked(&second));
+
+    // Another site cannot have it revoked, as it knows only another authority.
+    assert_eq!(run(1, &["--renew"]), 3);
+    assert_eq!(run(1, &["--renew"]), 3, "it remembers what is not revoked");
+    served(Some(&second));
+    assert!(!authorities[0].has_revoked(&second));
+    let kept = fs::read_dir(accounts(dir, nodes[1])).unwrap().map(|entry| entry.unwrap().path());
+    let kept: Vec<_> = kept.filter(|path| path.extension().is_some_and(|extension| extension == "pem")).collect();
+    assert_eq!(kept.len(), 1, "{kept:?}");
+    assert_eq!(run(0, &["--revoke", kept[0].to_str().unwrap()]), 0);
+    assert!(authorities[0].has_revoked(&second));
+}
+
+/// Looks a thousand times a second, for up to two minutes.
+fn soon<T>(mut look: impl FnMut() -> Option<T>) -> T {
+    let found = (0..120_000).find_map(|_| {
+        sleep(Duration::from_millis(1));
+        look()
+    });
+    found.expect("no agent orders a certificate")
+}
+
+/// The first and the last time in the log of each order of an agent.
+fn orders(log: &str) -> Vec<(String, String)> {
+    let mut orders: Vec<(String, String)> = Vec::new();
+    for line in log.lines() {
+        let Some(time) = line.split_whitespace().next().map(str::to_owned) else { continue };
+        if line.contains("certificate_ordered") {
+            orders.push((time.clone(), time));
+        } else if line.contains("order_advanced") || line.contains("certificate_shared") {
+            orders.last_mut().unwrap().1 = time;
+        }
+    }
+    orders
+}

@@ -1,0 +1,243 @@
+//! Four name servers of three makes: whatever happens while their records change, they never answer without an address.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::thread::{scope, sleep};
+use std::time::Duration;
+
+use tempfile::TempDir;
+
+use tidings_edge::dns::{DnsError, DnsServer, DnsSettings, Plan};
+use tidings_edge::plays::{self, Known, SiteChange, State};
+use tidings_testkit::binary::command;
+use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::skipped::{missing_program, skipped};
+use tidings_testkit::wait::wait_until;
+
+use super::name_servers::{A, AAAA, PROGRAMS, SECRET, Server, settings};
+
+fn dns(settings: &Path, arguments: &[&str]) -> Output {
+    let mut command = command(None);
+    command.args(["edge", "dns"]).args(arguments).arg("--config").arg(settings).stdin(Stdio::null());
+    command.output().unwrap()
+}
+
+/// The exit code, and all that was printed.
+pub fn said(output: &Output) -> (Option<i32>, String) {
+    (output.status.code(), String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned())
+}
+
+#[test]
+fn no_name_server_lacks_an_address_while_records_change() {
+    if let Some(missing) = PROGRAMS.into_iter().find_map(missing_program) {
+        return skipped("no_name_server_lacks_an_address_while_records_change", &missing);
+    }
+    let temporary = TempDir::new().unwrap();
+    let dir = temporary.path();
+    File::create(dir.join("empty")).unwrap();
+    let servers: Vec<Server> = (0..4).map(|number| Server::new(dir, number)).collect();
+    let (four, six) = (["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4"], ["2001:db8::1", "2001:db8::2"]);
+    let make =
+        |name: &str, four: &[&str], six: &[&str]| settings(dir, name, &servers, &[four, six].concat(), SECRET, "us");
+    let (all, three) = (make("all", &four, &six), make("three", &four[1..], &six));
+
+    let (code, text) = said(&dns(&all, &["plan"]));
+    assert!(code == Some(0) && text.contains("+ 192.0.2.1") && servers[0].addresses() == Some(0), "{text}");
+    let (code, text) = said(&dns(&all, &["apply"]));
+    assert_eq!((code, text.matches("has changed").count()), (Some(0), 4), "{text}");
+    assert!(servers.iter().all(|server| (server.count(A), server.count(AAAA)) == (Some(4), Some(2))));
+    assert_eq!(said(&dns(&all, &["apply"])).1.matches("has the records").count(), 4);
+
+    let mut figures = Figures::default();
+    let (stop, empty, asked) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let watch = |server: &Server| {
+        while !stop.load(Relaxed) {
+            // Servers that are down do not count, because resolvers then ask another.
+            for count in [A, AAAA].into_iter().filter_map(|kind| server.count(kind)) {
+                asked.fetch_add(1, Relaxed);
+                empty.fetch_add(u64::from(count == 0), Relaxed);
+            }
+            sleep(Duration::from_millis(5));
+        }
+    };
+    let rounds = choose(8, 100);
+    scope(|threads| {
+        let _finally = SetOnDrop(&stop);
+        servers.iter().for_each(|server| _ = threads.spawn(|| watch(server)));
+        // Two operators apply different records at the same time.
+        for round in 0..rounds {
+            let outputs = [&all, &three].map(|settings| threads.spawn(|| said(&dns(settings, &["apply"]))));
+            for output in outputs {
+                let (code, text) = output.join().unwrap();
+                assert_eq!(code, Some(0), "round {round}: {text}");
+            }
+        }
+        assert_eq!(said(&dns(&all, &["apply"])).0, Some(0));
+        refusals(dir, &servers, &all);
+        stale_plans(&three, &all);
+
+        // Each server is killed while its records change, and is repaired afterwards.
+        for (at, server) in servers.iter().enumerate() {
+            let other = if at % 2 == 0 { &three } else { &all };
+            let change = threads.spawn(|| said(&dns(other, &["apply"])));
+            sleep(Duration::from_millis(10 + 10 * at as u64));
+            server.kill();
+            let (code, text) = change.join().unwrap();
+            println!("{} was killed: {code:?} {text}", server.addr);
+            server.start();
+            // A server listens before it has read its zone.
+            wait_until("it is repaired", || {
+                let (code, text) = said(&dns(other, &["apply"]));
+                print!("{text}");
+                code == Some(0)
+            });
+            assert!(same_records(other), "{at}");
+        }
+    });
+    println!("{} answers", asked.load(Relaxed));
+    assert!(asked.load(Relaxed) > rounds * choose(1, 40));
+    figures.none("answers without an address", empty.load(Relaxed));
+    figures.verdict();
+}
+
+/// Ends the watching threads, even if a check fails.
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+/// Changes that must be refused, with the reason.
+fn refusals(dir: &Path, servers: &[Server], all: &Path) {
+    let make = |name: &str, addresses: &[&str]| settings(dir, name, servers, addresses, SECRET, "us");
+    let (four, six) = (["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4"], ["2001:db8::1", "2001:db8::2"]);
+    for (name, addresses, reason) in [
+        ("half", [&four[..2], &six].concat(), "would remove 2 of 4 addresses"),
+        ("none", vec![], "there must be a region with an address"),
+        ("family", six.to_vec(), "without any A record"),
+    ] {
+        let (found, text) = said(&dns(&make(name, &addresses), &["apply"]));
+        assert!(found == Some(2) && text.contains(reason), "{name}: {found:?} {text}");
+    }
+    let wrong = settings(dir, "wrong", servers, &four[1..], "d3Jvbmc=", "us");
+    let (code, text) = said(&dns(&wrong, &["apply", "--most-removed", "100"]));
+    let refused = (text.matches("refuses the update").count(), text.matches("its API answers 401").count());
+    assert!(code == Some(1) && refused == (3, 1), "{text}");
+    let foreign = settings(dir, "foreign", servers, &four[1..], SECRET, "them");
+    let (code, text) = said(&dns(&foreign, &["apply"]));
+    assert!(code == Some(2) && text.contains("belong to us") && text.contains("--adopt"), "{text}");
+
+    // 4 of 13 addresses are 31 %.
+    let many: Vec<String> = (1..=13).map(|number| format!("192.0.2.{number}")).collect();
+    let many: Vec<&str> = many.iter().map(String::as_str).collect();
+    let apply = |name: &str, addresses: &[&str]| said(&dns(&make(name, &[addresses, &six].concat()), &["apply"]));
+    assert_eq!(apply("thirteen", &many).0, Some(0));
+    let (code, text) = apply("nine", &many[4..]);
+    assert!(code == Some(2) && text.contains("would remove 4 of 13 addresses"), "{text}");
+    assert_eq!(apply("ten", &many[3..]).0, Some(0));
+    assert_eq!(said(&dns(all, &["apply", "--most-removed", "90"])).0, Some(0));
+}
+
+/// Calls a function with the servers of a settings file, as the agents see them.
+fn with_servers<T>(file: &Path, call: impl AsyncFnOnce(&DnsSettings, &[Box<dyn DnsServer>]) -> T) -> T {
+    let settings = DnsSettings::load(file).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async { call(&settings, &settings.servers().unwrap()).await })
+}
+
+/// A plan is refused if the records have changed since it was made.
+fn stale_plans(from: &Path, to: &Path) {
+    assert_eq!(said(&dns(from, &["apply"])).0, Some(0));
+    with_servers(to, async |settings, servers| {
+        let addresses: Vec<_> = settings.addresses().collect();
+        for server in servers {
+            let current = server.read(&settings.names()).await.unwrap();
+            let plan = Plan::new(&current, &settings.records(&addresses, &State::default(), server.has_weights()));
+            assert!(!plan.is_empty());
+            server.update(&plan, server.serial().await.unwrap() + 1).await.unwrap();
+            let again = server.update(&plan, server.serial().await.unwrap() + 1).await;
+            assert!(matches!(again, Err(DnsError::Conflict)), "{}: {again:?}", server.name());
+        }
+    });
+    assert!(same_records(to));
+}
+
+/// Whether all servers have the same records.
+fn same_records(file: &Path) -> bool {
+    with_servers(file, async |settings, servers| {
+        let mut all = Vec::new();
+        for server in servers {
+            all.push(server.read(&settings.names()).await.unwrap());
+        }
+        all.iter().all(|records| !records.is_empty() && *records == all[0])
+    })
+}
+
+#[test]
+fn a_region_gets_its_share_of_clients() {
+    const TEST: &str = "a_region_gets_its_share_of_clients";
+    if let Some(missing) = PROGRAMS.into_iter().find_map(missing_program) {
+        return skipped(TEST, &missing);
+    }
+    let temporary = TempDir::new().unwrap();
+    let dir = temporary.path();
+    let server = Server::new(dir, 3);
+    fs::write(dir.join("key"), SECRET).unwrap();
+    let settings = two_regions(dir, &format!("powerdns = \"http://{}\"", server.api));
+    let apply = || {
+        let (code, text) = said(&dns(&settings, &["apply"]));
+        assert_eq!(code, Some(0), "{text}");
+        text
+    };
+    apply();
+    assert_eq!(server.addresses(), Some(2), "both, as long as they have the same weight");
+
+    want(dir, [90, 10]);
+    assert!(apply().contains("+ 192.0.2.1 (weight 90)"));
+    let answers = (0..300).map(|_| server.ask(A).unwrap());
+    let of_eu = answers.filter(|answer| answer.ends_with(&[192, 0, 2, 1])).count();
+    assert!((240..=294).contains(&of_eu), "{of_eu} of 300 clients go to a region with 90 % of the weight");
+    assert!(apply().contains("has the records"));
+    want(dir, [50, 50]);
+    apply();
+    assert_eq!(server.addresses(), Some(2));
+}
+
+/// Settings for one server, whose key is in a file.
+pub fn two_regions(dir: &Path, server: &str) -> PathBuf {
+    let settings = dir.join("dns.toml");
+    let text = format!(
+        "zone = \"tracker.test\"\nname = \"announce.tracker.test\"\nttl = 30\nowner = \"us\"\nservices = [\"UDP:6969\"]\nplays = {:?}\n\
+         [[region]]\nname = \"eu\"\naddresses = [\"192.0.2.1\"]\n[[region]]\nname = \"us\"\naddresses = [\"192.0.2.2\"]\n\
+         [[server]]\n{server}\nsecret_file = {:?}\n",
+        dir.join("plays.json"),
+        dir.join("key")
+    );
+    fs::write(&settings, text).unwrap();
+    settings
+}
+
+/// Writes what `tidings edge run` does after a play with these weights for eu and us.
+pub fn want(dir: &Path, weights: [u8; 2]) {
+    let mut state = State::default();
+    let sites = ["eu", "us"].map(str::to_owned);
+    let change = |weight| SiteChange { routes: None, weight: Some(weight) };
+    let plan = plays::Plan {
+        author: "ann".into(),
+        reason: "a test".into(),
+        changes: sites.clone().into_iter().zip(weights.map(change)).collect(),
+        sites: sites.into(),
+        emergency: 0,
+        break_glass: false,
+        after: String::new(),
+        nonce: "1".into(),
+        created: 0,
+        expires: 1,
+    };
+    state.execute(&plan.text(), 0, &["ann", "bob"].map(str::to_owned).into()).unwrap();
+    fs::write(dir.join("plays.json"), serde_json::to_vec(&Known { state, ..Known::default() }).unwrap()).unwrap();
+}

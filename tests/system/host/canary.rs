@@ -1,0 +1,187 @@
+//! A client's address and peer id leave traces only where docs/privacy.md says.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::spawn;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use socket2::{Domain, Socket, Type};
+use tempfile::TempDir;
+use tidings_testkit::canary::Canary;
+use tidings_testkit::http;
+use tidings_testkit::namespace::{self, Namespace};
+use tidings_testkit::skipped::skipped;
+use tidings_testkit::tracker::TrackerProcess;
+use tidings_testkit::udp_client::{Announce, Client, leecher};
+use tidings_testkit::wait::{wait_for, wait_until};
+
+/// One for each address family.
+const CLIENTS: [Canary; 2] = [
+    Canary { address: IpAddr::V4(Ipv4Addr::new(127, 213, 174, 191)), peer_id: *b"-ZZ9876-canary213174" },
+    Canary {
+        address: IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xd5ae, 0xbfd5, 0xa1b2, 0xc3d4, 0xe5f6, 0x1789)),
+        peer_id: *b"-ZZ9876-nightingale6",
+    },
+];
+const HASH: [u8; 20] = *b"a swarm of a canary.";
+
+fn found(bytes: &[u8]) -> Vec<&'static str> {
+    CLIENTS.iter().flat_map(|client| client.found(bytes)).collect()
+}
+
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+}
+
+/// Accepts and stores all that is sent to it, in place of a collector of traces.
+fn collector() -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
+    let (listener, seen) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<Vec<u8>>>::default());
+    let (addr, all) = (listener.local_addr().unwrap(), seen.clone());
+    spawn(move || {
+        for stream in listener.incoming() {
+            let (mut stream, all) = (stream.unwrap(), all.clone());
+            spawn(move || {
+                // An empty SETTINGS frame, for which the client waits (RFC 9113).
+                stream.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).unwrap();
+                let mut buffer = [0; 4096];
+                while let Ok(length @ 1..) = stream.read(&mut buffer) {
+                    all.lock().extend_from_slice(&buffer[..length]);
+                }
+            });
+        }
+    });
+    (addr, seen)
+}
+
+/// Announces over HTTP from the client's address.
+fn announce_by_http(tracker: SocketAddr, client: &Canary) {
+    let socket = Socket::new(Domain::for_address(tracker), Type::STREAM, None).unwrap();
+    socket.bind(&SocketAddr::new(client.address, 0).into()).unwrap();
+    socket.connect(&tracker.into()).unwrap();
+    let mut stream = TcpStream::from(socket);
+    let target = http::announce_target(&HASH, 7001, "")
+        .replace("-TR4060-0123456789ab", str::from_utf8(&client.peer_id).unwrap());
+    write!(stream, "GET {target} HTTP/1.1\r\nhost: tracker\r\nconnection: close\r\n\r\n").unwrap();
+    let mut reply = Vec::new();
+    stream.read_to_end(&mut reply).unwrap();
+    assert!(reply.windows(8).any(|part| part == b"interval"), "{}", String::from_utf8_lossy(&reply));
+}
+
+#[test]
+fn a_client_is_found_only_in_snapshots_and_not_there_after_its_time() {
+    if let Some(missing) = namespace::missing() {
+        return skipped("a_client_is_found_only_in_snapshots_and_not_there_after_its_time", &missing);
+    }
+    let namespace = Namespace::create();
+    namespace.ip(&["link", "set", "lo", "up"]);
+    namespace.ip(&["addr", "add", &format!("{}/128", CLIENTS[1].address), "dev", "lo", "nodad"]);
+    namespace.enter(canaries);
+}
+
+fn canaries() {
+    let dir = TempDir::new().unwrap();
+    let (collector, exported) = collector();
+    let endpoint = format!("telemetry.otlp_endpoint=http://{collector}");
+    let data = format!("node.data_dir={}", dir.path().display());
+    let settings = [
+        &data,
+        &endpoint,
+        "node.snapshot_interval=1",
+        "announce.interval=8",
+        "announce.min_interval=1",
+        "announce.peer_ttl=12",
+        "announce.statistics=true",
+        "telemetry.sample_ratio=1.0",
+        "clients.exempt=[]",
+        "clients.announces=5",
+        "clients.burst=1",
+    ];
+    let settings = settings.map(str::to_owned);
+    let tracker = TrackerProcess::start_with(None, &settings, &[("TIDINGS_LOG", "debug")]);
+    for (client, at) in CLIENTS.iter().zip(0..) {
+        let udp = Client::from_address(tracker.udp[at], client.address);
+        let announce = Announce { info_hash: HASH, peer_id: client.peer_id, ..leecher(7000) };
+        udp.announce(&announce);
+        announce_by_http(tracker.http[at], client);
+        // Announces above the client's rate, a truncated one, and one with an invalid connection id.
+        (0..50).for_each(|_| _ = udp.socket.send(&announce.bytes(udp.id, 7)));
+        udp.socket.send(&announce.bytes(udp.id, 7)[..60]).unwrap();
+        udp.socket.send(&announce.bytes(1, 7)).unwrap();
+    }
+
+    let token = fs::read_to_string(dir.path().join("ops-token")).unwrap();
+    let authorization = format!("authorization: Bearer {}\r\n", token.trim());
+    let outputs = || {
+        let (hex, mut outputs) = (hex::encode(HASH), Vec::new());
+        let paths = [
+            "/metrics",
+            "/readyz",
+            "/api/v1/node",
+            "/api/v1/nodes",
+            "/api/v1/cluster",
+            "/api/v1/clients",
+            "/api/v1/events",
+            "/api/v1/lists",
+            "/api/v1/partitions",
+            "/api/v1/swarms",
+            "/api/v1/traces",
+            "/console/",
+            "/console/swarms",
+            "/console/events",
+            "/console/traces",
+        ];
+        for path in paths.iter().map(ToString::to_string).chain([format!("/api/v1/swarms/{hex}")]) {
+            let reply = wait_for(&path, || {
+                let reply = http::get_with(tracker.ops, &path, &authorization);
+                // The swarm is removed with its last peer.
+                let is_good = reply.status == 200 || path.ends_with(&hex) && reply.status == 404;
+                is_good.then_some(reply)
+            });
+            outputs.push((path, reply.body));
+        }
+        let traces = http::get_with(tracker.ops, "/api/v1/traces", &authorization);
+        let traces: serde_json::Value = serde_json::from_slice(&traces.body).unwrap();
+        for trace in traces["traces"].as_array().unwrap() {
+            let path = format!("/api/v1/traces/{}", trace["id"].as_str().unwrap());
+            outputs.push((path.clone(), http::get_with(tracker.ops, &path, &authorization).body));
+        }
+        outputs.push(("what a collector of traces gets".into(), exported.lock().clone()));
+        for path in ["/stats", "/stats.json"] {
+            outputs.push((path.into(), http::get(tracker.http[0], path).body));
+        }
+        outputs.push(("the log".into(), tracker.log().into()));
+        outputs
+    };
+    let stored = || {
+        let found_in = |path: PathBuf| {
+            // A file may have been removed meanwhile.
+            let bytes = fs::read(&path).ok()?;
+            Some((path, found(&bytes))).filter(|(_, found)| !found.is_empty())
+        };
+        files(dir.path()).into_iter().filter_map(found_in).collect::<Vec<_>>()
+    };
+
+    wait_until("a snapshot has the peers", || {
+        let all: Vec<_> = stored().into_iter().flat_map(|(_, found)| found).collect();
+        all.contains(&"network in bytes") && all.len() > 2
+    });
+    wait_until("the collector gets traces", || exported.lock().windows(6).any(|part| part == b"keyed-"));
+    for (name, bytes) in outputs() {
+        assert_eq!(found(&bytes), [""; 0], "in {name}");
+    }
+    for (path, found) in stored() {
+        assert!(path.to_string_lossy().contains("snapshot"), "{path:?} has {found:?}");
+        assert!(found.iter().all(|form| form.ends_with("in bytes")), "{path:?}: {found:?}");
+    }
+    wait_until("no file has the peer any more", || stored().is_empty());
+    std::thread::sleep(Duration::from_secs(2));
+    assert_eq!(stored(), [], "it has come back");
+    for (name, bytes) in outputs() {
+        assert_eq!(found(&bytes), [""; 0], "in {name}");
+    }
+}

@@ -1,0 +1,80 @@
+//! Files: a full disk, simulated by a limit on the size of files, and secrets that others can read.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use tempfile::TempDir;
+use tidings_testkit::binary::command;
+use tidings_testkit::tracker::TrackerProcess;
+
+use super::{FREE, after, ended, set};
+
+/// Files can be created, but nothing can be written to them.
+const FULL: &str = "trap '' XFSZ; ulimit -f 0";
+
+fn names(dir: &Path) -> Vec<String> {
+    let mut names: Vec<_> =
+        fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort_unstable();
+    names
+}
+
+#[test]
+fn a_first_start_on_a_full_disk_can_be_repeated() {
+    let dir = TempDir::new().unwrap();
+    let data = format!("node.data_dir={}", dir.path().display());
+    let mut full = after(FULL);
+    let (code, errors) = ended(&set(set(full.arg("serve"), &FREE), &[&data, "node.start_timeout=0"]).output().unwrap());
+    assert!(code == Some(1) && errors.contains("cannot write a new secret"), "{code:?}: {errors}");
+    assert!(!names(dir.path()).iter().any(|name| name.starts_with("secret")), "{:?}", names(dir.path()));
+
+    let tracker = TrackerProcess::start(&[data]);
+    assert_eq!(fs::read_to_string(dir.path().join("secret")).unwrap().len(), 65);
+    tracker.terminate();
+}
+
+#[test]
+fn keys_on_a_full_disk_can_be_made_again_and_rotated_again() {
+    let dir = TempDir::new().unwrap();
+    let path = dir.path().to_str().unwrap();
+    let init = ["keys", "init", "--if-missing", path, "--node", "a", "b"];
+    let rotate = ["keys", "rotate", path, "gossip"];
+
+    let (code, errors) = ended(&after(FULL).args(init).output().unwrap());
+    assert!(code == Some(1) && errors.starts_with("error: cannot write"), "{code:?}: {errors}");
+    assert_eq!(names(dir.path()), [""; 0]);
+    assert!(command(None).args(init).output().unwrap().status.success());
+    let made = ["a", "b", "ca.key", "ca.pem", "issued"];
+    assert_eq!(names(dir.path()), made);
+
+    let keys = || ["a", "b"].map(|node| fs::read_to_string(dir.path().join(node).join("gossip.keys")).unwrap());
+    let before = keys();
+    let (code, errors) = ended(&after(FULL).args(rotate).output().unwrap());
+    assert!(code == Some(1) && errors.starts_with("error: cannot write"), "{code:?}: {errors}");
+    assert_eq!(keys(), before);
+    assert!(command(None).args(rotate).output().unwrap().status.success());
+    let [a, b] = keys();
+    assert!(a == b && a.len() > before[0].len(), "{a}");
+    assert_eq!((names(dir.path()), names(&dir.path().join("a")).len()), (made.map(String::from).into(), 5));
+}
+
+#[test]
+fn secrets_that_all_users_can_read_or_change_get_a_warning() {
+    let dir = TempDir::new().unwrap();
+    let path = |name: &str| dir.path().join(name);
+    let pair = rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
+    fs::write(path("cert.pem"), pair.cert.pem()).unwrap();
+    fs::write(path("key.pem"), pair.signing_key.serialize_pem()).unwrap();
+    fs::write(path("secret"), "5a".repeat(32)).unwrap();
+    let of = |key: &str, name: &str| format!("{key}={}", path(name).display());
+    let settings = [of("tls.cert", "cert.pem"), of("tls.key", "key.pem"), of("cluster.secret_file", "secret")];
+    for (mode, warnings) in [(0o640, 0), (0o644, 2), (0o602, 2)] {
+        for name in ["key.pem", "secret"] {
+            fs::set_permissions(path(name), Permissions::from_mode(mode)).unwrap();
+        }
+        let log = TrackerProcess::start(&settings).log();
+        let found = log.lines().filter(|line| line.contains("WARN") && line.contains("chmod o= ")).count();
+        assert_eq!(found, warnings, "{mode:o}: {log}");
+    }
+}

@@ -1,0 +1,198 @@
+//! Reverse proxies between clients and tracker, and a path that takes only small packets.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+use super::client::Client::{self, Aria2, Libtorrent, Transmission};
+use super::exchange;
+use super::namespace::{Host, IPV4};
+use super::process::{Process, wait_until};
+use super::tracker::{Scheme, Tracker};
+use tidings_testkit::figures::choose;
+use tidings_testkit::http;
+use tidings_testkit::namespace::missing;
+use tidings_testkit::routed_path::RoutedPath;
+use tidings_testkit::skipped::{missing_program, skipped};
+use tidings_testkit::torrent::Torrent;
+use tidings_testkit::udp_client::{self, Announce, STARTED};
+
+/// The address from which proxies connect to the tracker.
+const PROXY: &str = "10.77.0.9";
+/// The port of the proxies.
+const PORT: u16 = 8080;
+
+/// A proxy in front of the tracker at [`IPV4`], and the header in which it names its clients.
+#[derive(Clone, Copy, Debug)]
+enum Proxy {
+    /// With HAProxy's default HTTP check, `OPTIONS /`.
+    Haproxy {
+        forwarded: bool,
+    },
+    /// Forwards TCP connections. This parameter of `server` chooses the header with which they and HAProxy's checks begin.
+    HaproxyTcp {
+        send: &'static str,
+    },
+    Nginx {
+        forwarded: bool,
+    },
+}
+
+impl Proxy {
+    fn program(self) -> &'static str {
+        match self {
+            Self::Haproxy { .. } | Self::HaproxyTcp { .. } => "haproxy",
+            Self::Nginx { .. } => "nginx",
+        }
+    }
+
+    fn header(self) -> &'static str {
+        match self {
+            Self::Haproxy { forwarded: true } | Self::Nginx { forwarded: true } => "forwarded",
+            _ => "x-forwarded-for",
+        }
+    }
+
+    fn start(self, host: &Host, directory: &Path) -> Process {
+        let (tracker, directory_text) = (Scheme::Http4.address(), directory.display());
+        let config = directory.join("proxy.conf");
+        let mut command = host.command(Path::new(self.program()));
+        // Without this, HAProxy gives a check only as long as the time between two of them.
+        let patience = choose("timeout check 60s\n ", "");
+        let text = match self {
+            Self::Haproxy { forwarded } => {
+                let header =
+                    if forwarded { "http-request set-header forwarded for=%[src]" } else { "option forwardfor" };
+                command.arg("-db").arg("-f").arg(&config);
+                format!(
+                    "defaults\n mode http\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n\
+                     listen tracker\n bind {}:{PORT}\n {header}\n option httpchk\n source {PROXY}\n \
+                     {patience}server it {tracker} check inter 200ms fall 1\n",
+                    IPV4.0
+                )
+            }
+            Self::HaproxyTcp { send } => {
+                command.arg("-db").arg("-f").arg(&config);
+                format!(
+                    "defaults\n mode tcp\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n\
+                     listen tracker\n bind {}:{PORT}\n source {PROXY}\n \
+                     {patience}server it {tracker} {send} check inter 200ms fall 1\n",
+                    IPV4.0
+                )
+            }
+            Self::Nginx { forwarded } => {
+                let header = if forwarded {
+                    "forwarded \"for=$remote_addr\""
+                } else {
+                    "x-forwarded-for $proxy_add_x_forwarded_for"
+                };
+                command.args(["-g", "daemon off; master_process off;", "-e", "stderr", "-p"]).arg(directory).arg("-c");
+                command.arg(&config);
+                let temp: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+                    .map(|kind| format!("{kind}_temp_path {directory_text}/{kind};\n"))
+                    .concat();
+                format!(
+                    "pid {directory_text}/nginx.pid;\nevents {{}}\nhttp {{\naccess_log off;\n{temp}\
+                     server {{ listen {}:{PORT}; location / {{ proxy_pass http://{tracker}; proxy_bind {PROXY}; \
+                     proxy_set_header {header}; }} }} }}\n",
+                    IPV4.0
+                )
+            }
+        };
+        std::fs::write(config, text).unwrap();
+        Process::start(self.program(), command, directory)
+    }
+}
+
+fn through(proxy: Proxy, seeder: Client, leecher: Client) {
+    let programs = [missing(), missing_program(proxy.program()), seeder.missing(), leecher.missing()];
+    if let Some(missing) = programs.into_iter().flatten().next() {
+        return skipped(&format!("{seeder:?} to {leecher:?} through {proxy:?}"), &missing);
+    }
+    let (directory, host) = (tempfile::tempdir().unwrap(), Host::new());
+    host.ip(&["addr", "add", PROXY, "dev", "lo"]);
+    let settings = [
+        format!("announce.trusted_proxies=[\"{PROXY}/32\"]"),
+        format!("announce.proxy_header={}", proxy.header()),
+        format!("announce.proxy_protocol={}", matches!(proxy, Proxy::HaproxyTcp { .. })),
+    ];
+    let tracker = Tracker::start_with(&host, Scheme::Http4.address(), &settings, directory.path());
+    let running = proxy.start(&host, directory.path());
+    let front: SocketAddr = format!("{}:{PORT}", IPV4.0).parse().unwrap();
+    let answers = || host.enter(|| http::send(front, "GET /scrape?info_hash=aaaaaaaaaaaaaaaaaaaa", ""));
+    wait_until("the proxy passes requests on", || answers().is_ok_and(|reply| reply.status == 200), &[&running]);
+
+    let torrent = Torrent::new(&format!("http://{}:{PORT}/announce", IPV4.1), true);
+    let ip: IpAddr = IPV4.0.parse().unwrap();
+    exchange(&host, &tracker, &torrent, directory.path(), ip, [seeder, leecher], 0, |tracker| {
+        let mut peers = tracker.peers(&torrent);
+        peers.sort_unstable();
+        // Not the proxy's.
+        assert_eq!(peers, [SocketAddr::new(ip, 6881), SocketAddr::new(ip, 6882)]);
+    });
+}
+
+#[test]
+fn haproxy_x_forwarded_for_transmission_to_aria2() {
+    through(Proxy::Haproxy { forwarded: false }, Transmission, Aria2);
+}
+
+#[test]
+fn haproxy_forwarded_libtorrent_to_transmission() {
+    through(Proxy::Haproxy { forwarded: true }, Libtorrent, Transmission);
+}
+
+#[test]
+fn haproxy_proxy_protocol_1_aria2_to_transmission() {
+    through(Proxy::HaproxyTcp { send: "send-proxy" }, Aria2, Transmission);
+}
+
+#[test]
+fn haproxy_proxy_protocol_2_transmission_to_libtorrent() {
+    through(Proxy::HaproxyTcp { send: "send-proxy-v2" }, Transmission, Libtorrent);
+}
+
+#[test]
+fn nginx_x_forwarded_for_aria2_to_libtorrent() {
+    through(Proxy::Nginx { forwarded: false }, Aria2, Libtorrent);
+}
+
+#[test]
+fn nginx_forwarded_transmission_to_libtorrent() {
+    through(Proxy::Nginx { forwarded: true }, Transmission, Libtorrent);
+}
+
+/// Over UDP, with replies of 200 peers, which are too large for the path.
+fn over_a_tunnel(seeder: Client, leecher: Client) {
+    const OTHERS: u16 = 200;
+    if let Some(missing) = [missing(), seeder.missing(), leecher.missing()].into_iter().flatten().next() {
+        return skipped(&format!("{seeder:?} to {leecher:?} over a path with an MTU of 1,200"), &missing);
+    }
+    let (directory, path) = (tempfile::tempdir().unwrap(), RoutedPath::new("1200"));
+    let [client, tracker_addr] = ["10.9.1.2:0", "10.9.2.2:6969"].map(|addr| addr.parse::<SocketAddr>().unwrap());
+    let tracker = Tracker::start_with(&path.tracker, tracker_addr, &[], directory.path());
+    let torrent = Torrent::new("udp://10.9.2.2:6969/announce", false);
+    path.client.enter(|| {
+        let socket = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
+        socket.connect(tracker_addr).unwrap();
+        socket.set_read_timeout(Some(std::time::Duration::from_secs(5))).unwrap();
+        let mut others = udp_client::Client { socket, id: 0 };
+        others.connect();
+        for port in 1..=OTHERS {
+            // Seeders at ports that nothing listens at: a client that tries one is refused at once.
+            let (info_hash, peer_id) = (torrent.info_hash, [b'x'; 20]);
+            let announce = Announce { info_hash, peer_id, left: 0, event: STARTED, num_want: 0, port };
+            others.announce(&announce);
+        }
+    });
+    exchange(&path.client, &tracker, &torrent, directory.path(), client.ip(), [seeder, leecher], OTHERS.into(), |_| {});
+}
+
+#[test]
+fn an_mtu_of_1200_transmission_to_libtorrent() {
+    over_a_tunnel(Transmission, Libtorrent);
+}
+
+#[test]
+fn an_mtu_of_1200_libtorrent_to_aria2() {
+    over_a_tunnel(Libtorrent, Aria2);
+}

@@ -1,0 +1,116 @@
+//! The tracker under test.
+
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+
+use super::namespace::{IPV4, IPV6};
+use super::process::{Process, wait_until};
+use tidings_testkit::binary::binary;
+use tidings_testkit::http;
+use tidings_testkit::namespace::Namespace;
+use tidings_testkit::torrent::Torrent;
+
+const PORT: u16 = 6969;
+
+/// How clients reach the tracker.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Scheme {
+    Udp4,
+    Udp6,
+    Http4,
+    Http6,
+    Https4,
+}
+
+impl Scheme {
+    /// The announce URL in the torrent.
+    pub fn url(self) -> String {
+        let (scheme, host) = match self {
+            Self::Udp4 => ("udp", IPV4.1),
+            Self::Udp6 => ("udp", IPV6.1),
+            Self::Http4 => ("http", IPV4.1),
+            Self::Http6 => ("http", IPV6.1),
+            Self::Https4 => ("https", IPV4.1),
+        };
+        format!("{scheme}://{host}:{PORT}/announce")
+    }
+
+    /// The address whose scrapes count the clients.
+    pub fn address(self) -> SocketAddr {
+        let ip = match self {
+            Self::Udp4 | Self::Http4 | Self::Https4 => IPV4.0,
+            Self::Udp6 | Self::Http6 => IPV6.0,
+        };
+        SocketAddr::new(ip.parse().unwrap(), PORT)
+    }
+}
+
+pub struct Tracker<'a> {
+    host: &'a Namespace,
+    address: SocketAddr,
+    process: Process,
+}
+
+impl<'a> Tracker<'a> {
+    /// Starts one with all frontends, and waits until it listens. The certificate of its authority is in `ca.pem`.
+    pub fn start(host: &'a Namespace, scheme: Scheme, directory: &Path) -> Self {
+        certify(directory);
+        let file = |key: &str, name: &str| format!("{key}={}", directory.join(name).display());
+        let settings = [file("tls.cert", "cert.pem"), file("tls.key", "key.pem")];
+        Self::start_with(host, scheme.address(), &settings, directory)
+    }
+
+    /// Starts one with these settings, and waits until it listens at this address.
+    pub fn start_with(host: &'a Namespace, address: SocketAddr, settings: &[String], directory: &Path) -> Self {
+        let mut command = host.command(&binary());
+        command.env("TIDINGS_OPS__LISTEN", "off");
+        command.args(["--set", "announce.interval=5", "--set", "announce.min_interval=2"]);
+        settings.iter().for_each(|setting| _ = command.args(["--set", setting]));
+        let process = Process::start("tracker", command, directory);
+        let tracker = Self { host, address, process };
+        wait_until("the tracker listens", || tracker.listens(), &[&tracker.process]);
+        tracker
+    }
+
+    /// Waits until a scrape returns these counts.
+    pub fn wait_for(&self, torrent: &Torrent, what: &str, seeders: u32, leechers: u32, others: &[&Process]) {
+        let processes: Vec<_> = others.iter().copied().chain([&self.process]).collect();
+        wait_until(what, || self.scrape(torrent) == Some((seeders, leechers)), &processes);
+    }
+
+    /// Seeders and leechers.
+    fn scrape(&self, torrent: &Torrent) -> Option<(u32, u32)> {
+        let counts = self.host.enter(|| http::try_scrape(self.address, &[torrent.info_hash])).ok()?;
+        let [seeders, _, leechers] = counts[0];
+        Some((seeders, leechers))
+    }
+
+    /// The peers that it returns to one more leecher.
+    pub fn peers(&self, torrent: &Torrent) -> Vec<SocketAddr> {
+        let peers = http::compact_peers(&self.host.enter(|| http::announce(self.address, &torrent.info_hash, 9, "")));
+        self.host.enter(|| http::announce(self.address, &torrent.info_hash, 9, "&event=stopped"));
+        peers
+    }
+
+    fn listens(&self) -> bool {
+        self.host.enter(|| TcpStream::connect(self.address)).is_ok()
+    }
+}
+
+/// Creates a certificate authority, and a certificate of it for the tracker.
+fn certify(directory: &Path) {
+    let mut authority = CertificateParams::new([]).unwrap();
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    // By default both have the same name, so that the certificate looks self-signed.
+    authority.distinguished_name.push(DnType::CommonName, "Authority of a test");
+    let key = KeyPair::generate().unwrap();
+    std::fs::write(directory.join("ca.pem"), authority.self_signed(&key).unwrap().pem()).unwrap();
+    let authority = Issuer::new(authority, key);
+    let key = KeyPair::generate().unwrap();
+    let names = [IPV4.1, IPV6.1].map(str::to_owned);
+    let certificate = CertificateParams::new(names).unwrap().signed_by(&key, &authority).unwrap();
+    std::fs::write(directory.join("cert.pem"), certificate.pem()).unwrap();
+    std::fs::write(directory.join("key.pem"), key.serialize_pem()).unwrap();
+}
