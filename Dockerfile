@@ -1,12 +1,12 @@
 # An image that contains only the static binary.
 #
-#   docker/build                                  without any registry; needs Rust and a C compiler
-#   docker build --target upstream -t tidings .   builds in an image that has Rust, which is pulled
+#   docker/build                                  builds on the host and pulls no image; needs Rust and a C compiler
+#   docker build --target upstream -t tidings .   builds in the upstream Rust image
 ARG RUST_IMAGE=rust:1.95-bookworm
 
-# Builders without BuildKit build all stages before the target, so no stage before `prebuilt` pulls an image.
+# The legacy builder runs every stage before the target, so no stage before `prebuilt` may pull an image.
 FROM scratch AS base
-# A user id that hosts do not use.
+# An unprivileged UID that is normally unused on hosts.
 USER 65532:65532
 EXPOSE 6969/tcp 6969/udp
 STOPSIGNAL SIGTERM
@@ -15,10 +15,10 @@ HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
 ENTRYPOINT ["/usr/bin/tidings"]
 CMD ["serve"]
 
-# From the files that docker/build puts into target/image/.
+# Uses the files that docker/build writes to target/image/.
 FROM base AS prebuilt
 COPY tidings /usr/bin/tidings
-# Empty directories, which give volumes their owner.
+# Empty mount points, from which volumes inherit their owner.
 COPY --chown=65532:65532 owned/ /
 
 FROM ${RUST_IMAGE} AS build

@@ -1,34 +1,37 @@
-# Six nodes in three regions, on one machine. See docs/containers.md.
+# Six nodes in three regions, on one machine. See docs/guide/containers.md.
 #
 #   docker/build && docker-compose up -d
 #
-# Each region has a network, where its nodes receive announces and its clients live. Nodes talk to each other and to
-# operators only on the backbone. The settings are those of cluster-configs/; what differs in a container is set here.
+# Each region has a network for its clients and announces. Cluster traffic and the admin API use only the backbone.
+# Settings come from cluster-configs/, with container-specific overrides below.
 #
-# With `--profile observability` there are Prometheus, Alertmanager, Grafana and Jaeger as well, from upstream images.
+# `--profile observability` adds a prober, and Prometheus, Alertmanager, Grafana and Jaeger from upstream images.
 #
-# Variables, from the environment or .env: TIDINGS_IMAGE, TRACKER_NAME (prefix of the names of containers and networks),
-# TRACKER_NET (first half of all addresses), TRACKER_PORTS (first digits of all published ports) and TRACKER_OTLP (the
-# collector of traces; http://jaeger:4317 with the profile).
+# Variables, from the environment or .env:
+#   CLUSTER_IMAGE  image name
+#   CLUSTER_NAME   prefix of container and network names
+#   CLUSTER_NET    first two octets of all addresses
+#   CLUSTER_PORTS  leading digits of the published announce ports
+#   CLUSTER_OTLP   trace collector; use http://jaeger:4317 with the observability profile
 
 x-settings: &settings
-  TIDINGS_ANNOUNCE__UDP: '["0.0.0.0:6969"]'
-  TIDINGS_ANNOUNCE__HTTP: '["0.0.0.0:6969"]'
+  TIDINGS_ANNOUNCE__UDP_LISTEN: '["0.0.0.0:6969"]'
+  TIDINGS_ANNOUNCE__HTTP_LISTEN: '["0.0.0.0:6969"]'
   TIDINGS_NODE__DATA_DIR: /data
-  TIDINGS_CLUSTER__KEYS: /keys
-  # The backbone, which only this machine and Prometheus reach.
-  TIDINGS_OPS__TRUSTED_READERS: '["${TRACKER_NET:-10.83}.0.0/24"]'
-  TIDINGS_TELEMETRY__OTLP_ENDPOINT: ${TRACKER_OTLP:-off}
-  TIDINGS_CLUSTER__SEEDS: '["${TRACKER_NET:-10.83}.0.11:7071", "${TRACKER_NET:-10.83}.0.21:7071", "${TRACKER_NET:-10.83}.0.31:7071"]'
+  TIDINGS_CLUSTER__KEYS_DIR: /keys
+  # The backbone is reachable only from the host and the monitoring containers.
+  TIDINGS_ADMIN__TRUSTED_READERS: '["${CLUSTER_NET:-10.83}.0.0/24"]'
+  TIDINGS_TELEMETRY__OTLP_ENDPOINT: ${CLUSTER_OTLP:-off}
+  TIDINGS_CLUSTER__SEEDS: '["${CLUSTER_NET:-10.83}.0.11:7071", "${CLUSTER_NET:-10.83}.0.21:7071", "${CLUSTER_NET:-10.83}.0.31:7071"]'
 
 x-node: &node
-  image: ${TIDINGS_IMAGE:-tidings}
+  image: ${CLUSTER_IMAGE:-tidings}
   command: [serve, --config, /etc/tidings.toml]
   depends_on:
     keys:
       condition: service_completed_successfully
   restart: unless-stopped
-  # Longer than cluster.leave_timeout, open HTTP requests and the last snapshot can take together.
+  # Covers cluster.leave_timeout, draining HTTP requests and the final snapshot.
   stop_grace_period: 60s
   healthcheck:
     test: [CMD, /usr/bin/tidings, probe, --target, "udp://127.0.0.1:6969", --quiet]
@@ -56,18 +59,18 @@ x-observer: &observer
     options: {max-size: 10m, max-file: "3"}
 
 services:
-  # Creates the keys of nodes that have none yet, and exits. Only this container sees the keys of all nodes, and that of the
-  # authority, which can create nodes. Each node has a volume of its own, as Compose 1 cannot mount a part of a volume.
+  # Creates missing node keys and exits. Only this container mounts the CA key and the keys of all nodes.
+  # Each node has its own key volume, because Compose v1 cannot mount a subdirectory of a volume.
   keys:
-    image: ${TIDINGS_IMAGE:-tidings}
-    container_name: ${TRACKER_NAME:-tidings}-keys
+    image: ${CLUSTER_IMAGE:-tidings}
+    container_name: ${CLUSTER_NAME:-tidings}-keys
     command: [keys, init, --if-missing, /all-keys, --node, eu-1, eu-2, us-1, us-2, ap-1, ap-2]
     network_mode: none
     healthcheck: {disable: true}
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
-    # Docker gives a new volume the owner of its directory in the image. docker/build makes these for cluster-configs/*.toml.
+    # A new volume inherits the owner of its directory in the image. docker/build creates one per node.
     volumes:
       - keys:/all-keys
       - eu-1-keys:/all-keys/eu-1
@@ -79,111 +82,111 @@ services:
 
   eu-1:
     <<: *node
-    container_name: ${TRACKER_NAME:-tidings}-eu-1
+    container_name: ${CLUSTER_NAME:-tidings}-eu-1
     hostname: eu-1
     environment:
       <<: *settings
-      TIDINGS_CLUSTER__GOSSIP: ${TRACKER_NET:-10.83}.0.11:7071
-      TIDINGS_CLUSTER__LINK: ${TRACKER_NET:-10.83}.0.11:7072
-      TIDINGS_OPS__LISTEN: ${TRACKER_NET:-10.83}.0.11:7070
+      TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.11:7071
+      TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.11:7072
+      TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.11:7070
     volumes: ["./cluster-configs/eu-1.toml:/etc/tidings.toml:ro", "eu-1-keys:/keys:ro", "eu-1:/data"]
-    ports: ["${TRACKER_PORTS:-69}11:6969/udp", "${TRACKER_PORTS:-69}11:6969/tcp"]
+    ports: ["${CLUSTER_PORTS:-69}11:6969/udp", "${CLUSTER_PORTS:-69}11:6969/tcp"]
     networks:
       eu:
-        ipv4_address: ${TRACKER_NET:-10.83}.1.11
+        ipv4_address: ${CLUSTER_NET:-10.83}.1.11
       backbone:
-        ipv4_address: ${TRACKER_NET:-10.83}.0.11
+        ipv4_address: ${CLUSTER_NET:-10.83}.0.11
 
   eu-2:
     <<: *node
-    container_name: ${TRACKER_NAME:-tidings}-eu-2
+    container_name: ${CLUSTER_NAME:-tidings}-eu-2
     hostname: eu-2
     environment:
       <<: *settings
-      TIDINGS_CLUSTER__GOSSIP: ${TRACKER_NET:-10.83}.0.12:7071
-      TIDINGS_CLUSTER__LINK: ${TRACKER_NET:-10.83}.0.12:7072
-      TIDINGS_OPS__LISTEN: ${TRACKER_NET:-10.83}.0.12:7070
+      TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.12:7071
+      TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.12:7072
+      TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.12:7070
     volumes: ["./cluster-configs/eu-2.toml:/etc/tidings.toml:ro", "eu-2-keys:/keys:ro", "eu-2:/data"]
-    ports: ["${TRACKER_PORTS:-69}12:6969/udp", "${TRACKER_PORTS:-69}12:6969/tcp"]
+    ports: ["${CLUSTER_PORTS:-69}12:6969/udp", "${CLUSTER_PORTS:-69}12:6969/tcp"]
     networks:
       eu:
-        ipv4_address: ${TRACKER_NET:-10.83}.1.12
+        ipv4_address: ${CLUSTER_NET:-10.83}.1.12
       backbone:
-        ipv4_address: ${TRACKER_NET:-10.83}.0.12
+        ipv4_address: ${CLUSTER_NET:-10.83}.0.12
 
   us-1:
     <<: *node
-    container_name: ${TRACKER_NAME:-tidings}-us-1
+    container_name: ${CLUSTER_NAME:-tidings}-us-1
     hostname: us-1
     environment:
       <<: *settings
-      TIDINGS_CLUSTER__GOSSIP: ${TRACKER_NET:-10.83}.0.21:7071
-      TIDINGS_CLUSTER__LINK: ${TRACKER_NET:-10.83}.0.21:7072
-      TIDINGS_OPS__LISTEN: ${TRACKER_NET:-10.83}.0.21:7070
+      TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.21:7071
+      TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.21:7072
+      TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.21:7070
     volumes: ["./cluster-configs/us-1.toml:/etc/tidings.toml:ro", "us-1-keys:/keys:ro", "us-1:/data"]
-    ports: ["${TRACKER_PORTS:-69}21:6969/udp", "${TRACKER_PORTS:-69}21:6969/tcp"]
+    ports: ["${CLUSTER_PORTS:-69}21:6969/udp", "${CLUSTER_PORTS:-69}21:6969/tcp"]
     networks:
       us:
-        ipv4_address: ${TRACKER_NET:-10.83}.2.21
+        ipv4_address: ${CLUSTER_NET:-10.83}.2.21
       backbone:
-        ipv4_address: ${TRACKER_NET:-10.83}.0.21
+        ipv4_address: ${CLUSTER_NET:-10.83}.0.21
 
   us-2:
     <<: *node
-    container_name: ${TRACKER_NAME:-tidings}-us-2
+    container_name: ${CLUSTER_NAME:-tidings}-us-2
     hostname: us-2
     environment:
       <<: *settings
-      TIDINGS_CLUSTER__GOSSIP: ${TRACKER_NET:-10.83}.0.22:7071
-      TIDINGS_CLUSTER__LINK: ${TRACKER_NET:-10.83}.0.22:7072
-      TIDINGS_OPS__LISTEN: ${TRACKER_NET:-10.83}.0.22:7070
+      TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.22:7071
+      TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.22:7072
+      TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.22:7070
     volumes: ["./cluster-configs/us-2.toml:/etc/tidings.toml:ro", "us-2-keys:/keys:ro", "us-2:/data"]
-    ports: ["${TRACKER_PORTS:-69}22:6969/udp", "${TRACKER_PORTS:-69}22:6969/tcp"]
+    ports: ["${CLUSTER_PORTS:-69}22:6969/udp", "${CLUSTER_PORTS:-69}22:6969/tcp"]
     networks:
       us:
-        ipv4_address: ${TRACKER_NET:-10.83}.2.22
+        ipv4_address: ${CLUSTER_NET:-10.83}.2.22
       backbone:
-        ipv4_address: ${TRACKER_NET:-10.83}.0.22
+        ipv4_address: ${CLUSTER_NET:-10.83}.0.22
 
   ap-1:
     <<: *node
-    container_name: ${TRACKER_NAME:-tidings}-ap-1
+    container_name: ${CLUSTER_NAME:-tidings}-ap-1
     hostname: ap-1
     environment:
       <<: *settings
-      TIDINGS_CLUSTER__GOSSIP: ${TRACKER_NET:-10.83}.0.31:7071
-      TIDINGS_CLUSTER__LINK: ${TRACKER_NET:-10.83}.0.31:7072
-      TIDINGS_OPS__LISTEN: ${TRACKER_NET:-10.83}.0.31:7070
+      TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.31:7071
+      TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.31:7072
+      TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.31:7070
     volumes: ["./cluster-configs/ap-1.toml:/etc/tidings.toml:ro", "ap-1-keys:/keys:ro", "ap-1:/data"]
-    ports: ["${TRACKER_PORTS:-69}31:6969/udp", "${TRACKER_PORTS:-69}31:6969/tcp"]
+    ports: ["${CLUSTER_PORTS:-69}31:6969/udp", "${CLUSTER_PORTS:-69}31:6969/tcp"]
     networks:
       ap:
-        ipv4_address: ${TRACKER_NET:-10.83}.3.31
+        ipv4_address: ${CLUSTER_NET:-10.83}.3.31
       backbone:
-        ipv4_address: ${TRACKER_NET:-10.83}.0.31
+        ipv4_address: ${CLUSTER_NET:-10.83}.0.31
 
   ap-2:
     <<: *node
-    container_name: ${TRACKER_NAME:-tidings}-ap-2
+    container_name: ${CLUSTER_NAME:-tidings}-ap-2
     hostname: ap-2
     environment:
       <<: *settings
-      TIDINGS_CLUSTER__GOSSIP: ${TRACKER_NET:-10.83}.0.32:7071
-      TIDINGS_CLUSTER__LINK: ${TRACKER_NET:-10.83}.0.32:7072
-      TIDINGS_OPS__LISTEN: ${TRACKER_NET:-10.83}.0.32:7070
+      TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.32:7071
+      TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.32:7072
+      TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.32:7070
     volumes: ["./cluster-configs/ap-2.toml:/etc/tidings.toml:ro", "ap-2-keys:/keys:ro", "ap-2:/data"]
-    ports: ["${TRACKER_PORTS:-69}32:6969/udp", "${TRACKER_PORTS:-69}32:6969/tcp"]
+    ports: ["${CLUSTER_PORTS:-69}32:6969/udp", "${CLUSTER_PORTS:-69}32:6969/tcp"]
     networks:
       ap:
-        ipv4_address: ${TRACKER_NET:-10.83}.3.32
+        ipv4_address: ${CLUSTER_NET:-10.83}.3.32
       backbone:
-        ipv4_address: ${TRACKER_NET:-10.83}.0.32
+        ipv4_address: ${CLUSTER_NET:-10.83}.0.32
 
-  # Probes the nodes as a client would, whenever Prometheus scrapes it.
+  # Probes the nodes as a client on every Prometheus scrape.
   prober:
     <<: *observer
-    image: ${TIDINGS_IMAGE:-tidings}
-    container_name: ${TRACKER_NAME:-tidings}-prober
+    image: ${CLUSTER_IMAGE:-tidings}
+    container_name: ${CLUSTER_NAME:-tidings}-prober
     command: [probe, --listen, "0.0.0.0:7080", --vantage, backbone]
     healthcheck: {disable: true}
     networks: [backbone]
@@ -191,7 +194,7 @@ services:
   prometheus:
     <<: *observer
     image: prom/prometheus:v2.53.1
-    container_name: ${TRACKER_NAME:-tidings}-prometheus
+    container_name: ${CLUSTER_NAME:-tidings}-prometheus
     command: [--config.file=/etc/prometheus/prometheus.yml, --storage.tsdb.retention.time=31d, --enable-feature=exemplar-storage]
     volumes:
       - ./docker/observability/prometheus.yml:/etc/prometheus/prometheus.yml:ro
@@ -203,7 +206,7 @@ services:
   alertmanager:
     <<: *observer
     image: prom/alertmanager:v0.27.0
-    container_name: ${TRACKER_NAME:-tidings}-alertmanager
+    container_name: ${CLUSTER_NAME:-tidings}-alertmanager
     command: [--config.file=/etc/alertmanager.yml, --storage.path=/alertmanager]
     volumes: ["./docker/observability/alertmanager.yml:/etc/alertmanager.yml:ro"]
     ports: ["127.0.0.1:9093:9093"]
@@ -212,7 +215,7 @@ services:
   grafana:
     <<: *observer
     image: grafana/grafana:11.1.0
-    container_name: ${TRACKER_NAME:-tidings}-grafana
+    container_name: ${CLUSTER_NAME:-tidings}-grafana
     environment: {GF_AUTH_ANONYMOUS_ENABLED: "true"}
     volumes:
       - ./docker/observability/grafana/datasource.yml:/etc/grafana/provisioning/datasources/tidings.yml:ro
@@ -224,40 +227,40 @@ services:
   jaeger:
     <<: *observer
     image: jaegertracing/all-in-one:1.57
-    container_name: ${TRACKER_NAME:-tidings}-jaeger
+    container_name: ${CLUSTER_NAME:-tidings}-jaeger
     ports: ["127.0.0.1:16686:16686"]
     networks: [backbone, observability]
 
 networks:
-  # Where the tools for operators publish their pages.
+  # Carries the published web interfaces of the monitoring tools.
   observability:
-    name: ${TRACKER_NAME:-tidings}-observability
-  # Internal, so that published ports lead to the networks of the regions.
+    name: ${CLUSTER_NAME:-tidings}-observability
+  # Internal, so that Docker forwards published ports to the region networks instead.
   backbone:
-    name: ${TRACKER_NAME:-tidings}-backbone
+    name: ${CLUSTER_NAME:-tidings}-backbone
     internal: true
     ipam:
       config:
-        - subnet: ${TRACKER_NET:-10.83}.0.0/24
-  # Clients get the upper half of the addresses.
+        - subnet: ${CLUSTER_NET:-10.83}.0.0/24
+  # Clients are assigned addresses from the upper half of each subnet.
   eu:
-    name: ${TRACKER_NAME:-tidings}-eu
+    name: ${CLUSTER_NAME:-tidings}-eu
     ipam:
       config:
-        - subnet: ${TRACKER_NET:-10.83}.1.0/24
-          ip_range: ${TRACKER_NET:-10.83}.1.128/25
+        - subnet: ${CLUSTER_NET:-10.83}.1.0/24
+          ip_range: ${CLUSTER_NET:-10.83}.1.128/25
   us:
-    name: ${TRACKER_NAME:-tidings}-us
+    name: ${CLUSTER_NAME:-tidings}-us
     ipam:
       config:
-        - subnet: ${TRACKER_NET:-10.83}.2.0/24
-          ip_range: ${TRACKER_NET:-10.83}.2.128/25
+        - subnet: ${CLUSTER_NET:-10.83}.2.0/24
+          ip_range: ${CLUSTER_NET:-10.83}.2.128/25
   ap:
-    name: ${TRACKER_NAME:-tidings}-ap
+    name: ${CLUSTER_NAME:-tidings}-ap
     ipam:
       config:
-        - subnet: ${TRACKER_NET:-10.83}.3.0/24
-          ip_range: ${TRACKER_NET:-10.83}.3.128/25
+        - subnet: ${CLUSTER_NET:-10.83}.3.0/24
+          ip_range: ${CLUSTER_NET:-10.83}.3.128/25
 
 volumes:
   prometheus:

@@ -1,7 +1,7 @@
-//! How evenly placement spreads partitions, how many copies a join and a leave move, and what it costs. Prints the table of
-//! `docs/scale.md`, with the mean and the worst of many sets of random names.
+//! Placement balance, data movement on join and leave, and computation time. Prints a Markdown table with the mean and
+//! the worst case over many sets of node names.
 
-#![expect(clippy::disallowed_methods, reason = "a bench measures by the real clock")]
+#![expect(clippy::disallowed_methods, reason = "benchmarks measure real time")]
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use tidings_swarm::{Partition, PartitionCount};
 
 const REPLICAS: u8 = 2;
 const REGIONS: [&str; 3] = ["ap", "eu", "us"];
-/// Nodes of a region, partitions, sets of names.
+/// Nodes per region, partitions and number of name sets.
 const SIZES: [(usize, u16, u32); 8] = [
     (3, 256, 400),
     (10, 256, 400),
@@ -31,7 +31,7 @@ fn random(seed: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// The mean and the worst of some samples.
+/// Samples, displayed as mean and maximum.
 #[derive(Default)]
 struct Samples(Vec<f64>);
 
@@ -42,7 +42,7 @@ impl Samples {
     }
 }
 
-/// The nodes of a region. Half of the sets have numbered names, as operators choose them, half have random ones.
+/// Returns the nodes of a region. Even sets use sequential names, as operators do; odd sets use random names.
 fn ring(set: u32, region: &str, nodes: usize) -> StableMembers {
     let name = |number: usize| match set % 2 {
         0 => format!("{region}-{set}-{number}"),
@@ -52,8 +52,8 @@ fn ring(set: u32, region: &str, nodes: usize) -> StableMembers {
     (0..nodes).map(member).collect()
 }
 
-/// The fullest node relative to the mean: of all copies, or of the first ones only.
-fn fullest(placement: &Placement, region: &Region, ring: &StableMembers, copies: usize) -> f64 {
+/// Ratio of maximum to mean node load, counting the first `copies` copies of each partition.
+fn imbalance(placement: &Placement, region: &Region, ring: &StableMembers, copies: usize) -> f64 {
     let mut counts = vec![0usize; ring.as_slice().len()];
     for partition in placement.partitions().iter() {
         for id in placement.list(region, partition).take(copies) {
@@ -64,7 +64,7 @@ fn fullest(placement: &Placement, region: &Region, ring: &StableMembers, copies:
     counts.iter().copied().fold(0, usize::max) as f64 * counts.len() as f64 / total as f64
 }
 
-/// The fraction of all copies that are on another node than before.
+/// Fraction of all copies that moved to another node.
 fn moved(before: &Placement, after: &Placement, region: &Region) -> f64 {
     let (mut all, mut new) = (0u32, 0u32);
     for partition in after.partitions().iter() {
@@ -76,14 +76,13 @@ fn moved(before: &Placement, after: &Placement, region: &Region) -> f64 {
     f64::from(new) / f64::from(all)
 }
 
-/// How long a call took, and its result.
 fn timed<T>(run: impl FnOnce() -> T) -> (Duration, T) {
     let start = Instant::now();
     let result = black_box(run());
     (start.elapsed(), result)
 }
 
-/// The time to build a routing table for three regions whose nodes hold all that they are assigned, and its size in bytes.
+/// Build time and size in bytes of a routing table for three fully rebalanced regions.
 fn table(nodes: usize, partitions: u16) -> (Duration, usize) {
     let ring: StableMembers =
         REGIONS.into_iter().flat_map(|region| ring(0, region, nodes).as_slice().to_vec()).collect();
@@ -119,14 +118,14 @@ fn row(nodes: usize, partitions: u16, sets: u32) {
     let mut times = Vec::new();
     for set in 0..sets {
         let (before, after) = (ring(set, "eu", nodes), ring(set, "eu", nodes + 1));
-        let (time, placed) = timed(|| Placement::compute(&before, PartitionCount::new(partitions), REPLICAS));
+        let (time, assigned) = timed(|| Placement::compute(&before, PartitionCount::new(partitions), REPLICAS));
         times.push(time);
         let joined = Placement::compute(&after, PartitionCount::new(partitions), REPLICAS);
-        copies.0.push(fullest(&placed, &region, &before, usize::from(REPLICAS)));
-        owned.0.push(fullest(&placed, &region, &before, 1));
-        join.0.push(moved(&placed, &joined, &region) * (nodes + 1) as f64);
+        copies.0.push(imbalance(&assigned, &region, &before, usize::from(REPLICAS)));
+        owned.0.push(imbalance(&assigned, &region, &before, 1));
+        join.0.push(moved(&assigned, &joined, &region) * (nodes + 1) as f64);
         // The node that joined leaves again.
-        leave.0.push(moved(&joined, &placed, &region) * (nodes + 1) as f64);
+        leave.0.push(moved(&joined, &assigned, &region) * (nodes + 1) as f64);
     }
     times.sort();
     let [copies, owned, join, leave] = [copies, owned, join, leave].map(|samples| samples.show());
@@ -140,7 +139,7 @@ fn row(nodes: usize, partitions: u16, sets: u32) {
 }
 
 fn main() {
-    println!("| Nodes | Partitions | Copies | Ownerships | Join | Leave | Placement | Routing table | its size |");
+    println!("| Nodes | Partitions | Copies | Ownerships | Join | Leave | Placement | Routing table | Table size |");
     println!("| ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |");
     SIZES.into_iter().for_each(|(nodes, partitions, sets)| row(nodes, partitions, sets));
 }

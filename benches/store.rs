@@ -1,6 +1,6 @@
-//! What the store costs by itself: no sockets, no actors, no parsing.
+//! Microbenchmarks of the swarm store, without sockets, actors or parsing.
 
-#![expect(clippy::disallowed_methods, reason = "a bench measures by the real clock")]
+#![expect(clippy::disallowed_methods, reason = "benchmarks measure real time")]
 
 use std::hint::black_box;
 use std::net::Ipv4Addr;
@@ -20,7 +20,7 @@ use tidings_swarm::{AddressFamily, Hlc, HlcTime, KeyedHash, PartitionCount, Quot
 const SWARMS: u32 = 1_000_000;
 const PEERS: u32 = 2_000_000;
 const TTL: u16 = 2700;
-/// Requests that a busy socket has waiting each time it is read.
+/// Typical requests per read on a loaded socket.
 const BATCH: usize = 16;
 
 /// SplitMix64.
@@ -38,7 +38,7 @@ impl Random {
         (self.next() % u64::from(limit)) as u32
     }
 
-    /// Zipf with exponent 1, by inversion: as many between 1 and 10 as between 10 and 100.
+    /// Samples a Zipf distribution with exponent 1 by inversion: each decade is equally likely.
     fn zipf(&mut self, limit: u32) -> u32 {
         let uniform = (self.next() >> 11) as f64 / (1u64 << 53) as f64;
         (f64::from(limit).powf(uniform) as u32 - 1).min(limit - 1)
@@ -59,7 +59,7 @@ impl Tracker {
         Self { store: Store::new(hash, PartitionCount::new(256), TTL, quota), hash, clock: Hlc::default(), now: 0 }
     }
 
-    /// A tracker with one swarm of this many leechers.
+    /// Creates a tracker with one swarm of `peers` leechers.
     fn with_swarm(peers: u32) -> Self {
         let mut tracker = Self::new();
         (0..peers).for_each(|number| tracker.announce(&announce(0, number), 0, &mut Vec::new()));
@@ -75,15 +75,15 @@ impl Tracker {
         black_box(outcome.counts);
     }
 
-    fn touch_peers(&self, announce: &Announce) {
+    fn prefetch_peers(&self, announce: &Announce) {
         let hash = self.hash.info_hash(&announce.info_hash);
         if let Some(key) = V4::key(announce.peer) {
-            self.store.touch_peers(hash, &announce.info_hash, key, 0);
+            self.store.prefetch_peers(hash, &announce.info_hash, key, 0);
         }
     }
 
-    fn touch(&self, announce: &Announce) {
-        self.store.touch_swarm(self.hash.info_hash(&announce.info_hash), &announce.info_hash);
+    fn prefetch(&self, announce: &Announce) {
+        self.store.prefetch_swarm(self.hash.info_hash(&announce.info_hash), &announce.info_hash);
     }
 }
 
@@ -94,7 +94,7 @@ fn announce(swarm: u32, peer: u32) -> Announce {
     Announce { info_hash, peer, event: Event::None, seeder: false, num_want: 50 }
 }
 
-/// The announces of peers that have all been seen once, in a random order.
+/// Fills a tracker and returns it with the announces of its peers, shuffled.
 fn million_swarms(swarm_of: impl Fn(&mut Random) -> u32) -> (Tracker, Vec<Announce>) {
     let (mut tracker, mut random) = (Tracker::new(), Random(1));
     let mut announces: Vec<_> = (0..PEERS).map(|peer| announce(swarm_of(&mut random), peer)).collect();
@@ -117,14 +117,14 @@ fn known_peers(criterion: &mut Criterion) {
         let mut random = Random(2);
         let mut batches = announces.chunks_exact(BATCH).cycle();
         group.throughput(Throughput::Elements(BATCH as u64));
-        for touch in [false, true] {
-            let how = if touch { "touched first" } else { "one by one" };
+        for prefetch in [false, true] {
+            let how = if prefetch { "with prefetch" } else { "without prefetch" };
             group.bench_function(format!("{name}, batch of {BATCH}, {how}"), |bencher| {
                 bencher.iter(|| {
                     let Some(batch) = batches.next() else { return };
-                    if touch {
-                        batch.iter().for_each(|announce| tracker.touch(announce));
-                        batch.iter().for_each(|announce| tracker.touch_peers(announce));
+                    if prefetch {
+                        batch.iter().for_each(|announce| tracker.prefetch(announce));
+                        batch.iter().for_each(|announce| tracker.prefetch_peers(announce));
                     }
                     for announce in batch {
                         tracker.announce(announce, random.next(), &mut out);
@@ -140,10 +140,10 @@ fn known_peers(criterion: &mut Criterion) {
 
 fn select(criterion: &mut Criterion) {
     let mut tracker = Tracker::with_swarm(10_000);
-    let asker = announce(0, 7);
-    let key = V4::key(asker.peer).unwrap();
-    let hash = tracker.hash.info_hash(&asker.info_hash);
-    let outcome = tracker.store.announce(hash, &asker, key, Second::new(0), tracker.clock.tick(0));
+    let requester = announce(0, 7);
+    let key = V4::key(requester.peer).unwrap();
+    let hash = tracker.hash.info_hash(&requester.info_hash);
+    let outcome = tracker.store.announce(hash, &requester, key, Second::new(0), tracker.clock.tick(0));
     let (mut out, mut random) = (Vec::with_capacity(50 * 6), Random(3));
     criterion.bench_function("select 50 of 10,000 peers", |bencher| {
         bencher.iter(|| {
@@ -172,20 +172,19 @@ fn sweep(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// A maximum, not a mean: the longest that one announce, or one step of the sweep, holds up other requests while a swarm grows
-/// to a million peers and expires.
+/// Worst-case latency of one announce or sweep step, while a swarm grows to a million peers and then expires.
 fn stalls(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("longest stall, one swarm of 1M peers");
     group.sample_size(10);
-    for (name, of_sweep) in [("announce while it grows", false), ("step of the sweep while it ends", true)] {
+    for (name, measure_sweep) in [("announce during growth", false), ("sweep step during expiry", true)] {
         group.bench_function(name, |bencher| {
-            bencher.iter_custom(|rounds| (0..rounds).map(|_| longest_stall(of_sweep)).sum());
+            bencher.iter_custom(|rounds| (0..rounds).map(|_| longest_stall(measure_sweep)).sum());
         });
     }
     group.finish();
 }
 
-fn longest_stall(of_sweep: bool) -> Duration {
+fn longest_stall(measure_sweep: bool) -> Duration {
     let mut tracker = Tracker::new();
     let (mut longest, mut out) = (Duration::ZERO, Vec::new());
     for number in 0..1_000_000 {
@@ -194,7 +193,7 @@ fn longest_stall(of_sweep: bool) -> Duration {
         tracker.announce(&announce, 0, &mut out);
         longest = longest.max(start.elapsed());
     }
-    if of_sweep {
+    if measure_sweep {
         longest = Duration::ZERO;
         let mut done = false;
         while !done {
@@ -206,10 +205,10 @@ fn longest_stall(of_sweep: bool) -> Duration {
     longest
 }
 
-/// How long one visit occupies an owner while another node compares or copies a partition.
+/// Owner time per step of anti-entropy and handoff.
 fn copies(criterion: &mut Criterion) {
     let hash = KeyedHash::new(b"sixteen  secrets");
-    let mut group = criterion.benchmark_group("one visit, digests of 2,048 and chunks of 4,096 records");
+    let mut group = criterion.benchmark_group("one step, digests of 2,048 and chunks of 4,096 records");
     for (name, swarms) in [("swarms of two", PEERS / 2 / 16), ("one swarm", 1)] {
         let quota = Arc::new(Quota::new(usize::MAX, usize::MAX, usize::MAX));
         let mut partitions = Partitions::new(hash, PartitionCount::new(16), TTL, &quota);
@@ -230,7 +229,7 @@ fn copies(criterion: &mut Criterion) {
                 }
             });
         });
-        let scope = ScanScope { partition, buckets: u64::MAX, budget: MAX_CHUNK, across_border: false };
+        let scope = ScanScope { partition, buckets: u64::MAX, budget: MAX_CHUNK, shareable_only: false };
         let mut cursor = Vec::new();
         group.bench_function(format!("chunk, {name}"), |bencher| {
             bencher.iter(|| {

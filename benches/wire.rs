@@ -1,12 +1,11 @@
-//! The parsers and encoders that every request passes through.
+//! Microbenchmarks of request parsing and reply encoding.
 
 use std::hint::black_box;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use tidings_protocol::bencode;
 use tidings_protocol::query::{AnnounceQuery, ScrapeQuery};
 use tidings_protocol::udp::{self, ConnectionId, TransactionId};
-use tidings_protocol::{Counts, Event, Family, InfoHash, PeerList};
+use tidings_protocol::{Counts, Event, Family, InfoHash, PeerList, bencode};
 
 const COUNTS: Counts = Counts { seeders: 300, leechers: 20, partial_seeds: 1, completed: 4000 };
 const QUERY: &[u8] = b"info_hash=%124Vx%9A%BC%DE%F1%23Eg%89%AB%CD%EF%124Vx%9A&peer_id=-TR4060-0123456789ab&port=51413\

@@ -1,8 +1,7 @@
-//! What a cluster costs: an announce that is forwarded to another node against a local one, the replication traffic, and how
-//! fast partitions are handed over. `cargo bench --bench cluster`.
+//! Cluster overhead: forwarded versus local announces, replication traffic, and handoff and repair speed.
 //!
-//! Nodes and load run as processes, all on this machine; what counts is the processor time of the nodes, summed. Rounds are
-//! interleaved, and figures are medians.
+//! Nodes and the load generator run as local processes. Cost is the total CPU time of all nodes. Rounds are interleaved
+//! and results are medians.
 
 #![expect(clippy::disallowed_methods, reason = "measures real processes in real time")]
 
@@ -14,15 +13,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
 use tidings_testkit::binary::binary;
+use tidings_testkit::comparison::median;
 use tidings_testkit::http;
 use tidings_testkit::pinned::{LOAD_CORE, Pinned, SERVER_CORE};
 
-/// Rounds of the comparison.
 const ROUNDS: usize = 5;
-/// Length of a measured window.
+/// Duration of one measurement.
 const WINDOW: Duration = Duration::from_secs(6);
-/// How long a cluster may take to reach an expected state.
-const READY: Duration = Duration::from_secs(60);
+/// Timeout for the cluster to reach an expected state.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> Result<()> {
     let dir = tempfile::tempdir()?;
@@ -39,7 +38,7 @@ struct Bench {
     dir: PathBuf,
 }
 
-/// A node of the bench, by its number.
+/// A node process. Its id and ports are derived from `number`.
 struct Node {
     process: Pinned,
     number: u16,
@@ -49,28 +48,28 @@ impl Bench {
     fn make_keys(&self) -> Result<()> {
         let mut command = Command::new(&self.binary);
         command.args(["keys", "init"]).arg(self.dir.join("keys")).args(["--node", "n1", "--node", "n2"]);
-        let output = command.output().context("cannot make keys")?;
+        let output = command.output().context("cannot run tidings keys")?;
         if !output.status.success() {
             bail!("tidings keys: {}", String::from_utf8_lossy(&output.stderr));
         }
         Ok(())
     }
 
-    /// Starts a node with these settings on top of the usual ones.
+    /// Starts a node, with `settings` overriding the benchmark's defaults.
     fn node(&self, number: u16, cluster: bool, settings: &[&str]) -> Result<Node> {
         let mut all = vec![
             format!("node.id=n{number}"),
-            format!("announce.udp=[\"127.0.0.1:{}\"]", 46_900 + number),
-            "announce.http=[]".into(),
+            format!("announce.udp_listen=[\"127.0.0.1:{}\"]", 46_900 + number),
+            "announce.http_listen=[]".into(),
             "announce.threads=1".into(),
-            format!("ops.listen=127.0.0.1:{}", 47_000 + number),
+            format!("admin.listen=127.0.0.1:{}", 47_000 + number),
         ];
         if cluster {
             all.extend([
-                format!("cluster.gossip=127.0.0.1:{}", 47_100 + number),
-                format!("cluster.link=127.0.0.1:{}", 47_200 + number),
+                format!("cluster.gossip_listen=127.0.0.1:{}", 47_100 + number),
+                format!("cluster.rpc_listen=127.0.0.1:{}", 47_200 + number),
                 "cluster.seeds=[\"127.0.0.1:47101\", \"127.0.0.1:47102\"]".into(),
-                format!("cluster.keys={}", self.dir.join("keys").join(format!("n{number}")).display()),
+                format!("cluster.keys_dir={}", self.dir.join("keys").join(format!("n{number}")).display()),
             ]);
         }
         all.extend(settings.iter().map(|&setting| setting.to_owned()));
@@ -80,54 +79,55 @@ impl Bench {
         Ok(Node { process, number })
     }
 
-    /// Loads a node; returns announces and scrapes answered.
+    /// Runs the load generator against a node and returns the number of responses.
     fn load(&self, target: u16, time: Duration, more: &[&str]) -> Result<f64> {
         let mut command = Command::new("taskset");
         command.args(["-c", &LOAD_CORE.to_string()]).arg(&self.binary).args(["load", "--json", "--target"]);
         command.arg(format!("udp://127.0.0.1:{}", 46_900 + target));
         command.args(["--duration", &format!("{}s", time.as_secs())]).args(more);
-        let output = command.output().context("cannot run the load")?;
+        let output = command.output().context("cannot run tidings load")?;
         let report: serde_json::Value = serde_json::from_slice(&output.stdout)
             .with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())?;
-        let answers = ["/load/requests/answers", "/fill/requests/answers"].iter().find_map(|path| report.pointer(path));
-        answers.and_then(serde_json::Value::as_f64).with_context(|| format!("no answers in {report}"))
+        let responses =
+            ["/load/requests/responses", "/fill/requests/responses"].iter().find_map(|path| report.pointer(path));
+        responses.and_then(serde_json::Value::as_f64).with_context(|| format!("no response count in {report}"))
     }
 
-    /// Processor time of nodes for each answer, in microseconds, under a load that keeps them busy.
+    /// Measures the nodes' CPU time per response under saturating load, in microseconds.
     fn cost(&self, nodes: &mut [Node]) -> Result<f64> {
         // As many requests in flight as on a busy tracker, so that frontends and links handle them in batches.
         const MIX: [&str; 8] = ["--swarms", "20000", "--peers", "100000", "--sources", "8", "--window", "128"];
-        // So that every peer is known.
+        // Warm up until every peer is stored.
         self.load(1, Duration::from_secs(2), &MIX)?;
         let cpu = |nodes: &[Node]| nodes.iter().map(|node| node.process.cpu_seconds()).sum::<Result<f64>>();
         let before = cpu(nodes)?;
-        let answers = self.load(1, WINDOW, &MIX)?;
+        let responses = self.load(1, WINDOW, &MIX)?;
         let spent = cpu(nodes)? - before;
         nodes.iter_mut().try_for_each(|node| node.process.check_alive())?;
-        Ok(spent / answers * 1e6)
+        Ok(spent / responses * 1e6)
     }
 
     fn routing(&self) -> Result<()> {
         let mut costs: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
         for round in 1..=ROUNDS {
-            let mut lone = [self.node(1, false, &[])?];
-            wait(&lone[0])?;
-            let local = self.cost(&mut lone)?;
-            drop(lone);
-            // Without replicas, and with nearly everything on the other node.
+            let mut standalone = [self.node(1, false, &[])?];
+            wait(&standalone[0])?;
+            let local = self.cost(&mut standalone)?;
+            drop(standalone);
+            // No replicas, and nearly all partitions on the second node.
             let one = "cluster.replicas_per_region=1";
             let mut pair =
                 [self.node(1, true, &[one, "cluster.weight=1"])?, self.node(2, true, &[one, "cluster.weight=100"])?];
             wait_held(&pair, 256)?;
             let routed = self.cost(&mut pair)?;
             let shares = metrics(1)?;
-            let share = shares[r#"tidings_routed_announces_total{way="region"}"#]
+            let share = shares[r#"tidings_routed_announces_total{route="region"}"#]
                 / shares[r#"tidings_requests_total{transport="udp",family="ipv4",action="announce",outcome="ok"}"#];
             drop(pair);
             // Announces that were not routed cost as much as local ones.
             let routed = (routed - (1.0 - share) * local) / share;
             println!(
-                "routing round {round}/{ROUNDS}: local {local:.2} µs, routed {routed:.2} µs, {:.2} times ({:.0} % routed)",
+                "routing {round}/{ROUNDS}: local {local:.2} µs, routed {routed:.2} µs, ratio {:.2} ({:.0} % routed)",
                 routed / local,
                 share * 100.0
             );
@@ -138,29 +138,27 @@ impl Bench {
         println!(
             "\n| Announce | CPU of all nodes | of local |\n| --- | ---: | ---: |\n| local | {:.2} µs | 1.00 |\n\
              | routed to another node | {:.2} µs | {:.2} |\n",
-            median(&costs["local"]),
-            median(&costs["routed"]),
-            median(&costs["ratio"])
+            median(costs["local"].clone()),
+            median(costs["routed"].clone()),
+            median(costs["ratio"].clone())
         );
         Ok(())
     }
 
     fn replication(&self) -> Result<()> {
-        println!(
-            "| Renewals | Records sent to a replica for each announce | Bytes for each announce |\n| --- | ---: | ---: |"
-        );
-        let short: &[&str] = &["announce.interval=5", "announce.min_interval=1", "announce.peer_ttl=8"];
-        for (name, settings) in [("once per quarter of a peer's lifetime", &[][..]), ("all (lifetime of 8 s)", short)] {
+        println!("| Replicated renewals | Records per announce | Bytes per announce |\n| --- | ---: | ---: |");
+        let short: &[&str] = &["announce.interval=5s", "announce.min_interval=1s", "announce.peer_ttl=8s"];
+        for (name, settings) in [("one per quarter TTL", &[][..]), ("all (TTL of 8 s)", short)] {
             let pair = [self.node(1, true, settings)?, self.node(2, true, settings)?];
             wait_held(&pair, 256)?;
             let mix = ["--mode", "open", "--rate", "10000", "--swarms", "5000", "--peers", "25000"];
-            // Every peer announces for the first time, and then every three seconds or so.
+            // Warm up. Afterwards each peer renews about every three seconds.
             self.load(1, Duration::from_secs(6), &mix)?;
             let before = replicated()?;
-            let answers = self.load(1, Duration::from_secs(12), &mix)?;
+            let responses = self.load(1, Duration::from_secs(12), &mix)?;
             std::thread::sleep(Duration::from_millis(500));
             let after = replicated()?;
-            println!("| {name} | {:.2} | {:.1} |", (after.0 - before.0) / answers, (after.1 - before.1) / answers);
+            println!("| {name} | {:.2} | {:.1} |", (after.0 - before.0) / responses, (after.1 - before.1) / responses);
         }
         println!();
         Ok(())
@@ -172,25 +170,25 @@ impl Bench {
         self.load(1, Duration::from_secs(20), &["--swarms", "100000", "--peers", "400000", "--sources", "8"])?;
         let peers = held(1)?;
         let began = Instant::now();
-        // Kept in a variable, so that they run until the metrics are read.
+        // Dropping a node kills it, so keep both until the metrics are read.
         let nodes = [first, self.node(2, true, &[])?];
         wait_held(&nodes, 256)?;
         let took = began.elapsed().as_secs_f64();
-        let brought = metrics(2)?;
-        let records = brought[r#"tidings_cluster_pulled_records_total{purpose="handoff"}"#];
-        let bytes = brought[r#"tidings_cluster_pulled_bytes_total{purpose="handoff"}"#];
+        let pulled = metrics(2)?;
+        let records = pulled[r#"tidings_cluster_pulled_records_total{purpose="handoff"}"#];
+        let bytes = pulled[r#"tidings_cluster_pulled_bytes_total{purpose="handoff"}"#];
         println!(
-            "| Handoff of {peers:.0} peers | |\n| --- | ---: |\n| from the start of the node until it holds all | {took:.1} s |\n\
-             | records a second | {:.0} |\n| bytes a record | {:.1} |\n",
+            "| Handoff of {peers:.0} peers | |\n| --- | ---: |\n| time from node start | {took:.1} s |\n\
+             | records per second | {:.0} |\n| bytes per record | {:.1} |\n",
             records / took,
             bytes / records.max(1.0)
         );
         Ok(())
     }
 
-    /// A node is paused for so long that changes for it are dropped, and repairs its copies by comparing them afterwards.
+    /// Pauses a node until its hint queue overflows, then measures the repair by anti-entropy.
     fn repair(&self) -> Result<()> {
-        let settings = ["limits.hint_bytes=65536"];
+        let settings = ["limits.max_hint_queue_size=64KiB"];
         let nodes = [self.node(1, true, &settings)?, self.node(2, true, &settings)?];
         wait_held(&nodes, 256)?;
         let fill = ["--fill", "--swarms", "100000", "--sources", "8"];
@@ -204,12 +202,12 @@ impl Bench {
         let before = held(2)?;
         wait_equal()?;
         let took = began.elapsed().as_secs_f64();
-        let brought = metrics(2)?;
+        let pulled = metrics(2)?;
         let [records, bytes] = ["records", "bytes"]
-            .map(|what| brought[&format!("tidings_cluster_pulled_{what}_total{{purpose=\"repair\"}}")]);
+            .map(|what| pulled[&format!("tidings_cluster_pulled_{what}_total{{purpose=\"repair\"}}")]);
         println!(
-            "| Repair of {:.0} peers of {all:.0} | |\n| --- | ---: |\n| from when the node goes on until both hold the \
-             same | {took:.1} s |\n| records a second | {:.0} |\n| bytes a record | {:.1} |\n",
+            "| Repair of {:.0} of {all:.0} peers | |\n| --- | ---: |\n| time from resume | {took:.1} s |\n\
+             | records per second | {:.0} |\n| bytes per record | {:.1} |\n",
             all - before,
             records / took,
             bytes / records.max(1.0)
@@ -218,14 +216,14 @@ impl Bench {
     }
 }
 
-/// Peers that a node holds.
+/// Number of peers stored on a node.
 fn held(node: u16) -> Result<f64> {
     Ok(metrics(node)?.iter().filter(|(name, _)| name.starts_with("tidings_peers{")).map(|(_, it)| it).sum())
 }
 
 /// Waits until both nodes hold the same number of peers.
 fn wait_equal() -> Result<()> {
-    until("both nodes hold the same", || {
+    until("both nodes have equal peer counts", || {
         held(1).ok().zip(held(2).ok()).is_some_and(|(one, two)| one > 0.0 && one == two)
     })
 }
@@ -243,7 +241,7 @@ fn wait(node: &Node) -> Result<()> {
     until("the node is up", || metrics(node.number).is_ok())
 }
 
-/// Waits until the nodes own all `partitions` between them, and each holds what placement assigns to it.
+/// Waits until every partition has an owner and each node holds its assigned partitions.
 fn wait_held(nodes: &[Node], partitions: u16) -> Result<()> {
     until("the nodes hold all partitions", || {
         let mut owned = 0.0;
@@ -251,7 +249,7 @@ fn wait_held(nodes: &[Node], partitions: u16) -> Result<()> {
             let Ok(metrics) = metrics(node.number) else { return false };
             let role = |role: &str| metrics.get(&format!("tidings_cluster_partitions{{role=\"{role}\"}}")).copied();
             let up = metrics.get(r#"tidings_cluster_members{state="up"}"#).copied();
-            if up != Some(nodes.len() as f64) || role("held") != role("placed") {
+            if up != Some(nodes.len() as f64) || role("held") != role("assigned") {
                 return false;
             }
             owned += role("owned").unwrap_or_default();
@@ -261,10 +259,10 @@ fn wait_held(nodes: &[Node], partitions: u16) -> Result<()> {
 }
 
 fn until(what: &str, mut holds: impl FnMut() -> bool) -> Result<()> {
-    let deadline = Instant::now() + READY;
+    let deadline = Instant::now() + READY_TIMEOUT;
     while !holds() {
         if Instant::now() > deadline {
-            bail!("not within {READY:?}: {what}");
+            bail!("timed out after {READY_TIMEOUT:?} waiting until {what}");
         }
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -278,10 +276,4 @@ fn metrics(number: u16) -> Result<BTreeMap<String, f64>> {
         .filter_map(|line| line.rsplit_once(' '))
         .filter_map(|(name, value)| Some((name.into(), value.parse().ok()?)))
         .collect())
-}
-
-fn median(values: &[f64]) -> f64 {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
 }

@@ -1,4 +1,4 @@
-//! The command line of the bench, after `cargo bench --bench peers --`.
+//! Arguments of `cargo bench --bench peers --`.
 
 use std::net::SocketAddrV4;
 use std::path::PathBuf;
@@ -10,44 +10,44 @@ use crate::subject::Subject;
 /// Compares Tidings with aquatic and with a bare responder on pinned cores.
 #[derive(Debug, Parser)]
 pub struct Args {
-    /// Rounds; every server is measured once in each, and medians are reported.
-    #[arg(long, default_value_t = 5)]
+    /// Number of rounds. Results are medians, so prefer an odd number.
+    #[arg(long, default_value_t = 5, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..))]
     pub rounds: usize,
-    /// Length of the measured window in seconds (UDP: and up to 5 s more, until the load tester reports).
+    /// Seconds of load per server and round (UDP adds up to 5 s, until the load tester's next report).
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]
     pub seconds: u64,
-    /// Measure these servers only.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Subject::USUAL)]
+    /// Servers to measure.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Subject::DEFAULT)]
     only: Vec<Subject>,
-    /// Measure these parts only.
+    /// Measurements to run.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Udp, Part::Http, Part::Memory])]
     parts: Vec<Part>,
-    /// Another build of Tidings, such as the last release, to be measured as well: `reference` in the table.
+    /// Also measure another build of Tidings, such as the last release, and report the ratio.
     #[arg(long, value_name = "BINARY")]
     pub reference: Option<PathBuf>,
-    /// Peers in every reply of the bare UDP responder [default: the least mean that the trackers of this run returned]
+    /// Peers per reply of the bare UDP responder [default: the lowest mean among the measured trackers]
     #[arg(long)]
     pub bare_peers: Option<usize>,
     /// Write every sample as JSON.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Write the table into docs/performance.md and the chart to docs/performance.svg.
+    /// Update docs/results/performance.{md,svg} and the table in README.md.
     #[arg(long)]
     pub write_docs: bool,
-    /// Given by `cargo bench` to every bench.
+    /// Passed by `cargo bench`.
     #[arg(long, hide = true)]
     bench: bool,
-    /// The bare responders: this binary runs itself as their process.
+    /// The benchmark re-executes itself to run the bare responders.
     #[command(subcommand)]
     pub bare: Option<Bare>,
 }
 
-/// A part of the bench.
+/// A kind of measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Part {
-    /// UDP announces by `aquatic_udp_load_test`.
+    /// UDP announces from `aquatic_udp_load_test`.
     Udp,
-    /// HTTP keep-alive announces by `wrk`.
+    /// HTTP keep-alive announces from `wrk`.
     Http,
     /// Resident memory with a million swarms.
     Memory,
@@ -59,7 +59,7 @@ pub enum Bare {
     /// Answer UDP requests without looking anything up.
     #[command(hide = true)]
     BareUdp {
-        /// Address to answer on.
+        /// Listen address.
         listen: SocketAddrV4,
         /// Peers in every announce reply.
         peers: usize,
@@ -67,22 +67,22 @@ pub enum Bare {
     /// Answer HTTP requests with a constant body.
     #[command(hide = true)]
     BareHttp {
-        /// Address to answer on.
+        /// Listen address.
         listen: SocketAddrV4,
-        /// Bytes of the body.
+        /// Body size in bytes.
         body: usize,
     },
 }
 
 impl Args {
-    /// The servers to measure. Trackers come before the bare responder, because its replies are made as long as theirs.
+    /// The servers to measure. Trackers come first, because the bare responder copies their reply size.
     pub fn subjects(&self) -> impl Iterator<Item = Subject> + '_ {
         let wanted =
             |subject| self.only.contains(&subject) || (subject == Subject::Reference && self.reference.is_some());
         Subject::ALL.into_iter().filter(move |subject| wanted(*subject))
     }
 
-    pub fn wants(&self, part: Part) -> bool {
+    pub fn includes(&self, part: Part) -> bool {
         self.parts.contains(&part)
     }
 }

@@ -12,7 +12,7 @@ use hyper::{Request, Response, body::Incoming};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 
-/// Answers every request on `listen` with `body` bytes until the process is ended.
+/// Serves a constant body of `body` bytes until the process is killed.
 pub fn run(listen: SocketAddrV4, body: usize) -> Result<()> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -1,7 +1,7 @@
-//! The bare UDP responder: what the kernel lets any tracker reach on one core.
+//! The bare UDP responder: an upper bound for any tracker on one core.
 //!
-//! Like a tracker it waits for readiness, receives with `recvmmsg`, and answers each batch with one `sendmmsg`; but it
-//! checks nothing and looks nothing up. The standard library has neither call, hence the unsafe code.
+//! It polls and batches with `recvmmsg` and `sendmmsg` like a tracker, but does no validation or lookups. The standard
+//! library has neither call, hence the unsafe code.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -13,12 +13,12 @@ use socket2::SockRef;
 
 /// Datagrams per system call.
 const BATCH: usize = 64;
-/// More than a scrape of 74 info hashes, the most that BEP 15 allows.
+/// Buffer size. Fits the largest BEP 15 scrape, of 74 info hashes.
 const DATAGRAM: usize = 2048;
-/// As large as aquatic's by default.
+/// Matches aquatic's default.
 const RECEIVE_BUFFER: usize = 8_000_000;
 
-/// Answers on `listen` until the process is ended; every announce reply holds `peers` IPv4 peers.
+/// Serves until the process is killed. Every announce reply has `peers` IPv4 peers.
 pub fn run(listen: SocketAddrV4, peers: usize) -> Result<()> {
     anyhow::ensure!(20 + 6 * peers <= DATAGRAM, "{peers} peers do not fit into a reply of {DATAGRAM} bytes");
     let socket = UdpSocket::bind(listen)?;
@@ -39,9 +39,9 @@ pub fn run(listen: SocketAddrV4, peers: usize) -> Result<()> {
     }
 }
 
-/// The buffers of a batch and the headers that point the kernel to them, all allocated once.
+/// Preallocated buffers and message headers for one batch.
 ///
-/// The headers hold pointers into the other vectors, whose elements stay where they are: none ever grows or shrinks.
+/// The headers point into the other vectors, which must therefore never reallocate.
 struct Batch {
     names: Vec<libc::sockaddr_in>,
     requests: Vec<[u8; DATAGRAM]>,
@@ -67,15 +67,15 @@ impl Batch {
         Self { names, requests, replies, reply_parts, receive, send, _request_parts: request_parts }
     }
 
-    /// Takes what has arrived, up to a batch; 0 if nothing has.
+    /// Receives up to one batch without blocking, and returns the number of datagrams.
     fn receive(&mut self, fd: RawFd) -> io::Result<usize> {
         let flags = libc::MSG_DONTWAIT;
-        // SAFETY: every header points into vectors of `self`, which are as long as it says and outlive the call.
+        // SAFETY: every header points to buffers of the stated length that are owned by `self`.
         let count = unsafe { libc::recvmmsg(fd, self.receive.as_mut_ptr(), BATCH as u32, flags, std::ptr::null_mut()) };
-        count_or_none(count)
+        count_or_zero(count)
     }
 
-    /// Writes the replies to the first `received` requests, one behind the other, and returns how many there are.
+    /// Writes the replies to the first `received` requests into consecutive slots, and returns their number.
     fn answer(&mut self, received: usize, peers: usize) -> usize {
         let mut replies = 0;
         for index in 0..received {
@@ -93,9 +93,9 @@ impl Batch {
     fn send(&mut self, fd: RawFd, replies: usize) -> io::Result<()> {
         let mut rest = &mut self.send[..replies];
         while !rest.is_empty() {
-            // SAFETY: every header points into vectors of `self`, which are as long as it says and outlive the call.
+            // SAFETY: every header points to buffers of the stated length that are owned by `self`.
             let count = unsafe { libc::sendmmsg(fd, rest.as_mut_ptr(), rest.len() as u32, libc::MSG_DONTWAIT) };
-            let sent = count_or_none(count)?;
+            let sent = count_or_zero(count)?;
             if sent == 0 {
                 wait(fd, libc::POLLOUT)?;
             }
@@ -105,7 +105,7 @@ impl Batch {
     }
 }
 
-/// Writes the reply to a connect, announce or scrape request, as its action says, and returns its length.
+/// Writes the reply to a connect, announce or scrape request, and returns its length.
 fn answer(request: &[u8], peers: usize, reply: &mut [u8; DATAGRAM]) -> Option<usize> {
     let (action, transaction) = (request.get(8..12)?, request.get(12..16)?);
     let length = match action {
@@ -126,7 +126,7 @@ fn part(buffer: &mut [u8; DATAGRAM]) -> libc::iovec {
 }
 
 fn header(name: &mut libc::sockaddr_in, part: &mut libc::iovec) -> libc::mmsghdr {
-    // SAFETY: a message header is plain data for which zero means "none"; its padding is private on some libcs.
+    // SAFETY: all zeros is a valid `mmsghdr`. A struct literal is not portable, as some libcs have private padding.
     let mut header: libc::mmsghdr = unsafe { std::mem::zeroed() };
     header.msg_hdr.msg_name = std::ptr::from_mut(name).cast();
     header.msg_hdr.msg_namelen = size_of::<libc::sockaddr_in>() as libc::socklen_t;
@@ -135,8 +135,8 @@ fn header(name: &mut libc::sockaddr_in, part: &mut libc::iovec) -> libc::mmsghdr
     header
 }
 
-/// What a call returned, or 0 if it failed only because it would have had to wait.
-fn count_or_none(count: libc::c_int) -> io::Result<usize> {
+/// Converts a system call result, mapping `EAGAIN` and `EINTR` to 0.
+fn count_or_zero(count: libc::c_int) -> io::Result<usize> {
     if let Ok(count) = usize::try_from(count) {
         return Ok(count);
     }
@@ -149,6 +149,6 @@ fn count_or_none(count: libc::c_int) -> io::Result<usize> {
 
 fn wait(fd: RawFd, events: libc::c_short) -> io::Result<()> {
     let mut poll = libc::pollfd { fd, events, revents: 0 };
-    // SAFETY: one valid `pollfd`, as the count says. No timeout: the parent ends this process.
-    count_or_none(unsafe { libc::poll(&mut poll, 1, -1) }).map(drop)
+    // SAFETY: the pointer refers to exactly one valid `pollfd`. No timeout is needed: the parent kills this process.
+    count_or_zero(unsafe { libc::poll(&mut poll, 1, -1) }).map(drop)
 }

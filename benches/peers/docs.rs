@@ -1,4 +1,4 @@
-//! Puts the tables into `docs/performance.md`, between two markers, and the chart beside it.
+//! Writes the results into the documentation.
 
 use std::path::Path;
 
@@ -7,22 +7,22 @@ use anyhow::{Context, Result};
 use crate::chart;
 use crate::report::Report;
 
-const BEGIN: &str = "<!-- measured: begin -->\n";
-const END: &str = "<!-- measured: end -->";
-
-/// Replaces the measured part of the page, and the chart.
+/// Updates the results page, its chart and the summary in the README.
 pub fn write(report: &Report) -> Result<()> {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
-    let page = docs.join("performance.md");
-    let text = std::fs::read_to_string(&page).with_context(|| format!("cannot read {}", page.display()))?;
-    let parts = text.split_once(BEGIN).and_then(|(before, rest)| Some((before, rest.split_once(END)?.1)));
-    let (before, after) = parts.with_context(|| format!("{} has lost its markers for the tables", page.display()))?;
-    let tables = report.markdown();
-    std::fs::write(
-        &page,
-        format!("{before}{BEGIN}\n![Chart of the tables below](performance.svg)\n\n{tables}\n{END}{after}"),
-    )
-    .with_context(|| format!("cannot write {}", page.display()))?;
-    let chart = docs.join("performance.svg");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let tables = format!("\n![Chart of the tables below](performance.svg)\n\n{}\n", report.markdown());
+    replace_section(&root.join("docs/results/performance.md"), "measured", &tables)?;
+    replace_section(&root.join("README.md"), "figures", &report.summary())?;
+    let chart = root.join("docs/results/performance.svg");
     std::fs::write(&chart, chart::svg(report)).with_context(|| format!("cannot write {}", chart.display()))
+}
+
+/// Replaces the text between `<!-- NAME: begin -->` and `<!-- NAME: end -->`.
+fn replace_section(page: &Path, name: &str, content: &str) -> Result<()> {
+    let (begin, end) = (format!("<!-- {name}: begin -->\n"), format!("<!-- {name}: end -->"));
+    let text = std::fs::read_to_string(page).with_context(|| format!("cannot read {}", page.display()))?;
+    let parts = text.split_once(&begin).and_then(|(before, rest)| Some((before, rest.split_once(&end)?.1)));
+    let (before, after) = parts.with_context(|| format!("{} lacks the {name:?} markers", page.display()))?;
+    std::fs::write(page, format!("{before}{begin}{content}{end}{after}"))
+        .with_context(|| format!("cannot write {}", page.display()))
 }

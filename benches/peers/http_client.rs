@@ -1,4 +1,4 @@
-//! A small keep-alive HTTP client, and the announces that it and wrk send.
+//! The HTTP announce workload and a minimal keep-alive client.
 
 use std::collections::HashSet;
 use std::fmt::Write as _;
@@ -10,14 +10,14 @@ use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Distinct announces, each of its own peer: peers differ by swarm and port, as all come from one address.
+/// Number of distinct peers. All share one address, so they differ by swarm and port.
 pub const ANNOUNCES: usize = 100_000;
-/// Swarms that the announces are spread over evenly: 20 peers each on average, about as many as in the UDP mix.
+/// Gives 20 peers per swarm on average, about the same as the UDP workload.
 const SWARMS: usize = 5_000;
 /// Three of four peers are seeders, as in the UDP mix.
 const SEEDERS_IN_FOUR: u64 = 3;
 
-/// Request targets (`/announce?...`), the same in every run.
+/// Generates a deterministic list of request targets (`/announce?...`).
 pub fn announces() -> Vec<String> {
     let mut random = StdRng::seed_from_u64(0x7469_6469_6e67_7300);
     let hashes: Vec<String> = (0..SWARMS)
@@ -45,7 +45,7 @@ pub fn announces() -> Vec<String> {
     announces
 }
 
-/// Encodes as libtorrent does: unreserved characters of RFC 3986 stay as they are.
+/// Percent-encodes all but the unreserved characters of RFC 3986, as libtorrent does.
 fn percent_encode(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, &byte| {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
@@ -64,7 +64,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to `host`; every later wait is bounded too.
+    /// Connects to `host` and sets read and write timeouts.
     pub fn connect(host: SocketAddrV4) -> Result<Self> {
         let limit = Duration::from_secs(10);
         let stream = TcpStream::connect_timeout(&host.into(), limit)?;
@@ -80,17 +80,17 @@ impl Client {
         self.reader.get_mut().write_all(request.as_bytes())?;
         let mut line = String::new();
         self.reader.read_line(&mut line)?;
-        ensure!(line.starts_with("HTTP/1.1 200"), "the server answered {line:?} to {target}");
+        ensure!(line.starts_with("HTTP/1.1 200"), "unexpected status {line:?} for {target}");
         let mut length = None;
         loop {
             line.clear();
-            ensure!(self.reader.read_line(&mut line)? > 0, "the server closed the connection within a reply");
+            ensure!(self.reader.read_line(&mut line)? > 0, "connection closed in the middle of a response");
             let Some((name, value)) = line.split_once(':') else { break };
             if name.eq_ignore_ascii_case("content-length") {
                 length = Some(value.trim().parse()?);
             }
         }
-        let mut body = vec![0; length.context("the server's reply has no length")?];
+        let mut body = vec![0; length.context("response has no Content-Length")?];
         self.reader.read_exact(&mut body)?;
         Ok(body)
     }

@@ -1,4 +1,4 @@
-//! HTTP load by `wrk`: 64 keep-alive connections, distinct announces.
+//! HTTP load from `wrk`: distinct announces over 64 keep-alive connections.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -7,25 +7,25 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
+use tidings_testkit::pinned::{LOAD_CORE, Pinned};
 
 use crate::http_client::{self, ANNOUNCES, Client};
 use crate::install::Tools;
 use crate::report::Sample;
 use crate::servers::Server;
-use tidings_testkit::pinned::{LOAD_CORE, Pinned};
 
-/// Body of the bare responder when no tracker was measured before it: about 20 peers and the other keys.
+/// Body size of the bare responder if no tracker is measured. Equivalent to a reply with about 20 peers.
 pub const DEFAULT_BODY: usize = 180;
 
 const CONNECTIONS: usize = 64;
-/// Announces whose replies are read to find the mean size.
+/// Replies sampled to estimate the mean size.
 const PROBES: usize = 2_000;
 
-/// Connections that fill a tracker, and the time that this may take; a slower tracker is measured partly filled.
-const FILLERS: usize = 8;
-const FILL_LIMIT: Duration = Duration::from_secs(120);
+const FILL_CONNECTIONS: usize = 8;
+/// A tracker that takes longer to fill is measured partly filled.
+const FILL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// wrk calls `init` before its clock starts. A request is then one table look-up.
+/// wrk calls `init` before it starts timing, so each request costs only a table lookup.
 const SCRIPT: &str = r#"
 local requests = {}
 local next_request = 0
@@ -48,7 +48,7 @@ function done(summary, latency, requests)
 end
 "#;
 
-/// The load of all HTTP runs.
+/// The workload shared by all HTTP runs.
 #[derive(Debug)]
 pub struct HttpLoad {
     work: PathBuf,
@@ -72,9 +72,9 @@ impl HttpLoad {
         Ok(Self { work: tools.work.clone(), announces })
     }
 
-    /// Announces every peer once, and learns the size of the replies. Returns a sample of no time.
+    /// Announces every peer once and measures the reply size. Returns a sample with zero duration.
     pub fn fill(&self, server: &Server) -> Result<Sample> {
-        // A responder that remembers nothing needs no filling.
+        // The bare responder is stateless.
         let filled = server.subject.is_bare() || self.announce_all(server)?;
         let (body_bytes, peers_per_reply) = self.probe(server)?;
         Ok(Sample {
@@ -89,7 +89,7 @@ impl HttpLoad {
         })
     }
 
-    /// Loads `server` for a second, and adds what was measured to its sample.
+    /// Loads `server` for one second and adds the result to `sample`.
     pub fn take_turn(&self, server: &Server, sample: &mut Sample) -> Result<()> {
         let args = [
             "--threads=1".to_owned(),
@@ -101,7 +101,7 @@ impl HttpLoad {
         let cpu = server.process.cpu_seconds()?;
         let mut wrk = Pinned::spawn(LOAD_CORE, "wrk", &self.work, "wrk".as_ref(), args, Stdio::piped())?;
         let stdout = wrk.stdout().context("wrk has no output")?;
-        // Its output fits into the pipe, so it can be read once wrk has ended.
+        // The output fits into the pipe buffer, so reading after exit cannot deadlock.
         wrk.finish(Duration::from_secs(30))?;
         sample.cpu_seconds += server.process.cpu_seconds()? - cpu;
         let mut text = String::new();
@@ -115,9 +115,9 @@ impl HttpLoad {
         Ok(())
     }
 
-    /// Sends each announce once over a few connections; false if there was not time for all.
+    /// Sends each announce once. Returns false on timeout.
     fn announce_all(&self, server: &Server) -> Result<bool> {
-        let deadline = Instant::now() + FILL_LIMIT;
+        let deadline = Instant::now() + FILL_TIMEOUT;
         let fill_part = &|targets: &[String]| -> Result<bool> {
             let mut client = Client::connect(server.address)?;
             for target in targets {
@@ -129,15 +129,15 @@ impl HttpLoad {
             Ok(true)
         };
         std::thread::scope(|scope| {
-            let parts = self.announces.chunks(ANNOUNCES.div_ceil(FILLERS));
+            let parts = self.announces.chunks(ANNOUNCES.div_ceil(FILL_CONNECTIONS));
             let threads: Vec<_> = parts.map(|part| scope.spawn(move || fill_part(part))).collect();
-            let ended = threads.into_iter().map(|thread| thread.join().expect("a filling thread does not panic"));
+            let ended = threads.into_iter().map(|thread| thread.join().expect("fill thread panicked"));
             ended.collect::<Result<Vec<_>>>().map(|filled| filled.into_iter().all(|filled| filled))
         })
         .context("filling the tracker failed")
     }
 
-    /// Mean bytes of a body and mean peers in it.
+    /// Returns the mean body size and the mean peers per reply.
     fn probe(&self, server: &Server) -> Result<(f64, f64)> {
         let mut client = Client::connect(server.address)?;
         let (mut bytes, mut peers) = (0, 0);
@@ -145,7 +145,7 @@ impl HttpLoad {
             let body = client.get(target)?;
             ensure!(
                 !body.windows(14).any(|window| window == b"failure reason"),
-                "the tracker refused an announce: {}",
+                "the tracker rejected an announce: {}",
                 String::from_utf8_lossy(&body)
             );
             bytes += body.len();

@@ -1,4 +1,4 @@
-//! Finds the programs that the bench runs, and installs the missing ones.
+//! Locates external programs, installing aquatic if needed.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -11,43 +11,46 @@ use crate::subject::Subject;
 
 const VERSION: &str = "0.9.0";
 
-/// Programs and folders of one run.
+/// Paths of programs and directories.
 #[derive(Debug)]
 pub struct Tools {
-    peers: Vec<PathBuf>,
-    /// Where configurations, scripts and logs go.
+    search_path: Vec<PathBuf>,
+    /// Directory for configuration files, scripts and logs.
     pub work: PathBuf,
-    /// `TEST_BINARY`, or the tracker of this package, built with the profile of the bench.
+    /// `TEST_BINARY`, or this package's binary built with the bench profile.
     pub tidings: PathBuf,
-    /// Another build of it.
+    /// The build given by `--reference`.
     pub reference: Option<PathBuf>,
-    /// This binary, which holds the bare responders.
+    /// This executable, which contains the bare responders.
     pub bench: PathBuf,
 }
 
 impl Tools {
-    /// Checks for wrk, and installs what is missing of aquatic 0.9.0 into `target/peers`.
-    ///
-    /// It first looks in the folder that `PEERS_DIR` names (with the programs in its `bin`).
+    /// Checks for wrk, and installs missing aquatic programs into `target/peers`. `$PEERS_DIR/bin` is searched first.
     pub fn prepare(args: &Args) -> Result<Self> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/peers");
-        let mut peers = vec![root.join("bin")];
+        let mut search_path = vec![root.join("bin")];
         if let Some(dir) = std::env::var_os("PEERS_DIR") {
-            peers.insert(0, PathBuf::from(dir).join("bin"));
+            search_path.insert(0, PathBuf::from(dir).join("bin"));
         }
         let work = root.join("run");
-        std::fs::create_dir_all(&work).with_context(|| format!("cannot make {}", work.display()))?;
-        let tools =
-            Self { peers, work, tidings: binary(), reference: args.reference.clone(), bench: std::env::current_exe()? };
+        std::fs::create_dir_all(&work).with_context(|| format!("cannot create {}", work.display()))?;
+        let tools = Self {
+            search_path,
+            work,
+            tidings: binary(),
+            reference: args.reference.clone(),
+            bench: std::env::current_exe()?,
+        };
 
         let aquatic = args.subjects().any(|subject| matches!(subject, Subject::Aquatic | Subject::AquaticWildcard));
-        if args.wants(Part::Udp) {
+        if args.includes(Part::Udp) {
             tools.install("aquatic_udp_load_test", &root)?;
         }
-        if aquatic && (args.wants(Part::Udp) || args.wants(Part::Memory)) {
+        if aquatic && (args.includes(Part::Udp) || args.includes(Part::Memory)) {
             tools.install("aquatic_udp", &root)?;
         }
-        if args.wants(Part::Http) {
+        if args.includes(Part::Http) {
             check_wrk()?;
             if aquatic {
                 tools.install("aquatic_http", &root)?;
@@ -56,19 +59,19 @@ impl Tools {
         Ok(tools)
     }
 
-    /// The path of an installed program of aquatic.
-    pub fn peer(&self, name: &str) -> Result<PathBuf> {
-        let found = self.peers.iter().map(|dir| dir.join(name)).find(|path| path.is_file());
+    /// Returns the path of an installed aquatic program.
+    pub fn aquatic(&self, name: &str) -> Result<PathBuf> {
+        let found = self.search_path.iter().map(|dir| dir.join(name)).find(|path| path.is_file());
         found.with_context(|| format!("{name} is not installed; run the bench without --only to install it"))
     }
 
     fn install(&self, name: &str, root: &Path) -> Result<()> {
-        if self.peer(name).is_ok() {
+        if self.aquatic(name).is_ok() {
             return Ok(());
         }
-        // Its lock file names versions of 2024, some of which a newer compiler refuses.
+        // aquatic's lock file pins some dependencies that newer compilers reject.
         for locked in [true, false] {
-            eprintln!("installing {name} {VERSION}{} ...", if locked { " as locked" } else { "" });
+            eprintln!("installing {name} {VERSION}{} ...", if locked { " with --locked" } else { "" });
             let status = Command::new(env!("CARGO"))
                 .args(["install", "--quiet", "--version", VERSION, name, "--root"])
                 .arg(root)
@@ -81,16 +84,13 @@ impl Tools {
                 return Ok(());
             }
         }
-        bail!("cannot install {name} {VERSION}; its output is above");
+        bail!("cannot install {name} {VERSION}; see the cargo output above");
     }
 }
 
 fn check_wrk() -> Result<()> {
-    // `wrk -v` prints its version and ends with 1.
+    // `wrk -v` exits with status 1, so only check that it starts.
     let found = Command::new("wrk").arg("-v").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok();
-    ensure!(
-        found,
-        "wrk, which makes the HTTP load, is not installed: apt-get install wrk, or leave HTTP out by --parts udp,memory"
-    );
+    ensure!(found, "wrk is required for HTTP load: install it (apt-get install wrk) or pass --parts udp,memory");
     Ok(())
 }

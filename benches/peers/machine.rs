@@ -1,11 +1,10 @@
-//! The machine that the numbers belong to.
+//! Hardware and software description for the report.
 
 use std::fmt;
 use std::process::Command;
 
 use serde::Serialize;
 
-/// What a reader needs to judge the numbers.
 #[derive(Debug, Serialize)]
 pub struct Machine {
     processor: String,
@@ -16,8 +15,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Describes this machine; what cannot be read is "unknown".
-    pub fn here() -> Self {
+    /// Describes this machine. Unreadable values are reported as "unknown" or 0.
+    pub fn detect() -> Self {
         let memory_kib = field("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse::<u64>().unwrap_or(0);
         let compiler =
             Command::new("rustc").arg("--version").output().ok().and_then(|out| String::from_utf8(out.stdout).ok());

@@ -1,9 +1,9 @@
-//! `cargo bench --bench peers`: Tidings beside aquatic and a bare responder, on pinned cores.
+//! `cargo bench --bench peers`: compares Tidings with aquatic and a bare responder on pinned cores.
 //!
-//! Every round starts all servers again on core 0 and fills them. Then they take turns of a second under load from core 1, as the
-//! speed of a machine changes within seconds. See `docs/performance.md` for what the numbers mean and how to repeat them.
+//! Each round restarts all servers on core 0 and fills them. They then take one-second turns under load from core 1,
+//! because machine speed varies within seconds. `docs/results/performance.md` explains the results.
 
-#![expect(clippy::disallowed_methods, reason = "a bench measures by the real clock")]
+#![expect(clippy::disallowed_methods, reason = "benchmarks measure real time")]
 
 mod args;
 mod bare_http;
@@ -33,8 +33,8 @@ use crate::report::{Report, Rows, Sample};
 use crate::servers::{BareReply, Server, Transport};
 use crate::udp_load::UdpLoad;
 
-/// How long a server is loaded before the next one is.
-const TURN: Duration = Duration::from_secs(1);
+/// Duration of one server's turn under load.
+const TURN_DURATION: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
     let args = Args::parse();
@@ -61,13 +61,13 @@ fn bench(args: &Args) -> Result<()> {
 
     let tools = Tools::prepare(args)?;
     let mut report = Report::new(args);
-    if args.wants(Part::Udp) {
+    if args.includes(Part::Udp) {
         report.udp = udp_rounds(args, &tools)?;
     }
-    if args.wants(Part::Http) {
+    if args.includes(Part::Http) {
         report.http = http_rounds(args, &tools)?;
     }
-    if args.wants(Part::Memory) {
+    if args.includes(Part::Memory) {
         report.memory = memory::measure(args, &tools)?;
     }
 
@@ -87,17 +87,17 @@ fn udp_rounds(args: &Args, tools: &Tools) -> Result<Rows> {
     for round in 1..=args.rounds {
         let mut loads = Vec::new();
         for subject in args.subjects() {
-            // So that the bare responder never has more work than the trackers.
-            let least = loads.iter().map(|load: &UdpLoad| load.peers_per_reply).reduce(f64::min);
-            let least = least.map_or(udp_load::PEERS_WANTED, |least| least.round() as usize);
-            let peers = args.bare_peers.unwrap_or(least);
+            // The bare responder must never do more work than a tracker.
+            let min = loads.iter().map(|load: &UdpLoad| load.peers_per_reply).reduce(f64::min);
+            let min = min.map_or(udp_load::PEERS_WANTED, |min| min.round() as usize);
+            let peers = args.bare_peers.unwrap_or(min);
             let server = Server::start(tools, subject, Transport::Udp, BareReply::Peers(peers))?;
             let log = server.log();
             let load = UdpLoad::fill(tools, server);
             loads.push(load.with_context(|| format!("UDP, {subject}, round {round} (log: {})", log.display()))?);
         }
         for _ in 0..args.seconds {
-            loads.iter_mut().try_for_each(|load| load.take_turn(TURN))?;
+            loads.iter_mut().try_for_each(|load| load.take_turn(TURN_DURATION))?;
         }
         for load in loads {
             let subject = load.server.subject;
@@ -115,8 +115,8 @@ fn http_rounds(args: &Args, tools: &Tools) -> Result<Rows> {
     for round in 1..=args.rounds {
         let mut loads: Vec<(Server, Sample)> = Vec::new();
         for subject in args.subjects().filter(|subject| !subject.is_wildcard()) {
-            let least = loads.iter().filter_map(|(_, sample)| sample.body_bytes).reduce(f64::min);
-            let body = least.map_or(http_load::DEFAULT_BODY, |least| least.round() as usize);
+            let min = loads.iter().filter_map(|(_, sample)| sample.body_bytes).reduce(f64::min);
+            let body = min.map_or(http_load::DEFAULT_BODY, |min| min.round() as usize);
             let server = Server::start(tools, subject, Transport::Http, BareReply::Bytes(body))?;
             let sample = load.fill(&server);
             let sample =

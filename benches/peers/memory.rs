@@ -5,21 +5,20 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde::Serialize;
+use tidings_testkit::pinned::{LOAD_CORE, Pinned};
 
 use crate::args::Args;
 use crate::install::Tools;
 use crate::servers::{BareReply, Server, Transport};
 use crate::subject::Subject;
-use tidings_testkit::pinned::{LOAD_CORE, Pinned};
 
-/// Swarms to fill in.
 pub const SWARMS: u32 = 1_000_000;
-/// Distinct IPv4 peers to fill in.
+/// Number of distinct IPv4 peers.
 pub const PEERS: u32 = 2_000_000;
 
-const FILL_LIMIT: Duration = Duration::from_secs(600);
-/// Lets a server finish what it does after its start, or after the last announce.
-const SETTLE: Duration = Duration::from_secs(2);
+const FILL_TIMEOUT: Duration = Duration::from_secs(600);
+/// Wait for background work after startup and after the last announce.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// Resident memory of one tracker.
 #[derive(Debug, Serialize)]
@@ -27,18 +26,18 @@ pub struct Memory {
     pub subject: Subject,
     /// Bytes before the first announce.
     pub empty_bytes: u64,
-    /// Bytes when all peers are known.
+    /// Bytes with all peers stored.
     pub full_bytes: u64,
 }
 
 impl Memory {
-    /// Bytes by which the tracker has grown.
+    /// Bytes attributable to the stored peers.
     pub fn growth(&self) -> u64 {
         self.full_bytes.saturating_sub(self.empty_bytes)
     }
 }
 
-/// Fills each tracker once; memory varies too little between runs for rounds.
+/// Fills each tracker once. Memory use varies too little to need several rounds.
 pub fn measure(args: &Args, tools: &Tools) -> Result<Vec<Memory>> {
     let trackers = args.subjects().filter(|subject| !subject.is_bare() && !subject.is_wildcard());
     trackers.map(|subject| fill(tools, subject).with_context(|| format!("memory of {subject}"))).collect()
@@ -46,18 +45,18 @@ pub fn measure(args: &Args, tools: &Tools) -> Result<Vec<Memory>> {
 
 fn fill(tools: &Tools, subject: Subject) -> Result<Memory> {
     let server = Server::start(tools, subject, Transport::Udp, BareReply::Peers(0))?;
-    std::thread::sleep(SETTLE);
+    std::thread::sleep(SETTLE_TIME);
     let empty_bytes = server.process.resident_bytes()?;
 
-    // With --verify, no other load follows, and the run fails if the tracker does not know the peers.
+    // --verify skips the load phase, and fails the run if the tracker has not stored the peers.
     let mut args: Vec<String> =
         ["load", "--mode", "closed", "--fill", "--verify", "--min-known", "99.9", "--json"].map(String::from).into();
     args.extend(["--target".into(), format!("udp://{}", server.address)]);
     args.extend(["--swarms".into(), SWARMS.to_string(), "--peers".into(), PEERS.to_string()]);
     let mut load = Pinned::spawn(LOAD_CORE, "fill", &tools.work, &tools.tidings, args, Stdio::null())?;
-    load.finish(FILL_LIMIT)?;
+    load.finish(FILL_TIMEOUT)?;
 
-    std::thread::sleep(SETTLE);
+    std::thread::sleep(SETTLE_TIME);
     let memory = Memory { subject, empty_bytes, full_bytes: server.process.resident_bytes()? };
     eprintln!("memory {subject:<17} {:>9.1} MB above an empty node", memory.growth() as f64 / 1e6);
     Ok(memory)

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use serde::Serialize;
+use tidings_testkit::comparison::median;
 
 use crate::args::Args;
 use crate::machine::Machine;
@@ -12,31 +13,31 @@ use crate::subject::Subject;
 /// One server in one round.
 #[derive(Debug, Clone, Serialize)]
 pub struct Sample {
-    /// Length of the window.
+    /// Duration of the measurement window.
     pub seconds: f64,
-    /// Replies in the window, without errors.
+    /// Successful replies in the window.
     pub replies: f64,
-    /// Error replies, refused connections and the like.
+    /// Error replies and connection errors.
     pub errors: f64,
     /// User and system time of the server in the window.
     pub cpu_seconds: f64,
-    /// Mean peers in a reply to an announce.
+    /// Mean peers per announce reply.
     pub peers_per_reply: f64,
-    /// HTTP: mean bytes of a reply's body.
+    /// Mean body size; HTTP only.
     pub body_bytes: Option<f64>,
     /// Resident memory of the server at the end of the window.
     pub resident_bytes: u64,
-    /// Whether the server knew every peer when the window opened.
+    /// Whether all peers were stored before the window opened.
     pub filled: bool,
 }
 
 impl Sample {
-    /// Replies per second of real time.
+    /// Replies per wall-clock second.
     pub fn per_second(&self) -> f64 {
         self.replies / self.seconds
     }
 
-    /// Replies per second of CPU time that the server used.
+    /// Replies per second of server CPU time.
     pub fn per_cpu_second(&self) -> f64 {
         self.replies / self.cpu_seconds
     }
@@ -53,11 +54,11 @@ pub struct Row {
 impl Row {
     /// The median of a figure over the rounds.
     pub fn median(&self, figure: impl Fn(&Sample) -> f64) -> f64 {
-        median(self.samples.iter().map(figure))
+        median(self.samples.iter().map(figure).collect())
     }
 }
 
-/// The servers of one part.
+/// Results for one transport, one row per server.
 #[derive(Debug, Default, Serialize)]
 #[serde(transparent)]
 pub struct Rows(pub Vec<Row>);
@@ -71,21 +72,23 @@ impl Rows {
         }
     }
 
-    /// Median over the rounds of `subject`'s figure divided by that of `base` in the same round.
+    fn get(&self, subject: Subject) -> Option<&Row> {
+        self.0.iter().find(|row| row.subject == subject)
+    }
+
+    /// Median of the per-round ratios of `subject` to `base`.
     fn ratio(&self, subject: Subject, base: Subject, figure: impl Fn(&Sample) -> f64) -> Option<f64> {
-        let samples = |wanted| self.0.iter().find(|row| row.subject == wanted).map(|row| &row.samples);
-        let pairs = samples(subject)?.iter().zip(samples(base)?);
-        Some(median(pairs.map(|(one, other)| figure(one) / figure(other))))
+        let pairs = self.get(subject)?.samples.iter().zip(&self.get(base)?.samples);
+        Some(median(pairs.map(|(one, other)| figure(one) / figure(other)).collect()))
     }
 }
 
-/// Everything that one run has measured.
+/// The results of one run.
 #[derive(Debug, Serialize)]
 pub struct Report {
     pub rounds: usize,
     /// Length of a window in seconds.
     pub seconds: u64,
-    /// Where it ran.
     pub machine: Machine,
     pub udp: Rows,
     pub http: Rows,
@@ -93,19 +96,39 @@ pub struct Report {
 }
 
 impl Report {
-    /// An empty report of this machine.
     pub fn new(args: &Args) -> Self {
         Self {
             rounds: args.rounds,
             seconds: args.seconds,
-            machine: Machine::here(),
+            machine: Machine::detect(),
             udp: Rows::default(),
             http: Rows::default(),
             memory: Vec::new(),
         }
     }
 
-    /// All tables, in Markdown.
+    /// Renders the README table. It includes the peers per reply, which differ between servers and affect throughput.
+    pub fn summary(&self) -> String {
+        let mut text = "| | Tidings | aquatic 0.9.0 | bare responder |\n|---|---:|---:|---:|\n".to_owned();
+        let mut add_row = |label: String, cell: &dyn Fn(Subject) -> Option<String>| {
+            let subjects = [Subject::Tidings, Subject::Aquatic, Subject::Bare];
+            let cells = subjects.map(|subject| cell(subject).unwrap_or_else(|| "–".to_owned()));
+            text += &format!("| {label} | {} |\n", cells.join(" | "));
+        };
+        for (transport, rows) in [("UDP", &self.udp), ("HTTP", &self.http)] {
+            add_row(format!("{transport} replies per CPU second"), &|subject| {
+                rows.get(subject).map(|row| thousands(row.median(Sample::per_cpu_second) as u32))
+            });
+            add_row(format!("{transport} peers per reply"), &|subject| rows.get(subject).map(peers));
+        }
+        let label = format!("Memory for {} swarms and {} peers", thousands(memory::SWARMS), thousands(memory::PEERS));
+        add_row(label, &|subject| {
+            self.memory.iter().find(|row| row.subject == subject).map(|row| megabytes(row.growth() as f64))
+        });
+        text
+    }
+
+    /// Renders all result tables as Markdown.
     pub fn markdown(&self) -> String {
         let mut text = format!("{}\nMedians of {} rounds, windows of {} s.\n", self.machine, self.rounds, self.seconds);
         for (title, rows) in [("UDP", &self.udp), ("HTTP", &self.http)] {
@@ -163,11 +186,11 @@ fn table(rows: &Rows) -> String {
     for row in &rows.0 {
         let errors: f64 = row.samples.iter().map(|sample| sample.errors).sum();
         if errors >= 1.0 {
-            text += &format!("\n{} answered with {errors:.0} errors.\n", row.subject);
+            text += &format!("\n{} returned {errors:.0} errors.\n", row.subject);
         }
         let unfilled = row.samples.iter().filter(|sample| !sample.filled).count();
         if unfilled > 0 {
-            text += &format!("\n{} did not know every peer yet in {unfilled} rounds.\n", row.subject);
+            text += &format!("\n{} was only partly filled in {unfilled} rounds.\n", row.subject);
         }
     }
     text
@@ -195,14 +218,4 @@ pub fn thousands(number: u32) -> String {
         text.push(digit);
     }
     text
-}
-
-fn median(figures: impl Iterator<Item = f64>) -> f64 {
-    let mut figures: Vec<f64> = figures.collect();
-    figures.sort_by(f64::total_cmp);
-    match figures.len() {
-        0 => f64::NAN,
-        length if length % 2 == 1 => figures[length / 2],
-        length => (figures[length / 2 - 1] + figures[length / 2]) / 2.0,
-    }
 }

@@ -1,5 +1,4 @@
-//! Starts the measured servers with their defaults, except for the address, one worker thread, and Tidings' cap on the peers
-//! of a host.
+//! Starts the servers with default settings, except for the address, one worker thread and Tidings' per-host limit.
 
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -7,13 +6,12 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use tidings_testkit::pinned::{Pinned, SERVER_CORE};
 
 use crate::install::Tools;
 use crate::subject::Subject;
-use tidings_testkit::pinned::{Pinned, SERVER_CORE};
 
-/// How long a server may take until it answers.
-const START_LIMIT: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The protocol of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,12 +22,12 @@ pub enum Transport {
     Http,
 }
 
-/// The length of a bare responder's reply to an announce.
+/// Size of a bare responder's announce reply.
 #[derive(Debug, Clone, Copy)]
 pub enum BareReply {
-    /// UDP: this many peers.
+    /// Number of peers, for UDP.
     Peers(usize),
-    /// HTTP: a body of this many bytes.
+    /// Body size, for HTTP.
     Bytes(usize),
 }
 
@@ -49,8 +47,10 @@ impl Server {
             if subject.is_wildcard() { SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, address.port()) } else { address };
         let (program, args) = match subject {
             Subject::Aquatic | Subject::AquaticWildcard => aquatic(tools, transport, bind)?,
-            Subject::Tidings | Subject::TidingsWildcard => tidings(tools.tidings.clone(), transport, bind)?,
-            Subject::Reference => tidings(tools.reference.clone().context("--reference names none")?, transport, bind)?,
+            Subject::Tidings | Subject::TidingsWildcard => (tools.tidings.clone(), tidings_args(transport, bind)?),
+            Subject::Reference => {
+                (tools.reference.clone().context("--reference is not set")?, tidings_args(transport, bind)?)
+            }
             Subject::Bare | Subject::BareWildcard => (tools.bench.clone(), bare_args(bare, bind)),
         };
         let name = subject.name().replace(' ', "-");
@@ -61,40 +61,29 @@ impl Server {
         Ok(server)
     }
 
-    /// Where its standard error goes.
+    /// Path of the file that captures the server's standard error.
     pub fn log(&self) -> PathBuf {
         self.process.log().to_owned()
     }
 
     fn wait_until_answering(&mut self, transport: Transport) -> Result<()> {
-        let deadline = Instant::now() + START_LIMIT;
+        let deadline = Instant::now() + START_TIMEOUT;
         while Instant::now() < deadline {
             self.process.check_alive()?;
             let answered = match transport {
                 Transport::Udp => answers_connect(self.address)?,
-                Transport::Http => TcpStream::connect_timeout(&self.address.into(), START_LIMIT).is_ok(),
+                Transport::Http => TcpStream::connect_timeout(&self.address.into(), START_TIMEOUT).is_ok(),
             };
             if answered {
                 return Ok(());
             }
             std::thread::sleep(Duration::from_millis(50));
         }
-        bail!("no answer within {START_LIMIT:?}")
+        bail!("no response within {START_TIMEOUT:?}")
     }
 }
 
-/// A build of Tidings and its arguments.
-fn tidings(program: PathBuf, transport: Transport, bind: SocketAddrV4) -> Result<(PathBuf, Vec<String>)> {
-    let mut args = tidings_args(transport, bind)?;
-    // All load comes from this host, which by default may have only a fiftieth of all peers. Old builds do not know the setting.
-    let defaults = Command::new(&program).arg("config").output().context("cannot run tidings")?;
-    if String::from_utf8_lossy(&defaults.stdout).contains("peers_per_host") {
-        args.extend(["--set", "limits.peers_per_host=1000000000"].map(str::to_owned));
-    }
-    Ok((program, args))
-}
-
-/// One connect request of BEP 15; a refusal or silence is no answer yet.
+/// Whether the server responds to a BEP 15 connect request.
 fn answers_connect(address: SocketAddrV4) -> Result<bool> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     socket.set_read_timeout(Some(Duration::from_millis(100)))?;
@@ -103,7 +92,7 @@ fn answers_connect(address: SocketAddrV4) -> Result<bool> {
     Ok(socket.send(&request).and_then(|_| socket.recv(&mut [0; 64])).is_ok_and(|length| length == 16))
 }
 
-/// A port that the kernel found free. Another process may take it before the server does.
+/// Returns a currently unused port. Another process may bind it before the server does.
 fn free_port(transport: Transport) -> Result<u16> {
     let any = (Ipv4Addr::LOCALHOST, 0);
     Ok(match transport {
@@ -117,7 +106,7 @@ fn aquatic(tools: &Tools, transport: Transport, bind: SocketAddrV4) -> Result<(P
         Transport::Udp => ("aquatic_udp", &["socket_workers"][..]),
         Transport::Http => ("aquatic_http", &["socket_workers", "swarm_workers"][..]),
     };
-    let program = tools.peer(name)?;
+    let program = tools.aquatic(name)?;
     let mut config = default_config(&program)?;
     for key in workers {
         config.insert((*key).to_owned(), 1.into());
@@ -135,10 +124,12 @@ fn tidings_args(transport: Transport, bind: SocketAddrV4) -> Result<Vec<String>>
         Transport::Http => ("http", "udp"),
     };
     let settings = [
-        format!("announce.{on}=[\"{bind}\"]"),
-        format!("announce.{off}=[]"),
+        format!("announce.{on}_listen=[\"{bind}\"]"),
+        format!("announce.{off}_listen=[]"),
         "announce.threads=1".to_owned(),
-        format!("ops.listen=\"127.0.0.1:{}\"", free_port(Transport::Http)?),
+        format!("admin.listen=\"127.0.0.1:{}\"", free_port(Transport::Http)?),
+        // All load comes from one host, which the default limit would cap at 2 % of the node's capacity.
+        "limits.max_peers_per_host=1000000000".to_owned(),
     ];
     let mut args = vec!["serve".to_owned()];
     args.extend(settings.into_iter().flat_map(|setting| ["--set".to_owned(), setting]));
@@ -153,7 +144,7 @@ fn bare_args(reply: BareReply, bind: SocketAddrV4) -> Vec<String> {
     vec![command.to_owned(), bind.to_string(), amount.to_string()]
 }
 
-/// The default configuration that a program of aquatic prints.
+/// Returns the default configuration of an aquatic program.
 pub fn default_config(program: &Path) -> Result<toml::Table> {
     let output =
         Command::new(program).arg("-p").output().with_context(|| format!("cannot run {}", program.display()))?;

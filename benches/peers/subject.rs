@@ -5,10 +5,10 @@ use std::fmt;
 use clap::ValueEnum;
 use serde::{Serialize, Serializer};
 
-/// One server in one way of binding its socket.
+/// A server and its bind address.
 ///
-/// With a socket bound to a wildcard address, the kernel has to choose the source address of every reply. So both ways are
-/// separate subjects, and only like is compared with like.
+/// On a wildcard socket the kernel must choose a source address for every reply, so the two bindings are measured
+/// separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Subject {
     /// aquatic 0.9 on 127.0.0.1.
@@ -19,7 +19,7 @@ pub enum Subject {
     Tidings,
     /// Tidings on 0.0.0.0.
     TidingsWildcard,
-    /// Another build of Tidings on 127.0.0.1, measured if `--reference` names it.
+    /// The `--reference` build of Tidings on 127.0.0.1.
     #[value(skip)]
     Reference,
     /// The bare responder on 127.0.0.1.
@@ -29,7 +29,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// All of them, in the order of measurement.
+    /// All subjects, in measurement order.
     pub const ALL: [Self; 7] = [
         Self::Aquatic,
         Self::AquaticWildcard,
@@ -39,8 +39,8 @@ impl Subject {
         Self::Bare,
         Self::BareWildcard,
     ];
-    /// Those measured by default.
-    pub const USUAL: [Self; 4] = [Self::Aquatic, Self::Tidings, Self::TidingsWildcard, Self::Bare];
+    /// Subjects measured without `--only`.
+    pub const DEFAULT: [Self; 4] = [Self::Aquatic, Self::Tidings, Self::TidingsWildcard, Self::Bare];
 
     /// Whether the server's socket is bound to 0.0.0.0.
     pub fn is_wildcard(self) -> bool {

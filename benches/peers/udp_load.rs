@@ -1,8 +1,8 @@
-//! UDP load by `aquatic_udp_load_test` with its default configuration, except for the server address.
+//! UDP load from `aquatic_udp_load_test`, with its default configuration except for the server address.
 //!
-//! Its two million peers announce in turn, so a tracker knows all of them once it has answered as many announces. The
-//! window opens then, so that fast and slow trackers hold the same swarms. It opens and closes with a report of the load
-//! tester, so that replies and CPU time are those of the same turns.
+//! Its two million peers announce round-robin. The measurement window opens after that many announces, so fast and slow
+//! trackers hold the same swarms. The window is aligned with the load tester's reports, so that reply counts and CPU
+//! time cover the same turns.
 
 use std::io::{BufRead, BufReader};
 use std::process::{ChildStdout, Stdio};
@@ -11,40 +11,40 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
+use tidings_testkit::pinned::{LOAD_CORE, Pinned};
 
 use crate::install::Tools;
 use crate::report::Sample;
 use crate::servers::{self, Server};
-use tidings_testkit::pinned::{LOAD_CORE, Pinned};
 
 /// `announce_peers_wanted` of the default mix.
 pub const PEERS_WANTED: usize = 30;
 
-/// The load tester reports every 5 s, or later if it gets no CPU time, and first needs a few seconds to make its peers.
-const REPORT_LIMIT: Duration = Duration::from_secs(60);
-/// A tracker that has not answered every peer by then is measured partly filled, and the sample says so.
-const FILL_LIMIT: Duration = Duration::from_secs(120);
+/// The load tester reports every 5 s unless starved of CPU, after a few seconds of setup.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
+/// A tracker that takes longer to fill is measured partly filled, which the sample records.
+const FILL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A server and its own load, which runs only in its turns: the speed of a machine changes within seconds.
+/// A server and its dedicated load tester, which is suspended between turns.
 #[derive(Debug)]
 pub struct UdpLoad {
     pub server: Server,
     load: Pinned,
     reports: Reports,
     window: Interval,
-    /// How long its turns have taken.
+    /// Total duration of all turns.
     seconds: f64,
     /// User and system time of the server in its turns.
     cpu_seconds: f64,
-    /// Mean peers in the last replies before the window.
+    /// Mean peers per reply just before the window opened.
     pub peers_per_reply: f64,
     filled: bool,
 }
 
 impl UdpLoad {
-    /// Fills `server`, and opens the window. The load waits for its first turn.
+    /// Fills `server`, opens the window and suspends the load tester.
     pub fn fill(tools: &Tools, server: Server) -> Result<Self> {
-        let program = tools.peer("aquatic_udp_load_test")?;
+        let program = tools.aquatic("aquatic_udp_load_test")?;
         let mut config = servers::default_config(&program)?;
         let peers = config
             .get("requests")
@@ -59,11 +59,11 @@ impl UdpLoad {
         let stdout = load.stdout().context("the load tester has no output")?;
         let mut reports = Reports { lines: read_lines(stdout), last: Instant::now() };
 
-        // A responder that remembers nothing is only warmed up, until the first report.
+        // The stateless bare responder only needs a warm-up, until the first report.
         let wanted = if server.subject.is_bare() { 1.0 } else { peers };
         let start = Instant::now();
         let (mut known, mut last) = (0.0, Interval::default());
-        while known < wanted && start.elapsed() < FILL_LIMIT {
+        while known < wanted && start.elapsed() < FILL_TIMEOUT {
             last = reports.next()?;
             known += last.announces;
         }
@@ -73,7 +73,7 @@ impl UdpLoad {
         Ok(Self { server, load, reports, window, seconds: 0.0, cpu_seconds: 0.0, peers_per_reply, filled })
     }
 
-    /// Loads the server for this long.
+    /// Runs the load for `length`.
     pub fn take_turn(&mut self, length: Duration) -> Result<()> {
         self.run(|_| {
             std::thread::sleep(length);
@@ -104,7 +104,7 @@ impl UdpLoad {
         })
     }
 
-    /// Lets the load run while `wait` does.
+    /// Resumes the load tester for the duration of `wait`.
     fn run(&mut self, wait: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
         let (began, cpu) = (Instant::now(), self.server.process.cpu_seconds()?);
         self.load.signal(Signal::CONT)?;
@@ -116,7 +116,7 @@ impl UdpLoad {
     }
 }
 
-/// What the load tester counted between two of its reports.
+/// Counts between two reports of the load tester.
 #[derive(Debug, Default)]
 struct Interval {
     seconds: f64,
@@ -141,19 +141,19 @@ impl Interval {
 #[derive(Debug)]
 struct Reports {
     lines: Receiver<(Instant, String)>,
-    /// When the last report came.
+    /// Arrival time of the last report.
     last: Instant,
 }
 
 impl Reports {
-    /// Waits for the next report. Its rates become counts by the time between the reports.
+    /// Waits for the next report and converts its rates into counts.
     fn next(&mut self) -> Result<Interval> {
-        let deadline = Instant::now() + REPORT_LIMIT;
+        let deadline = Instant::now() + REPORT_TIMEOUT;
         let mut rates = Interval::default();
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let Ok((at, line)) = self.lines.recv_timeout(left) else {
-                bail!("the load tester has not reported for {REPORT_LIMIT:?} or has ended")
+                bail!("the load tester exited or sent no report within {REPORT_TIMEOUT:?}")
             };
             let Some((key, value)) = line.trim_start_matches([' ', '-']).split_once(':') else { continue };
             let Ok(value) = value.trim().trim_end_matches("/second").parse::<f64>() else { continue };
@@ -162,7 +162,7 @@ impl Reports {
                 "Announce responses" => rates.announces = value,
                 "Scrape responses" => rates.scrapes = value,
                 "Error responses" => rates.errors = value,
-                // The last line of every report; its value is NaN while nothing is answered.
+                // The last line of every report. The value is NaN if there were no responses.
                 "Peers per announce response" => {
                     let seconds = at.duration_since(self.last).as_secs_f64();
                     self.last = at;
@@ -182,7 +182,7 @@ impl Reports {
     }
 }
 
-/// The output of a child, line by line, so that waiting for a line can have a limit. The thread ends with the child's output.
+/// Forwards timestamped output lines to a channel until EOF, so that reads can time out.
 fn read_lines(stdout: ChildStdout) -> Receiver<(Instant, String)> {
     let (sender, receiver) = mpsc::sync_channel(1024);
     std::thread::spawn(move || {

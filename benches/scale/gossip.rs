@@ -1,5 +1,5 @@
-//! Gossip alone: chitchat itself, with what nodes advertise, over channels instead of sockets. Datagrams arrive at
-//! once; on a network, each round of gossip takes longer by its latency.
+//! Gossip convergence and traffic, with real chitchat and node state over in-memory channels. Delivery is instant; a
+//! real network adds its latency to each round.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use chitchat::transport::ChannelTransport;
 use tidings_cluster::gossip::seal::MAX_PAYLOAD;
 use tidings_cluster::{
-    Me, Members, Membership, MembershipConfig, PartitionSet, Placement, StableMember, StableMembers,
+    Members, Membership, MembershipConfig, NodeDescriptor, PartitionSet, Placement, StableMember, StableMembers,
 };
 use tidings_common::clock::{Clock, Now};
 use tidings_swarm::PartitionCount;
@@ -17,24 +17,22 @@ use tokio::time::sleep;
 
 const REGIONS: [&str; 3] = ["ap", "eu", "us"];
 const REPLICAS: u8 = 2;
-const GOSSIP: Duration = Duration::from_millis(500);
-/// Time between two checks of what all nodes know.
-const LOOK: Duration = Duration::from_millis(50);
-/// How long nothing happens while traffic is counted.
-const QUIET: Duration = Duration::from_secs(30);
-/// Nothing may take longer.
-const PATIENCE: Duration = Duration::from_secs(180);
+const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Duration of the steady-state traffic measurement.
+const TRAFFIC_WINDOW: Duration = Duration::from_secs(30);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(180);
 /// Bytes that the seal, UDP and IPv4 add to a message.
 const ENVELOPE: u64 = (65_507 - MAX_PAYLOAD + 28) as u64;
 
-pub const HEAD: &str = "\
-| Nodes | Partitions | Start | Change | Join | Leave | Death | of a region | Traffic of a node | Datagram | Processor |
+pub const TABLE_HEADER: &str = "\
+| Nodes | Partitions | Start | Change | Join | Leave | Node failure | Region failure | Traffic/node | Datagram | CPU |
 | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |";
 
 /// tokio's paused clock, which advances only while all tasks wait.
-struct Virtual(tokio::time::Instant);
+struct VirtualClock(tokio::time::Instant);
 
-impl Clock for Virtual {
+impl Clock for VirtualClock {
     fn now(&self) -> Now {
         let uptime = self.0.elapsed();
         Now { uptime, wall_millis: 1_700_000_000_000 + uptime.as_millis() as u64 }
@@ -50,7 +48,7 @@ struct Cluster {
     transport: ChannelTransport,
     clock: Arc<dyn Clock>,
     partitions: u16,
-    /// The partitions that each node is to hold, including nodes that have gone.
+    /// Partitions of each node, including stopped nodes.
     held: Vec<PartitionSet>,
     nodes: Vec<Option<Node>>,
 }
@@ -77,7 +75,7 @@ impl Cluster {
         };
         Self {
             transport: ChannelTransport::with_mtu(MAX_PAYLOAD),
-            clock: Arc::new(Virtual(tokio::time::Instant::now())),
+            clock: Arc::new(VirtualClock(tokio::time::Instant::now())),
             partitions,
             held: (0..nodes).map(held).collect(),
             nodes: Vec::new(),
@@ -86,7 +84,7 @@ impl Cluster {
 
     async fn start(&mut self) {
         let node = self.nodes.len();
-        let me = Me {
+        let me = NodeDescriptor {
             id: name(node).as_str().into(),
             region: name(node)[..2].into(),
             incarnation: self.clock.now().wall_millis,
@@ -105,7 +103,7 @@ impl Cluster {
             listen: addr(node),
             advertise: addr(node),
             seeds: (0..REGIONS.len()).map(|seed| addr(seed).to_string()).collect(),
-            gossip_interval: GOSSIP,
+            gossip_interval: GOSSIP_INTERVAL,
             clocks: Arc::default(),
         };
         let transport = Arc::new(self.transport.clone());
@@ -115,12 +113,12 @@ impl Cluster {
         self.nodes.push(Some(Node { membership, members }));
     }
 
-    /// The time until `seen` holds for every node's view.
+    /// Returns the time until `seen` is true for every node's member list.
     async fn until(&self, seen: impl Fn(&Members) -> bool) -> Duration {
         let began = tokio::time::Instant::now();
         while !self.nodes.iter().flatten().all(|node| seen(&node.members.borrow())) {
-            assert!(began.elapsed() < PATIENCE, "this takes more than {PATIENCE:?}");
-            sleep(LOOK).await;
+            assert!(began.elapsed() < CONVERGENCE_TIMEOUT, "no convergence within {CONVERGENCE_TIMEOUT:?}");
+            sleep(POLL_INTERVAL).await;
         }
         began.elapsed()
     }
@@ -130,25 +128,25 @@ impl Cluster {
         let expected: Vec<_> =
             (0..self.nodes.len()).filter(|node| alive(*node)).map(|node| (name(node), node)).collect();
         self.until(|members| {
-            let living: Vec<_> = members.0.iter().filter(|member| member.alive).collect();
+            let live: Vec<_> = members.0.iter().filter(|member| member.alive).collect();
             let same = |(name, node): &(String, usize)| {
-                let found = living.binary_search_by(|member| member.id.as_str().cmp(name));
-                found.is_ok_and(|at| living[at].held == self.held[*node])
+                let found = live.binary_search_by(|member| member.id.as_str().cmp(name));
+                found.is_ok_and(|at| live[at].held == self.held[*node])
             };
-            living.len() == expected.len() && expected.iter().all(same)
+            live.len() == expected.len() && expected.iter().all(same)
         })
         .await
     }
 }
 
-/// Starts this many nodes and measures.
+/// Measures one cluster size and returns its table row.
 pub fn row(nodes: usize, partitions: u16) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
     runtime.expect("a runtime").block_on(measure(nodes, partitions))
 }
 
 async fn measure(nodes: usize, partitions: u16) -> String {
-    // The last one joins later.
+    // The extra node joins later.
     let mut cluster = Cluster::new(nodes + 1, partitions);
     let began = tokio::time::Instant::now();
     for _ in 0..nodes {
@@ -159,16 +157,16 @@ async fn measure(nodes: usize, partitions: u16) -> String {
 
     sleep(Duration::from_secs(5)).await;
     let (before, real) = (cluster.transport.statistics(), Instant::now());
-    sleep(QUIET).await;
+    sleep(TRAFFIC_WINDOW).await;
     let (after, real) = (cluster.transport.statistics(), real.elapsed());
     let datagrams = after.num_messages_total - before.num_messages_total;
     let bytes = after.num_bytes_total - before.num_bytes_total + datagrams * ENVELOPE;
-    let rate = bytes as f64 / QUIET.as_secs_f64() / nodes as f64 / 1024.0;
-    let processor = real.as_secs_f64() / QUIET.as_secs_f64() / nodes as f64 * 100.0;
+    let rate = bytes as f64 / TRAFFIC_WINDOW.as_secs_f64() / nodes as f64 / 1024.0;
+    let processor = real.as_secs_f64() / TRAFFIC_WINDOW.as_secs_f64() / nodes as f64 * 100.0;
 
     let moved = nodes - 1;
     cluster.held[moved] = PartitionCount::new(partitions).iter().step_by(3).collect();
-    let at = cluster.nodes[moved].as_ref().expect("it runs");
+    let at = cluster.nodes[moved].as_ref().expect("the node is running");
     at.membership.set_held(cluster.held[moved].clone());
     let change = cluster.until_alive(|_| true).await;
 
@@ -176,11 +174,11 @@ async fn measure(nodes: usize, partitions: u16) -> String {
     let join = cluster.until_alive(|_| true).await;
 
     let leaving = name(nodes);
-    cluster.nodes[nodes].as_ref().expect("it runs").membership.set_leaving();
+    cluster.nodes[nodes].as_ref().expect("the node is running").membership.set_leaving();
     let left = |member: &tidings_cluster::Member| member.id.as_str() == leaving && member.leaving;
     let leave = cluster.until(|members| members.0.iter().any(left)).await;
 
-    // It dies silently, and then so do all nodes of a region. The seeds in the other regions are left.
+    // Fail that node, then a whole region. The seeds in the other regions survive.
     cluster.nodes[nodes] = None;
     let death = cluster.until_alive(|node| node != nodes).await;
     let lost = |node: usize| node == nodes || node % REGIONS.len() == 2;
@@ -190,7 +188,8 @@ async fn measure(nodes: usize, partitions: u16) -> String {
     let [start, change, join, leave, death, region] =
         [start, change, join, leave, death, region].map(|time| format!("{:.1} s", time.as_secs_f64()));
     format!(
-        "| {nodes} | {partitions} | {start} | {change} | {join} | {leave} | {death} | {region} | {rate:.0} KiB/s | {} B | {processor:.2} % |",
+        "| {nodes} | {partitions} | {start} | {change} | {join} | {leave} | {death} | {region} | {rate:.0} KiB/s \
+         | {} B | {processor:.2} % |",
         bytes / datagrams.max(1)
     )
 }

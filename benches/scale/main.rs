@@ -1,18 +1,17 @@
-//! A hundred nodes in one process, on virtual time: how soon all of them know of a change, how much gossip that
-//! takes (`gossip.rs`), and how partitions move (`rebalancing.rs`). Prints the tables of `docs/scale.md`; they are the
-//! same on any machine, but for the processor time.
+//! Gossip convergence and rebalancing with up to 99 nodes, in one process on virtual time. Prints Markdown tables that
+//! are machine-independent except for CPU time.
 //!
 //! ```console
 //! $ cargo bench --bench scale               # all sizes; five minutes
-//! $ cargo bench --bench scale -- gossip 30  # one table, of 30 nodes
+//! $ cargo bench --bench scale -- gossip 30  # one table, 30 nodes
 //! ```
 
-#![expect(clippy::disallowed_methods, reason = "a bench measures by the real clock")]
+#![expect(clippy::disallowed_methods, reason = "benchmarks measure real time")]
 
 mod gossip;
 mod rebalancing;
 
-/// Nodes in three regions, and partitions.
+/// Total nodes across three regions, and partitions.
 const SIZES: [(usize, u16); 4] = [(12, 256), (30, 1024), (60, 1024), (99, 1024)];
 
 fn main() {
@@ -24,11 +23,11 @@ fn main() {
     };
     let sizes = || SIZES.into_iter().filter(|(nodes, _)| chosen.is_empty() || chosen.contains(nodes));
     if wanted("gossip") {
-        println!("{}", gossip::HEAD);
+        println!("{}", gossip::TABLE_HEADER);
         sizes().for_each(|(nodes, partitions)| println!("{}", gossip::row(nodes, partitions)));
     }
     if wanted("rebalancing") {
-        println!("{}", rebalancing::HEAD);
+        println!("{}", rebalancing::TABLE_HEADER);
         sizes().for_each(|(nodes, partitions)| println!("{}", rebalancing::rows(nodes, partitions)));
     }
 }

@@ -1,14 +1,13 @@
-//! Whole nodes, as in the simulation of `tests/sim`: one joins, one leaves, one dies for good, under the load of a few
-//! clients. Partitions have few records here, so times are those of the protocol, not of the network; the copies that move
-//! are the same with any number of peers.
+//! Rebalancing of simulated nodes after a join, a leave and a permanent failure, under light load. Partitions are
+//! small, so times reflect the protocol rather than bandwidth. The number of copies moved is independent of peer count.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings_node::partition::{MemberState, SharedStatus};
-
+use tidings_api::MemberState;
+use tidings_node::partition::SharedStatus;
 use tidings_testkit::sim::World;
 use tidings_testkit::sim::chaos::Chaos;
 use tidings_testkit::sim::plan::{Event, NodeSpec, Plan, Profile};
@@ -16,20 +15,19 @@ use tidings_testkit::sim::run::hosts;
 
 const REGIONS: usize = 3;
 const REPLICAS: u8 = 2;
-/// Nothing may take longer.
-const PATIENCE: Duration = Duration::from_secs(120);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub const HEAD: &str = "\
-| Nodes | Partitions | | Copies moved | of 1/N of its region | Records | Routed again | At rest |
+pub const TABLE_HEADER: &str = "\
+| Nodes | Partitions | Event | Copies moved | Relative to 1/N | Records | Routable after | Rebalanced after |
 | ---: | ---: | --- | ---: | ---: | ---: | ---: | ---: |";
 
-/// How long it took until each partition had owners again, and until all copies were where they belong.
+/// Time until every partition had an owner, and until rebalancing was complete.
 struct Times {
     routed: Duration,
-    rest: Duration,
+    rebalanced: Duration,
 }
 
-/// Copies that each node has pulled since its start, and records in them.
+/// Cumulative partitions and records pulled, per node.
 type Pulled = BTreeMap<usize, [u64; 2]>;
 
 fn statuses(world: &World) -> Vec<Arc<SharedStatus>> {
@@ -42,7 +40,7 @@ fn pulled(world: &World) -> Pulled {
     running.map(|(at, status)| (at, [&status.pulls, &status.pulled_records].map(|count| count.load(Relaxed)))).collect()
 }
 
-/// Whether this many nodes see each other, and each partition has an owner in each region.
+/// Whether all `nodes` nodes see each other and every partition has an owner in every region.
 fn is_routed(world: &World, nodes: usize) -> bool {
     let statuses = statuses(world);
     statuses.len() == nodes
@@ -54,12 +52,12 @@ fn is_routed(world: &World, nodes: usize) -> bool {
         })
 }
 
-/// Whether, in addition, all copies are where they belong and nowhere else.
-fn is_at_rest(world: &World, nodes: usize) -> bool {
+/// Whether the cluster is routable and every node holds exactly its assigned partitions.
+fn is_rebalanced(world: &World, nodes: usize) -> bool {
     is_routed(world, nodes)
         && statuses(world).iter().all(|status| {
             let now = status.now.load();
-            now.under_replicated == 0 && now.transfers.is_empty() && now.dropping == 0 && now.held == now.placed
+            now.under_replicated == 0 && now.transfers.is_empty() && now.dropping == 0 && now.held == now.assigned
         })
 }
 
@@ -77,24 +75,28 @@ impl Run {
         *self.world.time.lock() = self.sim.elapsed();
     }
 
-    /// Runs the simulation until this many nodes are at rest.
+    /// Runs the simulation until a cluster of `nodes` nodes has finished rebalancing.
     fn settle(&mut self, nodes: usize) -> Times {
         let began = self.sim.elapsed();
         let mut routed = None;
         loop {
             self.step();
             let time = self.sim.elapsed() - began;
-            assert!(time < PATIENCE, "{nodes} nodes do not come to rest: {:#?}", statuses(&self.world)[0].now);
+            assert!(
+                time < CONVERGENCE_TIMEOUT,
+                "{nodes} nodes did not finish rebalancing: {:#?}",
+                statuses(&self.world)[0].now
+            );
             if routed.is_none() && is_routed(&self.world, nodes) {
                 routed = Some(time);
             }
-            if is_at_rest(&self.world, nodes) {
-                return Times { routed: routed.unwrap_or(time), rest: time };
+            if is_rebalanced(&self.world, nodes) {
+                return Times { routed: routed.unwrap_or(time), rebalanced: time };
             }
         }
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         let until = self.sim.elapsed() + time;
         while self.sim.elapsed() < until {
             self.step();
@@ -102,50 +104,50 @@ impl Run {
     }
 }
 
-/// One row for each event.
+/// Measures one cluster size and returns a table row per event.
 pub fn rows(nodes: usize, partitions: u16) -> String {
     let mut plan = Plan::of(1, Profile::Nodes);
     plan.regions = REGIONS;
     plan.nodes = (0..nodes).map(|node| NodeSpec { region: node % REGIONS, clock: 0 }).collect();
     (plan.partitions, plan.replicas, plan.gossip_loss) = (partitions, REPLICAS, 0.0);
     (plan.swarms, plan.clients) = (5_000, 50);
-    (plan.near, plan.far) = (Duration::from_millis(2), Duration::from_millis(60));
+    (plan.local_latency, plan.cross_region_latency) = (Duration::from_millis(2), Duration::from_millis(60));
     (plan.faults_end, plan.end) = (Duration::from_secs(3000), Duration::from_secs(3000));
-    // The events follow below.
+    // Events are injected manually below.
     plan.events = Vec::new();
     let world = World::new(plan);
     let sim = hosts(&world);
     let chaos = Chaos::new(&world);
     let mut run = Run { world, sim, chaos };
     run.settle(nodes);
-    run.pass(Duration::from_secs(30));
+    run.advance(Duration::from_secs(30));
 
     let mut rows = Vec::new();
-    // `of` is the number of nodes in the region, including the one that comes or goes; `then` that of all nodes afterwards.
-    let mut happen = |what: &str, event: Event, of: usize, then: usize| {
+    // `region_size` includes the affected node. `nodes_after` is the cluster size after the event.
+    let mut apply = |what: &str, event: Event, region_size: usize, nodes_after: usize| {
         let before = pulled(&run.world);
-        run.chaos.happen(&mut run.sim, event);
-        run.pass(Duration::from_millis(100));
-        let times = run.settle(then);
+        run.chaos.apply(&mut run.sim, event);
+        run.advance(Duration::from_millis(100));
+        let times = run.settle(nodes_after);
         let moved = pulled(&run.world).into_iter().fold([0; 2], |sum, (node, after)| {
             let before = before.get(&node).copied().unwrap_or_default();
             [0, 1].map(|at| sum[at] + after[at] - before[at])
         });
-        let share = f64::from(partitions) * f64::from(REPLICAS) / of as f64;
+        let share = f64::from(partitions) * f64::from(REPLICAS) / region_size as f64;
         rows.push(format!(
             "| {nodes} | {partitions} | {what} | {} | {:.2} | {} | {:.1} s | {:.1} s |",
             moved[0],
             moved[0] as f64 / share,
             moved[1],
             times.routed.as_secs_f64(),
-            times.rest.as_secs_f64()
+            times.rebalanced.as_secs_f64()
         ));
-        run.pass(Duration::from_secs(5));
+        run.advance(Duration::from_secs(5));
     };
     let region = nodes / REGIONS;
     let never = Duration::from_secs(2000);
-    happen("one joins", Event::Join { region: 0, clock: 0 }, region + 1, nodes + 1);
-    happen("one leaves", Event::Leave { node: 0 }, region + 1, nodes);
-    happen("one dies", Event::Crash { node: 1, down: never, silent: true }, region, nodes - 1);
+    apply("join", Event::Join { region: 0, clock: 0 }, region + 1, nodes + 1);
+    apply("leave", Event::Leave { node: 0 }, region + 1, nodes);
+    apply("failure", Event::Crash { node: 1, down: never, silent: true }, region, nodes - 1);
     rows.join("\n")
 }

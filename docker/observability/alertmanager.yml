@@ -1,4 +1,4 @@
-# Alertmanager for the rules of `tidings slo rules`: an example to adapt. Set the two URLs.
+# Example Alertmanager configuration for the rules from `tidings slo rules`. Replace the two webhook URLs.
 route:
   receiver: tickets
   group_by: [alertname]
@@ -20,13 +20,15 @@ receivers:
       - url: http://127.0.0.1:9099/ticket
 
 inhibit_rules:
-  # When everything is down, alerts on the consequences add nothing.
-  - source_matchers: ['alertname="TidingsDown"']
-    target_matchers: ['alertname=~"Tidings.+"', 'alertname!="TidingsDown"']
-  # A node that is down explains missing copies, waiting changes, replies without a replica and links that do not work.
+  # A total outage inhibits all other alerts.
+  - source_matchers: ['alertname="TidingsAllNodesDown"']
+    target_matchers: ['alertname=~"Tidings.+"', 'alertname!="TidingsAllNodesDown"']
+  # A node failure or network partition inhibits the alerts for its symptoms.
   - source_matchers: ['alertname=~"TidingsNodeDown|TidingsGossipSplit"']
-    target_matchers: ['alertname=~"Tidings(UnderReplicated|HandoffStuck|HintsOverflowing|UnreplicatedReplies|NotScraped)"']
-  # A page makes the ticket for the same objective, node or target redundant. A label that both lack counts as equal.
+    target_matchers:
+      - "alertname=~\"TidingsUnderReplicated|TidingsHandoffStuck|TidingsHintQueueOverflow|\
+        TidingsUnreplicatedReplies|TidingsScrapeFailing\""
+  # A page inhibits the ticket for the same objective, node or target. Labels missing from both count as equal.
   - source_matchers: ['severity="page"']
     target_matchers: ['severity="ticket"']
     equal: [alertname, slo, instance, target]

@@ -1,4 +1,4 @@
-# Prometheus for the cluster of docker-compose.yml. See docs/operations.md, "Objectives and alerts".
+# Prometheus configuration for the docker-compose.yml cluster. See docs/guide/monitoring.md.
 global:
   scrape_interval: 15s
   evaluation_interval: 30s
@@ -16,8 +16,8 @@ scrape_configs:
     static_configs:
       - targets: ["eu-1:7070", "eu-2:7070", "us-1:7070", "us-2:7070", "ap-1:7070", "ap-2:7070"]
 
-  # A prober probes the target whenever it is scraped. For each further prober, repeat this section with another job_name, and add to
-  # its relabel_configs the labels `job`, with the value tidings-probe, and `prober`, with its name.
+  # Each scrape runs a probe. For another prober, copy this job under a new job_name and use relabel_configs to set
+  # `job` to tidings-probe and `prober` to its name.
   - job_name: tidings-probe
     scrape_interval: 30s
     scrape_timeout: 20s

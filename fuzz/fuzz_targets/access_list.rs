@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| tidings_testkit::hostile::access_list(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| tidings_testkit::fuzz::access_list(input));

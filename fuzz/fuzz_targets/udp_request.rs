@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| tidings_testkit::hostile::udp_request(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| tidings_protocol::fuzz::udp_request(input));

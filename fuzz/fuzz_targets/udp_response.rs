@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| tidings_testkit::hostile::udp_response(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| tidings_protocol::fuzz::udp_response(input));

@@ -1,38 +1,34 @@
-//! `tidings config`: the default settings file, and the check of a file.
+//! `tidings config`: prints the default settings or validates a file.
 
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use tidings_common::config;
 
 use super::failure::Failure;
 use super::output::print;
-use tidings_common::config;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   tidings config > tidings.toml
   tidings config check tidings.toml")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     action: Option<Action>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Check a settings file, without flags and environment, and report the first error and its line
+    /// Validate a settings file, ignoring the environment, and report the first error with its line number
     Check {
-        /// The settings file (TOML)
+        /// Settings file (TOML)
         file: PathBuf,
     },
 }
 
 impl Args {
-    /// Prints the default file or checks the given one.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(self) -> Result<(), Failure> {
         let Some(Action::Check { file }) = self.action else {
             print(&config::default_file())?;
             return Ok(());

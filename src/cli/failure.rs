@@ -1,17 +1,17 @@
-//! Why a subcommand failed, and its exit code.
+//! Subcommand errors and their exit codes.
 
 use std::process::ExitCode;
 
-/// Why a subcommand failed. Each variant has its exit code.
+/// A subcommand error, classified by exit code.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
-    /// The command line or the settings must be changed: exit code 2.
+pub(crate) enum Failure {
+    /// Invalid arguments or settings: exit code 2.
     #[error("{0:#}")]
     Settings(anyhow::Error),
-    /// Something went wrong that may pass: exit code 1.
+    /// A runtime failure or a failed check: exit code 1.
     #[error("{0:#}")]
     Run(#[from] anyhow::Error),
-    /// Done, except for a part that another command can finish: exit code 3.
+    /// Partial success that another command can complete: exit code 3.
     #[error("{0:#}")]
     Unfinished(anyhow::Error),
 }
@@ -23,16 +23,16 @@ impl From<tidings_common::config::Error> for Failure {
 }
 
 impl Failure {
-    /// Says what the failure means, before what went wrong.
-    pub fn context(self, meaning: String) -> Self {
+    /// Prefixes the error message, keeping the exit code.
+    pub(crate) fn context(self, context: String) -> Self {
         match self {
-            Self::Settings(error) => Self::Settings(error.context(meaning)),
-            Self::Run(error) => Self::Run(error.context(meaning)),
-            Self::Unfinished(error) => Self::Unfinished(error.context(meaning)),
+            Self::Settings(error) => Self::Settings(error.context(context)),
+            Self::Run(error) => Self::Run(error.context(context)),
+            Self::Unfinished(error) => Self::Unfinished(error.context(context)),
         }
     }
 
-    pub fn exit_code(&self) -> ExitCode {
+    pub(crate) fn exit_code(&self) -> ExitCode {
         match self {
             Self::Settings(_) => ExitCode::from(2),
             Self::Run(_) => ExitCode::FAILURE,

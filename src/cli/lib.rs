@@ -1,38 +1,37 @@
-//! The command line: a file or a folder for each subcommand, with its arguments and their `run`.
+//! The `tidings` command line. Each subcommand has a module with its `Args` and their `run` method.
 
-pub mod config;
-pub mod demo;
+#![warn(unreachable_pub)]
+
+mod acl;
+mod admin;
+mod config;
+mod demo;
 mod descriptors;
-pub mod doctor;
-pub mod edge;
-pub mod emergency;
+mod doctor;
+mod edge;
+mod emergency;
 mod failure;
-pub mod keys;
-pub mod list;
-pub mod load;
-mod ops_node;
+mod keys;
+mod load;
 mod output;
-pub mod probe;
+mod pki;
+mod probe;
 mod runtime;
-pub mod serve;
-mod service_manager;
+mod serve;
 pub mod slo;
-mod small_server;
-pub mod status;
+mod status;
 mod terminal;
-pub mod top;
-pub mod trace;
+mod top;
+mod trace;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-pub use failure::Failure;
-
-/// A BitTorrent tracker, alone or in a cluster.
+/// A clustered BitTorrent tracker
 ///
-/// Without a subcommand it serves UDP and HTTP announces on port 6969, and operations on 127.0.0.1:7070.
+/// Without a subcommand, serves UDP and HTTP announces on port 6969 and the admin API on 127.0.0.1:7070.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true, after_help = EXAMPLES)]
 struct Cli {
@@ -42,101 +41,104 @@ struct Cli {
     serve: serve::Args,
 }
 
-// Deferred: making the arguments of all commands leaves heap that a server never gives back.
+// Deferred, because building every subcommand's arguments would permanently grow the server's heap.
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 enum Command {
-    /// Serve announces until Ctrl-C or SIGTERM.
+    /// Run a tracker node (the default)
     Serve(serve::Args),
-    /// Print the default settings file, with a comment for every key
+    /// Print the default settings or check a settings file
     Config(config::Args),
-    /// Show the members of the cluster, which partitions they hold, and which are being transferred.
+    /// Show cluster members, partitions and handoffs
     Status(status::Args),
-    /// Ask a node to hand off its partitions to other nodes and to stop.
+    /// Hand off a node's partitions and shut it down
     Leave(status::LeaveArgs),
-    /// Create the keys of a cluster's nodes, and rotate those that the nodes share
+    /// Create, renew, revoke and rotate cluster keys
     ///
-    /// DIR is a directory on a safe machine that is not a node. It has ca.pem and ca.key, the certificate authority of the
-    /// cluster, and a directory for each node, to be copied to that node:
+    /// Keep DIR on a secure machine that is not a node. It holds the cluster's certificate authority (ca.pem, ca.key)
+    /// and one directory to copy to each node:
     ///
-    ///   ca.pem               the authority's certificate
-    ///   node.pem, node.key   the node's certificate and its private key
-    ///   gossip.keys          the keys that encrypt gossip, the same on all nodes
-    ///   secret               the keys of placement and connection ids, the same on all nodes
-    ///   crl.pem              which certificates are revoked, if any were
+    ///   ca.pem               CA certificate
+    ///   node.pem, node.key   node certificate and private key
+    ///   gossip.keys          gossip encryption keys, the same on all nodes
+    ///   secret               placement and connection ID keys, the same on all nodes
+    ///   crl.pem              certificate revocation list, if any
     ///
-    /// With ca.key anyone can create nodes, so never copy it out of DIR.
+    /// Anyone with ca.key can issue node certificates, so never copy it out of DIR.
     #[command(verbatim_doc_comment)]
     Keys(keys::Args),
-    /// Show and change the access lists that all nodes share
+    /// Show and edit the cluster-wide access lists
     ///
-    ///   denied-torrents    info hashes that are not served
-    ///   allowed-torrents   info hashes that are served while access_list.mode is "allow"
-    ///   blocked-networks   networks and addresses whose clients are not served
-    ///   blocked-clients    client programs that are not served, by the beginning of their peer ids
+    ///   denied-torrents    info hashes to reject
+    ///   allowed-torrents   info hashes to serve when acl.mode is "allow"
+    ///   blocked-networks   client addresses and networks to reject
+    ///   blocked-clients    client software to reject, by peer ID prefix
     ///
-    /// A change at one node takes effect on all nodes within a second, and on nodes that are away when they are back.
+    /// Changes reach all nodes within a second. Nodes that are down catch up when they return.
     #[command(verbatim_doc_comment)]
-    List(list::Args),
-    /// Make all nodes save work for a while
+    Acl(acl::Args),
+    /// Temporarily shed load on all nodes
     ///
-    /// Clients are then to announce less often, each may send fewer requests, and there are no full scrapes: see section
-    /// [emergency] of the settings. It ends by itself.
+    /// Emergency mode raises the announce interval, tightens rate limits and disables full scrapes, as configured in
+    /// the `[emergency]` section. It expires automatically.
     Emergency(emergency::Args),
-    /// Announce to a tracker as clients do, and check every byte of its answers.
+    /// Send test announces to a tracker and validate the responses
     Probe(probe::Args),
-    /// Put a realistic load on a tracker and measure its answers.
+    /// Load test a tracker and measure throughput, latency and lost peers
     ///
-    /// A peer is a pair of source address and announced port. Peers announce from many loopback addresses (127.x.y.1), each
-    /// with its own socket. Towards ::1 or another host there is only one address, and only the ports distinguish peers.
+    /// A peer is identified by its source address and announced port. For IPv4 loopback targets, each source has its
+    /// own address (127.x.y.1). For other targets, all peers share one address and differ only by port.
     Load(load::Args),
-    /// Write the rules and dashboards of this version for Prometheus and Grafana
+    /// Generate Prometheus rules and Grafana dashboards
     Slo(slo::Args),
-    /// Show the nodes of a cluster and their load, live
+    /// Show a live view of the nodes and their load
     Top(top::Args),
-    /// Run a cluster with clients on this machine, and play with failures
+    /// Run a local cluster with simulated clients and inject failures
     Demo(demo::Args),
-    /// Show the last traces of the nodes, without a collector.
+    /// Show recent traces without a collector
     Trace(trace::Args),
-    /// Check this host and its cluster, and say in plain words what will hurt.
+    /// Check this host and its cluster for configuration problems
     Doctor(doctor::Args),
-    /// Steer the traffic of a site by the health of its tracker
+    /// Run the anycast, DNS failover and ACME agents
     ///
-    /// The agent runs beside the tracker. It announces through the address that all sites share, and has BIRD prefer the
-    /// routes of this site while that works. It never takes the last route away: see docs/edge.md.
+    /// The anycast agent runs next to the tracker and probes it through the anycast address. While the tracker is
+    /// healthy, BIRD advertises the site's preferred routes. The fallback route is never withdrawn.
     Edge(edge::Args),
 }
 
 const EXAMPLES: &str = "\
 Examples:
-  tidings                                  serve with the defaults
-  tidings demo                             a cluster on this machine, with clients, to play with failures
-  tidings config > tidings.toml            write a settings file to edit
-  tidings config check tidings.toml        check it
-  tidings serve --config tidings.toml      serve with it
-  tidings --set announce.interval=900      change one setting
-  tidings status                           show the cluster as a node sees it
-  tidings top                              the same and each node's load, live
-  tidings probe --target udp://HOST:6969   announce to a tracker as clients do, and check its answers
-  tidings doctor                           say what about this host and its node will hurt
-  tidings list add denied-torrents HASH --reason WHY    stop serving a torrent, on all nodes
-  tidings edge config > edge.toml          settings to steer the traffic of a site by its health
-  tidings emergency begin --for 1h --reason WHY          make all nodes save work for a while
-  tidings trace --slow                     list slow announces, without a collector
-  TIDINGS_OPS__LISTEN=off tidings          change one setting through the environment
+  tidings                                                serve with the default settings
+  tidings demo                                           try a local cluster
+  tidings config > tidings.toml                          create a settings file
+  tidings config check tidings.toml                      validate it
+  tidings serve --config tidings.toml                    serve with it
+  tidings --set announce.interval=15m                    override a setting
+  TIDINGS_ADMIN__LISTEN=off tidings                      override a setting from the environment
+  tidings status                                         show the cluster
+  tidings probe --target udp://HOST:6969                 test a tracker
+  tidings doctor                                         report configuration problems
+  tidings acl add denied-torrents HASH --reason TEXT     block a torrent on all nodes
+  tidings emergency start --for 1h --reason TEXT         shed load for an hour
+  tidings trace --slow                                   list slow announces
 
-Point a torrent at udp://HOST:6969/announce or http://HOST:6969/announce.
-Exit codes: 0 success, 1 failed, and another attempt may succeed, 2 wrong usage or settings.";
+Announce URLs: udp://HOST:6969/announce, http://HOST:6969/announce
 
-/// The command line as clap sees it, for tests that check commands in the documentation.
-#[doc(hidden)]
+Exit codes:
+  0  success
+  1  runtime failure or failed check
+  2  invalid arguments or settings
+  3  partial success; the error message explains how to finish";
+
+/// Returns the command-line definition, from which the documentation is generated and checked.
 pub fn command() -> clap::Command {
     <Cli as clap::CommandFactory>::command()
 }
 
-/// Runs the subcommand that the command line names.
+/// Parses the process arguments and runs the subcommand.
 pub fn main() -> ExitCode {
     let cli = Cli::parse();
+    tidings_common::faults::init_from_env();
     let done = match cli.command {
         None => cli.serve.run(),
         Some(Command::Serve(args)) => args.run(),
@@ -144,7 +146,7 @@ pub fn main() -> ExitCode {
         Some(Command::Status(args)) => args.run(),
         Some(Command::Leave(args)) => args.run(),
         Some(Command::Keys(args)) => args.run(),
-        Some(Command::List(args)) => args.run(),
+        Some(Command::Acl(args)) => args.run(),
         Some(Command::Emergency(args)) => args.run(),
         Some(Command::Probe(args)) => args.run(),
         Some(Command::Load(args)) => args.run(),
@@ -158,7 +160,7 @@ pub fn main() -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            // If even this cannot be written, there is nothing left to do.
+            // Unlike `eprintln!`, this does not panic if standard error is closed.
             let _ = writeln!(io::stderr(), "error: {failure}");
             failure.exit_code()
         }
@@ -167,17 +169,18 @@ pub fn main() -> ExitCode {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use clap::CommandFactory;
 
+    use super::*;
+
     #[test]
-    fn the_command_line_is_valid() {
+    fn command_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
-    /// As commands are deferred, a doc comment on their arguments would replace theirs.
+    /// With deferred subcommands, a doc comment on an `Args` struct would override the summary above.
     #[test]
-    fn commands_have_the_descriptions_of_the_list() {
+    fn args_do_not_override_summaries() {
         let mut built = Cli::command();
         built.build();
         for command in Cli::command().get_subcommands() {

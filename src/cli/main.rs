@@ -1,4 +1,4 @@
-//! The `tidings` binary: see `tidings --help`.
+//! The `tidings` binary.
 
 use std::process::ExitCode;
 

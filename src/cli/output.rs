@@ -1,38 +1,58 @@
-//! Standard output.
+//! Text, JSON and tables on standard output.
 
 use std::io::{self, Write};
 
+use anyhow::Context;
+use comfy_table::{CellAlignment, Table, presets};
+
 use super::failure::Failure;
 
-/// Whether anything reads what is printed.
+/// State of the process that reads standard output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reader {
-    There,
-    /// It has closed the pipe (`| head`), which is not a failure.
+    Open,
+    /// The pipe was closed, as by `head`. This is not an error.
     Gone,
 }
 
-/// Prints to standard output.
+/// Writes and flushes `text`. Unlike `print!`, it does not panic on a closed pipe.
 pub(super) fn print(text: &str) -> Result<Reader, Failure> {
     let mut output = io::stdout();
     match output.write_all(text.as_bytes()).and_then(|()| output.flush()) {
-        Ok(()) => Ok(Reader::There),
+        Ok(()) => Ok(Reader::Open),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Reader::Gone),
         Err(error) => Err(anyhow::Error::new(error).context("cannot write to standard output").into()),
     }
 }
 
-/// A table with a head, as text: columns are as wide as their widest cell.
-pub(super) fn columns<const N: usize>(head: &[&str; N], rows: &[[String; N]]) -> String {
-    let head = head.map(str::to_owned);
-    let lines = || std::iter::once(&head).chain(rows);
-    let widths: [usize; N] =
-        std::array::from_fn(|column| lines().map(|row| row[column].chars().count()).max().unwrap_or_default());
-    let mut out = String::new();
-    for row in lines() {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
-        out += cells.collect::<Vec<_>>().join("  ").trim_end();
-        out.push('\n');
+pub(super) fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
+    let json = serde_json::to_string_pretty(value).context("cannot serialize the output as JSON")?;
+    print(&(json + "\n")).map(drop)
+}
+
+/// Formats a count with the matching noun: "1 entry", "2 entries".
+pub(super) fn counted(count: usize, singular: &str, plural: &str) -> String {
+    format!("{count} {}", if count == 1 { singular } else { plural })
+}
+
+/// Renders a borderless, left-aligned table.
+pub(super) fn columns<const N: usize>(header: &[&str; N], rows: &[[String; N]]) -> String {
+    aligned_columns(header, rows, &[])
+}
+
+/// Renders a borderless table in which the columns at the indexes `right_aligned` are aligned to the right.
+pub(super) fn aligned_columns<const N: usize>(
+    header: &[&str; N],
+    rows: &[[String; N]],
+    right_aligned: &[usize],
+) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header(header).add_rows(rows);
+    for (index, column) in table.column_iter_mut().enumerate() {
+        column.set_padding((0, 2));
+        if right_aligned.contains(&index) {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
     }
-    out
+    table.trim_fmt() + "\n"
 }

@@ -1,18 +1,30 @@
-//! The runtime of subcommands that ask others and then end.
+//! Async runtime and signal handling for subcommands.
 
 use anyhow::Context;
 use tokio::runtime::Builder;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
 
-/// Completes `work` on this thread, and waits for nothing else: a running name lookup cannot be cancelled, and would keep a
-/// command long after its deadline.
-///
-/// # Errors
-/// The system grants no runtime.
+/// Runs `work` on this thread without waiting for blocking tasks afterwards. A DNS lookup cannot be cancelled and
+/// would otherwise delay the exit long past the command's timeout.
 pub(super) fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
     let runtime = Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;
     let done = runtime.block_on(work);
     runtime.shutdown_background();
     Ok(done)
+}
+
+/// Returns a token that is cancelled on SIGINT or SIGTERM. Must be called within a runtime.
+pub(super) fn shutdown_token() -> anyhow::Result<CancellationToken> {
+    let token = CancellationToken::new();
+    for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
+        let (mut signal, token) = (signal(kind).context("cannot install a signal handler")?, token.clone());
+        tokio::spawn(async move {
+            signal.recv().await;
+            token.cancel();
+        });
+    }
+    Ok(token)
 }
 
 #[cfg(test)]
@@ -26,9 +38,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_running_name_lookup_keeps_no_command() {
+    fn does_not_wait_for_blocking_tasks() {
         let (end, ended) = mpsc::channel();
-        // tokio looks names up in the same way.
+        // Tokio runs DNS lookups as blocking tasks.
         let lookup = async {
             let (start, started) = oneshot::channel();
             spawn_blocking(move || {
@@ -38,6 +50,6 @@ mod tests {
             started.await.unwrap();
         };
         block_on(lookup).unwrap();
-        assert!(end.send(()).is_ok(), "the lookup has ended first");
+        assert!(end.send(()).is_ok(), "waited for the blocking task");
     }
 }

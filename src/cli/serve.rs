@@ -1,4 +1,4 @@
-//! `tidings serve`, and plain `tidings`.
+//! `tidings serve`: runs a node. Also the default without a subcommand.
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -6,48 +6,49 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context;
+use tidings_common::clock::SystemClock;
+use tidings_common::config::{self, Settings};
+use tidings_common::systemd::{feed_watchdog, notify_ready, notify_reloading, notify_stopping};
+use tidings_common::telemetry::logs::Logs;
+use tidings_common::telemetry::trace::{TraceExport, TraceOptions};
+use tidings_node::server::{Addrs, ClusterError, Node, StartError};
 use tokio::runtime::Builder;
-use tokio::signal::{self, unix::SignalKind};
+use tokio::signal::unix::SignalKind;
+use tokio::signal::{self};
 
 use super::descriptors::{fit_connections, raise_limit};
 use super::failure::Failure;
 use super::output::print;
-use super::service_manager::{feed_watchdog, notify_ready, notify_reloading, notify_stopping};
-use tidings_common::clock::SystemClock;
-use tidings_common::config::{self, Settings};
-use tidings_common::telemetry::logs::Logs;
-use tidings_common::telemetry::trace::{TraceExport, TraceOptions};
-use tidings_node::server::{Addrs, ClusterError, Node, StartError};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Precedence: flags, environment (TIDINGS_SECTION__KEY), file, defaults.
-`tidings config` lists every setting. Logs go to standard error, at the level in TIDINGS_LOG (default info), as plain
-text or, with TIDINGS_LOG_FORMAT=json, as JSON.
+`tidings config` lists every setting. Logs go to standard error. TIDINGS_LOG sets the level (default: info), and
+TIDINGS_LOG_FORMAT=json selects JSON output.
 
-What may come is waited for, up to node.start_timeout: a name that cannot be resolved yet, an address that this host does
-not have yet, a port or a data directory that another process still uses, a clock that is not set yet.
-Exit codes: 0 stopped, 1 failed, and a restart may help, 2 the command line or the settings must be changed.
+Startup is retried for up to node.startup_timeout on transient errors: an unresolvable name, an address that is not
+assigned yet, a port or data directory still in use, or an unset clock.
+
+Exit codes:
+  0  clean shutdown
+  1  runtime failure; a restart may help
+  2  invalid arguments or settings
 
 Examples:
   tidings serve --config /etc/tidings.toml
-  tidings serve --set 'announce.udp=[\"0.0.0.0:7000\"]' --set limits.peers=1000000
+  tidings serve --set 'announce.udp_listen=[\"0.0.0.0:7000\"]' --set limits.max_peers=1000000
   TIDINGS_NODE__DATA_DIR=/var/lib/tidings tidings serve")]
-pub struct Args {
-    /// The settings file (TOML)
+pub(crate) struct Args {
+    /// Settings file (TOML)
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Set one key, overriding file and environment; repeatable. The value is TOML, but strings need no quotes
+    /// Override a setting; can be repeated. VALUE is TOML, but strings need no quotes
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
 }
 
 impl Args {
-    /// Loads the settings and serves.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(self) -> Result<(), Failure> {
         let logs = Logs::from_env().map_err(|error| Failure::Settings(error.into()))?;
         let settings = config::load(self.config.as_deref(), std::env::vars_os(), &self.set)?;
         let variable = |name: &str| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned());
@@ -59,7 +60,7 @@ impl Args {
     }
 }
 
-/// What service managers show.
+/// Status text reported to systemd.
 const SERVING: &str = "serving clients";
 
 fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Failure> {
@@ -70,25 +71,25 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
         .build()
         .context("cannot start the control runtime")?;
     let done = control.block_on(async {
-        // Before anything that a signal should stop gracefully.
-        let mut signals = Signals::new().context("cannot listen for signals")?;
+        // Installed first, so that a signal during startup causes a clean exit.
+        let mut signals = Signals::new().context("cannot install signal handlers")?;
         if let [first, others @ ..] = &config::service_links(std::env::vars_os())[..] {
             let more = others.len();
-            tracing::info!("ignoring {first} and {more} more variables, which are service links of Kubernetes");
+            tracing::info!("ignoring Kubernetes service link variables: {first} and {more} more");
         }
         let lowered = fit_connections(&mut settings, raise_limit());
         for advice in settings.advice().iter().chain(&lowered).chain(traces.iter().flat_map(TraceExport::advice)) {
             tracing::warn!("{advice}");
         }
         let clock = Arc::new(SystemClock::start());
-        let has_keys = settings.cluster.keys.is_some();
+        let has_keys = settings.cluster.keys_dir.is_some();
         let node = tokio::select! {
-            // A node that has not started has nothing to hand over and nothing to finish.
+            // Before startup completes, there is nothing to hand off or drain.
             () = signals.stop() => return Ok(()),
-            node = Node::start(settings, clock, traces.as_ref()) => node.map_err(|error| not_started(error, has_keys))?,
+            node = Node::start(settings, clock, traces.as_ref()) => node.map_err(|error| startup_failure(error, has_keys))?,
         };
-        // Nothing that is printed or logged is worth stopping for.
-        if let Err(error) = print(&greeting(node.addrs(), node.context().http.tls.is_some())) {
+        // A broken standard output must not stop the tracker.
+        if let Err(error) = print(&banner(node.addrs(), node.context().http.tls.is_some())) {
             tracing::warn!("{error}");
         }
         tracing::debug!(event = "node_started", "node started");
@@ -97,10 +98,9 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
         let reason = run_until_stopped(&node, &mut signals).await?;
         notify_stopping();
         tracing::debug!(event = "shutdown_started", reason, "shutting down");
-        // In a separate task, as stopping the node blocks this thread until the threads of the node have ended.
+        // A separate task, because stopping the node blocks this thread while it joins the node's threads.
         tokio::spawn(async move {
             signals.interrupted().await;
-            // If even this cannot be written, there is nothing left to do.
             let _ = writeln!(io::stderr(), "error: forced exit before graceful shutdown completed");
             std::process::exit(1);
         });
@@ -117,21 +117,21 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
     done
 }
 
-fn not_started(error: StartError, has_keys: bool) -> Failure {
+fn startup_failure(error: StartError, has_keys: bool) -> Failure {
     match error {
-        StartError::Cluster(ClusterError::Refused(_)) => conflicting(error.into(), has_keys),
-        _ if error.is_settings() => Failure::Settings(error.into()),
+        StartError::Cluster(ClusterError::Refused(_)) => conflict_failure(error.into(), has_keys),
+        _ if error.is_config_error() => Failure::Settings(error.into()),
         _ => Failure::Run(error.into()),
     }
 }
 
-/// The failure of a node that does not fit into its cluster. Only gossip says so, and anyone with the gossip key can forge
-/// that. So a node with keys is to be started again; without keys, all hosts that reach it are trusted.
-fn conflicting(error: anyhow::Error, has_keys: bool) -> Failure {
+/// Chooses the exit code for a conflict with the cluster. Conflicts are reported by gossip, which anyone with the
+/// gossip key can forge, so a node with keys exits as restartable. Without keys, all reachable hosts are trusted.
+fn conflict_failure(error: anyhow::Error, has_keys: bool) -> Failure {
     if has_keys { Failure::Run(error) } else { Failure::Settings(error) }
 }
 
-/// Reloads on SIGHUP. Returns why the node should stop.
+/// Reloads on SIGHUP until the node has to stop, then returns the reason for the log.
 async fn run_until_stopped(node: &Node, signals: &mut Signals) -> Result<&'static str, Failure> {
     loop {
         let signal = tokio::select! {
@@ -143,8 +143,8 @@ async fn run_until_stopped(node: &Node, signals: &mut Signals) -> Result<&'stati
                 )));
             }
             conflict = node.conflict() => {
-                let has_keys = node.context().settings.cluster.keys.is_some();
-                return Err(conflicting(anyhow::anyhow!("{conflict}"), has_keys));
+                let has_keys = node.context().settings.cluster.keys_dir.is_some();
+                return Err(conflict_failure(anyhow::anyhow!("{conflict}"), has_keys));
             }
         };
         match signal {
@@ -174,9 +174,8 @@ enum Signal {
     Stop,
 }
 
-/// Signals that mean nothing here and whose default is to end the process. SIGXFSZ comes with a failed write, which is
-/// reported by itself.
-const WITHOUT_MEANING: [libc::c_int; 8] = [
+/// Unused signals that would terminate the process by default. The write that raises SIGXFSZ reports its own error.
+const IGNORED_SIGNALS: [libc::c_int; 8] = [
     libc::SIGUSR1,
     libc::SIGUSR2,
     libc::SIGALRM,
@@ -195,8 +194,8 @@ struct Signals {
 
 impl Signals {
     fn new() -> io::Result<Self> {
-        for number in WITHOUT_MEANING {
-            // The handler stays when this is dropped.
+        for number in IGNORED_SIGNALS {
+            // Tokio keeps the handler installed after the stream is dropped.
             let _ = signal::unix::signal(SignalKind::from_raw(number))?;
         }
         let [hangup, interrupt, terminate] =
@@ -224,13 +223,13 @@ impl Signals {
     }
 }
 
-/// What an operator who has just started a tracker wants to know.
-fn greeting(addrs: &Addrs, tls: bool) -> String {
+/// The startup banner, listing announce URLs and listen addresses.
+fn banner(addrs: &Addrs, tls: bool) -> String {
     let schemes = [("udp", &addrs.udp, true), ("https", &addrs.http, tls), ("http", &addrs.http, true)];
     let served = schemes.into_iter().filter(|(.., served)| *served);
     let mut urls: Vec<_> =
         served.flat_map(|(scheme, addrs, _)| addrs.iter().map(move |addr| url(scheme, addr))).collect();
-    // Both families at one port have the same URL.
+    // IPv4 and IPv6 wildcard addresses on the same port yield the same URL.
     urls.dedup();
     let mut text = format!("Tidings is running. Announce URLs:\n  {}\n", urls.join("\n  "));
     for (transport, addrs) in [("UDP", &addrs.udp), ("TCP", &addrs.http)] {
@@ -239,16 +238,16 @@ fn greeting(addrs: &Addrs, tls: bool) -> String {
             text += &format!("Listening on {transport} {}\n", addrs.join(", "));
         }
     }
-    if let Some(addr) = addrs.ops {
-        text += &format!("Operations at http://{addr}/healthz, /readyz, /metrics, /api/v1/node, /console/\n");
+    if let Some(addr) = addrs.admin {
+        text += &format!("Admin API at http://{addr}/healthz, /readyz, /metrics, /api/v1/node, /console/\n");
     }
-    text + "Ctrl-C stops it.\n"
+    text + "Press Ctrl-C to stop.\n"
 }
 
-/// The announce URL of an address. Only the operator knows where clients reach a wildcard address.
+/// Formats an announce URL. Wildcard addresses get a placeholder, as the public address is unknown.
 fn url(scheme: &str, addr: &SocketAddr) -> String {
     if addr.ip().is_unspecified() {
-        format!("{scheme}://<this host's name or address>:{}/announce", addr.port())
+        format!("{scheme}://<host>:{}/announce", addr.port())
     } else {
         format!("{scheme}://{addr}/announce")
     }
@@ -256,45 +255,46 @@ fn url(scheme: &str, addr: &SocketAddr) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use tidings_cluster::Conflict;
 
+    use super::*;
+
     #[test]
-    fn what_gossip_claims_keeps_no_node_with_keys_from_being_started_again() {
+    fn conflict_is_restartable_only_with_keys() {
         let other = "192.0.2.1:7071".parse().unwrap();
         let conflict = Conflict::DuplicateId { id: "a".into(), other, newcomer: true };
         let refused = || StartError::Cluster(ClusterError::Refused(conflict.clone()));
-        assert!(matches!(not_started(refused(), true), Failure::Run(_)));
-        assert!(matches!(not_started(refused(), false), Failure::Settings(_)));
+        assert!(matches!(startup_failure(refused(), true), Failure::Run(_)));
+        assert!(matches!(startup_failure(refused(), false), Failure::Settings(_)));
     }
 
     #[test]
-    fn the_greeting_shows_the_announce_urls() {
+    fn banner_lists_announce_urls() {
         let everywhere = vec!["0.0.0.0:6969".parse().unwrap(), "[::]:6969".parse().unwrap()];
         let addrs = Addrs {
             udp: everywhere.clone(),
             http: everywhere,
-            ops: Some("127.0.0.1:7070".parse().unwrap()),
+            admin: Some("127.0.0.1:7070".parse().unwrap()),
             ..Addrs::default()
         };
         assert_eq!(
-            greeting(&addrs, false),
+            banner(&addrs, false),
             "Tidings is running. Announce URLs:\n  \
-             udp://<this host's name or address>:6969/announce\n  \
-             http://<this host's name or address>:6969/announce\n\
+             udp://<host>:6969/announce\n  \
+             http://<host>:6969/announce\n\
              Listening on UDP 0.0.0.0:6969, [::]:6969\n\
              Listening on TCP 0.0.0.0:6969, [::]:6969\n\
-             Operations at http://127.0.0.1:7070/healthz, /readyz, /metrics, /api/v1/node, /console/\n\
-             Ctrl-C stops it.\n"
+             Admin API at http://127.0.0.1:7070/healthz, /readyz, /metrics, /api/v1/node, /console/\n\
+             Press Ctrl-C to stop.\n"
         );
         let addrs = Addrs { http: vec!["[2001:db8::1]:443".parse().unwrap()], ..Addrs::default() };
         assert_eq!(
-            greeting(&addrs, true),
+            banner(&addrs, true),
             "Tidings is running. Announce URLs:\n  \
              https://[2001:db8::1]:443/announce\n  \
              http://[2001:db8::1]:443/announce\n\
              Listening on TCP [2001:db8::1]:443\n\
-             Ctrl-C stops it.\n"
+             Press Ctrl-C to stop.\n"
         );
     }
 }

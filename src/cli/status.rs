@@ -1,88 +1,80 @@
-//! `tidings status` and `tidings leave`: requests to the operations address of a running node.
+//! `tidings status` and `tidings leave`.
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, anyhow};
-
-use super::failure::Failure;
-use super::ops_node::OpsArgs;
-use super::output::{columns, print};
+use anyhow::anyhow;
+use tidings_api::{ApiClient, BusyClient, ClockStatus, ClusterStatus, MemberState, MemberStatus};
 use tidings_common::config::Replicate;
-use tidings_node::ops::{ApiClient, BusyClient, ClockStatus, ClusterStatus};
-use tidings_node::partition::{MemberState, MemberStatus};
 
-/// Characters of a progress bar.
-const BAR: usize = 24;
-/// The busiest client is shown if it sends at least this many requests per second.
-const BUSY: f64 = 10.0;
+use super::admin::AdminArgs;
+use super::failure::Failure;
+use super::output::{columns, counted, print, print_json};
+
+const BAR_WIDTH: usize = 24;
+/// Minimum requests per second at which the busiest client is shown.
+const BUSY_CLIENT_RATE: f64 = 10.0;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-It asks one node at its operations address (ops.listen), and shows the cluster as that node sees it. Without --ops and
---config that is TIDINGS_OPS__LISTEN, or else the default, 127.0.0.1:7070.
-Exit code 0 when every member is up and every partition has all its copies, 1 when not, 2 when the node does not answer.
+Shows one node's view of the cluster. Without --admin or --config, the address is TIDINGS_ADMIN__LISTEN or the
+default, 127.0.0.1:7070.
+
+Exit codes: 0 all members are up and all partitions are fully replicated; 1 the cluster is degraded or the node is
+unreachable; 2 invalid usage, settings or token.
 
 Examples:
   tidings status
   tidings status --config cluster-configs/eu-1.toml
-  tidings status --ops 10.0.0.1:7070 --json")]
-pub struct Args {
+  tidings status --admin 10.0.0.1:7070 --json")]
+pub(crate) struct Args {
     #[command(flatten)]
-    node: OpsArgs,
-    /// Print the answer as JSON
+    node: AdminArgs,
+    /// Print the status as JSON
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-SIGTERM and Ctrl-C do the same. The command returns at once; the node stops when others hold its partitions, or after
-cluster.leave_timeout. `tidings status` of another node shows the progress. Without --ops and --config the node is the
-one at TIDINGS_OPS__LISTEN, or else at the default, 127.0.0.1:7070.
-The node wants a token, which it writes to ops.token_file when it first starts; by default that is ops-token in its
-node.data_dir or, without one, in its cluster.keys. Without --token-file, the settings or variables say where it is.
+Equivalent to SIGTERM or Ctrl-C. The command returns immediately; the node stops once its partitions are handed off,
+or after cluster.leave_timeout. Run `tidings status` against another node to follow the progress. Without --admin or
+--config, the address is TIDINGS_ADMIN__LISTEN or the default, 127.0.0.1:7070.
+
+Requires the API token, which the node writes to admin.token_file on its first start. The default is the file
+admin-token in node.data_dir or, if that is unset, in cluster.keys_dir. Without --token-file, the path comes from the
+settings file or the environment.
 
 Examples:
   tidings leave --config cluster-configs/eu-1.toml
-  tidings leave --ops 10.0.0.1:7070 --token-file eu-1/ops-token")]
-pub struct LeaveArgs {
+  tidings leave --admin 10.0.0.1:7070 --token-file eu-1/admin-token")]
+pub(crate) struct LeaveArgs {
     #[command(flatten)]
-    node: OpsArgs,
+    node: AdminArgs,
 }
 
 impl LeaveArgs {
-    /// Asks the node to leave.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub fn run(self) -> Result<(), Failure> {
-        self.node.ask(ApiClient::leave)?;
-        print("The node hands off its partitions and then stops.\n")?;
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        self.node.call(ApiClient::leave)?;
+        print("The node will hand off its partitions and then stop.\n")?;
         Ok(())
     }
 }
 
 impl Args {
-    /// Prints the status of the cluster.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub fn run(self) -> Result<(), Failure> {
-        let status = self.node.ask(ApiClient::cluster)?;
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let status = self.node.call(ApiClient::cluster)?;
         if self.json {
-            let json = serde_json::to_string_pretty(&status).context("the status cannot be printed as JSON")?;
-            print(&format!("{json}\n"))?;
+            print_json(&status)?;
         } else {
             print(&table(&status))?;
         }
         if is_healthy(&status) {
             return Ok(());
         }
-        Err(Failure::Run(anyhow!("some members are not up or some partitions lack copies: see above")))
+        Err(Failure::Run(anyhow!("the cluster is degraded: see the status above")))
     }
 }
 
-/// Whether every member is up, every partition has all its copies, and no node is refused.
 fn is_healthy(status: &ClusterStatus) -> bool {
     status.conflict.is_none()
         && status.cluster.as_ref().is_none_or(|cluster| {
@@ -92,54 +84,57 @@ fn is_healthy(status: &ClusterStatus) -> bool {
 
 fn table(status: &ClusterStatus) -> String {
     let ClusterStatus { node, region, conflict, clocks, busiest_client, limits_reached, cluster } = status;
-    let busiest = busiest_client.as_ref().filter(|busiest| busiest.requests_per_second >= BUSY);
+    let busiest = busiest_client.as_ref().filter(|busiest| busiest.requests_per_second >= BUSY_CLIENT_RATE);
     let busiest = busiest.map_or(String::new(), |BusyClient { client, requests_per_second }| {
-        format!(
-            "The client that sends the most to {node}, {client}, sends {requests_per_second:.0} requests a second.\n"
-        )
+        format!("Busiest client of {node}: {client}, {requests_per_second:.0} requests/s.\n")
     });
     let full = match &limits_reached[..] {
         [] => String::new(),
-        limits => format!("{node} is full: it stores no new {}.\n", limits.join(" and ")),
+        limits => format!("{node} has reached its limit of {}.\n", limits.join(" and ")),
     };
     let Some(cluster) = cluster else {
-        return format!("{node} is a single node: it is not part of a cluster.\n{full}{busiest}");
+        return format!("{node} is a standalone node.\n{full}{busiest}");
     };
     let mut out = members_table(&cluster.members, clocks);
-    for clock in clocks.iter().filter(|clock| clock.refused) {
+    for clock in clocks.iter().filter(|clock| clock.rejected) {
         let ClockStatus { node: other, skew_seconds, .. } = clock;
-        out += &format!("\n{other} is refused: its clock is {skew_seconds:+.1} s off that of {node}.\n");
+        out += &format!("\n{other} is rejected: clock skew of {skew_seconds:+.1} s relative to {node}.\n");
     }
     if let Some(conflict) = conflict {
-        out += &format!("\nNot one cluster: {conflict}.\n");
+        out += &format!("\nCluster conflict: {conflict}.\n");
     }
     out += &format!(
-        "\n{} partitions, placement {}; {} under-replicated in {region}.\n",
-        cluster.partitions, cluster.fingerprint, cluster.under_replicated
+        "\n{}, placement {}; {} under-replicated in {region}.\n",
+        counted(cluster.partitions.into(), "partition", "partitions"),
+        cluster.fingerprint,
+        cluster.under_replicated
     );
-    for (region, replicate) in keeping_regions(&cluster.members) {
-        let shared = if replicate == Replicate::Counts { "only the number" } else { "nothing" };
-        out += &format!("Other regions get {shared} of the peers that announce in {region}.\n");
+    for (region, replicate) in restricted_regions(&cluster.members) {
+        let shared = if replicate == Replicate::Counts { "only peer counts" } else { "no peer data" };
+        out += &format!("Data residency: {region} shares {shared} with other regions.\n");
     }
-    let progress = bar(cluster.held.min(cluster.placed), cluster.placed);
-    out += &format!("{node} holds {} of {}  {progress}\n", cluster.held, cluster.placed);
+    let progress = bar(cluster.held.min(cluster.assigned), cluster.assigned);
+    out += &format!("{node} holds {} of {}  {progress}\n", cluster.held, cluster.assigned);
     for transfer in &cluster.transfers {
-        out += &format!("  partition {} from {} for {:.1} s\n", transfer.partition, transfer.from, transfer.seconds);
+        out += &format!(
+            "  partition {} from {} for {:.1} s\n",
+            transfer.partition, transfer.from, transfer.elapsed_seconds
+        );
     }
     if cluster.leaving {
-        out += "It is leaving.\n";
+        out += &format!("{node} is leaving the cluster.\n");
     }
     out + &full + &busiest
 }
 
-/// The regions that do not share all peers.
-fn keeping_regions(members: &[MemberStatus]) -> BTreeMap<&str, Replicate> {
-    let keeping = members.iter().filter(|member| member.replicate != Replicate::Full);
-    keeping.map(|member| (member.region.as_str(), member.replicate)).collect()
+/// Returns the regions that have a data residency policy.
+fn restricted_regions(members: &[MemberStatus]) -> BTreeMap<&str, Replicate> {
+    let restricted = members.iter().filter(|member| member.replicate != Replicate::Full);
+    restricted.map(|member| (member.region.as_str(), member.replicate)).collect()
 }
 
 fn members_table(members: &[MemberStatus], clocks: &[ClockStatus]) -> String {
-    let head = ["NODE", "REGION", "STATE", "OWNED", "HELD", "LAG", "CLOCK", "QUEUED", "INCARNATION"];
+    let head = ["NODE", "REGION", "STATE", "OWNED", "HELD", "LAG", "SKEW", "QUEUED", "INCARNATION"];
     let clock = |id: &str| clocks.iter().find(|clock| clock.node == id);
     let rows = members.iter().map(|member| {
         [
@@ -160,8 +155,8 @@ fn members_table(members: &[MemberStatus], clocks: &[ClockStatus]) -> String {
 fn bar(done: usize, all: usize) -> String {
     // Zero of zero is complete.
     let percent = (done * 100).checked_div(all).unwrap_or(100);
-    let full = percent * BAR / 100;
-    format!("[{}{}] {percent}%", "#".repeat(full), ".".repeat(BAR - full))
+    let full = percent * BAR_WIDTH / 100;
+    format!("[{}{}] {percent}%", "#".repeat(full), ".".repeat(BAR_WIDTH - full))
 }
 
 #[cfg(test)]
@@ -174,38 +169,41 @@ mod tests {
 
     #[test]
     fn the_table_shows_members_and_progress() {
-        let counts = serde_json::json!({"dropped_records": 0, "delivered_records": 0, "delivered_bytes": 0});
+        let counts = serde_json::json!({
+            "replicate": "full", "dropped_records": 0, "delivered_records": 0, "delivered_bytes": 0,
+        });
         let member = |fields: serde_json::Value| {
             let mut member = counts.clone();
             member.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
             member
         };
         let status = parse(serde_json::json!({
-            "node": "eu-1", "region": "eu", "fingerprint": "00ff", "partitions": 256, "placed": 256, "held": 128,
-            "under_replicated": 3, "leaving": false, "dropping": 0, "comparisons_waiting": 0,
+            "node": "eu-1", "region": "eu", "fingerprint": "00ff", "partitions": 256, "assigned": 256, "held": 128,
+            "under_replicated": 3, "leaving": false, "dropping": 0, "pending_comparisons": 0,
             "conflict": "the clock of node eu-3 is wrong",
-            "clocks": [{"node": "eu-2", "skew_seconds": -0.24, "refused": false},
-                       {"node": "eu-3", "skew_seconds": 120.0, "refused": true}],
-            "transfers": [{"partition": 7, "from": "eu-2", "seconds": 1.25}], "limits_reached": ["swarms", "peers"],
+            "clocks": [{"node": "eu-2", "skew_seconds": -0.24, "rejected": false},
+                       {"node": "eu-3", "skew_seconds": 120.0, "rejected": true}],
+            "transfers": [{"partition": 7, "from": "eu-2", "elapsed_seconds": 1.25}],
+            "limits_reached": ["swarms", "peers"],
             "members": [
                 member(serde_json::json!({"id": "eu-1", "region": "eu", "state": "up", "owned": 100, "held": 128,
                  "lag_seconds": null, "queued_bytes": 0, "incarnation": 5})),
-                member(serde_json::json!({"id": "eu-2", "region": "eu", "state": "down", "replicate": "counts", "owned": 156, "held": 256,
-                 "lag_seconds": 2.0, "queued_bytes": 2048, "incarnation": 6})),
+                member(serde_json::json!({"id": "eu-2", "region": "eu", "state": "down", "replicate": "counts",
+                    "owned": 156, "held": 256, "lag_seconds": 2.0, "queued_bytes": 2048, "incarnation": 6})),
             ],
         }));
         let shown = table(&status);
         for part in [
             "eu-2  eu      down",
             "2.0 s  -0.2 s",
-            "eu-3 is refused: its clock is +120.0 s off that of eu-1",
-            "Not one cluster: the clock of node eu-3 is wrong.",
+            "eu-3 is rejected: clock skew of +120.0 s relative to eu-1",
+            "Cluster conflict: the clock of node eu-3 is wrong.",
             "2.00 KiB",
             "3 under-replicated in eu",
-            "Other regions get only the number of the peers that announce in eu.",
+            "Data residency: eu shares only peer counts with other regions.",
             "[############............] 50%",
             "partition 7 from eu-2 for 1.2 s",
-            "eu-1 is full: it stores no new swarms and peers.",
+            "eu-1 has reached its limit of swarms and peers.",
         ] {
             assert!(shown.contains(part), "{part} is not in\n{shown}");
         }
@@ -213,13 +211,17 @@ mod tests {
     }
 
     #[test]
-    fn a_single_node_is_healthy() {
+    fn standalone_node_is_healthy() {
         let busiest = |rate: f64| serde_json::json!({"client": "keyed-07", "requests_per_second": rate});
-        let status =
-            |rate| parse(serde_json::json!({"node": "tidings", "region": "local", "busiest_client": busiest(rate)}));
-        assert!(table(&status(812.3)).contains("keyed-07, sends 812 requests a second"));
+        let status = |rate| {
+            parse(serde_json::json!({
+                "node": "tidings", "region": "local", "clocks": [], "limits_reached": [],
+                "busiest_client": busiest(rate),
+            }))
+        };
+        assert!(table(&status(812.3)).contains("keyed-07, 812 requests/s"));
         let status = status(1.0);
-        assert_eq!(table(&status), "tidings is a single node: it is not part of a cluster.\n");
+        assert_eq!(table(&status), "tidings is a standalone node.\n");
         assert!(is_healthy(&status));
     }
 }

@@ -1,8 +1,9 @@
-//! The terminal of subcommands that draw and read keys.
+//! Raw-mode terminal for interactive subcommands.
 
 use std::io::{self, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::Duration;
 
@@ -12,23 +13,20 @@ use ratatui::crossterm::execute;
 use ratatui::crossterm::terminal::{EnterAlternateScreen, LeaveAlternateScreen, disable_raw_mode, enable_raw_mode};
 use tokio::sync::mpsc;
 
-/// How often the thread that reads keys checks whether it should end.
-const LOOK: Duration = Duration::from_millis(100);
-/// Keys that wait to be handled; more are dropped.
-const KEYS: usize = 16;
+/// Interval at which the input thread checks the stop flag.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Further key presses are dropped.
+const MAX_PENDING_KEYS: usize = 16;
 
-/// A terminal that reports each key. It is restored on drop and after a panic.
+/// A terminal in raw mode, restored on drop and on panic.
 pub(super) struct RawTerminal {
     alternate: bool,
     stop: Arc<AtomicBool>,
 }
 
 impl RawTerminal {
-    /// Takes the terminal, and returns the keys that are pressed; Ctrl-C is reported as q. With `alternate`, what was on the
-    /// screen is back afterwards.
-    ///
-    /// # Errors
-    /// Those of the system.
+    /// Enables raw mode, optionally on the alternate screen, and returns a channel of key presses. Ctrl-C and Ctrl-D
+    /// are reported as `q`.
     pub(super) fn open(alternate: bool) -> io::Result<(Self, mpsc::Receiver<KeyCode>)> {
         enable_raw_mode()?;
         let this = Self { alternate, stop: Arc::default() };
@@ -40,7 +38,7 @@ impl RawTerminal {
             restore(alternate);
             hook(panic);
         }));
-        let (sender, keys) = mpsc::channel(KEYS);
+        let (sender, keys) = mpsc::channel(MAX_PENDING_KEYS);
         let stop = this.stop.clone();
         thread::Builder::new().name("keys".into()).spawn(move || read(&sender, &stop))?;
         Ok((this, keys))
@@ -67,7 +65,7 @@ fn restore(alternate: bool) {
 /// Reads keys until the terminal is gone or `stop` is set.
 fn read(keys: &mpsc::Sender<KeyCode>, stop: &AtomicBool) {
     while !stop.load(Relaxed) {
-        let event = event::poll(LOOK).and_then(|ready| if ready { event::read().map(Some) } else { Ok(None) });
+        let event = event::poll(POLL_INTERVAL).and_then(|ready| if ready { event::read().map(Some) } else { Ok(None) });
         match event {
             Ok(Some(Event::Key(key))) if key.kind == KeyEventKind::Press => {
                 let control = key.modifiers.contains(KeyModifiers::CONTROL);

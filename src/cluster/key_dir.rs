@@ -1,21 +1,20 @@
-//! The key directory of a node: what proves its membership of the cluster and its identity.
+//! Loads a node's credentials from its key directory.
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! |---|---|
-//! | `ca.pem` | the certificate of the cluster's own authority, which signs those of all nodes |
-//! | `node.pem`, `node.key` | this node's certificate, with its name in it, and its private key |
-//! | `gossip.keys` | the keys that seal gossip, the same on all nodes ([`KeyRing`]) |
-//! | `crl.pem` | which certificates are revoked, by lists that the authority signed; need not exist |
-//! | `secret` | the secret of placement and connection ids, the same on all nodes |
+//! | `ca.pem` | certificate of the cluster CA, which signs all node certificates |
+//! | `node.pem`, `node.key` | this node's certificate and private key |
+//! | `gossip.keys` | cluster-wide gossip keys ([`KeyRing`]) |
+//! | `crl.pem` | certificate revocation lists signed by the CA; optional |
+//! | `secret` | cluster-wide secret for placement and connection ids |
 //!
-//! `tidings keys init` makes it. The private files must not be readable by all users.
+//! `tidings keys init` creates the directory. Private files must not be world-readable.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
+use std::{fs, io};
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::ring;
@@ -24,87 +23,76 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
-
-use super::peer_verifier::{PeerVerifier, server_name, verify_node};
-use crate::gossip::keyring::{KeyRing, KeyRingError};
-use crate::membership::member::NodeId;
 use tidings_common::clock::Clock;
 
-/// The certificate of the cluster's authority.
+use super::node_verifier::{NodeVerifier, server_name, verify_node};
+use crate::gossip::keyring::{KeyRing, KeyRingError};
+use crate::membership::member::NodeId;
+
+/// File name of the CA certificate.
 pub const CA: &str = "ca.pem";
+/// File name of the node certificate.
 pub const CERT: &str = "node.pem";
+/// File name of the node's private key.
 pub const KEY: &str = "node.key";
-/// The keys that seal gossip.
+/// File name of the gossip key ring.
 pub const GOSSIP_KEYS: &str = "gossip.keys";
-/// Lists of revoked certificates.
+/// File name of the certificate revocation lists.
 pub const CRL: &str = "crl.pem";
-/// The secret that the nodes share.
+/// File name of the cluster secret.
 pub const SECRET: &str = "secret";
 
-/// What is loaded from a key directory. Open connections keep the configuration that they were opened with.
+/// Credentials loaded from a key directory.
 #[derive(Clone, Debug)]
 pub struct KeyDir {
-    /// To accept links: TLS 1.3, and only from peers with a certificate of the cluster's authority.
+    /// TLS 1.3 configuration for inbound links. Requires a client certificate from the cluster CA.
     pub server: Arc<ServerConfig>,
-    /// To open links: TLS 1.3, with this node's certificate. The name to ask for is [`server_name`].
+    /// TLS 1.3 configuration for outbound links, for use with [`server_name`].
     pub client: Arc<ClientConfig>,
-    /// Decides who is at the other end of a link.
-    pub verifier: Arc<PeerVerifier>,
-    /// The keys that seal gossip.
+    pub verifier: Arc<NodeVerifier>,
     pub gossip: KeyRing,
-    /// The file with the secret.
+    /// Path of the cluster secret.
     pub secret: PathBuf,
 }
 
-/// Why a key directory cannot be used.
+/// Failure to load a key directory.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyDirError {
-    /// A file cannot be read.
     #[error("cannot read {}: {error}; copy the whole directory that tidings keys made for this node", path.display())]
-    Read {
-        path: PathBuf,
-        /// The system's error.
-        error: io::Error,
-    },
-    /// All users of this host can read a file that has to be private.
-    #[error("{0} can be read by all users: chmod o= {0}", path.display())]
+    Read { path: PathBuf, error: io::Error },
+    #[error("{0} is world-accessible: run chmod o= {0}", path.display())]
     Exposed { path: PathBuf },
-    /// A file cannot be parsed.
-    #[error("{} is not what tidings keys made: {error}", path.display())]
+    #[error("{} is not a valid PEM file: {error}", path.display())]
     Malformed { path: PathBuf, error: pem::Error },
-    /// The lists of revoked certificates are not those of the authority.
-    #[error("{} was not signed by the authority in {CA}: copy both files to the node again", path.display())]
+    #[error("{} is not signed by the CA in {CA}: copy both files to the node again", path.display())]
     RevocationList { path: PathBuf },
-    /// The keys for gossip cannot be used.
     #[error(transparent)]
     Gossip(#[from] KeyRingError),
-    /// No certificate can be made for this name.
-    #[error("the node id {id} cannot be part of a host name: use letters, digits and inner hyphens, at most 63")]
+    #[error("node id {id} is not valid in a host name: use DNS labels of 1 to 63 letters, digits, _ and inner hyphens")]
     Id { id: NodeId },
-    /// The certificate is that of another node.
     #[error("{} is not the certificate of node {id}: use the directory made for it, or change node.id", path.display())]
     OtherNode { path: PathBuf, id: NodeId },
-    /// The certificate is not valid yet: a host without a battery clock starts with an old date, until a time server is reached.
+    /// The certificate is not valid yet, as happens on a host without a real-time clock until NTP has synchronised.
     #[error(
-        "the clock of this host is behind: {} is valid from {} on; set the clock, for example with an NTP service",
+        "the clock of this host is behind: {} is not valid before {}; synchronise the clock with NTP",
         path.display(),
         humantime::format_rfc3339_seconds(*valid_from)
     )]
     Clock { path: PathBuf, valid_from: SystemTime },
-    /// The files do not belong together, or are of a kind that cannot be used.
-    #[error("the certificates in {} do not fit together: {error}", dir.display())]
+    /// The certificates and the key are mismatched, expired, revoked or of an unsupported type.
+    #[error("invalid certificates in {}: {error}", dir.display())]
     Tls { dir: PathBuf, error: rustls::Error },
 }
 
 impl KeyDir {
-    /// Reads the key directory of the node `id`; `clock` decides whether certificates are valid now.
+    /// Loads and validates the key directory of node `id`.
     ///
     /// # Errors
-    /// See [`KeyDirError`].
+    /// Fails if a file is missing, malformed or world-accessible, or the certificate is not currently valid for `id`.
     pub fn load(dir: &Path, id: &NodeId, clock: &dyn Clock) -> Result<Self, KeyDirError> {
         let [ca, cert, key, gossip, secret] = [CA, CERT, KEY, GOSSIP_KEYS, SECRET].map(|name| dir.join(name));
         for path in [&key, &gossip, &secret] {
-            private(path)?;
+            check_permissions(path)?;
         }
         let chain = certificates(&cert)?;
         server_name(id).ok_or_else(|| KeyDirError::Id { id: id.clone() })?;
@@ -126,7 +114,7 @@ impl KeyDir {
         if !verify_node(end_entity, id) {
             return Err(KeyDirError::OtherNode { path: cert, id: id.clone() });
         }
-        let verifier = PeerVerifier::new(roots, servers.clone(), end_entity.clone(), id.clone());
+        let verifier = NodeVerifier::new(roots, servers.clone(), end_entity.clone(), id.clone());
         verifier.verify(end_entity, id, clock.now()).map_err(|error| match error {
             rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => {
                 let valid_from = SystemTime::UNIX_EPOCH + Duration::from_secs(not_before.as_secs());
@@ -135,7 +123,7 @@ impl KeyDir {
             error => tls(error),
         })?;
         let lists = revocation_lists(&dir.join(CRL))?;
-        // While the authority is being replaced there are lists of both, and this node may know only one of them.
+        // During a CA rotation the file has CRLs from both CAs, and this node may be able to verify only one.
         let known = lists.iter().filter(|list| verifier.add_list(list, clock.now())).count();
         if known == 0 && !lists.is_empty() {
             return Err(KeyDirError::RevocationList { path: dir.join(CRL) });
@@ -152,7 +140,7 @@ impl KeyDir {
             .with_client_cert_verifier(clients)
             .with_single_cert(chain.clone(), private_key()?)
             .map_err(tls)?;
-        // A link lives long; resuming would save nothing and keep old certificates in use.
+        // Links are long-lived, so session resumption would save nothing and keep old certificates in use.
         server.send_tls13_tickets = 0;
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
@@ -176,7 +164,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, KeyDirError
         .map_err(|error| KeyDirError::Malformed { path: path.to_owned(), error })
 }
 
-/// The lists in a file; none if it does not exist.
+/// Reads the CRLs in a file. A missing file counts as empty.
 fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, KeyDirError> {
     let text = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -187,8 +175,8 @@ fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'sta
         .map_err(|error| KeyDirError::Malformed { path: path.to_owned(), error })
 }
 
-/// Refuses a file that others than its owner and group can read or write.
-fn private(path: &Path) -> Result<(), KeyDirError> {
+/// Rejects a file that grants any permission beyond its owner and group.
+fn check_permissions(path: &Path) -> Result<(), KeyDirError> {
     let metadata = fs::metadata(path).map_err(|error| KeyDirError::Read { path: path.to_owned(), error })?;
     if metadata.permissions().mode() & 0o007 != 0 {
         return Err(KeyDirError::Exposed { path: path.to_owned() });

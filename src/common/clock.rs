@@ -1,20 +1,20 @@
-//! Time, which comes in from outside so that a simulation can drive a node.
+//! An injectable clock, so that tests and the simulation control time, and pause detection.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// A thread that has not run for longer than this was paused. A busy machine does not delay it for so long, and no client
-/// asks another node before this time is over.
-const PAUSE: Duration = Duration::from_secs(1);
-/// How long after a pause a thread may still be reading what arrived during it.
-const SETTLED: Duration = Duration::from_secs(1);
+/// A thread that has not run for this long was paused. Longer than scheduling delays, shorter than client retries.
+const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
+/// Time after a pause during which a thread may still be reading its backlog.
+const BACKLOG_WINDOW: Duration = Duration::from_secs(1);
 
-/// One reading of both clocks.
+/// A reading of the monotonic and wall clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// Time since the node's start, also while the machine was suspended; never goes back.
+    /// Monotonic time since the node started, including system suspend.
     pub uptime: Duration,
     /// Milliseconds since the Unix epoch; may jump.
     pub wall_millis: u64,
@@ -27,11 +27,12 @@ impl Now {
     }
 }
 
+/// A source of monotonic and wall-clock time.
 pub trait Clock: Send + Sync + 'static {
-    /// Reads both clocks.
+    /// Reads the monotonic and wall clocks.
     fn now(&self) -> Now;
 
-    /// Reads the uptime alone, which is cheaper.
+    /// Reads only the monotonic clock, which is cheaper than [`Clock::now`].
     fn uptime(&self) -> Duration {
         self.now().uptime
     }
@@ -44,22 +45,22 @@ pub trait Clock: Send + Sync + 'static {
     }
 }
 
-/// The system's clocks.
+/// A [`Clock`] backed by `CLOCK_BOOTTIME` and `CLOCK_REALTIME`.
 #[derive(Debug)]
 pub struct SystemClock {
-    /// By [`since_boot`].
+    /// The value of [`since_boot`] at creation.
     start: Duration,
 }
 
 impl SystemClock {
-    /// A clock whose uptime starts now.
+    /// Creates a clock whose uptime starts at zero.
     pub fn start() -> Self {
         Self { start: since_boot() }
     }
 }
 
-/// Unlike [`std::time::Instant`], this goes on while the machine is suspended: otherwise it would return the peers of the day
-/// before when it wakes. It takes as long to read.
+/// Unlike [`std::time::Instant`], this advances during suspend, so a resumed node does not serve expired peers. Both
+/// cost the same to read.
 #[inline]
 fn since_boot() -> Duration {
     let time = clock_gettime(ClockId::Boottime);
@@ -67,7 +68,7 @@ fn since_boot() -> Duration {
 }
 
 impl Clock for SystemClock {
-    #[expect(clippy::disallowed_methods, reason = "the one place where real time comes in")]
+    #[expect(clippy::disallowed_methods, reason = "the only source of real time")]
     fn now(&self) -> Now {
         let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Now { uptime: self.uptime(), wall_millis: u64::try_from(wall.as_millis()).unwrap_or(u64::MAX) }
@@ -78,19 +79,20 @@ impl Clock for SystemClock {
         since_boot().saturating_sub(self.start)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the one place where real time comes in")]
+    #[expect(clippy::disallowed_methods, reason = "the only source of real time")]
     fn started(&self) -> SystemTime {
         SystemTime::now().checked_sub(self.uptime()).unwrap_or(SystemTime::UNIX_EPOCH)
     }
 }
 
-/// Notices that a thread was paused: its process was stopped, its machine was suspended or had no time for it. What clients sent
-/// meanwhile is out of date: they have asked another node, and may have announced something else there.
+/// Detects that a thread was paused, by SIGSTOP, system suspend or CPU starvation.
+///
+/// Requests that queued up during a pause are stale: their clients may since have sent newer announces to another node.
 ///
 /// All times are uptimes, as read by the thread itself.
 #[derive(Debug)]
 pub struct Pauses {
-    /// Nanoseconds; [`u64::MAX`] before the first reading.
+    /// Last observation in nanoseconds; [`u64::MAX`] before the first.
     last: AtomicU64,
     /// When the last pause ended, in nanoseconds; zero if there was none.
     ended: AtomicU64,
@@ -103,22 +105,22 @@ impl Default for Pauses {
 }
 
 impl Pauses {
-    /// Notes that the thread is running. To be called on that thread several times a second.
+    /// Records that the thread is running. Must be called on that thread several times per second.
     #[inline]
     pub fn observe(&self, now: Duration) {
         let now = nanos(now);
         // Only one thread writes.
-        if now.saturating_sub(self.last.load(Relaxed)) > nanos(PAUSE) {
+        if now.saturating_sub(self.last.load(Relaxed)) > nanos(PAUSE_THRESHOLD) {
             self.ended.store(now, Relaxed);
         }
         self.last.store(now, Relaxed);
     }
 
-    /// Whether something that arrived after `then` may have waited for a pause to end.
+    /// Returns whether a request that arrived after `then` may have been queued during a pause.
     #[inline]
     pub fn since(&self, then: Duration, now: Duration) -> bool {
         let ended = self.ended.load(Relaxed);
-        ended > nanos(then) && nanos(now).saturating_sub(ended) < nanos(SETTLED)
+        ended > nanos(then) && nanos(now).saturating_sub(ended) < nanos(BACKLOG_WINDOW)
     }
 }
 
@@ -160,16 +162,16 @@ mod tests {
     }
 
     #[test]
-    fn what_waited_for_the_end_of_a_pause_is_late() {
+    fn detects_requests_queued_during_a_pause() {
         let pauses = Pauses::default();
         pauses.observe(millis(10_000));
-        assert!(!pauses.since(Duration::ZERO, millis(10_000)), "the first reading is no pause");
+        assert!(!pauses.since(Duration::ZERO, millis(10_000)), "the first reading is not a pause");
         pauses.observe(millis(11_000));
         assert!(!pauses.since(Duration::ZERO, millis(11_000)));
         pauses.observe(millis(12_001));
         assert!(pauses.since(millis(11_000), millis(12_001)));
-        assert!(!pauses.since(millis(12_001), millis(12_002)), "it came after the pause");
+        assert!(!pauses.since(millis(12_001), millis(12_002)), "arrived after the pause");
         assert!(pauses.since(millis(11_000), millis(13_000)));
-        assert!(!pauses.since(millis(11_000), millis(13_001)), "what waited has been read long ago");
+        assert!(!pauses.since(millis(11_000), millis(13_001)), "the backlog window has passed");
     }
 }

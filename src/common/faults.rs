@@ -1,42 +1,50 @@
-//! Deliberate mistakes, which tests turn on to show that their checks find them.
+//! Deliberate bugs that tests enable to prove their checks can fail.
 //!
-//! Without the feature `fault-injection`, which only this package's own tests enable, nothing can turn them on and
-//! [`Fault::is_on`] is a constant. They apply to the whole process.
+//! Faults are process-wide. Without the `fault-injection` feature, [`Fault::is_on`] is the constant `false`.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
-/// A pull loses one chunk and believes that it has all of them. Turns itself off after that chunk.
+/// A pull silently drops one chunk. Triggers once.
 pub static LOSE_CHUNK: Fault = Fault::new();
 /// Tombstones of other nodes are ignored, as if they had been dropped before all copies had them.
 pub static DROP_TOMBSTONES_EARLY: Fault = Fault::new();
-/// A full queue of changes drops them without marking the copies as different.
+/// A full replication queue drops changes without scheduling a repair.
 pub static OVERFLOW_UNNOTICED: Fault = Fault::new();
-/// Requests for another incarnation of a node are answered.
+/// Requests addressed to another incarnation of a node are served.
 pub static NO_FENCING: Fault = Fault::new();
-/// Digests are compared up to the present, including changes that have not arrived everywhere.
+/// Digests include recent changes that are still being replicated.
 pub static DIGEST_UNSTABLE: Fault = Fault::new();
-/// Announces that waited while their node was paused are applied, as if they had just been sent.
+/// Announces queued during a pause are applied as if they were fresh.
 pub static APPLY_LATE: Fault = Fault::new();
 
-/// Large batches of changes are thrown away and counted as delivered, as if the size of a request had no limit.
+/// Large replication batches are discarded but counted as delivered.
 pub static LOSE_LARGE_BATCHES: Fault = Fault::new();
-/// Nodes take part in the cluster however wrong their clocks are.
+/// Nodes are admitted regardless of clock skew.
 pub static ADMIT_WRONG_CLOCKS: Fault = Fault::new();
 
-/// Records that are to stay in their region are sent to other regions.
-pub static SHARE_STAYING: Fault = Fault::new();
-/// Changed keys and certificates are not noticed, so that only a reload puts them to use.
+/// Records are replicated across regions in violation of the data residency policy.
+pub static VIOLATE_RESIDENCY: Fault = Fault::new();
+/// Key and certificate files are not watched, so changes need an explicit reload.
 pub static IGNORE_CHANGED_FILES: Fault = Fault::new();
+/// One peer in 500 is acknowledged but not stored.
+pub static LOSE_PEERS: Fault = Fault::new();
+/// Environment variable that enables [`LOSE_PEERS`] in a child process or container.
+pub const LOSE_PEERS_VAR: &str = "FAULT_LOSE_PEERS";
 
-/// What counts as a large batch for [`LOSE_LARGE_BATCHES`], in bytes: more than an owner of a simulation changes in a tick
-/// without a burst.
+/// Enables the faults requested by the environment. Does nothing without the `fault-injection` feature.
+pub fn init_from_env() {
+    LOSE_PEERS.set(AVAILABLE && std::env::var_os(LOSE_PEERS_VAR).is_some());
+}
+
+/// Threshold in bytes for [`LOSE_LARGE_BATCHES`]. Simulated owners exceed it only during bursts.
 pub const LARGE_BATCH: usize = 2 << 10;
 
 /// A deliberate bug that a test can enable for the whole process.
 pub struct Fault(AtomicBool);
 
 /// Whether this build has the `fault-injection` feature.
-pub const AVAILABLE: bool = cfg!(feature = "fault-injection");
+pub(crate) const AVAILABLE: bool = cfg!(feature = "fault-injection");
 
 impl Fault {
     const fn new() -> Self {

@@ -1,44 +1,39 @@
-//! Files that appear whole or not at all, even when the disk is full or the power fails: written under another name, synced
-//! and renamed. Only their owner can read them.
+//! Atomic, durable file writes.
+//!
+//! Content is written under a temporary name, synced and renamed, so a full disk or power loss never leaves a partial
+//! file. Files have mode 0600 and directories 0700.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// The extension that a file's name has until the file is published.
+/// File name extension of staged files.
 pub const TEMPORARY: &str = "new";
 
-/// Files and directories that are on the disk but do not have their final names yet. Those that are not published are
-/// removed.
+/// Files and directories written under temporary names. Dropping it removes anything not yet published.
 #[derive(Debug, Default)]
 pub struct Staged {
-    /// Where each of them is, and its final name.
+    /// Pairs of temporary and final paths.
     moves: Vec<(PathBuf, PathBuf)>,
     /// Directories that are removed once their files have moved.
     emptied: Vec<PathBuf>,
 }
 
 impl Staged {
-    /// Writes a file, which will replace the one at `path`.
-    ///
-    /// # Errors
-    /// Those of the system calls.
+    /// Stages a file that replaces `path` when published.
     pub fn file(&mut self, path: &Path, content: &[u8]) -> io::Result<()> {
         let staged = temporary(path);
         self.moves.push((staged.clone(), path.to_owned()));
         write(&staged, content)
     }
 
-    /// Makes a directory with these files, given as names and contents, and returns where it is until it is published. If
-    /// `path` is a directory, it may be a mount point, which cannot be replaced: it stays, and gets the files one by one, in
-    /// their order.
+    /// Stages a directory of `(name, content)` files and returns its temporary path.
     ///
-    /// # Errors
-    /// Those of the system calls.
+    /// An existing directory may be a mount point, so it is kept and the files are moved into it one by one, in order.
     pub fn dir(&mut self, path: &Path, files: &[(&str, &str)]) -> io::Result<PathBuf> {
         let exists = path.is_dir();
-        // A mount point is another file system, to which nothing can be renamed from outside.
+        // Stage inside the directory, because rename cannot cross file systems.
         let staged = if exists { path.join(TEMPORARY) } else { temporary(path) };
         remove(&staged)?;
         if exists {
@@ -55,10 +50,10 @@ impl Staged {
         Ok(staged)
     }
 
-    /// Gives all of them their final names, in the order in which they were added.
+    /// Renames everything into place, in staging order.
     ///
     /// # Errors
-    /// Those of the system calls. Some may already have their final names then.
+    /// Fails if a rename or sync fails. Earlier renames are not rolled back.
     pub fn publish(mut self) -> io::Result<()> {
         for (staged, path) in &self.moves {
             fs::rename(staged, path)?;
@@ -69,47 +64,35 @@ impl Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        // What cannot be removed is overwritten by the next attempt.
+        // Best effort: the next attempt overwrites leftovers.
         let staged = self.moves.iter().map(|(staged, _)| staged);
         staged.chain(&self.emptied).for_each(|path| _ = remove(path));
     }
 }
 
-/// Writes a file, replacing the one at `path`.
-///
-/// # Errors
-/// Those of the system calls.
+/// Atomically creates or replaces the file at `path`.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut staged = Staged::default();
     staged.file(path, content)?;
     staged.publish()
 }
 
-/// Creates or empties a file that only its owner can read.
-///
-/// # Errors
-/// Those of the system calls.
+/// Creates a file with mode 0600, or truncates an existing one.
 pub fn create(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)
 }
 
-/// Makes a directory that only its owner can enter, and its missing parents.
-///
-/// # Errors
-/// Those of the system calls.
+/// Creates a directory and any missing parents with mode 0700.
 pub fn make_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Writes the names in a directory to the disk.
-///
-/// # Errors
-/// Those of the system calls.
+/// Syncs a directory, making renames in it durable.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Whether all users of this host can read or change a file. `false` if that is unknown.
+/// Returns whether a file is world-readable or world-writable; `false` if it cannot be inspected.
 pub fn is_exposed(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o006 != 0)
 }
@@ -152,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_published_leaves_nothing() {
+    fn drop_removes_unpublished_files() {
         let dir = tempfile::tempdir().unwrap();
         let (a, b) = (dir.path().join("a"), dir.path().join("b"));
         fs::write(&a, "old").unwrap();
@@ -165,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_published_is_private_and_replaces_what_a_crash_left() {
+    fn publish_sets_modes_and_replaces_leftovers() {
         let dir = tempfile::tempdir().unwrap();
         let (a, b) = (dir.path().join("a"), dir.path().join("b"));
         fs::write(dir.path().join("a.new"), "half of a longer text").unwrap();
@@ -183,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_exists_stays_and_gets_the_files() {
+    fn existing_directory_is_updated_in_place() {
         let dir = tempfile::tempdir().unwrap();
         let (files, inode) = ([("one", "1"), ("two", "2")], || fs::metadata(dir.path()).unwrap().ino());
         let before = inode();

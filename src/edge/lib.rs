@@ -1,18 +1,29 @@
-//! Keeps traffic away from a site whose tracker does not work: decides whether it is healthy, and prefers or avoids its
-//! routes in BIRD. No decision here takes the last route to the service away.
+//! Agents that steer clients to healthy tracker sites.
+//!
+//! - [`site`]: health checks and anycast route control through BIRD.
+//! - [`dns`]: DNS failover across independent name servers.
+//! - [`certificate`]: ACME issuance of the certificate that all nodes share.
+//! - [`plans`]: signed changes that span several sites.
+//!
+//! The agents are not on the request path, and they fail static: routes, records and certificates stay in place when
+//! an agent stops. No health check can remove the last route or the last address.
 
-mod bird;
+#![warn(unreachable_pub)]
+
 pub mod certificate;
 pub mod dns;
-mod health;
-mod https;
-pub mod plays;
+mod http;
+pub mod plans;
 mod settings;
-mod steering;
+pub mod site;
 mod webhook;
 
-pub use bird::{Bird, BirdError};
-pub use health::{Health, Rules};
-pub use settings::{BirdSettings, EXAMPLE, EdgeSettings, EdgeSettingsError};
-pub use steering::Steering;
-pub use webhook::{Subject, Webhook};
+pub use http::HttpError;
+pub use settings::{EXAMPLE, EdgeSettings, SettingsError};
+pub use webhook::{Webhook, WebhookError};
+
+/// Formats an error and its sources on one line.
+fn error_chain(error: &dyn std::error::Error) -> String {
+    let chain = std::iter::successors(Some(error), |&error| error.source());
+    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}

@@ -5,55 +5,60 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-
-use super::health::Rules;
-use super::plays::PlaySettings;
+use humantime::format_duration;
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer};
 use tidings_protocol::client::TrackerUrl;
 
-/// A file with all settings, each explained.
+use crate::plans::{PlanError, PlanSettings};
+use crate::site::HealthPolicy;
+
+/// Annotated example of the edge settings file.
 pub const EXAMPLE: &str = include_str!("example.toml");
 
-/// What the agent of a site does. [`EXAMPLE`] explains each setting.
+/// Settings of a site agent, documented in [`EXAMPLE`].
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EdgeSettings {
-    targets: Vec<String>,
-    pub node: String,
-    pub ops: String,
-    pub drain_file: PathBuf,
-    metrics: String,
+    #[serde(deserialize_with = "tracker_urls")]
+    pub(crate) targets: Vec<TrackerUrl>,
+    pub(crate) node: String,
+    pub(crate) admin: String,
+    pub(crate) drain_file: PathBuf,
+    #[serde(deserialize_with = "optional_addr")]
+    pub(crate) metrics_listen: Option<SocketAddr>,
     #[serde(default)]
-    pub webhook: String,
-    check: Check,
-    pub bird: BirdSettings,
-    pub plays: Option<PlaySettings>,
+    pub webhook_url: String,
+    pub(crate) check: CheckSettings,
+    pub(crate) bird: BirdSettings,
+    pub(crate) plans: Option<PlanSettings>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Check {
+pub(crate) struct CheckSettings {
     rise: u32,
     fall: u32,
-    interval_ms: u64,
-    fast_interval_ms: u64,
-    timeout_ms: u64,
+    #[serde(with = "humantime_serde")]
+    interval: Duration,
+    #[serde(with = "humantime_serde")]
+    fast_interval: Duration,
+    #[serde(with = "humantime_serde")]
+    pub timeout: Duration,
 }
 
-/// How to reach BIRD, and what to change there.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct BirdSettings {
+pub(crate) struct BirdSettings {
     pub socket: PathBuf,
     pub preferred: Vec<String>,
     #[serde(default)]
-    pub floor: Vec<String>,
+    pub fallback: Vec<String>,
 }
 
-/// Why a file cannot be used.
+/// Failure to load an edge or DNS settings file.
 #[derive(Debug, thiserror::Error)]
-pub enum EdgeSettingsError {
+pub enum SettingsError {
     #[error("cannot read {}: {error}", path.display())]
     Read { path: PathBuf, error: std::io::Error },
     #[error("{}: {error}", path.display())]
@@ -62,95 +67,77 @@ pub enum EdgeSettingsError {
     Invalid { path: PathBuf, reason: String },
 }
 
-impl EdgeSettingsError {
-    /// Reads a file, and checks what is in it.
-    pub(super) fn load<T: DeserializeOwned>(path: &Path, check: fn(&T) -> Result<(), String>) -> Result<T, Self> {
-        let path = path.to_owned();
-        let text = match fs::read_to_string(&path) {
-            Ok(text) => text,
-            Err(error) => return Err(Self::Read { path, error }),
-        };
-        let settings: T = match toml::from_str(&text) {
-            Ok(settings) => settings,
-            Err(error) => return Err(Self::Parse { path, error: Box::new(error) }),
-        };
-        match check(&settings) {
-            Ok(()) => Ok(settings),
-            Err(reason) => Err(Self::Invalid { path, reason }),
-        }
-    }
-}
-
 impl EdgeSettings {
-    /// Reads a file.
-    ///
-    /// # Errors
-    /// When it cannot be read, is not a settings file, or has a value that is out of range.
-    pub fn load(path: &Path) -> Result<Self, EdgeSettingsError> {
-        EdgeSettingsError::load(path, Self::check)
+    /// Reads and validates a settings file.
+    pub fn load(path: &Path) -> Result<Self, SettingsError> {
+        load(path, Self::check)
+    }
+
+    /// Returns the `[plans]` section, or [`PlanError::NotConfigured`].
+    pub fn plans(&self) -> Result<&PlanSettings, PlanError> {
+        self.plans.as_ref().ok_or(PlanError::NotConfigured)
+    }
+
+    pub(crate) fn health_policy(&self) -> HealthPolicy {
+        let CheckSettings { rise, fall, interval, fast_interval, .. } = self.check;
+        HealthPolicy { rise, fall, interval, fast_interval }
     }
 
     fn check(&self) -> Result<(), String> {
-        let Check { rise, fall, interval_ms, fast_interval_ms, timeout_ms } = self.check;
-        for (key, value, least, most) in [
-            ("check.rise", rise.into(), 1, 100),
-            ("check.fall", fall.into(), 1, 100),
-            ("check.interval_ms", interval_ms, 100, 60_000),
-            ("check.fast_interval_ms", fast_interval_ms, 10, 60_000),
-            ("check.timeout_ms", timeout_ms, 10, 10_000),
-        ] {
-            if !(least..=most).contains(&value) {
-                return Err(format!("{key} cannot be {value}: set it to {least} to {most}"));
+        let CheckSettings { rise, fall, interval, fast_interval, timeout } = self.check;
+        for (key, value) in [("check.rise", rise), ("check.fall", fall)] {
+            if !(1..=100).contains(&value) {
+                return Err(format!("{key} must be between 1 and 100, got {value}"));
             }
         }
+        check_duration("check.interval", interval, Duration::from_millis(100), Duration::from_secs(60))?;
+        check_duration("check.fast_interval", fast_interval, Duration::from_millis(10), Duration::from_secs(60))?;
+        check_duration("check.timeout", timeout, Duration::from_millis(10), Duration::from_secs(10))?;
         if self.targets.is_empty() {
-            return Err("targets is empty: name the tracker's URL, such as udp://198.51.100.1:6969".into());
+            return Err("targets must contain at least one URL, such as udp://198.51.100.1:6969".into());
         }
-        if let Some(name) = self.bird.preferred.iter().chain(&self.bird.floor).find(|name| !is_symbol(name)) {
-            return Err(format!("[bird] cannot have {name:?}: write the name of a protocol in bird.conf"));
+        if let Some(name) = self.bird.preferred.iter().chain(&self.bird.fallback).find(|name| !is_symbol(name)) {
+            return Err(format!("invalid BIRD protocol name {name:?}"));
         }
-        if let Some(plays) = &self.plays {
-            plays.check(&self.node)?;
-            if self.bird.floor.is_empty() && !self.bird.preferred.is_empty() {
-                return Err("with [plays], bird.floor must name the protocols of the routes that always stay".into());
+        if let Some(plans) = &self.plans {
+            plans.check(&self.node)?;
+            if self.bird.fallback.is_empty() && !self.bird.preferred.is_empty() {
+                return Err("bird.fallback is required with [plans]".into());
             }
         }
-        self.targets()?;
-        self.metrics().map(|_| ())
-    }
-
-    /// Where the tracker is checked.
-    ///
-    /// # Errors
-    /// One sentence, if one of them is not the URL of a tracker.
-    pub fn targets(&self) -> Result<Vec<TrackerUrl>, String> {
-        let parse = |text: &String| text.parse().map_err(|error| format!("target {text:?}: {error}"));
-        self.targets.iter().map(parse).collect()
-    }
-
-    /// Where to serve metrics, if anywhere.
-    ///
-    /// # Errors
-    /// One sentence, if it is not an address.
-    pub fn metrics(&self) -> Result<Option<SocketAddr>, String> {
-        let parse =
-            |text: &str| text.parse().map_err(|_| format!("metrics cannot be {text:?}: write IP:PORT, or \"\""));
-        Some(&*self.metrics).filter(|text| !text.is_empty()).map(parse).transpose()
-    }
-
-    pub fn rules(&self) -> Rules {
-        let Check { rise, fall, interval_ms, fast_interval_ms, .. } = self.check;
-        let [interval, fast_interval] = [interval_ms, fast_interval_ms].map(Duration::from_millis);
-        Rules { rise, fall, interval, fast_interval }
-    }
-
-    /// How long an answer of the tracker may take.
-    pub fn timeout(&self) -> Duration {
-        Duration::from_millis(self.check.timeout_ms)
+        Ok(())
     }
 }
 
-/// Whether it is a valid name in BIRD, so that a setting cannot be a command.
+pub(crate) fn load<T: DeserializeOwned>(path: &Path, check: fn(&T) -> Result<(), String>) -> Result<T, SettingsError> {
+    let text = fs::read_to_string(path).map_err(|error| SettingsError::Read { path: path.into(), error })?;
+    let settings =
+        toml::from_str(&text).map_err(|error| SettingsError::Parse { path: path.into(), error: Box::new(error) })?;
+    check(&settings).map_err(|reason| SettingsError::Invalid { path: path.into(), reason })?;
+    Ok(settings)
+}
+
+pub(crate) fn check_duration(key: &str, value: Duration, min: Duration, max: Duration) -> Result<(), String> {
+    if (min..=max).contains(&value) {
+        return Ok(());
+    }
+    let [value, min, max] = [value, min, max].map(format_duration);
+    Err(format!("{key} must be between {min} and {max}, got {value}"))
+}
+
+fn tracker_urls<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<TrackerUrl>, D::Error> {
+    let parse = |url: String| url.parse().map_err(|error| D::Error::custom(format!("invalid target {url:?}: {error}")));
+    Vec::deserialize(deserializer)?.into_iter().map(parse).collect()
+}
+
+fn optional_addr<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<SocketAddr>, D::Error> {
+    match String::deserialize(deserializer)?.as_str() {
+        "" => Ok(None),
+        addr => addr.parse().map(Some).map_err(|_| D::Error::custom("expected IP:PORT, or \"\" to disable")),
+    }
+}
+
+/// Whether `name` is a BIRD symbol. Prevents command injection through the settings.
 fn is_symbol(name: &str) -> bool {
     let first = |c: char| c.is_ascii_alphabetic() || c == '_';
     name.starts_with(first) && name.len() <= 64 && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
@@ -161,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_example_is_valid_and_mistakes_are_explained() {
+    fn accepts_example_and_explains_errors() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("edge.toml");
         let load = |text: &str| {
@@ -169,16 +156,18 @@ mod tests {
             EdgeSettings::load(&path)
         };
         let settings = load(EXAMPLE).unwrap();
-        assert_eq!((settings.targets().unwrap().len(), settings.rules().fall), (3, 3));
-        // With the section that is left out there.
-        let (before, plays) = EXAMPLE.split_once("# [plays]").unwrap();
-        let with_plays = format!("{before}[plays]{}", plays.replace("\n# ", "\n"));
-        assert_eq!(load(&with_plays).unwrap().plays.unwrap().sites().len(), 3);
-        let error = load(&with_plays.replace("node = \"eu-1\"", "node = \"eu-2\"")).unwrap_err().to_string();
-        assert!(error.contains("plays.sites must hold"), "{error}");
+        assert_eq!((settings.targets.len(), settings.health_policy().fall), (3, 3));
+        // Uncomment the optional section.
+        let (before, plans) = EXAMPLE.split_once("# [plans]").unwrap();
+        let with_plans = format!("{before}[plans]{}", plans.replace("\n# ", "\n"));
+        assert_eq!(load(&with_plans).unwrap().plans.unwrap().sites().len(), 3);
+        let error = load(&with_plans.replace("node = \"eu-1\"", "node = \"eu-2\"")).unwrap_err().to_string();
+        assert!(error.contains("plans.sites must include"), "{error}");
         for (from, to, expected) in [
-            ("rise = 3", "rise = 0", "check.rise cannot be 0"),
-            ("\"vip_up\"", "\"vip_up; disable all\"", "name of a protocol"),
+            ("rise = 3", "rise = 0", "check.rise must be between 1 and 100, got 0"),
+            ("\"300ms\"", "\"1m\"", "check.timeout must be between 10ms and 10s, got 1m"),
+            ("\"300ms\"", "300", "expected a duration"),
+            ("\"vip_up\"", "\"two words\"", "invalid BIRD protocol name"),
             ("udp://198.51.100.1:6969", "198.51.100.1", "198.51.100.1"),
             ("127.0.0.1:7081", "7081", "IP:PORT"),
             ("node = ", "nodes = ", "unknown field"),

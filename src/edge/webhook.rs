@@ -1,70 +1,70 @@
-//! Messages to operators, in their chat or wherever their webhook sends them.
+//! Operator notifications through a chat webhook.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper::header::CONTENT_TYPE;
-use hyper::{Request, Uri};
+use reqwest::{Client, Url};
 use serde_json::json;
+use tidings_common::slo::RUNBOOK;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::https::https_client;
-use tidings_common::slo::RUNBOOK;
+use crate::http::{self, HttpError};
 
-/// Messages that wait to be sent. Further ones are only logged.
-const WAITING: usize = 64;
-/// The most attempts to send a message, the first pause between two of them, and how long one may take.
-const TRIES: u32 = 6;
-const PAUSE: Duration = Duration::from_secs(1);
-const DEADLINE: Duration = Duration::from_secs(10);
+/// Further notifications are dropped with a warning.
+const MAX_QUEUED: usize = 64;
+const MAX_ATTEMPTS: u32 = 6;
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a message is about.
+/// Category of a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Subject {
-    /// Traffic comes to a site, or no longer does.
+pub(crate) enum Subject {
+    /// A site was preferred or depreferenced.
     Site,
-    /// The tracker at one of its addresses answers or does not.
+    /// The health of a tracker address changed.
     Address,
-    /// Records on a name server.
+    /// A name server could not be updated.
     Records,
     Certificate,
-    Play,
+    Plan,
 }
 
-/// Sends messages in the background, so that nothing waits for it. Its clones share the queue.
+/// Sends notifications in the background, with retries. Clones share one bounded queue.
 #[derive(Clone, Debug)]
 pub struct Webhook(Option<mpsc::Sender<Item>>);
 
-/// What waits in the queue.
+/// Invalid webhook URL. The message omits the URL, which is a secret.
+#[derive(Debug, thiserror::Error)]
+#[error("webhook_url must be an http:// or https:// URL, or \"\" to disable notifications")]
+pub struct WebhookError;
+
 #[derive(Debug)]
 enum Item {
     Message(Subject, String),
-    /// Reports that everything before it has been sent or given up.
-    End(oneshot::Sender<()>),
+    /// Signalled once all earlier messages are delivered or abandoned.
+    Flush(oneshot::Sender<()>),
 }
 
 impl Subject {
-    /// For programs that take the messages.
+    /// Value of the payload's `subject` field.
     const fn name(self) -> &'static str {
         match self {
             Self::Site => "site",
             Self::Address => "address",
             Self::Records => "records",
             Self::Certificate => "certificate",
-            Self::Play => "play",
+            Self::Plan => "plan",
         }
     }
 
-    /// What to do: a section of a page in docs/.
+    /// Related section, relative to `docs/guide/`.
     const fn section(self) -> &'static str {
         match self {
-            Self::Site => "runbook.md#tidingssiteavoided",
+            Self::Site => "runbook.md#tidingssitedepreferenced",
             Self::Address => "runbook.md#tidingsprobefailing",
-            Self::Records => "edge.md#dns-on-several-servers",
+            Self::Records => "edge.md#dns-failover",
             Self::Certificate => "runbook.md#tidingshttpscertificateexpiring",
-            Self::Play => "edge.md#plays",
+            Self::Plan => "edge.md#change-plans",
         }
     }
 
@@ -74,80 +74,66 @@ impl Subject {
 }
 
 impl Webhook {
-    /// For a URL as in the settings, `""` for none. Must be called within a runtime, on which it sends.
-    ///
-    /// # Errors
-    /// One sentence, if that is not a URL.
-    pub fn start(url: &str) -> Result<Self, String> {
+    /// Spawns the delivery task on the current runtime. An empty `url` disables notifications.
+    pub fn start(url: &str) -> Result<Self, WebhookError> {
         if url.is_empty() {
             return Ok(Self(None));
         }
-        // Without the URL, which is a secret.
-        let malformed = "webhook is no URL with http:// or https://: write what your chat system gave you, or \"\"";
-        let uri: Uri = url.parse().map_err(|_| malformed)?;
-        if !matches!(uri.scheme_str(), Some("http" | "https")) {
-            return Err(malformed.into());
-        }
-        let (sender, messages) = mpsc::channel(WAITING);
-        tokio::spawn(send_all(uri, messages));
+        let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https")).ok_or(WebhookError)?;
+        let (sender, messages) = mpsc::channel(MAX_QUEUED);
+        tokio::spawn(send_all(url, messages));
         Ok(Self(Some(sender)))
     }
 
-    /// Queues a message.
-    pub fn notify(&self, subject: Subject, text: String) {
+    /// Queues a notification without blocking.
+    pub(crate) fn notify(&self, subject: Subject, text: String) {
         if let Some(sender) = &self.0
             && sender.try_send(Item::Message(subject, text)).is_err()
         {
-            tracing::warn!(event = "webhook_full", "too many messages wait for the webhook: one is not sent");
+            tracing::warn!(event = "webhook_full", "webhook queue full; dropping a notification");
         }
     }
 
-    /// Waits until all messages so far are sent, for a few seconds at most.
+    /// Waits up to ten seconds for queued notifications to be delivered.
     pub async fn flush(&self) {
         let (done, is_done) = oneshot::channel();
         if let Some(sender) = &self.0
-            && sender.try_send(Item::End(done)).is_ok()
+            && sender.try_send(Item::Flush(done)).is_ok()
         {
             // Failures have been logged.
-            let _ = timeout(DEADLINE, is_done).await;
+            let _ = timeout(REQUEST_TIMEOUT, is_done).await;
         }
     }
 }
 
-/// The worker `webhook`: sends one message after the other until its queue is closed.
-async fn send_all(uri: Uri, mut queue: mpsc::Receiver<Item>) {
-    let client = match https_client() {
+/// Delivers notifications in order until all senders are dropped.
+async fn send_all(url: Url, mut queue: mpsc::Receiver<Item>) {
+    let client = match http::client() {
         Ok(client) => client,
-        Err(error) => return tracing::error!(worker = "webhook", "no messages are sent: {error}"),
+        Err(error) => return tracing::error!(worker = "webhook", "notifications disabled: {error}"),
     };
     while let Some(item) = queue.recv().await {
-        let (subject, text) = match item {
-            Item::Message(subject, text) => (subject, text),
-            Item::End(done) => {
-                // The receiver may be gone.
-                let _ = done.send(());
-                continue;
-            }
-        };
-        // Mattermost, Rocket.Chat and Slack show `text`, Discord shows `content`. The rest is for programs.
-        let shown = format!("{text} What to do: {}", subject.link());
-        let body = json!({
-            "text": shown, "content": shown, "subject": subject.name(), "message": text, "runbook": subject.link(),
-        });
-        let body = Bytes::from(body.to_string());
-        for attempt in 0..TRIES {
-            let request = Request::post(uri.clone()).header(CONTENT_TYPE, "application/json");
-            // Made of parts that were checked.
-            let Ok(request) = request.body(Full::new(body.clone())) else { break };
-            let failure = match timeout(DEADLINE, client.request(request)).await {
-                Ok(Ok(answer)) if answer.status().is_success() => break,
-                Ok(Ok(answer)) => answer.status().to_string(),
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => format!("no answer within {DEADLINE:?}"),
-            };
-            tracing::warn!(event = "webhook_failed", attempt, "a message has not reached the webhook: {failure}");
-            sleep(PAUSE * 2_u32.pow(attempt)).await;
+        match item {
+            Item::Message(subject, text) => send(&client, &url, subject, &text).await,
+            Item::Flush(done) => _ = done.send(()),
         }
+    }
+}
+
+async fn send(client: &Client, url: &Url, subject: Subject, text: &str) {
+    // Slack, Mattermost and Rocket.Chat display `text`; Discord displays `content`. The other fields are for scripts.
+    let display = format!("{text} Runbook: {}", subject.link());
+    let body = json!({
+        "text": display, "content": display, "subject": subject.name(), "message": text, "runbook": subject.link(),
+    });
+    for attempt in 0..MAX_ATTEMPTS {
+        let failure = match client.post(url.clone()).json(&body).timeout(REQUEST_TIMEOUT).send().await {
+            Ok(response) if response.status().is_success() => return,
+            Ok(response) => response.status().to_string(),
+            Err(error) => HttpError::from(error).to_string(),
+        };
+        tracing::warn!(event = "webhook_failed", attempt, "webhook delivery failed: {failure}");
+        sleep(INITIAL_BACKOFF * 2_u32.pow(attempt)).await;
     }
 }
 
@@ -159,7 +145,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_message_is_sent_until_it_is_taken() {
+    async fn retries_until_delivered() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/hook", listener.local_addr().unwrap());
         let server = std::thread::spawn(move || {
@@ -176,28 +162,29 @@ mod tests {
             })
         });
         let webhook = Webhook::start(&url).unwrap();
-        webhook.notify(Subject::Site, "site eu-1 is now avoided".into());
+        webhook.notify(Subject::Site, "site eu-1 is now depreferenced".into());
         webhook.flush().await;
         for request in server.join().unwrap() {
             assert!(
                 request.starts_with("POST /hook ")
-                    && request.contains("\"text\":\"site eu-1 is now avoided What to do: http"),
+                    && request.contains("\"text\":\"site eu-1 is now depreferenced Runbook: http"),
                 "{request}"
             );
         }
     }
 
     #[tokio::test]
-    async fn a_wrong_url_is_explained_and_none_is_silence() {
-        assert!(Webhook::start("chat.example.org").unwrap_err().contains("write what your chat system gave you"));
-        Webhook::start("").unwrap().notify(Subject::Site, "nothing happens".into());
+    async fn url_must_be_http_or_empty() {
+        assert!(Webhook::start("chat.example.org").unwrap_err().to_string().contains("webhook_url must be"));
+        Webhook::start("").unwrap().notify(Subject::Site, "discarded".into());
     }
 
     #[test]
-    fn every_message_leads_to_a_section() {
-        for subject in [Subject::Site, Subject::Address, Subject::Records, Subject::Certificate, Subject::Play] {
+    fn runbook_links_resolve() {
+        for subject in [Subject::Site, Subject::Address, Subject::Records, Subject::Certificate, Subject::Plan] {
             let (page, anchor) = subject.section().split_once('#').unwrap();
-            let text = std::fs::read_to_string(format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+            let text =
+                std::fs::read_to_string(format!("{}/../../docs/guide/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
             let headings =
                 text.lines().filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches(['#', ' ']));
             assert!(headings.into_iter().any(|line| line.to_lowercase().replace(' ', "-") == anchor), "{anchor}");

@@ -1,1 +1,43 @@
-//! Load generator for BitTorrent trackers.
+//! Load generator for BitTorrent trackers, over UDP and HTTP.
+//!
+//! Simulated peers start, complete and stop like real clients. The [`Population`] records every acknowledged announce,
+//! so a run can verify afterwards that the tracker lost nothing. Latency is measured from each request's scheduled
+//! time, which avoids coordinated omission.
+//!
+//! [`LoadTest`] runs finite phases and reports on each. [`LiveLoad`] runs continuously in the background. Both block
+//! the calling thread and need no async runtime.
+
+#![warn(unreachable_pub)]
+
+mod census;
+mod engine;
+mod error;
+mod http;
+mod in_flight;
+mod job;
+mod live;
+mod pacer;
+mod phase;
+mod population;
+mod progress;
+mod report;
+mod response;
+mod run;
+mod sockets;
+mod spec;
+mod stats;
+mod timeline;
+mod udp;
+mod verify;
+mod workload;
+
+pub use census::Census;
+pub use error::Error;
+pub use live::LiveLoad;
+pub use population::{FIRST_PORT, MAX_PEERS_PER_ADDRESS, Population};
+pub use progress::Progress;
+pub use report::PhaseReport;
+pub use run::LoadTest;
+pub use spec::{Arrivals, Mix, Spec, Target, Transport};
+pub use stats::{ErrorCount, Stats};
+pub use verify::Recall;

@@ -1,10 +1,10 @@
 //! Tidings: a clustered BitTorrent tracker.
 //!
-//! Every node answers for every torrent. Consistent hashing assigns each info hash to an owner and to replicas in every
-//! region, so that nodes can come, go and fail while clients of the others notice nothing. The same code runs as a single
-//! tracker without a cluster.
+//! Every node serves every torrent. Consistent hashing assigns each info hash to an owner and to replicas in every
+//! region, so nodes can join, leave and fail without interrupting the clients of other nodes. A standalone tracker runs
+//! the same code.
 //!
-//! Most people want the `tidings` binary. This library is for programs that run a tracker in-process, above all tests:
+//! The `tidings` binary is the usual way to run a node. This crate runs one in-process, for example in tests:
 //!
 //! ```
 //! use std::sync::Arc;
@@ -18,12 +18,12 @@
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?.block_on(async {
-//! // A node on ports that the system chooses.
+//! // Port 0 selects a free port.
 //! let mut settings = Settings::default();
-//! settings.announce.udp = vec!["127.0.0.1:0".parse()?];
-//! settings.announce.http = vec!["127.0.0.1:0".parse()?];
+//! settings.announce.udp_listen = vec!["127.0.0.1:0".parse()?];
+//! settings.announce.http_listen = vec!["127.0.0.1:0".parse()?];
 //! settings.announce.threads = 1;
-//! settings.ops.listen = None;
+//! settings.admin.listen = None;
 //! let node = Node::start(settings, Arc::new(SystemClock::start()), None).await?;
 //!
 //! let addr = node.addrs().http[0];
@@ -43,7 +43,7 @@
 //! announce_target(&mut target, "/announce", &peer);
 //! client.get(&target).await?;
 //!
-//! // A leecher, which gets the seeder back.
+//! // A leecher receives the seeder's address.
 //! (peer.left, peer.port) = (1 << 20, 6882);
 //! target.clear();
 //! announce_target(&mut target, "/announce", &peer);
@@ -59,10 +59,16 @@
 //! # }
 //! ```
 
+#![warn(unreachable_pub)]
+
 pub mod access;
+pub mod admin;
 pub mod frontend;
+pub mod metadata;
 pub mod net;
-pub mod ops;
 pub mod partition;
 pub mod router;
 pub mod server;
+mod stats;
+pub mod tables;
+pub mod workers;

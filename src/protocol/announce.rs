@@ -2,19 +2,19 @@
 
 use super::{Family, InfoHash, PeerAddr};
 
-/// What a peer reports (BEP 3, BEP 15, BEP 21).
+/// The `event` of an announce (BEP 3, BEP 15, BEP 21).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Event {
-    /// A regular announce, and any event that we do not know.
+    /// A periodic announce. Unknown events are parsed as this.
     #[default]
     None,
     /// The first announce of a session.
     Started,
     /// The download has just finished.
     Completed,
-    /// The peer leaves. Best effort: it is often lost.
+    /// The peer is leaving the swarm. Best effort: this announce is often lost.
     Stopped,
-    /// A partial seed: it has all it wants, but not all there is (BEP 21; HTTP only).
+    /// The peer is a partial seed: it has finished its selected files, but not the whole torrent (BEP 21).
     Paused,
 }
 
@@ -31,34 +31,36 @@ impl Event {
     }
 }
 
-/// One announce, checked and canonical.
+/// A validated, transport-independent announce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Announce {
+    /// The torrent being announced.
     pub info_hash: InfoHash,
     /// The peer: the packet's canonical source IP and the announced port.
     pub peer: PeerAddr,
+    /// The reported state change.
     pub event: Event,
     /// `left` is zero. A huge or unknown `left` means leecher.
     pub seeder: bool,
-    /// How many peers to return, defaults and caps already applied.
+    /// Number of peers to return, after applying the default and the maximum.
     pub num_want: u16,
 }
 
-/// The state of a swarm within one address family.
+/// Peer and download counts of a swarm, within one address family.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Peers that have everything (BEP 48 `complete`).
+    /// Peers with the complete torrent (BEP 48 `complete`).
     pub seeders: u32,
-    /// Peers that lack something (BEP 48 `incomplete`), partial seeds included.
+    /// Peers without the complete torrent, including partial seeds (BEP 48 `incomplete`).
     pub leechers: u32,
-    /// Those leechers that are partial seeds (BEP 21): `downloaders` is `leechers - partial_seeds`.
+    /// Leechers that are partial seeds (BEP 21). A scrape's `downloaders` is `leechers - partial_seeds`.
     pub partial_seeds: u32,
-    /// How often a known leecher became a seeder (BEP 48 `downloaded`).
+    /// Number of times that a known leecher became a seeder (BEP 48 `downloaded`).
     pub completed: u32,
 }
 
 impl Counts {
-    /// Adds the numbers by which one copy of a swarm exceeds another.
+    /// Adds `more - than` to each count, saturating at zero and at `u32::MAX`.
     pub fn add_excess(&mut self, more: &Self, than: &Self) {
         let add = |sum: &mut u32, more: u32, than: u32| *sum = sum.saturating_add(more.saturating_sub(than));
         add(&mut self.seeders, more.seeders, than.seeders);
@@ -71,41 +73,43 @@ impl Counts {
 /// Peers of one family in compact form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerList {
-    /// Decides the stride of `compact`.
+    /// Determines the size of each entry in `compact`.
     pub family: Family,
-    /// Compact peers, one after the other (BEP 23, BEP 7).
+    /// Concatenated addresses and ports in network byte order (BEP 23, BEP 7).
     pub compact: Vec<u8>,
 }
 
-/// The answer to an [`Announce`].
+/// The transport-independent reply to an [`Announce`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AnnounceReply {
     /// The swarm after the announce was applied.
     pub counts: Counts,
     /// Other peers, at most `num_want`.
     pub peers: PeerList,
+    /// The role of the node that produced the reply.
     pub source: Source,
-    /// No node that holds the swarm could be reached: this comes from earlier answers, or from what this node stores itself.
+    /// No holder was reachable, so the reply comes from cached replies or local records and may be out of date.
     pub stale: bool,
 }
 
-/// Who answers an announce.
+/// The role of the node that served an announce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// The first holder of the partition in this region.
     Owner,
-    /// Another holder in this region, as the first could not be reached.
+    /// Another holder in this region, because the owner was unreachable.
     Replica,
-    /// A holder in another region, as none in this region could be reached.
+    /// A holder in another region, because all holders in this region were unreachable.
     RemoteRegion,
-    /// No holder of the partition could be reached: from earlier answers, or from what this node stores itself.
+    /// The receiving node's cache or local records, because all holders were unreachable.
     Stale,
 }
 
 impl Source {
+    /// All variants, in declaration order.
     pub const ALL: [Self; 4] = [Self::Owner, Self::Replica, Self::RemoteRegion, Self::Stale];
 
-    /// Its name in metrics.
+    /// The metric label value.
     pub fn label(self) -> &'static str {
         match self {
             Self::Owner => "owner",

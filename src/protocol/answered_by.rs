@@ -1,41 +1,48 @@
-//! Which node answered. A tracker of many nodes behind one address reports it on request only, so that ordinary answers
-//! do not grow.
+//! Protocol extension that identifies the responding node when several nodes share an address. It is opt-in, so that
+//! regular replies do not grow.
 //!
-//! - **HTTP**: a request with the header `X-Tracker-Probe: 1` is answered with the headers `X-Tracker-Node` and
-//!   `X-Tracker-Region`.
-//! - **UDP**: a scrape of [`WHICH_NODE`] alone is answered with an error packet whose message is `node=<id> region=<region>`.
-//!   It needs a valid connection id, as every scrape does. Trackers that do not know of this answer with the counts of an
-//!   unknown swarm.
+//! - **HTTP**: a request with `X-Tidings-Probe: 1` gets the response headers `X-Tidings-Node` and `X-Tidings-Region`.
+//! - **UDP**: a scrape of only [`WHICH_NODE`] gets an error reply with the message `node=<id> region=<region>`. Like
+//!   any scrape it needs a valid connection id. Other trackers report an empty swarm.
+//!
+//! ```
+//! use tidings_protocol::answered_by::AnsweredBy;
+//!
+//! assert_eq!(AnsweredBy::parse(b"node=eu-1 region=eu").unwrap().node, "eu-1");
+//! assert_eq!(AnsweredBy::parse(b"connection id expired"), None);
+//! ```
 
 use std::fmt;
 
 use crate::InfoHash;
 
-/// The info hash reserved for this query over UDP: `746964696e6773207768696368206e6f64652031`, which is the ASCII
+/// The info hash that requests the node's identity over UDP: `746964696e6773207768696368206e6f64652031`, the ASCII
 /// text `tidings which node 1`.
 pub const WHICH_NODE: InfoHash = InfoHash(*b"tidings which node 1");
-/// The request header that asks for it, with the value `1`.
-pub const PROBE_HEADER: &str = "x-tracker-probe";
+/// The HTTP header that requests the node's identity when set to `1`.
+pub const PROBE_HEADER: &str = "x-tidings-probe";
 /// The response header with the id of the node.
-pub const NODE_HEADER: &str = "x-tracker-node";
+pub const NODE_HEADER: &str = "x-tidings-node";
 /// The response header with the region of the node.
-pub const REGION_HEADER: &str = "x-tracker-region";
+pub const REGION_HEADER: &str = "x-tidings-region";
 
 /// The identity that a node reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AnsweredBy {
+    /// The node id, such as `eu-1`.
     pub node: String,
+    /// The node's region, such as `eu`.
     pub region: String,
 }
 
 impl AnsweredBy {
-    /// Reads the message of an error packet; `None` if it is another one, as it may be an ordinary error.
+    /// Parses the message of a UDP error reply. Returns `None` for an ordinary error.
     pub fn parse(message: &[u8]) -> Option<Self> {
         let (node, region) = std::str::from_utf8(message).ok()?.strip_prefix("node=")?.split_once(" region=")?;
         Self::new(node, region)
     }
 
-    /// From the names as they came over the wire; `None` if these are no names that a node can have.
+    /// Validates untrusted names. Returns `None` unless both match `[A-Za-z0-9._-]{1,64}`.
     pub fn new(node: &str, region: &str) -> Option<Self> {
         let is_name = |text: &str| {
             let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
@@ -57,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_other_errors_are_not() {
+    fn parses_only_identity_messages() {
         let node = AnsweredBy { node: "eu-1".into(), region: "eu".into() };
         assert_eq!(node.to_string(), "node=eu-1 region=eu");
         assert_eq!(AnsweredBy::parse(b"node=eu-1 region=eu"), Some(node));

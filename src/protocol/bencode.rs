@@ -1,4 +1,17 @@
-//! Bencode (BEP 3): the replies of the HTTP tracker protocol, and a strict reader to check such replies with.
+//! Bencode (BEP 3): writers for HTTP tracker responses, and a strict parser.
+//!
+//! ```
+//! use tidings_protocol::bencode::{self, Value};
+//! use tidings_protocol::{Counts, InfoHash};
+//!
+//! let mut body = Vec::new();
+//! bencode::write_scrape(&mut body, &mut vec![(InfoHash([7; 20]), Counts { seeders: 3, ..Counts::default() })]);
+//!
+//! let reply = bencode::parse(&body)?;
+//! let seeders = reply.get("files").and_then(|files| files.get([7; 20])?.get("complete"));
+//! assert_eq!(seeders, Some(&Value::Int(3)));
+//! # Ok::<(), bencode::Error>(())
+//! ```
 
 mod reader;
 mod reply;

@@ -1,4 +1,4 @@
-//! The 20 bytes that name a swarm.
+//! Torrent identifiers.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,7 +9,7 @@ use std::str::FromStr;
 #[repr(transparent)]
 pub struct InfoHash(pub [u8; 20]);
 
-/// Why a text is not an info hash.
+/// A string is not an info hash of 40 hexadecimal digits.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("an info hash is 40 hexadecimal digits")]
 pub struct InfoHashError;
@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_but_40_digits_is_refused() {
+    fn requires_40_hex_digits() {
         for text in ["", "00", &"0".repeat(39), &"0".repeat(41), &"g".repeat(40), &"é".repeat(20)] {
             assert_eq!(text.parse::<InfoHash>(), Err(InfoHashError));
         }

@@ -1,8 +1,39 @@
-//! The wire formats. Pure: bytes in, typed values out, and back. No I/O, no clock, no state.
+//! The BitTorrent tracker protocol: wire formats for both sides, and a strict client.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | [`udp`] | UDP requests and responses (BEP 15, 41) |
+//! | [`query`] | HTTP announce and scrape queries (BEP 3, 7, 21, 23, 48) |
+//! | [`bencode`] | HTTP response bodies, and a strict bencode parser |
+//! | [`spp`] | Simple Proxy Protocol header on relayed datagrams |
+//! | [`answered_by`] | Tidings extension that identifies the responding node |
+//! | [`client`] | Async UDP, HTTP and HTTPS clients |
+//!
+//! Only [`client`] performs I/O. Parsers accept untrusted input without panicking and borrow from it; writers append to
+//! a buffer that the caller supplies. Request parsers tolerate the quirks of real clients; response parsers are strict.
+//!
+//! # Example
+//!
+//! ```
+//! use tidings_protocol::query::AnnounceQuery;
+//! use tidings_protocol::{Family, InfoHash, PeerAddr};
+//!
+//! let query = AnnounceQuery::parse(b"info_hash=aaaaaaaaaaaaaaaaaaaa&port=6881&left=0")?;
+//! assert_eq!(query.info_hash, "61".repeat(20).parse::<InfoHash>()?);
+//!
+//! // A peer is identified by its source address and announced port.
+//! let peer = PeerAddr::new("::ffff:192.0.2.1".parse()?, query.port);
+//! assert_eq!(peer.family(), Family::V4);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+#![warn(missing_docs, unreachable_pub)]
 
 pub mod answered_by;
 pub mod bencode;
 pub mod client;
+#[doc(hidden)]
+pub mod fuzz;
 pub mod query;
 pub mod spp;
 pub mod udp;
@@ -10,6 +41,7 @@ pub mod udp;
 mod announce;
 mod info_hash;
 mod peer_addr;
+
 pub use announce::{Announce, AnnounceReply, Counts, Event, PeerList, Source};
 pub use info_hash::{InfoHash, InfoHashError};
 pub use peer_addr::{Family, PeerAddr};

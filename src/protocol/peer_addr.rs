@@ -1,9 +1,9 @@
-//! A peer's address, in the one form that keys are made of.
+//! Canonical peer addresses.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-/// The address family. It decides the stride of compact peers (6 or 18 bytes); families never mix in one list.
+/// An IP address family. Each family has its own swarms and its own compact peer format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Family {
     /// IPv4: 4 bytes of address and 2 of port.
@@ -13,7 +13,15 @@ pub enum Family {
 }
 
 impl Family {
-    /// Bytes of one compact peer (BEP 23, BEP 7).
+    /// Returns the family of `ip`, which should be canonical: an IPv4-mapped address counts as IPv6.
+    pub const fn of(ip: IpAddr) -> Self {
+        match ip {
+            IpAddr::V4(_) => Self::V4,
+            IpAddr::V6(_) => Self::V6,
+        }
+    }
+
+    /// Size of one compact peer, in bytes (BEP 23, BEP 7).
     pub const fn stride(self) -> usize {
         match self {
             Self::V4 => 6,
@@ -30,8 +38,9 @@ impl Family {
     }
 }
 
-/// The canonical address of a peer: an IPv4-mapped IPv6 address is its IPv4 address. A peer *is* its (IP, port); the
-/// peer id is no identity, as it differs per connection, port and torrent.
+/// The canonical IP address and port that identify a peer.
+///
+/// The peer id is not part of the identity, because clients vary it by connection, port and torrent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerAddr {
     ip: IpAddr,
@@ -39,7 +48,7 @@ pub struct PeerAddr {
 }
 
 impl PeerAddr {
-    /// Makes the canonical form of `ip` and `port`.
+    /// Creates a peer address, converting an IPv4-mapped IPv6 address to IPv4.
     pub fn new(ip: IpAddr, port: u16) -> Self {
         Self { ip: ip.to_canonical(), port }
     }
@@ -56,10 +65,7 @@ impl PeerAddr {
 
     /// The family of the canonical address.
     pub fn family(&self) -> Family {
-        match self.ip {
-            IpAddr::V4(_) => Family::V4,
-            IpAddr::V6(_) => Family::V6,
-        }
+        Family::of(self.ip)
     }
 }
 

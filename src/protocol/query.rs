@@ -1,5 +1,17 @@
-//! The query string of HTTP announces and scrapes (BEP 3, 7, 21, 23, 48), as bytes: an info hash is not text, so
-//! nothing here goes through UTF-8, and `+` is a plus.
+//! Query strings of HTTP announces and scrapes (BEP 3, 7, 21, 23, 48).
+//!
+//! Info hashes are binary, so queries are parsed as bytes, without UTF-8 validation, and `+` is not a space.
+//!
+//! ```
+//! use tidings_protocol::query::{AnnounceQuery, QueryError, ScrapeQuery};
+//!
+//! let announce = AnnounceQuery::parse(b"info_hash=%FFaaaaaaaaaaaaaaaaaaa&port=6881&left=0")?;
+//! assert_eq!((announce.info_hash.0[0], announce.port, announce.seeder), (0xff, 6881, true));
+//!
+//! let scrape = ScrapeQuery::parse(b"info_hash=%FFaaaaaaaaaaaaaaaaaaa", 74)?;
+//! assert_eq!(scrape.info_hashes, [announce.info_hash]);
+//! # Ok::<(), QueryError>(())
+//! ```
 
 use std::fmt;
 use std::hint::select_unpredictable;
@@ -13,22 +25,18 @@ use crate::{Event, InfoHash};
 /// would let clients direct peers at a victim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AnnounceQuery {
-    /// The swarm.
+    /// The torrent being announced.
     pub info_hash: InfoHash,
     /// The port on which the peer accepts connections. Zero only if the peer has stopped.
     pub port: u16,
-    /// What happened; [`Event::None`] for anything unknown.
+    /// The reported state change; [`Event::None`] if absent or unknown.
     pub event: Event,
-    /// `left` is zero. A missing, huge or negative `left` (magnet links) is a leecher's.
+    /// `left` is zero. A missing, huge or negative `left` (magnet links) counts as a leecher.
     pub seeder: bool,
-    /// How many peers the client wants; `None` for the tracker's default.
+    /// Number of peers requested; `None` for the tracker's default.
     pub num_want: Option<u32>,
     /// Peers as one string (the default since BEP 23) instead of a list of dictionaries.
     pub compact: bool,
-    /// The list of dictionaries may omit the peer ids. It always does, see [`write_announce`].
-    ///
-    /// [`write_announce`]: super::bencode::write_announce
-    pub no_peer_id: bool,
 }
 
 /// A scrape over HTTP.
@@ -38,21 +46,21 @@ pub struct ScrapeQuery {
     pub info_hashes: Vec<InfoHash>,
 }
 
-/// Why a query cannot be served.
+/// An announce or scrape query is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QueryError {
-    /// An announce for no swarm.
+    /// An announce has no `info_hash`.
     NoInfoHash,
     /// The info hash is in hexadecimal, a common mistake.
     HexInfoHash,
     /// The info hash is not 20 bytes long.
     InfoHashLength,
-    /// The port is missing, 0 or not a port.
+    /// The port is missing, out of range, or 0 in an announce other than `stopped`.
     Port,
 }
 
 impl QueryError {
-    /// The failure reason to be sent.
+    /// The `failure reason` for the client.
     pub const fn message(self) -> &'static str {
         match self {
             Self::NoInfoHash => "info_hash is missing",
@@ -72,9 +80,12 @@ impl fmt::Display for QueryError {
 impl std::error::Error for QueryError {}
 
 impl AnnounceQuery {
-    /// Parses what follows the `?` of the URL. If a key is given more than once, its last value counts.
+    /// Parses a query string without the leading `?`. If a key is repeated, the last value wins.
+    ///
+    /// # Errors
+    /// Fails if `info_hash` or `port` is missing or invalid. Other invalid values fall back to their defaults.
     pub fn parse(query: &[u8]) -> Result<Self, QueryError> {
-        let [mut info_hash, mut port, mut event, mut left, mut num_want, mut compact, mut no_peer_id] = [None; 7];
+        let [mut info_hash, mut port, mut event, mut left, mut num_want, mut compact] = [None; 6];
         for (key, value) in pairs(query) {
             let slot = match key {
                 b"info_hash" => &mut info_hash,
@@ -83,7 +94,6 @@ impl AnnounceQuery {
                 b"left" => &mut left,
                 b"numwant" => &mut num_want,
                 b"compact" => &mut compact,
-                b"no_peer_id" => &mut no_peer_id,
                 _ => continue,
             };
             *slot = Some(value);
@@ -91,7 +101,7 @@ impl AnnounceQuery {
         let info_hash = parse_info_hash(info_hash.ok_or(QueryError::NoInfoHash)?)?;
         let event = event.map_or(Event::None, parse_event);
         let port = port.and_then(number).and_then(|port| u16::try_from(port).ok()).ok_or(QueryError::Port)?;
-        // Some clients stop with port 0; as they only leave, it does no harm.
+        // Some clients send `stopped` with port 0, which is harmless because it adds no peer.
         if port == 0 && event != Event::Stopped {
             return Err(QueryError::Port);
         }
@@ -102,19 +112,21 @@ impl AnnounceQuery {
             seeder: left.and_then(number) == Some(0),
             num_want: num_want.and_then(number).map(|n| u32::try_from(n).unwrap_or(u32::MAX)),
             compact: compact != Some(b"0"),
-            no_peer_id: no_peer_id.is_some_and(|value| value != b"0"),
         })
     }
 }
 
-/// The peer id in the query of an announce, if it has one.
+/// Extracts `peer_id` from an announce query; `None` if it is missing or not 20 bytes long.
 pub fn peer_id(query: &[u8]) -> Option<[u8; 20]> {
     let (_, value) = pairs(query).filter(|&(key, _)| key == b"peer_id").last()?;
     parse_info_hash(value).ok().map(|InfoHash(bytes)| bytes)
 }
 
 impl ScrapeQuery {
-    /// Parses what follows the `?` of the URL. Info hashes beyond the first `max` are ignored.
+    /// Parses a query string without the leading `?`. Info hashes beyond the first `max` are ignored.
+    ///
+    /// # Errors
+    /// Fails if an info hash does not decode to 20 bytes.
     pub fn parse(query: &[u8], max: usize) -> Result<Self, QueryError> {
         let info_hashes = pairs(query).filter(|&(key, _)| key == b"info_hash").take(max);
         let info_hashes = info_hashes.map(|(_, value)| parse_info_hash(value)).collect::<Result<_, _>>()?;
@@ -154,9 +166,9 @@ const KEYS: [&[u8]; 25] = [
 
 /// The keys and values, still encoded. A key without `=` has an empty value; further `=` belong to the value.
 fn pairs(query: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    // Nearly all queries hold no other separator.
+    // Fast path: nearly all queries use only `&`.
     let plain = memchr2(b';', b'?', query).is_none();
-    // What is left of the text up to the next `&`, and what follows that.
+    // The unparsed part of the current `&`-separated segment, and the segments after it.
     let (mut text, mut rest) = (&[][..], query);
     std::iter::from_fn(move || {
         while text.is_empty() {
@@ -172,10 +184,10 @@ fn pairs(query: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
-/// The first key and value of `text`, which holds no `&`, and what follows their separator.
+/// Splits the first pair off a segment that contains no `&`.
 fn split_pair(text: &[u8]) -> ((&[u8], &[u8]), &[u8]) {
     let equals = text.iter().position(|byte| *byte == b'=');
-    // Twenty raw bytes may hold any separator.
+    // An unescaped 20-byte value may contain any separator.
     let fixed = equals.filter(|at| matches!(&text[..*at], b"info_hash" | b"peer_id"));
     let start = fixed.map_or(0, |at| decode_20(&text[at + 1..]).map_or(text.len(), |(_, len)| at + 1 + len));
     let is_separator =
@@ -210,10 +222,10 @@ const HEX_DIGITS: [u8; 256] = {
     table
 };
 
-/// The first 20 bytes of a percent-encoded text, and the length of their encoding; `None` if it has fewer. A `%` without two
-/// digits counts as a byte.
+/// Percent-decodes the first 20 bytes of `text` and returns them with their encoded length; `None` if it is too short.
+/// A `%` without two hex digits is literal.
 ///
-/// [`percent_decode`] does the same with branches, which the processor cannot predict for the random bytes of an info hash.
+/// Branchless, unlike [`percent_decode`], whose branches are mispredicted on the random bytes of an info hash.
 fn decode_20(text: &[u8]) -> Option<([u8; 20], usize)> {
     let digit = |at: usize| text.get(at).map_or(u8::MAX, |byte| HEX_DIGITS[usize::from(*byte)]);
     let (mut decoded, mut at) = ([0; 20], 0);
@@ -245,7 +257,7 @@ fn parse_event(value: &[u8]) -> Event {
     }
 }
 
-/// Decimal digits and nothing else. A number that is too large for a `u64` becomes its largest value.
+/// Parses an unsigned decimal number, saturating at `u64::MAX`.
 fn number(digits: &[u8]) -> Option<u64> {
     let digit = |byte: &u8| byte.is_ascii_digit().then(|| u64::from(byte - b'0'));
     let (first, rest) = digits.split_first()?;

@@ -1,8 +1,26 @@
-//! The UDP tracker protocol (BEP 15) and its options (BEP 41), for both ends of the wire.
+//! The UDP tracker protocol (BEP 15) and its options (BEP 41), for trackers and clients.
 //!
 //! A tracker calls [`parse_request`] and appends replies with the `write_*` functions of this module; a client (load
 //! generator, readiness probe, tests) uses [`encode_connect`], [`encode_announce`], [`encode_scrape`] and
 //! [`parse_response`]. The only allocation here is the growth of the caller's `Vec`.
+//!
+//! ```
+//! use tidings_protocol::Family;
+//! use tidings_protocol::udp::{self, ConnectionId, Request, Response, TransactionId};
+//!
+//! // Client
+//! let mut request = Vec::new();
+//! udp::encode_connect(&mut request, TransactionId(1));
+//!
+//! // Tracker
+//! let Request::Connect { transaction_id } = udp::parse_request(&request)? else { unreachable!() };
+//! let (connection_id, mut reply) = (ConnectionId(42), Vec::new());
+//! udp::write_connect(&mut reply, transaction_id, connection_id);
+//!
+//! // Client
+//! assert_eq!(udp::parse_response(&reply, Family::V4)?, Response::Connect { transaction_id, connection_id });
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 mod options;
 mod request;
@@ -20,33 +38,33 @@ pub use response::{
     write_announce, write_connect, write_error, write_scrape, write_scrape_entry,
 };
 
-/// Bytes of a connect request: the shortest request there is.
+/// Size of a connect request, the shortest valid request, in bytes.
 pub const CONNECT_REQUEST_LEN: usize = 16;
-/// Bytes of an announce request before its options.
+/// Size of an announce request without options, in bytes.
 pub const ANNOUNCE_REQUEST_LEN: usize = 98;
-/// Bytes of a scrape request before its info hashes.
+/// Size of a scrape request without its info hashes, in bytes.
 pub const SCRAPE_REQUEST_HEADER_LEN: usize = 16;
 
-/// What a client sends in place of a connection id to get one (BEP 15).
+/// The `protocol_id` that replaces the connection id in a connect request.
 const CONNECT_MAGIC: u64 = 0x0417_2710_1980;
 
 /// The actions of BEP 15.
 mod action {
-    pub const CONNECT: u32 = 0;
-    pub const ANNOUNCE: u32 = 1;
-    pub const SCRAPE: u32 = 2;
-    pub const ERROR: u32 = 3;
+    pub(crate) const CONNECT: u32 = 0;
+    pub(crate) const ANNOUNCE: u32 = 1;
+    pub(crate) const SCRAPE: u32 = 2;
+    pub(crate) const ERROR: u32 = 3;
 }
 
-/// Proves that a client receives what is sent to its address. Opaque here; its issuer checks it.
+/// An opaque token, issued by the tracker, that proves that a client's source address is not spoofed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ConnectionId(pub u64);
 
-/// Chosen by the client, returned unchanged.
+/// A client-chosen id that the tracker echoes, to match replies with requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TransactionId(pub u32);
 
-/// Takes fixed-size big-endian fields off the front of a datagram; `None` when it is too short.
+/// A cursor over fixed-size big-endian fields. Reads return `None` at the end of the input.
 pub(super) struct Fields<'a>(pub(super) &'a [u8]);
 
 impl<'a> Fields<'a> {

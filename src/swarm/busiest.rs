@@ -1,5 +1,5 @@
-//! Which swarms or clients have the most requests, estimated from a sample by the Space-Saving algorithm (Metwally, Agrawal,
-//! El Abbadi, 2005): a full table replaces the rarest entry, and remembers by how much the new one may be overcounted.
+//! Heavy-hitter estimation for swarms and clients, using the Space-Saving algorithm (Metwally, Agrawal, El Abbadi,
+//! 2005) on a sample of requests. A full table evicts its rarest key and records the new key's maximum overcount.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -7,19 +7,19 @@ use std::iter::StepBy;
 use std::ops::Range;
 use std::time::Duration;
 
-/// One in this many requests is counted.
+/// Sampling interval: one in this many requests is counted.
 pub const SAMPLED: usize = 16;
-/// Keys that are counted at a time. A key with more than one in this many of the requests is always among them.
+/// Table size. Any key with more than `1 / COUNTERS` of the samples is guaranteed to be tracked.
 const COUNTERS: usize = 128;
-/// Counts start again after this time, and the old ones are kept for as long.
+/// Counting period. Results cover the current and the previous period.
 const PERIOD: Duration = Duration::from_secs(300);
 
-/// The keys with the most requests of the last five to ten minutes.
+/// Tracks the most requested keys of the last five to ten minutes.
 #[derive(Debug)]
 pub struct Busiest<K> {
     current: Vec<Counter<K>>,
-    before: Vec<Counter<K>>,
-    /// When the current period began, and the one before, as uptimes.
+    previous: Vec<Counter<K>>,
+    /// Uptimes at the start of the current and the previous period.
     began: [Duration; 2],
 }
 
@@ -27,19 +27,19 @@ pub struct Busiest<K> {
 struct Counter<K> {
     key: K,
     count: u32,
-    /// How many of these requests may have been for other keys.
+    /// Maximum overcount, inherited from the evicted key.
     error: u32,
 }
 
-/// Chooses the sample.
+/// Selects one in [`SAMPLED`] requests, across batch boundaries.
 #[derive(Debug, Default)]
 pub struct Sampler {
-    /// Requests until the next one that is counted.
+    /// Requests to skip before the next sample.
     skip: usize,
 }
 
 impl Sampler {
-    /// The positions to count in the next batch, which has `batch` requests.
+    /// Returns the indexes to sample from the next batch of `batch` requests.
     #[inline]
     pub fn sample(&mut self, batch: usize) -> StepBy<Range<usize>> {
         let first = self.skip;
@@ -53,12 +53,12 @@ impl Sampler {
 
 impl<K> Default for Busiest<K> {
     fn default() -> Self {
-        Self { current: Vec::new(), before: Vec::new(), began: [Duration::ZERO; 2] }
+        Self { current: Vec::new(), previous: Vec::new(), began: [Duration::ZERO; 2] }
     }
 }
 
 impl<K: Copy + Ord + Hash> Busiest<K> {
-    /// Counts a request of the sample.
+    /// Records a sampled request.
     pub fn count(&mut self, key: K, uptime: Duration) {
         self.begin_period(uptime);
         if let Some(counter) = self.current.iter_mut().find(|counter| counter.key == key) {
@@ -70,11 +70,11 @@ impl<K: Copy + Ord + Hash> Busiest<K> {
         }
     }
 
-    /// The busiest keys, at most `limit`, each with a lower bound on its requests a second.
+    /// Returns up to `limit` keys, busiest first, each with a lower bound on its requests per second.
     pub fn list(&mut self, uptime: Duration, limit: usize) -> Vec<(K, f64)> {
         self.begin_period(uptime);
         let mut counts: HashMap<K, u32> = HashMap::new();
-        for counter in self.current.iter().chain(&self.before) {
+        for counter in self.current.iter().chain(&self.previous) {
             *counts.entry(counter.key).or_default() += counter.count - counter.error;
         }
         let mut counts: Vec<_> = counts.into_iter().filter(|(_, count)| *count > 0).collect();
@@ -91,17 +91,17 @@ impl<K: Copy + Ord + Hash> Busiest<K> {
             return;
         }
         let last = std::mem::take(&mut self.current);
-        // Nothing was counted for longer than a period, as after a pause or at the start of an owner: the last counts
-        // are too old.
-        (self.before, self.began) =
+        // After more than one idle period, as after a pause or when an owner starts, the last counts are stale.
+        (self.previous, self.began) =
             if age < 2 * PERIOD { (last, [uptime, self.began[0]]) } else { (Vec::new(), [uptime; 2]) };
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use tidings_protocol::InfoHash;
+
+    use super::*;
 
     fn hash(number: usize) -> InfoHash {
         let mut info_hash = InfoHash([0; 20]);
@@ -110,20 +110,20 @@ mod tests {
     }
 
     #[test]
-    fn every_sixteenth_announce_is_counted_however_they_are_batched() {
+    fn sampling_ignores_batch_boundaries() {
         for sizes in [&[1][..], &[64], &[3, 0, 40, 1, 17], &[16], &[15, 17]] {
-            let (mut sampler, mut before, mut counted) = (Sampler::default(), 0, Vec::new());
+            let (mut sampler, mut previous, mut counted) = (Sampler::default(), 0, Vec::new());
             for size in sizes.iter().cycle().take(200) {
-                counted.extend(sampler.sample(*size).map(|at| before + at));
-                before += size;
+                counted.extend(sampler.sample(*size).map(|at| previous + at));
+                previous += size;
             }
-            let expected: Vec<_> = (0..before).step_by(SAMPLED).collect();
+            let expected: Vec<_> = (0..previous).step_by(SAMPLED).collect();
             assert_eq!(counted, expected, "{sizes:?}");
         }
     }
 
     #[test]
-    fn busy_swarms_are_found_among_many_rare_ones() {
+    fn finds_heavy_hitters() {
         let mut busiest = Busiest::default();
         for number in 0..100_000usize {
             // Every tenth announce is for one of three swarms.
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn old_counts_go() {
+    fn old_counts_expire() {
         let mut busiest = Busiest::default();
         busiest.count(hash(1), Duration::from_secs(10));
         busiest.count(hash(2), Duration::from_secs(310));

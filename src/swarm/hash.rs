@@ -1,17 +1,16 @@
-//! The keyed hash that places info hashes and peers. Clients choose both, so without a secret key they could aim many
-//! at one place.
+//! Keyed hashing of info hashes and peers. Clients choose both, so an unkeyed hash would allow hash flooding.
 
 use siphasher::sip::SipHasher13;
+use tidings_protocol::InfoHash;
 
 use super::SwarmKey;
-use tidings_protocol::InfoHash;
 
 /// SipHash-1-3 under a secret key. Nodes that share the key agree on every partition.
 #[derive(Clone, Copy)]
 pub struct KeyedHash(SipHasher13);
 
 impl KeyedHash {
-    /// Uses 16 secret bytes.
+    /// Creates a hasher. `key` must be secret.
     pub fn new(key: &[u8; 16]) -> Self {
         Self(SipHasher13::new_with_key(key))
     }
@@ -20,7 +19,7 @@ impl KeyedHash {
         self.0.hash(bytes)
     }
 
-    /// The hash of an info hash: its lowest bits choose the partition, the others the place within it.
+    /// Hashes an info hash. The low bits select the partition, and the other bits the index slot.
     pub fn info_hash(&self, info_hash: &InfoHash) -> u64 {
         self.hash(&info_hash.0)
     }

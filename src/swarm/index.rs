@@ -6,36 +6,36 @@ mod table;
 pub use scan::scan_order;
 use table::{Entry, Table};
 
-/// Maps hashes to positions in 2 or 4 bytes an entry: the position and some bits of the hash, in open addressing with linear
-/// probing. It holds no keys: the caller compares them, and computes an entry's hash when entries have to move.
+/// Maps hashes to positions, using open addressing with linear probing. An entry packs the position and a hash tag into
+/// 2 or 4 bytes. Keys are not stored: the caller compares them, and rehashes them when entries move.
 ///
-/// Compared with `hashbrown::HashTable<u32>`, a hit costs one cache miss instead of two, and the capacity grows by half
-/// instead of doubling, which saves memory. A table that has become large is split into [`FAN_OUT`] tables that grow
-/// separately, so that no insertion ever moves more than [`MAX_TABLE`] entries.
+/// Compared with `hashbrown::HashTable<u32>`, a hit costs one cache miss instead of two, and capacity grows by half
+/// instead of doubling. A large table is split into [`FAN_OUT`] tables that grow independently, so no insertion moves
+/// more than [`MAX_TABLE`] entries.
 #[derive(Clone, Debug)]
-pub enum Index {
-    /// A single table of low positions.
-    Low(Table<u16>),
+pub(crate) enum Index {
+    /// A single table with 16-bit entries, for small positions.
+    Narrow(Table<u16>),
     Table(Table<u32>),
-    /// More entries than one table should hold.
+    /// Sub-indexes, once a table has outgrown [`MAX_TABLE`].
     Split(Box<Split>),
 }
 
 /// Parts of an index, selected by four bits of the hash.
 #[derive(Clone, Debug)]
-pub struct Split {
+pub(crate) struct Split {
     parts: [Index; FAN_OUT],
     len: u32,
 }
 
-/// An index can hold the positions below this one: 24 bits of an entry.
-pub const MAX_POSITIONS: usize = (1 << 24) - 1;
+/// Exclusive upper bound on positions, which take 24 bits of an entry.
+pub(crate) const MAX_POSITIONS: usize = (1 << 24) - 1;
 
-/// Entries of a table before it is split: moving them takes a fraction of a millisecond.
+/// Maximum entries before a table is split. Rehashing this many takes a fraction of a millisecond.
 const MAX_TABLE: usize = 8192;
 /// Parts of a split.
 const FAN_OUT: usize = 16;
-/// The most splits above a table; they use bits 32 to 47 of the hash. Three are enough for 16 million positions.
+/// Maximum split depth. Splits use hash bits 32 to 47; three levels suffice for 16 million positions.
 const MAX_LEVEL: u32 = 4;
 
 /// The part of a split to which a hash belongs.
@@ -45,35 +45,35 @@ fn part(hash: u64, level: u32) -> usize {
 
 impl Default for Index {
     fn default() -> Self {
-        Self::Low(Table::default())
+        Self::Narrow(Table::default())
     }
 }
 
 impl Index {
-    /// Finds the position with this hash for which `is` holds.
-    pub fn find(&self, hash: u64, is: impl FnMut(usize) -> bool) -> Option<usize> {
+    /// Returns the position with this hash that satisfies `matches`.
+    pub(crate) fn find(&self, hash: u64, matches: impl FnMut(usize) -> bool) -> Option<usize> {
         let (mut node, mut level) = (self, 0);
         loop {
             match node {
-                Self::Low(table) => return table.find(hash, is),
-                Self::Table(table) => return table.find(hash, is),
+                Self::Narrow(table) => return table.find(hash, matches),
+                Self::Table(table) => return table.find(hash, matches),
                 Self::Split(split) => node = &split.parts[part(hash, level)],
             }
             level += 1;
         }
     }
 
-    /// Adds a position that is not there yet. `hash_of` returns the hash of any position held.
-    pub fn insert(&mut self, hash: u64, position: usize, hash_of: impl Fn(usize) -> u64) {
+    /// Inserts a position, which must be absent. `hash_of` returns the hash of any indexed position.
+    pub(crate) fn insert(&mut self, hash: u64, position: usize, hash_of: impl Fn(usize) -> u64) {
         debug_assert!(position < MAX_POSITIONS);
         let (mut node, mut level) = (self, 0);
         loop {
             match node {
-                // The position above it must fit, too: see `relocate`.
-                Self::Low(table) if position + 1 < <u16 as Entry>::MAX_POSITIONS => {
+                // `relocate` may use the next higher position as scratch space.
+                Self::Narrow(table) if position + 1 < <u16 as Entry>::MAX_POSITIONS => {
                     return table.insert(hash, position, hash_of);
                 }
-                Self::Low(table) => {
+                Self::Narrow(table) => {
                     let mut wide = Table::for_len(table.len());
                     table.positions().for_each(|position| wide.add(hash_of(position), position));
                     *node = Self::Table(wide);
@@ -91,18 +91,17 @@ impl Index {
         }
     }
 
-    /// Removes a position that is there.
-    pub fn remove(&mut self, hash: u64, position_held: usize, hash_of: impl Fn(usize) -> u64) {
+    /// Removes a position, which must be present.
+    pub(crate) fn remove(&mut self, hash: u64, position_held: usize, hash_of: impl Fn(usize) -> u64) {
         self.remove_below(0, hash, position_held, &hash_of);
     }
 
-    /// Records that the entry at position `from` has moved to `to`, which is at most one above the highest position that was
-    /// inserted.
-    pub fn relocate(&mut self, hash: u64, from: usize, to: usize) {
+    /// Changes an entry's position. `to` may exceed the highest inserted position by at most one.
+    pub(crate) fn relocate(&mut self, hash: u64, from: usize, to: usize) {
         let (mut node, mut level) = (self, 0);
         loop {
             match node {
-                Self::Low(table) => return table.relocate(hash, from, to),
+                Self::Narrow(table) => return table.relocate(hash, from, to),
                 Self::Table(table) => return table.relocate(hash, from, to),
                 Self::Split(split) => node = &mut split.parts[part(hash, level)],
             }
@@ -110,18 +109,18 @@ impl Index {
         }
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         match self {
-            Self::Low(table) => table.heap_bytes(),
+            Self::Narrow(table) => table.heap_bytes(),
             Self::Table(table) => table.heap_bytes(),
             Self::Split(split) => size_of::<Split>() + split.parts.iter().map(Self::heap_bytes).sum::<usize>(),
         }
     }
 
-    /// Whether the position was there.
+    /// Returns whether the position was present.
     fn remove_below(&mut self, level: u32, hash: u64, position: usize, hash_of: &impl Fn(usize) -> u64) -> bool {
         let split = match self {
-            Self::Low(table) => return table.remove(hash, position, hash_of),
+            Self::Narrow(table) => return table.remove(hash, position, hash_of),
             Self::Table(table) => return table.remove(hash, position, hash_of),
             Self::Split(split) => split,
         };
@@ -139,7 +138,7 @@ impl Index {
 
     fn for_each(&self, visit: &mut impl FnMut(usize)) {
         match self {
-            Self::Low(table) => table.positions().for_each(visit),
+            Self::Narrow(table) => table.positions().for_each(visit),
             Self::Table(table) => table.positions().for_each(visit),
             Self::Split(split) => split.parts.iter().for_each(|part| part.for_each(visit)),
         }
@@ -147,7 +146,7 @@ impl Index {
 }
 
 impl Split {
-    /// The entries of a table that is too large.
+    /// Distributes the entries of a full table.
     fn new(table: &Table<u32>, level: u32, hash_of: impl Fn(usize) -> u64) -> Box<Self> {
         let mut parts: [Table<u32>; FAN_OUT] = std::array::from_fn(|_| Table::for_len(table.len() / FAN_OUT));
         for position in table.positions() {
@@ -174,7 +173,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_does_what_a_map_does(
+        fn matches_map_model(
             first in prop_oneof![Just(0usize), Just(900), Just(5_000)],
             steps in prop::collection::vec((any::<bool>(), 0usize..300), 0..600),
         ) {
@@ -199,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relocated_entry_is_found_at_its_new_position() {
+    fn finds_relocated_entry() {
         let mut index = Index::default();
         for position in 0..100 {
             index.insert(hash_of(position), position, hash_of);
@@ -210,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_compact_at_every_size_and_shrinks_when_emptied() {
+    fn stays_compact_while_growing_and_shrinking() {
         let spread = |position: usize| (position as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let mut index = Index::default();
         for position in 0..100_000 {
@@ -231,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_table_with_one_entry_left_has_free_places() {
+    fn shrunk_table_keeps_free_slots() {
         let spread = |position: usize| (position as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let mut table = Table::<u32>::for_len(100);
         table.insert(spread(0), 0, spread);
@@ -241,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_that_no_split_can_tell_apart_still_work() {
+    fn handles_identical_hashes() {
         let same = |_: usize| 0xDEAD_BEEF_0BAD_CAFE;
         let mut index = Index::default();
         let size = MAX_TABLE + 300;
@@ -257,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_position_is_no_empty_entry() {
+    fn max_position_differs_from_empty_marker() {
         let ones = |_: usize| u64::MAX;
         let mut index = Index::default();
         index.insert(u64::MAX, MAX_POSITIONS - 1, ones);

@@ -1,15 +1,16 @@
-//! Swarms and their peers. Pure: no I/O, no async, no clock and no randomness of its own.
+//! The in-memory store of swarms and peers. It performs no I/O; callers supply time and randomness.
+
+#![warn(unreachable_pub)]
 
 mod busiest;
 mod hash;
 mod hosts;
 mod index;
-mod many;
+mod large_swarm;
 mod partition;
 mod peers;
 mod quota;
 mod record;
-mod selection;
 mod slab;
 mod stamp;
 mod store;
@@ -23,4 +24,4 @@ pub use partition::{Partition, PartitionCount, SwarmKey};
 pub use quota::{Quota, Totals};
 pub use record::{AddressFamily, Record, Second, V4, V6};
 pub use stamp::{ClockAhead, Hlc, HlcTime, MAX_SKEW, Role, Stamp};
-pub use store::{Merged, Outcome, Store};
+pub use store::{AppliedAnnounce, Merged, Store};

@@ -1,18 +1,17 @@
-//! Partitions: fixed slices of the space of info hashes, by which swarms are owned, replicated and handed off.
+//! Partitions: fixed slices of the hash space, and the unit of ownership, replication and handoff.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-
 use tidings_protocol::InfoHash;
 
-/// A partition's number, from 0 to the cluster's [`PartitionCount`] less one.
+/// A zero-based partition number, below the cluster's [`PartitionCount`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]
 #[serde(transparent)]
 pub struct Partition(pub u16);
 
 impl Partition {
-    /// Its position in a list of all partitions.
+    /// Returns the number as an array index.
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
@@ -24,12 +23,12 @@ impl fmt::Display for Partition {
     }
 }
 
-/// How many partitions the cluster has: a power of two, the same on every node.
+/// The number of partitions: a power of two, equal on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionCount(u16);
 
 impl PartitionCount {
-    /// `count` must be a power of two; the rules of the settings ensure that.
+    /// `count` must be a power of two, which configuration validation ensures.
     pub const fn new(count: u16) -> Self {
         debug_assert!(count.is_power_of_two());
         Self(count)
@@ -39,7 +38,7 @@ impl PartitionCount {
         self.0
     }
 
-    /// The partition of a swarm with this keyed hash: its lowest bits.
+    /// Maps a keyed hash to its partition, using the low bits.
     #[inline]
     pub fn partition(self, hash: u64) -> Partition {
         Partition(hash as u16 & (self.0 - 1))
@@ -50,13 +49,13 @@ impl PartitionCount {
         (0..self.0).map(Partition)
     }
 
-    /// Whether there is such a partition. Other nodes may send any number.
+    /// Whether `partition` is in range. Use it to validate numbers received from other nodes.
     pub fn contains(self, partition: Partition) -> bool {
         partition.0 < self.0
     }
 }
 
-/// The key to look up a swarm: its info hash, and the keyed hash of that, which is computed once for each request.
+/// An info hash with its keyed hash, which is computed once per request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SwarmKey {
     /// The keyed hash ([`super::KeyedHash::swarm_key`]).

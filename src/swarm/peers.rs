@@ -1,90 +1,84 @@
-//! The peers of one swarm, in one family. Most swarms have one or two peers and some have a million, so there are three
-//! layouts: [`Peers::Few`] lies inside the swarm's slot, [`Peers::Several`] is an array that is scanned, and
-//! [`Peers::Many`] is sorted and indexed.
+//! The peers of one swarm. Most swarms have one or two peers and a few have a million, so there are three layouts:
+//! [`Peers::Inline`] is stored in the swarm's slot, [`Peers::Small`] is a scanned array, and [`Peers::Large`] is
+//! grouped by role and indexed.
 
 use std::hint::black_box;
 use std::ops::RangeInclusive;
 
-use super::hash::KeyedHash;
-use super::many::{Many, push};
-use super::record::{AddressFamily, Record, Second};
-use super::scan_order;
-use super::selection::PeerSelection;
-use super::stamp::Role;
 use tidings_protocol::Counts;
 
-/// Peers that fit into a swarm's slot, which then takes 64 bytes for IPv4: one cache line.
-const FEW: usize = 2;
-/// From this size on a scan costs more than an index of 3 to 8 bytes a peer.
-const SEVERAL: usize = 32;
+use super::hash::KeyedHash;
+use super::large_swarm::{LargeSwarm, push};
+use super::record::{AddressFamily, Record, Second};
+use super::scan_order;
+use super::stamp::Role;
+
+/// Records stored inline. An IPv4 swarm then takes 64 bytes, one cache line.
+const MAX_INLINE: usize = 2;
+/// Above this size, an index of 3 to 8 bytes per peer beats a linear scan.
+const MAX_SMALL: usize = 32;
 
 /// The records of a swarm, tombstones included.
 #[derive(Debug)]
-pub enum Peers<F: AddressFamily> {
-    /// Up to two records in place; the first `len` count.
-    Few {
-        /// The records, in no order.
-        records: [Record<F>; FEW],
-        /// How many of them are in use.
-        len: u8,
-    },
-    /// Up to [`SEVERAL`] records, in no order.
-    Several(Vec<Record<F>>),
-    /// Any number.
-    Many(Box<Many<F>>),
+pub(crate) enum Peers<F: AddressFamily> {
+    /// Up to two unordered records, of which the first `len` are valid.
+    Inline { records: [Record<F>; MAX_INLINE], len: u8 },
+    /// Up to [`MAX_SMALL`] unordered records.
+    Small(Vec<Record<F>>),
+    /// Any number of indexed records.
+    Large(Box<LargeSwarm<F>>),
 }
 
 impl<F: AddressFamily> Peers<F> {
-    /// A swarm of one.
-    pub fn one(record: Record<F>) -> Self {
-        Self::Few { records: [record; FEW], len: 1 }
+    pub(crate) fn one(record: Record<F>) -> Self {
+        Self::Inline { records: [record; MAX_INLINE], len: 1 }
     }
 
     /// All records, tombstones included.
-    pub fn records(&self) -> &[Record<F>] {
+    pub(crate) fn records(&self) -> &[Record<F>] {
         match self {
-            Self::Few { records, len } => &records[..usize::from(*len)],
-            Self::Several(records) => records,
-            Self::Many(many) => many.records(),
+            Self::Inline { records, len } => &records[..usize::from(*len)],
+            Self::Small(records) => records,
+            Self::Large(large) => large.records(),
         }
     }
 
-    /// The records whose keys' hash is in this range of [`scan_order`]. In a large swarm the cost is proportional to
-    /// what it finds.
-    pub fn records_between(&self, hash: &KeyedHash, range: &RangeInclusive<u32>) -> Vec<Record<F>> {
-        if let Self::Many(many) = self {
-            return many.records_between(hash, range);
+    /// Returns the records whose key hash is within `range` of [`scan_order`]. In a large swarm, the cost is
+    /// proportional to the result.
+    pub(crate) fn records_between(&self, hash: &KeyedHash, range: &RangeInclusive<u32>) -> Vec<Record<F>> {
+        if let Self::Large(large) = self {
+            return large.records_between(hash, range);
         }
         let within = |record: &&Record<F>| range.contains(&scan_order(hash.hash(record.key.as_ref())));
         self.records().iter().filter(within).copied().collect()
     }
 
-    /// Whether all records can be looked at within one announce.
-    pub fn is_small(&self) -> bool {
-        !matches!(self, Self::Many(_))
+    /// Whether a full scan is cheap enough for the announce path.
+    pub(crate) fn is_small(&self) -> bool {
+        !matches!(self, Self::Large(_))
     }
 
-    pub fn get(&self, key: F::Key, hash: &KeyedHash) -> Option<Record<F>> {
+    pub(crate) fn get(&self, key: F::Key, hash: &KeyedHash) -> Option<Record<F>> {
         match self {
-            Self::Many(many) => many.get(key, hash),
+            Self::Large(large) => large.get(key, hash),
             _ => self.records().iter().find(|record| record.key == key).copied(),
         }
     }
 
-    /// How many records a host has, see [`AddressFamily::host`]. In a large swarm the number may be somewhat too high.
-    pub fn of_host(&self, host: u64) -> usize {
+    /// Counts the records of a [host](AddressFamily::host). May overestimate in a large swarm.
+    pub(crate) fn host_count(&self, host: u64) -> usize {
         match self {
-            Self::Many(many) => many.of_host(host),
+            Self::Large(large) => large.host_count(host),
             _ => self.records().iter().filter(|record| F::host(&record.key) == host).count(),
         }
     }
 
     /// Adds a record, or replaces the one with the same key.
-    pub fn put(&mut self, record: Record<F>, hash: &KeyedHash) {
+    pub(crate) fn put(&mut self, record: Record<F>, hash: &KeyedHash) {
         let small = match self {
-            Self::Few { records, len } => &mut records[..usize::from(*len)],
-            Self::Several(records) => records,
-            Self::Many(many) => return many.put(record, hash),
+            Self::Inline { records, len } => &mut records[..usize::from(*len)],
+            Self::Small(records) => records,
+            Self::Large(large) => return large.put(record, hash),
         };
         match small.iter_mut().find(|old| old.key == record.key) {
             Some(old) => *old = record,
@@ -92,52 +86,51 @@ impl<F: AddressFamily> Peers<F> {
         }
     }
 
-    /// Adds a record whose key a small swarm does not have.
+    /// Adds a record with a new key, switching layout if needed.
     fn add(&mut self, record: Record<F>, hash: &KeyedHash) {
         match self {
-            Self::Few { records, len } if usize::from(*len) < FEW => {
+            Self::Inline { records, len } if usize::from(*len) < MAX_INLINE => {
                 records[usize::from(*len)] = record;
                 *len += 1;
             }
-            Self::Few { records, .. } => {
-                let mut several = Vec::with_capacity(FEW + 1);
-                several.extend_from_slice(records);
-                several.push(record);
-                *self = Self::Several(several);
+            Self::Inline { records, .. } => {
+                let mut small = Vec::with_capacity(MAX_INLINE + 1);
+                small.extend_from_slice(records);
+                small.push(record);
+                *self = Self::Small(small);
             }
-            Self::Several(records) if records.len() < SEVERAL => {
+            Self::Small(records) if records.len() < MAX_SMALL => {
                 push(records, record);
             }
-            Self::Several(records) => {
-                let mut many = Many::new(std::mem::take(records), hash);
-                many.put(record, hash);
-                *self = Self::Many(Box::new(many));
+            Self::Small(records) => {
+                let mut large = LargeSwarm::new(std::mem::take(records), hash);
+                large.put(record, hash);
+                *self = Self::Large(Box::new(large));
             }
-            Self::Many(many) => many.put(record, hash),
+            Self::Large(large) => large.put(record, hash),
         }
     }
 
-    /// Removes expired records, tombstones included, below position `from`, and looks at no more than `budget` records;
-    /// a small swarm is always processed whole. Calls `gone` for each record removed. Returns the position to continue
-    /// from: 0 when done.
-    pub fn expire(
+    /// Checks up to `budget` records below position `from` and removes the expired ones, calling `on_remove` for each.
+    /// Small swarms are always checked in full. Returns the position to resume from, or 0 when done.
+    pub(crate) fn expire(
         &mut self,
         from: usize,
         budget: usize,
         now: Second,
         ttl: u16,
         hash: &KeyedHash,
-        mut gone: impl FnMut(&Record<F>),
+        mut on_remove: impl FnMut(&Record<F>),
     ) -> usize {
         let mut keep = |record: &Record<F>| {
             let expired = record.expired(now, ttl);
             if expired {
-                gone(record);
+                on_remove(record);
             }
             !expired
         };
         match self {
-            Self::Few { records, len } => {
+            Self::Inline { records, len } => {
                 let mut kept = 0;
                 for at in 0..usize::from(*len) {
                     if keep(&records[at]) {
@@ -147,19 +140,19 @@ impl<F: AddressFamily> Peers<F> {
                 }
                 *len = kept as u8;
             }
-            Self::Several(records) => {
+            Self::Small(records) => {
                 records.retain(keep);
-                if let Some(few) = few(records) {
-                    *self = few;
+                if let Some(inline) = inline(records) {
+                    *self = inline;
                 } else if records.capacity() > 2 * records.len() {
                     records.shrink_to_fit();
                 }
             }
-            Self::Many(many) => {
-                let next = many.expire(from, budget, now, ttl, hash, gone);
-                // Half the size at which it became large, so that it does not switch back and forth.
-                if next == 0 && many.records().len() <= SEVERAL / 2 {
-                    *self = few(many.records()).unwrap_or_else(|| Self::Several(many.records().to_vec()));
+            Self::Large(large) => {
+                let next = large.expire(from, budget, now, ttl, hash, on_remove);
+                // Half the promotion threshold, for hysteresis.
+                if next == 0 && large.records().len() <= MAX_SMALL / 2 {
+                    *self = inline(large.records()).unwrap_or_else(|| Self::Small(large.records().to_vec()));
                 }
                 return next;
             }
@@ -167,28 +160,28 @@ impl<F: AddressFamily> Peers<F> {
         0
     }
 
-    /// Removes up to `count` records of a large swarm, whichever are quickest. Calls `gone` for each.
-    pub fn remove_last(&mut self, count: usize, hash: &KeyedHash, gone: impl FnMut(&Record<F>)) {
-        if let Self::Many(many) = self {
-            many.remove_last(count, hash, gone);
+    /// Removes up to `count` arbitrary records of a large swarm, calling `on_remove` for each.
+    pub(crate) fn remove_last(&mut self, count: usize, hash: &KeyedHash, on_remove: impl FnMut(&Record<F>)) {
+        if let Self::Large(large) = self {
+            large.remove_last(count, hash, on_remove);
         }
     }
 
-    /// Reads what an announce of the peer `key` and a selection with `random` will read, to bring it into the cache.
-    pub fn touch(&self, key: F::Key, hash: &KeyedHash, random: u64) {
+    /// Warms the cache for an announce by `key` and a selection with `random`.
+    pub(crate) fn prefetch(&self, key: F::Key, hash: &KeyedHash, random: u64) {
         match self {
-            Self::Many(many) => many.touch(key, hash, random),
+            Self::Large(large) => large.prefetch(key, hash, random),
             _ => drop(black_box((self.records().first().copied(), self.records().last().copied()))),
         }
     }
 
-    /// How many there are of each role. `completed` is not known here.
-    pub fn counts(&self) -> Counts {
-        if let Self::Many(many) = self {
-            return many.counts();
+    /// Counts peers by role. `completed` is left at zero.
+    pub(crate) fn counts(&self) -> Counts {
+        if let Self::Large(large) = self {
+            return large.counts();
         }
         let mut counts = Counts::default();
-        // Sums instead of a `match`: the processor cannot predict roles.
+        // Branchless, because roles are unpredictable.
         for record in self.records() {
             let role = record.role();
             counts.leechers += u32::from(matches!(role, Role::Leecher | Role::PartialSeed));
@@ -198,18 +191,18 @@ impl<F: AddressFamily> Peers<F> {
         counts
     }
 
-    /// Appends up to `selection.want` living peers other than the asker to `out` in compact form. An asker that only
-    /// uploads gets only leechers. Returns whether so many had expired that it may have missed living ones.
-    pub fn select(&self, selection: &PeerSelection<F>, out: &mut Vec<u8>) -> bool {
-        if let Self::Many(many) = self {
-            return many.select(selection, out);
+    /// Appends up to `selection.want` live peers, excluding the requester, in compact form. Uploaders receive only
+    /// leechers. Returns whether expired records may have hidden live ones.
+    pub(crate) fn select(&self, selection: &PeerSelection<F>, out: &mut Vec<u8>) -> bool {
+        if let Self::Large(large) = self {
+            return large.select(selection, out);
         }
-        let &PeerSelection { asker, role, want, now, ttl, random } = selection;
-        // Every key is written and only those of use are counted, which needs no branch.
-        let (mut keys, mut count) = ([asker; SEVERAL], 0);
+        let &PeerSelection { requester, role, want, now, ttl, random } = selection;
+        // Branchless filter: write every key, but advance only past eligible ones.
+        let (mut keys, mut count) = ([requester; MAX_SMALL], 0);
         for record in self.records() {
             keys[count] = record.key;
-            count += usize::from((record.key != asker) & !record.expired(now, ttl) & useful(role, record.role()));
+            count += usize::from((record.key != requester) & !record.expired(now, ttl) & eligible(role, record.role()));
         }
         let start = ((random >> 32) * count as u64) >> 32;
         let (last, first) = keys[..count].split_at(start as usize);
@@ -217,39 +210,55 @@ impl<F: AddressFamily> Peers<F> {
         false
     }
 
-    /// Removes some expired records from where a selection with `random` has just looked. Calls `gone` for each.
-    pub fn expire_where_selected(
+    /// Removes a few expired records from the selection windows for `random`, calling `on_remove` for each.
+    pub(crate) fn expire_where_selected(
         &mut self,
         random: u64,
         now: Second,
         ttl: u16,
         hash: &KeyedHash,
-        gone: impl FnMut(&Record<F>),
+        on_remove: impl FnMut(&Record<F>),
     ) {
-        if let Self::Many(many) = self {
-            many.expire_where_selected(random, now, ttl, hash, gone);
+        if let Self::Large(large) = self {
+            large.expire_where_selected(random, now, ttl, hash, on_remove);
         }
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         match self {
-            Self::Few { .. } => 0,
-            Self::Several(records) => records.capacity() * size_of::<Record<F>>(),
-            Self::Many(many) => size_of::<Many<F>>() + many.heap_bytes(),
+            Self::Inline { .. } => 0,
+            Self::Small(records) => records.capacity() * size_of::<Record<F>>(),
+            Self::Large(large) => size_of::<LargeSwarm<F>>() + large.heap_bytes(),
         }
     }
 }
 
 /// The smallest layout, for one or two records.
-fn few<F: AddressFamily>(records: &[Record<F>]) -> Option<Peers<F>> {
+fn inline<F: AddressFamily>(records: &[Record<F>]) -> Option<Peers<F>> {
     match *records {
         [one] => Some(Peers::one(one)),
-        [one, two] => Some(Peers::Few { records: [one, two], len: 2 }),
+        [one, two] => Some(Peers::Inline { records: [one, two], len: 2 }),
         _ => None,
     }
 }
 
-/// Whether a peer with the role `other` is of use to one with the role `asker`.
-fn useful(asker: Role, other: Role) -> bool {
-    (other == Role::Leecher) | (asker == Role::Leecher) & (other != Role::Stopped)
+/// Whether a peer in role `other` may be returned to a peer in role `requester`.
+fn eligible(requester: Role, other: Role) -> bool {
+    (other == Role::Leecher) | (requester == Role::Leecher) & (other != Role::Stopped)
+}
+
+/// Parameters of peer selection for one announce.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PeerSelection<F: AddressFamily> {
+    /// The announcing peer, which is never selected.
+    pub requester: F::Key,
+    /// The requester's role.
+    pub role: Role,
+    /// The maximum number of peers.
+    pub want: usize,
+    pub now: Second,
+    /// Lifetime of a peer, in seconds.
+    pub ttl: u16,
+    /// Source of the random start offsets.
+    pub random: u64,
 }

@@ -1,14 +1,17 @@
-//! What the stores of a node hold together, and the caps on it.
+//! Node-wide storage limits and per-store statistics.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::hosts::NodeHosts;
 use super::index::MAX_POSITIONS;
 use super::record::{AddressFamily, Record};
 use super::stamp::Role;
 
-/// Caps that all stores of a node share, and how much of them is used. When one is reached, known peers are served as
-/// before; a new peer still receives others but is not stored, and [`Totals::refused`] counts it.
+/// Storage limits and usage, shared by all stores of a node.
+///
+/// At a limit, known peers are unaffected. A new peer still gets a peer list, but is not stored and is counted in
+/// [`Totals::refused`].
 #[derive(Debug)]
 pub struct Quota {
     pub(super) max_swarms: usize,
@@ -20,20 +23,19 @@ pub struct Quota {
 }
 
 impl Quota {
-    /// Caps on the swarms of the node, on its peers (tombstones included), and on the peers of one swarm.
+    /// Limits the swarms per node, records per node and records per swarm. Records include tombstones.
     pub fn new(max_swarms: usize, max_records: usize, max_per_swarm: usize) -> Self {
         let max_per_swarm = max_per_swarm.min(MAX_POSITIONS - 1);
         let (swarms, records) = (AtomicUsize::new(0), AtomicUsize::new(0));
         Self { max_swarms, max_records, max_per_swarm, swarms, records, hosts: None }
     }
 
-    /// Caps the peers of a host (an IPv4 address or an IPv6 /64 network), too: in one swarm, and in the node. The `seed` has to
-    /// be a secret.
+    /// Adds limits per host (IPv4 address or IPv6 /64), in one swarm and on the node. `seed` must be secret.
     pub fn with_host_caps(self, max_in_swarm: usize, max_in_node: usize, seed: u64) -> Self {
         Self { hosts: Some(NodeHosts::new(max_in_swarm, max_in_node, seed)), ..self }
     }
 
-    /// Counts a new record.
+    /// Charges a new record to the quota.
     pub(super) fn add<F: AddressFamily>(&self, key: &F::Key) {
         self.records.fetch_add(1, Relaxed);
         if let Some(hosts) = &self.hosts {
@@ -41,7 +43,7 @@ impl Quota {
         }
     }
 
-    /// Counts records that are gone.
+    /// Releases the quota of removed records.
     pub(super) fn remove<F: AddressFamily>(&self, records: &[Record<F>]) {
         self.records.fetch_sub(records.len(), Relaxed);
         if let Some(hosts) = &self.hosts {
@@ -50,27 +52,27 @@ impl Quota {
     }
 }
 
-/// What a store holds.
+/// Statistics of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Swarms, including those with nothing but tombstones.
+    /// Swarms, including swarms that contain only tombstones.
     pub swarms: usize,
-    /// Leechers, without partial seeds.
+    /// Leechers, excluding partial seeds.
     pub leechers: usize,
     pub partial_seeds: usize,
     pub seeders: usize,
     /// Tombstones.
     pub stopped: usize,
-    /// New peers that were not kept because a cap was reached, since the start.
+    /// Cumulative new peers not stored because of a node or swarm limit.
     pub refused: u64,
-    /// New peers that were not kept because their host has too many already, since the start.
+    /// Cumulative new peers not stored because of a per-host limit.
     pub refused_hosts: u64,
-    /// Records that were removed because their lifetime was over, since the start.
+    /// Cumulative expired records.
     pub expired: u64,
 }
 
 impl Totals {
-    /// The number for a role.
+    /// Returns the counter for `role`.
     pub(super) fn role(&mut self, role: Role) -> &mut usize {
         match role {
             Role::Leecher => &mut self.leechers,
@@ -80,7 +82,7 @@ impl Totals {
         }
     }
 
-    /// Subtracts a record whose lifetime is over.
+    /// Accounts for an expired record.
     pub(super) fn expire<F: AddressFamily>(&mut self, record: &Record<F>, quota: &Quota) {
         *self.role(record.role()) -= 1;
         self.expired += 1;

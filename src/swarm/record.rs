@@ -1,34 +1,36 @@
-//! One peer's record, and how the two address families store it.
+//! Peer records and their representation in each address family.
 
 use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::stamp::{HlcTime, Role, Stamp};
 use tidings_protocol::{Family, PeerAddr};
 
-/// An address family at compile time: a store holds one, so that its records are as small as they can be.
+use super::stamp::{HlcTime, Role, Stamp};
+
+/// A compile-time address family. Each store holds one family, which keeps its records minimal.
 pub trait AddressFamily: Copy + Debug + Send + Sync + 'static {
-    /// A peer's compact form (BEP 23, BEP 7), which is at once its key.
+    /// A peer's compact form (BEP 23, BEP 7), which doubles as its key.
     type Key: Copy + Eq + Debug + Send + Sync + AsRef<[u8]> + 'static;
-    /// The same family at run time.
+    /// The run-time equivalent of this type.
     const FAMILY: Family;
 
-    /// The key of `peer`; `None` when it is of the other family.
+    /// Encodes `peer`. Returns `None` for the other family.
     fn key(peer: PeerAddr) -> Option<Self::Key>;
-    /// The inverse of [`AddressFamily::key`].
+    /// Decodes a key into an address and port.
     fn peer(key: Self::Key) -> PeerAddr;
-    /// The key with these bytes; `None` when their number is wrong.
+    /// Converts compact bytes into a key. Returns `None` if the length is wrong.
     fn key_from(bytes: &[u8]) -> Option<Self::Key>;
-    /// The host of a peer, to which caps apply: its IPv4 address, or the /64 network of its IPv6 address, in which a
-    /// host can have any number of addresses.
+    /// Returns the unit of per-host limits: the IPv4 address, or the IPv6 /64, since one host can use all of it.
     fn host(key: &Self::Key) -> u64;
-    /// Whether a peer is on the tracker's own machine.
+    /// Whether the peer has a loopback address.
     fn is_loopback(key: &Self::Key) -> bool;
 }
 
+/// IPv4, with 6-byte keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct V4;
 
+/// IPv6, with 18-byte keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct V6;
 
@@ -90,22 +92,22 @@ impl AddressFamily for V6 {
     }
 }
 
-/// Seconds on the store's own clock, modulo 2^16. Ages up to [`Second::MAX_AGE`] are exact, so a record needs only two
-/// bytes for its age; the sweep removes records long before they could wrap.
+/// A two-byte timestamp: seconds on the store's clock, modulo 2^16. Ages up to [`Second::MAX_AGE`] are exact, and the
+/// sweep removes records long before their age wraps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Second(u16);
 
 impl Second {
-    /// The greatest age that can be represented, in seconds (over nine hours): the longest lifetime of a peer.
+    /// Maximum representable age in seconds (about nine hours), and so the upper bound on the peer TTL.
     pub const MAX_AGE: u16 = 1 << 15;
 
-    /// The reading `seconds` after the clock's start.
+    /// Converts seconds since the clock's start, wrapping.
     pub fn new(seconds: u64) -> Self {
         Self(seconds as u16)
     }
 
-    /// How far ahead a reading may be. Two threads read the clock at different times, so one may hand the other a
-    /// record that was made "later" than its own present.
+    /// Tolerance for future timestamps. Threads read the clock at different times, so a record from one thread can be
+    /// slightly ahead of another thread's `now`.
     const MAX_AHEAD: u16 = 60;
 
     /// Seconds from `self` to `now`; 0 when `self` is up to a minute after it.
@@ -114,26 +116,26 @@ impl Second {
         if age > u16::MAX - Self::MAX_AHEAD { 0 } else { age }
     }
 
-    /// Whether a boundary lies between `self` and `now`. Boundaries are `period` seconds apart, and one of them is
-    /// `offset` seconds before the clock's start. Where the clock wraps (every 18 hours, at a different moment for each
-    /// offset) the distance is shorter, but it is never longer than `period`. `period` is not 0.
+    /// Whether a period boundary lies between `self` and `now`. Boundaries are `period` (nonzero) seconds apart,
+    /// starting `offset` seconds before the clock's start. The period in which the clock wraps (every 18 hours, at a
+    /// different moment for each offset) may be shorter, but never longer.
     pub fn crossed(self, now: Self, offset: u16, period: u16) -> bool {
         self.age(now) > now.0.wrapping_add(offset) % period
     }
 
-    /// The reading that is `age` seconds old at `self`.
+    /// Returns the timestamp `age` seconds earlier.
     pub fn minus(self, age: u16) -> Self {
         Self(self.0.wrapping_sub(age))
     }
 }
 
-/// What the store knows of one peer: 16 bytes for IPv4, 32 for IPv6.
+/// The stored state of one peer: 16 bytes for IPv4, 32 for IPv6.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<F: AddressFamily> {
-    /// Which of two records wins, and the peer's role.
+    /// Version and role. The greater stamp wins a merge.
     pub stamp: Stamp,
-    /// When the peer last announced itself, as far as this node knows. Every copy that a tombstone has to beat was made
-    /// before it, so a tombstone that lives as long as a peer outlives them all.
+    /// Time of the last announce known to this node. A tombstone is younger than every record it supersedes, so with
+    /// the same TTL it outlives them all.
     pub seen: Second,
     /// The peer's address in compact form.
     pub key: F::Key,
@@ -144,34 +146,33 @@ impl<F: AddressFamily> Record<F> {
         self.stamp.role()
     }
 
-    /// Whether a plain renewal of this record at `now`, which is `time` by the hybrid logical clock, has to be
-    /// replicated to other nodes. One per quarter of the lifetime has to; those in between only update [`Record::seen`]
-    /// and keep the stamp, so that all copies have equal stamps.
+    /// Whether an unchanged renewal at `now` (`time` on the hybrid logical clock) must be replicated.
     ///
-    /// This needs no extra state: a renewal is replicated if it is the first after a quarter boundary on this node's
-    /// own clock, with boundaries spread over the peers so that not all are replicated at once; or if the stamp, which
-    /// is the time of the last replication, is a quarter old. The second rule is for peers that announce to several
-    /// nodes, whose boundaries differ, and for copies that a restarted node pulls. The first still works when the wall
-    /// clock was set back and stamps do not advance. At the wrap of [`Second`] a quarter is shorter, so one more
-    /// renewal is replicated.
+    /// One renewal per quarter TTL is replicated. The others update only [`Record::seen`] and keep the stamp, so stamps
+    /// stay equal on all copies. Two stateless rules decide:
     ///
-    /// So another node's copy may be up to a quarter of the lifetime older than the peer is, and merging an equal stamp
-    /// passes that age on. A peer that keeps the interval still stays alive in every copy, as long as interval and
-    /// quarter together are shorter than the lifetime: the copy is as old as the last replicated renewal, the next
-    /// announce after a quarter is replicated again, and it comes before that copy expires.
-    pub fn renewal_due(&self, now: Second, time: HlcTime, ttl: u16) -> bool {
+    /// - The renewal is the first after a quarter boundary on the local clock. Boundaries are staggered per peer to
+    ///   avoid bursts. This rule works even if the wall clock is set back and stamps stall. A wrap of [`Second`] causes
+    ///   one extra replication.
+    /// - The stamp, which is the time of the last replication, is a quarter old. This covers peers that announce to
+    ///   several nodes with different boundaries, and records pulled by a restarted node.
+    ///
+    /// A remote copy can therefore overstate a peer's age by a quarter TTL, and merging equal stamps propagates that
+    /// age. A punctual peer still stays alive in every copy as long as the announce interval plus a quarter TTL is less
+    /// than the TTL, because the next replicated renewal then arrives before the copy expires.
+    pub(crate) fn renewal_due(&self, now: Second, time: HlcTime, ttl: u16) -> bool {
         let quarter = (ttl / 4).max(1);
         self.stamp.time().millis() + u64::from(quarter) * 1_000 <= time.millis()
             || self.seen.crossed(now, offset(self.key.as_ref()), quarter)
     }
 
-    /// Whether the peer's lifetime is over.
+    /// Whether the record is more than `ttl` seconds old.
     pub fn expired(&self, now: Second, ttl: u16) -> bool {
         self.seen.age(now) > ttl
     }
 
-    /// The merge law: the greater stamp wins; copies of one record agree on the greater age, so that no number of hops
-    /// between nodes makes a peer younger.
+    /// Merges two records of one peer. The greater stamp wins. With equal stamps the greater age wins, so replication
+    /// never extends a peer's life.
     pub fn merge(self, other: Self, now: Second) -> Self {
         match self.stamp.cmp(&other.stamp) {
             std::cmp::Ordering::Less => other,
@@ -182,7 +183,7 @@ impl<F: AddressFamily> Record<F> {
     }
 }
 
-/// Spreads peers over a quarter, by the end of their address and their port.
+/// Derives a peer's boundary offset from its port and last four address bytes.
 fn offset(key: &[u8]) -> u16 {
     key.iter().rev().take(6).fold(0u16, |sum, byte| sum.wrapping_mul(251).wrapping_add(u16::from(*byte)))
 }
@@ -192,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_as_small_as_promised() {
+    fn record_sizes_are_fixed() {
         assert_eq!(size_of::<Record<V4>>(), 16);
         assert_eq!(size_of::<Record<V6>>(), 32);
     }
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_an_ipv4_address_or_an_ipv6_network() {
+    fn host_is_address_or_ipv6_prefix() {
         let v4 = |ip: &str| V4::key(PeerAddr::new(ip.parse().unwrap(), 80)).unwrap();
         let v6 = |ip: &str| V6::key(PeerAddr::new(ip.parse().unwrap(), 80)).unwrap();
         assert_eq!(V4::host(&v4("192.0.2.1")), 0xC000_0201);
@@ -219,14 +220,14 @@ mod tests {
     }
 
     #[test]
-    fn ages_survive_the_wrap_of_the_clock() {
+    fn age_survives_clock_wrap() {
         let seen = Second::new(65_530);
         assert_eq!(seen.age(Second::new(65_536 + 20)), 26);
         assert_eq!(Second::new(3).minus(10).age(Second::new(3)), 10);
     }
 
     #[test]
-    fn a_record_from_a_thread_whose_clock_is_a_second_ahead_is_young() {
+    fn slightly_future_timestamp_has_zero_age() {
         assert_eq!(Second::new(101).age(Second::new(100)), 0);
         assert_eq!(Second::new(65_540).age(Second::new(65_530)), 0);
     }

@@ -1,13 +1,13 @@
-//! A dense array that grows by chunks, so that growing never copies what is there and never stalls a batch.
+//! A dense array that grows in chunks, so that growth never copies elements or stalls a batch.
 
 use std::ops::{Index, IndexMut};
 
-/// Elements of a chunk.
+/// Elements per chunk.
 const CHUNK: usize = 1024;
 
 /// A vector in chunks of equal size.
 #[derive(Debug)]
-pub struct Slab<T> {
+pub(crate) struct Slab<T> {
     chunks: Vec<Vec<T>>,
     len: usize,
 }
@@ -19,12 +19,12 @@ impl<T> Default for Slab<T> {
 }
 
 impl<T> Slab<T> {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Appends an element, at position [`Slab::len`].
-    pub fn push(&mut self, element: T) {
+    pub(crate) fn push(&mut self, element: T) {
         match self.chunks.last_mut() {
             Some(chunk) if chunk.len() < CHUNK => chunk.push(element),
             _ => {
@@ -36,11 +36,11 @@ impl<T> Slab<T> {
         self.len += 1;
     }
 
-    /// Removes the element at `at` and puts the last one into its place.
+    /// Removes the element at `at`, replacing it with the last element.
     ///
     /// # Panics
-    /// When there is none at `at`.
-    pub fn swap_remove(&mut self, at: usize) -> T {
+    /// Panics if `at` is out of bounds.
+    pub(crate) fn swap_remove(&mut self, at: usize) -> T {
         let last = self.chunks.last_mut().and_then(Vec::pop).expect("a slab never keeps an empty chunk");
         if self.chunks.last().is_some_and(Vec::is_empty) {
             self.chunks.pop();
@@ -49,8 +49,7 @@ impl<T> Slab<T> {
         if at == self.len { last } else { std::mem::replace(&mut self[at], last) }
     }
 
-    /// The elements in order of position.
-    pub fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.chunks.iter().flatten()
     }
 }
@@ -71,14 +70,17 @@ impl<T> IndexMut<usize> for Slab<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
         #[test]
-        fn it_does_what_a_vector_does(steps in prop::collection::vec(prop::option::of(any::<prop::sample::Index>()), 0..4_000)) {
+        fn matches_vec_model(
+            steps in prop::collection::vec(prop::option::of(any::<prop::sample::Index>()), 0..4_000),
+        ) {
             let (mut slab, mut model) = (Slab::default(), Vec::new());
             for (number, step) in steps.into_iter().enumerate() {
                 match step {

@@ -1,37 +1,36 @@
-//! Hybrid logical clocks, and the stamp that decides which of two records of a peer is the newer.
+//! Hybrid logical clocks, and the stamps that order the records of a peer.
 
 use std::time::Duration;
 
 /// Maximum wall-clock skew between two nodes.
 ///
-/// Stamps further in the future are rejected, so that one wrong clock cannot win over all later writes. For the same reason,
-/// a node with a larger skew cannot join the cluster.
+/// Stamps further in the future are rejected, so that one wrong clock cannot override all later writes. For the same
+/// reason, a node with a larger skew cannot join the cluster.
 pub const MAX_SKEW: Duration = Duration::from_secs(60);
 
-/// Bits of the stamp below the clock: the peer's state.
+/// Low bits of a stamp, which hold the peer's state.
 const STATE_BITS: u32 = 6;
-/// Bits of the clock below the milliseconds: events within one millisecond.
+/// Low bits of a clock reading, which order events within a millisecond.
 const COUNTER_BITS: u32 = 14;
 
-/// What a peer is to its swarm.
+/// A peer's role in its swarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It lacks something and wants it.
+    /// Incomplete and downloading.
     Leecher,
-    /// It lacks something and does not want it (BEP 21).
+    /// Incomplete but not downloading (BEP 21).
     PartialSeed,
-    /// It has everything.
+    /// Complete.
     Seeder,
-    /// It has left; the record is a tombstone, kept so that no older copy of the peer can come back.
+    /// Left the swarm. The record is a tombstone, which keeps older copies from resurrecting the peer.
     Stopped,
 }
 
-/// When a record was made, by the hybrid logical clock of the node that accepted it, and the state it gave to the peer.
+/// The version of a record: the accepting node's hybrid logical time, and the peer's state.
 ///
-/// From the top: 44 bits of milliseconds since the Unix epoch (until the year 2527), 14 bits of counter, 6 bits of
-/// state. Comparing stamps as numbers is the merge law: the later clock wins, and of two records with the same clock
-/// (from different nodes) the one with the greater state, in which "stopped" is the topmost bit. This order is total,
-/// so merging is commutative, associative and idempotent without knowing who wrote what.
+/// From the most significant bit: 44 bits of Unix milliseconds (until the year 2527), 14 bits of counter and 6 bits of
+/// state. Merging compares stamps numerically: the later time wins, and ties go to the greater state, whose top bit is
+/// "stopped". The order is total, so merging is commutative, associative and idempotent without writer ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stamp(u64);
 
@@ -41,10 +40,10 @@ impl Stamp {
     const PARTIAL: u64 = 1 << 3;
     /// This peer's completion is already in the swarm's count.
     const COUNTED: u64 = 1 << 2;
-    /// Other regions do not get the record.
-    const STAYS: u64 = 1;
+    /// The record is not replicated to other regions.
+    const REGION_LOCAL: u64 = 1;
 
-    /// Joins a clock reading with a state.
+    /// Creates a stamp. `counted` marks the peer's completion as included in the swarm's count.
     pub fn new(time: HlcTime, role: Role, counted: bool) -> Self {
         let role = match role {
             Role::Leecher => 0,
@@ -55,7 +54,7 @@ impl Stamp {
         Self(time.0 << STATE_BITS | role | if counted { Self::COUNTED } else { 0 })
     }
 
-    /// The clock reading.
+    /// Returns the time of the write.
     pub fn time(self) -> HlcTime {
         HlcTime(self.0 >> STATE_BITS)
     }
@@ -77,22 +76,22 @@ impl Stamp {
         self.0 & Self::COUNTED != 0
     }
 
-    /// The same stamp, marked as staying in its region or not.
-    pub fn staying(self, stays: bool) -> Self {
-        Self(self.0 & !Self::STAYS | u64::from(stays))
+    /// Sets or clears the flag that keeps the record from being replicated to other regions.
+    pub fn with_region_local(self, local: bool) -> Self {
+        Self(self.0 & !Self::REGION_LOCAL | u64::from(local))
     }
 
-    /// Whether other regions do not get the record.
-    pub fn stays(self) -> bool {
-        self.0 & Self::STAYS != 0
+    /// Whether the record must not be replicated to other regions.
+    pub fn is_region_local(self) -> bool {
+        self.0 & Self::REGION_LOCAL != 0
     }
 
-    /// The 64 bits, for files and frames.
+    /// Returns the representation used in snapshots and RPC.
     pub fn to_bits(self) -> u64 {
         self.0
     }
 
-    /// The inverse of [`Stamp::to_bits`]. Every number is a stamp.
+    /// Decodes the output of [`Stamp::to_bits`]. Every value is valid.
     pub fn from_bits(bits: u64) -> Self {
         Self(bits)
     }
@@ -103,7 +102,7 @@ impl Stamp {
 pub struct HlcTime(u64);
 
 impl HlcTime {
-    /// The start of the given millisecond since the Unix epoch; at most the year 2527.
+    /// Converts milliseconds since the Unix epoch, saturating in the year 2527.
     pub fn from_millis(millis: u64) -> Self {
         Self(millis.min((1 << (64 - STATE_BITS - COUNTER_BITS)) - 1) << COUNTER_BITS)
     }
@@ -113,38 +112,38 @@ impl HlcTime {
         self.0 >> COUNTER_BITS
     }
 
-    /// The reading of this many milliseconds ago.
+    /// Subtracts milliseconds, saturating at the epoch.
     pub fn minus(self, millis: u64) -> Self {
         Self(self.0.saturating_sub(Self::from_millis(millis).0))
     }
 }
 
-/// A hybrid logical clock (Kulkarni et al., 2014): never behind what it has seen, never twice the same, and as near to
-/// the wall clock as that allows.
+/// A hybrid logical clock (Kulkarni et al., 2014): strictly increasing, ahead of every observed reading, and otherwise
+/// as close to wall time as possible.
 #[derive(Debug, Default)]
 pub struct Hlc {
     last: HlcTime,
 }
 
-/// A reading from another node that lies too far in the future to be believed.
+/// A remote clock reading was more than [`MAX_SKEW`] in the future.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("a record's clock is {ahead:?} ahead of this node's: check that both nodes run NTP")]
 pub struct ClockAhead {
-    /// How far.
+    /// Distance from the local wall clock.
     pub ahead: Duration,
 }
 
 impl Hlc {
-    /// A new reading, later than all before. `wall` is milliseconds since the Unix epoch; it may jump.
+    /// Returns a reading greater than all previous ones. `wall` is in milliseconds since the Unix epoch and may jump.
     pub fn tick(&mut self, wall: u64) -> HlcTime {
         self.last = HlcTime(self.last.0 + 1).max(HlcTime::from_millis(wall));
         self.last
     }
 
-    /// Takes another node's reading into account, so that our next one is later.
+    /// Advances the clock to a remote reading, so that the next tick is later.
     ///
     /// # Errors
-    /// [`ClockAhead`] when it is more than [`MAX_SKEW`] ahead of `wall`; the clock does not move then.
+    /// Fails, leaving the clock unchanged, if `seen` is more than [`MAX_SKEW`] ahead of `wall`.
     pub fn observe(&mut self, seen: HlcTime, wall: u64) -> Result<(), ClockAhead> {
         let ahead = Duration::from_millis(seen.millis().saturating_sub(wall));
         if ahead > MAX_SKEW {
@@ -157,12 +156,13 @@ impl Hlc {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         #[test]
-        fn a_clock_never_repeats_nor_goes_back(walls in prop::collection::vec(0u64..1 << 44, 1..200)) {
+        fn clock_is_strictly_increasing(walls in prop::collection::vec(0u64..1 << 44, 1..200)) {
             let mut clock = Hlc::default();
             let mut last = HlcTime::default();
             for wall in walls {
@@ -173,7 +173,7 @@ mod tests {
         }
 
         #[test]
-        fn what_was_observed_is_passed(wall in 0u64..1 << 43, ahead in 0u64..=60_000) {
+        fn tick_exceeds_observed_time(wall in 0u64..1 << 43, ahead in 0u64..=60_000) {
             let mut clock = Hlc::default();
             let seen = HlcTime::from_millis(wall + ahead);
             prop_assert_eq!(clock.observe(seen, wall), Ok(()));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reading_from_the_far_future_is_refused() {
+    fn rejects_time_beyond_max_skew() {
         let mut clock = Hlc::default();
         let before = clock.tick(1_000);
         assert!(clock.observe(HlcTime::from_millis(61_001), 1_000).is_err());
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_records_of_one_instant_the_stopped_one_wins() {
+    fn tombstone_wins_ties() {
         let at = HlcTime::from_millis(5);
         let roles = [Role::Leecher, Role::PartialSeed, Role::Seeder];
         for role in roles {

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-/// `TEST_BINARY`, or the one that cargo has built along with this test.
+/// Returns `TEST_BINARY` if set, or else the binary that cargo built for this test.
 pub fn binary() -> PathBuf {
-    let built = || std::env::var_os("CARGO_BIN_EXE_tidings").expect("cargo runs this test");
+    let built = || std::env::var_os("CARGO_BIN_EXE_tidings").expect("run this test with cargo, or set TEST_BINARY");
     std::env::var_os("TEST_BINARY").unwrap_or_else(built).into()
 }
 
-/// The binary without this test's environment, bound to a core if one is given.
+/// Returns a command for the binary with a clean environment, optionally pinned to a core.
 pub fn command(core: Option<u64>) -> Command {
     let mut command = match core {
         Some(core) => {
@@ -24,7 +24,13 @@ pub fn command(core: Option<u64>) -> Command {
     command
 }
 
-/// The number in an environment variable, or `default`.
-pub fn number(variable: &str, default: u64) -> u64 {
-    std::env::var(variable).map_or(default, |value| value.parse().expect("a whole number"))
+/// Parses an environment variable as an integer, or returns `default` if it is unset.
+pub fn env_number(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |value| value.parse().expect(variable))
+}
+
+/// Returns the directory in `PATH` that contains `program`.
+pub fn directory_of(program: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).find(|directory| directory.join(program).is_file())
 }

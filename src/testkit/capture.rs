@@ -11,7 +11,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::namespace::Namespace;
 
 /// All frames (ETH_P_ALL), in network byte order.
-const ALL: i32 = (libc::ETH_P_ALL as u16).to_be() as i32;
+const ALL_PROTOCOLS: i32 = (libc::ETH_P_ALL as u16).to_be() as i32;
 
 /// A running capture.
 pub struct Capture {
@@ -21,7 +21,8 @@ pub struct Capture {
 
 impl Capture {
     pub(super) fn start(namespace: &Namespace) -> Self {
-        let socket = namespace.enter(|| Socket::new(Domain::PACKET, Type::RAW, Some(Protocol::from(ALL))).unwrap());
+        let socket =
+            namespace.enter(|| Socket::new(Domain::PACKET, Type::RAW, Some(Protocol::from(ALL_PROTOCOLS))).unwrap());
         socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
         socket.set_recv_buffer_size(64 << 20).unwrap();
         let stop = Arc::new(AtomicBool::new(false));
@@ -30,7 +31,7 @@ impl Capture {
         Self { stop, reader }
     }
 
-    /// Stops it, and returns the bytes of all captured frames, one after the other.
+    /// Stops the capture and returns all frames, concatenated.
     pub fn finish(self) -> Vec<u8> {
         self.stop.store(true, Relaxed);
         self.reader.join().unwrap()
@@ -38,13 +39,13 @@ impl Capture {
 }
 
 fn read(mut socket: Socket, stopped: &AtomicBool) -> Vec<u8> {
-    let (mut seen, mut frame) = (Vec::new(), vec![0; 1 << 16]);
+    let (mut captured, mut frame) = (Vec::new(), vec![0; 1 << 16]);
     while !stopped.load(Relaxed) {
         match socket.read(&mut frame) {
-            Ok(length) => seen.extend_from_slice(&frame[..length]),
+            Ok(length) => captured.extend_from_slice(&frame[..length]),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
             Err(error) => panic!("cannot capture: {error}"),
         }
     }
-    seen
+    captured
 }

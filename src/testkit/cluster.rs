@@ -1,4 +1,4 @@
-//! A cluster of processes, started from `cluster-configs/` as an operator would.
+//! A cluster of tracker processes configured from `cluster-configs/`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,19 +14,20 @@ use super::binary::binary;
 use super::http;
 use super::metrics::Metrics;
 use super::network::Network;
-use super::wait::{wait_for, wait_while};
+use super::wait::{wait_for, wait_for_ok};
 
 /// The nodes that have a file in `cluster-configs/`.
-pub const SIX: [&str; 6] = ["eu-1", "eu-2", "us-1", "us-2", "ap-1", "ap-2"];
-/// A running cluster; its processes are killed when it is dropped.
+pub const SIX_NODES: [&str; 6] = ["eu-1", "eu-2", "us-1", "us-2", "ap-1", "ap-2"];
+
+/// A running cluster. Dropping it kills all nodes.
 pub struct Cluster {
     nodes: BTreeMap<String, Node>,
-    /// Settings of all nodes, on top of those in their files.
+    /// `--set` overrides for all nodes.
     settings: Vec<String>,
-    /// The environment that nodes start with.
+    /// Environment variables for nodes started from now on.
     pub environment: Vec<(&'static str, &'static str)>,
     pub dir: TempDir,
-    /// Dropped last, as other clusters may use its addresses then.
+    /// Dropped last, because that releases the addresses to other clusters.
     pub network: Network,
 }
 
@@ -35,7 +36,7 @@ struct Node {
 }
 
 impl Cluster {
-    /// Starts nodes on the loopback with these settings, and waits until they hold all partitions.
+    /// Starts nodes on a loopback network and waits until they are ready.
     pub fn start(nodes: &[&str], settings: &[&str]) -> Self {
         let mut cluster = Self::new(Network::loopback(), settings);
         nodes.iter().for_each(|node| cluster.start_node(node));
@@ -43,27 +44,28 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster without nodes, with keys for all nodes that a test may start.
+    /// Creates an empty cluster and its keys.
     pub fn new(network: Network, settings: &[&str]) -> Self {
         let dir = TempDir::new().unwrap();
-        // Within a namespace all of these are addresses of the same host.
-        let readers = matches!(network, Network::Namespaces(_)).then_some("ops.trusted_readers=[\"10.77.0.0/16\"]");
+        // Tests in a namespace reach the admin API from non-loopback addresses.
+        let readers = matches!(network, Network::Namespaces(_)).then_some("admin.trusted_readers=[\"10.77.0.0/16\"]");
         let settings = settings.iter().copied().chain(readers).map(str::to_owned).collect();
         let cluster = Self { nodes: BTreeMap::new(), settings, environment: Vec::new(), dir, network };
-        cluster.make_keys(&cluster.dir.path().join("keys"));
+        cluster.init_keys(&cluster.dir.path().join("keys"));
         cluster
     }
 
     /// Runs `tidings keys init` for all nodes that tests start.
-    pub fn make_keys(&self, dir: &Path) {
+    pub fn init_keys(&self, dir: &Path) {
         let mut command = self.network.command("eu", &binary());
-        command.arg("keys").arg("init").arg(dir).arg("--node").args(SIX).args(["eu-3", "us-3", "ap-3", "eu-9"]);
+        command.arg("keys").arg("init").arg(dir).arg("--node").args(SIX_NODES).args(["eu-3", "us-3", "ap-3", "eu-9"]);
         let output = command.output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 
-    /// Writes the configuration of a node with the addresses of this test. A node without a file in `cluster-configs/` gets
-    /// that of the first node of its region, with its own number.
+    /// Writes a node's configuration for this network and returns its path.
+    ///
+    /// A node without a file in `cluster-configs/` is derived from the first node of its region.
     pub fn config(&self, node: &str) -> PathBuf {
         let (region, number) = node.split_once('-').unwrap();
         let file =
@@ -86,12 +88,12 @@ impl Cluster {
         path
     }
 
-    /// Starts a node, for the first time or again.
+    /// Starts or restarts a node without waiting for it.
     pub fn start_node(&mut self, node: &str) {
         self.start_node_with(node, &[]);
     }
 
-    /// Starts a node with further settings.
+    /// Starts or restarts a node with additional `--set` overrides.
     pub fn start_node_with(&mut self, node: &str, settings: &[String]) {
         let region = node.split_once('-').unwrap().0;
         let log = self.dir.path().join(format!("{node}.log"));
@@ -103,42 +105,42 @@ impl Cluster {
         self.nodes.insert(node.to_owned(), Node { child });
     }
 
-    /// Runs a node that is expected to end by itself, and returns how it ended and its log.
-    pub fn run_to_end(&mut self, node: &str, settings: &[String]) -> (ExitStatus, String) {
+    /// Runs a node that is expected to exit, and returns its exit status and log.
+    pub fn run_until_exit(&mut self, node: &str, settings: &[String]) -> (ExitStatus, String) {
         self.start_node_with(node, settings);
-        let status = self.wait_end(node);
+        let status = self.wait_for_exit(node);
         let log = self.dir.path().join(format!("{node}.log"));
         (status, fs::read_to_string(log).unwrap())
     }
 
-    /// Waits until every node sees all others up and holds what placement assigns to it.
+    /// Waits until every node sees all others up and holds its assigned partitions.
     pub fn wait_ready(&self) {
         let names: Vec<&str> = self.nodes.keys().map(String::as_str).collect();
         self.wait_ready_at(&names);
     }
 
-    /// [`Self::wait_ready`] for some of the nodes.
+    /// Waits until each of `nodes` sees all running nodes up and holds its assigned partitions.
     pub fn wait_ready_at(&self, nodes: &[&str]) {
         for node in nodes {
-            wait_while(&format!("{node} is ready"), || readiness(self.try_status(node), self.nodes.len()));
+            wait_for_ok(&format!("{node} is ready"), || readiness(self.try_status(node), self.nodes.len()));
         }
     }
 
-    /// Whether a node sees as many members up as are running, and holds what placement assigns to it.
+    /// Returns whether a node sees all running nodes up and holds its assigned partitions.
     pub fn is_ready(&self, node: &str) -> bool {
         readiness(self.try_status(node), self.nodes.len()).is_ok()
     }
 
-    /// `/api/v1/cluster` of a node.
+    /// Returns a node's `/api/v1/cluster` report.
     pub fn status(&self, node: &str) -> Value {
-        self.try_status(node).unwrap_or_else(|| panic!("{node} does not answer: {}", self.log(node)))
+        self.try_status(node).unwrap_or_else(|| panic!("{node} is unreachable: {}", self.log(node)))
     }
 
     pub fn try_status(&self, node: &str) -> Option<Value> {
         serde_json::from_str(&self.get(node, "/api/v1/cluster")?).ok()
     }
 
-    /// The body of a reply of a node's operations endpoint; `None` if it does not answer.
+    /// Returns the body of an admin API response, or `None` if the node is unreachable.
     pub fn get(&self, node: &str, path: &str) -> Option<String> {
         let addr = SocketAddr::new(self.network.ip(node).into(), 7070);
         let region = node.split_once('-').unwrap().0;
@@ -148,26 +150,25 @@ impl Cluster {
 
     pub fn metrics(&self, node: &str) -> Metrics {
         let text = self.get(node, "/metrics");
-        Metrics::parse(&text.unwrap_or_else(|| panic!("{node} does not answer: {}", self.log(node))))
+        Metrics::parse(&text.unwrap_or_else(|| panic!("{node} is unreachable: {}", self.log(node))))
     }
 
-    /// The sum of the samples of a node's metric whose labels contain all of `labels`.
+    /// Sums the samples of a node's metric that have all of `labels`.
     pub fn metric(&self, node: &str, name: &str, labels: &[&str]) -> f64 {
         self.metrics(node).sum(name, labels)
     }
 
-    /// How many announces of a node's clients were answered from this source.
-    pub fn answered_by(&self, node: &str, source: &str) -> f64 {
+    /// Returns the number of announces that a node served from `source`, such as `owner` or `stale`.
+    pub fn replies_from(&self, node: &str, source: &str) -> f64 {
         self.metric(node, "tidings_announce_duration_seconds_count", &[&format!("source=\"{source}\"")])
     }
 
-    /// How many replies a node has sent without waiting for a replica, as happens on a busy machine. What the last of them
-    /// acknowledged is lost if the node dies.
+    /// Returns the number of replies sent without a replica's acknowledgement. Their peers may be lost with the node.
     pub fn unreplicated(&self, node: &str) -> u64 {
         self.metric(node, "tidings_unreplicated_replies_total", &[]) as u64
     }
 
-    /// The address of a node's UDP and HTTP frontends.
+    /// Returns the address of a node's UDP and HTTP frontends.
     pub fn announce(&self, node: &str) -> SocketAddr {
         SocketAddr::new(self.network.ip(node).into(), 6969)
     }
@@ -176,11 +177,16 @@ impl Cluster {
         SocketAddr::new(self.network.ip(node).into(), 7071)
     }
 
-    pub fn link(&self, node: &str) -> SocketAddr {
+    pub fn rpc(&self, node: &str) -> SocketAddr {
         SocketAddr::new(self.network.ip(node).into(), 7072)
     }
 
-    /// The log of a node, over all its starts.
+    /// Counts the lines of a node's log that contain `text`.
+    pub fn count_log_lines(&self, node: &str, text: &str) -> usize {
+        self.log(node).lines().filter(|line| line.contains(text)).count()
+    }
+
+    /// Returns a node's log, including earlier runs.
     pub fn log(&self, node: &str) -> String {
         fs::read_to_string(self.dir.path().join(format!("{node}.log"))).unwrap_or_default()
     }
@@ -189,24 +195,24 @@ impl Cluster {
         self.nodes[node].child.id()
     }
 
-    /// The peak of a node's resident memory, in bytes.
+    /// Returns a node's peak resident memory in bytes.
     pub fn peak_memory(&self, node: &str) -> u64 {
         let pid = self.pid(node).cast_signed();
         procfs::process::Process::new(pid).unwrap().status().unwrap().vmhwm.unwrap() * 1024
     }
 
-    /// Sends a signal to a node. After SIGKILL, waits for its end; the others are then expected to see one member fewer.
+    /// Sends a signal to a node. SIGKILL also waits for the exit and removes the node from the running set.
     pub fn signal(&mut self, node: &str, signal: Signal) {
         kill_process(Pid::from_child(&self.nodes[node].child), signal).unwrap();
         if signal == Signal::KILL {
-            self.wait_end(node);
+            self.wait_for_exit(node);
         }
     }
 
-    /// Waits until a node ends.
-    pub fn wait_end(&mut self, node: &str) -> ExitStatus {
-        // It stays in the list meanwhile, so that its log is shown if it does not end.
-        let status = wait_for(&format!("{node} ends"), || self.nodes.get_mut(node).unwrap().child.try_wait().unwrap());
+    /// Waits for a node to exit and removes it from the running set.
+    pub fn wait_for_exit(&mut self, node: &str) -> ExitStatus {
+        // Removed only afterwards, so that a timeout prints its log.
+        let status = wait_for(&format!("{node} exits"), || self.nodes.get_mut(node).unwrap().child.try_wait().unwrap());
         self.nodes.remove(node);
         status
     }
@@ -215,32 +221,32 @@ impl Cluster {
         self.nodes.get_mut(node).is_some_and(|node| node.child.try_wait().unwrap().is_none())
     }
 
-    /// Runs `tidings leave` for a node and waits for its end.
+    /// Runs `tidings leave` and waits for the node to exit successfully.
     pub fn leave(&mut self, node: &str) {
         let region = node.split_once('-').unwrap().0;
         let mut command = self.network.command(region, &binary());
         let output = command.args(["leave", "--config"]).arg(self.config(node)).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let status = self.wait_end(node);
-        assert!(status.success(), "{node} ends with {status}: {}", self.log(node));
+        let status = self.wait_for_exit(node);
+        assert!(status.success(), "{node} exited with {status}: {}", self.log(node));
     }
 }
 
-/// Whether a node with this `/api/v1/cluster` sees as many members up as are running, and holds what placement assigns to it.
+/// Checks that an `/api/v1/cluster` report shows `running` members up and all assigned partitions held and replicated.
 ///
 /// # Errors
-/// What it still lacks.
+/// Returns a summary of the node's state if it is not ready.
 pub fn readiness(status: Option<Value>, running: usize) -> Result<(), String> {
-    let status = status.ok_or("it does not answer")?;
-    let (held, placed, under_replicated) = (&status["held"], &status["placed"], &status["under_replicated"]);
-    let members = status["members"].as_array().ok_or("it has no members")?;
+    let status = status.ok_or("unreachable")?;
+    let (held, assigned, under_replicated) = (&status["held"], &status["assigned"], &status["under_replicated"]);
+    let members = status["members"].as_array().ok_or("no member list")?;
     let is_settled = members.iter().all(|member| member["state"] == "up" || member["state"] == "down");
     let up = members.iter().filter(|member| member["state"] == "up").count();
-    if is_settled && up == running && held == placed && under_replicated == 0 && placed.as_u64() > Some(0) {
+    if is_settled && up == running && held == assigned && under_replicated == 0 && assigned.as_u64() > Some(0) {
         return Ok(());
     }
     let states: Vec<String> = members.iter().map(|it| format!("{}: {}", it["id"], it["state"])).collect();
-    Err(format!("holds {held} of {placed}, {under_replicated} under-replicated, {}", states.join(", ")))
+    Err(format!("holds {held} of {assigned}, {under_replicated} under-replicated, {}", states.join(", ")))
 }
 
 impl Drop for Cluster {
@@ -250,7 +256,7 @@ impl Drop for Cluster {
                 let log = self.log(name);
                 let lines: Vec<_> = log.lines().collect();
                 println!("--- {name}\n{}", lines[lines.len().saturating_sub(12)..].join("\n"));
-                println!("{}", self.get(name, "/api/v1/cluster").unwrap_or_else(|| "it does not answer".into()));
+                println!("{}", self.get(name, "/api/v1/cluster").unwrap_or_else(|| "unreachable".into()));
             }
         }
     }
@@ -258,7 +264,7 @@ impl Drop for Cluster {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,59 +1,63 @@
-//! How much a test does, and the figures that it prints for `tests/acceptance`.
+//! Test scale, and the measurements that `tests/acceptance` collects.
 
 use std::time::Duration;
 
-/// Whether this run measures: the release binary at full scale, on a machine that does nothing else. `tests/acceptance`
-/// asks for it with `TEST_SCALE=full`.
-pub fn is_full() -> bool {
+/// Returns whether `TEST_SCALE=full` is set. `tests/acceptance` sets it, and runs one test at a time against the
+/// release binary.
+pub fn is_full_scale() -> bool {
     std::env::var("TEST_SCALE").is_ok_and(|scale| scale == "full")
 }
 
-/// The first value in the quick form of a test, the second at full scale.
+/// Returns `full` at full scale and `quick` otherwise.
 pub fn choose<T>(quick: T, full: T) -> T {
-    if is_full() { full } else { quick }
+    if is_full_scale() { full } else { quick }
 }
 
-/// The cores of tracker and load: one each at full scale.
+/// Returns the cores for the tracker and the load generator. They are pinned only at full scale.
 pub fn cores() -> [Option<u64>; 2] {
     choose([None; 2], [Some(0), Some(1)])
 }
 
-/// The figures of a test. All are printed before any of them fails it.
+/// Measurements with bounds. Failures are deferred to [`Self::assert_passed`], so that all figures are printed.
 #[derive(Default)]
 pub struct Figures {
-    failed: bool,
+    failed: Vec<String>,
 }
 
 impl Figures {
-    /// A figure, its bound, and whether it is within the bound.
-    pub fn row(&mut self, name: &str, value: impl ToString, bound: impl ToString, good: bool) {
+    /// Records a value, its bound, and whether the bound is met.
+    pub fn check(&mut self, name: &str, value: impl ToString, bound: impl ToString, passed: bool) {
         let (value, bound) = (value.to_string(), bound.to_string());
-        println!("FIGURE\t{name}\t{value}\t{bound}\t{}", if good { "pass" } else { "FAIL" });
-        self.failed |= !good;
-    }
-
-    /// A count that has to be 0.
-    pub fn none(&mut self, name: &str, count: u64) {
-        self.row(name, count, 0, count == 0);
-    }
-
-    /// A figure that depends on how busy the machine is. It is judged at full scale only.
-    pub fn timing(&mut self, name: &str, value: impl ToString, bound: impl ToString, good: bool) {
-        if is_full() {
-            self.row(name, value, bound, good);
-        } else {
-            println!("{name}: {} (tests/acceptance asks for {})", value.to_string(), bound.to_string());
+        println!("FIGURE\t{name}\t{value}\t{bound}\t{}", if passed { "pass" } else { "FAIL" });
+        if !passed {
+            self.failed.push(format!("{name}: {value} (bound: {bound})"));
         }
     }
 
-    /// A time of at most `bound`, at full scale.
+    /// Records a count that must be zero.
+    pub fn zero(&mut self, name: &str, count: u64) {
+        self.check(name, count, 0, count == 0);
+    }
+
+    /// Records a speed figure. It is asserted at full scale and only printed otherwise.
+    pub fn timing(&mut self, name: &str, value: impl ToString, bound: impl ToString, passed: bool) {
+        if is_full_scale() {
+            self.check(name, value, bound, passed);
+        } else {
+            println!("{name}: {} (bound at full scale: {})", value.to_string(), bound.to_string());
+        }
+    }
+
+    /// Asserts `time <= bound`. The quick form shares the machine with other tests, so it doubles the bound and adds at
+    /// least one second.
     pub fn within(&mut self, name: &str, time: Duration, bound: Duration) {
-        self.timing(name, format!("{time:.1?}"), format!("≤ {bound:.1?}"), time <= bound);
+        let bound = choose(bound + bound.max(Duration::from_secs(1)), bound);
+        self.check(name, format!("{time:.1?}"), format!("≤ {bound:.1?}"), time <= bound);
     }
 
     /// Fails the test if any figure exceeds its bound.
     #[track_caller]
-    pub fn verdict(self) {
-        assert!(!self.failed, "a figure exceeds its bound: see the rows above");
+    pub fn assert_passed(self) {
+        assert!(self.failed.is_empty(), "out of bounds: {}", self.failed.join("; "));
     }
 }

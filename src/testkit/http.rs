@@ -6,7 +6,6 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// Only a reply that never comes takes this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Reply {
@@ -16,7 +15,7 @@ pub struct Reply {
     pub body: Vec<u8>,
 }
 
-/// Requests `target` on a connection of its own.
+/// Requests `target` on a new connection.
 ///
 /// # Panics
 ///
@@ -26,7 +25,7 @@ pub fn get(addr: SocketAddr, target: &str) -> Reply {
     get_with(addr, target, "")
 }
 
-/// [`get`] with further header lines, each with its line end.
+/// Like [`get`], with additional CRLF-terminated header lines.
 ///
 /// # Panics
 ///
@@ -36,7 +35,7 @@ pub fn get_with(addr: SocketAddr, target: &str, headers: &str) -> Reply {
     send(addr, &format!("GET {target}"), headers).unwrap_or_else(|error| panic!("GET {target} at {addr}: {error}"))
 }
 
-/// Sends a request that begins with this method and target.
+/// Sends a request. `request` is the method and target, such as `GET /`.
 pub fn send(addr: SocketAddr, request: &str, headers: &str) -> io::Result<Reply> {
     send_with_body(addr, request, headers, b"")
 }
@@ -50,7 +49,7 @@ pub fn send_with_body(addr: SocketAddr, request: &str, headers: &str, body: &[u8
     let mut reply = Vec::new();
     let received = stream.read_to_end(&mut reply);
     match sent.and(received) {
-        // A server may refuse a request, and close the connection, before it has read all of it.
+        // A server may reject a request and close the connection before reading all of it.
         Err(error) if !matches!(error.kind(), BrokenPipe | ConnectionReset) || reply.is_empty() => return Err(error),
         _ => {}
     }
@@ -71,7 +70,7 @@ impl Reply {
     }
 }
 
-/// Announces a leecher at this port; `rest` continues the query.
+/// Announces a leecher on `port`. `rest` is appended to the query.
 #[track_caller]
 pub fn announce(tracker: SocketAddr, info_hash: &[u8; 20], port: u16, rest: &str) -> Reply {
     get(tracker, &announce_target(info_hash, port, rest))
@@ -92,12 +91,12 @@ pub fn compact_peers(reply: &Reply) -> Vec<SocketAddr> {
     super::udp_client::compact(&reply.body[colon + 1..][..length], 6)
 }
 
-/// Seeders, completed and leechers of each swarm; zeros for those that are not in the reply.
+/// Seeders, completed and leechers of each swarm; zeros for swarms missing from the reply.
 pub fn scrape(tracker: SocketAddr, info_hashes: &[[u8; 20]]) -> Vec<[u32; 3]> {
     try_scrape(tracker, info_hashes).unwrap_or_else(|error| panic!("scrape at {tracker}: {error}"))
 }
 
-/// [`scrape`] at a tracker that may not be there.
+/// Like [`scrape`], but returns I/O errors.
 pub fn try_scrape(tracker: SocketAddr, info_hashes: &[[u8; 20]]) -> io::Result<Vec<[u32; 3]>> {
     let query: Vec<_> = info_hashes.iter().map(|hash| format!("info_hash={}", escaped(hash))).collect();
     let body = send(tracker, &format!("GET /scrape?{}", query.join("&")), "")?.body;

@@ -1,4 +1,4 @@
-//! `tidings load` in tests, and its report.
+//! Controls `tidings load` and checks its JSON report.
 
 use std::process::Child;
 use std::time::Duration;
@@ -6,19 +6,15 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::figures::{Figures, choose, is_full};
+use super::figures::{Figures, is_full_scale};
 use super::wait::wait_until;
 
-/// Flags for loads of quick tests. Nodes on a busy machine drop requests that have waited for more than a second; clients then
-/// ask again, here for up to two minutes.
-pub const PATIENCE: [&str; 4] = ["--deadline", "3s", "--tries", "40"];
+/// Duration of a load that the test interrupts when its scenario is complete.
+pub const MAX_LOAD_SECS: u64 = 600;
+/// Time that a load continues after its scenario, so that clients also exercise the final state.
+pub const COOLDOWN: Duration = Duration::from_secs(2);
 
-/// The duration, in seconds, of a load that a quick test ends itself. Only a scenario that hangs takes this long.
-pub const UNTIL_ENDED: u64 = 600;
-/// How long such a load goes on after its scenario, so that clients also meet the final state.
-pub const AFTERMATH: Duration = Duration::from_secs(2);
-
-/// Ends the mixed load of a process as Ctrl-C does, once it has begun.
+/// Sends SIGINT to a load once its handler is installed. The load then verifies and reports.
 pub fn interrupt(load: &Child) {
     wait_until("the load handles SIGINT", || {
         let status = std::fs::read_to_string(format!("/proc/{}/status", load.id())).unwrap();
@@ -28,28 +24,28 @@ pub fn interrupt(load: &Child) {
     kill_process(Pid::from_child(load), Signal::INT).unwrap();
 }
 
-/// Checks that a load has outlasted its scenario. The quick form then ends it; at full scale it runs for all of its duration.
+/// Asserts that a load has outlasted its scenario, and interrupts it. At full scale, it runs to completion instead.
 pub fn end_after_scenario(load: &mut Child) {
     assert!(load.try_wait().unwrap().is_none(), "the load ended too early");
-    if !is_full() {
-        std::thread::sleep(AFTERMATH);
+    if !is_full_scale() {
+        std::thread::sleep(COOLDOWN);
         interrupt(load);
     }
 }
 
-/// The report of a load.
+/// The JSON report of `tidings load`.
 pub struct Report(Value);
 
-/// How the peers that a node knows after a load differ from those that it should know.
+/// Difference between the peers that nodes return after a load and the acknowledged peers.
 #[derive(Debug, Default)]
 pub struct Recall {
     /// Peers that were acknowledged and have not stopped.
     pub expected: u64,
-    /// Of these, how many the counts of a scrape lack.
+    /// Expected peers that are absent from scrape counts.
     pub uncounted: u64,
-    /// Of these, how many the peer lists lack.
+    /// Expected peers that are absent from peer lists.
     pub missing: u64,
-    /// Peers that are counted but were never announced or have stopped.
+    /// Peers that are counted or returned, but were never announced or have stopped.
     pub extra: u64,
 }
 
@@ -60,18 +56,23 @@ impl Report {
         Self(serde_json::from_slice(stdout).unwrap_or_else(|e| panic!("{e}: {errors}")))
     }
 
-    pub fn answers(&self) -> u64 {
-        self.0["load"]["requests"]["answers"].as_u64().unwrap()
+    pub fn json(&self) -> &Value {
+        &self.0
     }
 
-    /// Requests of the load that failed: refused, malformed, lost or not sent.
+    /// Returns the number of responses in the load phase.
+    pub fn responses(&self) -> u64 {
+        self.0["load"]["requests"]["responses"].as_u64().unwrap()
+    }
+
+    /// Returns the number of requests that were rejected, lost or unsent, or got a malformed response.
     pub fn errors(&self) -> u64 {
         let load = &self.0["load"];
         let faults = [&load["errors"]["count"], &load["malformed"]["count"], &load["lost"], &load["unsent"]];
         faults.into_iter().map(|count| count.as_u64().unwrap()).sum()
     }
 
-    /// Prints what failed requests had in common, and when they were due.
+    /// Prints failed requests by kind and by second.
     pub fn print_errors(&self) {
         if self.errors() == 0 {
             return;
@@ -87,84 +88,93 @@ impl Report {
         }
     }
 
-    /// Seconds from the start of the load to a time in milliseconds since the Unix epoch.
-    pub fn second_of(&self, millis: u64) -> f64 {
+    /// Converts a Unix time in milliseconds to an offset from the start of the load, in seconds.
+    pub fn offset_secs(&self, millis: u64) -> f64 {
         (millis as f64 - self.0["load"]["started_unix_ms"].as_f64().unwrap()) / 1e3
     }
 
-    /// The highest p99 and the highest latency of the full seconds between two times of the load.
+    /// Returns a sorted latency column of the timeline for the full seconds between two offsets. Panics if it is empty.
+    pub fn window(&self, column: &str, from: f64, to: f64) -> Vec<Duration> {
+        let rows = self.0["load"]["timeline"].as_array().unwrap().iter();
+        let rows = rows.filter(|row| (from..=to - 1.0).contains(&row["second"].as_f64().unwrap()));
+        let values = rows.map(|row| Duration::from_micros(row[column].as_u64().unwrap()));
+        // A second without replies reports zero.
+        let mut values: Vec<_> = values.filter(|value| !value.is_zero()).collect();
+        assert!(!values.is_empty(), "no latency sample between {from} s and {to} s");
+        values.sort_unstable();
+        values
+    }
+
+    /// Returns the highest per-second p99 and the maximum latency between two offsets, given in seconds.
     pub fn latency(&self, from: f64, to: f64) -> [Duration; 2] {
-        let rows = self.0["load"]["timeline"].as_array().unwrap().iter();
-        let within = |row: &&Value| {
-            let second = row["second"].as_f64().unwrap();
-            second >= from && second + 1.0 <= to
-        };
-        rows.filter(within).fold([Duration::ZERO; 2], |most, row| {
-            let row = ["p99_us", "max_us"].map(|name| Duration::from_micros(row[name].as_u64().unwrap()));
-            [most[0].max(row[0]), most[1].max(row[1])]
-        })
+        ["p99_us", "max_us"].map(|column| self.window(column, from, to).pop().unwrap())
     }
 
-    /// The median of the p99 of the full seconds between two times of the load.
+    /// Returns the median per-second p99 between two offsets, given in seconds.
     pub fn median_p99(&self, from: f64, to: f64) -> Duration {
-        let rows = self.0["load"]["timeline"].as_array().unwrap().iter();
-        let second = |row: &Value| row["second"].as_f64().unwrap();
-        let within = rows.filter(|row| second(row) >= from && second(row) + 1.0 <= to);
-        let mut p99s: Vec<u64> = within.map(|row| row["p99_us"].as_u64().unwrap()).collect();
-        p99s.sort_unstable();
-        Duration::from_micros(p99s.get(p99s.len() / 2).copied().unwrap_or_default())
+        crate::comparison::median(self.window("p99_us", from, to))
     }
 
-    /// The p99 of each second, in milliseconds.
-    pub fn p99s(&self) -> String {
+    /// Formats the p99 of each second, in milliseconds.
+    pub fn p99_timeline(&self) -> String {
         let rows = self.0["load"]["timeline"].as_array().unwrap().iter();
         rows.map(|row| format!("{:.1} ", row["p99_us"].as_f64().unwrap() / 1e3)).collect()
     }
 
-    /// The recall over all nodes that were asked afterwards; of each number the worst.
+    /// Returns the worst value of each field over all `--verify-at` nodes.
     pub fn recall(&self) -> Recall {
-        let at = self.0["verify"]["recall_at"].as_object().unwrap_or_else(|| panic!("no node was asked: {:#}", self.0));
-        at.values().fold(Recall::default(), |worst, it| {
+        let at = self.0["verify"]["recall_at"].as_object().unwrap_or_else(|| panic!("no verify phase: {:#}", self.0));
+        let recall = at.values().fold(Recall::default(), |worst, it| {
             let number = |value: &Value| value.as_u64().unwrap();
             let sample = &it["sample"];
             Recall {
                 expected: worst.expected.max(number(&it["expected"])),
                 uncounted: worst.uncounted.max(number(&it["expected"]) - number(&it["known"])),
                 missing: worst.missing.max(number(&sample["missing"])),
-                extra: worst.extra.max(number(&it["extra"]) + number(&sample["strangers"]) + number(&sample["risen"])),
+                extra: worst
+                    .extra
+                    .max(number(&it["extra"]) + number(&sample["unexpected"]) + number(&sample["resurrected"])),
             }
-        })
+        });
+        assert!(recall.expected > 0, "no peer was verified");
+        recall
     }
 
-    /// Prints what each node knows.
+    /// Prints the verification result of each node.
     pub fn print_recall(&self) {
         for (node, it) in self.0["verify"]["recall_at"].as_object().into_iter().flatten() {
             println!(
-                "{node}: known {} of {}, {} too many; lists: {}",
+                "{node}: known {} of {}, {} surplus; peer lists: {}",
                 it["known"], it["expected"], it["extra"], it["sample"]
             );
         }
     }
 
-    /// The figures of nearly every test: no request failed, and the cluster knows every peer that it has acknowledged and no
-    /// others. Up to `may_miss` peers may be missing; if that is not 0, lost stops may leave peers, too.
-    ///
-    /// The quick form allows half a percent: on a busy machine replicas miss the deadline of an acknowledgement, and a request
-    /// that was sent to a second node may be applied by the first one after the peer has stopped.
-    pub fn judge(&self, figures: &mut Figures, may_miss: u64) {
-        let recall = self.recall();
-        println!("{} answers, afterwards {recall:?}, resent {}", self.answers(), self.0["load"]["resent"]);
-        self.print_recall();
-        let slack = choose(recall.expected / 200, 0);
-        let most = may_miss.max(slack);
-        let bound = if most == 0 { "0".into() } else { format!("≤ {most}") };
-        self.print_errors();
-        figures.none("client errors", self.errors());
-        let missing = recall.missing.max(recall.uncounted);
-        let known = missing <= most && recall.expected > 0;
-        figures.row("acknowledged peers missing", format!("{missing} of {}", recall.expected), &bound, known);
-        if may_miss == 0 {
-            figures.row("peers too many", recall.extra, &bound, recall.extra <= slack);
-        }
+    /// Applies [`check_safety`] to this report.
+    pub fn check(&self, figures: &mut Figures, max_lost: u64) {
+        check_safety(figures, std::slice::from_ref(self), max_lost);
     }
+}
+
+/// Asserts that no request failed, at most `max_lost` acknowledged peers are missing, and there are no surplus peers.
+///
+/// Retries are reported. They occur only with `--failover`, where a client tries each of its nodes once.
+pub fn check_safety(figures: &mut Figures, reports: &[Report], max_lost: u64) {
+    let (mut expected, mut missing, mut surplus) = (0, 0, 0);
+    for report in reports {
+        report.print_errors();
+        report.print_recall();
+        let recall = report.recall();
+        expected += recall.expected;
+        missing += recall.missing.max(recall.uncounted);
+        surplus += recall.extra;
+    }
+    let sum = |count: fn(&Report) -> u64| reports.iter().map(count).sum::<u64>();
+    let (errors, replies) = (sum(Report::errors), sum(Report::responses));
+    assert!(replies > 0, "the load received no replies");
+    let retries = sum(|report| report.0["load"]["retries"].as_u64().unwrap());
+    figures.check("client errors", format!("{errors} of {replies}, {retries} retries"), 0, errors == 0);
+    let value = format!("{missing} of {expected}");
+    figures.check("acknowledged peers missing", value, format!("≤ {max_lost}"), missing <= max_lost);
+    figures.zero("surplus peers", surplus);
 }

@@ -1,6 +1,9 @@
-//! The text that `/metrics` returns.
+//! Parser for `/metrics` responses.
 
 use std::collections::HashMap;
+
+use tidings_common::telemetry::metrics::{self, Kind};
+use tidings_common::telemetry::{edge_metrics, probe_metrics};
 
 /// The samples of one scrape.
 pub struct Metrics(HashMap<String, f64>);
@@ -11,17 +14,29 @@ impl Metrics {
         Self(samples.map(|(name, value)| (name.to_owned(), value.parse().unwrap())).collect())
     }
 
-    /// The value of one sample, by its name with labels.
+    /// Returns one sample by its exact name and labels.
     pub fn get(&self, sample: &str) -> Option<f64> {
         self.0.get(sample).copied()
     }
 
-    /// The sum of the samples of a metric whose labels contain all of `labels`.
+    /// Sums the samples of a metric that have all of `labels`.
+    ///
+    /// # Panics
+    /// Panics if `name` is neither in the scrape nor in the catalogue, so that a misspelt metric cannot pass as zero.
+    #[track_caller]
     pub fn sum(&self, name: &str, labels: &[&str]) -> f64 {
-        let matches = |sample: &str| {
-            let (other, its_labels) = sample.split_once('{').unwrap_or((sample, ""));
-            other == name && labels.iter().all(|label| its_labels.contains(label))
-        };
-        self.0.iter().filter(|(sample, _)| matches(sample)).map(|(_, value)| value).sum()
+        let samples = self.0.iter().filter_map(|(sample, value)| {
+            let (sample_name, sample_labels) = sample.split_once('{').unwrap_or((sample, ""));
+            (sample_name == name).then_some((sample_labels, value))
+        });
+        assert!(samples.clone().next().is_some() || is_in_catalogue(name), "unknown metric {name}");
+        samples.filter(|(found, _)| labels.iter().all(|label| found.contains(label))).map(|(_, value)| value).sum()
     }
+}
+
+fn is_in_catalogue(name: &str) -> bool {
+    [metrics::ALL, probe_metrics::ALL, edge_metrics::ALL].into_iter().flatten().any(|metric| match metric.kind {
+        Kind::Histogram => matches!(name.strip_prefix(metric.name), Some("_bucket" | "_count" | "_sum")),
+        Kind::Counter | Kind::Gauge => name == metric.name,
+    })
 }

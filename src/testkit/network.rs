@@ -1,4 +1,4 @@
-//! The network of a cluster: addresses on the loopback, or a network namespace for each region.
+//! Networks for test clusters: loopback addresses, or one network namespace per region.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
@@ -8,7 +8,7 @@ use std::process::Command;
 use super::capture::Capture;
 use super::namespace::{self, Namespace};
 
-/// The regions in the order of their addresses.
+/// Region names in address order.
 pub const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 
 pub enum Network {
@@ -19,17 +19,17 @@ pub enum Network {
 }
 
 impl Network {
-    /// An unused network on the loopback.
+    /// Reserves an unused loopback network.
     pub fn loopback() -> Self {
         let reserve = |x| {
-            // At an address that no node has.
+            // The listener acts as a lock between processes. No node uses this address.
             let listener = TcpListener::bind((Ipv4Addr::new(127, x, 0, 1), 7072)).ok()?;
             Some(LoopbackNetwork { x, _reserved: listener })
         };
-        Self::Loopback((130..230).find_map(reserve).expect("one of a hundred networks is free"))
+        Self::Loopback((130..230).find_map(reserve).expect("no free loopback network"))
     }
 
-    /// What replaces `127.0.` in the files of `cluster-configs/`.
+    /// Returns the address prefix that replaces `127.0.` in `cluster-configs/`.
     pub fn prefix(&self) -> String {
         match self {
             Self::Loopback(network) => format!("127.{}.", network.x),
@@ -37,13 +37,13 @@ impl Network {
         }
     }
 
-    /// The address of a node.
+    /// Returns the address of a node named `REGION-NUMBER`.
     pub fn ip(&self, node: &str) -> Ipv4Addr {
         let (region, number) = node.split_once('-').unwrap();
-        format!("{}{}.{number}", self.prefix(), position(region)).parse().unwrap()
+        format!("{}{}.{number}", self.prefix(), region_octet(region)).parse().unwrap()
     }
 
-    /// A program that runs in a region, without this test's environment, and ends with the thread that starts it.
+    /// Returns a command that runs in `region` with a clean environment and is killed when the spawning thread exits.
     pub fn command(&self, region: &str, program: &Path) -> Command {
         let mut command = match self {
             Self::Loopback(_) => {
@@ -57,7 +57,7 @@ impl Network {
         command
     }
 
-    /// Calls a function in the network of a region.
+    /// Runs `call` in the network of `region`.
     pub fn enter<T: Send>(&self, region: &str, call: impl FnOnce() -> T + Send) -> T {
         match self {
             Self::Loopback(_) => call(),
@@ -65,7 +65,7 @@ impl Network {
         }
     }
 
-    /// Calls a function with this network, on a thread that is in the network of a region.
+    /// Runs `call` in the network of `region`, passing it ownership of `self`.
     pub fn within<T: Send>(self, region: &str, call: impl FnOnce(Self) -> T + Send) -> T {
         match &self {
             Self::Loopback(_) => call(self),
@@ -77,25 +77,25 @@ impl Network {
     }
 }
 
-/// One of the networks 127.x.0.0/16, which no other test uses meanwhile.
+/// An exclusive reservation of a 127.x.0.0/16 network.
 pub struct LoopbackNetwork {
     x: u8,
     _reserved: TcpListener,
 }
 
-/// The number of a region in addresses.
-fn position(region: &str) -> usize {
+/// Returns the third octet of a region's addresses.
+fn region_octet(region: &str) -> usize {
     1 + REGIONS.iter().position(|name| *name == region).unwrap()
 }
 
-/// A namespace for each region, and one with a switch that connects them.
+/// One namespace per region, connected by a bridge in a hub namespace.
 pub struct Namespaces {
     hub: Namespace,
     regions: BTreeMap<String, Namespace>,
 }
 
 impl Namespaces {
-    /// Namespaces for these regions, each with the addresses of nodes 1 to 3.
+    /// Creates a namespace per region, with addresses for nodes 1 to 3.
     pub fn new(regions: &[&str]) -> Self {
         let hub = Namespace::create();
         hub.ip(&["link", "add", "switch", "type", "bridge"]);
@@ -106,7 +106,7 @@ impl Namespaces {
             namespace.ip(&["link", "set", "lo", "up"]);
             namespace.ip(&["link", "add", "up0", "type", "veth", "peer", "name", region, "netns", hub.name()]);
             for node in 1..=3 {
-                let address = format!("10.77.{}.{node}/16", position(region));
+                let address = format!("10.77.{}.{node}/16", region_octet(region));
                 namespace.ip(&["addr", "add", &address, "dev", "up0"]);
             }
             namespace.ip(&["link", "set", "up0", "up"]);
@@ -119,12 +119,12 @@ impl Namespaces {
         namespaces
     }
 
-    /// Gives a region's clients an address.
+    /// Adds a client address to a region.
     pub fn add_address(&self, region: &str, address: Ipv4Addr) {
         self.regions[region].ip(&["addr", "add", &format!("{address}/32"), "dev", "lo"]);
     }
 
-    /// Captures all traffic between regions from now on.
+    /// Starts capturing all traffic between regions.
     pub fn capture(&self) -> Capture {
         Capture::start(&self.hub)
     }
@@ -134,22 +134,22 @@ impl Namespaces {
         self.regions[region].iptables(arguments);
     }
 
-    /// Gives names to addresses, for programs started from now on.
-    pub fn name_hosts(&self, hosts: &[(&str, &str)]) {
-        self.regions.values().for_each(|region| region.name_hosts(hosts));
+    /// Sets the `(address, name)` entries of `/etc/hosts` for subsequent commands in all regions.
+    pub fn set_hosts(&self, hosts: &[(&str, &str)]) {
+        self.regions.values().for_each(|region| region.set_hosts(hosts));
     }
 
-    /// Drops all packets between regions; no end of a connection is notified.
-    pub fn cut(&self) {
+    /// Silently drops all packets between regions.
+    pub fn isolate_all(&self) {
         self.regions.keys().for_each(|region| self.hub.ip(&["link", "set", region, "nomaster"]));
     }
 
     /// Drops all packets between one region and the others.
-    pub fn cut_off(&self, region: &str) {
+    pub fn isolate(&self, region: &str) {
         self.hub.ip(&["link", "set", region, "nomaster"]);
     }
 
-    /// Connects all regions again.
+    /// Reconnects all regions.
     pub fn heal(&self) {
         self.regions.keys().for_each(|region| self.hub.ip(&["link", "set", region, "master", "switch"]));
     }

@@ -1,4 +1,4 @@
-//! Child processes pinned to a core, ended with their guard.
+//! Child processes pinned to a core, for benchmarks.
 
 #![expect(clippy::disallowed_methods, reason = "waits for processes in real time")]
 
@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-/// The core that the measured server runs on, alone.
+/// Core reserved for the measured server.
 pub const SERVER_CORE: usize = 0;
-/// The core that makes the load.
+/// Core of the load generator.
 pub const LOAD_CORE: usize = 1;
 
 /// The kernel reports CPU times in ticks of 1/100 s to user space on every architecture (`USER_HZ`).
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// A running child; dropping it ends the child and waits for it.
+/// A pinned child process. Dropping it kills and reaps the child.
 #[derive(Debug)]
 pub struct Pinned {
     child: Child,
@@ -29,8 +29,8 @@ pub struct Pinned {
 impl Pinned {
     /// Runs `program` on `core`, with standard error in `dir/NAME.log` and standard output as given.
     ///
-    /// `taskset` and `setpriv` replace themselves with the program, so the process id is the program's own; the kernel
-    /// also ends it when this process is killed.
+    /// `taskset` and `setpriv` exec the program, so the child's PID is the program's. The kernel kills the child if
+    /// this process dies.
     pub fn spawn<A: AsRef<OsStr>>(
         core: usize,
         name: &str,
@@ -59,32 +59,32 @@ impl Pinned {
         Ok(Self { child, name: name.to_owned(), log })
     }
 
-    /// The child's standard output, once, if it was spawned with a pipe.
+    /// Takes the child's standard output, if it is piped.
     pub fn stdout(&mut self) -> Option<ChildStdout> {
         self.child.stdout.take()
     }
 
-    /// Where the child's standard error goes.
+    /// Returns the path of the child's standard error log.
     pub fn log(&self) -> &Path {
         &self.log
     }
 
-    /// Fails if the child has ended.
+    /// Fails if the child has exited.
     pub fn check_alive(&mut self) -> Result<()> {
         match self.child.try_wait()? {
             None => Ok(()),
-            Some(status) => bail!("{} ended early ({status}): {}", self.name, self.last_words()),
+            Some(status) => bail!("{} exited early ({status}): {}", self.name, self.last_log_line()),
         }
     }
 
-    /// Waits for the child to exit successfully, for at most `limit`.
-    pub fn finish(&mut self, limit: Duration) -> Result<()> {
-        let deadline = Instant::now() + limit;
+    /// Waits for the child to exit successfully, for at most `timeout`.
+    pub fn finish(&mut self, timeout: Duration) -> Result<()> {
+        let deadline = Instant::now() + timeout;
         loop {
             match self.child.try_wait()? {
                 Some(status) if status.success() => return Ok(()),
-                Some(status) => bail!("{} failed ({status}): {}", self.name, self.last_words()),
-                None if Instant::now() > deadline => bail!("{} did not end within {limit:?}", self.name),
+                Some(status) => bail!("{} failed ({status}): {}", self.name, self.last_log_line()),
+                None if Instant::now() > deadline => bail!("{} did not exit within {timeout:?}", self.name),
                 None => std::thread::sleep(Duration::from_millis(20)),
             }
         }
@@ -92,40 +92,40 @@ impl Pinned {
 
     pub fn signal(&self, signal: rustix::process::Signal) -> Result<()> {
         let pid = i32::try_from(self.child.id()).ok().and_then(rustix::process::Pid::from_raw);
-        Ok(rustix::process::kill_process(pid.context("it has no pid")?, signal)?)
+        Ok(rustix::process::kill_process(pid.context("invalid PID")?, signal)?)
     }
 
-    /// User and system time that all threads of the child have used so far, in seconds.
+    /// Returns the user and system CPU time of all the child's threads, in seconds.
     pub fn cpu_seconds(&self) -> Result<f64> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id()))
-            .with_context(|| format!("{} has gone", self.name))?;
-        // The second field, the program's name in parentheses, may hold spaces; utime and stime are the 14th and 15th.
+            .with_context(|| format!("{} has exited", self.name))?;
+        // The parenthesised program name may contain spaces. utime and stime are fields 14 and 15.
         let (_, fields) = stat.rsplit_once(')').context("/proc/PID/stat has no name")?;
         let ticks: Vec<u64> = fields.split_whitespace().skip(11).take(2).map(str::parse).collect::<Result<_, _>>()?;
         Ok(ticks.iter().sum::<u64>() as f64 / TICKS_PER_SECOND)
     }
 
-    /// Resident memory of the child in bytes.
+    /// Returns the child's resident memory in bytes.
     pub fn resident_bytes(&self) -> Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))
-            .with_context(|| format!("{} has gone", self.name))?;
+            .with_context(|| format!("{} has exited", self.name))?;
         let kib =
             status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("/proc/PID/status has no VmRSS")?;
         Ok(kib.trim().trim_end_matches(" kB").parse::<u64>()? * 1024)
     }
 
-    fn last_words(&self) -> String {
+    fn last_log_line(&self) -> String {
         let text = std::fs::read_to_string(&self.log).unwrap_or_default();
         match text.lines().rev().find(|line| !line.trim().is_empty()) {
             Some(line) => line.to_owned(),
-            None => "it printed nothing".to_owned(),
+            None => "no output".to_owned(),
         }
     }
 }
 
 impl Drop for Pinned {
     fn drop(&mut self) {
-        // Either fails only if the child has ended already, and then there is nothing left to do.
+        // The child may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,23 +1,19 @@
-//! Prometheus' own check of metrics.
+//! Metric linting with `promtool`.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use super::skipped::skipped;
-
-/// Checks a response of `/metrics`: its syntax, and its names, units and help texts.
-pub fn check(test: &str, metrics: &str) {
-    let promtool = Command::new("promtool")
+/// Asserts that a `/metrics` response has valid syntax, names, units and help texts.
+pub fn check(metrics: &str) {
+    let mut promtool = Command::new("promtool")
         .args(["check", "metrics"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .spawn();
-    let Ok(mut promtool) = promtool else {
-        return skipped(test, "promtool (of Prometheus) is not installed: see tests/setup");
-    };
+        .spawn()
+        .expect("promtool is not installed");
     promtool.stdin.take().unwrap().write_all(metrics.as_bytes()).unwrap();
-    let found = promtool.wait_with_output().unwrap();
-    let findings = String::from_utf8_lossy(&found.stdout) + String::from_utf8_lossy(&found.stderr);
-    assert!(found.status.success() && findings.is_empty(), "promtool check metrics: {findings}");
+    let output = promtool.wait_with_output().unwrap();
+    let findings = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && findings.is_empty(), "promtool check metrics: {findings}");
 }

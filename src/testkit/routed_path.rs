@@ -1,4 +1,4 @@
-//! A path through a router that takes only small packets: three network namespaces.
+//! A routed network path with a small MTU, built from three network namespaces.
 
 use std::fs;
 
@@ -7,14 +7,12 @@ use super::namespace::Namespace;
 /// A client and a tracker with a router between them.
 pub struct RoutedPath {
     pub client: Namespace,
-    /// Lives as long as the path.
     _router: Namespace,
     pub tracker: Namespace,
 }
 
 impl RoutedPath {
-    /// The client is 10.9.1.2 and fd09:1::2, the tracker 10.9.2.2 and fd09:2::2. Between client and router packets have at
-    /// most `mtu` bytes.
+    /// The client is 10.9.1.2 and fd09:1::2, the tracker 10.9.2.2 and fd09:2::2. `mtu` applies to the client's link.
     pub fn new(mtu: &str) -> Self {
         let [client, router, tracker] = [(); 3].map(|()| Namespace::create());
         router.enter(|| {

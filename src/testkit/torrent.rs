@@ -1,12 +1,12 @@
-//! A torrent of one file.
+//! Single-file test torrents.
 
 use std::path::Path;
 
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-/// The name of its file.
+/// Name of the payload file.
 pub const NAME: &str = "payload.bin";
-const PIECE: usize = 1 << 16;
+const PIECE_LEN: usize = 1 << 16;
 
 pub struct Torrent {
     pub content: Vec<u8>,
@@ -16,12 +16,14 @@ pub struct Torrent {
 }
 
 impl Torrent {
-    /// Some random content and its metainfo (BEP 3; `private` is BEP 27).
+    /// Generates random content and its metainfo (BEP 3; `private` is BEP 27).
     pub fn new(announce: &str, private: bool) -> Self {
         let content: Vec<u8> = (0..(1 << 20) + 4321).map(|_| rand::random()).collect();
-        let pieces: Vec<u8> = content.chunks(PIECE).flat_map(sha1).collect();
+        let pieces: Vec<u8> = content.chunks(PIECE_LEN).flat_map(sha1).collect();
         let mut info = format!("d6:lengthi{}e", content.len()).into_bytes();
-        info.extend(format!("4:name{}:{NAME}12:piece lengthi{PIECE}e6:pieces{}:", NAME.len(), pieces.len()).bytes());
+        info.extend(
+            format!("4:name{}:{NAME}12:piece lengthi{PIECE_LEN}e6:pieces{}:", NAME.len(), pieces.len()).bytes(),
+        );
         info.extend(pieces);
         if private {
             info.extend(b"7:privatei1e");

@@ -1,11 +1,10 @@
-//! Options of real clients, with everything off that could find peers without the tracker.
+//! Configurations that make real BitTorrent clients find peers only through the tracker.
 
 use std::path::Path;
 
 use serde_json::{Value, json};
 
-/// The settings of a Transmission that takes the torrents in `watched`, and seeds what it finds in `content` or downloads
-/// to there.
+/// Transmission's `settings.json`. It loads torrents from `watched`, and seeds from or downloads to `content`.
 pub fn transmission_settings(content: &Path, watched: &Path, port: u16) -> Value {
     json!({
         "dht-enabled": false,
@@ -27,8 +26,7 @@ pub fn rpc_port(port: u16) -> u16 {
     port + 1000
 }
 
-/// The options of an aria2 that keeps its own files in `directory`, and seeds what it finds in `content` or downloads to
-/// there.
+/// Arguments for aria2. It keeps its state in `directory`, and seeds from or downloads to `content`.
 pub fn aria2_options(directory: &Path, content: &Path, port: u16) -> Vec<String> {
     let fixed = [
         "--no-conf",

@@ -1,4 +1,4 @@
-//! The tracker as a process of its own, watched from outside.
+//! A standalone tracker in a child process.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -21,49 +21,47 @@ pub struct TrackerProcess {
     child: Child,
     log: PathBuf,
     _dir: TempDir,
-    /// What it has printed on standard output at its start.
-    pub greeting: String,
-    /// The addresses of its UDP frontend: IPv4, then IPv6.
+    /// UDP frontend addresses: IPv4, then IPv6.
     pub udp: Vec<SocketAddr>,
-    /// The addresses of its HTTP frontend: IPv4, then IPv6.
+    /// HTTP frontend addresses: IPv4, then IPv6.
     pub http: Vec<SocketAddr>,
-    /// The address of its operations.
-    pub ops: SocketAddr,
+    /// Admin API address.
+    pub admin: SocketAddr,
 }
 
 impl TrackerProcess {
-    /// Starts one at free ports of both loopback addresses.
+    /// Starts a tracker on ephemeral loopback ports, with `--set` overrides.
     pub fn start(settings: &[String]) -> Self {
         Self::start_with(None, settings, &[])
     }
 
-    /// Starts one on a core, and with environment variables.
+    /// Starts a tracker with `--set` overrides and environment variables, optionally pinned to a core.
     pub fn start_with(core: Option<u64>, settings: &[String], variables: &[(&str, &str)]) -> Self {
         let dir = TempDir::new().unwrap();
         let log = dir.path().join("log");
         let mut command = command(core);
         command.arg("serve").envs(variables.iter().copied());
-        for key in ["announce.udp", "announce.http"] {
+        for key in ["announce.udp_listen", "announce.http_listen"] {
             command.args(["--set", &format!("{key}=[\"127.0.0.1:0\", \"[::1]:0\"]")]);
         }
-        command.args(["--set", "ops.listen=127.0.0.1:0"]);
+        command.args(["--set", "admin.listen=127.0.0.1:0"]);
         for setting in settings {
             command.args(["--set", setting]);
         }
         let mut child = command.stdout(Stdio::piped()).stderr(File::create(&log).unwrap()).spawn().unwrap();
 
-        // This depends only on the words around the addresses.
+        // The startup banner lists the bound addresses.
         let lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
-        let greeting: String = lines.take_while(|line| !line.contains("Ctrl-C")).map(|line| line + "\n").collect();
-        let after = |word: &str| greeting.lines().find_map(|line| Some(line.split_once(word)?.1));
+        let banner: String = lines.take_while(|line| !line.contains("Ctrl-C")).map(|line| line + "\n").collect();
+        let after = |word: &str| banner.lines().find_map(|line| Some(line.split_once(word)?.1));
         let addrs = |word: &str| -> Vec<SocketAddr> {
             after(word).into_iter().flat_map(|list| list.split(", ")).map(|addr| addr.parse().unwrap()).collect()
         };
         let (udp, http) = (addrs(" on UDP "), addrs(" on TCP "));
-        let ops = greeting.lines().find_map(|line| line.strip_prefix("Operations at http://")?.split_once('/'));
-        let ops = ops.unwrap_or_else(|| panic!("no greeting: {greeting} {}", fs::read_to_string(&log).unwrap()));
-        let ops = ops.0.parse().unwrap();
-        Self { child, log, _dir: dir, greeting, udp, http, ops }
+        let admin = banner.lines().find_map(|line| line.strip_prefix("Admin API at http://")?.split_once('/'));
+        let admin = admin.unwrap_or_else(|| panic!("no banner: {banner} {}", fs::read_to_string(&log).unwrap()));
+        let admin = admin.0.parse().unwrap();
+        Self { child, log, _dir: dir, udp, http, admin }
     }
 
     pub fn pid(&self) -> Pid {
@@ -71,21 +69,21 @@ impl TrackerProcess {
     }
 
     pub fn metrics(&self) -> Metrics {
-        Metrics::parse(&http::get(self.ops, "/metrics").text())
+        Metrics::parse(&http::get(self.admin, "/metrics").text())
     }
 
-    /// Resident bytes: now, and at the peak.
+    /// Returns the current and peak resident memory in bytes.
     pub fn memory(&self) -> (u64, u64) {
         let status = procfs::process::Process::new(self.child.id().cast_signed()).unwrap().status().unwrap();
         (status.vmrss.unwrap() * 1024, status.vmhwm.unwrap() * 1024)
     }
 
-    /// Lets it open no more descriptors than it has open.
+    /// Lowers `RLIMIT_NOFILE` so that the tracker cannot open another descriptor.
     pub fn exhaust_descriptors(&self) {
         let pid = Pid::from_child(&self.child);
         let process = procfs::process::Process::new(self.child.id().cast_signed()).unwrap();
         let open: BTreeSet<i32> = process.fd().unwrap().map(|fd| fd.unwrap().fd).collect();
-        // The limit is on the numbers of descriptors, which may have gaps.
+        // The limit applies to descriptor numbers, which may have gaps.
         let free = (0..).find(|fd| !open.contains(fd)).unwrap();
         let limit = Some(u64::try_from(free).unwrap());
         prlimit(Some(pid), Resource::Nofile, Rlimit { current: limit, maximum: limit }).unwrap();
@@ -103,18 +101,18 @@ impl TrackerProcess {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// Waits until it ends by itself.
+    /// Waits for the tracker to exit.
     pub fn wait(&mut self) -> ExitStatus {
-        wait_for("the tracker ends", || self.child.try_wait().unwrap())
+        wait_for("the tracker exits", || self.child.try_wait().unwrap())
     }
 
-    /// Sends SIGTERM and waits for the end.
+    /// Sends SIGTERM and waits for the exit.
     pub fn terminate(mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         self.wait()
     }
 
-    /// Sends SIGKILL and waits for the end.
+    /// Sends SIGKILL and waits for the exit.
     pub fn kill(mut self) {
         self.child.kill().unwrap();
         assert_eq!(self.child.wait().unwrap().signal(), Some(9));
@@ -123,7 +121,7 @@ impl TrackerProcess {
 
 impl Drop for TrackerProcess {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -5,10 +5,8 @@ use std::time::Duration;
 
 pub const CONNECT_MAGIC: u64 = 0x417_2710_1980;
 pub const HASH: [u8; 20] = *b"\x12\x34an info hash \xff\x00\x01 +";
-/// How long to wait for a reply before a request is sent again, and how often it is sent. Over loopback only a full buffer
-/// loses a datagram.
+/// Reply timeout per attempt. On loopback, datagrams are lost only when a buffer is full.
 const TIMEOUT: Duration = Duration::from_secs(5);
-const TRIES: usize = 10;
 
 pub const CONNECT: u32 = 0;
 pub const ANNOUNCE: u32 = 1;
@@ -36,7 +34,7 @@ pub struct Announce {
     pub port: u16,
 }
 
-/// An announce of a leecher that starts at this port.
+/// A `started` announce of a leecher on `port`.
 pub fn leecher(port: u16) -> Announce {
     Announce { info_hash: HASH, peer_id: *b"-TR4060-0123456789ab", left: 1, event: STARTED, num_want: -1, port }
 }
@@ -82,34 +80,30 @@ impl Client {
     }
 
     /// Connects from one of this host's addresses.
-    pub fn from_address(tracker: SocketAddr, own: impl Into<IpAddr>) -> Self {
-        let mut client = Self { socket: socket_at(tracker, own.into()), id: 0 };
+    pub fn from_address(tracker: SocketAddr, source: impl Into<IpAddr>) -> Self {
+        let mut client = Self { socket: socket_at(tracker, source.into()), id: 0 };
         client.connect();
         client
     }
 
     /// Gets a new connection id.
     pub fn connect(&mut self) {
-        let reply = self.request(&head(CONNECT_MAGIC, CONNECT, 1)).expect("a connect is answered");
+        let reply = self.request(&head(CONNECT_MAGIC, CONNECT, 1)).expect("connect timed out");
         assert_eq!((reply.len(), be32(&reply[0..]), be32(&reply[4..])), (16, CONNECT, 1));
         self.id = u64::from_be_bytes(reply[8..].try_into().unwrap());
     }
 
-    /// Sends a datagram again until a reply comes, and returns the reply; `None` if there is none.
+    /// Sends a request once and returns the reply; `None` on timeout.
     pub fn request(&self, request: &[u8]) -> Option<Vec<u8>> {
         let mut buffer = [0; 65_536];
-        // Drops late replies to requests that were sent twice.
+        // Drops late replies to earlier requests.
         self.socket.set_nonblocking(true).unwrap();
         while self.socket.recv(&mut buffer).is_ok() {}
         self.socket.set_nonblocking(false).unwrap();
 
-        for _ in 0..TRIES {
-            self.socket.send(request).unwrap();
-            if let Ok(len) = self.socket.recv(&mut buffer) {
-                return Some(buffer[..len].to_vec());
-            }
-        }
-        None
+        self.socket.send(request).unwrap();
+        let len = self.socket.recv(&mut buffer).ok()?;
+        Some(buffer[..len].to_vec())
     }
 
     /// Announces and reads the reply, whose stride is that of this socket's family.
@@ -118,7 +112,7 @@ impl Client {
     }
 
     pub fn announce_bytes(&self, request: &[u8]) -> Reply {
-        let reply = self.request(request).expect("an announce is answered");
+        let reply = self.request(request).expect("announce timed out");
         assert_eq!((be32(&reply), be32(&reply[4..])), (ANNOUNCE, 0x0102_0304), "{}", reply.escape_ascii());
         let stride = if self.socket.local_addr().unwrap().is_ipv4() { 6 } else { 18 };
         let peers = compact(&reply[20..], stride);
@@ -130,12 +124,12 @@ impl Client {
     pub fn scrape(&self, info_hashes: &[[u8; 20]]) -> Vec<[u32; 3]> {
         let mut request = head(self.id, SCRAPE, 9);
         request.extend(info_hashes.concat());
-        scraped(&self.request(&request).expect("a scrape is answered"))
+        scraped(&self.request(&request).expect("scrape timed out"))
     }
 
-    /// The message of the error that a request is answered with.
+    /// Sends a request that must fail, and returns the error message.
     pub fn error(&self, request: &[u8]) -> String {
-        let reply = self.request(request).expect("it is answered");
+        let reply = self.request(request).expect("request timed out");
         assert_eq!(be32(&reply), ERROR, "{}", reply.escape_ascii());
         assert_eq!(reply[4..8], request[12..16], "the transaction id");
         String::from_utf8(reply[8..].to_vec()).unwrap()
@@ -149,13 +143,13 @@ pub fn scraped(reply: &[u8]) -> Vec<[u32; 3]> {
     entries.iter().map(|entry| [0, 4, 8].map(|at| be32(&entry[at..]))).collect()
 }
 
-/// A socket of the tracker's family on this host.
+/// A socket connected to `tracker`, which must be a local address.
 pub fn socket(tracker: SocketAddr) -> UdpSocket {
     socket_at(tracker, tracker.ip())
 }
 
-fn socket_at(tracker: SocketAddr, own: IpAddr) -> UdpSocket {
-    let socket = UdpSocket::bind(SocketAddr::new(own, 0)).unwrap();
+fn socket_at(tracker: SocketAddr, source: IpAddr) -> UdpSocket {
+    let socket = UdpSocket::bind(SocketAddr::new(source, 0)).unwrap();
     socket.connect(tracker).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket
@@ -165,10 +159,10 @@ pub fn be32(bytes: &[u8]) -> u32 {
     u32::from_be_bytes(bytes[..4].try_into().unwrap())
 }
 
-/// Peers in compact form.
+/// Parses compact peers.
 pub(super) fn compact(bytes: &[u8], stride: usize) -> Vec<SocketAddr> {
     let chunks = bytes.chunks_exact(stride);
-    assert!(chunks.remainder().is_empty(), "{} is no multiple of {stride}", bytes.len());
+    assert!(chunks.remainder().is_empty(), "{} is not a multiple of {stride}", bytes.len());
     let peer = |bytes: &[u8]| {
         let (ip, port) = bytes.split_at(stride - 2);
         let ip = match stride {

@@ -1,5 +1,4 @@
-//! Waiting for a condition. Tests never wait for a fixed time in which something should have happened, so a busy machine
-//! makes them slower but does not fail them.
+//! Polls for conditions, with a timeout.
 
 #![expect(clippy::disallowed_methods, reason = "waits for processes and threads in real time")]
 
@@ -7,72 +6,54 @@ use std::fmt::{Debug, Display};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::figures::is_full;
+/// Timeout for conditions in tests. It detects hangs and is not a latency bound.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Only what will never happen takes this long.
-pub const DEADLINE: Duration = Duration::from_secs(120);
-const POLL: Duration = Duration::from_millis(20);
-
-/// Waits until `holds` returns true.
-///
-/// # Panics
-///
-/// If it does not within [`DEADLINE`].
+/// Polls until `condition` returns true. Panics after [`WAIT_TIMEOUT`].
 #[track_caller]
-pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    wait_for(what, || holds().then_some(()));
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    wait_for(what, || condition().then_some(()));
 }
 
-/// Waits until `look` finds something, and returns it.
-///
-/// # Panics
-///
-/// If it does not within [`DEADLINE`].
+/// Polls until `poll` returns a value. Panics after [`WAIT_TIMEOUT`].
 #[track_caller]
-pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    wait_while(what, || look().ok_or("not yet"))
+pub fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    wait_for_ok(what, || poll().ok_or("condition not met"))
 }
 
-/// Waits while `look` returns a reason to, and returns what it finds then.
-///
-/// # Panics
-///
-/// With the last reason, if there still is one after [`DEADLINE`].
+/// Polls until `poll` succeeds. Panics with the last error after [`WAIT_TIMEOUT`].
 #[track_caller]
-pub fn wait_while<T, E: Display>(what: &str, mut look: impl FnMut() -> Result<T, E>) -> T {
-    let deadline = Instant::now() + DEADLINE;
+pub fn wait_for_ok<T, E: Display>(what: &str, mut poll: impl FnMut() -> Result<T, E>) -> T {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        match look() {
-            Ok(found) => return found,
-            Err(reason) => assert!(Instant::now() < deadline, "still waiting after {DEADLINE:?}: {what}: {reason}"),
+        match poll() {
+            Ok(value) => return value,
+            Err(error) => assert!(Instant::now() < deadline, "timed out after {WAIT_TIMEOUT:?}: {what}: {error}"),
         }
-        sleep(POLL);
+        sleep(POLL_INTERVAL);
     }
 }
 
-/// Checks what holds at once unless the machine is busy: full scale looks once, the quick form waits for it.
-///
-/// # Panics
-///
-/// If `look` does not return `expected`.
+/// Asserts that `observe` returns `expected` within one second, the time allowed for asynchronous replication.
 #[track_caller]
-pub fn settles_at<T: PartialEq + Debug>(what: &str, expected: T, mut look: impl FnMut() -> T) {
-    wait_while(what, || {
-        let found = look();
-        assert!(found == expected || !is_full(), "{what}: {found:?} instead of {expected:?}");
-        if found == expected { Ok(()) } else { Err(format!("{found:?} instead of {expected:?}")) }
-    });
+pub fn assert_converges<T: PartialEq + Debug>(what: &str, expected: T, mut observe: impl FnMut() -> T) {
+    let deadline = Instant::now() + Duration::from_secs(1);
+    loop {
+        let found = observe();
+        if found == expected {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{what}: expected {expected:?}, found {found:?}");
+        sleep(POLL_INTERVAL);
+    }
 }
 
-/// [`wait_until`] for conditions that have to be awaited.
-///
-/// # Panics
-///
-/// If it does not hold within [`DEADLINE`].
-pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + DEADLINE;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "still waiting after {DEADLINE:?}: {what}");
-        tokio::time::sleep(POLL).await;
+/// Polls until an async `condition` returns true. Panics after [`WAIT_TIMEOUT`].
+pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !condition().await {
+        assert!(Instant::now() < deadline, "timed out after {WAIT_TIMEOUT:?}: {what}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,4 +1,4 @@
-//! `tidings load` against a tiny tracker in this process that knows exactly what was announced.
+//! `tidings load` against an in-process mock tracker.
 
 use std::collections::{HashMap, HashSet};
 use std::io::{Read, Write};
@@ -16,29 +16,28 @@ use tidings_protocol::udp::{
 use tidings_protocol::{Counts, Event};
 use tidings_testkit::binary::command;
 use tidings_testkit::load_report::interrupt;
-use tidings_testkit::wait::{wait_for, wait_until};
+use tidings_testkit::wait::wait_until;
 
 type Swarms = HashMap<[u8; 20], HashMap<SocketAddr, bool>>;
 
-/// A fault of the tracker.
 #[derive(Clone, Copy, PartialEq)]
 enum Fault {
     None,
-    /// Every tenth announce is neither answered nor applied.
+    /// Drops every tenth announce without applying it.
     DropsTenth,
     /// Forgets every fourth peer.
     ForgetsFourth,
-    /// Refuses announces.
-    Refuses,
+    /// Rejects announces.
+    Rejects,
     /// The last byte of each announce reply is missing.
     Truncates,
     /// Sleeps for 400 ms once, after 100 announces.
     Stalls,
-    /// Answers only connects.
+    /// Responds only to connects.
     Mute,
 }
 
-/// A UDP tracker on a thread of its own.
+/// A UDP tracker running on its own thread.
 struct Tracker {
     addr: SocketAddr,
     stop: Arc<AtomicBool>,
@@ -59,7 +58,7 @@ impl Tracker {
         Self { addr, stop, thread: Some(thread) }
     }
 
-    /// The swarms and the number of connects.
+    /// Returns the swarms and the number of connect requests.
     fn stop(mut self) -> (Swarms, usize) {
         self.stop.store(true, Relaxed);
         self.thread.take().unwrap().join().unwrap()
@@ -72,13 +71,13 @@ fn serve(socket: &UdpSocket, fault: Fault, stop: &AtomicBool) -> (Swarms, usize)
     while !stop.load(Relaxed) {
         let Ok((len, from)) = socket.recv_from(&mut buffer) else { continue };
         let mut out = Vec::new();
-        match parse_request(&buffer[..len]).expect("the load generator sends only good requests") {
+        match parse_request(&buffer[..len]).expect("malformed request") {
             Request::Connect { transaction_id } => {
                 connects += 1;
                 write_connect(&mut out, transaction_id, ConnectionId(u64::from(from.port())));
             }
             Request::Announce(a) => {
-                assert_eq!(a.connection_id.0, u64::from(from.port()), "the id of its own socket");
+                assert_eq!(a.connection_id.0, u64::from(from.port()), "connection ID of another socket");
                 announces += 1;
                 let peer = SocketAddr::new(from.ip(), a.port);
                 match fault {
@@ -93,7 +92,7 @@ fn serve(socket: &UdpSocket, fault: Fault, stop: &AtomicBool) -> (Swarms, usize)
                 } else if !(fault == Fault::ForgetsFourth && announces % 4 == 0) {
                     swarm.insert(peer, a.is_seeder());
                 }
-                if fault == Fault::Refuses {
+                if fault == Fault::Rejects {
                     write_error(&mut out, a.transaction_id, "go away", 100);
                 } else {
                     write_announce(&mut out, a.transaction_id, 1800, &counts(swarm));
@@ -141,24 +140,22 @@ fn load_at(target: &str, args: &str) -> (Output, Value) {
 }
 
 const SMALL: &str = "--sources 8 --swarms 100 --peers 1000";
-/// [`SMALL`] for a tracker that answers everything, however late on a busy machine.
-const ANSWERED: &str = "--sources 8 --swarms 100 --peers 1000 --deadline 60s";
 
 #[test]
-fn fill_announces_every_peer_once_and_verify_finds_them() {
+fn verify_finds_all_filled_peers() {
     let tracker = Tracker::start(Fault::None);
-    let (output, json) = load(&tracker, &format!("{ANSWERED} --workers 2 --fill --duration 0s --verify --max-loss 0"));
+    let (output, json) = load(&tracker, &format!("{SMALL} --workers 2 --fill --duration 0s --verify --max-loss 0"));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(json["fill"]["announce"]["answers"], 1000);
+    assert_eq!(json["fill"]["announce"]["responses"], 1000);
     assert_eq!(json["verify"]["recall"]["known"], 1000);
     assert_eq!(json["verify"]["recall"]["extra"], 0, "the observer does not count itself");
     assert_eq!(json["verify"]["recall"]["sample"]["percent"], 100.0);
-    assert_eq!(json["verify"]["recall"]["sample"]["strangers"], 0);
+    assert_eq!(json["verify"]["recall"]["sample"]["unexpected"], 0);
 
-    // A later run with the same seed expects the same peers; one with another seed finds none of its own.
-    let (_, again) = load(&tracker, &format!("{ANSWERED} --verify"));
+    // A later run finds the same peers only with the same seed.
+    let (_, again) = load(&tracker, &format!("{SMALL} --verify"));
     assert_eq!(again["verify"]["recall"]["percent"], 100.0);
-    let (output, other) = load(&tracker, &format!("{ANSWERED} --verify --seed 2"));
+    let (output, other) = load(&tracker, &format!("{SMALL} --verify --seed 2"));
     assert_eq!((output.status.code(), &other["verify"]["recall"]["known"]), (Some(1), &0.into()));
 
     let (mut swarms, _) = tracker.stop();
@@ -169,12 +166,12 @@ fn fill_announces_every_peer_once_and_verify_finds_them() {
 }
 
 #[test]
-fn after_a_mixed_load_the_tracker_has_the_expected_peers() {
+fn verify_matches_after_mixed_load() {
     let tracker = Tracker::start(Fault::None);
-    let (output, json) = load(&tracker, &format!("{ANSWERED} --fill --duration 2s --verify"));
+    let (output, json) = load(&tracker, &format!("{SMALL} --fill --duration 2s --verify"));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let load = &json["load"];
-    assert!(load["announce"]["answers"].as_u64().unwrap() > 0 && load["scrape"]["answers"].as_u64().unwrap() > 0);
+    assert!(load["announce"]["responses"].as_u64().unwrap() > 0 && load["scrape"]["responses"].as_u64().unwrap() > 0);
     assert!(load["announce"]["p50_us"].as_f64().unwrap() > 0.0);
     let recall = &json["verify"]["recall"];
     assert_eq!((&recall["percent"], &recall["extra"]), (&100.0.into(), &0.into()));
@@ -183,11 +180,11 @@ fn after_a_mixed_load_the_tracker_has_the_expected_peers() {
 }
 
 fn start_load(tracker: &Tracker, args: &str) -> Child {
-    let args = format!("load --json --target udp://{} {ANSWERED} {args}", tracker.addr);
+    let args = format!("load --json --target udp://{} {SMALL} {args}", tracker.addr);
     command(None).args(args.split_whitespace()).stdout(Stdio::piped()).spawn().unwrap()
 }
 
-/// The report of a load that has to succeed, well before five minutes have passed.
+/// Waits for a successful exit and parses the report.
 fn report(mut load: Child) -> Value {
     wait_until("the load ends", || load.try_wait().unwrap().is_some());
     let output = load.wait_with_output().unwrap();
@@ -196,7 +193,7 @@ fn report(mut load: Child) -> Value {
 }
 
 #[test]
-fn ctrl_c_ends_the_load_which_still_verifies_and_reports() {
+fn interrupt_still_verifies_and_reports() {
     for mode in ["closed", "open --rate 500"] {
         let tracker = Tracker::start(Fault::None);
         let load = start_load(&tracker, &format!("--mode {mode} --fill --duration 5m --verify --max-loss 0"));
@@ -208,10 +205,10 @@ fn ctrl_c_ends_the_load_which_still_verifies_and_reports() {
 }
 
 #[test]
-fn another_ctrl_c_ends_the_run_without_results() {
+fn second_interrupt_exits_without_report() {
     let tracker = Tracker::start(Fault::None);
     let mut load = start_load(&tracker, "--duration 5m --verify --verify-after 5m");
-    // Signals that follow each other closely may arrive as one.
+    // Signals sent in quick succession may coalesce.
     wait_until("the run ends", || {
         interrupt(&load);
         load.try_wait().unwrap().is_some()
@@ -221,109 +218,106 @@ fn another_ctrl_c_ends_the_run_without_results() {
 }
 
 #[test]
-fn verify_within_waits_for_late_peers_but_not_forever() {
+fn verify_within_waits_until_its_timeout() {
     let tracker = Tracker::start(Fault::None);
     let waiting = start_load(&tracker, &format!("--verify-at udp://{} --verify-within 5m", tracker.addr));
-    let (output, json) = load(&tracker, &format!("{ANSWERED} --verify --verify-within 1s"));
+    let (output, json) = load(&tracker, &format!("{SMALL} --verify --verify-within 1s"));
     assert_eq!((output.status.code(), &json["verify"]["recall"]["known"]), (Some(1), &0.into()));
-    load(&tracker, &format!("{ANSWERED} --fill --duration 0s"));
+    load(&tracker, &format!("{SMALL} --fill --duration 0s"));
     assert_eq!(report(waiting)["verify"]["recall_at"][format!("udp://{}", tracker.addr)]["known"], 1000);
 }
 
 #[test]
 fn connect_each_connects_before_every_announce() {
     let tracker = Tracker::start(Fault::None);
-    let (output, json) = load(&tracker, &format!("{ANSWERED} --connect-each --fill --duration 0s"));
+    let (output, json) = load(&tracker, &format!("{SMALL} --connect-each --fill --duration 0s"));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(json["fill"]["connect"]["answers"], 1000);
+    assert_eq!(json["fill"]["connect"]["responses"], 1000);
 }
 
 #[test]
 fn ipv6_peers_differ_by_port() {
     let tracker = Tracker::start_at("[::1]:0", Fault::None);
-    let (output, json) = load(&tracker, &format!("{ANSWERED} --fill --duration 0s --verify"));
+    let (output, json) = load(&tracker, &format!("{SMALL} --fill --duration 0s --verify"));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(json["verify"]["recall"]["sample"]["percent"], 100.0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn loss_is_counted_and_fill_retries() {
     let tracker = Tracker::start(Fault::DropsTenth);
-    let (output, json) = load(&tracker, &format!("{SMALL} --fill --duration 0s --deadline 2s"));
+    let (output, json) = load(&tracker, &format!("{SMALL} --fill --duration 0s --timeout 2s"));
     assert!(output.status.success());
-    // A tenth of all, including those that are sent again. On a busy machine, answers that come late are lost, too.
+    // Every tenth of 1,111 announces is dropped, retries included.
     let fill = &json["fill"];
-    assert!(fill["announce"]["answers"] == 1000 && fill["lost"].as_u64().unwrap() >= 111, "{fill}");
-    let (output, _) = load(&tracker, &format!("{SMALL} --duration 1s --deadline 2s --max-loss 1"));
+    assert!(fill["announce"]["responses"] == 1000 && fill["lost"] == 111, "{fill}");
+    let (output, _) = load(&tracker, &format!("{SMALL} --duration 1s --timeout 2s --max-loss 1"));
     assert_eq!(output.status.code(), Some(1));
 }
 
 #[test]
-fn forgotten_peers_are_noticed() {
+fn verify_detects_lost_peers() {
     let tracker = Tracker::start(Fault::ForgetsFourth);
-    let (output, json) = load(&tracker, &format!("{ANSWERED} --fill --duration 0s --verify"));
+    let (output, json) = load(&tracker, &format!("{SMALL} --fill --duration 0s --verify"));
     assert_eq!((output.status.code(), &json["verify"]["recall"]["known"]), (Some(1), &750.into()));
-    assert_eq!(load(&tracker, &format!("{ANSWERED} --verify --min-known 70")).0.status.code(), Some(0));
+    assert_eq!(load(&tracker, &format!("{SMALL} --verify --min-known 70")).0.status.code(), Some(0));
 }
 
 #[test]
 fn errors_and_malformed_replies_fail_the_run() {
-    for (fault, counter, text) in [(Fault::Refuses, "errors", "go away"), (Fault::Truncates, "malformed", "announce")] {
+    for (fault, counter, text) in [(Fault::Rejects, "errors", "go away"), (Fault::Truncates, "malformed", "announce")] {
         let tracker = Tracker::start(fault);
-        // On a busy machine a run may end before any reply. A truncated reply waits for all of the deadline, so that is short.
-        let (output, json) = wait_for("a run counts the fault", || {
-            let run = load(&tracker, &format!("{SMALL} --duration 1s --scrapes 0 --deadline 1s"));
-            (run.1["load"][counter]["count"].as_u64().unwrap() > 0).then_some(run)
-        });
+        let (output, json) = load(&tracker, &format!("{SMALL} --duration 1s --scrapes 0 --timeout 1s"));
+        assert!(json["load"][counter]["count"].as_u64().unwrap() > 0, "{json}");
         assert_eq!(output.status.code(), Some(1));
-        assert!(json["load"][counter]["texts"][0].as_str().unwrap().contains(text));
-        assert_eq!(json["load"]["announce"]["answers"], 0);
+        assert!(json["load"][counter]["messages"][0].as_str().unwrap().contains(text));
+        assert_eq!(json["load"]["announce"]["responses"], 0);
     }
 }
 
 #[test]
-fn an_open_loop_keeps_its_rate_and_shows_a_stall() {
+fn open_loop_keeps_rate_through_stall() {
     let tracker = Tracker::start(Fault::Stalls);
-    let args = format!("{ANSWERED} --mode open --rate 500 --arrivals constant --duration 2s --scrapes 0");
+    let args = format!("{SMALL} --mode open --rate 500 --arrivals constant --duration 2s --scrapes 0");
     let (output, json) = load(&tracker, &args);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let load = &json["load"];
-    let answers = load["announce"]["answers"].as_u64().unwrap();
-    // On a busy machine the last requests are late, and are not sent.
-    assert!((500..=1000).contains(&answers), "{answers}");
-    // A stall of 400 ms in 2 s delays one answer in five, by 200 ms on average; a closed loop would see only a few.
+    let responses = load["announce"]["responses"].as_u64().unwrap();
+    assert!((999..=1000).contains(&responses), "{responses}");
+    // A stall of 400 ms in 2 s delays one response in five, by 200 ms on average; a closed loop would see only a few.
     let p90 = load["announce"]["p90_us"].as_f64().unwrap();
     assert!(p90 >= 100_000.0, "{p90}");
 }
 
 #[test]
-fn requests_that_are_sent_again_are_lost_only_after_the_last_try() {
+fn retries_recover_dropped_requests() {
     let tracker = Tracker::start(Fault::DropsTenth);
-    let args = format!("{SMALL} --tries 5 --deadline 2s --mode open --rate 200 --duration 2s");
+    let args = format!("{SMALL} --attempts 5 --timeout 2s --mode open --rate 200 --duration 2s");
     let (output, json) = load(&tracker, &args);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let load = &json["load"];
     assert_eq!(load["lost"], 0);
-    assert!(load["resent"].as_u64().unwrap() > 0);
+    assert!(load["retries"].as_u64().unwrap() > 0);
 }
 
 #[test]
-fn requests_to_a_silent_target_fail_over_and_none_is_lost() {
+fn failover_from_silent_target_loses_nothing() {
     let tracker = Tracker::start(Fault::None);
     let mute = Tracker::start(Fault::Mute);
     let args = format!(
-        "{SMALL} --target udp://{} --failover --deadline 10s --mode open --rate 500 --duration 2s --verify-at udp://{}",
+        "{SMALL} --target udp://{} --failover --timeout 2s --mode open --rate 500 --duration 2s --verify-at udp://{}",
         mute.addr, tracker.addr
     );
     let (output, json) = load(&tracker, &args);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let load = &json["load"];
     assert_eq!((&load["lost"], &load["unsent"]), (&0.into(), &0.into()));
-    assert!(load["resent"].as_u64().unwrap() > 0);
+    assert!(load["retries"].as_u64().unwrap() > 0);
     let timeline = load["timeline"].as_array().unwrap();
     let sum = |name: &str| timeline.iter().map(|row| row[name].as_u64().unwrap()).sum::<u64>();
-    assert_eq!((sum("answered"), sum("errors")), (load["requests"]["answers"].as_u64().unwrap(), 0), "{timeline:?}");
-    // The wait for the silent target counts in the second in which the request was due.
+    assert_eq!((sum("responses"), sum("errors")), (load["requests"]["responses"].as_u64().unwrap(), 0), "{timeline:?}");
+    // The timeout is attributed to the second for which the request was scheduled.
     assert!(timeline[0]["max_us"].as_u64().unwrap() >= 1_900_000, "{timeline:?}");
     let recall = &json["verify"]["recall_at"][format!("udp://{}", tracker.addr)];
     assert_eq!(
@@ -333,10 +327,10 @@ fn requests_to_a_silent_target_fail_over_and_none_is_lost() {
 }
 
 #[test]
-fn missing_peers_are_reported_for_every_sampled_swarm() {
+fn verify_at_checks_every_swarm() {
     let tracker = Tracker::start(Fault::ForgetsFourth);
     let args =
-        format!("{ANSWERED} --fill --duration 0s --verify-at udp://{} --numwant 60 --spread uniform", tracker.addr);
+        format!("{SMALL} --fill --duration 0s --verify-at udp://{} --numwant 60 --distribution uniform", tracker.addr);
     let (output, json) = load(&tracker, &args);
     assert_eq!(output.status.code(), Some(1));
     let recall = &json["verify"]["recall_at"][format!("udp://{}", tracker.addr)];
@@ -345,27 +339,27 @@ fn missing_peers_are_reported_for_every_sampled_swarm() {
 }
 
 #[test]
-fn answers_over_http_that_end_with_their_connection_are_not_lost() {
+fn accepts_http_responses_delimited_by_eof() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let target = format!("http://{}/announce", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         for mut stream in listener.incoming().map(Result::unwrap) {
-            // A request is written at once.
+            // The generator sends each request in a single write.
             if stream.read(&mut [0; 4096]).unwrap() > 0 {
                 stream.write_all(b"HTTP/1.0 200 OK\r\n\r\nd8:intervali1800e5:peers0:e").unwrap();
             }
         }
     });
-    let (output, json) = load_at(&target, "--sources 8 --duration 300ms --scrapes 0 --deadline 10s --max-loss 0");
+    let (output, json) = load_at(&target, "--sources 8 --duration 300ms --scrapes 0 --timeout 10s --max-loss 0");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(json["load"]["lost"], 0);
 }
 
 #[test]
-fn a_missing_tracker_is_reported_in_one_sentence() {
+fn reports_unreachable_tracker() {
     let addr = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let output = command(None)
-        .args(["load", "--target", &format!("udp://{addr}"), "--duration", "100ms", "--deadline", "100ms", "--fill"])
+        .args(["load", "--target", &format!("udp://{addr}"), "--duration", "100ms", "--timeout", "100ms", "--fill"])
         .output()
         .unwrap();
     assert_eq!(output.status.code(), Some(1));

@@ -3,14 +3,14 @@
 #![expect(clippy::disallowed_methods, reason = "these tests run in real time")]
 
 mod access;
+mod admin;
 mod announce;
 mod cli;
 mod console;
 mod docs;
-mod hostile;
+mod fuzz;
 mod http;
 mod load;
-mod ops;
 mod probe;
 mod reload;
 mod slo;

@@ -1,13 +1,15 @@
-//! `tidings status` and `tidings leave`: how they find a node, and what they print.
+//! Admin commands: node selection, transport, output and exit codes.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 
 use tempfile::TempDir;
 use tidings_testkit::binary::binary;
 
-/// The exit code, standard output and standard error of a run with only the given variables.
+/// Runs the binary with only the given environment. Returns the exit code, stdout and stderr.
 fn run(arguments: &[&str], variables: &[(&str, &str)]) -> (i32, String, String) {
     let mut command = Command::new(binary());
     let output = command.args(arguments).env_clear().envs(variables.iter().copied()).output().unwrap();
@@ -15,7 +17,7 @@ fn run(arguments: &[&str], variables: &[(&str, &str)]) -> (i32, String, String) 
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
 }
 
-/// A settings file and its path.
+/// Writes a temporary file and returns its path.
 fn file(text: &str) -> (TempDir, String) {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("tidings.toml");
@@ -24,22 +26,21 @@ fn file(text: &str) -> (TempDir, String) {
     (dir, path)
 }
 
-/// A single node on free ports, killed when dropped.
+/// A standalone node on ephemeral ports, killed on drop.
 struct Tracker {
     child: Child,
-    /// The operations address.
-    ops: String,
-    /// The directory in which the node has created its token.
+    admin: String,
+    /// Directory of the node's token file.
     token: TempDir,
 }
 
 impl Tracker {
     fn start() -> Self {
         let token = TempDir::new().unwrap();
-        let token_file = format!("ops.token_file={:?}", token.path().join("made"));
+        let token_file = format!("admin.token_file={:?}", token.path().join("token"));
         let mut child = Command::new(binary())
-            .args(["--set", "announce.udp=[\"127.0.0.1:0\"]", "--set", "announce.http=[\"127.0.0.1:0\"]"])
-            .args(["--set", "ops.listen=127.0.0.1:0", "--set", "announce.threads=1", "--set", &token_file])
+            .args(["--set", "announce.udp_listen=[\"127.0.0.1:0\"]", "--set", "announce.http_listen=[\"127.0.0.1:0\"]"])
+            .args(["--set", "admin.listen=127.0.0.1:0", "--set", "announce.threads=1", "--set", &token_file])
             .env_clear()
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -47,11 +48,11 @@ impl Tracker {
             .spawn()
             .unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let ops = lines.map_while(Result::ok).find_map(|line| {
-            let (_, url) = line.split_once("Operations at http://")?;
+        let admin = lines.map_while(Result::ok).find_map(|line| {
+            let (_, url) = line.split_once("Admin API at http://")?;
             Some(url.split_once('/')?.0.to_owned())
         });
-        Self { child, ops: ops.unwrap(), token }
+        Self { child, admin: admin.unwrap(), token }
     }
 }
 
@@ -64,52 +65,103 @@ impl Drop for Tracker {
 }
 
 #[test]
-fn status_and_leave_find_a_node_by_its_address_its_settings_or_the_environment() {
+fn selects_node_by_flag_config_or_environment() {
     let mut tracker = Tracker::start();
-    let ops = tracker.ops.clone();
-    let token = tracker.token.path().join("made");
-    let (_dir, path) = file(&format!("[ops]\nlisten = \"{ops}\"\ntoken_file = {token:?}\n"));
-    let alone = "tidings is a single node: it is not part of a cluster.\n";
+    let admin = tracker.admin.clone();
+    let token = tracker.token.path().join("token");
+    let (_dir, path) = file(&format!("[admin]\nlisten = \"{admin}\"\ntoken_file = {token:?}\n"));
+    let standalone = "tidings is a standalone node.\n";
     for (arguments, variables) in [
-        (&["status", "--ops", &ops][..], &[][..]),
+        (&["status", "--admin", &admin][..], &[][..]),
+        (&["status", "--admin", &format!("http://{admin}/")], &[]),
         (&["status", "--config", &path], &[]),
-        (&["status"], &[("TIDINGS_OPS__LISTEN", &*ops)]),
+        (&["status"], &[("TIDINGS_ADMIN__LISTEN", &*admin)]),
     ] {
-        assert_eq!(run(arguments, variables), (0, alone.into(), String::new()), "{arguments:?}");
+        assert_eq!(run(arguments, variables), (0, standalone.into(), String::new()), "{arguments:?}");
     }
     let (code, json, _) = run(&["status", "--config", &path, "--json"], &[]);
     assert!(code == 0 && json.contains(r#""node": "tidings""#), "{json}");
 
     let (_wrong, wrong) = file("0123456789abcdef0123456789abcdef");
-    for arguments in [&["leave", "--ops", &ops][..], &["leave", "--ops", &ops, "--token-file", &wrong]] {
+    for arguments in [&["leave", "--admin", &admin][..], &["leave", "--admin", &admin, "--token-file", &wrong]] {
         let (code, output, errors) = run(arguments, &[]);
         assert_eq!((code, &*output), (2, ""), "{errors}");
-        assert!(errors.contains("401") && errors.contains("ops.token_file"), "{errors}");
+        assert!(errors.contains("401") && errors.contains("admin.token_file"), "{errors}");
     }
-    let missing = run(&["leave", "--ops", &ops, "--token-file", "/nonexistent/token"], &[]);
+    let missing = run(&["leave", "--admin", &admin, "--token-file", "/nonexistent/token"], &[]);
     assert!(missing.0 == 2 && missing.2.contains("--token-file"), "{missing:?}");
 
     let (code, output, errors) = run(&["leave", "--config", &path], &[]);
-    assert_eq!((code, &*output), (0, "The node hands off its partitions and then stops.\n"), "{errors}");
+    assert_eq!((code, &*output), (0, "The node will hand off its partitions and then stop.\n"), "{errors}");
     assert_eq!(tracker.child.wait().unwrap().code(), Some(0));
 }
 
 #[test]
-fn status_without_a_node_says_what_to_do() {
-    // Port 1 of loopback: no program listens there.
-    let (_dir, path) = file("[ops]\nlisten = \"127.0.0.1:1\"\n");
-    let (_other, off) = file("[ops]\nlisten = \"off\"\n");
-    for (arguments, variables, advice) in [
-        (&["status"][..], &[("TIDINGS_OPS__LISTEN", "127.0.0.1:1")][..], "--ops HOST:PORT or --config FILE"),
-        (&["status", "--ops", "127.0.0.1:1"], &[], "check that the node is running and that this is its ops.listen"),
-        (&["leave", "--ops", "127.0.0.1:1"], &[], "check that the node is running and that this is its ops.listen"),
-        (&["status", "--config", &path], &[], "check that the node with the settings in"),
-        (&["status", "--config", &off], &[], "ops.listen is off"),
-    ] {
-        let (code, output, errors) = run(arguments, variables);
-        assert_eq!((code, &*output, errors.lines().count()), (2, "", 1), "{errors}");
-        assert!(errors.starts_with("error: ") && errors.contains(advice), "{errors}");
+fn plain_http_ignores_proxies_and_missing_cas() {
+    let tracker = Tracker::start();
+    let variables = [
+        ("http_proxy", "http://127.0.0.1:1"),
+        ("ALL_PROXY", "http://127.0.0.1:1"),
+        ("SSL_CERT_FILE", "/nonexistent"),
+        ("SSL_CERT_DIR", "/nonexistent"),
+    ];
+    let (code, _, errors) = run(&["status", "--admin", &tracker.admin], &variables);
+    assert_eq!(code, 0, "{errors}");
+}
+
+#[test]
+fn https_requires_a_trusted_certificate() {
+    let [server, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap());
+    let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![server.cert.der().clone()], server.signing_key.serialize_der().try_into().unwrap())
+        .unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("https://{}/eu-1", listener.local_addr().unwrap());
+    let proxy = std::thread::spawn(move || {
+        [(); 2].map(|()| {
+            let connection = rustls::ServerConnection::new(Arc::new(config.clone())).unwrap();
+            let mut stream = rustls::StreamOwned::new(connection, listener.accept().unwrap().0);
+            let request_line = BufReader::new(&mut stream).lines().next()?.ok()?;
+            stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").unwrap();
+            Some(request_line)
+        })
+    });
+    for (trusted, expected) in [(other.cert, 1), (server.cert, 0)] {
+        let (_dir, ca_file) = file(&trusted.pem());
+        let (code, _, errors) = run(&["leave", "--admin", &url], &[("SSL_CERT_FILE", &ca_file)]);
+        assert_eq!(code, expected, "{errors}");
     }
-    let (code, _, errors) = run(&["status", "--config", &path, "--ops", "127.0.0.1:1"], &[]);
+    assert_eq!(proxy.join().unwrap(), [None, Some("POST /eu-1/api/v1/leave HTTP/1.1".to_owned())]);
+}
+
+#[track_caller]
+fn assert_fails(arguments: &[&str], variables: &[(&str, &str)], expected: i32, advice: &str) {
+    let (code, output, errors) = run(arguments, variables);
+    assert_eq!((code, &*output, errors.lines().count()), (expected, "", 1), "{arguments:?}: {errors}");
+    assert!(errors.starts_with("error: ") && errors.contains(advice), "{arguments:?}: {errors}");
+}
+
+#[test]
+fn unreachable_node_exits_with_1() {
+    let closed = "127.0.0.1:1";
+    for command in ["status", "leave", "top --once", "trace", "acl show", "emergency show"] {
+        let arguments: Vec<_> = command.split(' ').chain(["--admin", closed]).collect();
+        assert_fails(&arguments, &[], 1, "check that the node is running and that this is its admin.listen");
+    }
+    assert_fails(&["status"], &[("TIDINGS_ADMIN__LISTEN", closed)], 1, "--admin HOST:PORT or --config FILE");
+    let (_dir, path) = file(&format!("[admin]\nlisten = \"{closed}\"\n"));
+    assert_fails(&["status", "--config", &path], &[], 1, "check that the node with the settings in");
+}
+
+#[test]
+fn invalid_node_selection_exits_with_2() {
+    let (_dir, off) = file("[admin]\nlisten = \"off\"\n");
+    assert_fails(&["status", "--config", &off], &[], 2, "admin.listen is off");
+    assert_fails(&["status", "--admin", "localhost"], &[], 2, "invalid admin address");
+    assert_fails(&["top", "--once", "--admin", "localhost"], &[], 2, "invalid admin address");
+    let (code, _, errors) = run(&["status", "--config", &off, "--admin", "127.0.0.1:1"], &[]);
     assert!(code == 2 && errors.contains("cannot be used with"), "{errors}");
 }

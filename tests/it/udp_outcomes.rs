@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidings_common::clock::SystemClock;
 use tidings_common::config::Settings;
-use tidings_node::frontend::udp::Outcome;
+use tidings_node::frontend::udp::UdpOutcome;
 use tidings_node::server::Node;
 use tidings_protocol::udp::{
     Announce, ConnectionId, Options, Response, TransactionId, encode_announce, encode_connect, encode_scrape,
@@ -43,17 +43,17 @@ fn scrape(connection_id: ConnectionId) -> Vec<u8> {
 fn exchange(socket: &UdpSocket, datagram: &[u8]) -> Vec<u8> {
     socket.send(datagram).unwrap();
     let mut reply = [0; 2048];
-    let length = socket.recv(&mut reply).expect("an answer");
+    let length = socket.recv(&mut reply).expect("request timed out");
     reply[..length].to_vec()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_datagram_is_counted_once_by_its_outcome() {
+async fn counts_each_datagram_once() {
     let mut settings = Settings::default();
-    settings.announce.udp = vec!["127.0.0.1:0".parse().unwrap()];
-    settings.announce.http.clear();
+    settings.announce.udp_listen = vec!["127.0.0.1:0".parse().unwrap()];
+    settings.announce.http_listen.clear();
     settings.announce.threads = 1;
-    settings.ops.listen = None;
+    settings.admin.listen = None;
     let node = Node::start(settings, Arc::new(SystemClock::start()), None).await.unwrap();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.connect(node.addrs().udp[0]).unwrap();
@@ -67,31 +67,31 @@ async fn every_datagram_is_counted_once_by_its_outcome() {
     let action = |reply: &[u8]| reply[3];
     assert_eq!(action(&reply(&announce(connection_id, Event::Started, 6881))), 1);
     let stopped = reply(&announce(connection_id, Event::Stopped, 0));
-    assert_eq!((action(&stopped), stopped.len()), (1, 20), "a stop with port 0 is answered without peers");
-    assert_eq!(stopped[12..20], [0, 0, 0, 1, 0, 0, 0, 0], "and does not affect other peers");
+    assert_eq!((action(&stopped), stopped.len()), (1, 20), "stopped with port 0 returns no peers");
+    assert_eq!(stopped[12..20], [0, 0, 0, 1, 0, 0, 0, 0], "other peers are unaffected");
     assert_eq!(action(&reply(&scrape(connection_id))), 2);
     assert_eq!(action(&reply(&announce(connection_id, Event::None, 0))), 3, "port 0");
-    assert_eq!(action(&reply(&scrape(ConnectionId(1)))), 3, "a made-up connection id");
-    // Neither of these is answered: the next answer is that to the connect.
+    assert_eq!(action(&reply(&scrape(ConnectionId(1)))), 3, "invalid connection id");
+    // Both are dropped, so the next reply is the connect reply.
     socket.send(b"not BitTorrent").unwrap();
     socket.send(&[0; 4000]).unwrap();
     assert_eq!(action(&reply(&connect)), 0);
 
     let count = |outcome| node.context().udp.metrics[Family::V4 as usize].get(outcome);
     for (outcome, expected) in [
-        (Outcome::Connect, 2),
-        (Outcome::Announce, 2),
-        (Outcome::Scrape, 1),
-        (Outcome::Malformed, 2),
-        (Outcome::BadConnectionId, 1),
-        (Outcome::Unanswerable, 1),
-        (Outcome::Forbidden, 0),
-        (Outcome::Shed, 0),
+        (UdpOutcome::Connect, 2),
+        (UdpOutcome::Announce, 2),
+        (UdpOutcome::Scrape, 1),
+        (UdpOutcome::Malformed, 2),
+        (UdpOutcome::BadConnectionId, 1),
+        (UdpOutcome::Unanswerable, 1),
+        (UdpOutcome::Forbidden, 0),
+        (UdpOutcome::Shed, 0),
     ] {
         assert_eq!(count(outcome), expected, "{outcome:?}");
     }
     assert!(
-        Outcome::ALL.iter().all(|(outcome, ..)| node.context().udp.metrics[Family::V6 as usize].get(*outcome) == 0)
+        UdpOutcome::ALL.iter().all(|(outcome, ..)| node.context().udp.metrics[Family::V6 as usize].get(*outcome) == 0)
     );
     node.stop().await;
 }

@@ -5,11 +5,12 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use tempfile::TempDir;
 use tidings_common::clock::{Clock, Now, SystemClock};
 use tidings_common::config::Settings;
-use tidings_node::access::shared::{ChangeRequest, Entries, ListAction, ListName};
+use tidings_node::metadata::Audit;
 use tidings_node::partition::OwnerIndex;
 use tidings_node::router::Unavailable;
 use tidings_node::server::Node;
@@ -29,12 +30,12 @@ fn info_hash(swarm: u8) -> InfoHash {
 /// Settings for a node that writes a snapshot every second.
 fn settings(data_dir: &Path) -> Settings {
     let mut settings = Settings::default();
-    settings.announce.udp = vec!["127.0.0.1:0".parse().unwrap()];
-    settings.announce.http = Vec::new();
-    settings.ops.listen = None;
+    settings.announce.udp_listen = vec!["127.0.0.1:0".parse().unwrap()];
+    settings.announce.http_listen = Vec::new();
+    settings.admin.listen = None;
     settings.announce.threads = 2;
     settings.node.data_dir = Some(data_dir.to_owned());
-    settings.node.snapshot_interval = 1;
+    settings.node.snapshot_interval = Duration::from_secs(1);
     settings
 }
 
@@ -88,7 +89,7 @@ fn files(data_dir: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_graceful_stop_keeps_all_peers_for_a_node_of_any_shape() {
+async fn restart_with_different_layout_keeps_peers() {
     let dir = TempDir::new().unwrap();
     let node = start(settings(dir.path())).await;
     announce(&node, 20).await;
@@ -123,10 +124,10 @@ async fn a_graceful_stop_keeps_all_peers_for_a_node_of_any_shape() {
     .await;
 }
 
-/// An hour later than the system's clock, for a node that was away for so long.
-struct Later(SystemClock);
+/// A wall clock one hour ahead, simulating an hour of downtime.
+struct HourLaterClock(SystemClock);
 
-impl Clock for Later {
+impl Clock for HourLaterClock {
     fn now(&self) -> Now {
         let Now { uptime, wall_millis } = self.0.now();
         Now { uptime, wall_millis: wall_millis + 3_600_000 }
@@ -134,24 +135,23 @@ impl Clock for Later {
 }
 
 #[tokio::test]
-async fn clients_that_emergency_mode_keeps_away_for_an_hour_are_not_forgotten() {
+async fn emergency_peer_ttl_survives_restart() {
     for ended_early in [false, true] {
         let dir = TempDir::new().unwrap();
         let node = start(settings(dir.path())).await;
-        let emergency = |ends: Vec<u64>| {
-            let (list, action, entries) = (ListName::Emergency, ListAction::Replace, Entries::Times(ends));
-            let request = ChangeRequest { list, action, entries, author: "ann".into(), reason: "flood".into() };
-            node.context().lists.change(request, 1, false).unwrap();
+        let emergency = |seconds| {
+            let audit = Audit { author: "ann".into(), reason: "flood".into() };
+            node.context().tables.emergency.set(Duration::from_secs(seconds), audit).unwrap();
         };
-        emergency(vec![node.context().clock.now().wall_millis + 600_000]);
+        emergency(600);
         announce(&node, 2).await;
         if ended_early {
-            emergency(Vec::new());
+            emergency(0);
         }
         let all = totals(&node).await;
         node.stop().await;
 
-        let clock = Arc::new(Later(SystemClock::start()));
+        let clock = Arc::new(HourLaterClock(SystemClock::start()));
         let node = Node::start(settings(dir.path()), clock, None).await.unwrap();
         assert_eq!(totals(&node).await, all, "{ended_early}");
         node.stop().await;
@@ -159,7 +159,7 @@ async fn clients_that_emergency_mode_keeps_away_for_an_hour_are_not_forgotten() 
 }
 
 #[tokio::test]
-async fn corrupt_files_are_set_aside_and_the_node_starts_with_the_rest() {
+async fn corrupt_snapshots_are_quarantined_at_startup() {
     let dir = TempDir::new().unwrap();
     let node = start(settings(dir.path())).await;
     announce(&node, 20).await;
@@ -182,14 +182,14 @@ async fn corrupt_files_are_set_aside_and_the_node_starts_with_the_rest() {
     let restored = totals(&node).await;
     assert!(restored.0 > 0 && restored.0 < all.0, "{restored:?} of {all:?}");
     assert_eq!(u64::from(restored.0 + restored.1), status.restored_records.load(Relaxed));
-    // It serves as before.
+    // The node still serves announces.
     announce(&node, 20).await;
     assert_eq!(totals(&node).await.0, all.0);
     node.stop().await;
 }
 
 #[tokio::test]
-async fn an_owner_that_panics_is_restored_while_the_others_serve() {
+async fn panicked_owner_is_restored_while_others_serve() {
     let dir = TempDir::new().unwrap();
     let node = start(settings(dir.path())).await;
     announce(&node, 20).await;
@@ -199,7 +199,7 @@ async fn an_owner_that_panics_is_restored_while_the_others_serve() {
     let owners = node.router().owners().clone();
     let others: Vec<_> =
         (0..SWARMS).map(info_hash).filter(|it| owners.owner_of_swarm(owners.hash(it)) != OwnerIndex(1)).collect();
-    // Panics without a message and a backtrace, which take long in a debug build.
+    // `resume_unwind` skips the panic hook, whose backtrace is slow in debug builds.
     let panics =
         node.router().visit_owner(OwnerIndex(1), |_, _| std::panic::resume_unwind(Box::new("on purpose"))).await;
     assert!(panics.is_err_and(|Unavailable| true));
@@ -225,7 +225,7 @@ async fn an_owner_that_panics_is_restored_while_the_others_serve() {
 }
 
 #[tokio::test]
-async fn disk_errors_are_counted_and_the_tracker_goes_on() {
+async fn node_survives_and_counts_disk_errors() {
     let dir = TempDir::new().unwrap();
     let node = start(settings(dir.path())).await;
     announce(&node, 2).await;
@@ -243,12 +243,12 @@ async fn disk_errors_are_counted_and_the_tracker_goes_on() {
 }
 
 #[tokio::test]
-async fn encrypted_snapshots_are_restored_with_their_key_only() {
+async fn encrypted_snapshots_require_their_key() {
     let dir = TempDir::new().unwrap();
     let (data, key) = (dir.path().join("data"), dir.path().join("key"));
     fs::write(&key, "5a".repeat(32)).unwrap();
     let mut settings = settings(&data);
-    settings.node.snapshot_key = Some(key);
+    settings.node.snapshot_key_file = Some(key);
     let node = start(settings.clone()).await;
     announce(&node, 2).await;
     let before = totals(&node).await;
@@ -261,8 +261,9 @@ async fn encrypted_snapshots_are_restored_with_their_key_only() {
     let node = start(settings.clone()).await;
     assert_eq!(totals(&node).await, before);
     node.stop().await;
-    settings.node.snapshot_key = None;
+    settings.node.snapshot_key_file = None;
     let node = start(settings).await;
+    assert_eq!(node.context().snapshots.as_ref().unwrap().corrupt_files.load(Relaxed), 4);
     assert_eq!(totals(&node).await.1, 0);
     node.stop().await;
 }
@@ -270,7 +271,7 @@ async fn encrypted_snapshots_are_restored_with_their_key_only() {
 /// A tracker process that writes a snapshot every second.
 fn tracker(data_dir: &Path) -> TrackerProcess {
     let data_dir = format!("node.data_dir=\"{}\"", data_dir.display());
-    TrackerProcess::start(&["announce.threads=2".into(), "node.snapshot_interval=1".into(), data_dir])
+    TrackerProcess::start(&["announce.threads=2".into(), "node.snapshot_interval=1s".into(), data_dir])
 }
 
 /// An announce of a leecher in one of the swarms.
@@ -285,7 +286,7 @@ fn count(client: &Client) -> u32 {
 }
 
 #[test]
-fn kill_9_under_announces_loses_only_the_last_moments() {
+fn sigkill_keeps_peers_of_last_snapshot() {
     let dir = TempDir::new().unwrap();
     let first = tracker(dir.path());
     let client = Client::new(first.udp[0]);
@@ -294,7 +295,7 @@ fn kill_9_under_announces_loses_only_the_last_moments() {
     }
     assert_eq!(count(&client), 5_000);
 
-    // Announces go on until a snapshot has all of these peers, and until the kill.
+    // Keep announcing until a snapshot contains these peers, and up to the kill.
     let mut port = 1_000;
     wait_until("a snapshot has all peers", || {
         (0..10).for_each(|at| _ = client.announce(&peer(at, port)));
@@ -313,7 +314,7 @@ fn kill_9_under_announces_loses_only_the_last_moments() {
 }
 
 #[test]
-fn an_unusable_data_directory_is_one_sentence() {
+fn unusable_data_dir_gives_one_line_error() {
     let dir = TempDir::new().unwrap();
     let _tracker = tracker(dir.path());
     let file = dir.path().join("file");
@@ -322,8 +323,8 @@ fn an_unusable_data_directory_is_one_sentence() {
         [(dir.path(), 1, "is in use by another node"), (&file, 2, "cannot write to the data directory")]
     {
         let mut command = command(None);
-        command.args(["serve", "--set", "announce.udp=[\"127.0.0.1:0\"]", "--set", "announce.http=[]"]);
-        command.args(["--set", "node.start_timeout=0", "--set", "ops.listen=off"]);
+        command.args(["serve", "--set", "announce.udp_listen=[\"127.0.0.1:0\"]", "--set", "announce.http_listen=[]"]);
+        command.args(["--set", "node.startup_timeout=0s", "--set", "admin.listen=off"]);
         command.args(["--set", &format!("node.data_dir=\"{}\"", path.display())]);
         let output = command.output().unwrap();
         let errors = String::from_utf8(output.stderr).unwrap();
@@ -334,7 +335,7 @@ fn an_unusable_data_directory_is_one_sentence() {
 }
 
 #[tokio::test]
-async fn full_scrapes_are_offered_as_files() {
+async fn full_scrape_files_contain_restored_swarms() {
     let dir = TempDir::new().unwrap();
     let data_dir = dir.path().join("data");
     let node = start(settings(&data_dir)).await;

@@ -1,6 +1,6 @@
 //! Deterministic simulation tests on virtual time.
 
-mod repair_faults;
-mod seeds;
-mod sim_faults;
-mod simulated_links;
+mod cluster;
+mod injected_bugs;
+mod link;
+mod repair_bugs;

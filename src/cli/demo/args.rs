@@ -1,22 +1,28 @@
-//! The command line of `tidings demo`.
+//! Arguments of `tidings demo`.
 
 use std::ffi::OsString;
+use std::num::NonZeroU32;
+use std::time::Duration;
 
+use anyhow::{Context, anyhow, ensure};
 use clap::Subcommand;
 
-use super::request::Request;
-use super::{remote, run, spawn};
+use super::request::{Request, Response};
+use super::run::{self, Options};
+use super::topology::{MAX_NODES, REGIONS};
+use super::{remote, spawn};
 use crate::failure::Failure;
+use crate::output::print;
 
 const EXAMPLES: &str = "\
-While it runs, letters do what the commands below do from a second terminal: k kill, p pause, r restart, c cut, h heal,
-j join, s status, ? help, q quit. Every action answers what clients saw of it: errors, the slowest reply, peers that were
-acknowledged and are missing, and when the other nodes noticed.
+Control a running demo with the subcommands from another terminal, or with keys: k kill, p pause, r restart, c cut,
+h heal, j join, s status, ? help, q quit. Each action reports the convergence time, client errors, maximum latency and
+lost peers.
 
-Nodes reach each other through a relay in the demo, at addresses of their own (127.x.101.1 for 127.x.1.1). It needs no
-root: a cut region is one for which the relay passes nothing on, in either direction, while its connections stay open.
-Clients stay with the nodes of their region. Everything else is as in a real cluster: each node is a process of its own
-with its own keys, and `tidings status --ops`, `tidings probe` and `tidings load` work with it.
+Nodes connect through a built-in relay (127.x.101.1 for node 127.x.1.1), so network partitions do not require root.
+Cutting a region blocks its traffic in both directions without closing connections. Clients use only their own
+region's nodes. Otherwise this is a real cluster: each node is a separate process with its own keys, and
+`tidings status --admin`, `tidings probe` and `tidings load` all work against it.
 
 Examples:
   tidings demo                                     six nodes in three regions, until q or Ctrl-C
@@ -24,60 +30,91 @@ Examples:
   tidings demo cut us && tidings demo heal
   tidings demo status --json
   tidings demo --nodes 4 --regions 2 --rate 200
-  tidings demo --no-input --duration 30s           for scripts: plain lines, no keys";
+  tidings demo --no-input --duration 30s           non-interactive, for scripts";
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, after_help = EXAMPLES)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
-    order: Option<Order>,
+    action: Option<Action>,
     #[command(flatten)]
-    start: run::Start,
+    start: StartArgs,
 }
 
-// What the second terminal asks of a running demo.
+#[derive(Debug, clap::Args)]
+struct StartArgs {
+    /// Number of nodes, spread evenly over the regions
+    #[arg(long, value_name = "N", default_value_t = 6)]
+    nodes: usize,
+    /// Number of regions
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    regions: usize,
+    /// Total client requests per second
+    #[arg(long, value_name = "N", default_value = "300")]
+    rate: NonZeroU32,
+    /// Exit after this time [default: never]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    duration: Option<Duration>,
+    /// Print plain lines and ignore the keyboard (implied without a terminal)
+    #[arg(long)]
+    no_input: bool,
+}
+
+impl StartArgs {
+    fn options(self) -> anyhow::Result<Options> {
+        let Self { nodes, regions, rate, duration, no_input } = self;
+        ensure!((1..=REGIONS.len()).contains(&regions), "--regions must be between 1 and {}", REGIONS.len());
+        ensure!(
+            (regions..=MAX_NODES).contains(&nodes),
+            "--nodes must be between --regions ({regions}) and {MAX_NODES}"
+        );
+        ensure!(rate.get() <= 20_000, "--rate must be at most 20000; use `tidings load` for more");
+        Ok(Options { nodes, regions, rate, duration, no_input })
+    }
+}
+
 #[derive(Debug, Subcommand)]
-enum Order {
+enum Action {
     /// Kill a node (SIGKILL)
-    Kill(OnNode),
-    /// Pause a node (SIGSTOP): it hangs, and its sockets stay open
-    Pause(OnNode),
-    /// Let a paused node continue (SIGCONT)
-    Resume(OnNode),
-    /// Start a node that was killed, or stop and start one that runs
-    Restart(OnNode),
+    Kill(NodeArgs),
+    /// Pause a node (SIGSTOP), leaving its sockets open
+    Pause(NodeArgs),
+    /// Resume a paused node (SIGCONT)
+    Resume(NodeArgs),
+    /// Restart a stopped or running node
+    Restart(NodeArgs),
     /// Cut a region off from the others
-    Cut(OnRegion),
-    /// Connect all regions again
+    Cut(RegionArgs),
+    /// Reconnect all regions
     Heal(Output),
-    /// Start another node in a region
-    Join(OnRegion),
-    /// Show the nodes, and what clients have seen so far
+    /// Add a node to a region
+    Join(RegionArgs),
+    /// Show the nodes and client statistics
     Status(Output),
-    /// End the demo
+    /// Stop the demo
     Quit(Output),
-    /// Starts a program that ends with the demo
+    /// Re-execute this binary as a child that dies with the demo
     #[command(hide = true)]
     Exec {
-        /// The process of the demo
+        /// Process ID of the demo
         parent: u32,
-        /// What to run
+        /// Arguments of the child
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<OsString>,
     },
 }
 
 #[derive(Debug, clap::Args)]
-struct OnNode {
-    /// The node, such as eu-1
+struct NodeArgs {
+    /// Node ID, such as eu-1
     node: String,
     #[command(flatten)]
     output: Output,
 }
 
 #[derive(Debug, clap::Args)]
-struct OnRegion {
-    /// The region, such as eu
+struct RegionArgs {
+    /// Region, such as eu
     region: String,
     #[command(flatten)]
     output: Output,
@@ -85,30 +122,43 @@ struct OnRegion {
 
 #[derive(Debug, clap::Args)]
 struct Output {
-    /// Print the answer as JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
 
 impl Args {
-    /// Runs a demo, or asks something of a running one.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub fn run(self) -> Result<(), Failure> {
-        let (request, output) = match self.order {
-            None => return run::run(&self.start),
-            Some(Order::Exec { parent, args }) => return Err(spawn::exec(parent, &args)),
-            Some(Order::Kill(it)) => (Request::Kill { node: it.node }, it.output),
-            Some(Order::Pause(it)) => (Request::Pause { node: it.node }, it.output),
-            Some(Order::Resume(it)) => (Request::Resume { node: it.node }, it.output),
-            Some(Order::Restart(it)) => (Request::Restart { node: it.node }, it.output),
-            Some(Order::Cut(it)) => (Request::Cut { region: it.region }, it.output),
-            Some(Order::Heal(output)) => (Request::Heal, output),
-            Some(Order::Join(it)) => (Request::Join { region: it.region }, it.output),
-            Some(Order::Status(output)) => (Request::Status, output),
-            Some(Order::Quit(output)) => (Request::Quit, output),
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let (request, output) = match self.action {
+            None => return run::run(&self.start.options().map_err(Failure::Settings)?),
+            Some(Action::Exec { parent, args }) => return Err(spawn::exec(parent, &args)),
+            Some(Action::Kill(it)) => (Request::Kill { node: it.node }, it.output),
+            Some(Action::Pause(it)) => (Request::Pause { node: it.node }, it.output),
+            Some(Action::Resume(it)) => (Request::Resume { node: it.node }, it.output),
+            Some(Action::Restart(it)) => (Request::Restart { node: it.node }, it.output),
+            Some(Action::Cut(it)) => (Request::Cut { region: it.region }, it.output),
+            Some(Action::Heal(output)) => (Request::Heal, output),
+            Some(Action::Join(it)) => (Request::Join { region: it.region }, it.output),
+            Some(Action::Status(output)) => (Request::Status, output),
+            Some(Action::Quit(output)) => (Request::Quit, output),
         };
-        remote::ask(&request, output.json)
+        let text = match remote::send(&request)? {
+            Response::Rejected(reason) => return Err(Failure::Settings(anyhow!(reason))),
+            Response::Done(report) => output.format(&report)?,
+            Response::Status(status) => output.format(&status)?,
+            Response::Stopping => if output.json { "{}" } else { "Stopping the demo." }.to_owned(),
+        };
+        print(&format!("{text}\n"))?;
+        Ok(())
+    }
+}
+
+impl Output {
+    fn format(&self, value: &(impl serde::Serialize + ToString)) -> anyhow::Result<String> {
+        if self.json {
+            serde_json::to_string_pretty(value).context("cannot encode JSON")
+        } else {
+            Ok(value.to_string())
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The clients of all regions, and what they see.
+//! Simulated clients and their statistics.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,16 +6,15 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidings_load::LiveLoad;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
-use super::outcome::{Peers, Seen};
-use crate::load::LiveLoad;
+use super::report::{ClientStats, PeerCounts};
 
-/// How long asking for all peers may take.
-const CENSUS: Duration = Duration::from_secs(15);
+const CENSUS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The clients. Their threads end with the process.
+/// One load generator thread per region. The threads run until the process exits.
 pub(super) struct Clients {
     regions: Vec<Region>,
     windows: Mutex<Windows>,
@@ -27,7 +26,7 @@ struct Region {
     failure: Arc<Mutex<Option<String>>>,
 }
 
-/// What clients saw since the start, and since the last mark.
+/// Measurement windows: since the start, and since the last mark.
 struct Windows {
     all: Window,
     marked: Window,
@@ -35,22 +34,19 @@ struct Windows {
 
 struct Window {
     since: Instant,
-    /// The counts at its start.
+    /// Responses, errors and retries at the start of the window.
     before: [u64; 3],
-    slowest: Duration,
+    max_latency: Duration,
 }
 
 impl Window {
     fn new(before: [u64; 3]) -> Self {
-        Self { since: Instant::now(), before, slowest: Duration::ZERO }
+        Self { since: Instant::now(), before, max_latency: Duration::ZERO }
     }
 }
 
 impl Clients {
-    /// Starts clients in each region, with its trackers; `rate` is the total of requests per second.
-    ///
-    /// # Errors
-    /// A thread cannot be started.
+    /// Starts clients for each region and its trackers. `rate` is the total number of requests per second.
     pub(super) fn start(regions: &[(&'static str, Vec<SocketAddr>)], rate: u32) -> anyhow::Result<Self> {
         let mut started = Vec::new();
         for (seed, (name, trackers)) in (1..).zip(regions) {
@@ -69,45 +65,44 @@ impl Clients {
         Ok(Self { regions: started, windows: Mutex::new(windows) })
     }
 
-    /// Changes the trackers of a region.
     pub(super) fn set_trackers(&self, region: &str, trackers: &[SocketAddr]) {
         self.regions.iter().filter(|it| it.name == region).for_each(|it| it.load.set_targets(trackers));
     }
 
-    /// Starts the window of [`Self::seen_since_mark`].
+    /// Starts the window of [`Self::stats_since_mark`].
     pub(super) fn mark(&self) {
         let mut windows = self.windows.lock();
         self.update(&mut windows);
         windows.marked = Window::new(self.counts());
     }
 
-    pub(super) fn seen(&self) -> Seen {
+    pub(super) fn stats(&self) -> ClientStats {
         let mut windows = self.windows.lock();
         self.update(&mut windows);
         self.within(&windows.all)
     }
 
-    pub(super) fn seen_since_mark(&self) -> Seen {
+    pub(super) fn stats_since_mark(&self) -> ClientStats {
         let mut windows = self.windows.lock();
         self.update(&mut windows);
         self.within(&windows.marked)
     }
 
-    /// Why clients have stopped, for example because the system ran out of sockets.
+    /// Returns the error that stopped a load generator, if any.
     pub(super) fn failure(&self) -> Option<String> {
         self.regions.iter().find_map(|region| region.failure.lock().clone())
     }
 
-    /// Asks a tracker for the peers of each region's clients; `None` if a region has no tracker, or one does not answer.
-    pub(super) async fn census(&self, tracker: impl Fn(&str) -> Option<SocketAddr>) -> Option<Peers> {
-        let mut asked = Vec::new();
+    /// Counts lost peers using one tracker per region. Returns `None` if a tracker is missing or unresponsive.
+    pub(super) async fn census(&self, tracker: impl Fn(&str) -> Option<SocketAddr>) -> Option<PeerCounts> {
+        let mut tasks = Vec::new();
         for region in &self.regions {
             let (load, tracker) = (region.load.clone(), tracker(region.name)?);
-            asked.push(spawn_blocking(move || load.census(tracker)));
+            tasks.push(spawn_blocking(move || load.census(tracker)));
         }
-        let mut peers = Peers::default();
-        for asked in asked {
-            let census = timeout(CENSUS, asked).await.ok()?.ok()?.ok()??;
+        let mut peers = PeerCounts::default();
+        for task in tasks {
+            let census = timeout(CENSUS_TIMEOUT, task).await.ok()?.ok()?.ok()??;
             peers.acknowledged += census.acknowledged;
             peers.missing += census.missing;
         }
@@ -117,23 +112,23 @@ impl Clients {
     fn counts(&self) -> [u64; 3] {
         let progress = || self.regions.iter().map(|region| region.load.progress());
         [
-            progress().map(|it| it.answers()).sum(),
+            progress().map(|it| it.responses()).sum(),
             progress().map(|it| it.failed()).sum(),
-            progress().map(|it| it.resent()).sum(),
+            progress().map(|it| it.retries()).sum(),
         ]
     }
 
     fn update(&self, windows: &mut Windows) {
-        let slowest = self.regions.iter().map(|region| region.load.progress().take_slowest()).max();
+        let max_latency = self.regions.iter().map(|region| region.load.progress().take_max_latency()).max();
         for window in [&mut windows.all, &mut windows.marked] {
-            window.slowest = window.slowest.max(slowest.unwrap_or_default());
+            window.max_latency = window.max_latency.max(max_latency.unwrap_or_default());
         }
     }
 
-    fn within(&self, window: &Window) -> Seen {
+    fn within(&self, window: &Window) -> ClientStats {
         let now = self.counts();
-        let [answers, errors, resent] = std::array::from_fn(|at| now[at].saturating_sub(window.before[at]));
-        let (seconds, slowest_seconds) = (window.since.elapsed().as_secs_f64(), window.slowest.as_secs_f64());
-        Seen { seconds, answers, errors, resent, slowest_seconds }
+        let [responses, errors, retries] = std::array::from_fn(|at| now[at].saturating_sub(window.before[at]));
+        let (seconds, max_latency_seconds) = (window.since.elapsed().as_secs_f64(), window.max_latency.as_secs_f64());
+        ClientStats { seconds, responses, errors, retries, max_latency_seconds }
     }
 }

@@ -1,4 +1,4 @@
-//! Which regions are cut off from all others.
+//! Simulated network partitions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// The regions that are cut off, shared by everything that relays traffic.
+/// The set of isolated regions, shared by all relay tasks.
 #[derive(Clone, Debug)]
 pub(super) struct Cuts(watch::Sender<BTreeSet<&'static str>>);
 
@@ -17,12 +17,12 @@ impl Default for Cuts {
 }
 
 impl Cuts {
-    /// Cuts a region off; false if it was already.
+    /// Isolates a region. Returns `false` if it was already isolated.
     pub(super) fn cut(&self, region: &'static str) -> bool {
         self.0.send_if_modified(|cut| cut.insert(region))
     }
 
-    /// Connects all regions again; false if none is cut off.
+    /// Reconnects all regions. Returns `false` if none was isolated.
     pub(super) fn heal(&self) -> bool {
         self.0.send_if_modified(|cut| !std::mem::take(cut).is_empty())
     }
@@ -31,15 +31,15 @@ impl Cuts {
         self.0.borrow().iter().map(|region| (*region).to_owned()).collect()
     }
 
-    /// Whether traffic gets from one region to another. If the first is unknown, only while no region is cut off.
+    /// Whether traffic passes between two regions. Traffic of unknown origin passes only if no region is isolated.
     pub(super) fn connected(&self, from: Option<&str>, to: &str) -> bool {
         connected(&self.0.borrow(), from, to)
     }
 
-    /// Waits until the regions are [connected](Self::connected); false if that takes longer than `longest`.
-    pub(super) async fn wait(&self, from: Option<&str>, to: &str, longest: Duration) -> bool {
+    /// Waits until the regions are connected. Returns `false` on timeout.
+    pub(super) async fn wait(&self, from: Option<&str>, to: &str, max_wait: Duration) -> bool {
         let mut changes = self.0.subscribe();
-        let waited = timeout(longest, changes.wait_for(|cut| connected(cut, from, to))).await;
+        let waited = timeout(max_wait, changes.wait_for(|cut| connected(cut, from, to))).await;
         matches!(waited, Ok(Ok(_)))
     }
 }
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_region_reaches_only_itself() {
+    fn cut_region_reaches_only_itself() {
         let cuts = Cuts::default();
         assert!(cuts.cut("eu") && !cuts.cut("eu"));
         for (from, to, reached) in [

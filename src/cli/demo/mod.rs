@@ -1,24 +1,22 @@
-//! `tidings demo`: a cluster of processes on this machine, with clients, whose nodes and regions can be made to fail.
+//! `tidings demo`: a local multi-process cluster with simulated clients and failure injection.
 //!
-//! `args` checks the command line, `run` starts everything and waits, and `remote` is what a second terminal runs. `place` is
-//! the directory of a demo, `plan` its nodes and addresses, `nodes` their processes (`spawn`), `relay` the network between
-//! them, which can be cut. The `stage` carries out requests from `control` and from keys on the `screen`; an `outcome`
-//! reports what `clients` saw of it.
+//! Nodes are child processes that connect through a relay, which can isolate regions. Actions arrive from the
+//! keyboard or the control socket, and each produces a report of its effect on the clients.
 
 mod args;
 mod clients;
+mod cluster;
 mod control;
 mod cuts;
 mod nodes;
-mod outcome;
-mod place;
-mod plan;
 mod relay;
 mod remote;
+mod report;
 mod request;
 mod run;
 mod screen;
 mod spawn;
-mod stage;
+mod topology;
+mod workdir;
 
-pub use args::Args;
+pub(crate) use args::Args;

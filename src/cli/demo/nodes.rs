@@ -1,4 +1,4 @@
-//! The processes of the nodes.
+//! Node processes and their settings files.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -7,13 +7,13 @@ use std::process::{Child, ExitStatus, Stdio};
 use anyhow::Context;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::plan::{ANNOUNCE, GOSSIP, LINK, OPS, Planned};
 use super::spawn;
+use super::topology::{ADMIN_PORT, ANNOUNCE_PORT, GOSSIP_PORT, NodeSpec, RPC_PORT};
 use crate::failure::Failure;
-use crate::keys::ensure;
+use crate::pki::ensure;
 
-/// Lines of a log that are shown when a node ends by itself.
-const LAST_LINES: usize = 3;
+/// Log lines shown when a node exits unexpectedly.
+const LOG_TAIL_LINES: usize = 3;
 
 /// The processes of a demo. They are killed on drop.
 pub(super) struct Nodes {
@@ -21,43 +21,36 @@ pub(super) struct Nodes {
     list: Vec<Node>,
 }
 
-/// A node, whether it runs or not.
 struct Node {
-    planned: Planned,
+    spec: NodeSpec,
     child: Option<Child>,
     paused: bool,
 }
 
 impl Nodes {
-    /// No nodes yet; their files will be in `dir`.
+    /// Keys, settings and logs are stored in `dir`.
     pub(super) fn new(dir: &Path) -> Self {
         Self { dir: dir.to_owned(), list: Vec::new() }
     }
 
     /// Creates keys and settings for `nodes`, with the other nodes of `all` as seeds.
-    ///
-    /// # Errors
-    /// A file cannot be written.
-    pub(super) fn add(&mut self, nodes: &[Planned], all: &[Planned]) -> Result<(), Failure> {
+    pub(super) fn add(&mut self, nodes: &[NodeSpec], all: &[NodeSpec]) -> Result<(), Failure> {
         let ids: Vec<String> = nodes.iter().map(|node| node.id.clone()).collect();
         ensure(&self.keys(), &ids)?;
         for node in nodes {
             let path = self.file(&node.id, "toml");
             fs::write(&path, settings(node, all, &self.keys()))
                 .with_context(|| format!("cannot write {}", path.display()))?;
-            self.list.push(Node { planned: node.clone(), child: None, paused: false });
+            self.list.push(Node { spec: node.clone(), child: None, paused: false });
         }
         Ok(())
     }
 
-    /// Starts a node. Only the main thread may do so, see [`spawn`].
-    ///
-    /// # Errors
-    /// The process cannot be started.
+    /// Starts a node. Must be called on the main thread, because of the parent-death signal set by [`spawn`].
     pub(super) fn start(&mut self, id: &str) -> anyhow::Result<()> {
         let (settings, log) = (self.file(id, "toml"), self.file(id, "log"));
-        let Some(node) = self.list.iter_mut().find(|node| node.planned.id == id) else { return Ok(()) };
-        let log = File::options().create(true).append(true).open(&log).context("cannot write the log of a node")?;
+        let Some(node) = self.list.iter_mut().find(|node| node.spec.id == id) else { return Ok(()) };
+        let log = File::options().create(true).append(true).open(&log).context("cannot open the node log")?;
         let settings = settings.to_string_lossy();
         let mut command = spawn::command(&["serve", "--config", &settings]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
@@ -66,11 +59,11 @@ impl Nodes {
         Ok(())
     }
 
-    /// Sends a signal to a node that runs.
+    /// Does nothing if the node is not running.
     pub(super) fn signal(&mut self, id: &str, signal: Signal) {
-        let Some(node) = self.list.iter_mut().find(|node| node.planned.id == id) else { return };
+        let Some(node) = self.list.iter_mut().find(|node| node.spec.id == id) else { return };
         let Some(child) = &mut node.child else { return };
-        // It may just have ended.
+        // The process may have just exited.
         let _ = kill_process(Pid::from_child(child), signal);
         match signal {
             Signal::STOP => node.paused = true,
@@ -83,44 +76,44 @@ impl Nodes {
         }
     }
 
-    /// The nodes that have ended since the last call, how, and the end of their log.
-    pub(super) fn ended(&mut self) -> Vec<(String, ExitStatus, String)> {
-        let mut ended = Vec::new();
+    /// Returns the ID, exit status and log tail of each node that has exited since the last call.
+    pub(super) fn reap(&mut self) -> Vec<(String, ExitStatus, String)> {
+        let mut exited = Vec::new();
         for node in &mut self.list {
             let Some(Ok(Some(status))) = node.child.as_mut().map(Child::try_wait) else { continue };
             (node.child, node.paused) = (None, false);
-            ended.push((node.planned.id.clone(), status));
+            exited.push((node.spec.id.clone(), status));
         }
-        ended.into_iter().map(|(id, status)| (id.clone(), status, self.last_lines(&id))).collect()
+        exited.into_iter().map(|(id, status)| (id.clone(), status, self.log_tail(&id))).collect()
     }
 
-    pub(super) fn find(&self, id: &str) -> Option<&Planned> {
-        self.list.iter().map(|node| &node.planned).find(|node| node.id == id)
+    pub(super) fn find(&self, id: &str) -> Option<&NodeSpec> {
+        self.list.iter().map(|node| &node.spec).find(|node| node.id == id)
     }
 
-    /// The process of a node, if it runs or is paused.
+    /// Returns `None` if the node is stopped.
     pub(super) fn pid(&self, id: &str) -> Option<u32> {
-        let node = self.list.iter().find(|node| node.planned.id == id)?;
+        let node = self.list.iter().find(|node| node.spec.id == id)?;
         node.child.as_ref().map(Child::id)
     }
 
-    /// Nodes that run and are not paused.
-    pub(super) fn working(&self) -> Vec<Planned> {
-        self.list.iter().filter(|node| node.child.is_some() && !node.paused).map(|node| node.planned.clone()).collect()
+    /// Returns the nodes that are running and not paused.
+    pub(super) fn active(&self) -> Vec<NodeSpec> {
+        self.list.iter().filter(|node| node.child.is_some() && !node.paused).map(|node| node.spec.clone()).collect()
     }
 
     pub(super) fn stopped(&self) -> Vec<String> {
-        self.list.iter().filter(|node| node.child.is_none()).map(|node| node.planned.id.clone()).collect()
+        self.list.iter().filter(|node| node.child.is_none()).map(|node| node.spec.id.clone()).collect()
     }
 
     pub(super) fn paused(&self) -> Vec<String> {
-        self.list.iter().filter(|node| node.paused).map(|node| node.planned.id.clone()).collect()
+        self.list.iter().filter(|node| node.paused).map(|node| node.spec.id.clone()).collect()
     }
 
-    fn last_lines(&self, id: &str) -> String {
+    fn log_tail(&self, id: &str) -> String {
         let log = fs::read_to_string(self.file(id, "log")).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
+        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
     }
 
     fn file(&self, id: &str, extension: &str) -> PathBuf {
@@ -134,43 +127,49 @@ impl Nodes {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        let ids: Vec<String> = self.list.iter().map(|node| node.planned.id.clone()).collect();
+        let ids: Vec<String> = self.list.iter().map(|node| node.spec.id.clone()).collect();
         ids.iter().for_each(|id| self.signal(id, Signal::KILL));
     }
 }
 
-/// The settings of a node. With `ack = "replica"`, the loss of one node loses no acknowledged announce. Nodes that are gone
-/// are replaced soon enough to watch, and replies have room for all peers of the largest swarm, so that missing ones can be
-/// counted. Probes of this host are traced, for `tidings trace announce`.
-fn settings(node: &Planned, all: &[Planned], keys: &Path) -> String {
-    let Planned { id, region, own, advertised } = node;
+/// Generates a node's settings file:
+///
+/// - `ack = "replica"`, so that losing one node loses no acknowledged announce;
+/// - a short rebalance delay, so that rebalancing can be watched;
+/// - replies large enough for the largest swarm, so that the census is exact;
+/// - tracing of local probes, for `tidings trace announce`.
+fn settings(node: &NodeSpec, all: &[NodeSpec], keys: &Path) -> String {
+    let NodeSpec { id, region, ip, advertised } = node;
     let others = all.iter().filter(|other| other.id != *id);
-    let seeds: Vec<String> = others.map(|other| format!("{}:{GOSSIP}", other.advertised)).collect();
+    let seeds: Vec<String> = others.map(|other| format!("{}:{GOSSIP_PORT}", other.advertised)).collect();
     let keys = toml::Value::from(keys.join(id).to_string_lossy().into_owned());
     format!(
         "[node]\nid = {id:?}\nregion = {region:?}\n\n\
-         [announce]\nudp = [\"{own}:{ANNOUNCE}\"]\nhttp = [\"{own}:{ANNOUNCE}\"]\nthreads = 1\nmax_peers = 600\n\n\
-         [ops]\nlisten = \"{own}:{OPS}\"\n\n\
-         [limits]\nudp_reply_bytes = 4000\n\n\
-         [cluster]\nname = \"demo\"\ngossip = \"{own}:{GOSSIP}\"\nlink = \"{own}:{LINK}\"\nadvertise = \"{advertised}\"\n\
-         seeds = {seeds:?}\nkeys = {keys}\nack = \"replica\"\nstable_after = 10\nleave_timeout = 5\n\n\
+         [announce]\nudp_listen = [\"{ip}:{ANNOUNCE_PORT}\"]\nhttp_listen = [\"{ip}:{ANNOUNCE_PORT}\"]\n\
+         threads = 1\nmax_numwant = 600\n\n\
+         [admin]\nlisten = \"{ip}:{ADMIN_PORT}\"\n\n\
+         [limits]\nmax_udp_reply_size = \"4000B\"\n\n\
+         [cluster]\nname = \"demo\"\ngossip_listen = \"{ip}:{GOSSIP_PORT}\"\nrpc_listen = \"{ip}:{RPC_PORT}\"\n\
+         advertise_host = \"{advertised}\"\nseeds = {seeds:?}\nkeys_dir = {keys}\n\
+         ack = \"replica\"\nrebalance_delay = \"10s\"\nleave_timeout = \"5s\"\n\n\
          [telemetry]\ntrusted_probes = [\"127.0.0.0/8\"]\n"
     )
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::demo::plan::Plan;
     use tidings_common::config;
 
+    use super::*;
+    use crate::demo::topology::Topology;
+
     #[test]
-    fn nodes_accept_their_settings() {
+    fn generated_settings_are_valid() {
         let dir = tempfile::TempDir::new().unwrap();
-        let plan = Plan::new(3, 2).unwrap();
+        let topology = Topology::new(3, 2).unwrap();
         let path = dir.path().join("settings.toml");
-        for node in &plan.nodes {
-            fs::write(&path, settings(node, &plan.nodes, dir.path())).unwrap();
+        for node in &topology.nodes {
+            fs::write(&path, settings(node, &topology.nodes, dir.path())).unwrap();
             let settings = config::load(Some(&path), [], &[]).unwrap();
             assert_eq!((settings.node.id.as_str(), settings.cluster.seeds.len()), (node.id.as_str(), 2));
         }

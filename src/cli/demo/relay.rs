@@ -1,8 +1,8 @@
-//! The network between the nodes: every node advertises an address of the relay, which passes on what arrives there, unless
-//! one of the two regions is cut off. It needs no root.
+//! Userspace relay between the nodes, which simulates network partitions without root.
 //!
-//! The source address of a datagram identifies its sender. That of a connection does not, as the system chooses it within
-//! 127.0.0.0/8, so the relay looks up which process has the other end.
+//! Every node advertises a relay address. The relay forwards traffic unless either side's region is cut off.
+//! A datagram's source address identifies its sender. For TCP, the kernel picks the source address, so the relay
+//! finds the process that owns the socket in `/proc`.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -20,19 +20,19 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::cuts::Cuts;
-use super::plan::{GOSSIP, LINK, Planned};
+use super::topology::{GOSSIP_PORT, NodeSpec, RPC_PORT};
 
-/// The most connections at a time; more are closed at once.
-const CONNECTIONS: usize = 1024;
-/// How long a new connection of a cut region waits.
-const NEW_WAITS: Duration = Duration::from_secs(5);
-/// How long an open connection keeps what was sent while its region was cut off; then it breaks, as TCP connections do.
-const OPEN_WAITS: Duration = Duration::from_secs(30);
-const CONNECT: Duration = Duration::from_secs(5);
-const BUFFER: usize = 64 << 10;
-const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
+/// Further connections are closed immediately.
+const MAX_CONNECTIONS: usize = 1024;
+/// Time that a new connection waits for a cut to heal.
+const CUT_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that an established connection holds data during a cut before it breaks, like a TCP timeout.
+const CUT_TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const BUFFER_SIZE: usize = 64 << 10;
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Runs on a thread of its own until it is dropped.
+/// Runs on a dedicated thread until dropped.
 pub(super) struct Relay {
     runtime: Option<Runtime>,
     shared: Arc<Shared>,
@@ -41,39 +41,33 @@ pub(super) struct Relay {
 struct Shared {
     cuts: Cuts,
     members: Mutex<Vec<Member>>,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 #[derive(Clone)]
 struct Member {
-    node: Planned,
-    /// At its advertised address.
+    node: NodeSpec,
+    /// Bound to the node's advertised address.
     gossip: Arc<UdpSocket>,
-    /// Its process, while it runs.
     pid: Option<u32>,
 }
 
 impl Relay {
-    /// # Errors
-    /// Its thread cannot be started.
     pub(super) fn start(cuts: Cuts) -> anyhow::Result<Self> {
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("relay").enable_all().build();
-        let shared = Shared { cuts, members: Mutex::default(), room: Arc::new(Semaphore::new(CONNECTIONS)) };
+        let shared = Shared { cuts, members: Mutex::default(), permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)) };
         Ok(Self { runtime: Some(runtime.context("cannot start the relay")?), shared: Arc::new(shared) })
     }
 
-    /// Passes on what arrives for a node.
-    ///
-    /// # Errors
-    /// Its addresses cannot be used.
-    pub(super) async fn add(&self, node: &Planned) -> anyhow::Result<()> {
+    /// Starts forwarding from the node's advertised address to its listen address.
+    pub(super) async fn add(&self, node: &NodeSpec) -> anyhow::Result<()> {
         let Some(runtime) = &self.runtime else { return Ok(()) };
         // Sockets belong to the runtime in which they are opened.
         let _entered = runtime.enter();
         let at = |port| SocketAddr::new(node.advertised.into(), port);
-        let failed = || format!("cannot use the address {} for the relay", node.advertised);
-        let gossip = Arc::new(UdpSocket::bind(at(GOSSIP)).await.with_context(failed)?);
-        let links = TcpListener::bind(at(LINK)).await.with_context(failed)?;
+        let failed = || format!("cannot bind the relay to {}", node.advertised);
+        let gossip = Arc::new(UdpSocket::bind(at(GOSSIP_PORT)).await.with_context(failed)?);
+        let links = TcpListener::bind(at(RPC_PORT)).await.with_context(failed)?;
         let member = Member { node: node.clone(), gossip, pid: None };
         self.shared.members.lock().push(member.clone());
         runtime.spawn(datagrams(self.shared.clone(), member));
@@ -81,7 +75,7 @@ impl Relay {
         Ok(())
     }
 
-    /// Sets the process of a node, which identifies its connections.
+    /// Records the process ID that identifies the node's connections.
     pub(super) fn set_pid(&self, id: &str, pid: Option<u32>) {
         let mut members = self.shared.members.lock();
         members.iter_mut().filter(|member| member.node.id == id).for_each(|member| member.pid = pid);
@@ -97,11 +91,11 @@ impl Drop for Relay {
 }
 
 impl Shared {
-    fn sender(&self, own: IpAddr) -> Option<Member> {
-        self.members.lock().iter().find(|member| own == member.node.own).cloned()
+    fn sender(&self, ip: IpAddr) -> Option<Member> {
+        self.members.lock().iter().find(|member| ip == member.node.ip).cloned()
     }
 
-    /// The region of the process that has a connection from one address to another.
+    /// Returns the region of the node that opened the given connection.
     fn region_of(&self, from: SocketAddr, to: SocketAddr) -> Option<&'static str> {
         let entry = procfs::net::tcp().ok()?.into_iter();
         let inode = entry.into_iter().find(|it| it.local_address == from && it.remote_address == to)?.inode;
@@ -115,66 +109,66 @@ impl Shared {
     }
 }
 
-/// Passes on the gossip for a node, from the address that its sender advertises.
+/// Forwards gossip to a node, using the sender's advertised address as the source.
 async fn datagrams(shared: Arc<Shared>, to: Member) {
-    let mut buffer = vec![0; BUFFER];
+    let mut buffer = vec![0; BUFFER_SIZE];
     loop {
         let Ok((length, from)) = to.gossip.recv_from(&mut buffer).await else {
-            // For example, an earlier datagram was refused because its node has ended.
+            // For example, an ICMP error for an earlier datagram to a stopped node.
             continue;
         };
         let Some(from) = shared.sender(from.ip()) else { continue };
         if shared.cuts.connected(Some(from.node.region), to.node.region) {
             // Gossip tolerates lost datagrams.
-            let _ = from.gossip.try_send_to(&buffer[..length], SocketAddr::new(to.node.own.into(), GOSSIP));
+            let _ = from.gossip.try_send_to(&buffer[..length], SocketAddr::new(to.node.ip.into(), GOSSIP_PORT));
         }
     }
 }
 
-async fn connections(shared: Arc<Shared>, to: Planned, links: TcpListener) {
+async fn connections(shared: Arc<Shared>, to: NodeSpec, links: TcpListener) {
     loop {
         let Ok((stream, from)) = links.accept().await else {
-            tokio::time::sleep(PAUSE_AFTER_ERROR).await;
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        let Ok(permit) = shared.room.clone().try_acquire_owned() else { continue };
+        let Ok(permit) = shared.permits.clone().try_acquire_owned() else { continue };
         let (shared, to) = (shared.clone(), to.clone());
         tokio::spawn(async move {
-            // The nodes notice broken connections themselves.
+            // The nodes handle broken connections themselves.
             let _ = connection(&shared, stream, from, &to).await;
             drop(permit);
         });
     }
 }
 
-async fn connection(shared: &Arc<Shared>, stream: TcpStream, from: SocketAddr, to: &Planned) -> io::Result<()> {
-    let (at, looked) = (stream.local_addr()?, shared.clone());
-    let region = spawn_blocking(move || looked.region_of(from, at)).await.ok().flatten();
-    if !shared.cuts.wait(region, to.region, NEW_WAITS).await {
+async fn connection(shared: &Arc<Shared>, stream: TcpStream, from: SocketAddr, to: &NodeSpec) -> io::Result<()> {
+    let (at, lookup) = (stream.local_addr()?, shared.clone());
+    let region = spawn_blocking(move || lookup.region_of(from, at)).await.ok().flatten();
+    if !shared.cuts.wait(region, to.region, CUT_CONNECT_TIMEOUT).await {
         return Ok(());
     }
-    let own: Ipv4Addr = to.own;
-    let other = timeout(CONNECT, TcpStream::connect((own, LINK))).await??;
+    let ip: Ipv4Addr = to.ip;
+    let other = timeout(CONNECT_TIMEOUT, TcpStream::connect((ip, RPC_PORT))).await??;
     stream.set_nodelay(true)?;
     other.set_nodelay(true)?;
     let ((read, write), (other_read, other_write)) = (stream.into_split(), other.into_split());
-    let way = Way { cuts: &shared.cuts, from: region, to: to.region };
-    tokio::try_join!(way.pass(read, other_write), way.pass(other_read, write)).map(|_| ())
+    let route = Route { cuts: &shared.cuts, from: region, to: to.region };
+    tokio::try_join!(route.forward(read, other_write), route.forward(other_read, write)).map(|_| ())
 }
 
 /// The path between two regions, in both directions.
-struct Way<'a> {
+struct Route<'a> {
     cuts: &'a Cuts,
     from: Option<&'static str>,
     to: &'static str,
 }
 
-impl Way<'_> {
-    async fn pass(&self, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
-        let mut buffer = vec![0; BUFFER];
+impl Route<'_> {
+    async fn forward(&self, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+        let mut buffer = vec![0; BUFFER_SIZE];
         loop {
             let length = from.read(&mut buffer).await?;
-            if !self.cuts.wait(self.from, self.to, OPEN_WAITS).await {
+            if !self.cuts.wait(self.from, self.to, CUT_TRANSFER_TIMEOUT).await {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             if length == 0 {
@@ -188,12 +182,12 @@ impl Way<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::demo::plan::Plan;
+    use crate::demo::topology::Topology;
 
     #[test]
-    fn a_cut_region_is_reached_by_nothing_until_it_heals() {
-        let plan = Plan::new(2, 2).unwrap();
-        let [eu, us] = [&plan.nodes[0], &plan.nodes[1]];
+    fn cut_blocks_traffic_until_healed() {
+        let topology = Topology::new(2, 2).unwrap();
+        let [eu, us] = [&topology.nodes[0], &topology.nodes[1]];
         let cuts = Cuts::default();
         let relay = Relay::start(cuts.clone()).unwrap();
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
@@ -203,18 +197,18 @@ mod tests {
                 relay.add(node).await.unwrap();
                 relay.set_pid(&node.id, (node.id == "eu-1").then(std::process::id));
             }
-            // This process is eu-1, and its connections come from there.
-            let gossip = |node: &Planned| UdpSocket::bind(SocketAddr::new(node.own.into(), GOSSIP));
+            // The relay attributes this process's connections to eu-1.
+            let gossip = |node: &NodeSpec| UdpSocket::bind(SocketAddr::new(node.ip.into(), GOSSIP_PORT));
             let (eu_gossip, us_gossip) = (gossip(eu).await.unwrap(), gossip(us).await.unwrap());
-            let listener = TcpListener::bind(SocketAddr::new(us.own.into(), LINK)).await.unwrap();
+            let listener = TcpListener::bind(SocketAddr::new(us.ip.into(), RPC_PORT)).await.unwrap();
             let (mut buffer, mut other) = ([0; 16], [0; 16]);
 
-            let to_us = SocketAddr::new(us.advertised.into(), GOSSIP);
+            let to_us = SocketAddr::new(us.advertised.into(), GOSSIP_PORT);
             eu_gossip.send_to(b"one", to_us).await.unwrap();
             let (length, from) = timeout(10 * second, us_gossip.recv_from(&mut buffer)).await.unwrap().unwrap();
             assert_eq!((&buffer[..length], from.ip()), (&b"one"[..], IpAddr::from(eu.advertised)));
 
-            let mut client = TcpStream::connect(SocketAddr::new(us.advertised.into(), LINK)).await.unwrap();
+            let mut client = TcpStream::connect(SocketAddr::new(us.advertised.into(), RPC_PORT)).await.unwrap();
             let (mut server, _) = timeout(10 * second, listener.accept()).await.unwrap().unwrap();
             client.write_all(b"two").await.unwrap();
             server.read_exact(&mut buffer[..3]).await.unwrap();
@@ -222,17 +216,17 @@ mod tests {
             cuts.cut("us");
             eu_gossip.send_to(b"lost", to_us).await.unwrap();
             client.write_all(b"three").await.unwrap();
-            let _second_client = TcpStream::connect(SocketAddr::new(us.advertised.into(), LINK)).await.unwrap();
+            let _second_client = TcpStream::connect(SocketAddr::new(us.advertised.into(), RPC_PORT)).await.unwrap();
             let silence = tokio::join!(
                 timeout(second / 3, us_gossip.recv_from(&mut buffer)),
                 timeout(second / 3, server.peek(&mut other)),
                 timeout(second / 3, listener.accept()),
             );
-            assert!(silence.0.is_err() && silence.1.is_err() && silence.2.is_err(), "something came through the cut");
+            assert!(silence.0.is_err() && silence.1.is_err() && silence.2.is_err(), "traffic crossed the cut");
 
             cuts.heal();
             server.read_exact(&mut buffer[..5]).await.unwrap();
-            assert_eq!(&buffer[..5], b"three", "kept, as TCP would");
+            assert_eq!(&buffer[..5], b"three", "TCP data must survive the cut");
             timeout(10 * second, listener.accept()).await.unwrap().unwrap();
         });
     }

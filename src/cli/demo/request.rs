@@ -1,11 +1,11 @@
-//! Requests to a demo and its answers, as they go through its socket: one line of JSON each.
+//! Control socket messages, each encoded as one line of JSON.
 
 use serde::{Deserialize, Serialize};
 
-use super::outcome::{Outcome, Status};
+use super::report::{ActionReport, Status};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "ask", rename_all = "snake_case")]
+#[serde(tag = "command", rename_all = "snake_case")]
 pub(super) enum Request {
     Kill { node: String },
     Pause { node: String },
@@ -20,11 +20,9 @@ pub(super) enum Request {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Answer {
-    Done(Outcome),
+pub(super) enum Response {
+    Done(ActionReport),
     Status(Status),
-    /// The demo ends.
-    Bye,
-    /// It cannot be done, and why.
-    Refused(String),
+    Stopping,
+    Rejected(String),
 }

@@ -1,4 +1,4 @@
-//! Starts a demo, and runs it until it ends.
+//! Demo startup and main loop.
 
 use std::io::{self, IsTerminal};
 use std::num::NonZeroU32;
@@ -14,105 +14,76 @@ use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::clients::Clients;
+use super::cluster::Demo;
 use super::control;
 use super::cuts::Cuts;
 use super::nodes::Nodes;
-use super::place::{self, Place};
-use super::plan::{MAX_NODES, Plan, REGIONS};
 use super::relay::Relay;
-use super::request::{Answer, Request};
-use super::screen::{Keys, Pressed, Screen};
-use super::stage::Stage;
+use super::request::{Request, Response};
+use super::screen::{KeyAction, Keys, Screen};
+use super::topology::Topology;
+use super::workdir::{self, WorkDir};
 use crate::failure::Failure;
 use crate::output::print;
 
-/// The time between two updates of the table.
-const TICK: Duration = Duration::from_millis(500);
-/// Lines that wait to be printed.
-const EVENTS: usize = 64;
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_PENDING_EVENTS: usize = 64;
 
-// How to start a demo.
-#[derive(Debug, clap::Args)]
-pub(super) struct Start {
-    /// Number of nodes, spread evenly over the regions
-    #[arg(long, value_name = "N", default_value_t = 6)]
-    nodes: usize,
-    /// Number of regions
-    #[arg(long, value_name = "N", default_value_t = 3)]
-    regions: usize,
-    /// Requests per second of all clients
-    #[arg(long, value_name = "N", default_value = "300")]
-    rate: NonZeroU32,
-    /// End after this time [default: never]
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
-    duration: Option<Duration>,
-    /// Print plain lines and read no keys, as without a terminal
-    #[arg(long)]
-    no_input: bool,
+/// Validated startup options.
+pub(super) struct Options {
+    pub nodes: usize,
+    pub regions: usize,
+    /// Total client requests per second.
+    pub rate: NonZeroU32,
+    pub duration: Option<Duration>,
+    pub no_input: bool,
 }
 
-impl Start {
-    fn check(&self) -> anyhow::Result<()> {
-        let (nodes, regions) = (self.nodes, self.regions);
-        anyhow::ensure!((1..=REGIONS.len()).contains(&regions), "--regions is between 1 and {}", REGIONS.len());
-        anyhow::ensure!(
-            (regions..=MAX_NODES).contains(&nodes),
-            "--nodes is between --regions ({regions}) and {MAX_NODES}"
-        );
-        anyhow::ensure!(self.rate.get() <= 20_000, "--rate is at most 20000: use tidings load for more");
-        Ok(())
-    }
-}
-
-/// Runs a demo.
-///
-/// # Errors
-/// See [`Failure`].
-pub(super) fn run(start: &Start) -> Result<(), Failure> {
-    start.check().map_err(Failure::Settings)?;
-    let place = Place::take(place::dir())?;
+/// Runs a demo until it is quit, signalled or its duration elapses.
+pub(super) fn run(options: &Options) -> Result<(), Failure> {
+    let workdir = WorkDir::lock(workdir::dir())?;
     let runtime = Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;
     let local = LocalSet::new();
-    let done = local.block_on(&runtime, demo(start, &place));
-    // Ends the nodes, before their directory is removed.
+    let done = local.block_on(&runtime, run_async(options, &workdir));
+    // Kills the nodes before their directory is removed.
     drop(local);
     runtime.shutdown_background();
     done
 }
 
-async fn demo(start: &Start, place: &Place) -> Result<(), Failure> {
-    let began = Instant::now();
-    let mut signals = Signals::new().context("cannot listen for signals")?;
-    let listener = control::listen(&place.dir).context("cannot open the socket of the demo")?;
-    print(&format!("Starting {} nodes in {} regions ...\n", start.nodes, start.regions))?;
-    let stage = Rc::new(tokio::select! {
+async fn run_async(options: &Options, workdir: &WorkDir) -> Result<(), Failure> {
+    let started = Instant::now();
+    let mut signals = Signals::new().context("cannot install signal handlers")?;
+    let listener = control::listen(&workdir.dir).context("cannot open the control socket")?;
+    print(&format!("Starting {} nodes in {} regions ...\n", options.nodes, options.regions))?;
+    let demo = Rc::new(tokio::select! {
         () = signals.next() => return Ok(()),
-        stage = open(start, place) => stage?,
+        demo = open(options, workdir) => demo?,
     });
-    let (events, printed) = mpsc::channel(EVENTS);
-    spawn_local(control::serve(listener, stage.clone(), events.clone()));
+    let (events, printed) = mpsc::channel(MAX_PENDING_EVENTS);
+    spawn_local(control::serve(listener, demo.clone(), events.clone()));
     let ready = tokio::select! {
         () = signals.next() => return Ok(()),
-        ready = stage.agreement(true, began) => ready,
-        failed = failed_start(&stage) => return Err(failed),
+        ready = demo.wait_for_convergence(true, started) => ready,
+        failed = failed_start(&demo) => return Err(failed),
     };
     let Some(ready) = ready else {
-        return Err(Failure::Run(anyhow!("the nodes were not ready in time: this machine may be too busy")));
+        return Err(Failure::Run(anyhow!("timed out waiting for the nodes to become ready")));
     };
-    let regions = stage.regions();
-    *stage.clients.borrow_mut() = Some(Rc::new(Clients::start(&regions, start.rate.get())?));
-    print(&greeting(&stage, ready))?;
-    let looking = stage.clone();
+    let regions = demo.regions();
+    *demo.clients.borrow_mut() = Some(Rc::new(Clients::start(&regions, options.rate.get())?));
+    print(&banner(&demo, ready))?;
+    let polled = demo.clone();
     spawn_local(async move {
         loop {
-            looking.look().await;
-            sleep(TICK).await;
+            polled.refresh().await;
+            sleep(REFRESH_INTERVAL).await;
         }
     });
-    let with_terminal = !start.no_input && io::stdin().is_terminal() && io::stdout().is_terminal();
-    let front = Front::open(with_terminal, start.nodes)?;
+    let with_terminal = !options.no_input && io::stdin().is_terminal() && io::stdout().is_terminal();
+    let ui = Ui::open(with_terminal, options.nodes)?;
     let end = async {
-        match start.duration {
+        match options.duration {
             Some(duration) => sleep(duration).await,
             None => std::future::pending().await,
         }
@@ -120,77 +91,77 @@ async fn demo(start: &Start, place: &Place) -> Result<(), Failure> {
     tokio::select! {
         () = signals.next() => {}
         () = end => {}
-        done = front.run(&stage, events, printed) => done?,
+        done = ui.run(&demo, events, printed) => done?,
     }
-    let seen = stage.status().clients;
-    print(&format!("The demo ends after {:.0} s. Clients: {seen}\n", began.elapsed().as_secs_f64()))?;
+    let stats = demo.status().clients;
+    print(&format!("Demo stopped after {:.0} s. Clients: {stats}\n", started.elapsed().as_secs_f64()))?;
     Ok(())
 }
 
 /// Starts the nodes and the relay between them.
-async fn open(start: &Start, place: &Place) -> Result<Stage, Failure> {
-    let (plan, cuts) = (Plan::new(start.nodes, start.regions)?, Cuts::default());
+async fn open(options: &Options, workdir: &WorkDir) -> Result<Demo, Failure> {
+    let (topology, cuts) = (Topology::new(options.nodes, options.regions)?, Cuts::default());
     let relay = Relay::start(cuts.clone())?;
-    for node in &plan.nodes {
+    for node in &topology.nodes {
         relay.add(node).await?;
     }
-    let mut nodes = Nodes::new(&place.dir);
-    nodes.add(&plan.nodes, &plan.nodes)?;
-    let ids: Vec<String> = plan.nodes.iter().map(|node| node.id.clone()).collect();
-    let stage = Stage::new(plan, nodes, relay, cuts);
-    ids.iter().try_for_each(|id| stage.start(id))?;
-    Ok(stage)
+    let mut nodes = Nodes::new(&workdir.dir);
+    nodes.add(&topology.nodes, &topology.nodes)?;
+    let ids: Vec<String> = topology.nodes.iter().map(|node| node.id.clone()).collect();
+    let demo = Demo::new(topology, nodes, relay, cuts);
+    ids.iter().try_for_each(|id| demo.start(id))?;
+    Ok(demo)
 }
 
-/// Waits until a node ends.
-async fn failed_start(stage: &Stage) -> Failure {
+/// Resolves when any node exits.
+async fn failed_start(demo: &Demo) -> Failure {
     loop {
-        if let Some((id, status, log)) = stage.nodes.borrow_mut().ended().pop() {
-            return Failure::Run(anyhow!("{id} ended at once ({status}): {log}"));
+        if let Some((id, status, log)) = demo.nodes.borrow_mut().reap().pop() {
+            return Failure::Run(anyhow!("{id} exited during startup ({status}): {log}"));
         }
-        sleep(TICK / 10).await;
+        sleep(REFRESH_INTERVAL / 10).await;
     }
 }
 
-fn greeting(stage: &Stage, ready: Duration) -> String {
-    let status = stage.status();
+fn banner(demo: &Demo, ready: Duration) -> String {
+    let status = demo.status();
     let mut text = format!(
         "{} nodes in {} regions are ready after {:.1} s. Announce URLs:\n",
         status.announce_urls.len(),
-        stage.plan.borrow().regions.len(),
+        demo.topology.borrow().regions.len(),
         ready.as_secs_f64()
     );
     for urls in status.announce_urls.chunks(2) {
         text += &format!("  {}\n", urls.join("  "));
     }
-    if let Some(ops) = status.ops_urls.first() {
-        text += &format!("Console: {ops}/console/\n");
+    if let Some(admin) = status.admin_urls.first() {
+        text += &format!("Console: {admin}/console/\n");
     }
     text + "In another terminal: tidings demo kill eu-1, or tidings demo --help\n"
 }
 
-/// How the demo talks to its user: a table and keys on a terminal, or plain lines.
-struct Front {
+/// The user interface: a live table with key bindings on a terminal, otherwise plain lines.
+struct Ui {
     screen: Option<(Screen, mpsc::Receiver<KeyCode>)>,
     keys: Keys,
 }
 
-impl Front {
+impl Ui {
     fn open(with_terminal: bool, nodes: usize) -> Result<Self, Failure> {
         let screen = with_terminal.then(|| Screen::open(nodes)).transpose();
         Ok(Self { screen: screen.context("cannot use the terminal: try --no-input")?, keys: Keys::default() })
     }
 
-    /// Runs until the demo should end.
+    /// Runs until the user quits.
     async fn run(
         mut self,
-        stage: &Rc<Stage>,
+        demo: &Rc<Demo>,
         events: mpsc::Sender<String>,
         mut printed: mpsc::Receiver<String>,
     ) -> Result<(), Failure> {
-        let mut ticks = interval(TICK);
+        let mut ticks = interval(REFRESH_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while !stage.ending.get() {
+        while !demo.quit_requested.get() {
             let key = async {
                 match &mut self.screen {
                     Some((_, keys)) => keys.recv().await,
@@ -199,40 +170,40 @@ impl Front {
             };
             tokio::select! {
                 _ = ticks.tick() => {
-                    self.ended(stage)?;
-                    if let Some(failure) = stage.clients.borrow().as_ref().and_then(|clients| clients.failure()) {
-                        return Err(Failure::Run(anyhow!("the clients have stopped: {failure}")));
+                    self.report_exits(demo)?;
+                    if let Some(failure) = demo.clients.borrow().as_ref().and_then(|clients| clients.failure()) {
+                        return Err(Failure::Run(anyhow!("load generator failed: {failure}")));
                     }
                 }
                 Some(line) = printed.recv() => self.print(&line)?,
                 key = key => match key {
-                    Some(key) => self.press(key, stage, &events)?,
+                    Some(key) => self.press(key, demo, &events)?,
                     // The terminal is gone.
                     None => return Ok(()),
                 },
             }
             let line = self.keys.line();
             if let Some((screen, _)) = &mut self.screen {
-                screen.draw(&stage.status(), &line).context("cannot write to the terminal")?;
+                screen.draw(&demo.status(), &line).context("cannot write to the terminal")?;
             }
         }
         Ok(())
     }
 
-    fn press(&mut self, key: KeyCode, stage: &Rc<Stage>, events: &mpsc::Sender<String>) -> Result<(), Failure> {
-        let status = stage.status();
-        let regions = stage.plan.borrow().regions;
+    fn press(&mut self, key: KeyCode, demo: &Rc<Demo>, events: &mpsc::Sender<String>) -> Result<(), Failure> {
+        let status = demo.status();
+        let regions = demo.topology.borrow().regions;
         match self.keys.press(key, &status, regions) {
-            Pressed::Nothing => {}
-            Pressed::Help => self.print("A letter, and then which. `tidings demo --help` says what each does.")?,
-            Pressed::Do(Request::Status) => self.print(&status.to_string())?,
-            Pressed::Do(request) => {
-                let (stage, events) = (stage.clone(), events.clone());
+            KeyAction::Nothing => {}
+            KeyAction::Help => self.print("Press an action key, then pick a target. See `tidings demo --help`.")?,
+            KeyAction::Do(Request::Status) => self.print(&status.to_string())?,
+            KeyAction::Do(request) => {
+                let (demo, events) = (demo.clone(), events.clone());
                 spawn_local(async move {
-                    let text = match stage.answer(&request).await {
-                        Answer::Done(outcome) => outcome.to_string(),
-                        Answer::Refused(why) => format!("No: {why}."),
-                        Answer::Status(_) | Answer::Bye => return,
+                    let text = match demo.handle(&request).await {
+                        Response::Done(report) => report.to_string(),
+                        Response::Rejected(reason) => format!("error: {reason}"),
+                        Response::Status(_) | Response::Stopping => return,
                     };
                     let _ = events.send(text).await;
                 });
@@ -241,13 +212,12 @@ impl Front {
         Ok(())
     }
 
-    /// Reports nodes that have ended by themselves.
-    fn ended(&mut self, stage: &Stage) -> Result<(), Failure> {
-        let ended = stage.nodes.borrow_mut().ended();
-        for (id, status, log) in ended {
-            stage.relay.set_pid(&id, None);
-            if !stage.stopping.borrow().contains(&id) {
-                self.print(&format!("{id} ended by itself ({status}): {log}"))?;
+    fn report_exits(&mut self, demo: &Demo) -> Result<(), Failure> {
+        let exited = demo.nodes.borrow_mut().reap();
+        for (id, status, log) in exited {
+            demo.relay.set_pid(&id, None);
+            if !demo.stopping.borrow().contains(&id) {
+                self.print(&format!("{id} exited unexpectedly ({status}): {log}"))?;
             }
         }
         Ok(())

@@ -1,5 +1,7 @@
-//! Child processes that end with the demo, however it ends: the kernel kills them when the thread that started them ends.
-//! That is the main thread of the demo, which lives as long as the process.
+//! Child processes that cannot outlive the demo.
+//!
+//! With `PR_SET_PDEATHSIG`, the kernel kills a child when the thread that spawned it exits, so children must be
+//! spawned from the main thread.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -11,8 +13,8 @@ use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
 use crate::failure::Failure;
 
-/// This program with some arguments, as a child that ends with this thread. It inherits no settings from the demo's
-/// environment, and has a process group of its own, so that Ctrl-C in the terminal reaches only the demo.
+/// Builds a command that runs this binary through [`exec`]. The child inherits no settings from the environment and
+/// gets its own process group, so Ctrl-C reaches only the demo.
 pub(super) fn command(args: &[&str]) -> Command {
     let mut command = Command::new(program());
     command.args(["demo", "exec", &std::process::id().to_string(), "--"]).args(args).process_group(0);
@@ -25,20 +27,20 @@ pub(super) fn command(args: &[&str]) -> Command {
     command
 }
 
-/// Becomes this program with some arguments. Returns only if that fails.
+/// Sets the parent-death signal and re-executes this binary with `args`. Returns only on failure.
 pub(super) fn exec(parent: u32, args: &[OsString]) -> Failure {
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
-        return Failure::Run(anyhow!("cannot be made to end with the demo: {error}"));
+        return Failure::Run(anyhow!("cannot set the parent-death signal: {error}"));
     }
-    // The parent may have ended before that.
+    // The parent may have exited before the signal was set.
     if getppid() != Pid::from_raw(parent.cast_signed()) {
-        return Failure::Run(anyhow!("process {parent}, which started this one, has ended"));
+        return Failure::Run(anyhow!("parent process {parent} has exited"));
     }
     let error = Command::new(program()).args(args).exec();
     Failure::Run(anyhow::Error::new(error).context("cannot start a node"))
 }
 
-/// This program, even if a new build has replaced its file.
+/// Returns a path to the running binary that works even after a rebuild has replaced the file.
 fn program() -> PathBuf {
     std::env::current_exe().ok().filter(|path| path.is_file()).unwrap_or_else(|| "/proc/self/exe".into())
 }

@@ -1,40 +1,69 @@
-//! The command line of `tidings doctor`.
+//! Arguments and output of `tidings doctor`.
 
 use std::path::PathBuf;
 
+use anyhow::anyhow;
+use tidings_common::config;
+
+use super::diagnose;
 use super::report::Check;
+use crate::admin::AdminArgs;
+use crate::failure::Failure;
+use crate::output::{counted, print, print_json};
+use crate::runtime::block_on;
 
 const HELP: &str = "\
-It reads the settings as `tidings serve` would, looks at this host, and asks the node at its operations address if it runs;
-what takes a running node is skipped otherwise, and named. Run it as the user that the node runs as: what the system grants
-depends on that. It changes nothing.
-
-Checks: receive-buffer, descriptors, conntrack, clock, mtu, reverse-path, ipv6, ports, keys, certificates, versions,
-settings, data-directory, snapshot.
+Loads the settings as `tidings serve` does, inspects this host and queries the node's admin API. Nothing is modified.
+If the node is not running, the checks that need it are listed as skipped. Run this as the node's user, because limits
+and permissions depend on the user.
 
 Examples:
   tidings doctor --config /etc/tidings/tidings.toml
-  tidings doctor --config eu-1.toml --ops 10.0.0.2:7070 --ops 10.0.0.3:7070
+  tidings doctor --config eu-1.toml --admin 10.0.0.2:7070 --admin 10.0.0.3:7070
   tidings doctor --config eu-1.toml --skip clock --json
 
-Exit codes: 0 nothing is wrong, or there are only warnings, 1 an error was found, 2 wrong usage or settings.";
+Exit codes:
+  0  no errors found (warnings are allowed)
+  1  errors found
+  2  invalid arguments or settings";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
-pub struct Args {
-    /// The settings file of the node
+pub(crate) struct Args {
+    /// The node's settings file
     #[arg(long, value_name = "FILE")]
-    pub(super) config: Option<PathBuf>,
-    /// The operations address of another node, to compare with. Repeat it for several
+    config: Option<PathBuf>,
+    /// Admin API address of another node to compare with; can be repeated
     #[arg(long, value_name = "HOST:PORT")]
-    pub(super) ops: Vec<String>,
-    /// The file with the token that nodes on other hosts want, the same for all
+    admin: Vec<String>,
+    /// File with the API token, required for remote access and used for all nodes
     #[arg(long, value_name = "FILE")]
-    pub(super) token_file: Option<PathBuf>,
-    /// A check to leave out. Repeat it for several
+    token_file: Option<PathBuf>,
+    /// Skip a check; can be repeated
     #[arg(long, value_name = "CHECK")]
-    pub(super) skip: Vec<Check>,
-    /// Print JSON
+    skip: Vec<Check>,
+    /// Print the report as JSON
     #[arg(long)]
-    pub(super) json: bool,
+    json: bool,
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let settings = config::load(self.config.as_deref(), std::env::vars_os(), &[])?;
+        let target = |admin, config| AdminArgs { admin, config, token_file: self.token_file.clone() }.node();
+        let local = settings.admin.listen.map(|_| target(None, self.config.clone())).transpose()?;
+        let others = self.admin.iter().map(|addr| target(Some(addr.clone()), None)).collect::<Result<Vec<_>, _>>()?;
+
+        let mut report = block_on(diagnose(&settings, local, &others))??;
+        report.finish(&self.skip);
+        if self.json {
+            print_json(&report)?;
+        } else {
+            print(&report.text())?;
+        }
+        match report.errors() {
+            0 => Ok(()),
+            errors => Err(anyhow!("found {}", counted(errors, "error", "errors")).into()),
+        }
+    }
 }

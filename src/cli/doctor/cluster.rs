@@ -1,86 +1,85 @@
-//! What running nodes say of themselves and of each other.
+//! Checks based on the admin API of running nodes: versions, settings, clock skew and snapshots.
 
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use serde::Deserialize;
+use tidings_api::{ApiClient, ClientError, ClusterStatus};
 
 use super::report::{Check, Report};
-use crate::ops_node::OpsNode;
-use tidings_node::ops::{ApiClient, ClientError, ClusterStatus};
+use crate::admin::AdminTarget;
 
-/// Clock differences that are worth a warning and an error, in seconds. From 60 on, nodes refuse each other.
-const SKEW: f64 = 1.0;
-const LARGE_SKEW: f64 = 30.0;
+// Nodes reject each other at a skew of 60 seconds.
+const SKEW_WARNING_SECONDS: f64 = 1.0;
+const SKEW_ERROR_SECONDS: f64 = 30.0;
 
-/// What one node says.
 #[derive(Debug)]
-pub struct NodeFacts {
-    pub about: About,
+pub(crate) struct NodeFacts {
+    pub info: NodeInfo,
     pub status: ClusterStatus,
 }
 
-/// The parts of `/api/v1/node` that matter here.
+/// A subset of `/api/v1/node`, kept minimal so that it also parses for nodes of other versions.
 #[derive(Clone, Debug, Deserialize)]
-pub struct About {
+pub(crate) struct NodeInfo {
     pub version: String,
     pub snapshots: Option<Snapshots>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub struct Snapshots {
+pub(crate) struct Snapshots {
     pub last: Option<LastSnapshot>,
     pub errors: u64,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub struct LastSnapshot {
+pub(crate) struct LastSnapshot {
     pub age_seconds: u64,
 }
 
 #[derive(Debug, Default)]
-pub struct ClusterFacts {
-    /// The node of this host, or why it does not answer.
-    pub own: Option<NodeFacts>,
-    pub own_silence: String,
-    /// Other nodes that were named.
+pub(crate) struct ClusterFacts {
+    /// The node on this host. If `None`, `local_error` has the reason.
+    pub local: Option<NodeFacts>,
+    pub local_error: String,
+    /// Nodes given with `--admin`.
     pub others: Vec<NodeFacts>,
-    /// Operations addresses without an answer, and why.
-    pub silent: Vec<(String, String)>,
+    /// Admin addresses that did not respond, each with its error.
+    pub unreachable: Vec<(String, String)>,
 }
 
 impl ClusterFacts {
-    pub async fn gather(own: Result<OpsNode, String>, others: &[OpsNode]) -> Self {
+    pub(crate) async fn gather(local: Option<AdminTarget>, others: &[AdminTarget]) -> Self {
         let mut it = Self::default();
-        match own {
-            Err(silence) => it.own_silence = silence,
-            Ok(OpsNode { client, address, .. }) => match ask(&client).await {
-                Ok(node) => it.own = Some(node),
-                Err(error) => it.own_silence = format!("no node answers at {address} ({error})"),
+        match local {
+            None => it.local_error = "the admin API is disabled (admin.listen is off)".into(),
+            Some(AdminTarget { client, address, .. }) => match fetch(&client).await {
+                Ok(node) => it.local = Some(node),
+                Err(error) => it.local_error = format!("cannot reach the node at {address} ({error})"),
             },
         }
-        for (other, answer) in others.iter().zip(join_all(others.iter().map(|other| ask(&other.client))).await) {
-            match answer {
+        for (other, result) in others.iter().zip(join_all(others.iter().map(|other| fetch(&other.client))).await) {
+            match result {
                 Ok(node) => it.others.push(node),
-                Err(error) => it.silent.push((other.address.clone(), error.to_string())),
+                Err(error) => it.unreachable.push((other.address.clone(), error.to_string())),
             }
         }
         it
     }
 
-    /// `snapshot_interval` in seconds.
-    pub fn check(&self, snapshot_interval: u32, report: &mut Report) {
-        let all: Vec<&NodeFacts> = self.own.iter().chain(&self.others).collect();
-        for (ops, error) in &self.silent {
-            report.skip(Check::Versions, format!("{ops} did not answer: {error}"));
+    /// `snapshot_interval` is in seconds.
+    pub(crate) fn check(&self, snapshot_interval: u64, report: &mut Report) {
+        let all: Vec<&NodeFacts> = self.local.iter().chain(&self.others).collect();
+        for (address, error) in &self.unreachable {
+            report.skip(Check::Versions, format!("cannot reach {address}: {error}"));
         }
-        match &self.own {
+        match &self.local {
             None => {
-                report.skip(Check::Clock, format!("against those of other nodes: {}", self.own_silence));
-                report.skip(Check::Settings, &self.own_silence);
-                report.skip(Check::Snapshot, &self.own_silence);
+                report.skip(Check::Clock, format!("skew between nodes: {}", self.local_error));
+                report.skip(Check::Settings, &self.local_error);
+                report.skip(Check::Snapshot, &self.local_error);
             }
-            Some(own) => check_snapshot(&own.about, snapshot_interval, report),
+            Some(local) => check_snapshot(&local.info, snapshot_interval, report),
         }
         check_versions(&all, report);
         check_settings(&all, report);
@@ -88,14 +87,14 @@ impl ClusterFacts {
     }
 }
 
-async fn ask(client: &ApiClient) -> Result<NodeFacts, ClientError> {
-    Ok(NodeFacts { about: client.get("/api/v1/node").await?, status: client.cluster().await? })
+async fn fetch(client: &ApiClient) -> Result<NodeFacts, ClientError> {
+    Ok(NodeFacts { info: client.get("/api/v1/node").await?, status: client.cluster().await? })
 }
 
 fn check_versions(all: &[&NodeFacts], report: &mut Report) {
     let mut versions: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for node in all {
-        versions.entry(&node.about.version).or_default().push(&node.status.node);
+        versions.entry(&node.info.version).or_default().push(&node.status.node);
     }
     if versions.len() > 1 {
         let list: Vec<_> =
@@ -103,14 +102,14 @@ fn check_versions(all: &[&NodeFacts], report: &mut Report) {
         report.warning(
             Check::Versions,
             format!("the nodes run different versions: {}", list.join("; ")),
-            "That is meant for the time of an upgrade only; new features stay off until the last node has them.",
-            "upgrade the others, one at a time: tidings leave, install, start, wait for tidings status".into(),
+            "Mixed versions are meant for rolling upgrades only. New features stay off until all nodes have them.",
+            "upgrade the remaining nodes one at a time: tidings leave, install, start, check tidings status".into(),
         );
     }
     if let [only] = all {
         let members = only.status.cluster.as_ref().map_or(0, |cluster| cluster.members.len());
         if members > 1 {
-            report.skip(Check::Versions, "of the other nodes: name them with --ops to compare");
+            report.skip(Check::Versions, "pass --admin for each other node to compare versions");
         }
     }
 }
@@ -120,10 +119,9 @@ fn check_settings(all: &[&NodeFacts], report: &mut Report) {
         if let Some(conflict) = &node.status.conflict {
             report.error(
                 Check::Settings,
-                format!("{} says: {conflict}", node.status.node),
-                "Nodes that disagree are not in one cluster, and their clients do not find each other.",
-                "compare `tidings config --config FILE` of both nodes, make them equal, and restart the wrong one"
-                    .into(),
+                format!("{} reports a conflict: {conflict}", node.status.node),
+                "Nodes with conflicting settings form separate clusters, which splits their swarms.",
+                "compare the [cluster] settings of both nodes, then correct and restart the wrong one".into(),
             );
         }
     }
@@ -139,12 +137,12 @@ fn check_clocks(all: &[&NodeFacts], report: &mut Report) {
             }
         }
     }
-    for (node, (skew, seen_by)) in worst.into_iter().filter(|(_, (skew, _))| skew.abs() >= SKEW) {
-        let problem = format!("the clock of {node} differs by {skew:+.1} s from that of {seen_by}");
+    for (node, (skew, seen_by)) in worst.into_iter().filter(|(_, (skew, _))| skew.abs() >= SKEW_WARNING_SECONDS) {
+        let problem = format!("{node} has a clock skew of {skew:+.1} s relative to {seen_by}");
         let effect =
-            "From 60 s on they refuse each other; before that, the node that is ahead wins over newer announces.";
+            "At 60 s the nodes reject each other. Below that, the faster clock's records override newer announces.";
         let action = "on both hosts: chronyc tracking, or timedatectl; then apt-get install chrony".to_owned();
-        if skew.abs() >= LARGE_SKEW {
+        if skew.abs() >= SKEW_ERROR_SECONDS {
             report.error(Check::Clock, problem, effect, action);
         } else {
             report.warning(Check::Clock, problem, effect, action);
@@ -152,30 +150,33 @@ fn check_clocks(all: &[&NodeFacts], report: &mut Report) {
     }
 }
 
-fn check_snapshot(about: &About, interval: u32, report: &mut Report) {
-    let Some(snapshots) = &about.snapshots else {
-        return report.skip(Check::Snapshot, "the node writes none, as node.data_dir is not set");
+fn check_snapshot(info: &NodeInfo, interval: u64, report: &mut Report) {
+    let Some(snapshots) = &info.snapshots else {
+        return report.skip(Check::Snapshot, "snapshots are disabled: node.data_dir is not set");
     };
     let Some(last) = &snapshots.last else {
         if snapshots.errors == 0 {
-            return report.skip(Check::Snapshot, "the node has just started and written none yet");
+            return report.skip(Check::Snapshot, "the node has not written its first snapshot yet");
         }
-        return old(format!("no snapshot was written, and {} attempts failed", snapshots.errors), report);
+        return report_stale_snapshot(
+            format!("no snapshot was written, and {} attempts failed", snapshots.errors),
+            report,
+        );
     };
     // Allows for a snapshot that is late or still being written.
-    if last.age_seconds > u64::from(interval) * 3 + 60 {
-        old(
+    if last.age_seconds > interval * 3 + 60 {
+        report_stale_snapshot(
             format!("the last snapshot is {} s old, and node.snapshot_interval is {interval} s", last.age_seconds),
             report,
         );
     }
 }
 
-fn old(problem: String, report: &mut Report) {
+fn report_stale_snapshot(problem: String, report: &mut Report) {
     report.error(
         Check::Snapshot,
         problem,
-        "A restart brings back peers of that time, and loses all announces since.",
+        "A restart would lose all announces since the last snapshot.",
         "journalctl -u tidings | grep snapshot; df -h on node.data_dir".into(),
     );
 }

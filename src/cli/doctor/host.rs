@@ -1,104 +1,104 @@
-//! What the system grants: buffers, descriptors, connection tracking, a clock.
+//! Checks of kernel resources: receive buffers, file descriptors, conntrack and clock synchronisation.
 
 use std::fs;
 use std::process::{Command, Stdio};
 
 use rustix::process::{Resource, getrlimit};
-
-use super::report::{Check, Report};
-use crate::descriptors::fit_connections;
 use tidings_common::config::Settings;
 use tidings_node::net::bind::UDP_RECEIVE_BUFFER;
 use tidings_node::net::{bind, is_clock_synchronised};
 
-/// Under load, a receive buffer smaller than this overflows while its thread waits to be scheduled.
-const SMALL_BUFFER: u64 = 1 << 20;
+use super::report::{Check, Report};
+use crate::descriptors::fit_connections;
 
-/// What was found out about this host; `None` where that failed.
+/// Under load, a receive buffer smaller than this overflows while its thread waits to be scheduled.
+const MIN_RECEIVE_BUFFER: u64 = 1 << 20;
+
+/// Fields are `None` if the value could not be determined.
 #[derive(Clone, Debug, Default)]
-pub struct HostFacts {
-    /// The bytes of receive buffer that a UDP socket gets when it asks for [`UDP_RECEIVE_BUFFER`].
+pub(crate) struct HostFacts {
+    /// Receive buffer size in bytes that the kernel grants for a request of [`UDP_RECEIVE_BUFFER`].
     pub receive_buffer: Option<u64>,
     pub rmem_max: Option<u64>,
-    /// The most descriptors that a process of this user may have.
+    /// Hard limit on open files.
     pub descriptors: Option<u64>,
     pub conntrack: Option<Conntrack>,
-    /// Whether the kernel's clock follows a time server.
+    /// Whether the clock is synchronised by NTP.
     pub synchronised: Option<bool>,
 }
 
 /// Connection tracking in this network namespace.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Conntrack {
+pub(crate) struct Conntrack {
     pub entries: u64,
-    pub most: u64,
-    /// Whether any rule makes the kernel track connections; `None` if the rules cannot be read.
+    pub max: u64,
+    /// Whether any firewall rule enables tracking; `None` if the rules cannot be read.
     pub in_use: Option<bool>,
     /// Whether rules exempt the announce port.
     pub exempt: bool,
 }
 
 impl HostFacts {
-    pub fn gather(settings: &Settings) -> Self {
+    pub(crate) fn gather(settings: &Settings) -> Self {
         Self {
             receive_buffer: granted(),
             rmem_max: number("/proc/sys/net/core/rmem_max"),
-            // None means that there is no limit, which is enough in any case.
+            // `getrlimit` returns `None` for unlimited.
             descriptors: Some(getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX)),
             conntrack: Conntrack::gather(settings),
             synchronised: is_clock_synchronised(),
         }
     }
 
-    pub fn check(&self, settings: &Settings, report: &mut Report) {
+    pub(crate) fn check(&self, settings: &Settings, report: &mut Report) {
         self.check_receive_buffer(settings, report);
         match self.descriptors {
-            None => report.skip(Check::Descriptors, "the limit cannot be read"),
+            None => report.skip(Check::Descriptors, "cannot read the open file limit"),
             Some(limit) => {
-                if let Some(text) = fit_connections(&mut settings.clone(), Some(limit)) {
+                if fit_connections(&mut settings.clone(), Some(limit)).is_some() {
+                    let connections = settings.limits.max_http_connections;
                     report.warning(
                         Check::Descriptors,
-                        text.split(';').next().unwrap_or_default().to_owned(),
-                        "The node closes idle HTTP connections earlier than the settings say, and refuses new ones under load.",
-                        "set LimitNOFILE=65536 in the unit (systemctl edit tidings), or run docker with --ulimit nofile=65536"
-                            .into(),
+                        format!("the open file limit ({limit}) is too low for {connections} HTTP connections"),
+                        "The node lowers limits.max_http_connections, so it evicts and rejects connections sooner.",
+                        "set LimitNOFILE=65536 (systemctl edit tidings) or --ulimit nofile=65536 (Docker)".into(),
                     );
                 }
             }
         }
         match &self.conntrack {
-            None => report.skip(Check::Conntrack, "the kernel tracks no connections here, or hides it"),
+            None => report.skip(Check::Conntrack, "conntrack is not loaded or not visible"),
             Some(conntrack) => conntrack.check(settings, report),
         }
         match self.synchronised {
-            None => report.skip(Check::Clock, "the kernel does not say whether the clock is synchronised"),
+            None => report.skip(Check::Clock, "cannot read the clock synchronisation status"),
             Some(true) => {}
             Some(false) => report.warning(
                 Check::Clock,
-                "the clock of this host follows no time server".into(),
-                "It drifts. From 60 s off, the node is refused by its cluster; certificates seem invalid, too.",
+                "the system clock is not synchronised".into(),
+                "The cluster rejects this node at 60 s of drift, and certificate validation may fail.",
                 "apt-get install chrony && chronyc waitsync, or timedatectl set-ntp true".into(),
             ),
         }
     }
 
     fn check_receive_buffer(&self, settings: &Settings, report: &mut Report) {
-        if settings.announce.udp.is_empty() {
+        if settings.announce.udp_listen.is_empty() {
             return;
         }
         let Some(granted) = self.receive_buffer else {
-            return report.skip(Check::ReceiveBuffer, "no UDP socket can be opened");
+            return report.skip(Check::ReceiveBuffer, "cannot open a UDP socket");
         };
-        let asked = UDP_RECEIVE_BUFFER as u64;
-        if granted >= asked {
+        let requested = UDP_RECEIVE_BUFFER as u64;
+        if granted >= requested {
             return;
         }
-        let most = self.rmem_max.map_or(String::new(), |most| format!(" (net.core.rmem_max is {most})"));
-        let problem = format!("a UDP socket gets a receive buffer of {granted} bytes instead of {asked}{most}");
-        let effect = "The kernel drops datagrams when they come in bursts, and clients announce again after 15 s.";
+        let max = self.rmem_max.map_or(String::new(), |max| format!(" (net.core.rmem_max is {max})"));
+        let problem = format!("the UDP receive buffer is {granted} bytes instead of {requested}{max}");
+        let effect = "The kernel drops datagrams during bursts, and clients wait 15 s before retrying.";
         let action =
-            format!("sysctl -w net.core.rmem_max={asked}, and the same line in /etc/sysctl.d/tidings.conf; restart");
-        if granted < SMALL_BUFFER {
+            format!("sysctl -w net.core.rmem_max={requested}, persist it in /etc/sysctl.d/tidings.conf, then restart");
+        if granted < MIN_RECEIVE_BUFFER {
             report.error(Check::ReceiveBuffer, problem, effect, action);
         } else {
             report.warning(Check::ReceiveBuffer, problem, effect, action);
@@ -109,48 +109,48 @@ impl HostFacts {
 impl Conntrack {
     fn gather(settings: &Settings) -> Option<Self> {
         let entries = number("/proc/sys/net/netfilter/nf_conntrack_count")?;
-        let most = number("/proc/sys/net/netfilter/nf_conntrack_max")?;
+        let max = number("/proc/sys/net/netfilter/nf_conntrack_max")?;
         let rules = rules();
-        let in_use = rules.as_ref().map(|rules| tracks(rules));
-        let exempt = rules.is_some_and(|rules| settings.announce.udp.iter().all(|addr| is_exempt(&rules, addr.port())));
-        Some(Self { entries, most, in_use, exempt })
+        let in_use = rules.as_ref().map(|rules| uses_conntrack(rules));
+        let exempt =
+            rules.is_some_and(|rules| settings.announce.udp_listen.iter().all(|addr| is_exempt(&rules, addr.port())));
+        Some(Self { entries, max, in_use, exempt })
     }
 
     fn check(&self, settings: &Settings, report: &mut Report) {
-        let &Self { entries, most, in_use, exempt } = self;
-        let port = settings.announce.udp.first().map_or(6969, |addr| addr.port());
-        // Not in the table of cluster-configs/nftables.conf, which is replaced whenever that file is loaded.
+        let &Self { entries, max, in_use, exempt } = self;
+        let port = settings.announce.udp_listen.first().map_or(6969, |addr| addr.port());
+        // A separate table, because reloading cluster-configs/nftables.conf replaces the table defined there.
         let exempting = format!(
             "nft 'table inet tidings_untracked {{ \
              chain prerouting {{ type filter hook prerouting priority raw; udp dport {port} notrack; }}; \
              chain output {{ type filter hook output priority raw; udp sport {port} notrack; }}; }}'; \
              or sysctl -w net.netfilter.nf_conntrack_max={}",
-            (most * 4).max(1 << 20)
+            (max * 4).max(1 << 20)
         );
-        let fill = entries * 100 / most.max(1);
+        let fill = entries * 100 / max.max(1);
         if fill >= 70 {
-            let problem = format!("the table of tracked connections is {fill} % full ({entries} of {most})");
-            let effect = "When it is full, the kernel drops packets of new clients, and says so only in its own log.";
+            let problem = format!("the conntrack table is {fill} % full ({entries} of {max})");
+            let effect = "When it is full, packets from new clients are dropped, visible only in the kernel log.";
             if fill >= 90 {
                 report.error(Check::Conntrack, problem, effect, exempting);
             } else {
                 report.warning(Check::Conntrack, problem, effect, exempting);
             }
-        } else if in_use == Some(true) && !exempt && !settings.announce.udp.is_empty() {
+        } else if in_use == Some(true) && !exempt && !settings.announce.udp_listen.is_empty() {
             report.warning(
                 Check::Conntrack,
-                format!("the firewall tracks connections, UDP port {port} among them"),
-                "Each client takes an entry for 30 s or more, and a full table loses new clients.",
+                format!("connection tracking is enabled for UDP port {port}"),
+                "Each client occupies an entry for at least 30 s, and a full table drops new clients.",
                 exempting,
             );
         } else if in_use.is_none() {
-            report.skip(Check::Conntrack, "the rules of the firewall cannot be read (as root: nft or iptables-save)");
+            report.skip(Check::Conntrack, "cannot read the firewall rules (requires root and nft or iptables-save)");
         }
     }
 }
 
-/// Whether rules make the kernel track connections.
-pub(super) fn tracks(rules: &str) -> bool {
+pub(super) fn uses_conntrack(rules: &str) -> bool {
     rules.lines().map(str::trim).filter(|line| !line.starts_with('#')).any(|line| {
         ["ct state", "ct status", "conntrack", "-m state", "masquerade", "MASQUERADE", "dnat", "snat", "DNAT", "SNAT"]
             .iter()
@@ -158,13 +158,13 @@ pub(super) fn tracks(rules: &str) -> bool {
     })
 }
 
-/// Whether rules exempt a UDP port from tracking: what arrives there, and the replies, which would make an entry as well.
+/// Whether a UDP port is exempt from tracking in both directions. Replies alone would also create entries.
 pub(super) fn is_exempt(rules: &str, port: u16) -> bool {
     let (rules, port) = (rules.to_ascii_lowercase(), port.to_string());
     let exempts = |hook: &str, side: &str| {
         let mut applies = false;
         rules.lines().any(|line| {
-            // nft names the hook once, ahead of the rules of a chain; iptables-save names it in each rule.
+            // nft prints the hook once per chain; iptables-save prints it in every rule.
             if line.contains(" hook ") || line.starts_with("-a ") {
                 applies = line.contains(hook);
             }
@@ -178,7 +178,7 @@ pub(super) fn is_exempt(rules: &str, port: u16) -> bool {
     exempts("prerouting", "dport") && exempts("output", "sport")
 }
 
-/// The rules of the firewall, as `nft` and `iptables-save` print them; `None` if neither can.
+/// Returns the combined output of `nft` and `ip[6]tables-save`, or `None` if they all fail.
 fn rules() -> Option<String> {
     let shown = |program: &str, args: &[&str]| {
         let output = Command::new(program).args(args).stdin(Stdio::null()).stderr(Stdio::null()).output().ok()?;
@@ -188,11 +188,11 @@ fn rules() -> Option<String> {
     all.iter().any(Option::is_some).then(|| all.into_iter().flatten().collect())
 }
 
-/// The receive buffer that a UDP socket of this user gets, in bytes of datagrams.
+/// Returns the usable receive buffer size that this user's UDP sockets get, in bytes.
 fn granted() -> Option<u64> {
     let socket = bind::udp((std::net::Ipv4Addr::LOCALHOST, 0).into(), false)
         .or_else(|_| bind::udp((std::net::Ipv6Addr::LOCALHOST, 0).into(), false));
-    // The kernel doubles what is asked for, for its own bookkeeping, and reports that.
+    // The kernel reports twice the usable size, to account for its bookkeeping.
     Some(socket2::SockRef::from(&socket.ok()?).recv_buffer_size().ok()? as u64 / 2)
 }
 

@@ -1,7 +1,6 @@
-//! `tidings doctor`: finds what will cause trouble on a host and in its cluster, and says what to do about it.
+//! `tidings doctor`: reports configuration problems of a host and its cluster, with suggested fixes.
 //!
-//! `host`, `network`, `files`, `ports` and `cluster` each gather facts, and then check them without I/O; `report` holds what
-//! they find, and `run` puts it all together.
+//! Each group of checks first gathers facts, then evaluates them without I/O, so that faults are easy to test.
 
 mod args;
 mod cluster;
@@ -10,8 +9,34 @@ mod host;
 mod network;
 mod ports;
 mod report;
-mod run;
 #[cfg(test)]
 mod tests;
 
-pub use args::Args;
+use anyhow::Context;
+use tidings_common::config::Settings;
+use tidings_node::frontend::http::HttpOptions;
+
+pub(crate) use self::args::Args;
+use self::cluster::ClusterFacts;
+use self::files::FileFacts;
+use self::host::HostFacts;
+use self::network::NetworkFacts;
+use self::report::{Check, Report};
+use crate::admin::AdminTarget;
+
+/// Runs all checks. `local` is the node that `settings` describe, or `None` if its admin API is disabled.
+async fn diagnose(settings: &Settings, local: Option<AdminTarget>, others: &[AdminTarget]) -> anyhow::Result<Report> {
+    let proxies = HttpOptions::new(settings).context("announce.proxy_header")?.proxies;
+    let mut report = Report::default();
+    HostFacts::gather(settings).check(settings, &mut report);
+    NetworkFacts::gather().check(settings, &mut report);
+    FileFacts::gather(settings).check(settings, &mut report);
+
+    let cluster = ClusterFacts::gather(local, others).await;
+    match cluster.local {
+        Some(_) => ports::check(&ports::gather(settings, &proxies).await, &mut report),
+        None => report.skip(Check::Ports, &cluster.local_error),
+    }
+    cluster.check(settings.node.snapshot_interval.as_secs(), &mut report);
+    Ok(report)
+}

@@ -1,26 +1,26 @@
-//! Interfaces, and whether the families of addresses fit the settings.
+//! Checks of MTU, reverse-path filtering and IPv6 availability.
 
 use std::fs;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
-use super::report::{Check, Report};
 use tidings_common::config::{Announce, Settings};
-use tidings_protocol::client::is_near;
+use tidings_protocol::client::is_private;
 
-/// The smallest packet that every IPv6 network must take (RFC 8200), in bytes.
+use super::report::{Check, Report};
+
+/// Minimum IPv6 link MTU in bytes (RFC 8200).
 const MIN_IPV6_MTU: u32 = 1280;
-/// What IPv6 and UDP add to a reply, in bytes.
-const HEADERS: usize = 48;
-/// `rp_filter`: a packet whose answer would leave by another interface is dropped.
-const STRICT: u8 = 1;
+/// Combined size of the IPv6 and UDP headers.
+const HEADER_BYTES: usize = 48;
+/// Strict mode drops a packet if its reply would leave through another interface.
+const RP_FILTER_STRICT: u8 = 1;
 
-/// What was found out about the network.
 #[derive(Clone, Debug, Default)]
-pub struct NetworkFacts {
-    /// Those that are up, without the loopback.
+pub(crate) struct NetworkFacts {
+    /// Interfaces that are up, excluding loopback.
     pub interfaces: Vec<Interface>,
-    /// Whether the kernel has IPv6 at all.
+    /// Whether the kernel supports IPv6.
     pub has_ipv6: bool,
     /// Public IPv6 addresses of this host.
     pub ipv6_addresses: Vec<Ipv6Addr>,
@@ -29,15 +29,15 @@ pub struct NetworkFacts {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Interface {
+pub(crate) struct Interface {
     pub name: String,
     pub mtu: Option<u32>,
-    /// `rp_filter` of the interface or of `all`: the kernel applies the greater.
+    /// Effective `rp_filter`: the maximum of the interface's value and that of `all`.
     pub reverse_path: Option<u8>,
 }
 
 impl NetworkFacts {
-    pub fn gather() -> Self {
+    pub(crate) fn gather() -> Self {
         let inet6 = fs::read_to_string("/proc/net/if_inet6").ok();
         let routes = fs::read_to_string("/proc/net/ipv6_route").unwrap_or_default();
         Self {
@@ -48,38 +48,36 @@ impl NetworkFacts {
         }
     }
 
-    pub fn check(&self, settings: &Settings, report: &mut Report) {
+    pub(crate) fn check(&self, settings: &Settings, report: &mut Report) {
         self.check_mtu(settings, report);
         self.check_reverse_path(report);
         self.check_ipv6(&settings.announce, report);
     }
 
     fn check_mtu(&self, settings: &Settings, report: &mut Report) {
-        let largest = settings.limits.udp_reply_bytes + HEADERS;
+        let largest = settings.limits.max_udp_reply_size + HEADER_BYTES;
         for Interface { name, mtu, .. } in &self.interfaces {
             let Some(mtu) = *mtu else { continue };
             if mtu < MIN_IPV6_MTU {
                 report.error(
                     Check::Mtu,
-                    format!("{name} takes packets of at most {mtu} bytes"),
+                    format!("{name} has an MTU of {mtu}"),
                     "IPv6 does not work below 1280 bytes, and UDP replies are fragmented or lost.",
-                    format!(
-                        "ip link set dev {name} mtu 1500, or what the tunnel below it takes (at least {MIN_IPV6_MTU})"
-                    ),
+                    format!("ip link set dev {name} mtu 1500, or the tunnel's maximum (at least {MIN_IPV6_MTU})"),
                 );
-            } else if (mtu as usize) < largest && !settings.announce.udp.is_empty() {
+            } else if (mtu as usize) < largest && !settings.announce.udp_listen.is_empty() {
                 report.warning(
                     Check::Mtu,
-                    format!("{name} takes packets of {mtu} bytes, and UDP replies need up to {largest}"),
-                    "Large replies are fragmented; many networks drop fragments, and these clients get no peers.",
-                    format!("set limits.udp_reply_bytes to {} or less", mtu as usize - HEADERS),
+                    format!("{name} has an MTU of {mtu}, but UDP replies need up to {largest} bytes"),
+                    "Large replies are fragmented, and clients on networks that drop fragments get no peers.",
+                    format!("set limits.max_udp_reply_size to \"{}B\" or less", mtu as usize - HEADER_BYTES),
                 );
             }
         }
     }
 
     fn check_reverse_path(&self, report: &mut Report) {
-        let strict: Vec<_> = self.interfaces.iter().filter(|it| it.reverse_path == Some(STRICT)).collect();
+        let strict: Vec<_> = self.interfaces.iter().filter(|it| it.reverse_path == Some(RP_FILTER_STRICT)).collect();
         if let ([first, ..], true) = (&strict[..], self.interfaces.len() > 1) {
             let names: Vec<_> = strict.iter().map(|it| it.name.as_str()).collect();
             report.warning(
@@ -88,35 +86,33 @@ impl NetworkFacts {
                     "reverse-path filtering is strict on {}, and this host has several interfaces",
                     names.join(", ")
                 ),
-                "Packets of clients whose answers would leave by another interface are dropped without a trace.",
+                "Packets from clients with asymmetric routes are silently dropped.",
                 format!("sysctl -w net.ipv4.conf.all.rp_filter=2 net.ipv4.conf.{}.rp_filter=2", first.name),
             );
         }
     }
 
     fn check_ipv6(&self, announce: &Announce, report: &mut Report) {
-        let listeners: Vec<&SocketAddr> = announce.udp.iter().chain(&announce.http).collect();
+        let listeners: Vec<&SocketAddr> = announce.udp_listen.iter().chain(&announce.http_listen).collect();
         let listens = listeners.iter().any(|addr| addr.is_ipv6());
         let defaults = Announce::default();
-        let asked = listens && (announce.udp != defaults.udp || announce.http != defaults.http);
-        if asked && !self.has_ipv6 {
+        let explicit = announce.udp_listen != defaults.udp_listen || announce.http_listen != defaults.http_listen;
+        if listens && explicit && !self.has_ipv6 {
             report.error(
                 Check::Ipv6,
-                "the settings name IPv6 addresses to listen at, but the kernel has no IPv6".into(),
-                "The node does not start.",
-                "sysctl -w net.ipv6.conf.all.disable_ipv6=0 (or boot without ipv6.disable=1), or name IPv4 addresses only".into(),
+                "IPv6 listen addresses are configured, but the kernel has no IPv6 support".into(),
+                "The node cannot start.",
+                "sysctl -w net.ipv6.conf.all.disable_ipv6=0, boot without ipv6.disable=1, or use IPv4 only".into(),
             );
         }
-        // A node that listens only at the loopback is for tests.
+        // A loopback-only node is a test setup.
         let public = listeners.iter().any(|addr| !addr.ip().is_loopback());
         if let (Some(address), true, false, true) = (self.ipv6_addresses.first(), self.ipv6_route, listens, public) {
             report.warning(
                 Check::Ipv6,
-                format!(
-                    "this host has the IPv6 address {address} and a route, but the node listens at IPv4 addresses only"
-                ),
-                "Clients whose network has only IPv6 reach no tracker, and IPv6 peers do not find each other.",
-                "add \"[::]:6969\" to announce.udp and announce.http".into(),
+                format!("this host has IPv6 connectivity ({address}), but the node listens on IPv4 only"),
+                "IPv6-only clients cannot reach the tracker, and IPv6 peers cannot find each other.",
+                "add \"[::]:6969\" to announce.udp_listen and announce.http_listen".into(),
             );
         }
     }
@@ -129,7 +125,7 @@ fn interfaces() -> Vec<Interface> {
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let up = names.filter(|name| name != "lo").filter(|name| {
         let state = read(&format!("/sys/class/net/{name}/operstate"));
-        // Tunnels report their state as unknown. Interfaces of containers are members of a bridge.
+        // Tunnels report their state as unknown. Bridge ports, such as container interfaces, are ignored.
         let member = Path::new(&format!("/sys/class/net/{name}/brport")).exists();
         matches!(state.as_deref(), Some("up" | "unknown")) && !member
     });
@@ -150,10 +146,10 @@ fn addresses(text: &str) -> Vec<Ipv6Addr> {
         let bytes = u128::from_str_radix(line.split_whitespace().next()?, 16).ok()?;
         Some(Ipv6Addr::from(bytes))
     };
-    text.lines().filter_map(parse).filter(|ip| !is_near(IpAddr::V6(*ip))).collect()
+    text.lines().filter_map(parse).filter(|ip| !is_private(IpAddr::V6(*ip))).collect()
 }
 
-/// A line of `/proc/net/ipv6_route`: destination, its length, source, its length, next hop, metric, …, interface.
+/// Parses a line of `/proc/net/ipv6_route`: destination, prefix length, …, interface.
 fn is_default_route(line: &str) -> bool {
     let words: Vec<_> = line.split_whitespace().collect();
     words.first().is_some_and(|to| to.bytes().all(|byte| byte == b'0'))

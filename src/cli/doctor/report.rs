@@ -1,12 +1,12 @@
-//! What the checks find.
+//! Findings and their text format.
 
 use clap::ValueEnum;
 use serde::Serialize;
 
-/// A check, as it is named on the command line and in the output.
+/// A check's name in `--skip` and in the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum Check {
+pub(crate) enum Check {
     ReceiveBuffer,
     Descriptors,
     Conntrack,
@@ -25,70 +25,68 @@ pub enum Check {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// Clients or operators notice it, or soon will.
+pub(crate) enum Severity {
+    /// Affects the service now or will soon.
     Error,
-    /// It hurts under load, or if something else happens.
+    /// Affects the service under load or together with another fault.
     Warning,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Finding {
+pub(crate) struct Finding {
     pub check: Check,
     pub severity: Severity,
-    /// What is wrong.
     pub problem: String,
-    /// What follows from it.
     pub effect: String,
-    /// What to do, with the command.
+    /// The suggested fix, usually a command.
     pub action: String,
 }
 
-/// A check that was not made, or only in part.
+/// A check that was skipped in whole or in part.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Skipped {
+pub(crate) struct Skipped {
     pub check: Check,
     pub reason: String,
 }
 
 #[derive(Debug, Default, Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     pub findings: Vec<Finding>,
     pub skipped: Vec<Skipped>,
 }
 
 impl Report {
-    pub fn error(&mut self, check: Check, problem: String, effect: &str, action: String) {
+    pub(crate) fn error(&mut self, check: Check, problem: String, effect: &str, action: String) {
         self.add(check, Severity::Error, problem, effect, action);
     }
 
-    pub fn warning(&mut self, check: Check, problem: String, effect: &str, action: String) {
+    pub(crate) fn warning(&mut self, check: Check, problem: String, effect: &str, action: String) {
         self.add(check, Severity::Warning, problem, effect, action);
     }
 
-    pub fn add(&mut self, check: Check, severity: Severity, problem: String, effect: &str, action: String) {
+    pub(crate) fn add(&mut self, check: Check, severity: Severity, problem: String, effect: &str, action: String) {
         self.findings.push(Finding { check, severity, problem, effect: effect.to_owned(), action });
     }
 
-    pub fn skip(&mut self, check: Check, reason: impl Into<String>) {
+    pub(crate) fn skip(&mut self, check: Check, reason: impl Into<String>) {
         self.skipped.push(Skipped { check, reason: reason.into() });
     }
 
-    /// Leaves out unwanted checks, and puts the worst findings first.
-    pub fn finish(&mut self, unwanted: &[Check]) {
-        self.findings.retain(|finding| !unwanted.contains(&finding.check));
-        self.skipped.retain(|skipped| !unwanted.contains(&skipped.check));
+    /// Removes the excluded checks and sorts the findings by severity.
+    pub(crate) fn finish(&mut self, excluded: &[Check]) {
+        self.findings.retain(|finding| !excluded.contains(&finding.check));
+        self.skipped.retain(|skipped| !excluded.contains(&skipped.check));
         self.findings.sort_by_key(|finding| (finding.severity, finding.check));
         self.skipped
-            .extend(unwanted.iter().map(|check| Skipped { check: *check, reason: "not wanted (--skip)".into() }));
+            .extend(excluded.iter().map(|check| Skipped { check: *check, reason: "excluded by --skip".into() }));
         self.skipped.sort_by_key(|skipped| skipped.check);
     }
 
-    pub fn errors(&self) -> usize {
+    pub(crate) fn errors(&self) -> usize {
         self.findings.iter().filter(|finding| finding.severity == Severity::Error).count()
     }
 
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let mut out = String::new();
         for Finding { check, severity, problem, effect, action } in &self.findings {
             let severity = match severity {
@@ -96,10 +94,10 @@ impl Report {
                 Severity::Warning => "warning",
             };
             out += &format!("{severity:<9}{}: {problem}.\n", name(*check));
-            out += &format!("         means  {effect}\n         do     {action}\n");
+            out += &format!("         effect: {effect}\n         action: {action}\n");
         }
         if self.findings.is_empty() {
-            out += "Nothing is wrong.\n";
+            out += "No problems found.\n";
         }
         if !self.skipped.is_empty() {
             out += "\nNot checked:\n";

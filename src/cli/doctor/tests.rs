@@ -1,22 +1,22 @@
-//! Each fault, planted in the facts.
+//! Runs each check on synthetic facts.
 
 use std::fs::{self, Permissions};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 
 use serde_json::json;
-
-use super::cluster::{ClusterFacts, NodeFacts};
-use super::files::{Certificate, CertificateOf, DataDirFacts, FileFacts, PrivateFile};
-use super::host::{Conntrack, HostFacts, is_exempt, tracks};
-use super::network::{Interface, NetworkFacts};
-use super::ports::{self, Attempt};
-use super::report::{Check, Report, Severity};
-use crate::keys;
 use tidings_common::config::Settings;
 use tidings_common::telemetry::trace::Transport;
 
-/// The checks that found something, and how bad it is.
+use super::cluster::{ClusterFacts, NodeFacts};
+use super::files::{Certificate, CertificateKind, DataDirFacts, FileFacts, PrivateFile};
+use super::host::{Conntrack, HostFacts, is_exempt, uses_conntrack};
+use super::network::{Interface, NetworkFacts};
+use super::ports::{self, Attempt};
+use super::report::{Check, Report, Severity};
+use crate::pki;
+
+/// Returns the check and severity of each finding.
 fn found(check: impl FnOnce(&mut Report)) -> Vec<(Check, Severity)> {
     let mut report = Report::default();
     check(&mut report);
@@ -33,7 +33,7 @@ fn healthy_host() -> HostFacts {
         receive_buffer: Some(8 << 20),
         rmem_max: Some(8 << 20),
         descriptors: Some(1 << 20),
-        conntrack: Some(Conntrack { entries: 10, most: 1000, in_use: Some(false), exempt: false }),
+        conntrack: Some(Conntrack { entries: 10, max: 1000, in_use: Some(false), exempt: false }),
         synchronised: Some(true),
     }
 }
@@ -45,7 +45,7 @@ fn host(change: impl FnOnce(&mut HostFacts)) -> Vec<(Check, Severity)> {
 }
 
 #[test]
-fn what_the_system_grants() {
+fn reports_host_resource_problems() {
     use Severity::{Error, Warning};
     assert_eq!(host(|_| ()), []);
     assert_eq!(host(|it| it.receive_buffer = Some(4 << 20)), [(Check::ReceiveBuffer, Warning)]);
@@ -53,26 +53,26 @@ fn what_the_system_grants() {
     assert_eq!(host(|it| it.descriptors = Some(1024)), [(Check::Descriptors, Warning)]);
     assert_eq!(host(|it| it.synchronised = Some(false)), [(Check::Clock, Warning)]);
     let conntrack =
-        |entries, in_use, exempt| host(|it| it.conntrack = Some(Conntrack { entries, most: 1000, in_use, exempt }));
+        |entries, in_use, exempt| host(|it| it.conntrack = Some(Conntrack { entries, max: 1000, in_use, exempt }));
     assert_eq!(conntrack(10, Some(true), false), [(Check::Conntrack, Warning)]);
     assert_eq!(conntrack(10, Some(true), true), []);
     assert_eq!(conntrack(700, Some(true), true), [(Check::Conntrack, Warning)]);
     assert_eq!(conntrack(950, None, false), [(Check::Conntrack, Error)]);
-    // What is not known is no finding.
+    // Unknown values produce no findings.
     assert_eq!(found(|report| HostFacts::default().check(&Settings::default(), report)), []);
 }
 
 #[test]
-fn rules_of_firewalls_are_understood() {
+fn parses_nft_and_iptables_rules() {
     for tracking in [
         "chain input { ct state established,related accept }",
         "-A INPUT -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT",
         "-A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE",
     ] {
-        assert!(tracks(tracking), "{tracking}");
+        assert!(uses_conntrack(tracking), "{tracking}");
     }
     for plain in ["", "# conntrack is not used", "-A INPUT -p udp --dport 6969 -j ACCEPT", "udp dport 6969 accept"] {
-        assert!(!tracks(plain), "{plain}");
+        assert!(!uses_conntrack(plain), "{plain}");
     }
     let nft = |arriving: &str, leaving: &str| {
         let chain = |hook: &str, rule: &str| format!("type filter hook {hook} priority raw; policy accept;\n{rule}\n");
@@ -92,7 +92,7 @@ fn rules_of_firewalls_are_understood() {
 }
 
 #[test]
-fn interfaces_and_families() {
+fn reports_network_problems() {
     use Severity::{Error, Warning};
     let interface = |name: &str, mtu, reverse_path| Interface {
         name: name.into(),
@@ -113,34 +113,34 @@ fn interfaces_and_families() {
     let only = |addr: &str| vec![addr.parse::<SocketAddr>().unwrap()];
     assert_eq!(network(&|_, _| ()), []);
     assert_eq!(network(&|facts, _| facts.interfaces[0].mtu = Some(1279)), [(Check::Mtu, Error)]);
-    assert_eq!(network(&|_, settings| settings.limits.udp_reply_bytes = 1400), [(Check::Mtu, Warning)]);
+    assert_eq!(network(&|_, settings| settings.limits.max_udp_reply_size = 1400), [(Check::Mtu, Warning)]);
     assert_eq!(network(&|facts, _| facts.interfaces[1].reverse_path = Some(1)), [(Check::ReversePath, Warning)]);
     let single = |facts: &mut NetworkFacts| facts.interfaces = vec![interface("eth0", 1500, 1)];
     assert_eq!(network(&|facts, _| single(facts)), []);
     let only_v4 = |settings: &mut Settings| {
-        (settings.announce.udp, settings.announce.http) = (only("0.0.0.0:6969"), only("0.0.0.0:6969"));
+        (settings.announce.udp_listen, settings.announce.http_listen) = (only("0.0.0.0:6969"), only("0.0.0.0:6969"));
     };
     assert_eq!(network(&|_, settings| only_v4(settings)), [(Check::Ipv6, Warning)]);
     let off = |facts: &mut NetworkFacts| (facts.ipv6_route, facts.ipv6_addresses) = (false, Vec::new());
     assert_eq!(network(&|facts, settings| (off(facts), only_v4(settings)).0), []);
     let wanted = |facts: &mut NetworkFacts, settings: &mut Settings| {
-        (facts.has_ipv6, settings.announce.udp) = (false, only("[::]:6969"));
+        (facts.has_ipv6, settings.announce.udp_listen) = (false, only("[::]:6969"));
     };
     assert_eq!(network(&wanted), [(Check::Ipv6, Error)]);
-    // The default takes what is there.
+    // The default listeners tolerate a missing address family.
     assert_eq!(network(&|facts, _| facts.has_ipv6 = false), []);
 }
 
 #[test]
-fn keys_certificates_and_the_disk() {
+fn reports_key_certificate_and_disk_problems() {
     use Severity::{Error, Warning};
     const DAY: i64 = 24 * 3600;
     const GIB: u64 = 1 << 30;
     let files = |change: &dyn Fn(&mut FileFacts)| {
-        let certificate = |of| Certificate { path: "c.pem".into(), seconds_left: 300 * DAY, of };
+        let certificate = |kind| Certificate { path: "c.pem".into(), remaining_seconds: 300 * DAY, kind };
         let mut facts = FileFacts {
-            private: vec![PrivateFile { path: "node.key".into(), mode: 0o640, refused: true }],
-            certificates: vec![certificate(CertificateOf::Node), certificate(CertificateOf::Https)],
+            private: vec![PrivateFile { path: "node.key".into(), mode: 0o640, enforced: true }],
+            certificates: vec![certificate(CertificateKind::Node), certificate(CertificateKind::Https)],
             broken: Vec::new(),
             data_dir: Some(DataDirFacts {
                 path: "/data".into(),
@@ -155,25 +155,25 @@ fn keys_certificates_and_the_disk() {
     assert_eq!(files(&|_| ()), []);
     assert_eq!(files(&|it| it.private[0].mode = 0o644), [(Check::Keys, Error)]);
     let https_key =
-        |it: &mut FileFacts| it.private[0] = PrivateFile { mode: 0o604, refused: false, path: "key.pem".into() };
+        |it: &mut FileFacts| it.private[0] = PrivateFile { mode: 0o604, enforced: false, path: "key.pem".into() };
     assert_eq!(files(&https_key), [(Check::Keys, Warning)]);
     for (days, severity) in [(29, Warning), (6, Error), (-1, Error)] {
         assert_eq!(
-            files(&|it| it.certificates[0].seconds_left = days * DAY),
+            files(&|it| it.certificates[0].remaining_seconds = days * DAY),
             [(Check::Certificates, severity)],
             "{days}"
         );
         assert_eq!(
-            files(&|it| it.certificates[1].seconds_left = days * DAY),
+            files(&|it| it.certificates[1].remaining_seconds = days * DAY),
             [(Check::Certificates, severity)],
             "{days}"
         );
     }
     assert_eq!(files(&|it| it.broken.push("cannot read x".into())), [(Check::Keys, Error)]);
-    // A warning hides no error.
+    // A warning must not mask an error.
     let both = |it: &mut FileFacts| {
-        it.certificates[1].seconds_left = 25 * DAY;
-        it.broken.push("cannot read tls.key".into());
+        it.certificates[1].remaining_seconds = 25 * DAY;
+        it.broken.push("cannot read tls.key_file".into());
     };
     assert_eq!(files(&both), [(Check::Keys, Error), (Check::Certificates, Warning)]);
     let dir = |change: &dyn Fn(&mut DataDirFacts)| files(&|it| it.data_dir.iter_mut().for_each(change));
@@ -184,11 +184,11 @@ fn keys_certificates_and_the_disk() {
 }
 
 #[test]
-fn an_unusable_directory_of_keys_is_reported_once() {
+fn reports_unusable_key_directory_once() {
     let dir = tempfile::tempdir().unwrap();
-    keys::ensure(dir.path(), &["eu-1".into()]).unwrap();
+    pki::ensure(dir.path(), &["eu-1".into()]).unwrap();
     let mut settings = Settings::default();
-    settings.cluster.keys = Some(dir.path().join("eu-1"));
+    settings.cluster.keys_dir = Some(dir.path().join("eu-1"));
     let mut files = |node: &str| {
         settings.node.id = node.into();
         found(|report| FileFacts::gather(&settings).check(&settings, report))
@@ -201,22 +201,22 @@ fn an_unusable_directory_of_keys_is_reported_once() {
 
 fn node(name: &str, version: &str, change: impl FnOnce(&mut serde_json::Value)) -> NodeFacts {
     let mut all = json!({
-        "about": { "version": version, "snapshots": { "last": { "age_seconds": 40 }, "errors": 0 } },
+        "info": { "version": version, "snapshots": { "last": { "age_seconds": 40 }, "errors": 0 } },
         "status": {
-            "node": name, "region": "eu", "conflict": null,
-            "clocks": [{ "node": "eu-9", "skew_seconds": 0.1, "refused": false }],
+            "node": name, "region": "eu", "conflict": null, "limits_reached": [],
+            "clocks": [{ "node": "eu-9", "skew_seconds": 0.1, "rejected": false }],
         },
     });
     change(&mut all);
-    let [about, status] = ["about", "status"].map(|part| all[part].clone());
-    NodeFacts { about: serde_json::from_value(about).unwrap(), status: serde_json::from_value(status).unwrap() }
+    let [info, status] = ["info", "status"].map(|part| all[part].clone());
+    NodeFacts { info: serde_json::from_value(info).unwrap(), status: serde_json::from_value(status).unwrap() }
 }
 
 #[test]
-fn what_nodes_say() {
+fn reports_cluster_problems() {
     use Severity::{Error, Warning};
-    let cluster = |own: NodeFacts, others: Vec<NodeFacts>| {
-        let facts = ClusterFacts { own: Some(own), others, ..ClusterFacts::default() };
+    let cluster = |local: NodeFacts, others: Vec<NodeFacts>| {
+        let facts = ClusterFacts { local: Some(local), others, ..ClusterFacts::default() };
         found(|report| facts.check(30, report))
     };
     let plain = |name: &str| node(name, "1.0.0", |_| ());
@@ -228,21 +228,21 @@ fn what_nodes_say() {
         let off = node("eu-1", "1.0.0", |it| it["status"]["clocks"][0]["skew_seconds"] = json!(skew));
         assert_eq!(cluster(off, vec![plain("eu-2")]), [(Check::Clock, severity)], "{skew}");
     }
-    let old = node("eu-1", "1.0.0", |it| it["about"]["snapshots"]["last"]["age_seconds"] = json!(151));
+    let old = node("eu-1", "1.0.0", |it| it["info"]["snapshots"]["last"]["age_seconds"] = json!(151));
     assert_eq!(cluster(old, Vec::new()), [(Check::Snapshot, Error)]);
     let none =
-        |errors: u64| node("eu-1", "1.0.0", |it| it["about"]["snapshots"] = json!({ "last": null, "errors": errors }));
+        |errors: u64| node("eu-1", "1.0.0", |it| it["info"]["snapshots"] = json!({ "last": null, "errors": errors }));
     assert_eq!(cluster(none(0), Vec::new()), []);
     assert_eq!(cluster(none(3), Vec::new()), [(Check::Snapshot, Error)]);
 
     let mut report = Report::default();
-    let silent = ClusterFacts { own_silence: "no node answers".into(), ..ClusterFacts::default() };
-    silent.check(30, &mut report);
-    assert!(report.findings.is_empty() && report.text().contains("snapshot  no node answers"), "{}", report.text());
+    let unreachable = ClusterFacts { local_error: "connection refused".into(), ..ClusterFacts::default() };
+    unreachable.check(30, &mut report);
+    assert!(report.findings.is_empty() && report.text().contains("snapshot  connection refused"), "{}", report.text());
 }
 
 #[test]
-fn ports_that_do_not_answer() {
+fn reports_unreachable_ports() {
     let attempt = |external, error: Option<&str>| Attempt {
         transport: Transport::Udp,
         addr: "192.0.2.1:6969".parse().unwrap(),
@@ -256,7 +256,7 @@ fn ports_that_do_not_answer() {
 }
 
 #[test]
-fn unwanted_checks_are_left_out_and_named() {
+fn excluded_checks_are_listed_as_skipped() {
     let mut report = Report::default();
     report.warning(Check::Clock, "it drifts".into(), "bad", "fix it".into());
     report.error(Check::Mtu, "it is small".into(), "bad", "fix it".into());
@@ -264,7 +264,7 @@ fn unwanted_checks_are_left_out_and_named() {
     assert_eq!((report.errors(), report.findings.len()), (0, 1));
     assert_eq!(
         report.text(),
-        "warning  clock: it drifts.\n         means  bad\n         do     fix it\n\n\
-         Not checked:\n  mtu  not wanted (--skip)\n"
+        "warning  clock: it drifts.\n         effect: bad\n         action: fix it\n\n\
+         Not checked:\n  mtu  excluded by --skip\n"
     );
 }

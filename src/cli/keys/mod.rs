@@ -1,33 +1,19 @@
-//! `tidings keys`: creates the keys of a cluster's nodes, and rotates those that they share.
-
-mod authority;
-mod authority_rotation;
-mod error;
-mod files;
-mod ledger;
-mod node_dirs;
-mod renewal;
-mod revocation;
-mod rotate;
+//! `tidings keys`: creates, renews, revokes and rotates cluster keys.
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use clap::Subcommand;
+use tidings_cluster::key_dir::{CRL, SECRET};
 
-use super::failure::Failure;
-use super::output::print;
-use authority::{CA_KEY, DAY, now};
-use error::KeysError;
-use node_dirs::SharedFiles;
-pub(super) use renewal::not_after;
-use rotate::{SharedKey, Step, What};
-use tidings_cluster::key_dir::{CA, CERT};
-use tidings_common::files::Staged;
+use crate::failure::Failure;
+use crate::output::{counted, print};
+use crate::pki::{self, Created, DAY, PkiError, Rotation, SharedKey, Step};
 
-/// The longest pause between two looks at the certificates.
-const PAUSE: Duration = Duration::from_secs(3600);
+/// Maximum interval between expiry checks with `renew --watch`.
+const MAX_WATCH_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -38,23 +24,23 @@ Examples:
   tidings keys renew ~/tracker-keys
   tidings keys revoke ~/tracker-keys --node us-2
 
-Then copy ~/tracker-keys/eu-1 to the node eu-1 and set cluster.keys to its path there, and so on for each node.")]
-pub struct Args {
+Copy each node's directory, such as ~/tracker-keys/eu-1, to that node and point cluster.keys_dir at it.")]
+pub(crate) struct Args {
     #[command(subcommand)]
     action: Action,
 }
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Create an authority, new shared keys, and a directory for each node
+    /// Create a certificate authority, the shared keys and a directory for each node
     Init(Init),
-    /// Create directories for further nodes of a cluster
+    /// Create keys for additional nodes
     Add(Nodes),
-    /// Create new certificates for nodes before the old ones expire
+    /// Renew node certificates
     Renew(Renew),
-    /// Exclude nodes: no other node accepts their certificates any more
+    /// Revoke node certificates, excluding the nodes from the cluster
     Revoke(Revoke),
-    /// Replace a key that all nodes share, or the authority
+    /// Rotate a shared key or the certificate authority
     Rotate(Rotate),
 }
 
@@ -69,9 +55,9 @@ struct Init {
 
 #[derive(Debug, clap::Args)]
 struct Nodes {
-    /// The directory with the keys of the whole cluster
+    /// Cluster key directory
     dir: PathBuf,
-    /// The nodes, by node.id
+    /// Node IDs (node.id)
     #[arg(long = "node", value_name = "ID", required = true, num_args = 1..)]
     nodes: Vec<String>,
     #[command(flatten)]
@@ -80,175 +66,228 @@ struct Nodes {
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 struct Validity {
-    /// How long the certificates are valid, up to 7300 days
+    /// Certificate validity in days, at most 7300
     #[arg(long = "days", value_name = "DAYS", default_value = "365", value_parser = parse_days)]
-    valid: Duration,
+    duration: Duration,
 }
 
 fn parse_days(text: &str) -> Result<Duration, String> {
     let days = text.parse().ok().filter(|days: &f64| *days > 0.0 && *days <= 7300.0);
-    days.map(|days| DAY.mul_f64(days)).ok_or_else(|| "write a number of days, up to 7300".into())
+    days.map(|days| DAY.mul_f64(days)).ok_or_else(|| "must be a positive number of days, at most 7300".into())
 }
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-A node logs a warning every day from 30 days before its certificate expires; tidings_cluster_certificate_expires_soon is 1 then.
-Nodes take up changed files in their cluster.keys within seconds, and their links go on.")]
+Nodes export tidings_cluster_certificate_expiry_timestamp_seconds and log a daily warning for the last 30 days.
+Nodes reload changed files in cluster.keys_dir within seconds, without dropping their links.")]
 struct Renew {
-    /// The directory with the keys of the whole cluster
+    /// Cluster key directory
     dir: PathBuf,
-    /// The nodes, by node.id [default: all]
+    /// Node IDs (node.id) [default: all]
     #[arg(long = "node", value_name = "ID", num_args = 1..)]
     nodes: Vec<String>,
     #[command(flatten)]
     validity: Validity,
-    /// Keep running, and renew each certificate when a third of --days is left
+    /// Keep running and renew each certificate when a third of --days remains
     #[arg(long)]
     watch: bool,
 }
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-All certificates that were ever made for the nodes are revoked. The list goes from any one node to all others by gossip.")]
+Revokes every certificate ever issued to the nodes. Install the revocation list on any node; gossip distributes it.")]
 struct Revoke {
-    /// The directory with the keys of the whole cluster
+    /// Cluster key directory
     dir: PathBuf,
-    /// The nodes, by node.id
+    /// Node IDs (node.id)
     #[arg(long = "node", value_name = "ID", required = true, num_args = 1..)]
     nodes: Vec<String>,
 }
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-There are three steps. After each, copy the changed file to all nodes and send them SIGHUP:
-  add    a new key is accepted, but not used yet
-  use    the new key is used, the old one still accepted
-  drop   the old key is no longer accepted
-Do each step only after the last one has reached every node; then nothing is interrupted. Without --step the next step is
-done. After `use`, wait three minutes before `drop`: clients may still have a connection id made with the old key.
+Rotation takes three steps. After each one, copy the changed files to all nodes and send them SIGHUP:
+  add    accept the new key without using it yet
+  use    use the new key and keep accepting the old one
+  drop   stop accepting the old key
+To avoid downtime, finish each step on every node before starting the next. Wait three minutes between `use` and
+`drop`, because clients may still hold connection IDs signed with the old key.
 
-The placement key is the exception: it is replaced in one step, and all nodes have to be stopped and started again.")]
+The placement key is replaced in a single step and requires a full cluster restart.")]
 struct Rotate {
-    /// The directory with the keys of the whole cluster
+    /// Cluster key directory
     dir: PathBuf,
-    /// The key to replace
-    what: What,
-    /// The step, if not the next one
+    /// Key to rotate
+    key: KeyKind,
+    /// Step to perform [default: the next one]
     #[arg(long)]
     step: Option<Step>,
     #[command(flatten)]
     validity: Validity,
 }
 
-/// Creates keys for those of the nodes that have none in `dir` yet.
-///
-/// # Errors
-/// See [`Failure`].
-pub(super) fn ensure(dir: &Path, nodes: &[String]) -> Result<(), Failure> {
-    let nodes = Nodes { dir: dir.to_owned(), nodes: nodes.to_vec(), validity: Validity { valid: DAY * 365 } };
-    nodes.complete()?;
-    Ok(())
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum KeyKind {
+    /// Encrypts gossip (gossip.keys)
+    Gossip,
+    /// Signs UDP connection IDs (secret)
+    ConnectionIds,
+    /// Signs node certificates (ca.pem, ca.key)
+    Authority,
+    /// Maps torrents to partitions (secret); requires a full cluster restart
+    Placement,
+}
+
+impl From<PkiError> for Failure {
+    fn from(error: PkiError) -> Self {
+        match error {
+            PkiError::Io { .. } | PkiError::Certificate(_) => Self::Run(error.into()),
+            _ => Self::Settings(error.into()),
+        }
+    }
 }
 
 impl Args {
-    /// Creates or rotates keys.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub fn run(self) -> Result<(), Failure> {
-        if let Action::Renew(Renew { dir, nodes, validity: Validity { valid }, watch: true }) = &self.action {
-            // An error at the start ends the command; later, the next attempt may succeed.
-            let mut renewed = Ok(renewal::renew_due(dir, nodes, *valid)?);
-            loop {
-                match renewed {
-                    Ok(text) => _ = print(&text.unwrap_or_default())?,
-                    Err(error) => eprintln!("error: {error}"),
-                }
-                sleep((*valid / 30).min(PAUSE));
-                renewed = renewal::renew_due(dir, nodes, *valid);
-            }
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        match self.action {
+            Action::Renew(renew) if renew.watch => renew.watch(),
+            action => print(&action.run()?).map(drop),
         }
-        print(&self.action.run()?)?;
-        Ok(())
     }
 }
 
 impl Action {
     /// Returns the text to print.
-    fn run(self) -> Result<String, KeysError> {
-        match self {
-            Self::Init(Init { nodes, if_missing: false }) => nodes.init(),
-            Self::Init(Init { nodes, if_missing: true }) => nodes.complete(),
-            Self::Add(nodes) => nodes.add(),
-            Self::Renew(Renew { dir, nodes, validity, .. }) => renewal::renew(&dir, &nodes, validity.valid),
-            Self::Revoke(Revoke { dir, nodes }) => revocation::revoke(&dir, &nodes),
-            Self::Rotate(Rotate { dir, what, step, validity }) => match what {
-                What::Gossip => rotate::rotate(&dir, SharedKey::Gossip, step),
-                What::ConnectionIds => rotate::rotate(&dir, SharedKey::ConnectionIds, step),
-                What::Authority => authority_rotation::rotate(&dir, step, validity.valid),
-                What::Placement => rotate::replace_placement_key(&dir, step),
-            },
-        }
+    fn run(self) -> Result<String, Failure> {
+        Ok(match self {
+            Self::Init(Init { nodes: Nodes { dir, nodes, validity }, if_missing }) => {
+                let init = if if_missing { pki::init_missing } else { pki::init };
+                created_message(&dir, &init(&dir, &nodes, validity.duration)?)
+            }
+            Self::Add(Nodes { dir, nodes, validity }) => {
+                created_message(&dir, &pki::add(&dir, &nodes, validity.duration)?)
+            }
+            Self::Renew(renew) => renew.message(&pki::renew(&renew.dir, &renew.nodes, renew.validity.duration)?),
+            Self::Revoke(Revoke { dir, nodes }) => revoked_message(&dir, &nodes, pki::revoke(&dir, &nodes)?),
+            Self::Rotate(rotate) => rotate.run()?,
+        })
     }
 }
 
-impl Nodes {
-    fn init(&self) -> Result<String, KeysError> {
-        let Self { dir, nodes, validity } = self;
-        node_dirs::check_new(dir, nodes)?;
-        node_dirs::check_no_authority(dir)?;
-        let authority = authority::Authority::new(now())?;
-        files::make_dir(dir)?;
-        let shared = SharedFiles::random();
-        let mut staged = Staged::default();
-        files::stage(&mut staged, &dir.join(CA), &authority.certificate)?;
-        files::stage(&mut staged, &dir.join(CA_KEY), &authority.key)?;
-        for id in nodes {
-            node_dirs::make_node(dir, id, &authority, &shared, validity.valid, &mut staged)?;
+impl Renew {
+    fn watch(&self) -> Result<(), Failure> {
+        let renew_due = || pki::renew_due(&self.dir, &self.nodes, self.validity.duration);
+        // Only an error in the first round is fatal; later ones are retried.
+        let mut renewed = Ok(renew_due()?);
+        loop {
+            match renewed {
+                Ok(nodes) if nodes.is_empty() => {}
+                Ok(nodes) => _ = print(&self.message(&nodes))?,
+                Err(error) => eprintln!("error: {error}"),
+            }
+            sleep((self.validity.duration / 30).min(MAX_WATCH_INTERVAL));
+            renewed = renew_due();
         }
-        files::publish(staged, dir)?;
-        Ok(format!("{}Keep {}/ca.key off the nodes: anyone who has it can create nodes.\n", self.made(), dir.display()))
     }
 
-    /// Does what is missing: `init`, `add` for nodes that have no keys yet, or nothing.
-    fn complete(&self) -> Result<String, KeysError> {
-        let Self { dir, nodes, validity } = self;
-        if node_dirs::check_no_authority(dir).is_ok() {
-            return self.init();
-        }
-        let missing: Vec<_> = nodes.iter().filter(|id| !dir.join(id).join(CERT).exists()).cloned().collect();
-        if missing.is_empty() {
-            return Ok(format!("All {} nodes have keys in {}; they stay as they are.\n", nodes.len(), dir.display()));
-        }
-        node_dirs::check_new(dir, &missing)?;
-        let shared = SharedFiles::load_or_random(dir, &missing)?;
-        Self { dir: dir.clone(), nodes: missing, validity: *validity }.make(&shared)
-    }
-
-    fn add(&self) -> Result<String, KeysError> {
-        node_dirs::check_new(&self.dir, &self.nodes)?;
-        self.make(&SharedFiles::load(&self.dir)?)
-    }
-
-    /// Makes the directories of the nodes.
-    fn make(&self, shared: &SharedFiles) -> Result<String, KeysError> {
-        let Self { dir, nodes, validity } = self;
-        let authority = authority::Authority::load(dir, CA_KEY)?;
-        let mut staged = Staged::default();
-        for id in nodes {
-            node_dirs::make_node(dir, id, &authority, shared, validity.valid, &mut staged)?;
-        }
-        files::publish(staged, dir)?;
-        Ok(self.made())
-    }
-
-    fn made(&self) -> String {
-        let lines: String = self.nodes.iter().map(|id| format!("  {}\n", self.dir.join(id).display())).collect();
+    fn message(&self, renewed: &[String]) -> String {
         format!(
-            "Created the keys of {} nodes:\n{lines}Copy each directory to its node and set cluster.keys to its path there.\n",
-            self.nodes.len()
+            "Renewed {} (validity: {} days):\n{}\
+             Copy node.pem and node.key to each node, which reloads them without dropping its links.\n\
+             A previously revoked node needs its whole directory.\n",
+            counted(renewed.len(), "certificate", "certificates"),
+            self.validity.duration.div_duration_f64(DAY),
+            list_dirs(&self.dir, renewed),
         )
     }
+}
+
+impl Rotate {
+    fn run(&self) -> Result<String, Failure> {
+        match self.key {
+            KeyKind::Gossip => self.shared_key(SharedKey::Gossip, "gossip"),
+            KeyKind::ConnectionIds => self.shared_key(SharedKey::ConnectionIds, "connection-ids"),
+            KeyKind::Authority => self.authority(),
+            KeyKind::Placement if self.step.is_some() => {
+                Err(Failure::Settings(anyhow!("--step does not apply to the placement key")))
+            }
+            KeyKind::Placement => Ok(format!(
+                "Replaced the placement key for {}. Nodes with different placement keys reject each other.\n\
+                 Now stop all nodes, copy {SECRET} to each, and start them again.\n",
+                counted(pki::replace_placement_key(&self.dir)?, "node", "nodes"),
+            )),
+        }
+    }
+
+    fn shared_key(&self, key: SharedKey, name: &str) -> Result<String, Failure> {
+        let rotation = pki::rotate_shared_key(&self.dir, key, self.step)?;
+        let (effect, wait) = match rotation.step {
+            Step::Add => ("the new key is accepted but not used yet", ""),
+            Step::Use => ("the new key is in use and the old key is still accepted", "wait three minutes and "),
+            Step::Drop => ("the old key is no longer accepted", ""),
+        };
+        Ok(self.message(name, &rotation, effect, key.file(), wait))
+    }
+
+    fn authority(&self) -> Result<String, Failure> {
+        let rotation = pki::rotate_authority(&self.dir, self.step, self.validity.duration)?;
+        let (effect, files) = match rotation.step {
+            Step::Add => ("the new authority is trusted but not used yet", "ca.pem"),
+            Step::Use => ("the new authority has reissued all certificates", "node.pem, node.key and any crl.pem"),
+            Step::Drop => ("the old authority is no longer trusted", "ca.pem"),
+        };
+        Ok(self.message("authority", &rotation, effect, files, ""))
+    }
+
+    fn message(
+        &self,
+        name: &str,
+        &Rotation { step, nodes }: &Rotation,
+        effect: &str,
+        files: &str,
+        wait: &str,
+    ) -> String {
+        let next = match step {
+            Step::Add | Step::Use => format!("Then {wait}run: tidings keys rotate {} {name}", self.dir.display()),
+            Step::Drop => "That completes the rotation.".to_owned(),
+        };
+        format!(
+            "Step {} of 3, {}: {effect}.\nUpdated {}. Copy {files} to every node and send it SIGHUP.\n{next}\n",
+            step as u8 + 1,
+            step.name(),
+            counted(nodes, "node", "nodes"),
+        )
+    }
+}
+
+fn created_message(dir: &Path, Created { authority, nodes }: &Created) -> String {
+    if nodes.is_empty() {
+        return format!("All nodes already have keys in {}; nothing changed.\n", dir.display());
+    }
+    let mut message = format!(
+        "Created keys for {}:\n{}Copy each directory to its node and point cluster.keys_dir at it.\n",
+        counted(nodes.len(), "node", "nodes"),
+        list_dirs(dir, nodes),
+    );
+    if *authority {
+        message += &format!("Keep {}/ca.key off the nodes: anyone who has it can issue certificates.\n", dir.display());
+    }
+    message
+}
+
+fn revoked_message(dir: &Path, nodes: &[String], revoked: usize) -> String {
+    let (dir, nodes, revoked) = (dir.display(), nodes.join(", "), counted(revoked, "certificate", "certificates"));
+    format!(
+        "Revoked {revoked} of {nodes}, and updated {CRL} in every node directory.\n\
+         Copy {dir}/{CRL} to the key directory of any running node and send it SIGHUP.\n\
+         Gossip distributes the list, and all nodes close their links to {nodes} within seconds.\n\
+         Then rotate the exposed gossip key: tidings keys rotate {dir} gossip\n\
+         To readmit a node: tidings keys renew {dir} --node ID\n"
+    )
+}
+
+fn list_dirs(dir: &Path, nodes: &[String]) -> String {
+    nodes.iter().map(|id| format!("  {}\n", dir.join(id).display())).collect()
 }
 
 #[cfg(test)]

@@ -1,22 +1,19 @@
-mod revoked;
-mod volumes;
-
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
 use clap::Parser;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-
-use super::*;
 use tidings_cluster::gossip::keyring::KeyRing;
 use tidings_cluster::key_dir::{self, KeyDir, KeyDirError};
-use tidings_cluster::peer_verifier::{server_name, verify_node};
+use tidings_cluster::node_verifier::{server_name, verify_node};
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_common::config::Settings;
 use tidings_node::server::Secret;
+
+use super::*;
 
 #[derive(Parser)]
 struct Line {
@@ -24,17 +21,17 @@ struct Line {
     args: Args,
 }
 
-/// Runs `tidings keys`. Returns what it prints, or its exit code and error.
+/// Runs `tidings keys` and returns its output, or its exit code and error message.
 fn run(line: &[&str]) -> Result<String, (u8, String)> {
     let args = Line::try_parse_from([&["keys"], line].concat()).map_err(|error| (2, error.to_string()))?.args;
-    args.action.run().map_err(|error| match Failure::from(error) {
+    args.action.run().map_err(|failure| match failure {
         Failure::Settings(error) => (2, error.to_string()),
         Failure::Run(error) => (1, error.to_string()),
         Failure::Unfinished(error) => (3, error.to_string()),
     })
 }
 
-fn fresh(nodes: &[&str]) -> (tempfile::TempDir, String) {
+fn new_cluster(nodes: &[&str]) -> (tempfile::TempDir, String) {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().join("keys").display().to_string();
     run(&[&["init", &dir, "--node"], nodes].concat()).unwrap();
@@ -51,7 +48,7 @@ fn secret(dir: &str, id: &str) -> Secret {
     Secret::load(&settings).unwrap()
 }
 
-/// Both ends of a handshake, client first, in memory.
+/// Performs an in-memory TLS handshake and returns the client certificate that the server received.
 fn handshake(client: &KeyDir, server: &KeyDir, name: &str) -> Result<CertificateDer<'static>, rustls::Error> {
     let mut ends = (
         rustls::ClientConnection::new(client.client.clone(), server_name(&name.into()).unwrap())?,
@@ -81,10 +78,10 @@ fn handshake(client: &KeyDir, server: &KeyDir, name: &str) -> Result<Certificate
 }
 
 #[test]
-fn nodes_trust_exactly_the_nodes_of_their_authority() {
-    let (_temporary, dir) = fresh(&["eu-1", "EU-2"]);
-    let said = run(&["add", &dir, "--node", "us_3"]).unwrap();
-    assert!(said.contains("Created the keys of 1 nodes:") && said.contains("us_3"), "{said}");
+fn nodes_trust_only_their_own_authority() {
+    let (_temporary, dir) = new_cluster(&["eu-1", "EU-2"]);
+    let output = run(&["add", &dir, "--node", "us_3"]).unwrap();
+    assert!(output.contains("Created keys for 1 node:") && output.contains("us_3"), "{output}");
     let dir_of = |id| Path::new(&dir).join(id);
     let [one, two, three] = ["eu-1", "EU-2", "us_3"].map(|id| load(&dir_of(id), id).unwrap());
     let client = handshake(&one, &three, "us_3").unwrap();
@@ -93,11 +90,11 @@ fn nodes_trust_exactly_the_nodes_of_their_authority() {
         assert!(!verify_node(&client, &other.into()), "{other}");
     }
     assert!(!verify_node(&CertificateDer::from(vec![1, 2, 3]), &"eu-1".into()));
-    assert!(handshake(&three, &one, "EU-2").is_err(), "the wrong node answers");
+    assert!(handshake(&three, &one, "EU-2").is_err(), "accepted a server with another name");
     assert_eq!(one.gossip, three.gossip);
     assert_eq!(secret(&dir, "eu-1").placement, secret(&dir, "us_3").placement);
 
-    let (_temporary, foreign) = fresh(&["eu-1"]);
+    let (_temporary, foreign) = new_cluster(&["eu-1"]);
     let foreign = load(&Path::new(&foreign).join("eu-1"), "eu-1").unwrap();
     assert!(handshake(&foreign, &two, "EU-2").is_err());
     assert!(handshake(&two, &foreign, "eu-1").is_err());
@@ -105,8 +102,8 @@ fn nodes_trust_exactly_the_nodes_of_their_authority() {
 }
 
 #[test]
-fn only_clients_with_a_certificate_and_tls_1_3_are_accepted() {
-    let (_temporary, dir) = fresh(&["a"]);
+fn rejects_clients_without_certificate() {
+    let (_temporary, dir) = new_cluster(&["a"]);
     let ours = load(&Path::new(&dir).join("a"), "a").unwrap();
     let mut roots = rustls::RootCertStore::empty();
     let ca = Path::new(&dir).join("a/ca.pem");
@@ -115,14 +112,14 @@ fn only_clients_with_a_certificate_and_tls_1_3_are_accepted() {
     for versions in [&[&rustls::version::TLS13][..], &[&rustls::version::TLS12]] {
         let client = rustls::ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
         let client = client.unwrap().with_root_certificates(roots.clone()).with_no_client_auth();
-        let nameless = KeyDir { client: Arc::new(client), ..ours.clone() };
-        assert!(handshake(&nameless, &ours, "a").is_err());
+        let anonymous = KeyDir { client: Arc::new(client), ..ours.clone() };
+        assert!(handshake(&anonymous, &ours, "a").is_err());
     }
 }
 
 #[test]
-fn an_invalid_directory_is_reported() {
-    let (_temporary, dir) = fresh(&["a", "b"]);
+fn rejects_invalid_key_directories() {
+    let (_temporary, dir) = new_cluster(&["a", "b"]);
     let (a, b) = (Path::new(&dir).join("a"), Path::new(&dir).join("b"));
     assert!(matches!(load(&a, "b"), Err(KeyDirError::OtherNode { .. })));
     assert!(matches!(load(&a, "no host"), Err(KeyDirError::Id { .. })));
@@ -142,7 +139,7 @@ fn an_invalid_directory_is_reported() {
     // Files of different nodes and of different clusters.
     fs::copy(b.join(key_dir::KEY), a.join(key_dir::KEY)).unwrap();
     assert!(matches!(load(&a, "a"), Err(KeyDirError::Tls { .. })));
-    let (_temporary, foreign) = fresh(&["a"]);
+    let (_temporary, foreign) = new_cluster(&["a"]);
     fs::copy(Path::new(&foreign).join("a/ca.pem"), b.join(key_dir::CA)).unwrap();
     assert!(matches!(load(&b, "b"), Err(KeyDirError::Tls { .. })));
     for name in [key_dir::CA, key_dir::CERT, key_dir::KEY, key_dir::GOSSIP_KEYS, key_dir::SECRET] {
@@ -153,23 +150,23 @@ fn an_invalid_directory_is_reported() {
 }
 
 #[test]
-fn nothing_is_overwritten_and_wrong_usage_is_reported() {
-    let (_temporary, dir) = fresh(&["a"]);
+fn usage_errors_change_nothing() {
+    let (_temporary, dir) = new_cluster(&["a"]);
     let before = fs::read(Path::new(&dir).join("ca.key")).unwrap();
-    let (_other, empty) = fresh(&["a"]);
+    let (_other, empty) = new_cluster(&["a"]);
     fs::remove_dir_all(Path::new(&empty).join("a")).unwrap();
     let long = "x".repeat(64);
-    for (line, sentence) in [
-        (&["init", &dir, "--node", "b"][..], "ca.pem exists and is not overwritten"),
-        (&["init", &dir, "--node", "a"], "a exists and is not overwritten"),
-        (&["add", &dir, "--node", "a"], "a exists and is not overwritten"),
-        (&["add", &dir, "--node", "A"], "two nodes called A"),
-        (&["add", &dir, "--node", "ca.pem"], "ca.pem exists and is not overwritten"),
-        (&["add", &dir, "--node", "b", "b"], "two nodes called b"),
-        (&["add", &dir, "--node", "../x"], "no certificate can be created"),
-        (&["add", &dir, "--node", ".."], "no certificate can be created"),
-        (&["add", &dir, "--node", ""], "no certificate can be created"),
-        (&["add", &dir, "--node", &long], "no certificate can be created"),
+    for (line, message) in [
+        (&["init", &dir, "--node", "b"][..], "ca.pem already exists"),
+        (&["init", &dir, "--node", "a"], "a already exists"),
+        (&["add", &dir, "--node", "a"], "a already exists"),
+        (&["add", &dir, "--node", "A"], "duplicate node ID A"),
+        (&["add", &dir, "--node", "ca.pem"], "ca.pem already exists"),
+        (&["add", &dir, "--node", "b", "b"], "duplicate node ID b"),
+        (&["add", &dir, "--node", "../x"], "invalid node ID"),
+        (&["add", &dir, "--node", ".."], "invalid node ID"),
+        (&["add", &dir, "--node", ""], "invalid node ID"),
+        (&["add", &dir, "--node", &long], "invalid node ID"),
         (&["add", &empty, "--node", "b"], "has no node"),
         (&["add", "/nonexistent", "--node", "b"], "/nonexistent is not a directory"),
         (&["rotate", "/nonexistent", "gossip"], "/nonexistent is not a directory"),
@@ -177,11 +174,11 @@ fn nothing_is_overwritten_and_wrong_usage_is_reported() {
         (&["init", &dir], "--node"),
         (&[], "Usage"),
     ] {
-        let (code, said) = run(line).unwrap_err();
-        assert!(code == 2 && said.contains(sentence), "{line:?}: {code} {said}");
+        let (code, output) = run(line).unwrap_err();
+        assert!(code == 2 && output.contains(message), "{line:?}: {code} {output}");
     }
     assert_eq!(fs::read(Path::new(&dir).join("ca.key")).unwrap(), before);
-    assert!(!Path::new(&dir).join("b").exists(), "nothing is left half done");
+    assert!(!Path::new(&dir).join("b").exists(), "partial directory left behind");
     for path in ["ca.key", "a/node.key", "a/secret", "a/gossip.keys"] {
         let mode = fs::metadata(Path::new(&dir).join(path)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{path}");
@@ -189,7 +186,7 @@ fn nothing_is_overwritten_and_wrong_usage_is_reported() {
 }
 
 #[test]
-fn if_missing_creates_only_what_is_missing() {
+fn if_missing_keeps_existing_keys() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().display().to_string();
     let path = |name: &str| temporary.path().join(name);
@@ -197,20 +194,20 @@ fn if_missing_creates_only_what_is_missing() {
     assert!(init(&["a", "b"]).unwrap().contains("2 nodes"));
     let files = ["ca.key", "a/node.key", "a/secret", "b/gossip.keys"];
     let before = files.map(|name| fs::read(path(name)).unwrap());
-    assert!(init(&["a", "b"]).unwrap().contains("stay as they are"));
-    assert!(init(&["a", "b", "c"]).unwrap().contains("1 nodes"));
+    assert!(init(&["a", "b"]).unwrap().contains("nothing changed"));
+    assert!(init(&["a", "b", "c"]).unwrap().contains("1 node:"));
     assert_eq!(files.map(|name| fs::read(path(name)).unwrap()), before);
     let [a, c] = ["a", "c"].map(|id| load(&path(id), id).unwrap());
     handshake(&a, &c, "c").unwrap();
-    // Nodes of the lost authority and those of a new one would not trust each other.
+    // Certificates from a new CA would not be trusted by the existing nodes.
     fs::remove_file(path("ca.pem")).unwrap();
     fs::remove_file(path("ca.key")).unwrap();
-    assert!(init(&["a", "d"]).unwrap_err().1.contains("a exists and is not overwritten"));
+    assert!(init(&["a", "d"]).unwrap_err().1.contains("a already exists"));
 }
 
 #[test]
 fn gossip_keys_rotate_in_three_steps() {
-    let (_temporary, dir) = fresh(&["a", "b"]);
+    let (_temporary, dir) = new_cluster(&["a", "b"]);
     let keys = || {
         let [a, b] = ["a", "b"].map(|id| KeyRing::load(&Path::new(&dir).join(id).join("gossip.keys")).unwrap());
         assert_eq!(a, b);
@@ -218,13 +215,13 @@ fn gossip_keys_rotate_in_three_steps() {
     };
     let old = keys();
     let rotate = |more: &[&str]| run(&[&["rotate", &dir, "gossip"], more].concat());
-    assert_eq!(rotate(&["--step", "use"]).unwrap_err().1, "--step use is not next: the next step is add");
-    assert!(rotate(&[]).unwrap().contains("SIGHUP. When all have it, run again: tidings keys rotate"));
+    assert_eq!(rotate(&["--step", "use"]).unwrap_err().1, "--step use is out of order: the next step is add");
+    assert!(rotate(&[]).unwrap().contains("SIGHUP.\nThen run: tidings keys rotate"));
     let added = keys();
     assert_eq!((added.len(), added[0]), (2, old[0]));
     assert!(
         rotate(&["--step", "add"]).is_err() && rotate(&["--step", "drop"]).is_err(),
-        "the new key must not get lost"
+        "only the use step may follow add"
     );
     rotate(&["--step", "use"]).unwrap();
     assert_eq!(keys(), [added[1], added[0]]);
@@ -235,22 +232,22 @@ fn gossip_keys_rotate_in_three_steps() {
     assert_eq!(KeyRing::load(&Path::new(&dir).join("c/gossip.keys")).unwrap().keys(), keys());
     load(&Path::new(&dir).join("a"), "a").unwrap();
 
-    // Keys that were written by hand.
+    // Hand-edited files have no step marker.
     for id in ["a", "b", "c"] {
         let text = format!("{}\n{}\n", "01".repeat(32), "02".repeat(32));
         fs::write(Path::new(&dir).join(id).join("gossip.keys"), text).unwrap();
     }
-    assert!(rotate(&[]).unwrap_err().1.contains("name it with --step"));
+    assert!(rotate(&[]).unwrap_err().1.contains("specify --step"));
     rotate(&["--step", "use"]).unwrap();
     assert_eq!(keys(), [[2; 32], [1; 32]]);
-    // Interrupted.
+    // An interrupted run leaves the nodes with different files.
     fs::write(Path::new(&dir).join("b/gossip.keys"), "03".repeat(32)).unwrap();
     assert!(rotate(&[]).unwrap_err().1.contains("differ: an earlier run was interrupted"));
 }
 
 #[test]
-fn connection_id_keys_rotate_and_the_placement_key_stays() {
-    let (_temporary, dir) = fresh(&["a", "b"]);
+fn connection_id_rotation_keeps_placement_key() {
+    let (_temporary, dir) = new_cluster(&["a", "b"]);
     let first = secret(&dir, "a");
     let mut seen = vec![first.connection_ids.clone()];
     for _ in 0..3 {
@@ -272,7 +269,7 @@ fn verify(by: &KeyDir, dir: &str, id: &str) -> Result<(), rustls::Error> {
 
 #[test]
 fn certificates_expire_and_are_renewed() {
-    let (_temporary, dir) = fresh(&["a", "b"]);
+    let (_temporary, dir) = new_cluster(&["a", "b"]);
     let path = |id: &str| Path::new(&dir).join(id);
     let (a, now) = (load(&path("a"), "a").unwrap(), SystemClock::start().now());
     let days_left = |keys: &KeyDir| {
@@ -282,46 +279,45 @@ fn certificates_expire_and_are_renewed() {
     assert_eq!(days_left(&a), 365);
 
     let before = [key_dir::CERT, key_dir::KEY].map(|name| fs::read(path("b").join(name)).unwrap());
-    let said = run(&["renew", &dir, "--node", "a", "--days", "30"]).unwrap();
-    assert!(said.contains("1 nodes, valid for 30 days") && said.contains("loads them"), "{said}");
+    let output = run(&["renew", &dir, "--node", "a", "--days", "30"]).unwrap();
+    assert!(output.contains("1 certificate (validity: 30 days)") && output.contains("reloads them"), "{output}");
     assert_eq!([key_dir::CERT, key_dir::KEY].map(|name| fs::read(path("b").join(name)).unwrap()), before);
     let renewed = load(&path("a"), "a").unwrap();
     assert_eq!(days_left(&renewed), 30);
     handshake(&renewed, &load(&path("b"), "b").unwrap(), "b").unwrap();
-    assert!(run(&["renew", &dir]).unwrap().contains("2 nodes"));
+    assert!(run(&["renew", &dir]).unwrap().contains("2 certificates"));
     assert!(run(&["renew", &dir, "--node", "c"]).unwrap_err().1.contains("has no node.pem"));
 
-    // A clock of the next century.
     let late = tidings_common::clock::Now { wall_millis: now.wall_millis + 100 * 365 * 24 * 3_600_000, ..now };
     let certificate = CertificateDer::from_pem_file(path("b").join(key_dir::CERT)).unwrap();
     assert!(a.verifier.verify(&certificate, &"b".into(), late).is_err());
 }
 
 #[test]
-fn revoked_nodes_are_accepted_by_no_other_and_stay_revoked() {
-    let (_temporary, dir) = fresh(&["a", "b", "c"]);
+fn revocation_is_enforced_and_permanent() {
+    let (_temporary, dir) = new_cluster(&["a", "b", "c"]);
     let path = |id: &str| Path::new(&dir).join(id);
     let stolen = tempfile::tempdir().unwrap();
     let stolen = stolen.path().display().to_string();
     fs::create_dir(Path::new(&stolen).join("b")).unwrap();
     fs::copy(path("b").join(key_dir::CERT), Path::new(&stolen).join("b").join(key_dir::CERT)).unwrap();
-    // One that was made after the theft is revoked as well: it may have been copied, too.
+    // Certificates issued after the theft may have been copied too, so they are also revoked.
     run(&["renew", &dir, "--node", "b"]).unwrap();
     let running = load(&path("a"), "a").unwrap();
     verify(&running, &dir, "b").unwrap();
-    assert!(run(&["revoke", &dir, "--node", "x"]).unwrap_err().1.contains("for a node called x"));
+    assert!(run(&["revoke", &dir, "--node", "x"]).unwrap_err().1.contains("for node x"));
 
-    let said = run(&["revoke", &dir, "--node", "b"]).unwrap();
-    assert!(said.contains("Revoked 2 certificates of b"), "{said}");
+    let output = run(&["revoke", &dir, "--node", "b"]).unwrap();
+    assert!(output.contains("Revoked 2 certificates of b"), "{output}");
     let a = load(&path("a"), "a").unwrap();
     for of in [&dir, &stolen] {
         let error = verify(&a, of, "b").unwrap_err();
         assert_eq!(error, rustls::CertificateError::Revoked.into());
     }
     verify(&a, &dir, "c").unwrap();
-    assert!(matches!(load(&path("b"), "b"), Err(KeyDirError::Tls { .. })), "the node itself does not start");
+    assert!(matches!(load(&path("b"), "b"), Err(KeyDirError::Tls { .. })), "a revoked node must not start");
 
-    // A node that runs gets the list from another one, and an older list changes nothing.
+    // A running node accepts a CRL from another node, and an older CRL does not undo a newer one.
     let now = SystemClock::start().now();
     let first = a.verifier.lists();
     assert!(first.iter().all(|list| running.verifier.add_list(list, now)));
@@ -331,8 +327,8 @@ fn revoked_nodes_are_accepted_by_no_other_and_stay_revoked() {
     assert!(verify(&later, &dir, "b").is_err() && verify(&later, &dir, "c").is_err());
     assert!(later.verifier.add_list(&first[0], now) && verify(&later, &dir, "c").is_err());
 
-    // Lists of strangers, and broken ones.
-    let (_foreign, foreign) = fresh(&["a", "b"]);
+    // CRLs from another CA and corrupt CRLs are rejected.
+    let (_foreign, foreign) = new_cluster(&["a", "b"]);
     run(&["revoke", &foreign, "--node", "b"]).unwrap();
     let theirs = load(&Path::new(&foreign).join("a"), "a").unwrap().verifier.lists();
     assert!(!later.verifier.add_list(&theirs[0], now));
@@ -340,7 +336,7 @@ fn revoked_nodes_are_accepted_by_no_other_and_stay_revoked() {
     *broken.last_mut().unwrap() ^= 1;
     assert!(!later.verifier.add_list(&broken, now) && !later.verifier.add_list(b"", now));
 
-    // The node comes back with a new certificate, and new nodes know the list.
+    // A renewed node is readmitted, and nodes added later receive the CRL.
     assert!(run(&["renew", &dir, "--node", "b"]).is_ok());
     verify(&load(&path("a"), "a").unwrap(), &dir, "b").unwrap();
     run(&["add", &dir, "--node", "d"]).unwrap();
@@ -348,8 +344,8 @@ fn revoked_nodes_are_accepted_by_no_other_and_stay_revoked() {
 }
 
 #[test]
-fn the_authority_is_replaced_without_a_gap() {
-    let (_temporary, dir) = fresh(&["a", "b"]);
+fn authority_rotates_without_downtime() {
+    let (_temporary, dir) = new_cluster(&["a", "b"]);
     let path = |id: &str| Path::new(&dir).join(id);
     let rotate = |more: &[&str]| run(&[&["rotate", &dir, "authority"], more].concat());
     run(&["add", &dir, "--node", "thief"]).unwrap();
@@ -357,13 +353,13 @@ fn the_authority_is_replaced_without_a_gap() {
     run(&["revoke", &dir, "--node", "thief"]).unwrap();
     fs::remove_dir_all(path("thief")).unwrap();
 
-    // Nodes of neighbouring steps talk to each other, in both directions.
+    // Nodes that are one step apart can connect in both directions.
     let load_b = || load(&path("b"), "b").unwrap();
     let mut old = load_b();
     assert!(rotate(&["--step", "use"]).unwrap_err().1.contains("the next step is add"));
     for step in ["add", "use", "drop"] {
-        let said = rotate(&["--step", step]).unwrap();
-        assert!(said.contains(step), "{said}");
+        let output = rotate(&["--step", step]).unwrap();
+        assert!(output.contains(step), "{output}");
         let new = load(&path("a"), "a").unwrap();
         handshake(&new, &old, "b").unwrap();
         handshake(&old, &new, "a").unwrap();
@@ -382,4 +378,86 @@ fn the_authority_is_replaced_without_a_gap() {
     let error = old.verifier.verify(&thief, &"thief".into(), SystemClock::start().now()).unwrap_err();
     assert!(!matches!(error, rustls::Error::InvalidCertificate(rustls::CertificateError::Revoked)), "{error}");
     assert!(!Path::new(&dir).join("ca.old.key").exists() && !Path::new(&dir).join("ca.next.pem").exists());
+}
+
+#[test]
+fn rotation_skips_revoked_nodes() {
+    let (_temporary, dir) = new_cluster(&["a", "b"]);
+    let load = |id| load(&Path::new(&dir).join(id), id);
+    let files = [key_dir::CA, key_dir::CERT, key_dir::KEY, key_dir::GOSSIP_KEYS, key_dir::SECRET];
+    let read = || files.map(|name| fs::read(Path::new(&dir).join("b").join(name)).unwrap());
+    run(&["revoke", &dir, "--node", "b"]).unwrap();
+    let stolen = read();
+    for (key, step) in [("gossip", "add"), ("connection-ids", "add"), ("authority", "add"), ("authority", "use")] {
+        assert!(run(&["rotate", &dir, key, "--step", step]).unwrap().contains("Updated 1 node."));
+        assert!(read() == stolen && verify(&load("a").unwrap(), &dir, "b").is_err(), "{key} {step}");
+    }
+    run(&["renew", &dir, "--node", "b"]).unwrap();
+    let [a, b] = ["a", "b"].map(|id| load(id).unwrap());
+    assert!(a.gossip == b.gossip && secret(&dir, "a").connection_ids == secret(&dir, "b").connection_ids);
+    handshake(&a, &b, "b").unwrap();
+}
+
+#[test]
+fn automatic_renewal_skips_revoked_nodes() {
+    let (_temporary, dir) = new_cluster(&["a", "b"]);
+    run(&["revoke", &dir, "--node", "b"]).unwrap();
+    let valid = Duration::from_secs(10 * 365 * 24 * 3600);
+    assert_eq!(pki::renew_due(Path::new(&dir), &["a".into(), "b".into()], valid).unwrap(), ["a"]);
+}
+
+#[test]
+fn rotates_when_all_nodes_are_revoked() {
+    let (_temporary, dir) = new_cluster(&["a", "b"]);
+    run(&["revoke", &dir, "--node", "a", "b"]).unwrap();
+    let read = || fs::read(Path::new(&dir).join("a").join(key_dir::GOSSIP_KEYS)).unwrap();
+    let before = read();
+    assert!(run(&["rotate", &dir, "gossip"]).unwrap().contains("Updated 2 nodes."));
+    assert!(read() != before);
+}
+
+/// Container volumes are mount points, which cannot be replaced by a rename.
+#[test]
+fn fills_existing_directories_in_place() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (dir, nodes) = (temporary.path().display().to_string(), ["a", "b", "c"]);
+    let path = |id: &str| temporary.path().join(id);
+    nodes.iter().for_each(|id| fs::create_dir(path(id)).unwrap());
+    let inodes = || nodes.map(|id| fs::metadata(path(id)).unwrap().ino());
+    let before = inodes();
+    assert!(run(&["init", "--if-missing", &dir, "--node", "a", "b"]).unwrap().contains("2 nodes"));
+    assert!(run(&["init", "--if-missing", &dir, "--node", "a", "b"]).unwrap().contains("nothing changed"));
+    run(&["add", &dir, "--node", "c"]).unwrap();
+    run(&["revoke", &dir, "--node", "c"]).unwrap();
+    for line in [&["renew", &dir][..], &["rotate", &dir, "gossip"], &["rotate", &dir, "authority"]] {
+        run(line).unwrap();
+        let [a, b] = ["a", "b"].map(|id| load(&path(id), id).unwrap());
+        handshake(&a, &b, "b").unwrap();
+        assert!(a.gossip == b.gossip && verify(&a, &dir, "c").is_err(), "{line:?}");
+    }
+    assert_eq!(inodes(), before);
+    assert_eq!(fs::read_dir(path("a")).unwrap().count(), 6, "temporary files left behind");
+}
+
+#[test]
+fn if_missing_completes_interrupted_run() {
+    let (_temporary, dir) = new_cluster(&["a", "b"]);
+    let path = |id: &str| Path::new(&dir).join(id);
+    let init = || run(&["init", "--if-missing", &dir, "--node", "a", "b"]);
+    // The certificate is written last.
+    for unfinished in [&["b"][..], &["a", "b"]] {
+        for id in unfinished {
+            fs::remove_file(path(id).join(key_dir::CERT)).unwrap();
+            fs::remove_file(path(id).join(key_dir::SECRET)).unwrap();
+            fs::create_dir(path(id).join("new")).unwrap();
+        }
+        assert!(init().unwrap().contains(&format!("Created keys for {} node", unfinished.len())));
+        let [a, b] = ["a", "b"].map(|id| load(&path(id), id).unwrap());
+        handshake(&a, &b, "b").unwrap();
+        assert!(a.gossip == b.gossip && secret(&dir, "a").placement == secret(&dir, "b").placement);
+    }
+    // A directory with unrelated files must not be touched.
+    fs::remove_file(path("b").join(key_dir::CERT)).unwrap();
+    fs::write(path("b").join("notes"), "").unwrap();
+    assert!(init().unwrap_err().1.contains("b already exists"));
 }

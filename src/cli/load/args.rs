@@ -1,57 +1,57 @@
-//! The command line of `tidings load`, and the checks that turn it into a [`Spec`].
+//! Arguments of `tidings load` and their validation.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
-
-use super::population::{FIRST_PORT, MAX_PEERS_PER_ADDRESS};
-use super::spec::{Arrivals, Mix, Spec, Spread, Target, Transport};
-use tidings_protocol::client::{Scheme, TrackerUrl, is_near};
+use tidings_load::{Arrivals, FIRST_PORT, MAX_PEERS_PER_ADDRESS, Mix, Spec, Target, Transport};
+use tidings_protocol::client::{Scheme, TrackerUrl, is_private};
 
 const EXAMPLES: &str = "\
 Examples:
   Saturate a tracker on this machine for ten seconds:
     tidings load --target udp://127.0.0.1:6969
 
-  Latency at a fixed rate, measured from when each request was due (no coordinated omission):
+  Measure latency at a fixed rate, from each request's scheduled time (no coordinated omission):
     tidings load --target udp://127.0.0.1:6969 --mode open --rate 50000 --duration 30s
 
   Fill a tracker with two million distinct peers in a million swarms, and send nothing else:
     tidings load --target udp://127.0.0.1:6969 --fill --duration 0s --swarms 1000000 --peers 2000000
 
-  Does a restarted tracker still know what that fill announced?
+  Check that a restarted tracker still has the peers of that fill:
     tidings load --target udp://127.0.0.1:6969 --verify --swarms 1000000 --peers 2000000
 
-  Load on two nodes of a cluster, and is every acknowledged peer known to a third one?
+  Load two nodes of a cluster, then check that a third has every acknowledged peer:
     tidings load --target udp://10.0.0.1:6969 --target udp://10.0.0.2:6969 --failover --duration 30s \
       --verify-at udp://10.0.0.3:6969
 
   HTTP over 64 keep-alive connections:
     tidings load --target http://127.0.0.1:6969/announce --sources 64 --window 1
 
-Ctrl-C ends the mixed load early; the run still verifies and prints its results. A second one ends it at once.
+Ctrl-C stops the mixed load early, then verifies and prints the results. A second Ctrl-C exits immediately.
 
-Exit codes: 0 all answers were correct, 1 an error, a malformed answer, or too much loss (--max-loss, --min-known),
-2 a wrong command line.";
+Exit codes:
+  0  all responses were valid
+  1  error responses, malformed responses, no responses, or --max-loss or --min-known not met
+  2  invalid arguments";
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_long_help = EXAMPLES)]
-pub struct Args {
-    /// Where to send: udp://HOST:PORT or http://HOST:PORT/announce. Repeat it to spread the sources over several.
+pub(crate) struct Args {
+    /// Tracker URL: udp://HOST:PORT or http://HOST:PORT/announce. Repeat to spread the sources over several trackers.
     #[arg(long, required = true, value_name = "URL")]
     pub target: Vec<String>,
-    /// closed: send a request as soon as an answer makes room. open: send at a fixed --rate, whatever the tracker does.
+    /// Closed-loop or open-loop load.
     #[arg(long, value_enum, default_value_t = Mode::Closed)]
     pub mode: Mode,
     /// Requests per second over all workers (open mode).
     #[arg(long, value_name = "N")]
     pub rate: Option<NonZeroU32>,
-    /// Gaps between the requests of the open mode.
-    #[arg(long, value_enum, default_value_t = Arrivals::Poisson)]
-    pub arrivals: Arrivals,
-    /// How long the mixed load runs, at most 24h [default: 10s, or 0s with --verify and --verify-at].
+    /// Arrival process (open mode).
+    #[arg(long, value_enum, default_value_t = ArrivalProcess::Poisson)]
+    pub arrivals: ArrivalProcess,
+    /// Duration of the mixed load, at most 24h [default: 10s, or 0s with --verify or --verify-at].
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub duration: Option<Duration>,
     /// Number of swarms.
@@ -60,190 +60,226 @@ pub struct Args {
     /// Number of distinct peers.
     #[arg(long, value_name = "N", default_value = "100000")]
     pub peers: NonZeroU32,
-    /// How peers choose their swarm. Each swarm gets one peer first when there are enough.
-    #[arg(long, value_enum, default_value_t = Spread::Zipf)]
-    pub spread: Spread,
+    /// Distribution of peers over swarms. If there are enough peers, each swarm gets at least one.
+    #[arg(long, value_enum, default_value_t = Distribution::Zipf)]
+    pub distribution: Distribution,
     /// Exponent of the Zipf distribution.
     #[arg(long, value_name = "X", default_value_t = 1.0)]
     pub exponent: f64,
-    /// Source addresses, each with its own socket. One address has room for 64,512 peers.
-    #[arg(long, visible_alias = "sockets", value_name = "N", default_value = "64")]
+    /// Number of source addresses, each with its own socket and up to 64,512 peers.
+    #[arg(long, value_name = "N", default_value = "64")]
     pub sources: NonZeroU32,
     /// Requests in flight per source; over HTTP, connections per source [default: 4 for UDP, 1 for HTTP].
-    #[arg(long, visible_alias = "connections", value_name = "N")]
+    #[arg(long, value_name = "N")]
     pub window: Option<NonZeroU32>,
-    /// Threads that send and receive.
+    /// Number of worker threads.
     #[arg(long, value_name = "N", default_value = "1")]
     pub workers: NonZeroU32,
-    /// Seed of all random choices: the same seed gives the same swarms and peers.
+    /// Random seed. The same seed produces the same swarms and peers.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
-    /// Announce every peer exactly once before the mixed load; lost announces are repeated.
+    /// Announce every peer once before the mixed load, retrying lost announces.
     #[arg(long)]
     pub fill: bool,
-    /// Compare the tracker's peers with the announced ones; without --fill and load, with those that --fill would announce.
+    /// Check that the tracker has the announced peers. On its own, expects the peers of an earlier --fill.
     #[arg(long)]
     pub verify: bool,
-    /// Send the requests of --verify to this tracker instead of the targets, for every swarm. Repeat it for several trackers,
-    /// one after the other.
+    /// Verify every swarm on this tracker instead of the targets. Can be repeated.
     #[arg(long, value_name = "URL")]
     pub verify_at: Vec<String>,
-    /// Time to wait before --verify: changes reach other regions a little later than they are acknowledged.
+    /// Delay before verifying, to allow for replication lag.
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = humantime::parse_duration)]
     pub verify_after: Duration,
-    /// After --verify-after, wait up to this much longer while scrapes do not have the expected counts.
+    /// After --verify-after, wait up to this long for scrape counts to converge.
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = humantime::parse_duration)]
     pub verify_within: Duration,
-    /// Send an unanswered request to the next target, as clients do with the next tracker of a torrent, and count it as lost
-    /// only when none has answered.
+    /// Retry timed-out requests on the next target, as clients of a multi-tracker torrent do.
     #[arg(long)]
     pub failover: bool,
-    /// Send a request up to N times before it counts as lost [default: 1, or once to each target with --failover].
+    /// Maximum attempts per request before it counts as lost [default: 1, or one per target with --failover].
     #[arg(long, value_name = "N")]
-    pub tries: Option<NonZeroU32>,
-    /// The least share of known peers in --verify, in percent. Below it the exit code is 1.
+    pub attempts: Option<NonZeroU32>,
+    /// Fail if --verify finds less than this percentage of the expected peers.
     #[arg(long, value_name = "PERCENT", default_value_t = 100.0)]
     pub min_known: f64,
-    /// The largest share of lost requests, in percent. Above it the exit code is 1 [default: any but total loss is accepted].
+    /// Fail if more than this percentage of requests is lost [default: fail only on total loss].
     #[arg(long, value_name = "PERCENT")]
     pub max_loss: Option<f64>,
-    /// Peers to request (numwant); -1 leaves the number to the tracker.
+    /// Peers to request per announce; -1 uses the tracker's default.
     #[arg(long, value_name = "N", default_value_t = 50, allow_negative_numbers = true)]
     pub numwant: i32,
-    #[command(flatten)]
-    pub mix: Mix,
-    /// Connect before every announce, as short-lived UDP clients do, instead of once per minute and source.
+    /// Fraction of peers that start as seeders.
+    #[arg(long, value_name = "FRACTION", default_value = "0.5", value_parser = parse_fraction)]
+    pub seeders: f64,
+    /// Fraction of a leecher's announces with event=completed.
+    #[arg(long, value_name = "FRACTION", default_value = "0.05", value_parser = parse_fraction)]
+    pub completes: f64,
+    /// Fraction of an active peer's announces with event=stopped.
+    #[arg(long, value_name = "FRACTION", default_value = "0.05", value_parser = parse_fraction)]
+    pub stops: f64,
+    /// Fraction of requests that are scrapes.
+    #[arg(long, value_name = "FRACTION", default_value = "0.02", value_parser = parse_fraction)]
+    pub scrapes: f64,
+    /// Connect before every announce, as short-lived UDP clients do, instead of once a minute per source.
     #[arg(long)]
     pub connect_each: bool,
-    /// An unanswered request is lost after this time [default: 2s, or 1s for each of several tries].
+    /// Timeout per attempt [default: 2s, or 1s with multiple attempts].
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
-    pub deadline: Option<Duration>,
-    /// Print one JSON object instead of the table.
+    pub timeout: Option<Duration>,
+    /// Print the report as JSON.
     #[arg(long)]
     pub json: bool,
-    /// No progress bar.
+    /// Hide the progress bar.
     #[arg(long, short)]
     pub quiet: bool,
-    /// Allow a target that is neither on this machine nor in a private network.
+    /// Allow targets outside loopback and private networks.
     #[arg(long)]
     pub i_own_the_target: bool,
 }
 
-/// When requests are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Mode {
+pub(crate) enum Mode {
     /// Closed loop: a fixed number of requests is in flight.
     Closed,
     /// Open loop: requests are sent at a fixed rate.
     Open,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum ArrivalProcess {
+    /// Exponentially distributed intervals, as from many independent clients.
+    Poisson,
+    /// Equal intervals.
+    Constant,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Distribution {
+    /// All swarms are equally likely.
+    Uniform,
+    /// The swarm of rank r has weight r^-exponent: a few large swarms and many small ones, as on real trackers.
+    Zipf,
+}
+
 impl Args {
-    /// Checks what clap cannot.
-    ///
-    /// # Errors
-    /// One sentence that names the flag to change.
-    pub fn check(&self) -> anyhow::Result<Spec> {
+    /// Validates the arguments and resolves the targets. Errors name the flag to change.
+    pub(super) fn spec(&self) -> anyhow::Result<Spec> {
         self.check_ranges()?;
         let (transport, targets, verify_at) = self.targets()?;
         let window = self.window.map_or(if transport == Transport::Udp { 4 } else { 1 }, NonZeroU32::get);
-        ensure!(transport == Transport::Udp || !self.connect_each, "--connect-each is for UDP targets");
-        let many_addresses = targets.iter().chain(&verify_at).all(|t| t.addr.ip().is_loopback() && t.addr.is_ipv4());
-        self.check_sources(targets.len(), window, many_addresses)?;
+        ensure!(transport == Transport::Udp || !self.connect_each, "--connect-each requires UDP targets");
+        let distinct_addresses =
+            targets.iter().chain(&verify_at).all(|t| t.addr.ip().is_loopback() && t.addr.is_ipv4());
+        self.check_sources(targets.len(), window, distinct_addresses)?;
 
-        let verify = self.verify || !verify_at.is_empty();
-        let tries = self.tries.map(NonZeroU32::get).unwrap_or(if self.failover { targets.len() as u32 } else { 1 });
+        let attempts =
+            self.attempts.map(NonZeroU32::get).unwrap_or(if self.failover { targets.len() as u32 } else { 1 });
         Ok(Spec {
             transport,
             targets,
             failover: self.failover,
-            tries,
+            attempts,
             verify_at: self.verify_at.iter().cloned().zip(verify_at).collect(),
             verify_after: self.verify_after,
             verify_within: self.verify_within,
             open: self.open_loop()?,
-            duration: self.duration.unwrap_or(Duration::from_secs(if verify { 0 } else { 10 })),
             swarms: self.swarms.get(),
             peers: self.peers.get(),
-            spread: (self.spread, self.exponent),
+            zipf_exponent: match self.distribution {
+                Distribution::Uniform => 0.0,
+                Distribution::Zipf => self.exponent,
+            },
             sources: self.sources.get(),
-            many_addresses,
+            distinct_addresses,
             window,
             workers: self.workers.get(),
             seed: self.seed,
-            fill: self.fill,
-            verify,
             num_want: self.numwant,
-            mix: self.mix,
+            mix: Mix { seeders: self.seeders, completes: self.completes, stops: self.stops, scrapes: self.scrapes },
             connect_each: self.connect_each,
-            deadline: self.deadline.unwrap_or(Duration::from_secs(if tries > 1 { 1 } else { 2 })),
+            timeout: self.timeout.unwrap_or(Duration::from_secs(if attempts > 1 { 1 } else { 2 })),
         })
     }
 
+    pub(super) fn verifies(&self) -> bool {
+        self.verify || !self.verify_at.is_empty()
+    }
+
+    pub(super) fn load_duration(&self) -> Duration {
+        self.duration.unwrap_or(Duration::from_secs(if self.verifies() { 0 } else { 10 }))
+    }
+
     fn check_ranges(&self) -> anyhow::Result<()> {
-        ensure!(self.duration.is_none_or(|it| it <= Duration::from_secs(86_400)), "--duration is at most 24h");
-        ensure!(self.verify_after <= Duration::from_secs(3600), "--verify-after is at most 1h");
-        ensure!(self.verify_within <= Duration::from_secs(3600), "--verify-within is at most 1h");
-        let deadlines = Duration::from_millis(1)..=Duration::from_secs(60);
-        ensure!(self.deadline.is_none_or(|it| deadlines.contains(&it)), "--deadline is between 1ms and 60s");
-        ensure!(self.mix.completes + self.mix.stops <= 1.0, "--completes and --stops together are at most 1");
+        ensure!(self.duration.is_none_or(|it| it <= Duration::from_secs(86_400)), "--duration must be at most 24h");
+        ensure!(self.verify_after <= Duration::from_secs(3600), "--verify-after must be at most 1h");
+        ensure!(self.verify_within <= Duration::from_secs(3600), "--verify-within must be at most 1h");
+        let timeouts = Duration::from_millis(1)..=Duration::from_secs(60);
+        ensure!(self.timeout.is_none_or(|it| timeouts.contains(&it)), "--timeout must be between 1ms and 60s");
+        ensure!(self.completes + self.stops <= 1.0, "--completes plus --stops must be at most 1");
         for (flag, percent) in [("--min-known", Some(self.min_known)), ("--max-loss", self.max_loss)] {
-            ensure!(percent.is_none_or(|it| (0.0..=100.0).contains(&it)), "{flag} is between 0 and 100 percent");
+            ensure!(percent.is_none_or(|it| (0.0..=100.0).contains(&it)), "{flag} must be between 0 and 100 percent");
         }
-        ensure!(self.tries.is_none_or(|it| it.get() <= 100), "--tries is at most 100");
-        ensure!((0.0..=10.0).contains(&self.exponent), "--exponent is between 0 and 10");
-        ensure!(self.numwant >= -1, "--numwant is -1 or more");
+        ensure!(self.attempts.is_none_or(|it| it.get() <= 100), "--attempts must be at most 100");
+        ensure!((0.0..=10.0).contains(&self.exponent), "--exponent must be between 0 and 10");
+        ensure!(self.numwant >= -1, "--numwant must be at least -1");
         Ok(())
     }
 
-    /// The transport of all targets, the targets, and those of `--verify-at`.
+    /// Returns the common transport, the `--target` trackers and the `--verify-at` trackers.
     fn targets(&self) -> anyhow::Result<(Transport, Vec<Target>, Vec<Target>)> {
         let parse = |urls: &[String]| urls.iter().map(|url| parse_target(url)).collect::<anyhow::Result<Vec<_>>>();
         let (targets, verify_at) = (parse(&self.target)?, parse(&self.verify_at)?);
-        let transport = targets.first().context("--target is missing: name a tracker, as udp://127.0.0.1:6969")?.0;
+        let transport = targets.first().context("--target is required")?.0;
         for (other, target) in targets.iter().chain(&verify_at) {
-            ensure!(*other == transport, "all --target and --verify-at must be UDP, or all HTTP");
+            ensure!(*other == transport, "all --target and --verify-at URLs must use the same scheme");
             ensure!(
-                self.i_own_the_target || is_near(target.addr.ip()),
-                "{} is neither on this machine nor in a private network: a load test of a tracker that is not yours is an \
-                 attack; add --i-own-the-target if it is yours",
+                self.i_own_the_target || is_private(target.addr.ip()),
+                "{} is not a loopback or private address; load testing someone else's tracker is an attack. \
+                 Pass --i-own-the-target if it is yours",
                 target.addr
             );
         }
-        ensure!(!self.failover || targets.len() > 1, "--failover needs a second --target");
+        ensure!(!self.failover || targets.len() > 1, "--failover requires a second --target");
         let only_targets = |parsed: Vec<(Transport, Target)>| parsed.into_iter().map(|(_, target)| target).collect();
         Ok((transport, only_targets(targets), only_targets(verify_at)))
     }
 
     fn open_loop(&self) -> anyhow::Result<Option<(u32, Arrivals)>> {
+        let arrivals = match self.arrivals {
+            ArrivalProcess::Poisson => Arrivals::Poisson,
+            ArrivalProcess::Constant => Arrivals::Constant,
+        };
         match (self.mode, self.rate) {
-            (Mode::Open, Some(rate)) => Ok(Some((rate.get(), self.arrivals))),
-            (Mode::Open, None) => bail!("--mode open needs --rate N, the requests per second"),
-            (Mode::Closed, Some(_)) => bail!("--rate needs --mode open: a closed loop sends as fast as it is answered"),
+            (Mode::Open, Some(rate)) => Ok(Some((rate.get(), arrivals))),
+            (Mode::Open, None) => bail!("--mode open requires --rate"),
+            (Mode::Closed, Some(_)) => bail!("--rate requires --mode open"),
             (Mode::Closed, None) => Ok(None),
         }
     }
 
-    fn check_sources(&self, targets: usize, window: u32, many_addresses: bool) -> anyhow::Result<()> {
+    fn check_sources(&self, targets: usize, window: u32, distinct_addresses: bool) -> anyhow::Result<()> {
         let (sources, workers, peers) = (self.sources.get(), self.workers.get(), self.peers.get());
-        ensure!(sources <= 4096, "--sources is at most 4096");
-        ensure!(workers <= sources && workers <= 256, "--workers is at most --sources, and at most 256");
-        ensure!(targets <= sources as usize, "--sources is at least the number of targets");
-        ensure!(peers >= sources, "--peers is at least --sources, so that every source has a peer to announce");
-        ensure!(u64::from(window) * u64::from(sources) <= 1 << 16, "--window times --sources is at most 65536");
-        let room = MAX_PEERS_PER_ADDRESS * if many_addresses { sources } else { 1 };
-        let remedy = if many_addresses {
+        ensure!(sources <= 4096, "--sources must be at most 4096");
+        ensure!(workers <= sources && workers <= 256, "--workers must be at most --sources, and at most 256");
+        ensure!(targets <= sources as usize, "--sources must be at least the number of targets");
+        ensure!(peers >= sources, "--peers must be at least --sources, so that every source has a peer to announce");
+        ensure!(u64::from(window) * u64::from(sources) <= 1 << 16, "--window times --sources must be at most 65536");
+        let capacity = MAX_PEERS_PER_ADDRESS * if distinct_addresses { sources } else { 1 };
+        let remedy = if distinct_addresses {
             "raise --sources"
         } else {
-            "only IPv4 loopback targets offer more than one; lower --peers"
+            "lower --peers (multiple source addresses require IPv4 loopback targets)"
         };
         ensure!(
-            peers <= room,
-            "{peers} peers need more source addresses, as ports start at {FIRST_PORT} and there is room for {room}: \
-             {remedy}"
+            peers <= capacity,
+            "{peers} peers exceed the {capacity} available source ports (from {FIRST_PORT} on each address); {remedy}"
         );
         Ok(())
     }
+}
+
+fn parse_fraction(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|value| (0.0..=1.0).contains(value)).ok_or("must be a number between 0 and 1")
 }
 
 fn parse_target(text: &str) -> anyhow::Result<(Transport, Target)> {
@@ -251,9 +287,9 @@ fn parse_target(text: &str) -> anyhow::Result<(Transport, Target)> {
     let transport = match url.scheme {
         Scheme::Udp => Transport::Udp,
         Scheme::Http => Transport::Http,
-        Scheme::Https => bail!("--target {text}: write udp://HOST:PORT or http://HOST:PORT/announce"),
+        Scheme::Https => bail!("--target {text}: expected udp://HOST:PORT or http://HOST:PORT/announce"),
     };
-    ensure!(!url.path.contains('?'), "--target {text}: the path has a query");
+    ensure!(!url.path.contains('?'), "--target {text}: query strings are not supported");
     let resolved = url.resolve().with_context(|| format!("--target {text}: cannot resolve {}", url.host))?;
     let addr = *resolved.first().with_context(|| format!("--target {text}: {} has no address", url.host))?;
     Ok((transport, Target { addr, host: url.authority(), path: url.path }))
@@ -261,8 +297,9 @@ fn parse_target(text: &str) -> anyhow::Result<(Transport, Target)> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use clap::Parser;
+
+    use super::*;
 
     #[derive(Parser)]
     struct Cli {
@@ -270,24 +307,28 @@ mod tests {
         args: Args,
     }
 
+    fn parse(line: &str) -> Result<Args, String> {
+        let words = std::iter::once("load").chain(line.split_whitespace());
+        Cli::try_parse_from(words).map(|cli| cli.args).map_err(|e| e.to_string())
+    }
+
     fn check(line: &str) -> Result<Spec, String> {
-        let cli =
-            Cli::try_parse_from(std::iter::once("load").chain(line.split_whitespace())).map_err(|e| e.to_string())?;
-        cli.args.check().map_err(|e| format!("{e:#}"))
+        parse(line)?.spec().map_err(|e| format!("{e:#}"))
     }
 
     #[test]
     fn defaults_are_a_bounded_closed_loop() {
         let spec = check("--target udp://127.0.0.1:6969").unwrap();
-        assert_eq!((spec.transport, spec.open, spec.duration), (Transport::Udp, None, Duration::from_secs(10)));
-        assert!(spec.many_addresses);
-        assert_eq!(check("--target udp://127.0.0.1:1 --verify").unwrap().duration, Duration::ZERO);
+        assert_eq!((spec.transport, spec.open), (Transport::Udp, None));
+        assert!(spec.distinct_addresses);
+        assert_eq!(parse("--target udp://127.0.0.1:1").unwrap().load_duration(), Duration::from_secs(10));
+        assert_eq!(parse("--target udp://127.0.0.1:1 --verify").unwrap().load_duration(), Duration::ZERO);
     }
 
     #[test]
     fn public_targets_need_a_confirmation() {
-        for near in ["127.0.0.1:1", "10.0.0.1:1", "192.168.1.1:1", "[::1]:1", "[fd00::1]:1"] {
-            assert!(check(&format!("--target udp://{near} --peers 1000")).is_ok(), "{near}");
+        for private in ["127.0.0.1:1", "10.0.0.1:1", "192.168.1.1:1", "[::1]:1", "[fd00::1]:1"] {
+            assert!(check(&format!("--target udp://{private} --peers 1000")).is_ok(), "{private}");
         }
         assert!(check("--target udp://8.8.8.8:1 --peers 1000").unwrap_err().contains("--i-own-the-target"));
         assert!(check("--target udp://[2001:db8::1]:1 --peers 1000").unwrap_err().contains("--i-own-the-target"));

@@ -1,30 +1,281 @@
-//! `tidings probe`: announces to trackers as clients do, and checks every byte of the answers.
-//!
-//! `args` checks the command line. A `round` checks each `target` through a `session`, with the peers of `identity` and the
-//! answers that `expect` defines; `replication` looks for the peers of one target at the others; `report` prints.
-//!
-//! As a `service` it answers HTTP with the `outcome` as metrics; the `module` of a request says what to check.
+//! `tidings probe`: end-to-end checks of trackers.
 
-mod args;
-mod check;
-mod expect;
-mod identity;
-mod module;
-mod outcome;
-mod reason;
-mod replication;
-mod report;
-mod round;
-mod run;
-mod service;
-mod session;
-mod target;
 mod torrent;
-mod trust;
 
-pub use args::Args;
-pub(super) use args::{Limits, Output, Spec};
-pub(super) use check::Checker;
-pub(super) use identity::Trace;
-pub(super) use session::Session;
-pub(super) use trust::client_config;
+use std::net::SocketAddr;
+use std::num::NonZeroU32;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use rand::SeedableRng;
+use rand::rngs::{StdRng, SysRng};
+use tidings_common::clock::SystemClock;
+use tidings_probe::{Exporter, Limits, Round, Spec, client_config};
+use tidings_protocol::Family;
+use tidings_protocol::client::{Scheme, TrackerUrl};
+use tokio::net::TcpListener;
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
+
+use self::torrent::TorrentArgs;
+use crate::failure::Failure;
+use crate::output::{Reader, print};
+use crate::runtime::{block_on, shutdown_token};
+
+/// The replication check is quadratic in the number of targets.
+const MAX_TARGETS: usize = 16;
+/// Default for `--interval` with `--listen`.
+const EXPORTER_INTERVAL: Duration = Duration::from_secs(30);
+
+const HELP: &str = "\
+Each target goes through five phases: connect, announce (a seeder), re-announce (a leecher, which must receive exactly
+that seeder), scrape and stopped. The info hash is random, so every response can be validated exactly. With several
+targets of one address family, a peer announced to one must be returned by all the others.
+
+Examples:
+  Check a tracker:
+    tidings probe --target udp://tracker.example.org:6969 --target https://tracker.example.org/announce
+
+  Measure replication between two regions:
+    tidings probe --target udp://eu.example.org:6969 --target udp://us.example.org:6969 --replication 2s
+
+  Container health check, silent on success:
+    tidings probe --target udp://127.0.0.1:6969 --quiet
+
+  Repeat every 30 seconds, printing one JSON object per line:
+    tidings probe --target udp://tracker.example.org:6969 --interval 30s --json
+
+  Check a torrent's announce list for single points of failure:
+    tidings probe torrent release.torrent
+
+  Run as a Prometheus exporter, serving /metrics and /probe?module=udp_announce&target=udp://HOST:PORT:
+    tidings probe --listen 127.0.0.1:7080 --vantage fra-1 --target udp://tracker.example.org:6969 --interval 30s
+
+HTTPS roots come from --ca if given, otherwise from SSL_CERT_FILE and SSL_CERT_DIR, otherwise from the system.
+
+Exit codes: 0 all probes passed, 1 a probe failed in any round or a single round was interrupted, 2 usage error.";
+
+#[derive(Clone, Debug, clap::Args)]
+#[command(after_help = HELP, subcommand_negates_reqs = true, args_conflicts_with_subcommands = true)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+    /// Tracker URL: `udp://HOST:PORT`, `http://HOST:PORT/announce` or `https://HOST/announce` (repeatable)
+    #[arg(long, required_unless_present = "listen", value_name = "URL")]
+    target: Vec<String>,
+    /// Timeout for each request
+    #[arg(long, value_name = "TIME", default_value = "3s", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+    /// Fail responses slower than this. UDP requests are retransmitted after half of it
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration)]
+    slow: Duration,
+    /// Maximum time for a peer announced to one target to be returned by the others
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = humantime::parse_duration)]
+    replication: Duration,
+    /// Skip the replication check between targets
+    #[arg(long)]
+    independent: bool,
+    /// Accept responses marked as stale (only HTTP responses carry the mark)
+    #[arg(long)]
+    allow_stale: bool,
+    /// PEM file with CA certificates to use instead of the system roots
+    #[arg(long, value_name = "FILE")]
+    ca: Option<PathBuf>,
+    /// Skip TLS certificate verification
+    #[arg(long, conflicts_with = "ca")]
+    insecure: bool,
+    /// Use IPv4 only
+    #[arg(long, short = '4', conflicts_with = "ipv6")]
+    ipv4: bool,
+    /// Use IPv6 only
+    #[arg(long, short = '6')]
+    ipv6: bool,
+    /// Request a trace (W3C traceparent, sampled) and print its id
+    #[arg(long)]
+    trace: bool,
+    /// Repeat at this interval until interrupted, printing one line per round
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    interval: Option<Duration>,
+    /// Stop after N rounds
+    #[arg(long, value_name = "N", requires = "interval")]
+    count: Option<NonZeroU32>,
+    /// Run as a Prometheus exporter on this address. Keep it private: /probe contacts any target on request
+    #[arg(long, value_name = "IP:PORT", conflicts_with = "count")]
+    listen: Option<SocketAddr>,
+    /// Location of this prober, exported as the `vantage` label
+    #[arg(long, value_name = "NAME", default_value = "local", requires = "listen")]
+    vantage: String,
+    /// Print one JSON object per round
+    #[arg(long)]
+    json: bool,
+    /// Print only failures
+    #[arg(long, short, conflicts_with = "json")]
+    quiet: bool,
+}
+
+#[derive(Clone, Debug, clap::Subcommand)]
+enum Command {
+    Torrent(TorrentArgs),
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        if let Some(Command::Torrent(torrent)) = &self.command {
+            return torrent.run();
+        }
+        let spec = self.spec().map_err(Failure::Settings)?;
+        block_on(async { self.probe(&spec, &shutdown_token()?).await })?
+    }
+
+    async fn probe(&self, spec: &Spec, shutdown: &CancellationToken) -> Result<(), Failure> {
+        let mut random = StdRng::try_from_rng(&mut SysRng).context("cannot seed the random number generator")?;
+        let clock = Arc::new(SystemClock::start());
+        let exporter = Exporter::new(spec.clone(), self.vantage.clone(), clock.clone(), StdRng::from_rng(&mut random));
+        if let Some(addr) = self.listen {
+            let listener = TcpListener::bind(addr).await.with_context(|| format!("cannot listen on {addr}"))?;
+            tokio::spawn(exporter.clone().serve(listener, shutdown.clone()));
+        }
+        if spec.targets.is_empty() {
+            shutdown.cancelled().await;
+            return Ok(());
+        }
+        let Some(period) = self.interval() else {
+            let round = Round::execute(spec, &*clock, &mut random, shutdown).await;
+            return self.print_single_round(&round.context("interrupted by a signal")?);
+        };
+
+        let mut ticks = interval(period);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut rounds, mut failed, mut last_failure) = (0, 0, String::new());
+        while shutdown.run_until_cancelled(ticks.tick()).await.is_some() {
+            let Some(round) = Round::execute(spec, &*clock, &mut random, shutdown).await else { break };
+            exporter.record(&round);
+            let (passed, summary) = round.verdict();
+            rounds += 1;
+            if !passed {
+                (failed, last_failure) = (failed + 1, summary);
+            }
+            let line = if self.json { format!("{}\n", round.json()) } else { round.line() };
+            let pipe_closed = !(self.quiet && passed) && print(&line)? == Reader::Gone;
+            if pipe_closed || self.count.is_some_and(|count| rounds >= count.get()) {
+                break;
+            }
+        }
+        // An exporter reports failures through its metrics.
+        if failed == 0 || self.listen.is_some() {
+            return Ok(());
+        }
+        Err(anyhow!("{failed} of {rounds} rounds failed; last failure: {last_failure}").into())
+    }
+
+    fn print_single_round(&self, round: &Round<'_>) -> Result<(), Failure> {
+        let (passed, summary) = round.verdict();
+        if self.json {
+            print(&format!("{}\n", round.json()))?;
+        } else if !self.quiet {
+            let footer = if passed { format!("{summary}.\n") } else { String::new() };
+            print(&(round.table() + &footer))?;
+        }
+        if passed { Ok(()) } else { Err(anyhow!(summary).into()) }
+    }
+
+    /// Interval between rounds, or `None` for a single round.
+    fn interval(&self) -> Option<Duration> {
+        self.interval.or(self.listen.map(|_| EXPORTER_INTERVAL))
+    }
+
+    /// Validates the constraints that clap cannot express. Errors name the offending flag.
+    fn spec(&self) -> anyhow::Result<Spec> {
+        let parse = |text: &String| text.parse().with_context(|| format!("--target {text}"));
+        let targets = self.target.iter().map(parse).collect::<anyhow::Result<Vec<TrackerUrl>>>()?;
+        ensure!(targets.len() <= MAX_TARGETS, "--target can be given at most {MAX_TARGETS} times");
+        let check_range = |flag, value: Duration, min_millis, max_secs| {
+            let (min, max) = (Duration::from_millis(min_millis), Duration::from_secs(max_secs));
+            let text = humantime::format_duration;
+            ensure!((min..=max).contains(&value), "{flag} must be between {} and {}", text(min), text(max));
+            Ok(())
+        };
+        check_range("--timeout", self.timeout, 10, 60)?;
+        check_range("--slow", self.slow, 1, 60)?;
+        check_range("--replication", self.replication, 10, 600)?;
+        if let Some(interval) = self.interval {
+            check_range("--interval", interval, 1000, 86_400)?;
+        }
+        let any_https = targets.iter().any(|target| target.scheme == Scheme::Https);
+        let may_use_tls = any_https || self.listen.is_some();
+        ensure!(may_use_tls || (self.ca.is_none() && !self.insecure), "--ca and --insecure require an https:// target");
+        let tls = may_use_tls.then(|| client_config(self.ca.as_deref(), self.insecure));
+        // An exporter without HTTPS targets still starts on a host that has no root certificates.
+        let tls = tls.filter(|config| any_https || self.ca.is_some() || config.is_ok()).transpose();
+        // The UDP retransmission, at half of `slow`, must precede the timeout.
+        let limits = Limits { timeout: self.timeout, slow: self.slow.min(self.timeout), replication: self.replication };
+        Ok(Spec {
+            independent: self.independent,
+            allow_stale: self.allow_stale,
+            family: if self.ipv4 { Some(Family::V4) } else { self.ipv6.then_some(Family::V6) },
+            tls: tls.context("no usable CA certificates (see --ca)")?,
+            trace: self.trace,
+            ..Spec::new(targets, limits)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Cli {
+        #[command(flatten)]
+        args: Args,
+    }
+
+    fn parse(line: &str) -> Result<(Spec, Args), String> {
+        let line = std::iter::once("probe").chain(line.split_whitespace());
+        let cli = Cli::try_parse_from(line).map_err(|error| error.to_string())?;
+        Ok((cli.args.spec().map_err(|error| format!("{error:#}"))?, cli.args))
+    }
+
+    #[test]
+    fn applies_default_limits() {
+        let (spec, args) = parse("--target udp://127.0.0.1:6969").unwrap();
+        let Limits { timeout, slow, replication } = spec.limits;
+        assert_eq!([timeout, slow, replication].map(|time| time.as_secs()), [3, 1, 5]);
+        assert_eq!((args.json, args.quiet, args.interval(), spec.family), (false, false, None, None));
+        assert!(spec.tls.is_none());
+        let (spec, args) = parse("--listen 127.0.0.1:7080 --vantage here").unwrap();
+        assert_eq!((args.listen, &*args.vantage), (Some("127.0.0.1:7080".parse().unwrap()), "here"));
+        assert_eq!((spec.targets.len(), args.interval()), (0, Some(EXPORTER_INTERVAL)));
+        assert_eq!(parse("--target udp://h:1 --timeout 200ms").unwrap().0.limits.slow, Duration::from_millis(200));
+    }
+
+    #[test]
+    fn errors_name_the_flag() {
+        let many = "--target udp://127.0.0.1:1 ".repeat(17);
+        for (line, flag) in [
+            ("", "--target"),
+            ("--target 127.0.0.1:1", "udp://HOST:PORT"),
+            ("--target udp://127.0.0.1", "port is missing"),
+            ("--target udp://127.0.0.1:1 --timeout 2m", "--timeout"),
+            ("--target udp://127.0.0.1:1 --slow 0s", "--slow"),
+            ("--target udp://127.0.0.1:1 --replication 1h", "--replication"),
+            ("--target udp://127.0.0.1:1 --interval 1ms", "--interval"),
+            ("--target udp://127.0.0.1:1 --interval soon", "--interval"),
+            ("--target udp://127.0.0.1:1 --count 3", "--interval"),
+            ("--target udp://127.0.0.1:1 --insecure", "--insecure"),
+            ("--target https://127.0.0.1 --ca /nonexistent.pem", "/nonexistent.pem"),
+            ("--target udp://127.0.0.1:1 -4 -6", "--ipv"),
+            ("--target udp://127.0.0.1:1 --json --quiet", "--json"),
+            ("--target udp://127.0.0.1:1 --vantage here", "--listen"),
+            ("--listen localhost", "--listen"),
+            (&many, "16 times"),
+        ] {
+            let error = parse(line).unwrap_err();
+            assert!(error.contains(flag), "{line}: {error}");
+        }
+    }
+}

@@ -1,13 +1,160 @@
-//! `tidings top`: the nodes of a cluster and their load, live.
+//! `tidings top`: a live view of the cluster's nodes and their load.
 //!
-//! `source` makes a `view` of what nodes report; `table` prints it once, and `screen` draws it again and again.
+//! `source` merges node reports into a `view`, which `table` prints once and `screen` displays interactively.
 
-mod run;
 mod screen;
 mod source;
 mod table;
 mod view;
 
-pub use run::Args;
-pub(super) use source::Source;
-pub(super) use view::{NodeView, View};
+use std::io::{self, IsTerminal};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use ratatui::Terminal;
+use ratatui::backend::CrosstermBackend;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use self::screen::Screen;
+pub(super) use self::source::Source;
+use self::view::Order;
+pub(super) use self::view::{NodeView, View};
+use crate::admin::{AdminArgs, AdminTarget};
+use crate::failure::Failure;
+use crate::output::print;
+use crate::runtime::block_on;
+use crate::terminal::RawTerminal;
+
+/// Short, so that one hung node does not hold up the display of the others.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+One admin address is enough, as that node queries the others. With several, each node's state is the majority view,
+and isolated nodes remain visible. Without --admin or --config, the address is TIDINGS_ADMIN__LISTEN or the default,
+127.0.0.1:7070. Rates and latencies cover the last five seconds. For remote access, all queried nodes must have the
+same token (admin.token_file).
+
+Keys: n s a l e p h sort, / filters, arrows and Enter show a node's details, q quits.
+Exit codes: 1 no node is reachable; 2 invalid usage, settings or token.
+
+Examples:
+  tidings top
+  tidings top --admin 10.0.0.1:7070 --admin 10.0.0.2:7070
+  tidings top --config cluster-configs/eu-1.toml --config cluster-configs/us-1.toml
+  tidings top --once --sort p99
+  tidings top --json | jq '.nodes[] | select(.state != \"up\")'")]
+pub(crate) struct Args {
+    /// Admin API of a node: HOST:PORT, or an http:// or https:// URL; repeatable
+    #[arg(long, value_name = "ADDRESS")]
+    admin: Vec<String>,
+    /// Read the admin address from a node's settings file; repeatable
+    #[arg(long, value_name = "FILE")]
+    config: Vec<PathBuf>,
+    /// File with the API token, required for remote access
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Refresh interval, 200ms to 1m
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration)]
+    interval: Duration,
+    /// Column to sort by
+    #[arg(long, value_enum, default_value_t = Order::Node)]
+    sort: Order,
+    /// Show only nodes whose id, region or state contains TEXT
+    #[arg(long, value_name = "TEXT", default_value = "")]
+    filter: String,
+    /// Print a plain table once, and exit
+    #[arg(long)]
+    once: bool,
+    /// Print the data once as JSON, and exit
+    #[arg(long)]
+    json: bool,
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        self.check().map_err(Failure::Settings)?;
+        let nodes = self.nodes()?;
+        block_on(self.show(nodes))?
+    }
+
+    fn check(&self) -> anyhow::Result<()> {
+        let intervals = Duration::from_millis(200)..=Duration::from_secs(60);
+        ensure!(intervals.contains(&self.interval), "--interval must be between 200ms and 1m");
+        ensure!(
+            self.once || self.json || io::stdout().is_terminal() && io::stdin().is_terminal(),
+            "not a terminal: add --once for a plain table, or --json"
+        );
+        Ok(())
+    }
+
+    fn nodes(&self) -> Result<Vec<AdminTarget>, Failure> {
+        let token_file = &self.token_file;
+        let by_address =
+            self.admin.iter().map(|admin| AdminArgs { admin: Some(admin.clone()), ..AdminArgs::default() });
+        let by_file = self.config.iter().map(|file| AdminArgs { config: Some(file.clone()), ..AdminArgs::default() });
+        let mut named: Vec<_> = by_address.chain(by_file).collect();
+        if named.is_empty() {
+            named.push(AdminArgs::default());
+        }
+        named.into_iter().map(|node| AdminArgs { token_file: token_file.clone(), ..node }.node()).collect()
+    }
+
+    async fn show(&self, nodes: Vec<AdminTarget>) -> Result<(), Failure> {
+        let source = |timeout: Option<Duration>| {
+            Source::new(nodes.iter().map(|node| {
+                let client = node.client.clone();
+                (node.address.clone(), timeout.map_or(client.clone(), |timeout| client.with_timeout(timeout)))
+            }))
+        };
+        let first = source(None).view().await;
+        if first.nodes.is_empty() {
+            let hint = nodes.first().map_or("", |node| &node.hint);
+            let error = anyhow!("{}: {hint}", table::unreachable(&first).unwrap_or_default());
+            let is_usage_error = first.unreachable.iter().all(|node| node.is_usage_error);
+            return Err(if is_usage_error { Failure::Settings(error) } else { Failure::Run(error) });
+        }
+        if self.once || self.json {
+            let text = if self.json {
+                serde_json::to_string(&first).context("cannot write JSON")? + "\n"
+            } else {
+                table::text(&first, self.sort, &self.filter)
+            };
+            print(&text)?;
+            return Ok(());
+        }
+        let mut screen = Screen::new(self.sort, self.filter.clone());
+        screen.view = first;
+        self.live(screen, source(Some(REFRESH_TIMEOUT))).await
+    }
+
+    async fn live(&self, mut screen: Screen, source: Source) -> Result<(), Failure> {
+        let interval = self.interval;
+        let (views, mut seen) = mpsc::channel::<View>(1);
+        tokio::spawn(async move {
+            loop {
+                sleep(interval).await;
+                if views.send(source.view().await).await.is_err() {
+                    return;
+                }
+            }
+        });
+        let (_raw, mut keys) = RawTerminal::open(true).context("cannot use the terminal: try --once")?;
+        let mut terminal =
+            Terminal::new(CrosstermBackend::new(io::stdout())).context("cannot use the terminal: try --once")?;
+        loop {
+            terminal.draw(|frame| screen.draw(frame)).context("cannot write to the terminal")?;
+            tokio::select! {
+                Some(view) = seen.recv() => screen.view = view,
+                key = keys.recv() => {
+                    let Some(key) = key else { return Ok(()) };
+                    if !screen.press(key) {
+                        return Ok(());
+                    }
+                }
+            }
+        }
+    }
+}

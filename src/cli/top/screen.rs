@@ -1,4 +1,4 @@
-//! The view in a terminal, and what keys do there.
+//! The interactive screen and its key bindings.
 
 use ratatui::Frame;
 use ratatui::crossterm::event::KeyCode;
@@ -7,23 +7,21 @@ use ratatui::style::{Modifier, Style};
 use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Row, Table, TableState};
 
-use super::table::{HEAD, cells, full, known, millis, movements, regions, unanswered};
+use super::table::{HEADER, cells, full, handoffs, millis, or_dash, regions, unreachable};
 use super::view::{NodeView, Order, View};
 
-/// The most lines of movements below the table.
-const MOVEMENTS: usize = 4;
+const MAX_HANDOFF_LINES: usize = 4;
 const BOLD: Style = Style::new().add_modifier(Modifier::BOLD);
 const DIM: Style = Style::new().add_modifier(Modifier::DIM);
 
-/// What is shown.
 #[derive(Debug, Default)]
 pub(super) struct Screen {
     pub view: View,
     pub order: Order,
     pub filter: String,
-    /// Whether letters go to the filter.
+    /// Whether key presses edit the filter.
     typing: bool,
-    /// The name of the selected node, so that it stays selected when rows move.
+    /// A node id rather than a row index, so that the selection survives reordering.
     selected: Option<String>,
     details: bool,
 }
@@ -33,7 +31,7 @@ impl Screen {
         Self { order, filter, ..Self::default() }
     }
 
-    /// Handles a key; false if the program should end.
+    /// Handles a key press. Returns `false` to quit.
     pub(super) fn press(&mut self, key: KeyCode) -> bool {
         if self.typing {
             self.type_key(key);
@@ -50,7 +48,7 @@ impl Screen {
             }
             KeyCode::Esc if self.details => self.details = false,
             KeyCode::Esc => self.filter.clear(),
-            KeyCode::Char(letter) => self.order = Order::of_key(letter).unwrap_or(self.order),
+            KeyCode::Char(letter) => self.order = Order::from_key(letter).unwrap_or(self.order),
             _ => {}
         }
         true
@@ -82,8 +80,8 @@ impl Screen {
 
     pub(super) fn draw(&self, frame: &mut Frame<'_>) {
         let regions = regions(&self.view);
-        let troubles = unanswered(&self.view).into_iter().chain(full(&self.view));
-        let lines_below: Vec<String> = troubles.chain(movements(&self.view).take(MOVEMENTS)).collect();
+        let warnings = unreachable(&self.view).into_iter().chain(full(&self.view));
+        let lines_below: Vec<String> = warnings.chain(handoffs(&self.view).take(MAX_HANDOFF_LINES)).collect();
         let heights = [regions.len() as u16 + 1, 0, lines_below.len() as u16, 1];
         let [top, main, below, keys] = Layout::vertical([
             Constraint::Length(heights[0]),
@@ -108,9 +106,9 @@ impl Screen {
             let style = if node.is_up() { Style::new() } else { BOLD };
             Row::new(cells(&self.view, node)).style(style)
         };
-        let widths = [10, 7, 16, 11, 8, 8, 8, 8, 9, 6, 9, 6].map(Constraint::Length);
+        let widths = [10, 7, 16, 11, 8, 8, 8, 8, 9, 6, 9, 8].map(Constraint::Length);
         let table = Table::new(nodes.iter().map(row), widths)
-            .header(Row::new(HEAD).style(BOLD))
+            .header(Row::new(HEADER).style(BOLD))
             .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));
         let mut state = TableState::default().with_selected(self.position(&nodes));
         frame.render_stateful_widget(table, area, &mut state);
@@ -118,11 +116,12 @@ impl Screen {
 
     fn keys(&self) -> String {
         if self.typing {
-            return format!("filter: {}_  (Enter keeps it, Esc clears it)", self.filter);
+            return format!("filter: {}_  (Enter to apply, Esc to clear)", self.filter);
         }
         let filter = if self.filter.is_empty() { String::new() } else { format!("  only {:?}", self.filter) };
         format!(
-            "sort: n node s state a announces l p99 e errors p peers h held (now {})  / filter  ↑↓ Enter details  q quit{filter}",
+            "sort: n node s state a announces l p99 e errors p peers h held (now {})  / filter  ↑↓ Enter details  \
+             q quit{filter}",
             self.order.key()
         )
     }
@@ -132,38 +131,39 @@ fn lines(texts: Vec<String>) -> Vec<Line<'static>> {
     texts.into_iter().map(Line::from).collect()
 }
 
-/// All that is known of a node.
 fn details(view: &View, node: &NodeView) -> Vec<String> {
-    let [agree, asked] = node.seen_by;
-    let number = |value: Option<u64>| known(value.map(|value| value.to_string()));
-    let rate = |value: Option<f64>| known(value.map(|value| format!("{value:.1}/s")));
+    let [agree, observers] = node.seen_by;
+    let number = |value: Option<u64>| or_dash(value.map(|value| value.to_string()));
+    let rate = |value: Option<f64>| or_dash(value.map(|value| format!("{value:.1}/s")));
     let mut lines = vec![
-        match asked {
+        match observers {
             0 => format!("{} in {}: {}", node.id, node.region, node.state),
-            _ => format!("{} in {}: {}, as {agree} of {asked} other nodes see it", node.id, node.region, node.state),
+            _ => format!("{} in {}: {} (observers: {agree} of {observers})", node.id, node.region, node.state),
         },
-        format!("operations  {}", known(node.ops.clone())),
-        format!("version     {}", known(node.version.clone())),
-        format!("up for      {}", known(node.uptime_seconds.map(|seconds| format!("{seconds} s")))),
-        format!("memory      {}", known(node.memory_bytes.map(|bytes| indicatif::HumanBytes(bytes).to_string()))),
+        format!("admin       {}", or_dash(node.admin.clone())),
+        format!("version     {}", or_dash(node.version.clone())),
+        format!("uptime      {}", or_dash(node.uptime_seconds.map(|seconds| format!("{seconds} s")))),
+        format!("memory      {}", or_dash(node.memory_bytes.map(|bytes| indicatif::HumanBytes(bytes).to_string()))),
         format!("announces   {}", rate(node.announces_per_second)),
-        format!("p50, p99    {}, {}", known(node.p50_ms.map(millis)), known(node.p99_ms.map(millis))),
+        format!("p50, p99    {}, {}", or_dash(node.p50_millis.map(millis)), or_dash(node.p99_millis.map(millis))),
         format!("errors      {}", rate(node.errors_per_second)),
         format!("stale       {}", rate(node.stale_per_second)),
-        format!("no replica  {} replies did not wait for one", number(node.unreplicated_replies)),
+        format!("replies     {} unreplicated", number(node.unreplicated_replies)),
         format!("swarms      {}", number(node.swarms)),
         format!("peers       {}", number(node.peers)),
         format!(
-            "partitions  answers for {}, holds {} of {}; its region lacks copies of {}",
+            "partitions  {} owned, {} held, {} assigned; {} under-replicated in the region",
             number(node.owned),
             number(node.held),
-            number(node.placed),
+            number(node.assigned),
             number(node.under_replicated)
         ),
     ];
-    let arriving = view.movements.iter().filter(|movement| movement.to == node.id);
+    let arriving = view.handoffs.iter().filter(|handoff| handoff.to == node.id);
     lines.extend(
-        arriving.map(|it| format!("            partition {} from {} for {:.1} s", it.partition, it.from, it.seconds)),
+        arriving.map(|it| {
+            format!("            partition {} from {} for {:.1} s", it.partition, it.from, it.elapsed_seconds)
+        }),
     );
     lines
 }
@@ -172,9 +172,10 @@ fn details(view: &View, node: &NodeView) -> Vec<String> {
 mod tests {
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
+    use tidings_api::Handoff;
 
     use super::*;
-    use crate::top::view::{Movement, Unanswered};
+    use crate::top::view::UnreachableNode;
 
     fn screen() -> Screen {
         let node = |id: &str, region: &str, announces: f64, p99: f64| NodeView {
@@ -182,17 +183,17 @@ mod tests {
             region: region.into(),
             state: "up".into(),
             seen_by: [2, 2],
-            ops: Some(format!("{id}:7070")),
+            admin: Some(format!("{id}:7070")),
             announces_per_second: Some(announces),
-            p50_ms: Some(0.31),
-            p99_ms: Some(p99),
+            p50_millis: Some(0.31),
+            p99_millis: Some(p99),
             errors_per_second: Some(0.0),
             swarms: Some(1500),
             peers: Some(6000),
             limits_reached: Some(if id == "eu-2" { vec!["peers".into()] } else { Vec::new() }),
             owned: Some(128),
             held: Some(255),
-            placed: Some(256),
+            assigned: Some(256),
             under_replicated: Some(1),
             ..NodeView::default()
         };
@@ -203,41 +204,45 @@ mod tests {
             seen_by: [1, 2],
             ..NodeView::default()
         };
-        let movement = Movement { partition: 7, from: "eu-1".into(), to: "eu-2".into(), seconds: 1.25 };
+        let handoff = Handoff { partition: 7, from: "eu-1".into(), to: "eu-2".into(), elapsed_seconds: 1.25 };
         let view = View {
             nodes: vec![node("eu-1", "eu", 100.0, 12.0), node("eu-2", "eu", 250.0, 3.0), silent],
-            movements: vec![movement],
-            unanswered: vec![Unanswered { ops: "127.0.2.1:7070".into(), reason: "no answer within 1s".into() }],
+            handoffs: vec![handoff],
+            unreachable: vec![UnreachableNode {
+                admin: "127.0.2.1:7070".into(),
+                reason: "timed out after 1s".into(),
+                is_usage_error: false,
+            }],
         };
         Screen { view, ..Screen::default() }
     }
 
-    fn shown(screen: &Screen) -> String {
+    fn render(screen: &Screen) -> String {
         let mut terminal = Terminal::new(TestBackend::new(130, 24)).unwrap();
         terminal.draw(|frame| screen.draw(frame)).unwrap();
         terminal.backend().to_string()
     }
 
-    /// The nodes of the table, in order.
+    /// Returns the node ids in display order.
     fn order(screen: &Screen) -> Vec<String> {
-        let text = shown(screen);
+        let text = render(screen);
         let first = |line: &str| line.trim_start_matches('"').split(' ').next().map(str::to_owned);
         let nodes = text.lines().filter_map(first).filter(|word| word.contains('-') && word.len() == 4);
         nodes.collect()
     }
 
     #[test]
-    fn the_table_shows_nodes_regions_and_movements() {
-        let text = shown(&screen());
+    fn shows_nodes_regions_and_handoffs() {
+        let text = render(&screen());
         for part in [
-            "eu: 2 of 2 nodes up, 350 announces/s, 0.0 errors/s, partitions that lack copies: 1",
-            "us: 0 of 1 nodes up",
+            "eu: 2/2 up, 350 announces/s, 0.0 errors/s, under-replicated partitions: 1",
+            "us: 0/1 up",
             "NODE       REGION  STATE",
             "eu-2       eu      up               250         0.3 ms   3.0 ms",
             "255/256",
             "us-1       us      down 1/2         -",
             "partition 7 from eu-1 to eu-2 for 1.2 s",
-            "no answer from 127.0.2.1:7070",
+            "cannot query 127.0.2.1:7070",
             "full: eu-2 (no new peers)",
             "q quit",
         ] {
@@ -252,10 +257,10 @@ mod tests {
         assert!(screen.press(KeyCode::Char('a')));
         assert_eq!(order(&screen), ["eu-2", "eu-1", "us-1"], "by announces");
         screen.press(KeyCode::Char('s'));
-        assert_eq!(order(&screen), ["us-1", "eu-1", "eu-2"], "what is down first");
+        assert_eq!(order(&screen), ["us-1", "eu-1", "eu-2"], "down nodes first");
 
         "/us".chars().for_each(|key| _ = screen.press(KeyCode::Char(key)));
-        assert!(shown(&screen).contains("filter: us_"));
+        assert!(render(&screen).contains("filter: us_"));
         screen.press(KeyCode::Enter);
         assert_eq!(order(&screen), ["us-1"]);
         screen.press(KeyCode::Esc);
@@ -263,9 +268,9 @@ mod tests {
 
         screen.press(KeyCode::Char('n'));
         [KeyCode::Down, KeyCode::Down, KeyCode::Enter].into_iter().for_each(|key| _ = screen.press(key));
-        let text = shown(&screen);
-        assert!(text.contains("eu-2 in eu: up, as 2 of 2 other nodes see it"), "{text}");
-        assert!(text.contains("answers for 128, holds 255 of 256"), "{text}");
+        let text = render(&screen);
+        assert!(text.contains("eu-2 in eu: up (observers: 2 of 2)"), "{text}");
+        assert!(text.contains("128 owned, 255 held, 256 assigned"), "{text}");
         assert!(text.contains("partition 7 from eu-1 for 1.2 s"), "{text}");
         screen.press(KeyCode::Esc);
         assert_eq!(order(&screen).len(), 3);
@@ -273,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_terminal_is_no_reason_to_fail() {
+    fn draws_in_tiny_terminals() {
         for (width, height) in [(1, 1), (20, 3), (39, 10)] {
             let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
             terminal.draw(|frame| screen().draw(frame)).unwrap();

@@ -1,67 +1,76 @@
-//! The view as text: the cells of a node, and `--once`.
+//! Text formatting shared by `--once` and the interactive screen.
 
 use super::view::{NodeView, Order, View};
 use crate::output::columns;
 
-/// The columns of nodes.
-pub(super) const HEAD: [&str; 12] =
-    ["NODE", "REGION", "STATE", "ANNOUNCES/S", "P50", "P99", "ERRORS/S", "SWARMS", "PEERS", "OWNED", "HELD", "MOVING"];
+pub(super) const HEADER: [&str; 12] = [
+    "NODE",
+    "REGION",
+    "STATE",
+    "ANNOUNCES/S",
+    "P50",
+    "P99",
+    "ERRORS/S",
+    "SWARMS",
+    "PEERS",
+    "OWNED",
+    "HELD",
+    "HANDOFFS",
+];
 
-/// The cells of a node; a dash for what is not known.
 pub(super) fn cells(view: &View, node: &NodeView) -> [String; 12] {
-    let number = |value: Option<u64>| known(value.map(|value| value.to_string()));
-    let moving = view.movements.iter().filter(|movement| movement.to == node.id).count();
+    let number = |value: Option<u64>| or_dash(value.map(|value| value.to_string()));
+    let handoffs = view.handoffs.iter().filter(|handoff| handoff.to == node.id).count();
     [
         node.id.clone(),
         node.region.clone(),
         node.state_text(),
-        known(node.announces_per_second.map(|rate| format!("{rate:.0}"))),
-        known(node.p50_ms.map(millis)),
-        known(node.p99_ms.map(millis)),
-        known(node.errors_per_second.map(|rate| format!("{rate:.1}"))),
+        or_dash(node.announces_per_second.map(|rate| format!("{rate:.0}"))),
+        or_dash(node.p50_millis.map(millis)),
+        or_dash(node.p99_millis.map(millis)),
+        or_dash(node.errors_per_second.map(|rate| format!("{rate:.1}"))),
         number(node.swarms),
         number(node.peers),
         number(node.owned),
-        known(node.held.zip(node.placed).map(|(held, placed)| format!("{held}/{placed}"))),
-        moving.to_string(),
+        or_dash(node.held.zip(node.assigned).map(|(held, assigned)| format!("{held}/{assigned}"))),
+        handoffs.to_string(),
     ]
 }
 
-/// The sums of each region, a line each.
+/// Returns one line of totals per region.
 pub(super) fn regions(view: &View) -> Vec<String> {
     let line = |region: &super::view::RegionView| {
-        let lacking = match region.under_replicated {
+        let under_replicated = match region.under_replicated {
             0 => String::new(),
-            count => format!(", partitions that lack copies: {count}"),
+            count => format!(", under-replicated partitions: {count}"),
         };
         format!(
-            "{}: {} of {} nodes up, {:.0} announces/s, {:.1} errors/s{lacking}",
+            "{}: {}/{} up, {:.0} announces/s, {:.1} errors/s{under_replicated}",
             region.name, region.up, region.nodes, region.announces_per_second, region.errors_per_second
         )
     };
     view.regions().iter().map(line).collect()
 }
 
-/// Everything, as plain text.
+/// Renders the output of `--once`.
 pub(super) fn text(view: &View, order: Order, filter: &str) -> String {
     let rows: Vec<_> = order.rows(view, filter).into_iter().map(|node| cells(view, node)).collect();
-    let mut out = columns(&HEAD, &rows);
+    let mut out = columns(&HEADER, &rows);
     out.push('\n');
-    for line in regions(view).into_iter().chain(full(view)).chain(movements(view)).chain(unanswered(view)) {
+    for line in regions(view).into_iter().chain(full(view)).chain(handoffs(view)).chain(unreachable(view)) {
         out += &line;
         out.push('\n');
     }
     out
 }
 
-/// Partitions on their way, a line each.
-pub(super) fn movements(view: &View) -> impl Iterator<Item = String> {
-    view.movements
+pub(super) fn handoffs(view: &View) -> impl Iterator<Item = String> {
+    view.handoffs
         .iter()
-        .map(|it| format!("partition {} from {} to {} for {:.1} s", it.partition, it.from, it.to, it.seconds))
+        .map(|it| format!("partition {} from {} to {} for {:.1} s", it.partition, it.from, it.to, it.elapsed_seconds))
 }
 
-/// The nodes that store no new swarms or no new peers, in a line.
+/// Lists the nodes that have reached a capacity limit, if any.
 pub(super) fn full(view: &View) -> Option<String> {
     let full = |node: &NodeView| {
         let limits = node.limits_reached.as_ref().filter(|limits| !limits.is_empty())?;
@@ -71,13 +80,13 @@ pub(super) fn full(view: &View) -> Option<String> {
     (!all.is_empty()).then(|| format!("full: {}", all.join(", ")))
 }
 
-/// The addresses that do not answer, in a line.
-pub(super) fn unanswered(view: &View) -> Option<String> {
-    let all: Vec<_> = view.unanswered.iter().map(|it| format!("{} ({})", it.ops, it.reason)).collect();
-    (!all.is_empty()).then(|| format!("no answer from {}", all.join(", ")))
+/// Lists the admin addresses whose query failed, if any.
+pub(super) fn unreachable(view: &View) -> Option<String> {
+    let all: Vec<_> = view.unreachable.iter().map(|it| format!("{} ({})", it.admin, it.reason)).collect();
+    (!all.is_empty()).then(|| format!("cannot query {}", all.join(", ")))
 }
 
-pub(super) fn known(text: Option<String>) -> String {
+pub(super) fn or_dash(text: Option<String>) -> String {
     text.unwrap_or_else(|| "-".into())
 }
 

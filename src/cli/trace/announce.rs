@@ -1,66 +1,60 @@
-//! `tidings trace announce`: sends an announce with a `traceparent`, and waits for the parts of its trace.
+//! `tidings trace announce`: sends an announce with a `traceparent` and collects its trace.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
-use rand::RngExt;
-use rand::SeedableRng;
+use anyhow::{Context, anyhow};
 use rand::rngs::{StdRng, SysRng};
-use tokio::time::{Instant, sleep};
-
-use super::args::AnnounceArgs;
-use crate::failure::Failure;
-use crate::ops_node::OpsNode;
-use crate::probe::{Limits, Output, Session, Spec, Trace, client_config};
+use rand::{RngExt, SeedableRng};
+use tidings_api::{Addresses, NodeSpan, TraceReport};
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_common::telemetry::trace::SpanRole;
 use tidings_common::telemetry::trace::names::{key, span};
-use tidings_node::ops::{NodeSpan, TraceReport};
+use tidings_probe::{Limits, Session, Spec, Trace, client_config};
 use tidings_protocol::client::{AnnounceParams, Scheme, TrackerUrl};
 use tidings_protocol::udp::TransactionId;
 use tidings_protocol::{Event, InfoHash};
+use tokio::time::{Instant, sleep};
 
-/// How long the announce may take.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// The shortest and the longest wait for the parts.
-const WAIT: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(60);
-/// How often the nodes are asked meanwhile.
-const POLL: Duration = Duration::from_millis(100);
-/// A trace to which nothing has been added for this long is complete: batches for other regions go every 100 ms.
-const SETTLED: Duration = Duration::from_millis(500);
-/// The first port of the dynamic range, which no service is assigned to (RFC 6335).
+use super::args::AnnounceArgs;
+use crate::admin::AdminTarget;
+use crate::failure::Failure;
+
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Valid values of `--wait`.
+const WAIT_RANGE: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A trace is final after this long without new spans. It covers several cross-region batches, sent every 100 ms.
+const SETTLE_TIME: Duration = Duration::from_millis(500);
+/// Start of the dynamic port range, which has no assigned services (RFC 6335).
 const FIRST_PORT: u16 = 49_152;
 
-/// The announce and its answer.
+/// Result of a traced announce.
 #[derive(Debug)]
-pub struct Announced {
+pub(crate) struct Announced {
     pub url: TrackerUrl,
     pub info_hash: InfoHash,
     pub peers: usize,
     pub report: TraceReport,
 }
 
-/// Announces, waits for the parts, and stops the peer again.
-///
-/// # Errors
-/// The command line is wrong, the announce is not answered, or no node has its trace.
-pub async fn announce(args: &AnnounceArgs, node: &OpsNode) -> Result<Announced, Failure> {
+/// Announces a synthetic peer, waits for the trace, and stops the peer.
+pub(crate) async fn announce(args: &AnnounceArgs, node: &AdminTarget) -> Result<Announced, Failure> {
     let info_hash: InfoHash = args.info_hash.parse().context("HASH").map_err(Failure::Settings)?;
-    let check = || {
-        ensure!(WAIT.contains(&args.wait), "--wait is between 100ms and 1m");
-        Ok(())
-    };
-    check().map_err(Failure::Settings)?;
-    // Before anything is announced, to see that the node answers.
-    let about: serde_json::Value = node.client.get("/api/v1/node").await.map_err(|error| node.failure(error))?;
+    if !WAIT_RANGE.contains(&args.wait) {
+        return Err(Failure::Settings(anyhow!("--wait must be between 100ms and 1m")));
+    }
+    // Fetched even with `--at`, to fail before announcing if the admin API is unreachable.
+    let addresses = node.client.node().await.map_err(|error| node.failure(error))?.addresses;
     let url = match &args.at {
         Some(url) => url.clone(),
-        None => url_of(&about, node)?,
+        None => tracker_url(&addresses, node)?,
     };
     let url: TrackerUrl = url.parse().with_context(|| format!("--at {url}")).map_err(Failure::Settings)?;
-    let tls =
-        (url.scheme == Scheme::Https).then(|| client_config(None, false)).transpose().map_err(Failure::Settings)?;
+    let tls = (url.scheme == Scheme::Https)
+        .then(|| client_config(None, false))
+        .transpose()
+        .map_err(|error| Failure::Settings(error.into()))?;
     let resolved = tokio::task::spawn_blocking({
         let url = url.clone();
         move || url.resolve()
@@ -68,38 +62,22 @@ pub async fn announce(args: &AnnounceArgs, node: &OpsNode) -> Result<Announced, 
     let addresses = resolved.await.context("cannot resolve names")?.with_context(|| format!("--at {url}"))?;
     let addr = *addresses.first().with_context(|| format!("--at {url} has no address"))?;
 
-    let mut random = StdRng::try_from_rng(&mut SysRng).context("the system has no random numbers")?;
+    let mut random = StdRng::try_from_rng(&mut SysRng).context("cannot seed the random number generator")?;
     let (clock, trace) = (SystemClock::start(), Trace::new(&mut random));
-    let limits = Limits { timeout: TIMEOUT, slow: TIMEOUT, replication: TIMEOUT };
-    let spec = Spec {
-        targets: vec![url.clone()],
-        address: None,
-        only_connect: false,
-        only_scrape: false,
-        may_be_full: false,
-        limits,
-        independent: true,
-        allow_stale: true,
-        family: None,
-        tls,
-        trace: true,
-        every: None,
-        count: None,
-        output: Output::Text,
-        service: None,
-    };
+    let limits = Limits { timeout: ANNOUNCE_TIMEOUT, slow: ANNOUNCE_TIMEOUT, replication: ANNOUNCE_TIMEOUT };
+    let spec = Spec { tls, ..Spec::new(vec![url.clone()], limits) };
     let params = params(info_hash, &mut random);
     let first = TransactionId(random.random());
-    let (answer, local) = send(&spec, &clock, &url, addr, Some(&trace), first, &params).await;
-    let peers = answer.with_context(|| format!("{url} did not answer as it should"))?;
+    let (result, local) = send(&spec, &clock, &url, addr, Some(&trace), first, &params).await;
+    let peers = result.with_context(|| format!("announce to {url} failed"))?;
     let report = wait(node, &trace.id, args.wait).await;
     let stopped = AnnounceParams { event: Event::Stopped, num_want: 0, ..params };
-    // A peer that cannot be stopped is forgotten after announce.peer_ttl.
+    // If this fails, the peer expires after announce.peer_ttl.
     let _ = send(&spec, &clock, &url, addr, None, TransactionId(first.0.wrapping_add(1000)), &stopped).await;
     let report = report.ok_or_else(|| {
         Failure::Run(anyhow!(
-            "{url} answered with {peers} peers, but no node that answered has its trace {}: telemetry.trusted_probes of the node \
-             that is announced to has to contain {local}, and it has to be of the same cluster as {}",
+            "{url} served the announce, but trace {} was not found: check that telemetry.trusted_probes on that node \
+             contains {local}, and that it is in the same cluster as {}",
             trace.id,
             node.address
         ))
@@ -107,7 +85,7 @@ pub async fn announce(args: &AnnounceArgs, node: &OpsNode) -> Result<Announced, 
     Ok(Announced { url, info_hash, peers, report })
 }
 
-/// A leecher that does not exist.
+/// Returns the parameters of a synthetic leecher.
 fn params(info_hash: InfoHash, random: &mut StdRng) -> AnnounceParams {
     let mut peer_id = *b"-TI0000-            ";
     peer_id[8..].copy_from_slice(hex::encode(random.random::<[u8; 6]>()).as_bytes());
@@ -122,7 +100,7 @@ fn params(info_hash: InfoHash, random: &mut StdRng) -> AnnounceParams {
     }
 }
 
-/// Announces, and returns the number of peers in the reply, and the local address.
+/// Sends one announce. Returns the number of peers in the response, and the local address.
 async fn send(
     spec: &Spec,
     clock: &dyn Clock,
@@ -136,17 +114,17 @@ async fn send(
         Ok(session) => session,
         Err(error) => return (Err(error.into()), addr.ip()),
     };
-    let mut answer = session.connect().await.map(|()| 0);
-    if answer.is_ok() {
-        answer = session.announce(params).await.map(|reply| reply.peers.len());
+    let mut result = session.connect().await.map(|()| 0);
+    if result.is_ok() {
+        result = session.announce(params).await.map(|reply| reply.peers.len());
     }
-    (answer.map_err(Into::into), session.local_ip())
+    (result.map_err(Into::into), session.local_ip())
 }
 
-/// Asks until the trace is complete, or the time is over. `None` if no node has any of it.
-async fn wait(node: &OpsNode, trace: &str, longest: Duration) -> Option<TraceReport> {
+/// Polls until the trace is complete or the timeout expires. Returns `None` if no span was found.
+async fn wait(node: &AdminTarget, trace: &str, timeout: Duration) -> Option<TraceReport> {
     let mut last: Option<TraceReport> = None;
-    let (end, mut changed) = (Instant::now() + longest, Instant::now());
+    let (end, mut changed) = (Instant::now() + timeout, Instant::now());
     loop {
         let report = node.client.trace(trace).await.ok();
         let now = Instant::now();
@@ -155,40 +133,36 @@ async fn wait(node: &OpsNode, trace: &str, longest: Duration) -> Option<TraceRep
             changed = now;
         }
         last = report.or(last);
-        let settled = last.as_ref().is_some_and(is_complete) && now - changed >= SETTLED;
+        let settled = last.as_ref().is_some_and(is_complete) && now - changed >= SETTLE_TIME;
         if settled || now >= end {
             return last;
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Whether all nodes have answered, the announce has ended, and each request between nodes has a span at both ends.
-fn is_complete(TraceReport { spans, missing, not_kept, .. }: &TraceReport) -> bool {
+/// Whether all nodes responded, the announce span has ended, and every RPC has a span on both sides.
+fn is_complete(TraceReport { spans, missing, retention_disabled, .. }: &TraceReport) -> bool {
     let has_server = |call: &NodeSpan| {
         let server = call.record.attributes.get(key::SERVER).and_then(|name| name.as_str());
-        let below = |it: &NodeSpan| it.record.parent.as_ref() == Some(&call.record.span);
+        let is_child = |it: &NodeSpan| it.record.parent.as_ref() == Some(&call.record.span);
         call.record.error.is_some()
-            || server.is_some_and(|server| not_kept.iter().any(|node| node == server))
-            || spans.iter().any(below)
+            || server.is_some_and(|server| retention_disabled.iter().any(|node| node == server))
+            || spans.iter().any(is_child)
     };
     let mut calls = spans.iter().filter(|it| it.record.kind == SpanRole::Client);
     missing.is_empty() && spans.iter().any(|it| it.record.name == span::ANNOUNCE) && calls.all(has_server)
 }
 
-/// The announce URL of the node that is asked.
-fn url_of(about: &serde_json::Value, node: &OpsNode) -> Result<String, Failure> {
-    for scheme in ["udp", "http"] {
-        let listens = about.pointer(&format!("/addresses/{scheme}/0")).and_then(|addr| addr.as_str());
-        let Some(listens) = listens.and_then(|addr| addr.parse::<std::net::SocketAddr>().ok()) else { continue };
-        let asked = node.address.rsplit_once(':').map_or(node.address.as_str(), |(host, _)| host);
-        // A node that listens at every address can be reached at the host of its operations address.
-        let host = if listens.ip().is_unspecified() { asked.to_owned() } else { host(listens.ip()) };
-        return Ok(format!("{scheme}://{host}:{}", listens.port()));
+/// Returns the announce URL of the queried node, preferring UDP.
+fn tracker_url(addresses: &Addresses, node: &AdminTarget) -> Result<String, Failure> {
+    for (scheme, addrs) in [("udp", &addresses.udp), ("http", &addresses.http)] {
+        let Some(addr) = addrs.first() else { continue };
+        return Ok(match node.client.host() {
+            // A wildcard listener is reachable on the host of the admin address.
+            Some(host) if addr.ip().is_unspecified() => format!("{scheme}://{host}:{}", addr.port()),
+            _ => format!("{scheme}://{addr}"),
+        });
     }
-    Err(Failure::Settings(anyhow!("{} takes no announces: name a tracker with --at URL", node.address)))
-}
-
-fn host(ip: IpAddr) -> String {
-    if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() }
+    Err(Failure::Settings(anyhow!("{} has no announce listener: pass a tracker with --at URL", node.address)))
 }

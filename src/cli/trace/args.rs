@@ -1,61 +1,61 @@
-//! The command line of `tidings trace`.
+//! Arguments of `tidings trace`.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
 
-use crate::ops_node::OpsArgs;
+use crate::admin::AdminArgs;
 
 const HELP: &str = "\
-Each node keeps its last sampled, slow and failed traces in memory (telemetry.recent_bytes), with or without a collector.
-This command asks one node at its operations address, which asks the others. Without --ops and --config that is
-TIDINGS_OPS__LISTEN, or else the default, 127.0.0.1:7070.
+Each node retains recent sampled, slow and failed traces in memory (telemetry.trace_buffer_size), so no collector is
+needed. The queried node gathers them from the others. Without --admin or --config, the address is
+TIDINGS_ADMIN__LISTEN or the default, 127.0.0.1:7070.
 
 Examples:
-  The last traces, then the slow ones, then new ones as they come
+  List recent traces, list slow ones, or follow new ones
     tidings trace
-    tidings trace --slow --ops 10.0.0.1:7070
+    tidings trace --slow --admin 10.0.0.1:7070
     tidings trace --follow
 
-  One trace as a waterfall, and as a file that Jaeger and others import
+  Show a trace as a waterfall, or export it for Jaeger and similar tools
     tidings trace 0af7651916cd43dd8448eb211c80319c
     tidings trace 0af7651916cd43dd8448eb211c80319c --export trace.json
 
-  Send an announce and show its way through the cluster
+  Send an announce and show its path through the cluster
     tidings trace announce 5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed --at udp://10.0.0.1:6969
 
-Exit codes: 0 shown, 1 there is no such trace, or the announce failed, 2 wrong usage, or the node does not answer.";
+Exit codes: 0 success; 1 trace not found, announce failed or node unreachable; 2 invalid usage, settings or token.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     pub(super) action: Option<Action>,
-    /// The trace to show: 32 hexadecimal digits. Without it, traces are listed
+    /// Trace to show (32 hex digits); lists traces if omitted
     #[arg(value_name = "ID")]
     pub(super) id: Option<String>,
     /// List slow announces only
     #[arg(long, conflicts_with = "id")]
     pub(super) slow: bool,
-    /// List failed requests only; with --slow, both
+    /// List failed requests only; with --slow, list both kinds
     #[arg(long, conflicts_with = "id")]
     pub(super) failed: bool,
-    /// List new traces as they come, until Ctrl-C
+    /// Keep listing new traces until interrupted
     #[arg(long, conflicts_with = "id")]
     pub(super) follow: bool,
-    /// List at most N traces, the newest
+    /// Maximum number of traces to list
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub(super) limit: u16,
     #[command(flatten)]
     pub(super) common: Common,
 }
 
-// Which node to ask, and what to do with its answer.
+// Options shared with the subcommand.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct Common {
     #[command(flatten)]
-    pub node: OpsArgs,
+    pub node: AdminArgs,
     /// Print JSON
     #[arg(long, global = true)]
     pub json: bool,
@@ -69,28 +69,28 @@ pub(super) enum Action {
     Announce(AnnounceArgs),
 }
 
-/// Send one announce that is traced, and show its way through the cluster.
+/// Send a traced announce and show its path through the cluster
 ///
-/// The node at --at must trust this host: telemetry.trusted_probes has to contain its address. The announced peer is one
-/// that no client can connect to; it is stopped at the end.
+/// This host's address must be in telemetry.trusted_probes on the receiving node. The announced peer accepts no
+/// connections and is stopped afterwards.
 #[derive(Debug, clap::Args)]
 pub(super) struct AnnounceArgs {
-    /// The info hash: 40 hexadecimal digits
+    /// Info hash (40 hex digits)
     #[arg(value_name = "HASH")]
     pub info_hash: String,
-    /// Where to announce: udp://HOST:PORT, http://HOST:PORT/announce or https://HOST/announce. Without it, at the node that
-    /// is asked
+    /// Tracker URL: udp://HOST:PORT, http://HOST:PORT/announce or https://HOST/announce; defaults to the queried node
     #[arg(long, value_name = "URL")]
     pub at: Option<String>,
-    /// The longest wait for all parts of the trace
+    /// Maximum time to wait for the complete trace
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = humantime::parse_duration)]
     pub wait: Duration,
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use clap::Parser;
+
+    use super::*;
 
     #[derive(Debug, Parser)]
     struct Cli {
@@ -104,17 +104,17 @@ mod tests {
     }
 
     #[test]
-    fn the_node_is_named_before_or_after_the_rest() {
-        for line in ["--ops a:1 announce ff --at udp://h:1 --json", "announce ff --at udp://h:1 --ops a:1 --json"] {
+    fn admin_flag_is_global() {
+        for line in ["--admin a:1 announce ff --at udp://h:1 --json", "announce ff --at udp://h:1 --admin a:1 --json"] {
             let args = parse(line).unwrap();
-            assert_eq!((args.common.node.ops.as_deref(), args.common.json), (Some("a:1"), true), "{line}");
+            assert_eq!((args.common.node.admin.as_deref(), args.common.json), (Some("a:1"), true), "{line}");
             let Some(Action::Announce(announce)) = args.action else { panic!("no announce") };
             assert_eq!((announce.info_hash.as_str(), announce.at.as_deref()), ("ff", Some("udp://h:1")));
         }
     }
 
     #[test]
-    fn a_list_is_not_of_one_trace() {
+    fn rejects_invalid_list_options() {
         for line in ["0af7 --slow", "0af7 --follow", "--limit 0"] {
             assert!(parse(line).is_err(), "{line}");
         }

@@ -1,14 +1,16 @@
-//! Lists of traces.
+//! The trace list and its `--follow` mode.
 
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
 
+use tidings_api::ListedTrace;
+use tidings_common::telemetry::trace::{TraceReason, TraceSummary};
+
 use super::waterfall::millis;
-use tidings_common::telemetry::trace::{TraceSummary, Why};
-use tidings_node::ops::ListedTrace;
+use crate::output::aligned_columns;
 
 fn cells(listed: &ListedTrace) -> [String; 8] {
-    let TraceSummary { id, root, start_unix_nanos, duration_nanos, status, why, spans } = &listed.trace;
+    let TraceSummary { id, root, start_unix_nanos, duration_nanos, status, reason, spans } = &listed.trace;
     let started = SystemTime::UNIX_EPOCH + Duration::from_nanos(*start_unix_nanos);
     [
         humantime::format_rfc3339_millis(started).to_string(),
@@ -17,58 +19,55 @@ fn cells(listed: &ListedTrace) -> [String; 8] {
         listed.node.clone(),
         millis((*duration_nanos).into()),
         status.clone(),
-        why.as_str().to_owned(),
+        reason.as_str().to_owned(),
         spans.to_string(),
     ]
 }
 
-/// A table, with headings if wanted.
-pub fn table(listed: &[ListedTrace], head: bool) -> String {
-    let names = ["STARTED", "TRACE", "ROOT", "NODE", "TOOK", "STATUS", "KEPT AS", "SPANS"].map(str::to_owned);
-    let rows: Vec<_> = head.then_some(names).into_iter().chain(listed.iter().map(cells)).collect();
-    // Wide enough for usual values, so that lines printed one by one are aligned, too.
-    let mut widths = [24, 32, 22, 6, 11, 6, 7, 5];
-    for row in &rows {
-        row.iter().zip(&mut widths).for_each(|(cell, width)| *width = cell.len().max(*width));
-    }
-    let mut out = String::new();
-    for row in &rows {
-        let cells = row.iter().zip(widths).enumerate().map(|(column, (cell, width))| {
-            if matches!(column, 4 | 7) { format!("{cell:>width$}") } else { format!("{cell:<width$}") }
-        });
-        out += cells.collect::<Vec<_>>().join("  ").trim_end();
-        out.push('\n');
-    }
-    out
+/// Renders traces as a table, with or without the header line.
+pub(crate) fn table(listed: &[ListedTrace], with_header: bool) -> String {
+    // Padded to fit typical values, so that successive batches of `--follow` line up.
+    const HEADER: [&str; 8] = [
+        "STARTED                 ",
+        "TRACE                           ",
+        "ROOT                  ",
+        "NODE  ",
+        "   DURATION",
+        "STATUS",
+        "REASON ",
+        "SPANS",
+    ];
+    let rows: Vec<_> = listed.iter().map(cells).collect();
+    aligned_columns(&HEADER, &rows, &[4, 7]).split_inclusive('\n').skip(usize::from(!with_header)).collect()
 }
 
-/// Which traces of successive lists are new.
+/// Deduplicates traces across successive polls.
 #[derive(Debug, Default)]
-pub struct News {
+pub(crate) struct SeenTraces {
     shown: HashSet<String>,
-    /// Seen once, and only as part of an announce that another node traces.
-    waiting: HashSet<String>,
+    /// Traces whose root span had not been reported when they were first seen.
+    deferred: HashSet<String>,
 }
 
-impl News {
-    /// The traces that were not returned before, the oldest first. One that was only seen as part of an announce that another
-    /// node traces waits for the next list. `complete` says whether all nodes have answered.
-    pub fn of(&mut self, listed: Vec<ListedTrace>, complete: bool) -> Vec<ListedTrace> {
+impl SeenTraces {
+    /// Returns the traces not returned before, oldest first. A trace without its root is deferred by one poll.
+    /// `complete` is whether all nodes responded.
+    pub(crate) fn filter_new(&mut self, listed: Vec<ListedTrace>, complete: bool) -> Vec<ListedTrace> {
         let ids: HashSet<String> = listed.iter().map(|listed| listed.trace.id.clone()).collect();
         let mut new = Vec::new();
         for listed in listed.into_iter().rev() {
             let id = &listed.trace.id;
-            let is_part = listed.trace.why == Why::Part;
-            if self.shown.contains(id) || (is_part && self.waiting.insert(id.clone())) {
+            let is_part = listed.trace.reason == TraceReason::Part;
+            if self.shown.contains(id) || (is_part && self.deferred.insert(id.clone())) {
                 continue;
             }
             self.shown.insert(id.clone());
             new.push(listed);
         }
-        // What the nodes no longer list does not come back.
+        // Evicted traces never reappear, so forgetting them keeps the sets bounded.
         if complete {
             self.shown.retain(|id| ids.contains(id));
-            self.waiting.retain(|id| ids.contains(id));
+            self.deferred.retain(|id| ids.contains(id));
         }
         new
     }
@@ -78,14 +77,14 @@ impl News {
 mod tests {
     use super::*;
 
-    fn listed(traces: &[(&str, Why)]) -> Vec<ListedTrace> {
-        let trace = |(id, why): &(&str, Why)| TraceSummary {
+    fn listed(traces: &[(&str, TraceReason)]) -> Vec<ListedTrace> {
+        let trace = |(id, reason): &(&str, TraceReason)| TraceSummary {
             id: (*id).into(),
             root: "announce".into(),
             start_unix_nanos: 0,
             duration_nanos: 1_500_000,
             status: "ok".into(),
-            why: *why,
+            reason: *reason,
             spans: 2,
         };
         let list = |it| ListedTrace { node: "eu-1".into(), nodes: vec!["eu-1".into()], trace: trace(it) };
@@ -93,8 +92,8 @@ mod tests {
     }
 
     #[test]
-    fn the_table_has_a_line_for_each_trace() {
-        let text = table(&listed(&[("a", Why::Probe)]), true);
+    fn prints_one_line_per_trace() {
+        let text = table(&listed(&[("a", TraceReason::Probe)]), true);
         let lines: Vec<_> = text.lines().collect();
         assert!(lines[0].starts_with("STARTED") && lines[1].contains("eu-1       1.500 ms  ok      probe"), "{text}");
         assert_eq!(lines.len(), 2);
@@ -102,15 +101,15 @@ mod tests {
 
     #[test]
     fn each_trace_is_new_once() {
-        let mut news = News::default();
-        let mut next = |traces: &[(&str, Why)], complete| {
-            let new = news.of(listed(traces), complete);
+        let mut seen = SeenTraces::default();
+        let mut next = |traces: &[(&str, TraceReason)], complete| {
+            let new = seen.filter_new(listed(traces), complete);
             new.into_iter().map(|listed| listed.trace.id).collect::<Vec<_>>()
         };
-        assert_eq!(next(&[("b", Why::Sampled), ("a", Why::Sampled)], true), ["a", "b"]);
-        assert_eq!(next(&[("c", Why::Part), ("b", Why::Sampled)], true), [""; 0]);
-        assert_eq!(next(&[("d", Why::Slow), ("c", Why::Part)], true), ["c", "d"]);
-        assert_eq!(next(&[], false), [""; 0], "a node did not answer");
-        assert_eq!(next(&[("c", Why::Part)], true), [""; 0]);
+        assert_eq!(next(&[("b", TraceReason::Sampled), ("a", TraceReason::Sampled)], true), ["a", "b"]);
+        assert_eq!(next(&[("c", TraceReason::Part), ("b", TraceReason::Sampled)], true), [""; 0]);
+        assert_eq!(next(&[("d", TraceReason::Slow), ("c", TraceReason::Part)], true), ["c", "d"]);
+        assert_eq!(next(&[], false), [""; 0], "incomplete poll");
+        assert_eq!(next(&[("c", TraceReason::Part)], true), [""; 0]);
     }
 }

@@ -1,26 +1,26 @@
-//! Traces as OTLP JSON, which Jaeger, Grafana and the collector import. Ids are hexadecimal and 64-bit numbers are strings,
-//! as the specification of OTLP says.
+//! OTLP/JSON export, for Jaeger, Grafana and the OpenTelemetry Collector.
+//!
+//! The specification requires hexadecimal ids, and 64-bit integers as strings.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-
+use tidings_api::NodeSpan;
 use tidings_common::telemetry::trace::SpanRole;
 use tidings_common::telemetry::trace::names::{SCOPE, key};
-use tidings_node::ops::NodeSpan;
 
 /// `Span.Flags`: the trace is sampled.
 const SAMPLED: u32 = 0x1;
 /// `Status.StatusCode`.
 const ERROR: u32 = 2;
 
-/// A request to export these spans, which is also the format of a file with them.
-pub fn export(spans: &[NodeSpan]) -> Value {
+/// Builds an `ExportTraceServiceRequest`, which is also the OTLP file format.
+pub(crate) fn export(spans: &[NodeSpan]) -> Value {
     let mut nodes: BTreeMap<&str, Vec<&NodeSpan>> = BTreeMap::new();
     for span in spans {
         nodes.entry(&span.node).or_default().push(span);
     }
-    let of_node = |spans: Vec<&NodeSpan>| {
+    let resource_spans = |spans: Vec<&NodeSpan>| {
         let NodeSpan { node, region, version, .. } = spans[0];
         let resource = [
             (key::SERVICE_NAME, SCOPE),
@@ -37,7 +37,7 @@ pub fn export(spans: &[NodeSpan]) -> Value {
             }],
         })
     };
-    json!({ "resourceSpans": nodes.into_values().map(of_node).collect::<Vec<_>>() })
+    json!({ "resourceSpans": nodes.into_values().map(resource_spans).collect::<Vec<_>>() })
 }
 
 fn span(span: &NodeSpan) -> Value {

@@ -1,26 +1,25 @@
-//! How many compressed blocks a message of chitchat has, before it is decoded.
+//! Validates the framing and size of a gossip message before it is decoded.
 //!
 //! ```text
-//! magic 2 B | version 1 B | type 1 B | streams of blocks, as many as the type has | the cluster's name, in some types
-//! block: kind 1 B | length 2 B, little-endian | that many bytes; a kind of 0 ends the stream
+//! magic 2 B | version 1 B | type 1 B | 0 to 2 block streams, by type | cluster name (some types)
+//! block: kind 1 B | length 2 B, little-endian | data; kind 0 ends the stream
 //! ```
 
-/// The most blocks of a message. Each expands to at most 64 KiB, and chitchat decodes them all before it looks at what
-/// they contain. Its own expand to 16 KiB, and the longest messages, of some 2,000 nodes, have about 40.
+/// Maximum blocks per message. The largest messages in a cluster of about 2,000 nodes have about 40.
 const MAX_BLOCKS: usize = 128;
 
-/// What each message of version 1 begins with. Version 0 has digests without blocks, and no release of ours speaks it.
+/// Prefix of chitchat protocol version 1, the only version that nodes send.
 const MAGIC_AND_VERSION: [u8; 3] = [0x53, 0xb0, 1];
 const END: u8 = 0;
 const COMPRESSED: u8 = 1;
 const PLAIN: u8 = 2;
 
-/// Whether a message may be decoded: it is complete and has no more than [`MAX_BLOCKS`].
-pub(super) fn are_few(message: &[u8]) -> bool {
+/// Whether a message is complete and has at most [`MAX_BLOCKS`] blocks.
+pub(super) fn is_valid(message: &[u8]) -> bool {
     count(message).is_some_and(|blocks| blocks <= MAX_BLOCKS)
 }
 
-/// The blocks of a message; `None` if it is none, or cut short.
+/// Counts the blocks of a message. Returns `None` if it is malformed or truncated.
 fn count(message: &[u8]) -> Option<usize> {
     let (kind, mut rest) = message.strip_prefix(&MAGIC_AND_VERSION)?.split_first()?;
     let streams = match kind {
@@ -71,7 +70,7 @@ mod tests {
         ChitchatId::new(format!("eu-{node}"), 1_790_000_000_000 + 7919 * node, ([10, 0, 0, 1], 7071).into())
     }
 
-    /// What a node of this number advertises, as long as what ours do.
+    /// Returns node state of realistic size.
     fn advertised(node: u64) -> impl Iterator<Item = (String, VersionedValue)> {
         let keys = ["region", "link", "incarnation", "weight", "replicate", "partitions", "replicas", "held"];
         keys.into_iter().zip(1..).map(move |(key, version)| {
@@ -87,8 +86,8 @@ mod tests {
         (buffer[..length].to_vec(), from)
     }
 
-    /// The first and the second message that a node sends in a cluster of 1,000 to one that knows nothing.
-    async fn honest() -> [Vec<u8>; 2] {
+    /// Captures the Syn and SynAck that a member of a 1,000-node cluster sends to a new node.
+    async fn capture_messages() -> [Vec<u8>; 2] {
         let config = ChitchatConfig {
             chitchat_id: id(0),
             cluster_id: "c".into(),
@@ -102,29 +101,29 @@ mod tests {
             protocol_version: ProtocolVersion::V1,
         };
         let node = spawn_chitchat(config, Vec::new(), &UdpTransport).await.unwrap();
-        // Its first round of gossip is over, so that it sends only what is asked for.
+        // Let the first gossip round pass, so that the node sends only the messages triggered below.
         tokio::time::sleep(Duration::from_millis(50)).await;
         let learn = |chitchat: &mut chitchat::Chitchat| {
             (1..1000).for_each(|other| chitchat.reset_node_state_if_update(&id(other), advertised(other), 8, 0));
         };
         node.with_chitchat(learn).await;
 
-        let stranger = UdpSocket::bind(LOOPBACK).await.unwrap();
-        let addr = stranger.local_addr().unwrap();
+        let outsider = UdpSocket::bind(LOOPBACK).await.unwrap();
+        let addr = outsider.local_addr().unwrap();
         node.gossip(addr).unwrap();
-        let (syn, from) = receive(&stranger).await;
-        let asks = ChitchatMessage::Syn { cluster_id: "c".into(), digest: Default::default() };
+        let (syn, from) = receive(&outsider).await;
+        let empty_syn = ChitchatMessage::Syn { cluster_id: "c".into(), digest: Default::default() };
         let mut codec = chitchat::transport::UdpSocket::open(LOOPBACK).await.unwrap();
-        codec.send(addr, ChitchatEnvelope { version: ProtocolVersion::V1, message: asks }).await.unwrap();
-        let (asks, _) = receive(&stranger).await;
-        assert_eq!(count(&asks), Some(0));
-        stranger.send_to(&asks, from).await.unwrap();
-        [syn, receive(&stranger).await.0]
+        codec.send(addr, ChitchatEnvelope { version: ProtocolVersion::V1, message: empty_syn }).await.unwrap();
+        let (empty_syn, _) = receive(&outsider).await;
+        assert_eq!(count(&empty_syn), Some(0));
+        outsider.send_to(&empty_syn, from).await.unwrap();
+        [syn, receive(&outsider).await.0]
     }
 
     #[tokio::test]
-    async fn honest_messages_have_few_blocks() {
-        let [syn, syn_ack] = honest().await;
+    async fn real_messages_stay_below_limit() {
+        let [syn, syn_ack] = capture_messages().await;
         let blocks = [&syn, &syn_ack].map(|message| count(message).unwrap());
         assert!(syn_ack.len() > 40_000 && blocks[0] > 1 && blocks[1] > 2 * blocks[0], "{blocks:?}");
         assert!(blocks[1] < MAX_BLOCKS / 2, "{blocks:?}");
@@ -132,17 +131,16 @@ mod tests {
     }
 
     #[test]
-    fn many_blocks_and_what_does_not_add_up_are_refused() {
+    fn rejects_excess_blocks_and_bad_framing() {
         let message = |kind: u8, blocks: usize| {
-            let zeros = zstd::bulk::compress(&[0; 65_535], 0).unwrap();
-            let block = [&[COMPRESSED][..], &(zeros.len() as u16).to_le_bytes(), &zeros].concat();
+            let block = [PLAIN, 0, 0];
             [&MAGIC_AND_VERSION[..], &[kind], &block.repeat(blocks), &[END]].concat()
         };
-        assert!(are_few(&message(2, MAX_BLOCKS)));
-        assert!(!are_few(&message(2, MAX_BLOCKS + 1)));
+        assert!(is_valid(&message(2, MAX_BLOCKS)));
+        assert!(!is_valid(&message(2, MAX_BLOCKS + 1)));
         // The blocks of both streams count.
         let both = [&message(1, MAX_BLOCKS)[..], &[PLAIN, 0, 0, END]].concat();
-        assert_eq!((count(&both), are_few(&both)), (Some(MAX_BLOCKS + 1), false));
+        assert_eq!((count(&both), is_valid(&both)), (Some(MAX_BLOCKS + 1), false));
         for wrong in [
             &[0x53, 0xb0, 0, 2, END][..],
             &[0x53, 0xb0, 1, 1, END],
@@ -151,7 +149,7 @@ mod tests {
             &[0x53, 0xb0, 1, 4, END],
             b"",
         ] {
-            assert!(!are_few(wrong), "{wrong:?}");
+            assert!(!is_valid(wrong), "{wrong:?}");
         }
     }
 }

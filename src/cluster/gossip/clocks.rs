@@ -1,67 +1,66 @@
-//! How far the clocks of other nodes are from this node's, as their sealed datagrams show.
+//! Estimates the clock offsets of other nodes from the timestamps in their gossip datagrams.
 //!
-//! A datagram contains the time at which it was sealed. It is opened a little later, so its sender always seems further
-//! behind than it is; the fastest datagram of the last seconds gives the best reading.
+//! Network delay makes every sender appear further behind than it is, so the least delayed recent datagram gives the
+//! best estimate.
 //!
-//! Datagrams that are more than [`MAX_SKEW`] off are measured, but not accepted. Anyone can repeat them, and an old
-//! datagram looks like one from a node whose clock is behind. So such a reading counts only if it is newer than all
-//! others of its sender, and if no other start of that node is known to be right.
+//! Datagrams more than [`MAX_SKEW`] off are rejected but still measured. A replayed datagram looks like one from a slow
+//! clock, so such a reading is used only if it is the sender's newest and no other session of that node is in bounds.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
-use crate::membership::member::NodeId;
 use tidings_common::clock::Now;
 use tidings_swarm::MAX_SKEW;
 
-/// A node that was not heard for this long has no reading.
-const FRESH: Duration = Duration::from_secs(60);
-/// How long the reading of the fastest datagram counts.
-const BEST: Duration = Duration::from_secs(3);
-/// The most nodes that are remembered.
+use crate::membership::member::NodeId;
+
+/// A reading expires after this long without a datagram from the node.
+const READING_TTL: Duration = Duration::from_secs(60);
+/// Window in which the least delayed datagram determines the reading.
+const BEST_READING_WINDOW: Duration = Duration::from_secs(3);
+/// Maximum nodes tracked.
 const MAX_NODES: usize = 1024;
 
-const BOUND: u64 = MAX_SKEW.as_millis() as u64;
+const MAX_SKEW_MILLIS: u64 = MAX_SKEW.as_millis() as u64;
 
-/// What an authentic datagram says about its sender.
+/// The authenticated header of a gossip datagram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SealHeader {
-    /// Random, one for each start of a node.
+    /// Random id, chosen at each start of the sender.
     pub session: u64,
-    /// Greater for later datagrams.
+    /// Sequence number within the session.
     pub counter: u64,
-    /// When it was sealed, in milliseconds since the Unix epoch.
+    /// Send time in milliseconds since the Unix epoch.
     pub wall: u64,
     pub node: NodeId,
     /// The sender holds partitions.
     pub established: bool,
 }
 
-/// The clock of another node.
+/// The estimated clock offset of another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClockReading {
     pub node: NodeId,
-    /// How many milliseconds it is ahead of this node's clock; negative if it is behind.
+    /// Offset from the local clock in milliseconds; positive if the node is ahead.
     pub millis: i64,
     /// The node holds partitions.
     pub established: bool,
 }
 
 impl ClockReading {
-    /// Whether it is too far from this node's clock for both to be in one cluster.
-    pub fn is_far(&self) -> bool {
-        is_far(self.millis)
+    /// Whether the offset exceeds [`MAX_SKEW`].
+    pub fn exceeds_max_skew(&self) -> bool {
+        exceeds_max_skew(self.millis)
     }
 }
 
-fn is_far(millis: i64) -> bool {
-    millis.unsigned_abs() > BOUND
+fn exceeds_max_skew(millis: i64) -> bool {
+    millis.unsigned_abs() > MAX_SKEW_MILLIS
 }
 
-/// The clocks of other nodes, and whether this node holds partitions, which its datagrams also say.
+/// Clock offsets of other nodes, plus the `established` flag for outgoing datagram headers.
 #[derive(Debug, Default)]
 pub struct Clocks {
     /// This node holds partitions.
@@ -74,29 +73,29 @@ struct KnownClock {
     session: u64,
     counter: u64,
     wall: u64,
-    /// The best reading, and the uptime when it was made.
+    /// The best recent offset, and the uptime when it was measured.
     millis: i64,
     measured: Duration,
-    /// The uptime when the node was last heard.
-    heard: Duration,
+    /// Uptime at the most recent datagram.
+    last_seen: Duration,
     established: bool,
-    warned: Level,
+    warned: SkewLevel,
 }
 
-/// How far off a clock is, for the log.
+/// Severity of a clock offset, used to deduplicate warnings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Level {
+enum SkewLevel {
     #[default]
-    Fine,
+    Normal,
     /// More than half of [`MAX_SKEW`].
-    Half,
+    High,
     /// More than [`MAX_SKEW`].
-    Far,
+    Excessive,
 }
 
 impl Clocks {
-    /// Sets whether this node's datagrams say that it holds partitions.
-    pub fn set_established(&self, established: bool) {
+    /// Sets whether outgoing datagrams mark this node as holding partitions.
+    pub(crate) fn set_established(&self, established: bool) {
         self.established.store(established, Ordering::Relaxed);
     }
 
@@ -104,7 +103,7 @@ impl Clocks {
         self.established.load(Ordering::Relaxed)
     }
 
-    /// Measures the clock of an authentic datagram's sender. Logs it when it gets far off.
+    /// Updates the sender's offset from an authenticated header, and warns about large offsets.
     pub fn measure(&self, sealed: &SealHeader, now: Now) {
         let millis = difference(sealed.wall, now.wall_millis);
         let mut known = self.known.lock();
@@ -112,7 +111,7 @@ impl Clocks {
             return known.measure(sealed, millis, now.uptime);
         }
         if known.len() >= MAX_NODES {
-            known.retain(|_, known| now.uptime.saturating_sub(known.heard) <= FRESH);
+            known.retain(|_, known| now.uptime.saturating_sub(known.last_seen) <= READING_TTL);
         }
         if known.len() < MAX_NODES {
             let mut fresh = KnownClock::new(sealed, millis, now.uptime);
@@ -121,10 +120,10 @@ impl Clocks {
         }
     }
 
-    /// The clocks of the nodes that were heard within the last minute, in the order of their names.
+    /// Returns the offsets of the nodes seen within the last minute, sorted by node id.
     pub fn readings(&self, uptime: Duration) -> Vec<ClockReading> {
         let known = self.known.lock();
-        let fresh = known.iter().filter(|(_, known)| uptime.saturating_sub(known.heard) <= FRESH);
+        let fresh = known.iter().filter(|(_, known)| uptime.saturating_sub(known.last_seen) <= READING_TTL);
         let mut readings: Vec<_> = fresh
             .map(|(node, known)| ClockReading {
                 node: node.clone(),
@@ -145,25 +144,25 @@ impl KnownClock {
             wall: sealed.wall,
             millis,
             measured: uptime,
-            heard: uptime,
+            last_seen: uptime,
             established: sealed.established,
-            warned: Level::Fine,
+            warned: SkewLevel::Normal,
         }
     }
 
     fn measure(&mut self, sealed: &SealHeader, millis: i64, uptime: Duration) {
         let warned = self.warned;
         if sealed.session != self.session {
-            // One that is far off may be a replay; one that is near has passed the replay check.
-            let believed = !is_far(self.millis) && uptime.saturating_sub(self.heard) <= FRESH;
-            if is_far(millis) && (believed || sealed.wall <= self.wall) {
+            // Only datagrams within the skew limit have passed the replay check.
+            let trusted = !exceeds_max_skew(self.millis) && uptime.saturating_sub(self.last_seen) <= READING_TTL;
+            if exceeds_max_skew(millis) && (trusted || sealed.wall <= self.wall) {
                 return;
             }
             *self = Self { warned, ..Self::new(sealed, millis, uptime) };
         } else if sealed.counter <= self.counter {
             return;
         } else {
-            let measured = if millis >= self.millis || uptime.saturating_sub(self.measured) > BEST {
+            let measured = if millis >= self.millis || uptime.saturating_sub(self.measured) > BEST_READING_WINDOW {
                 (millis, uptime)
             } else {
                 (self.millis, self.measured)
@@ -174,38 +173,38 @@ impl KnownClock {
         self.warn(&sealed.node);
     }
 
-    /// Logs one line beyond half of the bound and one beyond the bound; again only after the clock was well within it.
+    /// Warns once above half the limit and once above the limit. Re-arms below a quarter of the limit.
     fn warn(&mut self, node: &NodeId) {
         let level = match self.millis.unsigned_abs() {
-            off if off > BOUND => Level::Far,
-            off if off > BOUND / 2 => Level::Half,
-            off if off < BOUND / 4 => Level::Fine,
+            off if off > MAX_SKEW_MILLIS => SkewLevel::Excessive,
+            off if off > MAX_SKEW_MILLIS / 2 => SkewLevel::High,
+            off if off < MAX_SKEW_MILLIS / 4 => SkewLevel::Normal,
             _ => return,
         };
         if level > self.warned {
             let (seconds, side) = (self.millis.unsigned_abs() as f64 / 1000.0, side(self.millis));
-            if level == Level::Far {
+            if level == SkewLevel::Excessive {
                 tracing::warn!(
                     event = "clock_refused",
                     %node,
-                    "the clock of {node} is {seconds:.1} s {side} this node's, more than {MAX_SKEW:?}: the two take no part \
-                     in one cluster until an NTP service has set the wrong one"
+                    "the clock of {node} is {seconds:.1} s {side} this node's, more than {MAX_SKEW:?}: rejecting its \
+                     gossip until the clocks are synchronised with NTP"
                 );
             } else {
                 tracing::warn!(
                     event = "clock_skewed",
                     %node,
-                    "the clock of {node} is {seconds:.1} s {side} this node's; beyond {MAX_SKEW:?} it would be refused: run an \
-                     NTP service on both"
+                    "the clock of {node} is {seconds:.1} s {side} this node's; the limit is {MAX_SKEW:?}: run an NTP \
+                     service on both nodes"
                 );
             }
         }
-        // Near the bound it may go back and forth.
-        self.warned = if level == Level::Fine { level } else { level.max(self.warned) };
+        // Hysteresis, for offsets that oscillate around a threshold.
+        self.warned = if level == SkewLevel::Normal { level } else { level.max(self.warned) };
     }
 }
 
-/// "ahead of" or "behind".
+/// Describes the sign of an offset.
 pub(crate) fn side(millis: i64) -> &'static str {
     if millis < 0 { "behind" } else { "ahead of" }
 }

@@ -1,68 +1,54 @@
-//! The keys that seal gossip: the first one seals, all of them open, so that keys can be rotated without interruption.
+//! Gossip encryption keys. The first key encrypts and all keys decrypt, which allows rotation without downtime.
 
-use std::fmt;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, fs, io};
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 
-/// The most keys that a ring holds.
+/// Maximum keys in a [`KeyRing`].
 pub const MAX_KEYS: usize = 16;
 
-/// A key of 32 secret bytes.
+/// An XChaCha20-Poly1305 key.
 pub type Key = [u8; 32];
 
-/// From 1 to [`MAX_KEYS`] keys, of which the first one seals and all open.
+/// Between 1 and [`MAX_KEYS`] gossip keys. The first encrypts; all decrypt.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyRing {
     keys: Vec<Key>,
 }
 
-/// Why a file with keys cannot be used.
+/// Failure to load a key file. Line numbers start at 1.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyRingError {
     #[error("cannot read the gossip keys {}: {error}", path.display())]
-    Read {
-        path: PathBuf,
-        /// The system's error.
-        error: io::Error,
-    },
+    Read { path: PathBuf, error: io::Error },
     #[error("{}:{line}: not a gossip key: a key is 64 hexadecimal digits", path.display())]
-    Malformed {
-        path: PathBuf,
-        /// The line, from 1.
-        line: usize,
-    },
-    #[error("{} holds no gossip key: write 64 hexadecimal digits into it, as tidings keys init does", path.display())]
+    Malformed { path: PathBuf, line: usize },
+    #[error("{} contains no gossip key: expected 64 hexadecimal digits (see tidings keys init)", path.display())]
     Empty { path: PathBuf },
-    #[error("{}:{line}: more than {MAX_KEYS} gossip keys: take out old ones", path.display())]
-    TooMany {
-        path: PathBuf,
-        /// The line of the first key that is too many, from 1.
-        line: usize,
-    },
+    #[error("{}:{line}: more than {MAX_KEYS} gossip keys: remove old keys", path.display())]
+    TooMany { path: PathBuf, line: usize },
 }
 
 impl KeyRing {
-    /// A ring of one key.
+    /// Creates a ring with one key.
     pub fn single(key: Key) -> Self {
         Self { keys: vec![key] }
     }
 
-    /// Reads a file that holds one key of 64 hexadecimal digits a line. Empty lines and text after a `#` are ignored.
+    /// Reads a file with one key of 64 hexadecimal digits per line. Blank lines and `#` comments are ignored.
     ///
     /// # Errors
-    /// See [`KeyRingError`].
+    /// Fails if the file is unreadable or malformed, or has no keys or too many.
     pub fn load(path: &Path) -> Result<Self, KeyRingError> {
         let text = fs::read(path).map_err(|error| KeyRingError::Read { path: path.to_owned(), error })?;
         Self::parse(&text, path)
     }
 
-    /// Reads what the file at `path` holds.
+    /// Parses the contents of a key file. `path` is used only in errors.
     ///
     /// # Errors
-    /// See [`KeyRingError`].
+    /// Fails if a line is malformed, or if there are no keys or too many.
     pub fn parse(text: &[u8], path: &Path) -> Result<Self, KeyRingError> {
         let mut keys = Vec::new();
         for (at, line) in text.split(|byte| *byte == b'\n').enumerate() {
@@ -84,8 +70,8 @@ impl KeyRing {
         Ok(Self { keys })
     }
 
-    /// The ring of a cluster that has no keys. **It protects nothing**: anyone who knows the cluster's name knows the key.
-    /// It only keeps clusters on one host from hearing each other.
+    /// Derives a key from the cluster name, for clusters without keys. **This provides no security**; it only keeps
+    /// differently named clusters apart.
     pub fn insecure(cluster: &str) -> Self {
         let mut key = [0; 32];
         for (half, salt) in key.chunks_exact_mut(16).zip(0..) {
@@ -96,13 +82,13 @@ impl KeyRing {
         Self::single(key)
     }
 
-    /// The key that seals.
+    /// Returns the encryption key.
     pub fn first(&self) -> &Key {
-        // No constructor makes an empty ring.
+        // A ring is never empty.
         &self.keys[0]
     }
 
-    /// The keys that open, the sealing one first.
+    /// Returns all keys, the encryption key first.
     pub fn keys(&self) -> &[Key] {
         &self.keys
     }
@@ -116,27 +102,28 @@ impl fmt::Debug for KeyRing {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn parse(text: &str) -> Result<KeyRing, String> {
         KeyRing::parse(text.as_bytes(), Path::new("gossip.keys")).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn the_first_key_of_a_file_seals() {
+    fn parses_keys_in_file_order() {
         let (one, two) = ("01".repeat(32), "AB".repeat(32));
         let ring = parse(&format!("# old and new\n\n  {one} # since May\r\n{two}")).unwrap();
         assert_eq!(ring.first(), &[1; 32]);
         assert_eq!(ring.keys(), [[1; 32], [0xab; 32]]);
-        assert_eq!(format!("{ring:?}"), "KeyRing(2 keys)", "keys do not get into logs");
+        assert_eq!(format!("{ring:?}"), "KeyRing(2 keys)", "keys must not appear in logs");
     }
 
     #[test]
-    fn an_error_in_a_file_is_reported_with_its_line() {
+    fn errors_include_line_number() {
         let key = format!("{}\n", "00".repeat(32));
-        assert!(parse("").unwrap_err().starts_with("gossip.keys holds no gossip key"));
-        assert!(parse("# only this").unwrap_err().starts_with("gossip.keys holds no gossip key"));
+        assert!(parse("").unwrap_err().starts_with("gossip.keys contains no gossip key"));
+        assert!(parse("# only this").unwrap_err().starts_with("gossip.keys contains no gossip key"));
         for bad in ["0", &"0".repeat(63), &"0".repeat(66), &"g".repeat(64), "two words"] {
             assert!(parse(&format!("{key}{bad}")).unwrap_err().starts_with("gossip.keys:2: not a gossip key"), "{bad}");
         }
@@ -146,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn clusters_without_keys_differ_by_name() {
+    fn insecure_key_depends_on_cluster_name() {
         assert_eq!(KeyRing::insecure("a"), KeyRing::insecure("a"));
         assert_ne!(KeyRing::insecure("a"), KeyRing::insecure("b"));
         let [low, high] = [0, 16].map(|at| KeyRing::insecure("a").first()[at..at + 16].to_vec());
@@ -155,7 +142,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_file_panics(text in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn parse_never_panics(text in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = KeyRing::parse(&text, Path::new("gossip.keys"));
         }
     }

@@ -1,4 +1,4 @@
-//! The transport of gossip: datagrams sealed under a key ring, and protected against replay.
+//! Gossip transport: encrypted, authenticated datagrams with replay protection.
 
 mod blocks;
 pub mod clocks;

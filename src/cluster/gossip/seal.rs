@@ -1,15 +1,14 @@
-//! Sealed datagrams: only holders of a cluster key can read, forge, change or replay one.
+//! Authenticated encryption ("sealing") of gossip datagrams.
 //!
 //! ```text
 //! version 1 B | nonce 24 B | XChaCha20-Poly1305( header | payload ) | tag 16 B
 //! header: session 8 B | counter 8 B | wall time 8 B | established 1 B | length of the node's id 1 B | the node's id
 //! ```
 //!
-//! Integers are big-endian. The associated data is the version and the cluster's name. The session is random, one for
-//! each start of a node; the counter goes up with every datagram; the wall time is in milliseconds since the Unix epoch
-//! and may be [`MAX_SKEW`] off, so that a datagram cannot be repeated to a node that has forgotten its sender. It also
-//! measures the sender's clock, see [`Clocks`]. A datagram that was meant for another node of the cluster is accepted:
-//! gossip is for all.
+//! Integers are big-endian. The associated data is the version and the cluster name. The session is chosen randomly at
+//! startup, and the counter increases with every datagram. The wall time, in milliseconds since the Unix epoch, must be
+//! within [`MAX_SKEW`], which bounds replays to a node that has forgotten the sender; it also feeds [`Clocks`]. The
+//! recipient is not authenticated, because all gossip is meant for all members.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,59 +19,52 @@ use arc_swap::ArcSwap;
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 use parking_lot::Mutex;
-
-use crate::gossip::clocks::{Clocks, SealHeader};
-use crate::gossip::keyring::{Key, KeyRing};
-use crate::gossip::replay::{MAX_SENDERS, Refused, Senders};
-use crate::membership::member::NodeId;
 use tidings_common::clock::Clock;
 use tidings_swarm::MAX_SKEW;
 
-/// The first byte of each datagram.
+use crate::gossip::clocks::{Clocks, SealHeader};
+use crate::gossip::keyring::{Key, KeyRing};
+use crate::gossip::replay::{MAX_SENDERS, ReplayError, ReplayFilter};
+use crate::membership::member::NodeId;
+
+/// Format version, the first byte of each datagram.
 pub const VERSION: u8 = 2;
-/// The most bytes that one sealed datagram carries: what UDP over IPv4 takes, less the seal.
-pub const MAX_PAYLOAD: usize = MAX_DATAGRAM - 1 - NONCE - HEADER - MAX_ID - TAG;
+/// Maximum payload in bytes: the UDP limit over IPv4, minus the sealing overhead.
+pub const MAX_PAYLOAD: usize = MAX_DATAGRAM - 1 - NONCE_LEN - HEADER_LEN - MAX_ID - TAG_LEN;
 
 pub(super) const MAX_DATAGRAM: usize = 65_507;
-const NONCE: usize = 24;
-/// The header without the node's id.
-const HEADER: usize = 26;
-/// The most bytes of a node's id, as in the settings.
+const NONCE_LEN: usize = 24;
+/// Header length, excluding the node id.
+const HEADER_LEN: usize = 26;
+/// Maximum length of a node id in bytes, as enforced for `node.id`.
 const MAX_ID: usize = 64;
-const TAG: usize = 16;
-/// At most one log line for each reason in this time.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+const TAG_LEN: usize = 16;
+/// Minimum interval between log lines for one rejection reason.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// At most one clock notice in this time.
-const NOTICE_EVERY: Duration = Duration::from_millis(100);
+/// Minimum interval between clock notices.
+const NOTICE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Why a datagram was not opened.
+/// Reason for rejecting a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// It is too short, or of another version.
-    #[error("it is no sealed datagram of this version")]
+    #[error("malformed datagram or unsupported version")]
     Malformed,
-    /// None of our keys opens it.
-    #[error(
-        "it was sealed with another key or for another cluster: compare gossip.keys and cluster.name of both nodes"
-    )]
+    #[error("wrong key or cluster name: compare gossip.keys and cluster.name on both nodes")]
     BadKeyOrCluster,
-    /// It was sealed too long ago, or too far in the future.
-    #[error("its clock and ours are {difference_secs} s apart: run an NTP service on both nodes")]
+    /// The timestamp is too far in the past or the future.
+    #[error("clock skew of {difference_secs} s: run an NTP service on both nodes")]
     TooOld {
-        /// How far it is off, in seconds.
         difference_secs: u64,
-        /// It carries no message, see [`Seal::clock_notice`].
+        /// The datagram is a clock notice, which has no payload and must not be answered.
         empty: bool,
     },
-    /// It was opened before, or is far behind others of its sender.
-    #[error("it was seen before: datagrams are being replayed")]
+    /// The datagram is a duplicate or outside the replay window.
+    #[error("replayed datagram")]
     Replayed,
-    /// This node sealed it.
-    #[error("it comes from this node itself: take its own addresses out of cluster.seeds")]
+    #[error("sent by this node: expected after a restart; otherwise remove its own addresses from cluster.seeds")]
     Own,
-    /// There are too many senders; see [`Senders`].
-    #[error("more than {MAX_SENDERS} nodes have started within the last minutes")]
+    #[error("more than {MAX_SENDERS} recent sender sessions")]
     TooManySenders,
 }
 
@@ -80,17 +72,17 @@ pub enum OpenError {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SealCounts {
     pub opened: u64,
-    /// See [`OpenError::Malformed`]; also datagrams that open but contain no message.
+    /// Truncated, of an unsupported version, or authentic but undecodable.
     pub malformed: u64,
-    /// See [`OpenError::BadKeyOrCluster`].
+    /// Failed authentication with every key.
     pub bad_key_or_cluster: u64,
-    /// See [`OpenError::TooOld`].
+    /// Timestamped more than [`MAX_SKEW`] in the past or the future.
     pub too_old: u64,
-    /// See [`OpenError::Replayed`].
+    /// Duplicated or outside the replay window.
     pub replayed: u64,
-    /// See [`OpenError::Own`].
+    /// Sent by this node.
     pub own: u64,
-    /// See [`OpenError::TooManySenders`].
+    /// From a new sender while the replay table was full.
     pub too_many_senders: u64,
 }
 
@@ -103,9 +95,9 @@ pub struct Seal {
     clock: Arc<dyn Clock>,
     session: u64,
     counter: AtomicU64,
-    senders: Mutex<Senders>,
+    senders: Mutex<ReplayFilter>,
     opened: AtomicU64,
-    reasons: [Reason; REASONS],
+    reasons: [RejectionCounter; REASONS],
     /// The uptime in milliseconds from which the next clock notice may be sent.
     no_notice_until: AtomicU64,
 }
@@ -113,7 +105,7 @@ pub struct Seal {
 const REASONS: usize = 6;
 
 #[derive(Default)]
-struct Reason {
+struct RejectionCounter {
     count: AtomicU64,
     /// The uptime in milliseconds from which the next line may be logged.
     quiet_until: AtomicU64,
@@ -133,7 +125,7 @@ impl OpenError {
 }
 
 impl Seal {
-    /// A seal for `node` in `cluster`. Keys that are stored in `keys` later apply from the next datagram on.
+    /// Starts a new session for `node` in `cluster`. Updates to `keys` take effect with the next datagram.
     pub fn new(cluster: &str, node: NodeId, keys: Arc<ArcSwap<KeyRing>>, clock: Arc<dyn Clock>) -> Self {
         Self::with_session(cluster, node, keys, clock, rand::random())
     }
@@ -153,7 +145,7 @@ impl Seal {
             clock,
             session,
             counter: AtomicU64::new(0),
-            senders: Mutex::new(Senders::new(MAX_SENDERS)),
+            senders: Mutex::new(ReplayFilter::new(MAX_SENDERS)),
             opened: AtomicU64::new(0),
             reasons: Default::default(),
             no_notice_until: AtomicU64::new(0),
@@ -165,13 +157,13 @@ impl Seal {
         self.seal_with_nonce(payload, rand::random())
     }
 
-    fn seal_with_nonce(&self, payload: &[u8], nonce: [u8; NONCE]) -> Option<Vec<u8>> {
+    fn seal_with_nonce(&self, payload: &[u8], nonce: [u8; NONCE_LEN]) -> Option<Vec<u8>> {
         let id = self.node.as_str().as_bytes();
         if payload.len() > MAX_PAYLOAD || id.len() > MAX_ID {
             return None;
         }
         let counter = self.counter.fetch_add(1, Ordering::Relaxed);
-        let mut plain = Vec::with_capacity(HEADER + id.len() + payload.len() + TAG);
+        let mut plain = Vec::with_capacity(HEADER_LEN + id.len() + payload.len() + TAG_LEN);
         for number in [self.session, counter, self.clock.now().wall_millis] {
             plain.extend_from_slice(&number.to_be_bytes());
         }
@@ -183,22 +175,22 @@ impl Seal {
         Some([&[VERSION][..], &nonce, &sealed].concat())
     }
 
-    /// Opens a datagram that came from `from` and counts it. Of those that cannot be opened, at most one a minute is
-    /// logged for each reason.
+    /// Authenticates and decrypts a datagram, and counts the outcome. Logs each rejection reason at most once a minute.
     ///
     /// # Errors
-    /// See [`OpenError`].
+    /// Fails if the datagram is malformed, unauthentic, replayed, outside the skew limit or sent by this node, or if
+    /// the replay table is full.
     pub fn open(&self, datagram: &[u8], from: SocketAddr) -> Result<Vec<u8>, OpenError> {
         let opened = self.try_open(datagram);
         match opened {
             Ok(_) => _ = self.opened.fetch_add(1, Ordering::Relaxed),
-            Err(error) => self.refused(error, from),
+            Err(error) => self.record_rejection(error, from),
         }
         opened
     }
 
-    /// Counts a datagram that was not usable. Logs it unless one was logged for the same reason within the last minute.
-    pub(super) fn refused(&self, error: OpenError, from: SocketAddr) {
+    /// Counts a rejected datagram and logs it, subject to [`LOG_INTERVAL`].
+    pub(super) fn record_rejection(&self, error: OpenError, from: SocketAddr) {
         let reason = &self.reasons[error.index()];
         let count = reason.count.fetch_add(1, Ordering::Relaxed) + 1;
         let now = u64::try_from(self.clock.uptime().as_millis()).unwrap_or(u64::MAX);
@@ -206,17 +198,17 @@ impl Seal {
         if now < until {
             return;
         }
-        let next = now.saturating_add(LOG_EVERY.as_millis() as u64);
-        // Of two threads that get here at once, one logs.
+        let next = now.saturating_add(LOG_INTERVAL.as_millis() as u64);
+        // Only one of several racing threads logs.
         if reason.quiet_until.compare_exchange(until, next, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
-            tracing::warn!(%from, count, "refused a gossip datagram: {error}");
+            tracing::warn!(%from, count, "rejected a gossip datagram: {error}");
         }
     }
 
     fn try_open(&self, datagram: &[u8]) -> Result<Vec<u8>, OpenError> {
         let rest = datagram.strip_prefix(&[VERSION]).ok_or(OpenError::Malformed)?;
-        let (nonce, sealed) = rest.split_at_checked(NONCE).ok_or(OpenError::Malformed)?;
-        if sealed.len() < HEADER + TAG {
+        let (nonce, sealed) = rest.split_at_checked(NONCE_LEN).ok_or(OpenError::Malformed)?;
+        if sealed.len() < HEADER_LEN + TAG_LEN {
             return Err(OpenError::Malformed);
         }
         let message = || Payload { msg: sealed, aad: &self.associated };
@@ -236,27 +228,27 @@ impl Seal {
             return Err(OpenError::TooOld { difference_secs: difference / 1000, empty: payload.is_empty() });
         }
         let SealHeader { session, counter, wall, .. } = sealed;
-        match self.senders.lock().take(session, counter, wall, now.wall_millis.saturating_sub(allowed)) {
+        match self.senders.lock().accept(session, counter, wall, now.wall_millis.saturating_sub(allowed)) {
             Ok(()) => {}
-            Err(Refused::Replayed) => return Err(OpenError::Replayed),
-            Err(Refused::Full) => return Err(OpenError::TooManySenders),
+            Err(ReplayError::Replayed) => return Err(OpenError::Replayed),
+            Err(ReplayError::Full) => return Err(OpenError::TooManySenders),
         }
         self.clocks.measure(&sealed, now);
         Ok(payload)
     }
 
-    /// A datagram without a message, for a node whose own are refused because of its clock: it shows what time this
-    /// node has. `None` if one was made just now.
+    /// Returns an empty datagram from which a node with a skewed clock can measure its offset, or `None` if rate
+    /// limited.
     pub(super) fn clock_notice(&self) -> Option<Vec<u8>> {
         let now = u64::try_from(self.clock.uptime().as_millis()).unwrap_or(u64::MAX);
         let until = self.no_notice_until.load(Ordering::Relaxed);
-        let next = now.saturating_add(NOTICE_EVERY.as_millis() as u64);
-        let turn = now >= until
+        let next = now.saturating_add(NOTICE_INTERVAL.as_millis() as u64);
+        let allowed = now >= until
             && self.no_notice_until.compare_exchange(until, next, Ordering::Relaxed, Ordering::Relaxed).is_ok();
-        turn.then(|| self.seal(&[])).flatten()
+        allowed.then(|| self.seal(&[])).flatten()
     }
 
-    /// The clocks of the nodes whose datagrams arrived.
+    /// Returns the clock offsets measured from received datagrams.
     pub fn clocks(&self) -> &Arc<Clocks> {
         &self.clocks
     }
@@ -270,16 +262,16 @@ impl Seal {
     }
 }
 
-/// The header of an opened datagram, and its length; `None` if it is cut short.
+/// Parses the header of a decrypted datagram and returns it with its length.
 fn header(plain: &[u8]) -> Option<(SealHeader, usize)> {
     let number = |at: usize| Some(u64::from_be_bytes(*plain.get(at..)?.first_chunk()?));
-    let length = HEADER + usize::from(*plain.get(HEADER - 1)?);
-    let id = std::str::from_utf8(plain.get(HEADER..length)?).ok()?;
-    // Logs and metrics contain it.
+    let length = HEADER_LEN + usize::from(*plain.get(HEADER_LEN - 1)?);
+    let id = std::str::from_utf8(plain.get(HEADER_LEN..length)?).ok()?;
+    // The id ends up in logs and metrics.
     if !id.bytes().all(|byte| byte.is_ascii_graphic()) {
         return None;
     }
-    let established = *plain.get(HEADER - 2)? != 0;
+    let established = *plain.get(HEADER_LEN - 2)? != 0;
     let sealed =
         SealHeader { session: number(0)?, counter: number(8)?, wall: number(16)?, node: NodeId::from(id), established };
     Some((sealed, length))

@@ -1,8 +1,8 @@
 //! Gossip over sealed datagrams.
 //!
-//! chitchat keeps the codec of its messages to itself; only its own UDP socket can encode and decode them. So that socket
-//! talks to a second one of ours over the loopback, the "far end": messages arrive there encoded, and datagrams sent from
-//! there are decoded. The datagrams between nodes go through a third socket, sealed.
+//! chitchat's codec is private and only reachable through its UDP socket. That socket is therefore paired with a relay
+//! socket on the loopback interface: messages arrive at the relay encoded, and datagrams sent from the relay are
+//! decoded. A third socket exchanges sealed datagrams with other nodes.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,6 +14,7 @@ use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use chitchat::ChitchatEnvelope;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport};
+use tidings_common::clock::Clock;
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
@@ -22,14 +23,13 @@ use crate::gossip::clocks::Clocks;
 use crate::gossip::keyring::KeyRing;
 use crate::gossip::seal::{MAX_DATAGRAM, OpenError, Seal, SealCounts};
 use crate::membership::member::NodeId;
-use tidings_common::clock::Clock;
 
-/// How long a datagram may take through the loopback. A slower datagram was not a message.
-const CODEC: Duration = Duration::from_millis(200);
-/// After this many failures in a row the outer socket counts as broken.
+/// Timeout for a pass through the codec. Undecodable datagrams are dropped silently and surface as timeouts.
+const CODEC_TIMEOUT: Duration = Duration::from_millis(200);
+/// Consecutive receive errors after which the socket is reported as failed.
 const MAX_FAILURES: u32 = 50;
-/// The pause after such a failure.
-const FAILURE_PAUSE: Duration = Duration::from_millis(100);
+/// Backoff after a receive error.
+const FAILURE_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A transport for chitchat that seals every datagram.
 pub struct SealedTransport {
@@ -37,14 +37,14 @@ pub struct SealedTransport {
 }
 
 impl SealedTransport {
-    /// A transport for `node` in `cluster` that seals with `keys`; keys that are stored there later apply from the next
-    /// datagram on. Without keys the datagrams look the same but are **not protected** (see [`KeyRing::insecure`]).
+    /// Creates a transport for `node` in `cluster`. Updates to `keys` take effect with the next datagram. Without keys,
+    /// the format is the same but gossip is **not protected** ([`KeyRing::insecure`]).
     pub fn new(cluster: &str, node: NodeId, keys: Option<Arc<ArcSwap<KeyRing>>>, clock: Arc<dyn Clock>) -> Self {
         let keys = keys.unwrap_or_else(|| Arc::new(ArcSwap::from_pointee(KeyRing::insecure(cluster))));
         Self { seal: Arc::new(Seal::new(cluster, node, keys, clock)) }
     }
 
-    /// The clocks of the nodes whose datagrams arrived.
+    /// Returns the clock offsets measured from received datagrams.
     pub fn clocks(&self) -> &Arc<Clocks> {
         self.seal.clocks()
     }
@@ -63,19 +63,19 @@ impl Transport for SealedTransport {
         let loopback = SocketAddr::from((loopback, 0));
         let outer = UdpSocket::bind(listen)
             .await
-            .with_context(|| format!("cannot listen for gossip on {listen}/udp: check cluster.gossip"))?;
+            .with_context(|| format!("cannot listen for gossip on {listen}/udp: check cluster.gossip_listen"))?;
         let codec = chitchat::transport::UdpSocket::open(loopback).await?;
-        let far = UdpSocket::bind(loopback).await.context("cannot bind a UDP socket of the loopback")?;
-        // So that the kernel drops datagrams from all other senders.
-        far.connect(codec.local_addr()?).await.context("cannot connect over the loopback")?;
-        let far_addr = far.local_addr().context("cannot read the address of a socket")?;
+        let relay = UdpSocket::bind(loopback).await.context("cannot bind a loopback UDP socket")?;
+        // Connecting makes the kernel drop datagrams from other senders.
+        relay.connect(codec.local_addr()?).await.context("cannot connect the loopback socket")?;
+        let relay_addr = relay.local_addr().context("cannot get the socket address")?;
         let buffer = vec![0; MAX_DATAGRAM].into_boxed_slice();
         Ok(Box::new(SealedSocket {
             seal: self.seal.clone(),
             outer,
             codec,
-            far,
-            far_addr,
+            relay,
+            relay_addr,
             decoding: None,
             failures: 0,
             buffer,
@@ -85,16 +85,16 @@ impl Transport for SealedTransport {
 
 struct SealedSocket {
     seal: Arc<Seal>,
-    /// Talks to other nodes.
+    /// Exchanges sealed datagrams with other nodes.
     outer: UdpSocket,
-    /// chitchat's own, which encodes and decodes.
+    /// chitchat's socket, used only to encode and decode.
     codec: chitchat::transport::UdpSocket,
     /// The other end of `codec`.
-    far: UdpSocket,
-    far_addr: SocketAddr,
-    /// Who sent the datagram that is on its way through `codec`, so that a cancelled `recv` can be continued.
+    relay: UdpSocket,
+    relay_addr: SocketAddr,
+    /// Sender of the datagram currently in `codec`, so that a cancelled `recv` can resume.
     decoding: Option<SocketAddr>,
-    /// Failures in a row. chitchat cancels `recv` at each round, so they are counted here.
+    /// Consecutive receive errors. A field, because chitchat cancels `recv` every round.
     failures: u32,
     buffer: Box<[u8]>,
 }
@@ -102,19 +102,19 @@ struct SealedSocket {
 #[async_trait]
 impl Socket for SealedSocket {
     fn local_addr(&self) -> anyhow::Result<SocketAddr> {
-        self.outer.local_addr().context("cannot read the address of a socket")
+        self.outer.local_addr().context("cannot get the socket address")
     }
 
     async fn send(&mut self, to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
-        // What an earlier call has left there would come out instead of this envelope.
-        while self.far.try_recv(&mut self.buffer).is_ok() {}
-        self.codec.send(self.far_addr, envelope).await?;
-        let received = timeout(CODEC, self.far.recv(&mut self.buffer)).await;
-        let length = received.context("the loopback lost a datagram")?.context("the loopback fails")?;
+        // Drain leftovers of an earlier call, which would be mistaken for this envelope.
+        while self.relay.try_recv(&mut self.buffer).is_ok() {}
+        self.codec.send(self.relay_addr, envelope).await?;
+        let received = timeout(CODEC_TIMEOUT, self.relay.recv(&mut self.buffer)).await;
+        let length = received.context("timed out encoding a message")?.context("loopback receive failed")?;
         let Some(datagram) = self.seal.seal(&self.buffer[..length]) else {
             bail!("a gossip message of {length} bytes is too large");
         };
-        // A node that cannot be reached must not cost a log line each time; membership reports it.
+        // Not an error: membership reports unreachable nodes once, instead of once per datagram.
         if let Err(error) = self.outer.send_to(&datagram, self.reachable(to)).await {
             tracing::debug!(%to, "cannot send gossip: {error}");
         }
@@ -131,24 +131,24 @@ impl Socket for SealedSocket {
                     Err(error) if self.failures < MAX_FAILURES => {
                         self.failures += 1;
                         tracing::debug!("cannot receive gossip: {error}");
-                        sleep(FAILURE_PAUSE).await;
+                        sleep(FAILURE_BACKOFF).await;
                         continue;
                     }
                     Err(error) => return Err(error).context("cannot receive gossip"),
                 },
             };
-            match timeout(CODEC, self.codec.recv()).await {
+            match timeout(CODEC_TIMEOUT, self.codec.recv()).await {
                 Ok(outcome) => {
                     let outcome = outcome?;
-                    // Others on this host can send to the codec, though they do not learn its port.
-                    if outcome.from_addr == self.far_addr {
+                    // Accept only messages that came through the relay.
+                    if outcome.from_addr == self.relay_addr {
                         self.decoding = None;
                         return Ok(RecvOutcome { from_addr: from, ..outcome });
                     }
                 }
                 Err(_) => {
                     self.decoding = None;
-                    self.seal.refused(OpenError::Malformed, from);
+                    self.seal.record_rejection(OpenError::Malformed, from);
                 }
             }
         }
@@ -156,7 +156,7 @@ impl Socket for SealedSocket {
 }
 
 impl SealedSocket {
-    /// Puts the next datagram that opens into the codec; `None` if one did not open. Can be cancelled.
+    /// Receives a datagram, passes it to the codec and returns its sender, or `None` if it is dropped. Cancel safe.
     async fn receive(&mut self) -> io::Result<Option<SocketAddr>> {
         let (length, from) = self.outer.recv_from(&mut self.buffer).await?;
         self.failures = 0;
@@ -170,18 +170,18 @@ impl SealedSocket {
             }
             Ok(_) | Err(_) => return Ok(None),
         };
-        if !blocks::are_few(&payload) {
-            self.seal.refused(OpenError::Malformed, from);
+        if !blocks::is_valid(&payload) {
+            self.seal.record_rejection(OpenError::Malformed, from);
             return Ok(None);
         }
-        // If this is cancelled before it sends, the datagram is lost, as datagrams may be. Once it has sent, nothing
-        // can cancel it before `decoding` is set.
-        self.far.send(&payload).await?;
+        // Cancellation before the send is ordinary packet loss. There is no await point between the send and setting
+        // `decoding`.
+        self.relay.send(&payload).await?;
         self.decoding = Some(from);
         Ok(self.decoding)
     }
 
-    /// A socket for IPv6 reaches IPv4 by mapped addresses.
+    /// Maps an IPv4 destination into IPv6 if the socket is IPv6.
     fn reachable(&self, to: SocketAddr) -> SocketAddr {
         match (self.outer.local_addr(), to) {
             (Ok(SocketAddr::V6(_)), SocketAddr::V4(to)) => (to.ip().to_ipv6_mapped(), to.port()).into(),

@@ -1,72 +1,88 @@
-//! The interface of links: completions for this node's requests, a service for those of other nodes, and errors.
+//! The link interface: completions for outbound requests, a service for inbound requests, and errors.
 
 use std::net::SocketAddr;
 
-use super::reply_sender::ReplyTo;
-use crate::NodeId;
-use crate::rpc::{Refusal, Reply, Request};
+use serde::de::DeserializeOwned;
 
-/// The versions of the protocol that this build speaks, lowest and highest.
+use crate::NodeId;
+use crate::rpc::{self, FrameError, RejectReason};
+
+/// Lowest and highest RPC protocol version that this build supports.
 pub const VERSIONS: [u16; 2] = [1, 1];
 
-/// A node to open a link to.
+/// Identity and address of the node at the other end of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerTarget {
+pub struct RemoteNode {
     pub id: NodeId,
     pub incarnation: u64,
-    /// Where it accepts links.
+    /// RPC listen address.
     pub addr: SocketAddr,
 }
 
-/// Callback for the reply to a request: zero or more parts, then exactly one last reply or failure. It is called from the
-/// link's task or from within [`Link::send`](super::Link::send), blocks everything else on that connection, and may send
-/// again.
-pub trait Completion: Send {
-    /// A reply has arrived. A last one that is [`Reply::Refused`] is passed to [`failed`](Self::failed) instead.
-    fn reply(&mut self, reply: Reply, last: bool);
+/// Callback for a request: receives zero or more partial replies, then exactly one final reply or failure.
+///
+/// Runs on the connection's task or inside [`Link::send`](super::Link::send), so it must not block. It may send further
+/// requests.
+pub trait Completion: Send + 'static {
+    type Reply: DeserializeOwned;
 
-    /// No reply will come.
+    /// Delivers a reply. A rejection goes to [`failed`](Self::failed) instead.
+    fn reply(&mut self, reply: Self::Reply, last: bool);
+
+    /// Reports that the request failed. No further reply follows.
     fn failed(self: Box<Self>, error: LinkError);
 }
 
-/// Answers the requests of other nodes.
-pub trait Service: Send + Sync + 'static {
-    /// Answers, or passes the request on with its `reply`. It is called from the connection's task, so it must not block.
-    fn handle(&self, from: &NodeId, request: Request, reply: ReplyTo);
+/// A [`Completion`] with its reply type erased. It decodes straight from the read buffer.
+pub(super) trait ErasedCompletion: Send {
+    fn deliver(&mut self, body: &[u8], last: bool) -> Result<(), FrameError>;
+
+    fn fail(self: Box<Self>, error: LinkError);
 }
 
-/// Why a request got no reply.
+impl<C: Completion> ErasedCompletion for C {
+    fn deliver(&mut self, body: &[u8], last: bool) -> Result<(), FrameError> {
+        rpc::decode(body).map(|reply| self.reply(reply, last))
+    }
+
+    fn fail(self: Box<Self>, error: LinkError) {
+        self.failed(error);
+    }
+}
+
+/// Failure of an RPC request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
     /// There is no connection, or the breaker is open. The request was not sent.
-    #[error("the node is not connected")]
+    #[error("not connected")]
     NotConnected,
-    /// Too much waits. The request was not sent.
-    #[error("too much waits for the node")]
+    /// The send queue or the table of in-flight requests is full. The request was not sent.
+    #[error("send queue full")]
     Overloaded,
-    /// No reply came in time. It may have been carried out.
-    #[error("the node did not answer in time")]
+    /// The request timed out. It may have been executed.
+    #[error("request timed out")]
     Timeout,
-    /// The connection broke, or the reply could not be read. It may have been carried out.
-    #[error("the connection to the node broke")]
+    /// The connection was lost, or the reply could not be decoded. The request may have been executed.
+    #[error("connection lost")]
     Broken,
-    /// The node refused.
+    /// The remote node rejected the request.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Rejected(#[from] RejectReason),
 }
 
 impl LinkError {
-    /// A word for traces.
+    /// Returns the error type recorded in spans.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::NotConnected => "not_connected",
-            Self::Overloaded => "too_much_waits",
+            Self::Overloaded => "queue_full",
             Self::Timeout => "timeout",
             Self::Broken => "broken",
-            Self::Refused(Refusal::Incarnation) => "incarnation",
-            Self::Refused(Refusal::NotHeld) => "not_held",
-            Self::Refused(Refusal::Overloaded) => "overloaded",
-            Self::Refused(Refusal::Malformed) => "malformed",
+            Self::Rejected(RejectReason::Incarnation) => "incarnation",
+            Self::Rejected(RejectReason::NotHeld) => "not_held",
+            Self::Rejected(RejectReason::Overloaded) => "overloaded",
+            Self::Rejected(RejectReason::Malformed) => "malformed",
+            Self::Rejected(RejectReason::UnknownService) => "unknown_service",
         }
     }
 }

@@ -1,50 +1,52 @@
-//! The side of a connection that sends requests: replies, pings, deadlines and the breaker.
+//! The requesting side of a connection: reply dispatch, pings, timeouts and the circuit breaker.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::api::LinkError;
-use super::channel::Channel;
-use super::connection::{End, Role};
-use crate::rpc::{self, Frame, FrameError, Reply};
+use super::connection::{CloseReason, Role, Traffic};
+use super::limits::{Class, LinkLimits};
+use super::outgoing::Outgoing;
+use super::pending::Pending;
+use super::status::RoundTrips;
+use crate::rpc::{self, Frame, FrameError};
 
-/// How often deadlines are checked while requests are outstanding.
-const SCAN: Duration = Duration::from_millis(10);
-/// Unanswered pings that are remembered. There are more only while other frames keep arriving.
-const PINGS: usize = 64;
+/// Interval between deadline checks while requests are in flight.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
+/// Maximum unanswered pings tracked. Only reached while other frames keep the connection alive.
+const MAX_UNANSWERED_PINGS: usize = 64;
 
 pub(super) struct ClientSide<'a> {
     channel: &'a Channel,
-    /// This class has a breaker.
-    breaks: bool,
+    has_breaker: bool,
     scanned: Instant,
     next_ping: Instant,
-    /// The number of the last ping.
+    /// Id of the most recent ping.
     ping: u64,
-    /// Pings that were not answered, and when they were sent.
+    /// Ids and send times of unanswered pings.
     unanswered: VecDeque<(u64, Instant)>,
-    /// While the breaker is open: the first ping whose answer closes it.
-    closes: Option<u64>,
-    /// The bytes received by the last check, and when their number last changed.
+    /// While the breaker is open, the lowest ping id whose pong closes it.
+    probe_ping: Option<u64>,
+    /// Bytes received as of the last tick, and when that count last changed.
     received: u64,
     received_at: Instant,
 }
 
 impl<'a> ClientSide<'a> {
-    /// A connection has just opened.
-    pub(super) fn new(channel: &'a Channel, breaks: bool) -> Self {
+    pub(super) fn new(channel: &'a Channel, has_breaker: bool) -> Self {
         let now = Instant::now();
         Self {
             channel,
-            breaks,
+            has_breaker,
             scanned: now,
-            next_ping: now + channel.limits.ping,
+            next_ping: now + channel.limits.ping_interval,
             ping: 0,
             unanswered: VecDeque::new(),
-            closes: None,
+            probe_ping: None,
             received: channel.traffic.bytes_in.load(Relaxed),
             received_at: now,
         }
@@ -52,37 +54,35 @@ impl<'a> ClientSide<'a> {
 
     fn reply(&mut self, id: u64, last: bool, body: &[u8]) {
         let pending = &self.channel.pending;
-        let Ok(reply) = rpc::decode::<Reply>(body) else {
-            if let Some(completion) = pending.finish(id) {
-                completion.failed(LinkError::Broken);
-            }
-            return;
-        };
+        // A late reply finds no pending request.
+        let Some(mut completion) = (if last { pending.finish(id) } else { pending.take_for_part(id) }) else { return };
+        let is_malformed = completion.deliver(body, last).is_err();
         if !last {
-            if let Some(mut completion) = pending.take_for_part(id) {
-                completion.reply(reply, false);
-                pending.put_back(id, completion);
+            pending.put_back(id, completion);
+            if is_malformed {
+                self.fail(id, LinkError::Broken);
             }
-            return;
+        } else if is_malformed {
+            completion.fail(LinkError::Broken);
         }
-        // None: it came too late.
-        let Some(mut completion) = pending.finish(id) else { return };
-        match reply {
-            Reply::Refused(refusal) => completion.failed(LinkError::Refused(refusal)),
-            reply => completion.reply(reply, true),
+    }
+
+    fn fail(&self, id: u64, error: LinkError) {
+        if let Some(completion) = self.channel.pending.finish(id) {
+            completion.fail(error);
         }
     }
 
     fn send_ping(&mut self, now: Instant) {
-        self.next_ping = now + self.channel.limits.ping;
+        self.next_ping = now + self.channel.limits.ping_interval;
         self.ping += 1;
         let id = self.ping;
-        // A full queue means that the peer does not read: the ping counts as sent and not answered.
+        // A full queue means that the remote node is not reading, so the ping counts as sent and unanswered.
         let _ = self.channel.outgoing.push(|out| {
             rpc::write_ping(out, id);
             Ok(())
         });
-        if self.unanswered.len() < PINGS {
+        if self.unanswered.len() < MAX_UNANSWERED_PINGS {
             self.unanswered.push_back((id, now));
         }
     }
@@ -91,41 +91,44 @@ impl<'a> ClientSide<'a> {
         while let Some((_, sent)) = self.unanswered.pop_front_if(|(ping, _)| *ping <= id) {
             self.channel.round_trips.add(Some(sent.elapsed()));
         }
-        if self.closes.is_some_and(|closes| id >= closes && id <= self.ping) {
-            self.closes = None;
+        if self.probe_ping.is_some_and(|probe_ping| id >= probe_ping && id <= self.ping) {
+            self.probe_ping = None;
             self.channel.breaker_open.store(false, Relaxed);
             self.channel.pending.accept();
-            tracing::debug!(event = "breaker_closed", "a ping was answered, the breaker closes");
+            tracing::debug!(event = "breaker_closed", "circuit breaker closed");
         }
     }
 
-    /// Fails all outstanding requests, so that they go to the next replica at once, and rejects new ones until a new ping
-    /// is answered.
+    /// Fails all in-flight requests, so that they fail over immediately, and rejects new ones until a new ping is
+    /// answered.
     fn open_breaker(&mut self, now: Instant) {
-        if !self.breaks || self.closes.is_some() {
+        if !self.has_breaker || self.probe_ping.is_some() {
             return;
         }
-        let failed = self.channel.pending.refuse(LinkError::Timeout);
+        let failed = self.channel.pending.reject(LinkError::Timeout);
         self.channel.timeouts.fetch_add(failed as u64, Relaxed);
         self.channel.breaker_opened.fetch_add(1, Relaxed);
         self.channel.breaker_open.store(true, Relaxed);
         self.send_ping(now);
-        self.closes = Some(self.ping);
-        tracing::debug!(event = "breaker_opened", failed, "no answer in time, the breaker opens");
+        self.probe_ping = Some(self.ping);
+        tracing::debug!(event = "breaker_opened", failed, "circuit breaker opened after a timeout");
     }
 }
 
 impl Drop for ClientSide<'_> {
-    /// The connection has ended: pings without an answer are lost.
+    /// Records unanswered pings as lost.
     fn drop(&mut self) {
         self.unanswered.iter().for_each(|_| self.channel.round_trips.add(None));
     }
 }
 
 impl Role for ClientSide<'_> {
-    fn frame(&mut self, frame: Frame<'_>) -> Result<(), End> {
+    fn frame(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
         match frame {
             Frame::Reply { id, last, body } => self.reply(id, last, body),
+            Frame::Reject { id, body } => {
+                self.fail(id, rpc::decode(body).map_or(LinkError::Broken, LinkError::Rejected))
+            }
             Frame::Pong(id) => self.pong(id),
             _ => return Err(FrameError::Kind.into()),
         }
@@ -133,28 +136,86 @@ impl Role for ClientSide<'_> {
     }
 
     fn tick_at(&self) -> Instant {
-        if self.channel.pending.len() > 0 { self.next_ping.min(self.scanned + SCAN) } else { self.next_ping }
+        if self.channel.pending.len() > 0 { self.next_ping.min(self.scanned + EXPIRY_INTERVAL) } else { self.next_ping }
     }
 
-    fn tick(&mut self, now: Instant) -> Result<(), End> {
+    fn tick(&mut self, now: Instant) -> Result<(), CloseReason> {
         self.scanned = now;
         let waited = self.unanswered.front().map_or(Duration::ZERO, |(_, sent)| now.duration_since(*sent));
         let received = self.channel.traffic.bytes_in.load(Relaxed);
         if received != self.received {
             (self.received, self.received_at) = (received, now);
         }
-        // On a slow line pongs may wait for long behind replies: these are a sign of life, too.
-        if waited.min(now.duration_since(self.received_at)) >= self.channel.limits.silence {
-            return Err(End::Silent);
+        // On a slow network, pongs can queue behind large replies, so any received byte counts as activity.
+        if waited.min(now.duration_since(self.received_at)) >= self.channel.limits.idle_timeout {
+            return Err(CloseReason::IdleTimeout);
         }
         let expired = self.channel.pending.expire(now);
         self.channel.timeouts.fetch_add(expired as u64, Relaxed);
-        if expired > 0 || (waited >= self.channel.limits.ping_overdue && self.channel.pending.len() > 0) {
+        if expired > 0 || (waited >= self.channel.limits.ping_timeout && self.channel.pending.len() > 0) {
             self.open_breaker(now);
         }
         if now >= self.next_ping {
             self.send_ping(now);
         }
         Ok(())
+    }
+}
+
+/// State of one outbound connection of a link. Survives reconnects.
+pub(super) struct Channel {
+    pub(super) limits: LinkLimits,
+    pub(super) outgoing: Outgoing,
+    pub(super) pending: Pending,
+    pub(super) traffic: Traffic,
+    pub(super) timeouts: AtomicU64,
+    pub(super) breaker_open: AtomicBool,
+    pub(super) breaker_opened: AtomicU64,
+    pub(super) connected: AtomicBool,
+    pub(super) connects: AtomicU64,
+    pub(super) rejected: AtomicU64,
+    pub(super) round_trips: RoundTrips,
+    /// Maximum frame size in bytes.
+    pub(super) frame: usize,
+}
+
+impl Channel {
+    pub(super) fn new(class: Class, limits: &LinkLimits) -> Self {
+        Self {
+            limits: limits.clone(),
+            outgoing: Outgoing::new(limits.queue(class)),
+            pending: Pending::new(limits.max_in_flight),
+            traffic: Traffic::default(),
+            timeouts: AtomicU64::new(0),
+            breaker_open: AtomicBool::new(false),
+            breaker_opened: AtomicU64::new(0),
+            connected: AtomicBool::new(false),
+            connects: AtomicU64::new(0),
+            rejected: AtomicU64::new(0),
+            round_trips: RoundTrips::default(),
+            frame: limits.frame(class),
+        }
+    }
+}
+
+/// Marks a channel as connected. Fails all pending requests when dropped, including on task abort.
+pub(super) struct ConnectedGuard<'a>(&'a Channel);
+
+impl<'a> ConnectedGuard<'a> {
+    pub(super) fn new(channel: &'a Channel) -> Self {
+        channel.connects.fetch_add(1, Relaxed);
+        channel.outgoing.open();
+        channel.connected.store(true, Relaxed);
+        channel.pending.accept();
+        Self(channel)
+    }
+}
+
+impl Drop for ConnectedGuard<'_> {
+    fn drop(&mut self) {
+        self.0.connected.store(false, Relaxed);
+        self.0.breaker_open.store(false, Relaxed);
+        self.0.outgoing.close();
+        self.0.pending.reject(LinkError::Broken);
     }
 }

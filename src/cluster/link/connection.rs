@@ -1,9 +1,10 @@
-//! One connection after its handshake: a single task reads, calls completions or the service, and writes.
+//! The I/O loop of an established connection: one task reads, dispatches frames and writes.
 
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
@@ -13,34 +14,27 @@ use super::net::Stream;
 use super::outgoing::Outgoing;
 use crate::rpc::{Frame, FrameError, PREFIX, Parsed, parse};
 
-/// The least size of the read buffer, and the bytes read after which it is the writer's turn.
-const TURN: usize = 64 << 10;
+/// Minimum size of the read buffer, and the number of bytes to read before switching to writing.
+const READ_BUDGET: usize = 64 << 10;
 
-/// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum End {
-    /// The other side has closed it.
-    #[error("the peer closed the connection")]
+pub(super) enum CloseReason {
+    #[error("connection closed by the remote node")]
     Closed,
-    /// The other side has closed it in the middle of a frame.
-    #[error("the peer closed the connection in the middle of a frame")]
+    #[error("connection closed by the remote node in the middle of a frame")]
     Truncated,
-    /// This side has closed it: it is no longer wanted, or too much was waiting to be written to it.
+    /// The link was removed, or the send queue overflowed.
     #[error("closed by this node")]
-    Shut,
-    /// The certificate of the other side no longer proves its identity.
-    #[error("the certificate of the peer has expired, or its authority is no longer trusted")]
+    Local,
+    #[error("remote certificate has expired or its CA is no longer trusted")]
     Unproven,
-    /// The other side was excluded from the cluster.
-    #[error("the certificate of the peer is revoked")]
+    #[error("remote certificate is revoked")]
     Revoked,
-    /// Nothing came for too long.
-    #[error("the peer was silent for too long")]
-    Silent,
-    /// The other side sent something that is not a frame, or not one that belongs here.
-    #[error("the peer broke the protocol: {0}")]
+    #[error("idle timeout")]
+    IdleTimeout,
+    /// A frame was malformed or of an unexpected kind.
+    #[error("protocol violation: {0}")]
     Frame(#[from] FrameError),
-    /// The system's error.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
@@ -52,65 +46,65 @@ pub(super) struct Traffic {
     pub(super) bytes_out: AtomicU64,
 }
 
-/// What one side of a connection does.
+/// Frame and timer handling for the client or the server side of a connection.
 pub(super) trait Role {
-    /// A frame has come.
-    fn frame(&mut self, frame: Frame<'_>) -> Result<(), End>;
+    /// Handles a received frame.
+    fn frame(&mut self, frame: Frame<'_>) -> Result<(), CloseReason>;
 
-    /// When [`tick`](Self::tick) is due. Asked for after every wake-up, so it has to be cheap.
+    /// Returns when [`tick`](Self::tick) is next due. Called on every wake-up, so it must be cheap.
     fn tick_at(&self) -> Instant;
 
-    /// Called when it is due, after all that had arrived was handed over.
-    fn tick(&mut self, now: Instant) -> Result<(), End>;
+    /// Runs timers. Called only after all received frames have been dispatched.
+    fn tick(&mut self, now: Instant) -> Result<(), CloseReason>;
 }
 
-/// What was read and not yet handed over.
+/// Bytes read but not yet dispatched.
 #[derive(Default)]
-pub(super) struct Input {
+pub(super) struct ReadBuffer {
     bytes: Vec<u8>,
     start: usize,
     end: usize,
 }
 
-impl Input {
-    /// Makes room for `need` bytes in all, counted from the first that is left.
+impl ReadBuffer {
+    /// Ensures capacity for `need` bytes, counted from the first unconsumed byte.
     fn reserve(&mut self, need: usize) {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
-            if need < TURN && self.bytes.len() > 4 * TURN {
+            if need < READ_BUDGET && self.bytes.len() > 4 * READ_BUDGET {
                 self.bytes = Vec::new();
             }
         }
         if self.bytes.len() - self.start < need.max(PREFIX) || self.bytes.len() == self.end {
             self.bytes.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
-            if self.bytes.len() < need.max(TURN) {
-                self.bytes.resize(need.max(TURN), 0);
+            if self.bytes.len() < need.max(READ_BUDGET) {
+                self.bytes.resize(need.max(READ_BUDGET), 0);
             }
         }
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>, stream: &mut Box<dyn Stream>) -> Poll<io::Result<usize>> {
-        let mut room = ReadBuf::new(&mut self.bytes[self.end..]);
-        ready!(Pin::new(stream).poll_read(cx, &mut room))?;
-        let read = room.filled().len();
+        let mut spare = ReadBuf::new(&mut self.bytes[self.end..]);
+        ready!(Pin::new(stream).poll_read(cx, &mut spare))?;
+        let read = spare.filled().len();
         self.end += read;
         Poll::Ready(Ok(read))
     }
 
-    fn left(&self) -> &[u8] {
+    fn unconsumed(&self) -> &[u8] {
         &self.bytes[self.start..self.end]
     }
 
-    /// Reads until there is one frame, and gives it to `take`. For handshakes.
+    /// Reads one frame and passes it to `take`. Used during the handshake.
     pub(super) async fn frame<T>(
         &mut self,
         stream: &mut Box<dyn Stream>,
         limit: usize,
         take: impl FnOnce(Frame<'_>) -> T,
-    ) -> Result<T, End> {
+    ) -> Result<T, CloseReason> {
         loop {
-            let need = match parse(self.left(), limit)? {
+            let need = match parse(self.unconsumed(), limit)? {
                 Parsed::Frame(frame, used) => {
                     let taken = take(frame);
                     self.start += used;
@@ -121,38 +115,37 @@ impl Input {
             self.reserve(need);
             let read = stream.read(&mut self.bytes[self.end..]).await?;
             if read == 0 {
-                return Err(if self.left().is_empty() { End::Closed } else { End::Truncated });
+                return Err(if self.unconsumed().is_empty() { CloseReason::Closed } else { CloseReason::Truncated });
             }
             self.end += read;
         }
     }
 }
 
-/// A connection and what it needs to run.
 pub(super) struct Connection<'a, R> {
     pub(super) stream: Box<dyn Stream>,
-    pub(super) input: Input,
-    /// Bytes of a frame.
+    pub(super) input: ReadBuffer,
+    /// Maximum frame size in bytes.
     pub(super) limit: usize,
     pub(super) outgoing: &'a Outgoing,
     pub(super) traffic: &'a Traffic,
     pub(super) role: R,
 }
 
-/// The half that writes.
-struct Writing {
+/// Bytes taken from the send queue, and the progress of writing them.
+struct WriteBuffer {
     bytes: Vec<u8>,
     written: usize,
     flush: bool,
 }
 
 impl<R: Role> Connection<'_, R> {
-    /// Runs until the connection ends, and returns why.
-    pub(super) async fn run(mut self) -> End {
+    /// Drives the connection until it closes.
+    pub(super) async fn run(mut self) -> CloseReason {
         let mut timer = Box::pin(sleep_until(self.role.tick_at()));
-        let mut writing = Writing { bytes: Vec::new(), written: 0, flush: false };
+        let mut writing = WriteBuffer { bytes: Vec::new(), written: 0, flush: false };
         // The handshake may have read beyond its own frames.
-        if let Err(end) = self.hand_over() {
+        if let Err(end) = self.dispatch() {
             return end;
         }
         poll_fn(|cx| match self.poll(cx, timer.as_mut(), &mut writing) {
@@ -162,43 +155,52 @@ impl<R: Role> Connection<'_, R> {
         .await
     }
 
-    /// `Ok` means: sleep until woken.
-    fn poll(&mut self, cx: &mut Context<'_>, mut timer: Pin<&mut Sleep>, writing: &mut Writing) -> Result<(), End> {
+    /// Returns `Ok` when the task should sleep until woken.
+    fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut timer: Pin<&mut Sleep>,
+        writing: &mut WriteBuffer,
+    ) -> Result<(), CloseReason> {
         self.outgoing.awake();
         loop {
             let more = self.read(cx)?;
             if !more {
-                // Everything available has been read first, so that a peer is not blamed for what this node was too slow to read.
+                // Timers run after the socket is drained, so that a slow local reader does not cause timeouts.
                 self.tick(cx, timer.as_mut())?;
             }
             let blocked = self.write(cx, writing)?;
-            if !more && self.outgoing.sleep(cx.waker(), blocked).ok_or(End::Shut)? {
+            if !more && self.outgoing.sleep(cx.waker(), blocked).ok_or(CloseReason::Local)? {
                 return Ok(());
             }
         }
     }
 
-    /// Reads, and hands over what has arrived. Returns whether there may be more to read.
-    fn read(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
-        let mut turn = 0;
-        while turn < TURN {
+    /// Reads and dispatches frames. Returns whether more data may be available.
+    fn read(&mut self, cx: &mut Context<'_>) -> Result<bool, CloseReason> {
+        let mut total = 0;
+        while total < READ_BUDGET {
             let Poll::Ready(read) = self.input.poll_read(cx, &mut self.stream)? else {
                 return Ok(false);
             };
             if read == 0 {
-                return Err(if self.input.left().is_empty() { End::Closed } else { End::Truncated });
+                return Err(if self.input.unconsumed().is_empty() {
+                    CloseReason::Closed
+                } else {
+                    CloseReason::Truncated
+                });
             }
-            turn += read;
+            total += read;
             self.traffic.bytes_in.fetch_add(read as u64, Relaxed);
-            self.hand_over()?;
+            self.dispatch()?;
         }
         Ok(true)
     }
 
-    /// Hands over all whole frames, and makes room for the next.
-    fn hand_over(&mut self) -> Result<(), End> {
+    /// Dispatches all complete frames and reserves space for the next one.
+    fn dispatch(&mut self) -> Result<(), CloseReason> {
         loop {
-            match parse(self.input.left(), self.limit)? {
+            match parse(self.input.unconsumed(), self.limit)? {
                 Parsed::Frame(frame, used) => {
                     self.role.frame(frame)?;
                     self.input.start += used;
@@ -211,7 +213,7 @@ impl<R: Role> Connection<'_, R> {
         }
     }
 
-    fn tick(&mut self, cx: &mut Context<'_>, mut timer: Pin<&mut Sleep>) -> Result<(), End> {
+    fn tick(&mut self, cx: &mut Context<'_>, mut timer: Pin<&mut Sleep>) -> Result<(), CloseReason> {
         loop {
             let at = self.role.tick_at();
             if at < timer.deadline() {
@@ -222,19 +224,19 @@ impl<R: Role> Connection<'_, R> {
             }
             let now = Instant::now();
             self.role.tick(now)?;
-            // A tick that is due again at once could keep the task from doing anything else.
+            // A tick that is immediately due again would starve I/O.
             timer.as_mut().reset(self.role.tick_at().max(now + std::time::Duration::from_millis(1)));
         }
     }
 
-    /// Writes what is queued. Returns whether the peer has to read before more can be written.
-    fn write(&mut self, cx: &mut Context<'_>, writing: &mut Writing) -> Result<bool, End> {
+    /// Writes queued frames. Returns whether the socket would block.
+    fn write(&mut self, cx: &mut Context<'_>, writing: &mut WriteBuffer) -> Result<bool, CloseReason> {
         let mut stream = Pin::new(&mut self.stream);
         loop {
             if writing.written == writing.bytes.len() {
                 writing.written = 0;
                 if !self.outgoing.take(&mut writing.bytes) {
-                    return Err(End::Shut);
+                    return Err(CloseReason::Local);
                 }
                 if writing.bytes.is_empty() {
                     break;
@@ -242,7 +244,7 @@ impl<R: Role> Connection<'_, R> {
             }
             match stream.as_mut().poll_write(cx, &writing.bytes[writing.written..])? {
                 Poll::Pending => return Ok(true),
-                Poll::Ready(0) => return Err(End::Closed),
+                Poll::Ready(0) => return Err(CloseReason::Closed),
                 Poll::Ready(written) => {
                     writing.written += written;
                     writing.flush = true;

@@ -1,95 +1,90 @@
-//! What both sides of a new connection send each other, and check.
+//! The link handshake: authentication, compatibility checks and version negotiation.
 
 use std::io;
 
 use rustls::pki_types::CertificateDer;
+use tidings_common::faults;
 use tokio::io::AsyncWriteExt;
 
 use super::api::LinkError;
-use super::connection::{End, Input};
+use super::connection::{CloseReason, ReadBuffer};
 use super::limits::Class;
 use super::net::Stream;
 use super::security::{IdentityProof, Secured, Security, linger, refusal};
 use crate::NodeId;
 use crate::rpc::{self, Frame, FrameError, Hello, Opening, Welcome};
-use tidings_common::faults;
 
-/// Bytes of a frame before the peer is authenticated.
-const FRAME: usize = 4096;
-/// Characters of a refusal that are kept.
-const SENTENCE: usize = 300;
+/// Maximum frame size before the remote node is authenticated.
+const MAX_HANDSHAKE_FRAME: usize = 4096;
+/// Maximum length of a rejection reason, in characters.
+const MAX_REASON_CHARS: usize = 300;
 
-/// What two nodes disagree about.
+/// Reason for rejecting a handshake.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(super) enum Mismatch {
-    #[error("the clusters differ: {theirs:?} wants a link with {ours:?}; check cluster.name")]
+    #[error("cluster name mismatch: {theirs:?} and {ours:?}; check cluster.name")]
     Cluster { ours: String, theirs: String },
-    #[error("two nodes are called {0:?}; give each its own node.id")]
+    #[error("duplicate node id {0:?}; give each node a unique node.id")]
     Duplicate(String),
-    #[error("the node is {is:?}, not {wanted:?}; check the addresses of both")]
-    Name { is: String, wanted: String },
-    #[error("the node {node:?} is of incarnation {is}, not {wanted}; one of the two has restarted")]
-    Incarnation { node: String, is: u64, wanted: u64 },
-    #[error("a later start of {0:?} is connected")]
+    #[error("reached node {actual:?}, expected {expected:?}; check the advertised addresses")]
+    Name { actual: String, expected: String },
+    #[error("node {node:?} has incarnation {actual}, expected {expected}; a node has restarted")]
+    Incarnation { node: String, actual: u64, expected: u64 },
+    #[error("a newer incarnation of {0:?} is connected")]
     Superseded(String),
-    #[error("the certificate is not that of {0:?}; check the cluster's key files")]
+    #[error("certificate is not valid for node {0:?}; check the cluster's key files")]
     Certificate(String),
-    #[error("the certificate of {0:?} is revoked; if the node is to come back, make a new one with tidings keys renew")]
+    #[error("the certificate of {0:?} is revoked; to readmit the node, issue a new one with tidings keys renew")]
     Revoked(String),
     #[error(
-        "the versions of the protocol do not overlap: {}-{} and {}-{}; update the older node",
+        "incompatible RPC protocol versions: {}-{} and {}-{}; upgrade the older node",
         ours[0], ours[1], theirs[0], theirs[1]
     )]
     Version { ours: [u16; 2], theirs: [u16; 2] },
     #[error("the nodes have {ours} and {theirs} partitions; set cluster.partitions to the same number")]
     Partitions { ours: u16, theirs: u16 },
-    #[error("the nodes keep {ours} and {theirs} replicas in a region; set the same number on both")]
+    #[error("the nodes keep {ours} and {theirs} replicas; set cluster.replicas_per_region to the same number")]
     Replicas { ours: u8, theirs: u8 },
-    #[error("peers live for {ours} s and for {theirs} s; set announce.peer_ttl to the same time")]
+    #[error("peer TTL mismatch: {ours} s and {theirs} s; set announce.peer_ttl to the same value")]
     PeerTtl { ours: u16, theirs: u16 },
-    #[error("the nodes have different secrets; give both the same file (cluster.keys or cluster.secret_file)")]
+    #[error("the nodes have different secrets; give both the same file (cluster.keys_dir or cluster.secret_file)")]
     Secret,
-    #[error("there are too many connections of nodes that are no members")]
+    #[error("too many connections from non-members")]
     TooMany,
 }
 
-/// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandshakeError {
-    /// This node refuses.
+    /// This node rejected the handshake.
     #[error(transparent)]
     Mismatch(#[from] Mismatch),
-    /// The other node refuses, for this reason.
-    #[error("refused by the peer: {0}")]
-    Refused(String),
-    /// TLS refuses.
+    #[error("rejected by the remote node: {0}")]
+    Rejected(String),
     #[error("TLS: {0}; check the cluster's key files")]
     Tls(rustls::Error),
-    /// The connection broke.
     #[error(transparent)]
-    End(#[from] End),
-    /// It took too long.
-    #[error("the handshake took too long")]
-    Slow,
+    Closed(#[from] CloseReason),
+    #[error("handshake timed out")]
+    Timeout,
 }
 
 impl From<io::Error> for HandshakeError {
     fn from(error: io::Error) -> Self {
         match refusal(&error) {
             Some(error) => Self::Tls(error.clone()),
-            None => Self::End(End::Io(error)),
+            None => Self::Closed(CloseReason::Io(error)),
         }
     }
 }
 
 impl HandshakeError {
     /// Whether retrying is pointless until an operator fixes the setup.
-    pub(super) fn is_refusal(&self) -> bool {
+    pub(super) fn is_rejection(&self) -> bool {
         match self {
-            Self::Mismatch(_) | Self::Refused(_) | Self::Tls(_) => true,
-            Self::End(End::Frame(_)) => true,
-            Self::End(End::Io(error)) => refusal(error).is_some(),
-            Self::End(_) | Self::Slow => false,
+            Self::Mismatch(_) | Self::Rejected(_) | Self::Tls(_) => true,
+            Self::Closed(CloseReason::Frame(_)) => true,
+            Self::Closed(CloseReason::Io(error)) => refusal(error).is_some(),
+            Self::Closed(_) | Self::Timeout => false,
         }
     }
 }
@@ -100,7 +95,7 @@ impl From<HandshakeError> for LinkError {
     }
 }
 
-/// Whether two nodes fit together, and the highest version that both speak.
+/// Checks that two nodes are compatible, and returns their highest common protocol version.
 pub(super) fn check(ours: &Hello, theirs: &Hello) -> Result<u16, Mismatch> {
     if ours.cluster != theirs.cluster {
         return Err(Mismatch::Cluster { ours: ours.cluster.clone(), theirs: theirs.cluster.clone() });
@@ -127,24 +122,24 @@ pub(super) fn check(ours: &Hello, theirs: &Hello) -> Result<u16, Mismatch> {
     Ok(version)
 }
 
-/// A connection that may be used.
-pub(super) struct Opened {
+/// A connection that has completed its handshake.
+pub(super) struct Established {
     pub(super) stream: Box<dyn Stream>,
-    pub(super) input: Input,
+    pub(super) input: ReadBuffer,
     pub(super) version: u16,
-    /// That of the other side.
+    /// The remote node's certificate; `None` without TLS.
     pub(super) certificate: Option<CertificateDer<'static>>,
 }
 
-/// The handshake on the side that has opened the connection.
-pub(super) async fn call(
+/// Performs the client side of the handshake.
+pub(super) async fn initiate(
     ours: &Hello,
     security: &Security,
     stream: Box<dyn Stream>,
     to: &NodeId,
     incarnation: u64,
     class: Class,
-) -> Result<Opened, HandshakeError> {
+) -> Result<Established, HandshakeError> {
     let mut secured = security.connect(stream, to).await?;
     identify(security, &secured, to)?;
     let opening = Opening {
@@ -154,71 +149,75 @@ pub(super) async fn call(
         target_incarnation: incarnation,
     };
     let mut bytes = Vec::new();
-    rpc::write_hello(&mut bytes, &opening, FRAME).map_err(End::Frame)?;
+    rpc::write_hello(&mut bytes, &opening, MAX_HANDSHAKE_FRAME).map_err(CloseReason::Frame)?;
     send(&mut secured.stream, &bytes).await?;
-    let mut input = Input::default();
-    let answer = input.frame(&mut secured.stream, FRAME, |frame| match frame {
-        Frame::Welcome(body) => Ok(rpc::decode::<Welcome>(body).map_err(End::Frame)?),
-        Frame::Refuse(why) => Err(HandshakeError::Refused(sentence(why))),
-        _ => Err(End::Frame(FrameError::Kind).into()),
+    let mut input = ReadBuffer::default();
+    let answer = input.frame(&mut secured.stream, MAX_HANDSHAKE_FRAME, |frame| match frame {
+        Frame::Welcome(body) => Ok(rpc::decode::<Welcome>(body).map_err(CloseReason::Frame)?),
+        Frame::Refuse(reason) => Err(HandshakeError::Rejected(sanitize(reason))),
+        _ => Err(CloseReason::Frame(FrameError::Kind).into()),
     });
     let welcome = answer.await.map_err(unwrap_tls)??;
     let theirs = &welcome.hello;
     let highest = check(ours, theirs)?;
-    expect(theirs, to.as_str(), incarnation)?;
+    check_target(theirs, to.as_str(), incarnation)?;
     if welcome.version != highest {
         return Err(Mismatch::Version { ours: ours.versions, theirs: theirs.versions }.into());
     }
     let Secured { stream, certificate } = secured;
-    Ok(Opened { stream, input, version: welcome.version, certificate })
+    Ok(Established { stream, input, version: welcome.version, certificate })
 }
 
-/// A connection that another node has opened, before this node has replied.
-pub(super) struct Called {
+/// A validated inbound handshake that awaits this node's reply.
+pub(super) struct InboundHandshake {
     secured: Secured,
-    input: Input,
+    input: ReadBuffer,
     pub(super) opening: Opening,
     version: u16,
 }
 
-/// The first half on the other side: secures the connection, and checks who calls. A peer that is refused gets the reason.
-pub(super) async fn hear(ours: &Hello, security: &Security, stream: Box<dyn Stream>) -> Result<Called, HandshakeError> {
+/// Secures an inbound connection and validates its hello. A rejected node is sent the reason.
+pub(super) async fn accept(
+    ours: &Hello,
+    security: &Security,
+    stream: Box<dyn Stream>,
+) -> Result<InboundHandshake, HandshakeError> {
     let mut secured = security.accept(stream).await?;
-    let mut input = Input::default();
-    let opening = input.frame(&mut secured.stream, FRAME, |frame| match frame {
+    let mut input = ReadBuffer::default();
+    let opening = input.frame(&mut secured.stream, MAX_HANDSHAKE_FRAME, |frame| match frame {
         Frame::Hello(body) => rpc::decode::<Opening>(body),
         _ => Err(FrameError::Kind),
     });
-    let opening = opening.await.map_err(unwrap_tls)?.map_err(End::Frame)?;
+    let opening = opening.await.map_err(unwrap_tls)?.map_err(CloseReason::Frame)?;
     let theirs = &opening.hello;
     let checked = check(ours, theirs).and_then(|version| {
         identify(security, &secured, &NodeId::from(theirs.node.as_str()))?;
-        expect(ours, &opening.target, opening.target_incarnation)?;
+        check_target(ours, &opening.target, opening.target_incarnation)?;
         Ok(version)
     });
     match checked {
-        Ok(version) => Ok(Called { secured, input, opening, version }),
+        Ok(version) => Ok(InboundHandshake { secured, input, opening, version }),
         Err(mismatch) => {
-            refuse(secured.stream, &mismatch).await;
+            reject(secured.stream, &mismatch).await;
             Err(mismatch.into())
         }
     }
 }
 
-impl Called {
+impl InboundHandshake {
     /// Accepts the connection.
-    pub(super) async fn welcome(mut self, ours: &Hello) -> Result<Opened, HandshakeError> {
+    pub(super) async fn welcome(mut self, ours: &Hello) -> Result<Established, HandshakeError> {
         let welcome = Welcome { hello: ours.clone(), version: self.version };
         let mut bytes = Vec::new();
-        rpc::write_welcome(&mut bytes, &welcome, FRAME).map_err(End::Frame)?;
+        rpc::write_welcome(&mut bytes, &welcome, MAX_HANDSHAKE_FRAME).map_err(CloseReason::Frame)?;
         send(&mut self.secured.stream, &bytes).await?;
         let Secured { stream, certificate } = self.secured;
-        Ok(Opened { stream, input: self.input, version: self.version, certificate })
+        Ok(Established { stream, input: self.input, version: self.version, certificate })
     }
 
-    /// Refuses the connection, and sends the reason.
-    pub(super) async fn refuse(self, mismatch: &Mismatch) {
-        refuse(self.secured.stream, mismatch).await;
+    /// Sends the reason for the rejection and closes the connection.
+    pub(super) async fn reject(self, mismatch: &Mismatch) {
+        reject(self.secured.stream, mismatch).await;
     }
 }
 
@@ -230,20 +229,20 @@ fn identify(security: &Security, secured: &Secured, node: &NodeId) -> Result<(),
     }
 }
 
-/// Whether a node is the expected one.
-fn expect(is: &Hello, node: &str, incarnation: u64) -> Result<(), Mismatch> {
-    if is.node != node {
-        return Err(Mismatch::Name { is: is.node.clone(), wanted: node.to_owned() });
+/// Checks that `hello` belongs to the node and incarnation that the connection was opened to.
+fn check_target(hello: &Hello, node: &str, incarnation: u64) -> Result<(), Mismatch> {
+    if hello.node != node {
+        return Err(Mismatch::Name { actual: hello.node.clone(), expected: node.to_owned() });
     }
-    if is.incarnation != incarnation && !faults::NO_FENCING.is_on() {
-        return Err(Mismatch::Incarnation { node: is.node.clone(), is: is.incarnation, wanted: incarnation });
+    if hello.incarnation != incarnation && !faults::NO_FENCING.is_on() {
+        return Err(Mismatch::Incarnation { node: node.to_owned(), actual: hello.incarnation, expected: incarnation });
     }
     Ok(())
 }
 
-async fn refuse(mut stream: Box<dyn Stream>, mismatch: &Mismatch) {
+async fn reject(mut stream: Box<dyn Stream>, mismatch: &Mismatch) {
     let mut bytes = Vec::new();
-    let written = rpc::write_refuse(&mut bytes, &sentence(&mismatch.to_string()), FRAME);
+    let written = rpc::write_refuse(&mut bytes, &sanitize(&mismatch.to_string()), MAX_HANDSHAKE_FRAME);
     if written.is_ok() && send(&mut stream, &bytes).await.is_ok() {
         linger(stream).await;
     }
@@ -254,14 +253,14 @@ async fn send(stream: &mut Box<dyn Stream>, bytes: &[u8]) -> io::Result<()> {
     stream.flush().await
 }
 
-/// The text of a refusal, made fit for a log.
-fn sentence(text: &str) -> String {
-    text.chars().filter(|char| !char.is_control()).take(SENTENCE).collect()
+/// Strips control characters from a rejection reason and truncates it, so that it is safe to log.
+fn sanitize(text: &str) -> String {
+    text.chars().filter(|char| !char.is_control()).take(MAX_REASON_CHARS).collect()
 }
 
-fn unwrap_tls(end: End) -> HandshakeError {
+fn unwrap_tls(end: CloseReason) -> HandshakeError {
     match end {
-        End::Io(error) => error.into(),
+        CloseReason::Io(error) => error.into(),
         end => end.into(),
     }
 }

@@ -1,9 +1,10 @@
-//! Connections that other nodes open.
+//! Accepts and tracks connections from other nodes.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -12,56 +13,57 @@ use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::api::{PeerTarget, Service};
-use super::connection::{Connection, End, Traffic};
-use super::handshake::{self, HandshakeError, Mismatch, Opened};
-use super::handshakes::{Handshake, Handshakes};
+use super::api::RemoteNode;
+use super::connection::{CloseReason, Connection, Traffic};
+use super::handshake::{self, Established, HandshakeError, Mismatch};
+use super::handshake_limiter::{HandshakeLimiter, HandshakePermit};
 use super::limits::Class;
 use super::net::{Listener, Stream};
-use super::reply_sender::ReplySender;
-use super::server_side::ServerSide;
+use super::server_side::{ReplySender, ServerSide};
+use super::service::Dispatch;
 use super::shared::Shared;
 use super::status::InboundStatus;
 use crate::NodeId;
 use crate::rpc::{Hello, Opening};
 
-/// The pause after a connection could not be accepted, for example for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Backoff after an accept error, such as file descriptor exhaustion.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The connections that others have opened.
 pub(super) struct Inbound {
     shared: Arc<Shared>,
-    service: Arc<dyn Service>,
-    /// Connections in their handshake.
-    handshakes: Arc<Handshakes>,
-    /// Connections after their handshake: a node has one of each class.
-    known: Mutex<HashMap<(NodeId, Class), PeerConnection>>,
-    /// The nodes that this one wants links to.
+    service: Arc<dyn Dispatch>,
+    handshakes: Arc<HandshakeLimiter>,
+    /// Established connections, at most one per node and class.
+    established: Mutex<HashMap<(NodeId, Class), InboundConnection>>,
+    /// Nodes that this node maintains links to.
     members: ArcSwap<HashSet<NodeId>>,
     connections: AtomicUsize,
-    too_many: AtomicU64,
+    over_limit: AtomicU64,
     refused: AtomicU64,
     cut_off: Arc<AtomicU64>,
     broken: AtomicU64,
     traffic: Traffic,
 }
 
-struct PeerConnection {
+struct InboundConnection {
     incarnation: u64,
     task: AbortHandle,
 }
 
 impl Inbound {
-    pub(super) fn new(shared: Arc<Shared>, service: Arc<dyn Service>) -> Self {
-        let handshakes = Arc::new(Handshakes::new(shared.limits.strangers, shared.limits.unauthenticated));
+    pub(super) fn new(shared: Arc<Shared>, service: Arc<dyn Dispatch>) -> Self {
+        let handshakes = Arc::new(HandshakeLimiter::new(
+            shared.limits.pending_handshakes,
+            shared.limits.pending_handshakes_per_address,
+        ));
         Self {
             shared,
             service,
             handshakes,
-            known: Mutex::default(),
+            established: Mutex::default(),
             members: ArcSwap::default(),
             connections: AtomicUsize::new(0),
-            too_many: AtomicU64::new(0),
+            over_limit: AtomicU64::new(0),
             refused: AtomicU64::new(0),
             cut_off: Arc::default(),
             broken: AtomicU64::new(0),
@@ -69,8 +71,8 @@ impl Inbound {
         }
     }
 
-    /// Sets which nodes are members. These get in whatever strangers do.
-    pub(super) fn set_members(&self, members: &[PeerTarget]) {
+    /// Sets the members, which are admitted even when non-members have exhausted the limits.
+    pub(super) fn set_members(&self, members: &[RemoteNode]) {
         self.handshakes.set_members(members.iter().map(|member| member.addr.ip()));
         self.members.store(Arc::new(members.iter().map(|member| member.id.clone()).collect()));
     }
@@ -78,7 +80,7 @@ impl Inbound {
     pub(super) fn status(&self) -> InboundStatus {
         InboundStatus {
             connections: self.connections.load(Relaxed),
-            too_many: self.too_many.load(Relaxed),
+            over_limit: self.over_limit.load(Relaxed),
             refused: self.refused.load(Relaxed),
             cut_off: self.cut_off.load(Relaxed),
             broken: self.broken.load(Relaxed),
@@ -87,15 +89,15 @@ impl Inbound {
         }
     }
 
-    /// The worker that accepts, until it is aborted; its connections end with it.
+    /// Accepts connections until aborted. Aborting also closes the accepted connections.
     pub(super) async fn accept(self: Arc<Self>, mut listener: Box<dyn Listener>) {
         let mut tasks = JoinSet::new();
         loop {
             while tasks.try_join_next().is_some() {}
             match listener.accept().await {
-                Ok((stream, peer)) => {
-                    let (handshake, one_went) = self.handshakes.begin(peer.ip());
-                    self.too_many.fetch_add(one_went.into(), Relaxed);
+                Ok((stream, remote)) => {
+                    let (handshake, over_limit) = self.handshakes.begin(remote.ip());
+                    self.over_limit.fetch_add(over_limit.into(), Relaxed);
                     let Some(handshake) = handshake else { continue };
                     let number = handshake.number;
                     let counted = CountedConnection::new(self.clone());
@@ -104,7 +106,7 @@ impl Inbound {
                     let task = tasks.spawn(async move {
                         let _counted = counted;
                         if let Ok(task) = own.await {
-                            inbound.serve(stream, peer.ip(), handshake, task).await;
+                            inbound.serve(stream, remote.ip(), handshake, task).await;
                         }
                     });
                     self.handshakes.set_task(number, task.clone());
@@ -112,83 +114,84 @@ impl Inbound {
                 }
                 Err(error) => {
                     tracing::debug!(worker = "link-accept", "cannot accept a connection: {error}");
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
     }
 
-    async fn serve(&self, stream: Box<dyn Stream>, address: IpAddr, handshake: Handshake, task: AbortHandle) {
-        let done = timeout(self.shared.limits.handshake, self.accept_handshake(stream, task)).await;
-        let (opened, known) = match done.unwrap_or(Err(HandshakeError::Slow)) {
+    async fn serve(&self, stream: Box<dyn Stream>, address: IpAddr, handshake: HandshakePermit, task: AbortHandle) {
+        let done = timeout(self.shared.limits.handshake_timeout, self.accept_handshake(stream, task)).await;
+        let (opened, established) = match done.unwrap_or(Err(HandshakeError::Timeout)) {
             Ok(registered) => registered,
-            Err(error) => return self.note_refusal(&error, address),
+            Err(error) => return self.record_rejection(&error, address),
         };
         drop(handshake);
-        let (from, class) = &known.key;
-        tracing::debug!(event = "peer_admitted", peer = %from, ?class, "inbound connection accepted");
+        let (from, class) = &established.key;
+        tracing::debug!(event = "inbound_link_accepted", node = %from, ?class, "inbound connection accepted");
         let end = self.run_connection(opened, from, *class).await;
-        if matches!(end, End::Frame(_)) {
+        if matches!(end, CloseReason::Frame(_)) {
             self.broken.fetch_add(1, Relaxed);
         }
-        // This side shuts a connection that is still wanted only if the peer does not read.
-        if matches!(end, End::Frame(_) | End::Shut | End::Unproven | End::Revoked)
-            && self.shared.log_limiter.allows(format!("of {from}"))
+        // An inbound connection is only closed locally when the remote node stops reading.
+        if matches!(end, CloseReason::Frame(_) | CloseReason::Local | CloseReason::Unproven | CloseReason::Revoked)
+            && self.shared.log_limiter.allows(format!("from {from}"))
         {
-            let why = if matches!(end, End::Shut) { "it does not read the answers".into() } else { end.to_string() };
-            tracing::warn!(worker = "link", peer = %from, ?class, "a connection of that node was closed: {why}");
+            let reason =
+                if matches!(end, CloseReason::Local) { "replies are not being read".into() } else { end.to_string() };
+            tracing::warn!(worker = "link", node = %from, ?class, "closed an inbound connection: {reason}");
         }
-        tracing::debug!(event = "peer_disconnected", peer = %from, ?class, "inbound connection closed: {end}");
+        tracing::debug!(event = "inbound_link_closed", node = %from, ?class, "inbound connection closed: {end}");
     }
 
     async fn accept_handshake(
         &self,
         stream: Box<dyn Stream>,
         task: AbortHandle,
-    ) -> Result<(Opened, Registration<'_>), HandshakeError> {
+    ) -> Result<(Established, Registration<'_>), HandshakeError> {
         let security = self.shared.security.borrow().clone();
-        let called = handshake::hear(&self.shared.hello, &security, stream).await?;
-        match self.register(&called.opening, task) {
-            Ok(registration) => Ok((called.welcome(&self.shared.hello).await?, registration)),
+        let pending = handshake::accept(&self.shared.hello, &security, stream).await?;
+        match self.register(&pending.opening, task) {
+            Ok(registration) => Ok((pending.welcome(&self.shared.hello).await?, registration)),
             Err(mismatch) => {
-                called.refuse(&mismatch).await;
+                pending.reject(&mismatch).await;
                 Err(mismatch.into())
             }
         }
     }
 
-    /// Registers a new connection. It replaces the one that the node had, which may have died unnoticed, unless the new one is
-    /// of an earlier incarnation. When there are too many, a member's connection replaces one of a node that is not a member.
+    /// Registers a connection, replacing the node's previous one (which may be half-open) unless that has a newer
+    /// incarnation. At the connection limit, a member evicts a non-member.
     fn register(&self, opening: &Opening, task: AbortHandle) -> Result<Registration<'_>, Mismatch> {
         let Hello { node, incarnation, .. } = &opening.hello;
         let key = (NodeId::from(node.as_str()), if opening.bulk { Class::Bulk } else { Class::Request });
-        let mut known = self.known.lock();
-        if let Some(before) = known.get(&key) {
+        let mut established = self.established.lock();
+        if let Some(before) = established.get(&key) {
             if before.incarnation > *incarnation {
                 return Err(Mismatch::Superseded(node.clone()));
             }
             before.task.abort();
-        } else if known.len() >= self.shared.limits.inbound {
+        } else if established.len() >= self.shared.limits.max_inbound {
             let members = self.members.load();
-            let stranger = || known.keys().find(|(id, _)| !members.contains(id)).cloned();
-            let Some(stranger) = members.contains(&key.0).then(stranger).flatten() else {
-                self.too_many.fetch_add(1, Relaxed);
+            let non_member = || established.keys().find(|(id, _)| !members.contains(id)).cloned();
+            let Some(non_member) = members.contains(&key.0).then(non_member).flatten() else {
+                self.over_limit.fetch_add(1, Relaxed);
                 return Err(Mismatch::TooMany);
             };
-            if let Some(stranger) = known.remove(&stranger) {
-                stranger.task.abort();
+            if let Some(non_member) = established.remove(&non_member) {
+                non_member.task.abort();
             }
         }
-        known.insert(key.clone(), PeerConnection { incarnation: *incarnation, task: task.clone() });
+        established.insert(key.clone(), InboundConnection { incarnation: *incarnation, task: task.clone() });
         Ok(Registration { inbound: self, key, task })
     }
 
-    async fn run_connection(&self, opened: Opened, from: &NodeId, class: Class) -> End {
-        let Opened { stream, input, version, certificate } = opened;
+    async fn run_connection(&self, opened: Established, from: &NodeId, class: Class) -> CloseReason {
+        let Established { stream, input, version, certificate } = opened;
         let limits = &self.shared.limits;
         let frame = limits.frame(class);
         let connection = Arc::new(ReplySender::new(limits.queue(class), version, frame, self.cut_off.clone()));
-        let _closing = Closing(connection.clone());
+        let _closing = CloseOnDrop(connection.clone());
         let revoked = AtomicBool::new(false);
         let role = ServerSide {
             connection: connection.clone(),
@@ -196,9 +199,9 @@ impl Inbound {
             service: &*self.service,
             incarnation: self.shared.hello.incarnation,
             revoked: &revoked,
-            outstanding: limits.outstanding,
-            silence: limits.inbound_silence,
-            silence_check_at: Instant::now() + limits.inbound_silence,
+            max_in_flight: limits.max_in_flight,
+            idle_timeout: limits.inbound_idle_timeout,
+            idle_check_at: Instant::now() + limits.inbound_idle_timeout,
             received_since_check: false,
         };
         let (outgoing, traffic) = (&connection.outgoing, &self.traffic);
@@ -206,19 +209,19 @@ impl Inbound {
         tokio::select! {
             biased;
             end = connection.run() => end,
-            end = self.shared.unproven(certificate.as_ref(), from, || revoked.store(true, Relaxed)) => end,
+            end = self.shared.wait_until_invalid(certificate.as_ref(), from, || revoked.store(true, Relaxed)) => end,
         }
     }
 
-    fn note_refusal(&self, error: &HandshakeError, address: IpAddr) {
+    fn record_rejection(&self, error: &HandshakeError, address: IpAddr) {
         self.refused.fetch_add(1, Relaxed);
-        if error.is_refusal() && self.shared.stranger_limiter.allows(address.to_string()) {
-            tracing::warn!(worker = "link", %address, "a link from there was refused: {error}");
+        if error.is_rejection() && self.shared.unauthenticated_log_limiter.allows(address.to_string()) {
+            tracing::warn!(worker = "link", %address, "rejected an inbound link: {error}");
         }
     }
 }
 
-/// A connection that is counted until this is dropped.
+/// Keeps the connection gauge incremented until dropped.
 struct CountedConnection(Arc<Inbound>);
 
 impl CountedConnection {
@@ -234,7 +237,7 @@ impl Drop for CountedConnection {
     }
 }
 
-/// The registration of a connection as that of its node; it ends with the connection.
+/// Unregisters a connection when dropped.
 struct Registration<'a> {
     inbound: &'a Inbound,
     key: (NodeId, Class),
@@ -243,18 +246,18 @@ struct Registration<'a> {
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        let mut known = self.inbound.known.lock();
+        let mut established = self.inbound.established.lock();
         // Another connection may have replaced this one.
-        if known.get(&self.key).is_some_and(|known| known.task.id() == self.task.id()) {
-            known.remove(&self.key);
+        if established.get(&self.key).is_some_and(|established| established.task.id() == self.task.id()) {
+            established.remove(&self.key);
         }
     }
 }
 
 /// Closes the queue when dropped, so that later replies are discarded.
-struct Closing(Arc<ReplySender>);
+struct CloseOnDrop(Arc<ReplySender>);
 
-impl Drop for Closing {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.outgoing.close();
     }

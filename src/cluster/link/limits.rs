@@ -1,53 +1,53 @@
-//! Sizes, counts and times of links.
+//! Traffic classes, size limits and timeouts of links.
 
 use std::time::Duration;
 
-/// One of the two connections of a link. There are two so that a handoff never delays an announce.
+/// Traffic class. Each class has its own connection, so that a handoff never delays an announce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Class {
-    /// What a client waits for, and changes for replicas. Has the breaker.
+    /// Latency-sensitive traffic: forwarded client requests and deltas. Protected by the circuit breaker.
     Request,
-    /// What no client waits for: digests and chunks of partitions, changes of shared lists, reports for operators.
+    /// Background traffic: partition digests and chunks, metadata and admin queries.
     Bulk,
 }
 
-/// The bounds of links. All but tests and simulations take the defaults.
+/// Size limits and timeouts of links. Only tests override the defaults.
 #[derive(Clone, Debug)]
 pub struct LinkLimits {
-    /// Bytes of a frame of class request.
+    /// Maximum frame size of [`Class::Request`], in bytes.
     pub request_frame: usize,
-    /// Bytes of a frame of class bulk.
+    /// Maximum frame size of [`Class::Bulk`], in bytes.
     pub bulk_frame: usize,
-    /// Bytes that wait to be written to a connection of class request; one frame more may be added to them.
+    /// Send queue capacity of [`Class::Request`], in bytes. The last frame may exceed it.
     pub request_queue: usize,
-    /// The same for class bulk.
+    /// Send queue capacity of [`Class::Bulk`], in bytes. The last frame may exceed it.
     pub bulk_queue: usize,
-    /// Requests of a connection that are not answered yet.
-    pub outstanding: usize,
-    /// Connections that others have opened and that are through with their handshake: two of each node.
-    pub inbound: usize,
-    /// Those of all strangers whose handshake is not done.
-    pub strangers: usize,
-    /// Those of one address, or of one /64 of IPv6, whose handshake is not done.
-    pub unauthenticated: usize,
-    /// From the first byte of a connection to the end of its handshake.
-    pub handshake: Duration,
-    /// Until a peer accepts a connection.
-    pub connect: Duration,
-    /// Between two pings.
-    pub ping: Duration,
-    /// A ping that takes longer opens the breaker, if requests are waiting.
-    pub ping_overdue: Duration,
-    /// A ping that takes longer closes the connection, if nothing else has arrived for as long either.
-    pub silence: Duration,
-    /// A connection of another node on which nothing arrives for this long, not even a ping, is closed.
-    pub inbound_silence: Duration,
-    /// Until the first attempt to connect again; later ones take twice as long each…
-    pub retry_first: Duration,
-    /// …up to this.
-    pub retry_last: Duration,
-    /// Until the next attempt after a peer has refused the link.
-    pub retry_refused: Duration,
+    /// Maximum in-flight requests per connection.
+    pub max_in_flight: usize,
+    /// Maximum established inbound connections. Each remote node opens two.
+    pub max_inbound: usize,
+    /// Maximum pending inbound handshakes from non-member addresses.
+    pub pending_handshakes: usize,
+    /// Maximum pending inbound handshakes per IPv4 address or IPv6 /64.
+    pub pending_handshakes_per_address: usize,
+    /// Timeout for the whole handshake, including TLS.
+    pub handshake_timeout: Duration,
+    /// TCP connect timeout.
+    pub connect_timeout: Duration,
+    /// Interval between pings on each outbound connection.
+    pub ping_interval: Duration,
+    /// A ping unanswered for this long opens the circuit breaker if requests are in flight.
+    pub ping_timeout: Duration,
+    /// An outbound connection is closed when a ping is unanswered and nothing is received for this long.
+    pub idle_timeout: Duration,
+    /// An inbound connection is closed when nothing, not even a ping, is received for this long.
+    pub inbound_idle_timeout: Duration,
+    /// Delay before the first reconnect. Doubles with each attempt.
+    pub min_backoff: Duration,
+    /// Maximum delay between reconnects.
+    pub max_backoff: Duration,
+    /// Delay before reconnecting after a rejected handshake.
+    pub rejected_backoff: Duration,
 }
 
 impl Default for LinkLimits {
@@ -57,25 +57,25 @@ impl Default for LinkLimits {
             bulk_frame: 4 << 20,
             request_queue: 8 << 20,
             bulk_queue: 16 << 20,
-            outstanding: 65_536,
-            inbound: 2048,
-            strangers: 64,
-            unauthenticated: 8,
-            handshake: Duration::from_secs(5),
-            connect: Duration::from_secs(2),
-            ping: Duration::from_millis(250),
-            ping_overdue: Duration::from_millis(400),
-            silence: Duration::from_secs(3),
-            inbound_silence: Duration::from_secs(10),
-            retry_first: Duration::from_millis(50),
-            retry_last: Duration::from_secs(1),
-            retry_refused: Duration::from_secs(10),
+            max_in_flight: 65_536,
+            max_inbound: 2048,
+            pending_handshakes: 64,
+            pending_handshakes_per_address: 8,
+            handshake_timeout: Duration::from_secs(5),
+            connect_timeout: Duration::from_secs(2),
+            ping_interval: Duration::from_millis(250),
+            ping_timeout: Duration::from_millis(400),
+            idle_timeout: Duration::from_secs(3),
+            inbound_idle_timeout: Duration::from_secs(10),
+            min_backoff: Duration::from_millis(50),
+            max_backoff: Duration::from_secs(1),
+            rejected_backoff: Duration::from_secs(10),
         }
     }
 }
 
 impl LinkLimits {
-    /// Bytes of a frame.
+    /// Maximum frame size in bytes.
     pub(super) fn frame(&self, class: Class) -> usize {
         match class {
             Class::Request => self.request_frame,
@@ -83,7 +83,7 @@ impl LinkLimits {
         }
     }
 
-    /// Bytes that wait to be written.
+    /// Send queue capacity in bytes.
     pub(super) fn queue(&self, class: Class) -> usize {
         match class {
             Class::Request => self.request_queue,

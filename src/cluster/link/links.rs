@@ -1,84 +1,84 @@
-//! All links of a node.
+//! The set of links of a node, reconciled with cluster membership.
 
 use std::collections::{BTreeMap, HashMap};
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use tidings_common::clock::Clock;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
-use super::api::{PeerTarget, Service};
+use super::api::RemoteNode;
 use super::inbound::Inbound;
 use super::limits::{Class, LinkLimits};
-use super::link::Link;
 use super::net::Net;
+use super::outbound::Link;
 use super::security::Security;
+use super::service::Dispatch;
 use super::shared::{LogLimiter, Shared};
 use super::status::{InboundStatus, LinkStatus};
 use crate::NodeId;
 use crate::rpc::Hello;
-use tidings_common::clock::Clock;
 
-/// What links need to know.
+/// Configuration for [`Links::start`].
 #[derive(Clone, Debug)]
 pub struct LinkConfig {
-    /// What this node says about itself; its versions are usually [`VERSIONS`](super::VERSIONS).
+    /// This node's identity and settings, sent in every handshake.
     pub hello: Hello,
-    /// How connections are secured.
     pub security: Security,
-    /// Bounds.
     pub limits: LinkLimits,
 }
 
-/// All links of a node, and the connections that others have opened to it.
+/// A node's outbound links and inbound connections.
 pub struct Links {
     local_addr: SocketAddr,
     shared: Arc<Shared>,
     inbound: Arc<Inbound>,
     links: ArcSwap<HashMap<NodeId, Arc<Link>>>,
-    /// What keeps the links up. Locked for changes of `links` too.
+    /// This lock also serialises updates of `links`.
     workers: Mutex<Workers>,
     runtime: Handle,
+    panicked: CancellationToken,
 }
 
-/// All workers. They end when this is dropped.
+/// Connection tasks, aborted on drop.
 #[derive(Default)]
 struct Workers {
     accept: JoinSet<()>,
-    links: BTreeMap<NodeId, Starts>,
-    /// Where these lead.
-    targets: Vec<PeerTarget>,
+    links: BTreeMap<NodeId, NodeLinks>,
+    /// Targets of all entries in `links`.
+    targets: Vec<RemoteNode>,
     stopped: bool,
 }
 
-/// The links to the starts of one node.
-struct Starts {
-    /// The one that is wanted.
-    wanted: Running,
-    /// The last one that has proven its identity, until the wanted one has: anyone with the gossip key can invent a restart.
-    proven: Option<Running>,
+/// Links to the incarnations of one node.
+struct NodeLinks {
+    /// The incarnation that gossip reports.
+    latest: RunningLink,
+    /// The last authenticated incarnation, kept until `latest` authenticates: gossip can fake a restart.
+    proven: Option<RunningLink>,
 }
 
 /// A link and its workers.
-struct Running {
+struct RunningLink {
     link: Arc<Link>,
     workers: JoinSet<()>,
 }
 
-impl Starts {
+impl NodeLinks {
     /// The link to use.
     fn best(&self) -> &Arc<Link> {
         let proven = self.proven.as_ref().filter(|it| it.link.is_connected(Class::Request) || it.link.is_revoked());
-        &proven.unwrap_or(&self.wanted).link
+        &proven.unwrap_or(&self.latest).link
     }
 
-    fn all(self) -> impl Iterator<Item = Running> {
-        self.proven.into_iter().chain([self.wanted])
+    fn all(self) -> impl Iterator<Item = RunningLink> {
+        self.proven.into_iter().chain([self.latest])
     }
 }
 
@@ -89,27 +89,28 @@ impl fmt::Debug for Links {
 }
 
 impl Links {
-    /// Accepts links at `listen`; [`set_peers`](Self::set_peers) sets the nodes to which it opens its own. All work is
-    /// done on the runtime of this call.
+    /// Listens on `listen` and spawns all tasks on the current runtime. Outbound links are opened by
+    /// [`set_remote_nodes`](Self::set_remote_nodes).
     ///
     /// # Errors
-    /// When it cannot listen there.
+    /// Fails if the address cannot be bound.
     pub async fn start(
         listen: SocketAddr,
         config: LinkConfig,
         net: Arc<dyn Net>,
         clock: Arc<dyn Clock>,
-        service: Arc<dyn Service>,
+        service: Arc<dyn Dispatch>,
     ) -> io::Result<Arc<Self>> {
         let listener = net.listen(listen).await?;
         let local_addr = listener.local_addr()?;
         let LinkConfig { hello, security, limits } = config;
         let security = watch::Sender::new(security);
-        let (log_limiter, stranger_limiter) = (LogLimiter::new(clock.clone()), LogLimiter::new(clock));
-        let shared = Arc::new(Shared { hello, security, limits, net, log_limiter, stranger_limiter });
+        let (log_limiter, unauthenticated_log_limiter) = (LogLimiter::new(clock.clone()), LogLimiter::new(clock));
+        let shared = Arc::new(Shared { hello, security, limits, net, log_limiter, unauthenticated_log_limiter });
         let inbound = Arc::new(Inbound::new(shared.clone(), service));
         let mut accept = JoinSet::new();
-        accept.spawn(inbound.clone().accept(listener));
+        let panicked = CancellationToken::new();
+        accept.spawn(signal_panic(inbound.clone().accept(listener), panicked.clone()));
         Ok(Arc::new(Self {
             local_addr,
             shared,
@@ -117,32 +118,40 @@ impl Links {
             links: ArcSwap::default(),
             workers: Mutex::new(Workers { accept, ..Workers::default() }),
             runtime: Handle::current(),
+            panicked,
         }))
     }
 
-    /// Where it listens.
+    /// Completes if the accept loop or the task of an outbound connection panics.
+    pub fn panicked(&self) -> impl Future<Output = ()> + use<> {
+        self.panicked.clone().cancelled_owned()
+    }
+
+    /// Returns the bound listen address.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// Sets the nodes to which links are wanted. Existing links stay, and links to nodes that are not in `peers` are closed:
-    /// their requests fail as [`Broken`](super::LinkError::Broken). A node with another incarnation or address gets a new
-    /// link, but a connection to its last proven start is used until the new one is proven, too, and this is called again. This
-    /// node itself is skipped.
-    pub fn set_peers(&self, peers: &[PeerTarget]) {
+    /// Opens and closes links to match `nodes`, skipping the local node.
+    ///
+    /// Pending requests on a closed link fail with [`Broken`](super::LinkError::Broken). A changed incarnation or
+    /// address gets a new link, but a connected link to the last authenticated incarnation stays in use until the new
+    /// one has authenticated and this method is called again.
+    pub fn set_remote_nodes(&self, nodes: &[RemoteNode]) {
         let mut workers = self.workers.lock();
         if workers.stopped {
             return;
         }
         let mut before = std::mem::take(&mut workers.links);
-        for peer in peers.iter().filter(|peer| peer.id.as_str() != self.shared.hello.node) {
-            let starts = self.follow(peer, before.remove(&peer.id));
-            workers.links.insert(peer.id.clone(), starts);
+        for remote in nodes.iter().filter(|remote| remote.id.as_str() != self.shared.hello.node) {
+            let node_links = self.reconcile(remote, before.remove(&remote.id));
+            workers.links.insert(remote.id.clone(), node_links);
         }
-        let links = workers.links.iter().map(|(id, starts)| (id.clone(), starts.best().clone()));
+        let links = workers.links.iter().map(|(id, node_links)| (id.clone(), node_links.best().clone()));
         self.links.store(Arc::new(links.collect()));
 
-        let running = workers.links.values().flat_map(|starts| starts.proven.iter().chain([&starts.wanted]));
+        let running =
+            workers.links.values().flat_map(|node_links| node_links.proven.iter().chain([&node_links.latest]));
         let targets: Vec<_> = running.map(|it| it.link.target().clone()).collect();
         if targets != workers.targets {
             self.inbound.set_members(&targets);
@@ -150,75 +159,89 @@ impl Links {
         }
     }
 
-    fn follow(&self, peer: &PeerTarget, before: Option<Starts>) -> Starts {
-        // A start keeps its address, and a second connection to it would replace this one.
-        let leads_there = |running: &Running| {
+    fn reconcile(&self, remote: &RemoteNode, before: Option<NodeLinks>) -> NodeLinks {
+        // An incarnation never changes its address, and a second connection to it would evict this one.
+        let matches_target = |running: &RunningLink| {
             let (link, target) = (&running.link, running.link.target());
-            target == peer || target.incarnation == peer.incarnation && link.is_connected(Class::Request)
+            target == remote || target.incarnation == remote.incarnation && link.is_connected(Class::Request)
         };
-        let (wanted, proven) = match before {
-            None => (self.open(peer), None),
-            Some(Starts { wanted, proven }) if leads_there(&wanted) => (wanted, proven),
-            Some(Starts { proven: Some(proven), .. }) if leads_there(&proven) => (proven, None),
-            Some(Starts { wanted, .. }) if wanted.link.is_proven() => (self.open(peer), Some(wanted)),
-            Some(Starts { proven, .. }) => (self.open(peer), proven),
+        let (latest, proven) = match before {
+            None => (self.open(remote), None),
+            Some(NodeLinks { latest, proven }) if matches_target(&latest) => (latest, proven),
+            Some(NodeLinks { proven: Some(proven), .. }) if matches_target(&proven) => (proven, None),
+            Some(NodeLinks { latest, .. }) if latest.link.is_proven() => (self.open(remote), Some(latest)),
+            Some(NodeLinks { proven, .. }) => (self.open(remote), proven),
         };
-        let proven = proven.filter(|_| !wanted.link.is_proven());
-        Starts { wanted, proven }
+        let proven = proven.filter(|_| !latest.link.is_proven());
+        NodeLinks { latest, proven }
     }
 
-    fn open(&self, peer: &PeerTarget) -> Running {
-        let link = Arc::new(Link::new(peer.clone(), &self.shared.limits));
+    fn open(&self, remote: &RemoteNode) -> RunningLink {
+        let link = Arc::new(Link::new(remote.clone(), &self.shared.limits));
         let mut workers = JoinSet::new();
         for class in [Class::Request, Class::Bulk] {
-            workers.spawn_on(link.clone().run_reconnect_loop(class, self.shared.clone()), &self.runtime);
+            let task = link.clone().run_reconnect_loop(class, self.shared.clone());
+            workers.spawn_on(signal_panic(task, self.panicked.clone()), &self.runtime);
         }
-        Running { link, workers }
+        RunningLink { link, workers }
     }
 
-    /// The link to a node.
+    /// Returns the link to node `id`, whether or not it is connected.
     pub fn link(&self, id: &NodeId) -> Option<Arc<Link>> {
         self.links.load().get(id).cloned()
     }
 
-    /// The links to all nodes.
+    /// Returns all links, in arbitrary order.
     pub fn all(&self) -> Vec<Arc<Link>> {
         self.links.load().values().cloned().collect()
     }
 
-    /// The state of the links, in the order of the nodes' names.
+    /// Returns the status of all links, sorted by node id.
     pub fn status(&self) -> Vec<LinkStatus> {
         let mut status: Vec<_> = self.links.load().values().map(|link| link.status()).collect();
         status.sort_by(|a, b| a.target.id.cmp(&b.target.id));
         status
     }
 
-    /// The state of the connections that others have opened.
+    /// Returns statistics of inbound connections.
     pub fn inbound(&self) -> InboundStatus {
         self.inbound.status()
     }
 
-    /// Secures new connections in another way, such as with a new certificate. Open ones stay as they are, unless the
-    /// certificate of the other side no longer verifies.
+    /// Replaces the TLS configuration for new connections. Established connections are closed only if the remote
+    /// certificate no longer verifies.
     pub fn set_security(&self, security: Security) {
         self.shared.security.send_replace(security);
     }
 
     /// Closes the open connections whose certificate no longer verifies.
-    pub fn verify_again(&self) {
+    pub fn reverify(&self) {
         self.shared.security.send_modify(|_| {});
     }
 
-    /// Closes everything. Requests that wait fail, here and on the other nodes.
+    /// Closes the listener and all connections. In-flight requests fail in both directions.
     pub async fn stop(&self) {
         let stopped = Workers { stopped: true, ..Workers::default() };
         let Workers { accept, links, .. } = std::mem::replace(&mut *self.workers.lock(), stopped);
         self.links.store(Arc::default());
         let mut ended: Vec<_> =
-            links.into_values().flat_map(Starts::all).map(|it| it.workers).chain([accept]).collect();
+            links.into_values().flat_map(NodeLinks::all).map(|it| it.workers).chain([accept]).collect();
         ended.iter_mut().for_each(JoinSet::abort_all);
         for mut workers in ended {
             workers.shutdown().await;
         }
     }
+}
+
+/// Runs `task` and cancels `panicked` if it panics. Being aborted does not count.
+async fn signal_panic(task: impl Future<Output = ()>, panicked: CancellationToken) {
+    let mut task = std::pin::pin!(task);
+    let mut panicked = Some(panicked);
+    std::future::poll_fn(|cx| {
+        let guard = panicked.take().map(CancellationToken::drop_guard);
+        let poll = task.as_mut().poll(cx);
+        panicked = guard.map(|guard| guard.disarm());
+        poll
+    })
+    .await;
 }

@@ -5,31 +5,28 @@
 //! decodes in place, calls the [`Service`] or the [`Completion`] directly, and writes everything that is queued in one
 //! go. Requests come from any thread: they are encoded straight into the buffer that is written.
 //!
-//! A peer that stops answering costs one deadline in all, not one for each request: the first that is missed opens the
-//! breaker, which fails all others and rejects new ones until a ping is answered.
+//! An unresponsive node costs one timeout in total, not one per request: the first timeout opens a circuit breaker,
+//! which fails all in-flight requests and rejects new ones until a ping is answered.
 //!
-//! Why not tonic or another RPC crate: one request carries the announces of a batch and gets its reply in parts, as
-//! owners finish; the caller's state travels in the completion instead of a future per request; and the breaker has to
-//! fail all outstanding requests of a connection at once. On top of HTTP/2 we would still need a layer of our own.
+//! tonic and similar RPC crates do not fit: one request carries a batch of announces and is answered in parts as owners
+//! finish; caller state travels in the completion instead of a future per request; and the breaker must fail all
+//! in-flight requests of a connection at once. HTTP/2 would still need such a layer on top.
 
 mod api;
-mod channel;
 mod client_side;
 mod connection;
 mod handshake;
-mod handshakes;
+mod handshake_limiter;
 mod inbound;
 mod limits;
-#[expect(clippy::module_inception, reason = "the file holds the type of this name")]
-mod link;
 mod links;
 pub mod net;
+mod outbound;
 mod outgoing;
 mod pending;
-mod reply_sender;
-mod round_trips;
 mod security;
 mod server_side;
+mod service;
 mod shared;
 mod status;
 #[cfg(any(test, feature = "test-util"))]
@@ -37,11 +34,11 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use api::{Completion, LinkError, PeerTarget, Service, VERSIONS};
+pub use api::{Completion, LinkError, RemoteNode, VERSIONS};
 pub use limits::{Class, LinkLimits};
-pub use link::Link;
 pub use links::{LinkConfig, Links};
-pub use reply_sender::ReplyTo;
-pub use round_trips::RoundTrip;
+pub use outbound::Link;
 pub use security::{IdentityProof, Security, Verify};
-pub use status::{ClassStatus, InboundStatus, LinkState, LinkStatus};
+pub use server_side::{IncomingRequest, ReplyTo};
+pub use service::{Dispatch, Service, Services};
+pub use status::{ClassStatus, InboundStatus, LinkState, LinkStatus, RoundTrip};

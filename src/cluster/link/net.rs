@@ -1,4 +1,4 @@
-//! Where connections come from: the system, or a simulation.
+//! Network abstraction, so that links run over TCP or in a simulation.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,31 +9,31 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// Opens and accepts connections.
 pub trait Net: Send + Sync + 'static {
-    /// Connects to an address. The caller sets the deadline.
+    /// Connects to `addr`. The caller applies the timeout.
     fn connect(&self, addr: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
 
-    /// Listens at an address.
+    /// Binds a listener to `addr`.
     fn listen(&self, addr: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Listener>>>;
 }
 
-/// A connection.
+/// A bidirectional byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// A listening socket.
 pub trait Listener: Send {
-    /// The next connection, and the address of the peer.
+    /// Accepts a connection and returns it with its remote address.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>>;
 
-    /// Where it listens.
+    /// Returns the bound address.
     ///
     /// # Errors
-    /// The system's.
+    /// Fails if the socket's address cannot be queried.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
-/// The system's TCP.
+/// Operating system TCP sockets, with `TCP_NODELAY` set.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemNet;
 
@@ -54,9 +54,9 @@ impl Net for SystemNet {
 impl Listener for TcpListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>> {
         Box::pin(async {
-            let (stream, peer) = TcpListener::accept(self).await?;
+            let (stream, remote) = TcpListener::accept(self).await?;
             stream.set_nodelay(true)?;
-            Ok((Box::new(stream) as Box<dyn Stream>, peer))
+            Ok((Box::new(stream) as Box<dyn Stream>, remote))
         })
     }
 

@@ -1,4 +1,4 @@
-//! What waits to be written to a connection: frames one after the other in one buffer, so that one write takes them all.
+//! The send queue of a connection. Frames are contiguous in one buffer, so a single write sends them all.
 
 use std::task::Waker;
 
@@ -6,13 +6,13 @@ use parking_lot::Mutex;
 
 use crate::rpc::FrameError;
 
-/// A buffer that has grown beyond this is given back once it is empty.
-const KEPT: usize = 1 << 20;
+/// Buffers that grow beyond this capacity are freed once drained.
+const MAX_RETAINED_CAPACITY: usize = 1 << 20;
 
-/// The bytes on their way to one connection. Any thread adds to them; the connection's task takes them.
+/// A bounded byte queue. Any thread may push; only the connection's task drains.
 pub(super) struct Outgoing {
     state: Mutex<OutgoingState>,
-    /// Bytes that may wait.
+    /// Capacity in bytes.
     limit: usize,
 }
 
@@ -20,33 +20,29 @@ struct OutgoingState {
     bytes: Vec<u8>,
     /// Bytes that the task has taken and not yet written.
     taken: usize,
-    /// There is a connection.
     open: bool,
-    /// The task sleeps.
+    /// Set while the task sleeps.
     waker: Option<Waker>,
-    /// The task waits for the peer to read, so there is no point in waking it for more.
+    /// The socket is not writable, so waking the task for new frames is pointless.
     blocked: bool,
 }
 
-/// Why a frame was not taken.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PushError {
-    /// There is no connection.
     Closed,
-    /// Too many bytes wait.
     Full,
-    /// The frame itself is at fault, for example too long.
+    /// The frame could not be encoded, for example because it is too large.
     Frame,
 }
 
 impl Outgoing {
-    /// Nothing, with no connection yet.
+    /// Creates a closed queue.
     pub(super) fn new(limit: usize) -> Self {
         let state = OutgoingState { bytes: Vec::new(), taken: 0, open: false, waker: None, blocked: false };
         Self { state: Mutex::new(state), limit }
     }
 
-    /// A connection is there.
+    /// Resets the queue for a new connection.
     pub(super) fn open(&self) {
         let mut state = self.state.lock();
         state.bytes.clear();
@@ -54,7 +50,7 @@ impl Outgoing {
         state.open = true;
     }
 
-    /// The connection is gone or is to be closed: its task ends when it sees this.
+    /// Discards queued bytes and signals the connection's task to exit.
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
         state.open = false;
@@ -67,10 +63,7 @@ impl Outgoing {
         }
     }
 
-    /// Adds what `write` appends to the buffer.
-    ///
-    /// # Errors
-    /// See [`PushError`]. Nothing is added then.
+    /// Queues the frame that `write` appends to the buffer. Nothing is queued on error.
     pub(super) fn push(&self, write: impl FnOnce(&mut Vec<u8>) -> Result<(), FrameError>) -> Result<(), PushError> {
         let mut state = self.state.lock();
         if !state.open {
@@ -88,19 +81,19 @@ impl Outgoing {
         Ok(())
     }
 
-    /// Bytes that wait.
+    /// Returns the number of unwritten bytes.
     pub(super) fn len(&self) -> usize {
         let state = self.state.lock();
         state.bytes.len() + state.taken
     }
 
-    /// The task is awake and needs no wake-up.
+    /// Clears the waker while the task is running.
     pub(super) fn awake(&self) {
         self.state.lock().waker = None;
     }
 
-    /// The task is about to sleep: returns whether it may, or has something to do first. `None` if the connection is to
-    /// be closed.
+    /// Registers `waker` and returns `Some(true)` if the task may sleep. Returns `Some(false)` if there is data to
+    /// write, and `None` if the queue is closed.
     pub(super) fn sleep(&self, waker: &Waker, blocked: bool) -> Option<bool> {
         let mut state = self.state.lock();
         if !state.open {
@@ -114,11 +107,10 @@ impl Outgoing {
         Some(true)
     }
 
-    /// The task has written all of `written`, and gets what was added since in the same buffer. False if the connection
-    /// is to be closed.
+    /// Swaps the fully written buffer for the queued bytes. Returns false if the queue is closed.
     pub(super) fn take(&self, written: &mut Vec<u8>) -> bool {
         written.clear();
-        if written.capacity() > KEPT {
+        if written.capacity() > MAX_RETAINED_CAPACITY {
             *written = Vec::new();
         }
         let mut state = self.state.lock();
@@ -127,7 +119,7 @@ impl Outgoing {
         state.open
     }
 
-    /// The task has written this many of the bytes that it took.
+    /// Releases the capacity of bytes that were written to the socket.
     pub(super) fn wrote(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.taken = state.taken.saturating_sub(bytes);

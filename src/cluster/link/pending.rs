@@ -1,4 +1,4 @@
-//! The requests of one connection that wait for their replies.
+//! The table of in-flight requests of one connection.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -6,10 +6,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::api::{Completion, LinkError};
+use super::api::{ErasedCompletion, LinkError};
 
-/// Requests that wait. Any thread adds to them; only the connection's task takes them out, except one whose frame found no
-/// room in the queue.
+/// Any thread may insert. Only the connection's task removes, except when a sender fails to queue its frame.
 pub(super) struct Pending {
     table: Mutex<Table>,
     accepting: AtomicBool,
@@ -22,12 +21,12 @@ struct Table {
     accepting: bool,
     slots: Vec<Slot>,
     free: Vec<u32>,
-    /// No deadline is earlier. It may belong to a request that was already answered.
+    /// Lower bound on all deadlines. May belong to a request that has already completed.
     earliest: Option<Instant>,
 }
 
 struct Slot {
-    /// How often the slot was used; with its position it makes the id of a request.
+    /// Incremented on reuse. A request id consists of the generation and the slot index.
     generation: u32,
     deadline: Instant,
     state: SlotState,
@@ -35,13 +34,13 @@ struct Slot {
 
 enum SlotState {
     Free,
-    Waiting(Box<dyn Completion>),
-    /// The completion is being called with a part of the reply.
+    Waiting(Box<dyn ErasedCompletion>),
+    /// The completion is handling a partial reply.
     BeingCalled,
 }
 
 impl Pending {
-    /// No requests, and none accepted.
+    /// Creates a table that rejects requests until [`accept`](Self::accept) is called.
     pub(super) fn new(limit: usize) -> Self {
         Self {
             table: Mutex::default(),
@@ -51,12 +50,10 @@ impl Pending {
         }
     }
 
-    /// Whether requests are accepted.
     pub(super) fn is_accepting(&self) -> bool {
         self.accepting.load(Ordering::Acquire)
     }
 
-    /// How many wait.
     pub(super) fn len(&self) -> usize {
         self.len.load(Ordering::Relaxed)
     }
@@ -67,8 +64,8 @@ impl Pending {
         self.accepting.store(true, Ordering::Release);
     }
 
-    /// Accepts no more requests, and fails those that wait. Returns how many there were.
-    pub(super) fn refuse(&self, error: LinkError) -> usize {
+    /// Stops accepting requests and fails all pending ones. Returns their number.
+    pub(super) fn reject(&self, error: LinkError) -> usize {
         let mut failed = Vec::new();
         {
             let mut table = self.table.lock();
@@ -85,14 +82,14 @@ impl Pending {
     /// Adds a request, and returns its id.
     ///
     /// # Errors
-    /// Returns the completion when none are accepted, or too many wait.
+    /// Returns the completion if the table is closed or full.
     pub(super) fn insert(
         &self,
-        deadline: Duration,
-        completion: Box<dyn Completion>,
-    ) -> Result<u64, (Box<dyn Completion>, LinkError)> {
+        timeout: Duration,
+        completion: Box<dyn ErasedCompletion>,
+    ) -> Result<u64, (Box<dyn ErasedCompletion>, LinkError)> {
         let now = Instant::now();
-        let deadline = now.checked_add(deadline).unwrap_or(now);
+        let deadline = now.checked_add(timeout).unwrap_or(now);
         let mut table = self.table.lock();
         if !table.accepting {
             return Err((completion, LinkError::NotConnected));
@@ -115,15 +112,15 @@ impl Pending {
         Ok(u64::from(slot.generation) << 32 | at as u64)
     }
 
-    /// Takes a request out for its last reply.
-    pub(super) fn finish(&self, id: u64) -> Option<Box<dyn Completion>> {
+    /// Removes a request and returns its completion.
+    pub(super) fn finish(&self, id: u64) -> Option<Box<dyn ErasedCompletion>> {
         let mut table = self.table.lock();
         let at = table.find(id)?;
         self.release(&mut table, at)
     }
 
-    /// Takes a completion to be called with a part of the reply; [`put_back`](Self::put_back) has to follow.
-    pub(super) fn take_for_part(&self, id: u64) -> Option<Box<dyn Completion>> {
+    /// Borrows a completion for a partial reply. Must be followed by [`put_back`](Self::put_back).
+    pub(super) fn take_for_part(&self, id: u64) -> Option<Box<dyn ErasedCompletion>> {
         let mut table = self.table.lock();
         let at = table.find(id)?;
         match std::mem::replace(&mut table.slots[at].state, SlotState::BeingCalled) {
@@ -133,7 +130,7 @@ impl Pending {
     }
 
     /// Puts a completion back after [`take_for_part`](Self::take_for_part).
-    pub(super) fn put_back(&self, id: u64, completion: Box<dyn Completion>) {
+    pub(super) fn put_back(&self, id: u64, completion: Box<dyn ErasedCompletion>) {
         let mut table = self.table.lock();
         if let Some(at) = table.find(id) {
             table.slots[at].state = SlotState::Waiting(completion);
@@ -162,7 +159,7 @@ impl Pending {
         fail(failed, LinkError::Timeout)
     }
 
-    fn release(&self, table: &mut Table, at: usize) -> Option<Box<dyn Completion>> {
+    fn release(&self, table: &mut Table, at: usize) -> Option<Box<dyn ErasedCompletion>> {
         let slot = &mut table.slots[at];
         match std::mem::replace(&mut slot.state, SlotState::Free) {
             SlotState::Free => None,
@@ -177,7 +174,7 @@ impl Pending {
 }
 
 impl Table {
-    /// Where the request with this id waits.
+    /// Returns the slot index of a pending request.
     fn find(&self, id: u64) -> Option<usize> {
         let at = id as u32 as usize;
         let slot = self.slots.get(at)?;
@@ -185,11 +182,11 @@ impl Table {
     }
 }
 
-/// Fails all of them. To be called without the lock, as they may send again at once.
-fn fail(failed: Vec<Box<dyn Completion>>, error: LinkError) -> usize {
+/// Must be called without the table lock, because completions may send again.
+fn fail(failed: Vec<Box<dyn ErasedCompletion>>, error: LinkError) -> usize {
     let count = failed.len();
     for completion in failed {
-        completion.failed(error);
+        completion.fail(error);
     }
     count
 }

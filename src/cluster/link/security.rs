@@ -1,9 +1,8 @@
-//! Proof of who is at the other end: none, or TLS with certificates on both sides.
+//! Link authentication by mutual TLS.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
@@ -12,37 +11,36 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::net::Stream;
 use crate::NodeId;
 
-/// rustls asks the socket for 4 KiB at a time.
+/// Read buffer size. Unbuffered, rustls reads only 4 KiB per system call.
 const READ_AHEAD: usize = 64 << 10;
 
-/// What a certificate proves about a node.
+/// Result of verifying a node's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IdentityProof {
-    /// The other side is that node.
+    /// The certificate is valid for the node.
     Proven,
-    /// It is not, or no longer: the certificate is for another name or has expired.
+    /// The certificate is missing, expired, untrusted or issued to another node.
     Unproven,
     /// The node was excluded from the cluster.
     Revoked,
 }
 
-/// Verifies that a certificate is that of a node: at the beginning of a connection, and again while it lasts.
+/// Verifies a node's certificate. Called during the handshake and periodically afterwards.
 pub type Verify = Arc<dyn Fn(&CertificateDer<'_>, &NodeId) -> IdentityProof + Send + Sync>;
 
-/// How a link is secured.
+/// Transport security of links.
 #[derive(Clone)]
 pub enum Security {
-    /// Not at all: for private networks and tests.
+    /// No encryption or authentication. For private networks and tests.
     Plain,
-    /// By TLS. Both configurations have to ask for a certificate of the other side.
+    /// Mutual TLS. Both configurations must require a remote certificate.
     Tls {
-        /// For connections that others open.
+        /// Configuration for inbound connections.
         server: Arc<rustls::ServerConfig>,
-        /// For those that this node opens.
+        /// Configuration for outbound connections.
         client: Arc<rustls::ClientConfig>,
-        /// The name in the certificate of a node.
+        /// Maps a node id to the DNS name in its certificate.
         name: fn(&NodeId) -> String,
-        /// What the certificate of the other side proves now.
         verify: Verify,
     },
 }
@@ -53,14 +51,14 @@ impl fmt::Debug for Security {
     }
 }
 
-/// A connection, and the certificate of the other side.
+/// A stream and, with TLS, the remote certificate.
 pub(super) struct Secured {
     pub(super) stream: Box<dyn Stream>,
     pub(super) certificate: Option<CertificateDer<'static>>,
 }
 
 impl Security {
-    /// Secures a connection that this node has opened.
+    /// Secures an outbound connection.
     pub(super) async fn connect(&self, stream: Box<dyn Stream>, to: &NodeId) -> io::Result<Secured> {
         let Self::Tls { client, name, .. } = self else {
             return Ok(Secured { stream, certificate: None });
@@ -72,7 +70,7 @@ impl Security {
         Ok(Secured { stream: Box::new(stream), certificate })
     }
 
-    /// Secures a connection that another node has opened.
+    /// Secures an inbound connection.
     pub(super) async fn accept(&self, stream: Box<dyn Stream>) -> io::Result<Secured> {
         let Self::Tls { server, .. } = self else {
             return Ok(Secured { stream, certificate: None });
@@ -90,7 +88,7 @@ impl Security {
         }
     }
 
-    /// Whether the other side is the node that it says it is.
+    /// Verifies the remote node's claimed identity.
     pub(super) fn identify(&self, certificate: Option<&CertificateDer<'_>>, node: &NodeId) -> IdentityProof {
         match self {
             Self::Plain => IdentityProof::Proven,
@@ -105,12 +103,12 @@ fn first(chain: Option<&[CertificateDer<'static>]>) -> Option<CertificateDer<'st
     chain.and_then(|chain| chain.first()).cloned()
 }
 
-/// The error of TLS, if TLS itself refused the connection, on this side or the other.
+/// Extracts the TLS error if either side rejected the TLS handshake.
 pub(super) fn refusal(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref().and_then(|error| error.downcast_ref())
 }
 
-/// Closes a connection so that the other side can still read what was sent last: closing it with unread bytes would reset it.
+/// Drains the stream before closing it. Closing with unread data sends a reset, which could discard our last frame.
 pub(super) async fn linger(mut stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin) {
     let _ = tokio::time::timeout(Duration::from_secs(1), async {
         stream.shutdown().await?;

@@ -1,80 +1,138 @@
 //! The state of links, for metrics and `tidings status`.
 
-use super::api::PeerTarget;
-use super::round_trips::RoundTrip;
+use std::collections::VecDeque;
+use std::time::Duration;
 
-/// The state of a link.
+use parking_lot::Mutex;
+
+use super::api::RemoteNode;
+
+/// Health of a link's request connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkState {
-    /// Requests get through.
+    /// Connected and accepting requests.
     Up,
-    /// Connected, but the breaker is open: the peer does not answer in time.
-    Open,
+    /// Connected, but a timeout has opened the circuit breaker.
+    BreakerOpen,
     /// Not connected.
     Connecting,
-    /// Not connected, because one of the two nodes refuses.
-    Refused,
+    /// One of the nodes rejected the last handshake.
+    Rejected,
 }
 
-/// One link.
+/// Snapshot of one link.
 #[derive(Clone, Debug)]
 pub struct LinkStatus {
-    /// The node at its other end.
-    pub target: PeerTarget,
+    pub target: RemoteNode,
     pub state: LinkState,
-    /// The version of the protocol that both sides speak; 0 before the first connection.
+    /// Negotiated protocol version; 0 before the first connection.
     pub version: u16,
-    /// How often the breaker has opened.
+    /// Number of times the circuit breaker has opened.
     pub breaker_opened: u64,
-    /// The pings of the connection for requests.
+    /// Measured on the request connection.
     pub round_trip: RoundTrip,
-    /// The connection for requests.
     pub request: ClassStatus,
-    /// The connection for bulk.
     pub bulk: ClassStatus,
-    /// Why one of the nodes refuses.
+    /// Reason for the last rejected handshake. Cleared on connect.
     pub refusal: Option<String>,
 }
 
-/// One of the connections of a link. Counters count since the link was made.
+/// Snapshot of one connection of a link. Counters are cumulative over the link's lifetime.
 #[derive(Clone, Copy, Debug)]
 pub struct ClassStatus {
     pub connected: bool,
-    /// Requests that wait for their replies.
+    /// Requests awaiting their final reply.
     pub in_flight: usize,
-    /// The limit of these.
     pub in_flight_limit: usize,
-    /// Bytes that wait to be written.
+    /// Bytes in the send queue.
     pub queued_bytes: usize,
-    /// The limit of these, which the last frame may exceed.
+    /// Send queue capacity, which the last frame may exceed.
     pub queued_bytes_limit: usize,
-    /// Bytes read, without those that TLS adds.
+    /// Bytes read, excluding TLS overhead.
     pub bytes_in: u64,
-    /// Bytes written.
+    /// Bytes written, excluding TLS overhead.
     pub bytes_out: u64,
-    /// How often it was connected again.
+    /// Connections established after the first.
     pub reconnects: u64,
-    /// Requests that missed their deadline, or that the breaker failed along with one that did.
+    /// Requests that timed out or were failed by the circuit breaker.
     pub timeouts: u64,
-    /// Requests that failed at once: not connected, or too much was waiting.
-    pub not_taken: u64,
+    /// Requests rejected locally: not connected, queue full or too large.
+    pub rejected: u64,
 }
 
-/// The connections that others have opened. Counters count since the start.
+/// Snapshot of inbound connections. Counters are cumulative since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InboundStatus {
-    /// Connections, those in their handshake included.
+    /// Open connections, including pending handshakes.
     pub connections: usize,
-    /// Connections that were closed during their handshake or after it, because there were too many.
-    pub too_many: u64,
+    /// Connections rejected or evicted by a handshake or connection limit.
+    pub over_limit: u64,
     /// Handshakes that failed.
     pub refused: u64,
-    /// Connections that were closed because the peer did not read.
+    /// Connections closed because the remote node stopped reading.
     pub cut_off: u64,
-    /// Connections that were closed because the peer sent something that is not a valid frame.
+    /// Connections closed because of an invalid frame.
     pub broken: u64,
-    /// Bytes read.
+    /// Bytes read, excluding TLS overhead.
     pub bytes_in: u64,
-    /// Bytes written.
+    /// Bytes written, excluding TLS overhead.
     pub bytes_out: u64,
+}
+
+/// Number of samples kept: one minute at the default ping interval.
+const RTT_WINDOW: usize = 240;
+
+/// Recent round-trip times. `None` is a lost ping or a failed connection attempt.
+#[derive(Debug, Default)]
+pub(super) struct RoundTrips(Mutex<VecDeque<Option<Duration>>>);
+
+/// Round-trip statistics over the last minute of pings.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct RoundTrip {
+    /// Median; `None` if no ping was answered.
+    pub p50: Option<Duration>,
+    /// 95th percentile; `None` if no ping was answered.
+    pub p95: Option<Duration>,
+    /// Fraction of pings lost, from 0 to 1; `None` before the first sample.
+    pub loss: Option<f64>,
+}
+
+impl RoundTrips {
+    pub(super) fn add(&self, ping: Option<Duration>) {
+        let mut last = self.0.lock();
+        if last.len() >= RTT_WINDOW {
+            last.pop_front();
+        }
+        last.push_back(ping);
+    }
+
+    pub(super) fn summary(&self) -> RoundTrip {
+        let last = self.0.lock().clone();
+        let mut answered: Vec<Duration> = last.iter().flatten().copied().collect();
+        answered.sort_unstable();
+        let at = |share: f64| {
+            let rank = (share * answered.len() as f64).ceil() as usize;
+            answered.get(rank.saturating_sub(1)).copied()
+        };
+        let lost = last.len() - answered.len();
+        let loss = (!last.is_empty()).then(|| lost as f64 / last.len() as f64);
+        RoundTrip { p50: at(0.5), p95: at(0.95), loss }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn round_trips_cover_last_minute() {
+        let trips = RoundTrips::default();
+        assert_eq!(trips.summary(), RoundTrip::default());
+        (0..RTT_WINDOW).for_each(|_| trips.add(None));
+        assert_eq!(trips.summary(), RoundTrip { p50: None, p95: None, loss: Some(1.0) });
+        (1..=180).for_each(|millis| trips.add(Some(Duration::from_millis(millis))));
+        let RoundTrip { p50, p95, loss } = trips.summary();
+        assert_eq!((p50, p95), (Some(Duration::from_millis(90)), Some(Duration::from_millis(171))));
+        assert_eq!(loss, Some(0.25));
+    }
 }

@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::net::SystemNet;
-use super::{Class, LinkConfig, LinkLimits, Links, PeerTarget, Security, Service, VERSIONS};
-use crate::rpc::Hello;
 use tidings_common::clock::SystemClock;
+
+use super::net::SystemNet;
+use super::{Class, Dispatch, LinkConfig, LinkLimits, Links, RemoteNode, Security, VERSIONS};
+use crate::rpc::Hello;
 
 pub fn hello(node: &str) -> Hello {
     Hello {
@@ -23,34 +24,35 @@ pub fn hello(node: &str) -> Hello {
     }
 }
 
-/// The configuration of a node that is patient with others: on a busy machine they may answer late.
+/// Returns a configuration with long liveness timeouts, because scripted remote nodes do not send or answer pings.
 pub fn config(node: &str) -> LinkConfig {
     let long = Duration::from_secs(60);
-    let limits = LinkLimits { ping_overdue: long, silence: long, inbound_silence: long, ..LinkLimits::default() };
+    let limits =
+        LinkLimits { ping_timeout: long, idle_timeout: long, inbound_idle_timeout: long, ..LinkLimits::default() };
     LinkConfig { hello: hello(node), security: Security::Plain, limits }
 }
 
-/// The links of a node, whose requests from others `service` answers.
-pub async fn start(config: LinkConfig, service: Arc<dyn Service>) -> Arc<Links> {
+/// Starts links on an ephemeral loopback port.
+pub async fn start(config: LinkConfig, service: Arc<dyn Dispatch>) -> Arc<Links> {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     Links::start(any, config, Arc::new(SystemNet), Arc::new(SystemClock::start()), service).await.unwrap()
 }
 
-/// Waits until something holds.
+/// Polls a condition, and panics after 10 seconds.
 pub async fn until(what: &str, holds: impl Fn() -> bool) {
     let all = tokio::time::timeout(Duration::from_secs(10), async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     });
-    all.await.unwrap_or_else(|_| panic!("waited for too long until {what}"));
+    all.await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
-/// Links a node to these others, and to no more.
+/// Links `from` to exactly the nodes in `to`, and waits until all links are up.
 pub async fn connect(from: &Links, to: &[(&str, &Links)]) {
     let target =
-        |(id, links): &(&str, &Links)| PeerTarget { id: (*id).into(), incarnation: 1, addr: links.local_addr() };
-    from.set_peers(&to.iter().map(target).collect::<Vec<_>>());
+        |(id, links): &(&str, &Links)| RemoteNode { id: (*id).into(), incarnation: 1, addr: links.local_addr() };
+    from.set_remote_nodes(&to.iter().map(target).collect::<Vec<_>>());
     until("the links are up", || from.all().iter().all(|link| link.is_routable() && link.is_connected(Class::Bulk)))
         .await;
 }

@@ -1,64 +1,65 @@
-//! What a node advertises in gossip: a few short texts, written and read in one place.
+//! Encodes and decodes the key-value state that a node publishes in gossip.
 
 use std::net::SocketAddr;
 
-use crate::membership::member::{Member, NodeId, PartitionSet, Region};
 use tidings_common::config::Replicate;
 use tidings_swarm::Partition;
 
-/// This node's identity and settings; fixed while the node runs.
+use crate::membership::member::{Member, NodeId, PartitionSet, Region};
+
+/// A node's identity and settings, constant for the lifetime of its process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Me {
+pub struct NodeDescriptor {
     pub id: NodeId,
     pub region: Region,
-    /// When this process started, in milliseconds since the Unix epoch.
+    /// Process start time in milliseconds since the Unix epoch.
     pub incarnation: u64,
-    /// Where it accepts links from other nodes.
+    /// Advertised RPC address.
     pub link: SocketAddr,
-    /// Its share of the partitions, relative to the other nodes of its region; 0 for an edge node.
+    /// Relative share of the region's partitions; 0 for a gateway node.
     pub weight: u16,
-    /// What other regions learn about the peers of its region, the same on all nodes of the region.
+    /// Data shared with other regions. Must match within a region.
     pub replicate: Replicate,
-    /// The number of partitions, the same on all nodes.
+    /// Number of partitions. Must match on all nodes.
     pub partitions: u16,
-    /// The nodes in each region that hold each partition, the same on all nodes.
+    /// Copies of each partition per region. Must match on all nodes.
     pub replicas: u8,
-    /// The lifetime of a peer in seconds, the same on all nodes.
+    /// Peer lifetime in seconds. Must match on all nodes.
     pub peer_ttl: u16,
-    /// A fingerprint of the key that places info hashes, the same on all nodes. It does not reveal the key.
+    /// One-way fingerprint of the placement key. Must match on all nodes.
     pub secret: u64,
-    /// The lowest and highest version of the link protocol that it speaks; those of any two nodes of a cluster overlap.
+    /// Lowest and highest supported RPC protocol version. The ranges of any two nodes must overlap.
     pub versions: [u16; 2],
 }
 
 /// The identity and state that a node publishes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Advertised {
-    pub me: Me,
-    /// It is about to leave.
+    pub me: NodeDescriptor,
+    /// The node is handing off its partitions before it leaves.
     pub leaving: bool,
     pub held: PartitionSet,
 }
 
-/// Why an advertisement is unusable.
+/// Failure to decode a node's gossip state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AdvertisedError {
     /// A key is missing; it may still arrive.
-    #[error("it does not advertise its {0}")]
+    #[error("missing key {0}")]
     Missing(&'static str),
-    #[error("its {0} is malformed")]
+    #[error("malformed value for {0}")]
     Malformed(&'static str),
 }
 
 const HELD: &str = "held";
 const LEAVING: &str = "leaving";
 const REPLICATE: &str = "replicate";
-/// The most characters of a name, as in the settings.
+/// Maximum length of a node id or region name, as enforced by the configuration.
 const MAX_NAME: usize = 64;
 
 impl Advertised {
-    /// The keys and values for gossip.
-    pub fn to_keys(&self) -> Vec<(String, String)> {
+    /// Encodes the state as gossip keys and values.
+    pub(crate) fn to_keys(&self) -> Vec<(String, String)> {
         let me = &self.me;
         [
             ("region", me.region.to_string()),
@@ -78,10 +79,10 @@ impl Advertised {
         .into()
     }
 
-    /// Reads the advertisement of node `id`.
+    /// Decodes the state of node `id`, looking up values with `get`.
     ///
     /// # Errors
-    /// See [`AdvertisedError`].
+    /// Fails if a key is missing, or if a value or `id` is malformed.
     pub fn read<'a>(id: &str, get: impl Fn(&str) -> Option<&'a str>) -> Result<Self, AdvertisedError> {
         let get = |key: &'static str| get(key).ok_or(AdvertisedError::Missing(key));
         let region = get("region")?;
@@ -91,7 +92,7 @@ impl Advertised {
         if !is_name(region) {
             return Err(AdvertisedError::Malformed("region"));
         }
-        let me = Me {
+        let me = NodeDescriptor {
             id: id.into(),
             region: region.into(),
             link: parse("link", get("link")?)?,
@@ -113,7 +114,7 @@ impl Advertised {
         Ok(Self { me, leaving, held })
     }
 
-    /// The node as a member.
+    /// Converts the state into a member list entry.
     pub fn member(&self, alive: bool) -> Member {
         Member {
             id: self.me.id.clone(),
@@ -151,8 +152,8 @@ fn leaving_text(leaving: bool) -> &'static str {
     if leaving { "1" } else { "0" }
 }
 
-/// The set as ranges, or as `x` and a hexadecimal bitmap if that is shorter: a value in gossip must be below 64 KiB,
-/// and 32768 partitions in ranges may take more.
+/// Encodes the set as ranges, or as `x` plus a hexadecimal bitmap if that is shorter. The bitmap keeps the value to
+/// about 8 KiB at the maximum partition count.
 fn held_text(held: &PartitionSet, partitions: u16) -> String {
     let ranges = held.to_string();
     if ranges.len() <= usize::from(partitions / 4) {
@@ -179,12 +180,14 @@ fn read_held(text: &str, partitions: u16) -> Option<PartitionSet> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use proptest::prelude::*;
     use std::collections::BTreeMap;
 
+    use proptest::prelude::*;
+
+    use super::*;
+
     fn advertised(partitions: u16, held: PartitionSet) -> Advertised {
-        let me = Me {
+        let me = NodeDescriptor {
             id: "a".into(),
             region: "eu".into(),
             incarnation: 1_700_000_000_000,
@@ -206,17 +209,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_advertisement_survives_its_texts(
+        fn state_round_trips(
             partitions in prop::sample::select(vec![1u16, 4, 256, 32_768]),
             held in prop::collection::vec(any::<u16>(), 0..2_000),
         ) {
             let held = held.into_iter().map(|at| at % partitions).map(Partition).collect();
-            let said = advertised(partitions, held);
-            prop_assert_eq!(read(&said.to_keys().into_iter().collect()), Ok(said));
+            let state = advertised(partitions, held);
+            prop_assert_eq!(read(&state.to_keys().into_iter().collect()), Ok(state));
         }
 
         #[test]
-        fn no_advertised_text_panics(key in 0usize..12, text in "[x0-9a-f,-]{0,70}|.{0,20}") {
+        fn read_never_panics(key in 0usize..12, text in "[x0-9a-f,-]{0,70}|.{0,20}") {
             let mut keys: BTreeMap<_, _> = advertised(256, PartitionSet::default()).to_keys().into_iter().collect();
             *keys.values_mut().nth(key).unwrap() = text;
             let _ = read(&keys);
@@ -224,24 +227,24 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_set_of_partitions_fits_into_a_value() {
-        let said = advertised(32_768, (0..32_768).step_by(2).map(Partition).collect());
-        let keys: BTreeMap<_, _> = said.to_keys().into_iter().collect();
+    fn fragmented_set_uses_bitmap() {
+        let state = advertised(32_768, (0..32_768).step_by(2).map(Partition).collect());
+        let keys: BTreeMap<_, _> = state.to_keys().into_iter().collect();
         assert_eq!(keys["held"].len(), 1 + 32_768 / 4);
-        assert_eq!(read(&keys), Ok(said));
+        assert_eq!(read(&keys), Ok(state));
     }
 
     #[test]
-    fn missing_and_malformed_texts_are_distinguished() {
-        let said: BTreeMap<_, _> = advertised(256, (0..3).map(Partition).collect()).to_keys().into_iter().collect();
-        for key in said.keys() {
-            let mut keys = said.clone();
+    fn distinguishes_missing_and_malformed_keys() {
+        let state: BTreeMap<_, _> = advertised(256, (0..3).map(Partition).collect()).to_keys().into_iter().collect();
+        for key in state.keys() {
+            let mut keys = state.clone();
             keys.remove(key);
             assert!(matches!(read(&keys), Err(AdvertisedError::Missing(missing)) if missing == key), "{key}");
             keys.insert(key.clone(), "?".into());
             assert!(matches!(read(&keys), Err(AdvertisedError::Malformed(bad)) if bad == key), "{key}");
         }
-        let mut keys = said;
+        let mut keys = state;
         keys.insert("held".into(), "256".into());
         assert_eq!(read(&keys), Err(AdvertisedError::Malformed("held")));
         assert!(Advertised::read("a b", |key| keys.get(key).map(String::as_str)).is_err());

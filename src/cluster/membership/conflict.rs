@@ -1,84 +1,85 @@
-//! What keeps a node from being part of its cluster.
+//! Conflicts that prevent nodes from forming one cluster.
 
 use std::fmt;
 use std::net::SocketAddr;
 
-use crate::gossip::clocks::side;
-use crate::membership::member::NodeId;
 use tidings_common::config::Replicate;
 use tidings_swarm::MAX_SKEW;
 
-/// Why this node and others cannot form one cluster. Shown as one sentence that says what to do.
+use crate::gossip::clocks::side;
+use crate::membership::member::NodeId;
+
+/// A conflict between this node and others. Displays as one sentence that includes the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Conflict {
-    /// Another node has this node's name.
+    /// Another live node has this node's id.
     DuplicateId {
         id: NodeId,
         /// The other node's gossip address.
         other: SocketAddr,
-        /// The other node was there before this one.
+        /// This node joined after the other one.
         newcomer: bool,
     },
-    /// Other nodes cannot be in one cluster with this one. Neither side admits the other.
+    /// Settings or clocks are incompatible. Neither side admits the other.
     Disagreement(Disagreement),
     /// Gossip keeps failing.
     Gossip {
-        /// How often it was restarted within the last minute.
+        /// Restarts within the last minute.
         restarts: usize,
     },
 }
 
-/// What one or more other nodes disagree with this one about.
+/// An incompatibility between this node and a group of other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Disagreement {
-    /// One of the other nodes.
+    /// A representative of the other group.
     pub node: NodeId,
-    /// How many nodes agree with it.
+    /// Size of the other group, excluding `node`.
     pub agree: usize,
     pub difference: Difference,
-    /// The others are the cluster and this node is not.
+    /// The other group takes precedence, so this node is excluded from the cluster.
     pub outvoted: bool,
 }
 
-/// Something that must be the same on all nodes and is not.
+/// A property that must match between nodes but differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Difference {
-    /// The number of partitions that swarms are divided into.
+    /// Number of partitions.
     Partitions { theirs: u16, ours: u16 },
-    /// The number of replicas.
+    /// Replicas per region.
     Replicas { theirs: u8, ours: u8 },
-    /// The lifetime of a peer.
+    /// Peer lifetime in seconds.
     PeerTtl { theirs: u16, ours: u16 },
-    /// What other regions learn about the peers of this region.
+    /// Data that this region shares with other regions.
     Replicate { theirs: Replicate, ours: Replicate },
-    /// The key that places info hashes.
+    /// The placement key.
     Secret,
-    /// The versions of the link protocol.
+    /// Disjoint ranges of RPC protocol versions.
     Versions { theirs: [u16; 2], ours: [u16; 2] },
-    /// How many milliseconds their clock is ahead of this node's; negative if it is behind.
+    /// Clock offset in milliseconds; positive if the other node is ahead.
     Clock { millis: i64 },
 }
 
 impl Conflict {
-    /// Whether this node has to stop although it serves: its name belongs to a node that was there before. A node never
-    /// stops because of another one that is not a member, nor because gossip does not work.
+    /// Whether this node must stop even if it is serving, which is the case only if an older node has its id.
+    /// Non-members and gossip failures never stop a node.
     pub fn must_stop(&self) -> bool {
         matches!(self, Self::DuplicateId { newcomer: true, .. })
     }
 
-    /// Whether a node that does not serve clients yet must not begin to. A clock can be set while the node runs.
+    /// Whether startup must fail. Clock skew does not qualify, because it can be corrected at run time.
     pub fn refuses_start(&self) -> bool {
         let outvoted = |it: &Disagreement| it.outvoted && !matches!(it.difference, Difference::Clock { .. });
         self.must_stop() || matches!(self, Self::Disagreement(it) if outvoted(it))
     }
 
     /// Whether only one other node disagrees.
-    pub fn is_with_a_single_node(&self) -> bool {
+    pub fn involves_single_node(&self) -> bool {
         matches!(self, Self::Disagreement(Disagreement { agree: 0, .. }))
     }
 
-    /// Whether the two differ at most in their figures, which is not worth another line in the log.
-    pub fn is_about_the_same(&self, other: &Self) -> bool {
+    /// Whether two conflicts differ at most in their numbers. Used to deduplicate log lines.
+    pub(crate) fn has_same_cause(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Disagreement(one), Self::Disagreement(two)) => {
                 let subject =
@@ -89,7 +90,7 @@ impl Conflict {
         }
     }
 
-    /// Whether the others are the cluster, so that this node takes no part in it.
+    /// Whether this node is excluded from the cluster.
     pub fn is_outvoted(&self) -> bool {
         match self {
             Self::DuplicateId { .. } => true,
@@ -103,14 +104,12 @@ impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DuplicateId { id, other, .. } => {
-                write!(f, "another node at {other} is called {id} too: give every node its own node.id")
+                write!(f, "another node at {other} also has the id {id}: give each node a unique node.id")
             }
             Self::Disagreement(it) => write!(f, "{it}"),
-            Self::Gossip { restarts } => write!(
-                f,
-                "gossip has failed {restarts} times within a minute: see the lines above, and check the network of \
-                 cluster.gossip"
-            ),
+            Self::Gossip { restarts } => {
+                write!(f, "gossip failed {restarts} times within a minute: check the log and cluster.gossip_listen")
+            }
         }
     }
 }
@@ -121,40 +120,40 @@ impl fmt::Display for Disagreement {
         match self.difference {
             Difference::Partitions { theirs, ours } => write!(
                 f,
-                "node {node} has {theirs} partitions and this node has {ours}: set cluster.partitions to the same number on \
-                 all nodes"
+                "node {node} has {theirs} partitions and this node has {ours}: set cluster.partitions to the same \
+                 number on all nodes"
             )?,
             Difference::Replicas { theirs, ours } => write!(
                 f,
-                "node {node} keeps {theirs} replicas per region and this node {ours}: set cluster.replicas_per_region to \
-                 the same number on all nodes"
+                "node {node} keeps {theirs} replicas per region and this node {ours}: set cluster.replicas_per_region \
+                 to the same number on all nodes"
             )?,
             Difference::PeerTtl { theirs, ours } => write!(
                 f,
-                "on node {node} peers live for {theirs} s and on this node for {ours} s: set announce.peer_ttl to the same \
-                 time on all nodes"
+                "node {node} has a peer TTL of {theirs} s and this node {ours} s: set announce.peer_ttl to the \
+                 same value on all nodes"
             )?,
             Difference::Replicate { theirs, ours } => write!(
                 f,
-                "node {node} of this region has cluster.replicate = \"{}\" and this node \"{}\": set it to the same on all nodes \
-                 of a region",
+                "node {node} of this region has cluster.replicate = \"{}\" and this node \"{}\": use the same \
+                 value on all nodes of a region",
                 theirs.as_str(),
                 ours.as_str()
             )?,
             Difference::Secret => write!(
                 f,
-                "node {node} has another secret than this node: give all nodes the same file (cluster.keys or \
+                "node {node} has a different cluster secret: give all nodes the same file (cluster.keys_dir or \
                  cluster.secret_file)"
             )?,
             Difference::Versions { theirs, ours } => write!(
                 f,
-                "node {node} speaks versions {}-{} of the protocol between nodes and this node {}-{}: run releases of \
-                 tidings that go together",
+                "node {node} supports RPC protocol versions {}-{} and this node {}-{}: upgrade the older node",
                 theirs[0], theirs[1], ours[0], ours[1]
             )?,
             Difference::Clock { millis } => write!(
                 f,
-                "the clock of node {node} is {:.1} s {} this node's, more than {MAX_SKEW:?}: run an NTP service on all nodes",
+                "the clock of node {node} is {:.1} s {} this node's, more than {MAX_SKEW:?}: run an NTP service \
+                 on all nodes",
                 millis.unsigned_abs() as f64 / 1000.0,
                 side(millis)
             )?,

@@ -1,26 +1,26 @@
-//! What has changed from one list of members to the next.
+//! Membership events, derived by comparing successive member lists.
 
 use crate::membership::member::{Member, Members};
 
-/// A change in the state of a member. The partitions that it holds change all the time, so that is no event.
+/// A member state change. Changes to held partitions are too frequent to be reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MemberEvent {
-    /// It is known now; it may be down.
+pub(crate) enum MemberEvent {
+    /// Added to the list, possibly already down.
     Joined(Member),
-    /// It was down for so long that it is forgotten, or it no longer agrees with this node's settings.
+    /// Removed after a long downtime or because of incompatible settings.
     Left(Member),
-    /// Its heartbeats have stopped.
-    WentDown(Member),
-    /// Its heartbeats arrive again.
-    CameBack(Member),
-    /// It has restarted.
+    /// Heartbeats stopped.
+    Down(Member),
+    /// Heartbeats resumed.
+    Recovered(Member),
+    /// The incarnation changed.
     Restarted(Member),
-    /// It is about to leave.
+    /// Started a graceful leave.
     Leaving(Member),
 }
 
-/// What has changed, in the order of the members' names.
-pub fn diff(old: &Members, new: &Members) -> Vec<MemberEvent> {
+/// Returns the events between two member lists, sorted by node id.
+pub(crate) fn diff(old: &Members, new: &Members) -> Vec<MemberEvent> {
     let mut events = Vec::new();
     let (mut before, mut after) = (old.0.iter().peekable(), new.0.iter().peekable());
     loop {
@@ -47,8 +47,8 @@ fn changed(was: &Member, now: &Member, events: &mut Vec<MemberEvent>) {
         events.push(MemberEvent::Restarted(now.clone()));
     }
     match (was.alive, now.alive) {
-        (true, false) => events.push(MemberEvent::WentDown(now.clone())),
-        (false, true) if !restarted => events.push(MemberEvent::CameBack(now.clone())),
+        (true, false) => events.push(MemberEvent::Down(now.clone())),
+        (false, true) if !restarted => events.push(MemberEvent::Recovered(now.clone())),
         _ => {}
     }
     if now.leaving && (restarted || !was.leaving) {
@@ -57,22 +57,21 @@ fn changed(was: &Member, now: &Member, events: &mut Vec<MemberEvent>) {
 }
 
 impl MemberEvent {
-    /// Writes one line to the log.
-    pub fn log(&self) {
+    pub(crate) fn log(&self) {
         match self {
             Self::Joined(Member { id, region, link, alive, .. }) => {
-                tracing::info!(event = "member_joined", node = %id, %region, %link, alive, "a node has joined");
+                tracing::info!(event = "member_joined", node = %id, %region, %link, alive, "node joined");
             }
-            Self::Left(Member { id, .. }) => tracing::info!(event = "member_left", node = %id, "a node has left"),
-            Self::WentDown(Member { id, .. }) => tracing::info!(event = "member_down", node = %id, "a node is down"),
-            Self::CameBack(Member { id, .. }) => {
-                tracing::info!(event = "member_recovered", node = %id, "a node is back")
+            Self::Left(Member { id, .. }) => tracing::info!(event = "member_left", node = %id, "node left"),
+            Self::Down(Member { id, .. }) => tracing::info!(event = "member_down", node = %id, "node is down"),
+            Self::Recovered(Member { id, .. }) => {
+                tracing::info!(event = "member_recovered", node = %id, "node recovered")
             }
             Self::Restarted(Member { id, link, .. }) => {
-                tracing::info!(event = "member_restarted", node = %id, %link, "a node has restarted")
+                tracing::info!(event = "member_restarted", node = %id, %link, "node restarted")
             }
             Self::Leaving(Member { id, .. }) => {
-                tracing::info!(event = "member_leaving", node = %id, "a node is about to leave")
+                tracing::info!(event = "member_leaving", node = %id, "node is leaving")
             }
         }
     }
@@ -80,9 +79,10 @@ impl MemberEvent {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use MemberEvent::*;
     use tidings_swarm::Partition;
+
+    use super::*;
 
     #[test]
     fn each_change_is_reported_once() {
@@ -97,14 +97,14 @@ mod tests {
             (Some(up()), None, vec![Left(up())]),
             (Some(up()), Some(up()), vec![]),
             (Some(up()), Some(holding()), vec![]),
-            (Some(up()), Some(down()), vec![WentDown(down())]),
-            (Some(down()), Some(up()), vec![CameBack(up())]),
+            (Some(up()), Some(down()), vec![Down(down())]),
+            (Some(down()), Some(up()), vec![Recovered(up())]),
             (Some(up()), Some(leaving()), vec![Leaving(leaving())]),
             (Some(leaving()), Some(leaving()), vec![]),
             (Some(up()), Some(restarted()), vec![Restarted(restarted())]),
             (Some(down()), Some(restarted()), vec![Restarted(restarted())]),
-            (Some(up()), Some(restarted_down()), vec![Restarted(restarted_down()), WentDown(restarted_down())]),
-            (Some(restarted_down()), Some(restarted()), vec![CameBack(restarted())]),
+            (Some(up()), Some(restarted_down()), vec![Restarted(restarted_down()), Down(restarted_down())]),
+            (Some(restarted_down()), Some(restarted()), vec![Recovered(restarted())]),
         ];
         for (old, new, events) in cases {
             // Neighbours that do not change.

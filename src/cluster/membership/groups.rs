@@ -1,35 +1,35 @@
-//! Which of several groups of nodes that disagree is the cluster.
+//! Decides which of several incompatible groups of nodes forms the cluster.
 //!
-//! All nodes judge by the same rules, so that those that see the same nodes come to the same result. The time at which
-//! a node says that it started decides only when nothing else does: a clock may be wrong.
+//! All nodes apply the same ranking, so equal views give equal results. Self-reported start times only break ties,
+//! because clocks may be wrong.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::gossip::clocks::ClockReading;
-use crate::membership::advertised::{Advertised, Me};
-use crate::membership::conflict::{Difference, Disagreement};
-use crate::membership::member::NodeId;
 use tidings_swarm::MAX_SKEW;
 
-/// What is known of a node that may be one of a group.
+use crate::gossip::clocks::ClockReading;
+use crate::membership::advertised::{Advertised, NodeDescriptor};
+use crate::membership::conflict::{Difference, Disagreement};
+use crate::membership::member::NodeId;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Voter {
     established: bool,
-    /// When it started, by its own clock; 0 if that does not count.
+    /// Self-reported start time; 0 if the node's clock is in dispute.
     incarnation: u64,
 }
 
-/// Nodes that agree with each other.
+/// Mutually compatible nodes.
 #[derive(Debug, Default)]
-pub struct Group {
+pub(crate) struct Group {
     voters: BTreeMap<NodeId, Voter>,
 }
 
 impl Group {
-    /// Adds a node, once.
-    pub fn add(&mut self, said: &Advertised) {
-        self.insert(said.me.id.clone(), !said.held.is_empty(), said.me.incarnation);
+    /// Adds a node. Several generations of one node count once.
+    pub(crate) fn add(&mut self, state: &Advertised) {
+        self.insert(state.me.id.clone(), !state.held.is_empty(), state.me.incarnation);
     }
 
     fn insert(&mut self, node: NodeId, established: bool, incarnation: u64) {
@@ -37,13 +37,13 @@ impl Group {
         voter.established |= established;
     }
 
-    /// Whether this group is the cluster rather than the other one. What decides, in this order: having more than one node,
-    /// so that a single node never beats nodes that agree; holding partitions; having more nodes; having started first.
+    /// Whether this group outranks `other`. The criteria are, in order: having more than one node, holding partitions,
+    /// size, and earliest start.
     fn beats(&self, other: &Self, by_start: bool) -> bool {
         self.rank(by_start) > other.rank(by_start)
     }
 
-    /// Whether some of its nodes hold partitions.
+    /// Whether any node in the group holds partitions.
     fn is_established(&self) -> bool {
         self.voters.values().any(|voter| voter.established)
     }
@@ -56,40 +56,42 @@ impl Group {
     }
 }
 
-/// The nodes that this one does not admit, by what they disagree about.
+/// Incompatible nodes, grouped by their difference from this node.
 #[derive(Debug, Default)]
-pub struct Others {
-    by_settings: Vec<(Me, Difference, Group)>,
+pub(crate) struct IncompatibleGroups {
+    by_settings: Vec<(NodeDescriptor, Difference, Group)>,
     by_clock: BTreeMap<NodeId, (i64, bool)>,
 }
 
-impl Others {
-    /// A living node with other settings.
-    pub fn add(&mut self, said: &Advertised, difference: Difference) {
-        // Nodes of this region may agree in all that and still have different `cluster.replicate`.
-        let same = |(me, of, _): &(Me, Difference, Group)| agreed(me) == agreed(&said.me) && *of == difference;
+impl IncompatibleGroups {
+    /// Adds a live node with incompatible settings.
+    pub(crate) fn add(&mut self, state: &Advertised, difference: Difference) {
+        // Nodes with equal cluster-wide settings can still differ in `cluster.replicate`.
+        let same = |(me, of, _): &(NodeDescriptor, Difference, Group)| {
+            shared_settings(me) == shared_settings(&state.me) && *of == difference
+        };
         let at = self.by_settings.iter().position(same).unwrap_or_else(|| {
-            self.by_settings.push((said.me.clone(), difference, Group::default()));
+            self.by_settings.push((state.me.clone(), difference, Group::default()));
             self.by_settings.len() - 1
         });
-        self.by_settings[at].2.add(said);
+        self.by_settings[at].2.add(state);
     }
 
-    /// A node whose clock is too far off.
-    pub fn add_clock(&mut self, reading: &ClockReading) {
+    /// Adds a node with excessive clock skew.
+    pub(crate) fn add_clock(&mut self, reading: &ClockReading) {
         self.by_clock.insert(reading.node.clone(), (reading.millis, reading.established));
     }
 
-    /// The gravest disagreement between them and the nodes that agree with this one. Those of its region, `neighbours`, decide
-    /// alone what the region shares with others.
-    pub fn disagreement(self, agreeing: &Group, neighbours: &Group) -> Option<Disagreement> {
+    /// Returns the most severe disagreement with this node's group, `agreeing`. For `cluster.replicate`, only its
+    /// subset in this region, `neighbours`, votes.
+    pub(crate) fn disagreement(self, agreeing: &Group, neighbours: &Group) -> Option<Disagreement> {
         let settings = self.by_settings.into_iter().map(|(_, difference, group)| (difference, group));
         let groups = settings.chain(clock_groups(self.by_clock));
-        let judged = groups.filter_map(|(difference, group)| {
+        let ranked = groups.filter_map(|(difference, group)| {
             let node = group.voters.keys().next()?.clone();
             let ours = if matches!(difference, Difference::Replicate { .. }) { neighbours } else { agreeing };
             let outvoted = match difference {
-                // One node alone may be all of a region that holds partitions.
+                // A region's partitions may all be on a single node.
                 Difference::Replicate { .. } if group.is_established() != ours.is_established() => {
                     group.is_established()
                 }
@@ -97,12 +99,12 @@ impl Others {
             };
             Some(Disagreement { node, agree: group.voters.len() - 1, difference, outvoted })
         });
-        judged.max_by_key(|it| (it.outvoted, it.agree, Reverse(it.node.clone())))
+        ranked.max_by_key(|it| (it.outvoted, it.agree, Reverse(it.node.clone())))
     }
 }
 
-/// What all nodes of a cluster have in common.
-fn agreed(me: &Me) -> (u16, u8, u16, u64, [u16; 2]) {
+/// The settings that are compared cluster-wide.
+fn shared_settings(me: &NodeDescriptor) -> (u16, u8, u16, u64, [u16; 2]) {
     (me.partitions, me.replicas, me.peer_ttl, me.secret, me.versions)
 }
 
@@ -137,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_groups_the_cluster_is_the_one_that_was_there() {
+    fn ranks_groups_by_precedence() {
         // Each beats all that follow.
         let ranking = [
             group(&[("x", true, 9), ("y", false, 9), ("z", false, 9)]),
@@ -160,10 +162,10 @@ mod tests {
     }
 
     #[test]
-    fn clocks_near_each_other_are_one_opinion() {
+    fn similar_clocks_form_one_group() {
         let clock =
             |node: &str, seconds: i64| ClockReading { node: node.into(), millis: seconds * 1000, established: true };
-        let mut others = Others::default();
+        let mut others = IncompatibleGroups::default();
         for (node, seconds) in [("b", 120), ("c", 130), ("d", -90), ("e", 170), ("f", 200)] {
             others.add_clock(&clock(node, seconds));
         }

@@ -47,30 +47,30 @@ macro_rules! name {
 name!(NodeId);
 name!(Region);
 
-/// One node as the others see it.
+/// A cluster member as observed through gossip.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub id: NodeId,
     pub region: Region,
-    /// When this process started, in milliseconds since the Unix epoch; greater for later starts.
+    /// Process start time in milliseconds since the Unix epoch; increases with each restart.
     pub incarnation: u64,
-    /// Where it accepts links from other nodes.
+    /// Advertised RPC address.
     pub link: SocketAddr,
-    /// Its share of the partitions, relative to the other nodes of its region; 1 by default, 0 for an edge node.
+    /// Relative share of the region's partitions; 1 by default, 0 for a gateway node.
     pub weight: u16,
-    /// What other regions learn about the peers of its region.
+    /// Data that the member's region shares with other regions.
     pub replicate: Replicate,
-    /// It is about to leave, and hands its partitions over.
+    /// The member is handing off its partitions before it leaves.
     pub leaving: bool,
-    /// The partitions that it has in sync and answers for.
+    /// Partitions that the member has in sync and serves.
     pub held: PartitionSet,
-    /// Its heartbeats arrive. For this node itself: no conflict keeps it out of the cluster.
+    /// Heartbeats are arriving. For the local node: no conflict excludes it from the cluster.
     pub alive: bool,
 }
 
 #[cfg(any(test, feature = "test-util"))]
 impl Member {
-    /// A live member that holds nothing. Its region is what comes before the `-` of its name.
+    /// Returns a live member without partitions. Its region is the part of `id` before the first `-`.
     pub fn example(id: &str) -> Self {
         Self {
             id: id.into(),
@@ -86,7 +86,7 @@ impl Member {
     }
 }
 
-/// All known members, including this node and those that died within the last minutes: sorted by id, one entry per node.
+/// All known members, including the local node and recently failed nodes. Sorted by id, one entry per node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members(pub Vec<Member>);
 
@@ -96,18 +96,19 @@ impl Members {
     }
 }
 
+/// A set of partitions, stored as a bitmap and displayed as ranges such as `0-3,7`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct PartitionSet {
     words: Vec<u64>,
 }
 
-/// The text is not a set of partitions.
+/// Failure to parse a [`PartitionSet`].
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("not a set of partitions: expected ranges such as 0-3,7")]
 pub struct PartitionSetError;
 
 impl PartitionSet {
-    /// All partitions.
+    /// Returns the full set.
     pub fn all(partitions: PartitionCount) -> Self {
         partitions.iter().collect()
     }
@@ -142,18 +143,17 @@ impl PartitionSet {
         self.words.is_empty()
     }
 
-    /// Its partitions in ascending order.
+    /// Iterates in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Partition> + '_ {
         (0..self.words.len() * 64)
             .map(|partition| Partition(partition as u16))
             .filter(|partition| self.contains(*partition))
     }
 
-    /// Reads what [`fmt::Display`] writes: ascending ranges such as `0-3,7`; partitions are below `count`. As none is repeated, a
-    /// long text takes no more time than the whole set.
+    /// Parses ranges such as `0-3,7`. Ranges must be ascending and disjoint, which bounds the work by `count`.
     ///
     /// # Errors
-    /// When the text is anything else.
+    /// Fails if a range is malformed, out of order or not below `count`.
     pub fn parse(text: &str, count: u16) -> Result<Self, PartitionSetError> {
         let (mut set, mut next) = (Self::default(), 0);
         for range in text.split(',').filter(|range| !range.is_empty()) {
@@ -163,7 +163,7 @@ impl PartitionSet {
             if first < next || first > last || last >= count {
                 return Err(PartitionSetError);
             }
-            // It is below the count, which has 16 bits.
+            // Cannot overflow: `last < count`.
             next = last + 1;
             (first..=last).for_each(|partition| set.insert(Partition(partition)));
         }
@@ -207,15 +207,16 @@ impl fmt::Debug for PartitionSet {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         #[test]
-        fn a_set_survives_its_text(partitions in prop::collection::btree_set(0u16..300, 0..200), gone in 0u16..300) {
+        fn partition_set_round_trips(partitions in prop::collection::btree_set(0u16..300, 0..200), gone in 0u16..300) {
             let mut set: PartitionSet = partitions.iter().copied().map(Partition).collect();
             prop_assert_eq!(PartitionSet::parse(&set.to_string(), 300), Ok(set.clone()));
-            prop_assert_eq!(set.iter().collect::<Vec<_>>(), partitions.iter().copied().map(Partition).collect::<Vec<_>>());
+            prop_assert!(set.iter().eq(partitions.iter().copied().map(Partition)));
             set.remove(Partition(gone));
             let left: PartitionSet = partitions.iter().copied().filter(|at| *at != gone).map(Partition).collect();
             prop_assert_eq!(&set, &left);
@@ -223,13 +224,13 @@ mod tests {
         }
 
         #[test]
-        fn no_text_panics(text in "[0-9,-]{0,12}|.{0,12}") {
+        fn parse_never_panics(text in "[0-9,-]{0,12}|.{0,12}") {
             let _ = PartitionSet::parse(&text, 256);
         }
     }
 
     #[test]
-    fn texts_that_are_not_sets_are_refused() {
+    fn rejects_invalid_ranges() {
         for text in ["x", "1-", "-1", "3-1", "256", "0-256", "1--2", "1 2", "3,3", "0-5,0-5", "7,1"] {
             assert_eq!(PartitionSet::parse(text, 256), Err(PartitionSetError), "{text}");
         }

@@ -1,19 +1,18 @@
-//! Detects when this node itself was paused, because then it cannot judge whether others are alive.
+//! Suspends failure detection after a pause of the local process.
 //!
-//! A process that was stopped for some seconds has read no heartbeats in that time. When it wakes, it would mark all
-//! nodes dead at once, before it reads those that arrived in the meantime.
+//! A paused process reads no heartbeats. On resuming, it would mark all nodes dead before processing the backlog.
 
 use std::time::Duration;
 
-/// From this delay on, a late wake-up counts as a pause.
-const PAUSE: Duration = Duration::from_secs(1);
-/// After a pause, other nodes get at least this long to be heard.
-const LEAST_HOLD: Duration = Duration::from_secs(3);
+/// A wake-up later than this counts as a pause.
+const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
+/// Minimum time for which failure detection is suspended after a pause.
+const MIN_HOLD: Duration = Duration::from_secs(3);
 
-/// Measures how late a task that should wake up regularly is. Times are uptimes.
+/// Detects pauses from late wake-ups of a periodic task. All times are uptimes.
 #[derive(Debug)]
 pub struct PauseGuard {
-    /// The longest time between two wake-ups when nothing is wrong.
+    /// Maximum expected interval between wake-ups.
     period: Duration,
     last: Duration,
     held_until: Duration,
@@ -21,35 +20,35 @@ pub struct PauseGuard {
 }
 
 impl PauseGuard {
-    /// Guards a task that wakes up at least once in `period`, and has done so `now`.
+    /// Creates a guard for a task that wakes at least once per `period`, most recently at `now`.
     pub fn new(period: Duration, now: Duration) -> Self {
         Self { period, last: now, held_until: now, pauses: 0 }
     }
 
-    /// The task wakes up. If it is more than a second late, judgement is held back for three seconds or twice the delay,
-    /// whichever is longer, and the delay is returned.
+    /// Records a wake-up. If it is over a second late, returns the delay and suspends failure detection for twice the
+    /// delay, but at least three seconds.
     pub fn wake(&mut self, now: Duration) -> Option<Duration> {
         let late = now.saturating_sub(self.last).saturating_sub(self.period);
         self.last = self.last.max(now);
-        if late <= PAUSE {
+        if late <= PAUSE_THRESHOLD {
             return None;
         }
         self.pauses += 1;
-        self.hold(now, LEAST_HOLD.max(2 * late));
+        self.hold(now, MIN_HOLD.max(2 * late));
         Some(late)
     }
 
-    /// The task was busy with something else until `now`, which does not count as a pause.
+    /// Excludes the time up to `now` from pause detection.
     pub fn restart(&mut self, now: Duration) {
         self.last = self.last.max(now);
     }
 
-    /// Holds judgement back for some time.
+    /// Suspends failure detection for at least `time`.
     pub fn hold(&mut self, now: Duration, time: Duration) {
         self.held_until = self.held_until.max(now + time);
     }
 
-    /// Whether nodes that seem dead must be given more time.
+    /// Whether failure detection is suspended.
     pub fn holds(&self, now: Duration) -> bool {
         now < self.held_until
     }
@@ -64,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_that_wakes_in_time_judges() {
+    fn timely_wakeups_are_not_pauses() {
         let mut guard = PauseGuard::new(Duration::from_millis(250), Duration::ZERO);
         for at in (0..20_000).step_by(250).chain([21_000, 21_250]) {
             assert_eq!(guard.wake(Duration::from_millis(at)), None, "{at}");
@@ -74,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_pause_others_get_three_seconds_or_twice_as_long_as_it_was() {
+    fn hold_scales_with_pause() {
         for (pause, hold) in [(1_001, 3_000), (1_500, 3_000), (1_600, 3_200), (60_000, 120_000)] {
             let mut guard = PauseGuard::new(Duration::from_millis(250), Duration::ZERO);
             let woken = Duration::from_millis(250 + pause);
@@ -87,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_pause_does_not_end_a_longer_hold() {
+    fn short_pause_keeps_longer_hold() {
         let mut guard = PauseGuard::new(Duration::ZERO, Duration::ZERO);
         guard.wake(Duration::from_secs(10));
         guard.wake(Duration::from_secs(12));

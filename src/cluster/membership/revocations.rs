@@ -1,5 +1,5 @@
-//! Passes lists of revoked certificates from node to node, as a value in gossip. The authority's signatures on them are
-//! checked elsewhere.
+//! Distributes certificate revocation lists (CRLs) through gossip. [`NodeVerifier`](crate::NodeVerifier) checks their
+//! signatures.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -8,18 +8,18 @@ use chitchat::Chitchat;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, ParsedExtension};
 
 pub(super) const KEY: &str = "revoked";
-/// The most bytes of lists that a node sends on. A list of a hundred certificates takes 5 KiB. As text they take twice as much,
-/// which has to fit into a datagram (64 KiB) beside what gossip says of all nodes.
+/// Maximum total size of the CRLs that a node advertises; 100 certificates take about 5 KiB. Hex encoding doubles the
+/// size, and the value shares a datagram with the digest of all nodes.
 const MAX_BYTES: usize = 16 << 10;
 
-/// The value that advertises these lists, as many as there is room for; `None` without any.
+/// Encodes as many CRLs as fit into the gossip value. Returns `None` if there are none to send.
 pub(super) fn to_text(lists: &[Vec<u8>]) -> Option<String> {
     let Selection { sent, missing } = select(lists);
     if missing > 0 {
         tracing::warn!(
             event = "revocation_list_not_sent",
             missing,
-            "a list of revoked certificates is too long to be sent to the other nodes: copy crl.pem to all of them"
+            "certificate revocation list is too large for gossip: copy crl.pem to all nodes"
         );
     }
     (!sent.is_empty()).then(|| sent.into_iter().map(hex::encode).collect::<Vec<_>>().join(","))
@@ -27,21 +27,21 @@ pub(super) fn to_text(lists: &[Vec<u8>]) -> Option<String> {
 
 struct Selection<'a> {
     sent: Vec<&'a [u8]>,
-    /// How many are not sent although they are the newest of their authority. Older ones hardly add anything.
+    /// Number of CAs whose newest CRL did not fit. Older CRLs add little and are not counted.
     missing: usize,
 }
 
-/// Selects the lists that there is room for, the newest first.
+/// Selects CRLs up to [`MAX_BYTES`], newest first.
 fn select(lists: &[Vec<u8>]) -> Selection<'_> {
     let mut lists: Vec<_> = lists.iter().map(|list| (signed(list), list.as_slice())).collect();
-    // Of two that were made in the same second, the longer one is the later one.
+    // Within one second, the longer CRL is the newer.
     lists.sort_by_key(|((at, _), list)| Reverse((*at, list.len())));
-    let (mut room, mut authorities) = (MAX_BYTES, BTreeSet::new());
+    let (mut remaining, mut authorities) = (MAX_BYTES, BTreeSet::new());
     let mut selection = Selection { sent: Vec::new(), missing: 0 };
     for ((_, authority), list) in lists {
         let is_newest = authorities.insert(authority);
-        if list.len() <= room {
-            room -= list.len();
+        if list.len() <= remaining {
+            remaining -= list.len();
             selection.sent.push(list);
         } else if is_newest {
             selection.missing += 1;
@@ -50,7 +50,7 @@ fn select(lists: &[Vec<u8>]) -> Selection<'_> {
     selection
 }
 
-/// When a list was signed, in seconds since the Unix epoch, and the id of the authority's key.
+/// Returns a CRL's signing time, in seconds since the Unix epoch, and its authority key identifier.
 fn signed(list: &[u8]) -> (i64, Vec<u8>) {
     let Ok((_, list)) = CertificateRevocationList::from_der(list) else { return Default::default() };
     let authority = list.extensions().iter().find_map(|extension| match extension.parsed_extension() {
@@ -60,8 +60,8 @@ fn signed(list: &[u8]) -> (i64, Vec<u8>) {
     (list.last_update().timestamp(), authority.unwrap_or_default())
 }
 
-/// The lists that other nodes advertise.
-pub(super) fn heard(chitchat: &Chitchat) -> BTreeSet<Vec<u8>> {
+/// Collects the CRLs that other nodes advertise.
+pub(super) fn collect(chitchat: &Chitchat) -> BTreeSet<Vec<u8>> {
     let others = chitchat.node_states().iter().filter(|(id, _)| *id != chitchat.self_chitchat_id());
     let texts = others.filter_map(|(_, state)| state.get(KEY)).filter(|text| text.len() <= 2 * MAX_BYTES + 64);
     texts.flat_map(|text| text.split(',')).filter_map(|list| hex::decode(list).ok()).collect()
@@ -82,7 +82,7 @@ mod tests {
         Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap())
     }
 
-    /// A list of this many certificates that was signed on a day of a month.
+    /// Returns a CRL with `certificates` entries, signed on the given day of January.
     fn list(authority: &Authority, day: u8, certificates: u64) -> Vec<u8> {
         let this_update = date_time_ymd(2026, 1, day);
         let revoked = |number| RevokedCertParams {
@@ -103,17 +103,17 @@ mod tests {
     }
 
     #[test]
-    fn a_newest_list_is_sent_or_reported() {
+    fn newest_crl_is_sent_or_reported() {
         let (old, new) = (authority(), authority());
         let [long, later, latest] = [(1, 300), (2, 200), (3, 1)].map(|(day, count)| list(&old, day, count));
-        let (other, endless) = (list(&new, 3, 200), list(&new, 4, 1000));
+        let (other, oversized) = (list(&new, 3, 200), list(&new, 4, 1000));
         for (lists, sent, missing) in [
-            // Certificates have expired since the first list, so that later ones are shorter.
+            // Later CRLs are shorter because entries have expired.
             (vec![&long, &later, &latest], vec![&latest, &later], 0),
             (vec![&long], vec![&long], 0),
             (vec![&long, &other], vec![&other], 1),
-            (vec![&endless, &other, &latest], vec![&other, &latest], 1),
-            (vec![&endless], vec![], 1),
+            (vec![&oversized, &other, &latest], vec![&other, &latest], 1),
+            (vec![&oversized], vec![], 1),
         ] {
             let lists: Vec<_> = lists.into_iter().cloned().collect();
             let selection = select(&lists);

@@ -1,41 +1,39 @@
 //! Runs gossip, restarts it when it fails, and publishes the typed member list.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::transport::Transport;
 use parking_lot::Mutex;
+use tidings_common::clock::Clock;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use crate::gossip::clocks::Clocks;
-use crate::membership::advertised::Advertised;
+use crate::membership::advertised::{Advertised, NodeDescriptor};
 use crate::membership::conflict::Conflict;
 use crate::membership::member::{Members, PartitionSet};
 use crate::membership::revocations;
-use tidings_common::clock::Clock;
 
 mod gossiper;
-mod types;
 mod worker;
 
-use types::{Own, SharedMembership};
 use worker::Worker;
 
-pub use types::{MembershipConfig, MembershipError, MembershipStatus};
+/// Maximum wait for the worker to exit.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long [`Membership::stop`] waits for the task.
-const STOP: Duration = Duration::from_secs(3);
-
-/// This node's part in the cluster's membership. Dropping it ends gossip abruptly, as a crash would.
+/// Handle to the membership service. Dropping it stops gossip abruptly.
 pub struct Membership {
     shared: Arc<SharedMembership>,
     members: watch::Receiver<Arc<Members>>,
     conflict: watch::Receiver<Option<Conflict>>,
     clocks: Arc<Clocks>,
-    stop: watch::Sender<bool>,
+    stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
@@ -43,7 +41,7 @@ impl Membership {
     /// Starts gossip, as a task on the caller's runtime.
     ///
     /// # Errors
-    /// See [`MembershipError`]. Unreachable seeds are not an error.
+    /// Fails if the socket cannot be opened or seed resolution times out. Unreachable seeds are not an error.
     pub async fn start(
         config: MembershipConfig,
         transport: Arc<dyn Transport>,
@@ -51,9 +49,9 @@ impl Membership {
     ) -> Result<Self, MembershipError> {
         let advertised = Advertised { me: config.me.clone(), leaving: false, held: PartitionSet::default() };
         let members = watch::Sender::new(Arc::new(Members(vec![advertised.member(true)])));
-        let own = Own { advertised, revoked: None };
+        let own = LocalState { advertised, revoked: None };
         let conflict = watch::Sender::new(None);
-        let stop = watch::Sender::new(false);
+        let stop = CancellationToken::new();
         let gossip = gossiper::start(&config, config.me.incarnation, &[], own.to_keys(), &*transport).await?;
         let shared = Arc::new(SharedMembership {
             own: Mutex::new(own),
@@ -64,16 +62,16 @@ impl Membership {
         let (member_receiver, conflict_receiver) = (members.subscribe(), conflict.subscribe());
         let clocks = config.clocks.clone();
         let worker = Worker::new(config, transport, clock, shared.clone(), members, conflict);
-        let task = tokio::spawn(worker.run(gossip, stop.subscribe()));
+        let task = tokio::spawn(worker.run(gossip, stop.clone()));
         Ok(Self { shared, members: member_receiver, conflict: conflict_receiver, clocks, stop, task })
     }
 
-    /// The members; initially only this node.
+    /// Subscribes to the member list, which initially contains only this node.
     pub fn members(&self) -> watch::Receiver<Arc<Members>> {
         self.members.clone()
     }
 
-    /// The current conflict between this node and others, if any.
+    /// Subscribes to the most severe current conflict.
     pub fn conflict(&self) -> watch::Receiver<Option<Conflict>> {
         self.conflict.clone()
     }
@@ -89,24 +87,24 @@ impl Membership {
         self.advertise(|own| own.advertised.leaving = true);
     }
 
-    /// Advertises lists of revoked certificates.
+    /// Advertises DER-encoded certificate revocation lists.
     pub fn set_revoked(&self, lists: &[Vec<u8>]) {
         let lists = revocations::to_text(lists);
         self.advertise(|own| own.revoked = lists);
     }
 
-    /// Changes what the membership task passes on to gossip, which it does at once, or as soon as gossip runs again.
-    fn advertise(&self, change: impl FnOnce(&mut Own)) {
+    /// Updates the local state. The worker publishes it immediately, or once gossip has restarted.
+    fn advertise(&self, change: impl FnOnce(&mut LocalState)) {
         change(&mut self.shared.own.lock());
         self.shared.changed.notify_one();
     }
 
-    /// The lists of revoked certificates that other nodes advertise. Anyone with the gossip key could have made them.
+    /// Subscribes to the CRLs that other nodes advertise. Their signatures have not been verified.
     pub fn revoked(&self) -> watch::Receiver<BTreeSet<Vec<u8>>> {
         self.shared.revoked.subscribe()
     }
 
-    /// The clocks of the nodes that were heard recently.
+    /// Returns the clock offsets of recently seen nodes.
     pub fn clocks(&self) -> &Arc<Clocks> {
         &self.clocks
     }
@@ -115,16 +113,86 @@ impl Membership {
         *self.shared.status.lock()
     }
 
-    /// Stops gossip; other nodes mark this one down some seconds later. Takes at most [`STOP`].
+    /// Stops gossip, waiting at most three seconds. Other nodes mark this node down a few seconds later.
     pub async fn stop(mut self) {
-        self.stop.send_replace(true);
-        let _ = timeout(STOP, &mut self.task).await;
+        self.stop.cancel();
+        let _ = timeout(STOP_TIMEOUT, &mut self.task).await;
     }
 }
 
 impl Drop for Membership {
     fn drop(&mut self) {
         self.task.abort();
+    }
+}
+
+/// Configuration for [`Membership::start`].
+#[derive(Clone, Debug)]
+pub struct MembershipConfig {
+    pub cluster: String,
+    pub me: NodeDescriptor,
+    /// The UDP address for gossip.
+    pub listen: SocketAddr,
+    /// The gossip address by which other nodes reach this one.
+    pub advertise: SocketAddr,
+    /// Gossip addresses of some other nodes, as "host:port".
+    pub seeds: Vec<String>,
+    /// Interval between gossip rounds, typically 500 ms. A dead node is detected after two to six intervals.
+    pub gossip_interval: Duration,
+    /// Clock offsets measured by the transport. Stays empty if the transport does not measure them.
+    pub clocks: Arc<Clocks>,
+}
+
+/// Failure to start the membership service.
+#[derive(Debug, thiserror::Error)]
+pub enum MembershipError {
+    /// The gossip socket could not be opened.
+    #[error("{0:#}")]
+    Gossip(anyhow::Error),
+    #[error("timed out resolving cluster.seeds: check the host names and the resolver, or use IP addresses")]
+    Seeds,
+}
+
+/// Membership statistics. Counters are cumulative since startup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MembershipStatus {
+    /// Members that are alive, this node included.
+    pub live: usize,
+    /// Members that are known and dead.
+    pub dead: usize,
+    /// Generations of other nodes known to gossip, including non-members.
+    pub observed: usize,
+    /// Number of gossip restarts.
+    pub gossip_restarts: u64,
+    /// Number of local pauses longer than a second.
+    pub pauses: u64,
+    /// Node generations ignored because of invalid gossip state.
+    pub ignored: u64,
+    /// The uptime at the last update of the members.
+    pub last_update: Duration,
+}
+
+/// State shared by the membership task and its handle.
+struct SharedMembership {
+    own: Mutex<LocalState>,
+    /// Wakes the task when `own` has changed.
+    changed: Notify,
+    /// Unverified CRLs advertised by other nodes.
+    revoked: watch::Sender<BTreeSet<Vec<u8>>>,
+    status: Mutex<MembershipStatus>,
+}
+
+/// The state to advertise. Only the worker writes it to gossip.
+struct LocalState {
+    advertised: Advertised,
+    /// Encoded CRLs.
+    revoked: Option<String>,
+}
+
+impl LocalState {
+    fn to_keys(&self) -> Vec<(String, String)> {
+        let revoked = self.revoked.iter().map(|lists| (revocations::KEY.to_owned(), lists.clone()));
+        self.advertised.to_keys().into_iter().chain(revoked).collect()
     }
 }
 

@@ -1,14 +1,14 @@
-//! Which nodes are assigned which partition: a pure function of the members that count.
+//! Assigns partitions to nodes, as a pure function of the stable membership.
 //!
-//! Each region has a ring of its own, so that what happens in one never moves data in another. A node appears on it as
-//! 128 × weight virtual nodes. The partitions are spaced evenly, and each takes the first R distinct nodes from its
-//! position on that are not full yet ("Consistent Hashing with Bounded Loads", Mirrokni, Thorup, Zadimoghaddam 2016),
-//! the partitions in ascending order. A node is full at 1.2 times its share of the copies.
+//! Each region has its own hash ring, so changes in one region never move data in another. A node has 128 × weight
+//! virtual nodes. Partitions are spaced evenly and assigned in ascending order, each to the next R distinct nodes with
+//! spare capacity ("Consistent Hashing with Bounded Loads", Mirrokni, Thorup, Zadimoghaddam 2016). A node's capacity is
+//! 1.2 times its share of the copies.
 //!
-//! The bound costs movement, as partitions that do not fit on one node go to the next. That is why they are spaced
-//! evenly: at hashed positions, chance alone would fill up some nodes. The table shows the worst of 400 sets of random
-//! names (of 100 sets for 100 nodes), with R = 2: copies on the fullest node and ownerships of the busiest, both
-//! relative to the mean, and copies that a join or a leave moves, relative to 1/N.
+//! The bound increases data movement, because overflow spills to the next node. Even spacing reduces that: with hashed
+//! positions, chance alone would fill some nodes. The table shows the worst of 400 random sets of node names (100 sets
+//! for 100 nodes) with R = 2. Each cell has the maximum copies and maximum ownerships per node, both relative to the
+//! mean, and the copies moved by a join or leave, relative to 1/N.
 //!
 //! | nodes | partitions | hashed, bound 1.2 | even, bound 1.15 | even, bound 1.2 | even, bound 1.25 |
 //! |---|---|---|---|---|---|
@@ -21,15 +21,14 @@
 //! Filling in R rounds, a hashed order of the partitions, or letting each node keep those nearest to it (deferred
 //! acceptance) differ from the fifth column by less than 0.03. Twice the virtual nodes take twice the time and gain
 //! little, except at 10 nodes and 1024 partitions, where a join moves 1.13. None of this depends on the machine.
-//! `docs/scale.md` has the figures of this code; to try another bound, change `BOUND` and run
-//! `cargo bench --bench placement`.
+//! To evaluate another bound, change `LOAD_FACTOR` and run `cargo bench --bench placement`.
 
 use std::hash::{BuildHasher, Hash, Hasher};
 
 use hashring::{DefaultHashBuilder, HashRing};
+use tidings_swarm::{Partition, PartitionCount};
 
 use crate::{NodeId, Region, StableMember, StableMembers};
-use tidings_swarm::{Partition, PartitionCount};
 
 #[cfg(test)]
 mod tests;
@@ -37,16 +36,16 @@ mod tests;
 /// Virtual nodes of a node with weight 1.
 const VIRTUAL_NODES: u32 = 128;
 
-/// The greatest weight that has an effect: a bound for the time that placement takes.
-pub const MAX_WEIGHT: u16 = 100;
+/// Maximum effective weight. Bounds the time to compute a placement.
+pub(crate) const MAX_WEIGHT: u16 = 100;
 
-/// A node is full at this multiple of its share: numerator and denominator.
-const BOUND: (u64, u64) = (6, 5);
+/// A node's capacity relative to its fair share, as numerator and denominator.
+const LOAD_FACTOR: (u64, u64) = (6, 5);
 
 /// Identifies this algorithm in the fingerprint. Must change whenever the algorithm does.
 const ALGORITHM: &[u8] = b"tidings placement 1";
 
-/// Which nodes are to hold which partition, in every region.
+/// The assignment of partitions to nodes in every region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
     regions: Vec<RegionPlacement>,
@@ -75,25 +74,25 @@ impl RegionPlacement {
 }
 
 impl Placement {
-    /// Places `partitions` partitions, `replicas` copies in each region, or fewer where there are fewer nodes.
-    pub fn compute(ring: &StableMembers, partitions: PartitionCount, replicas: u8) -> Self {
-        let regions = ring.as_slice().chunk_by(|a, b| a.region == b.region);
+    /// Assigns `replicas` copies of each partition per region, or one per node in smaller regions.
+    pub fn compute(stable: &StableMembers, partitions: PartitionCount, replicas: u8) -> Self {
+        let regions = stable.as_slice().chunk_by(|a, b| a.region == b.region);
         let regions = regions.map(|members| place(members, partitions, replicas)).collect();
-        Self { regions, partitions, fingerprint: fingerprint(ring, partitions, replicas) }
+        Self { regions, partitions, fingerprint: fingerprint(stable, partitions, replicas) }
     }
 
     /// The regions that have members, sorted by name.
     pub fn regions(&self) -> impl ExactSizeIterator<Item = &Region> {
-        self.regions.iter().map(|placed| &placed.region)
+        self.regions.iter().map(|placement| &placement.region)
     }
 
-    /// The nodes of a region that are to hold a partition, the owner first: distinct, and fewer than R only if the region
-    /// has fewer. Empty if there is no such region or partition.
+    /// Returns the distinct nodes of `region` that are assigned `partition`, owner first. Empty for an unknown region
+    /// or partition.
     pub fn list(&self, region: &Region, partition: Partition) -> impl Iterator<Item = &NodeId> {
-        let placed = self.region(region);
-        placed
+        let placement = self.region(region);
+        placement
             .into_iter()
-            .flat_map(move |placed| placed.row(partition).iter().map(|at| &placed.nodes[usize::from(*at)]))
+            .flat_map(move |placement| placement.row(partition).iter().map(|at| &placement.nodes[usize::from(*at)]))
     }
 
     pub fn partitions(&self) -> PartitionCount {
@@ -106,11 +105,11 @@ impl Placement {
     }
 
     pub(super) fn region(&self, region: &Region) -> Option<&RegionPlacement> {
-        self.regions.binary_search_by(|placed| placed.region.cmp(region)).ok().map(|at| &self.regions[at])
+        self.regions.binary_search_by(|placement| placement.region.cmp(region)).ok().map(|at| &self.regions[at])
     }
 }
 
-/// Hashed by hand, as what `derive` makes differs by platform and by version of Rust.
+/// Implements `Hash` manually, because the derived output varies between platforms and Rust versions.
 struct VirtualNode<'a> {
     node: u16,
     number: u32,
@@ -131,7 +130,7 @@ fn hash(item: impl Hash) -> u64 {
     DefaultHashBuilder.hash_one(item)
 }
 
-/// Places the members of one region.
+/// Assigns all partitions within one region.
 fn place(members: &[StableMember], partitions: PartitionCount, replicas: u8) -> RegionPlacement {
     let members = &members[..members.len().min(usize::from(u16::MAX))];
     let weights: Vec<u64> = members.iter().map(|member| u64::from(member.weight.min(MAX_WEIGHT))).collect();
@@ -144,8 +143,8 @@ fn place(members: &[StableMember], partitions: PartitionCount, replicas: u8) -> 
 
     let ring = ring(members);
     let mut table = Vec::with_capacity(usize::from(partitions.get()) * copies);
-    let most = bounds(&weights, u64::from(partitions.get()), copies as u64);
-    let most_owned = bounds(&weights, u64::from(partitions.get()), 1);
+    let max_held = bounds(&weights, u64::from(partitions.get()), copies as u64);
+    let max_owned = bounds(&weights, u64::from(partitions.get()), 1);
     let (mut held, mut owned) = (vec![0u64; members.len()], vec![0u64; members.len()]);
     let mut start = 0;
     for partition in partitions.iter() {
@@ -157,11 +156,11 @@ fn place(members: &[StableMember], partitions: PartitionCount, replicas: u8) -> 
             if table.len() == at + copies {
                 break;
             }
-            if held[usize::from(node)] < most[usize::from(node)] && !table[at..].contains(&node) {
+            if held[usize::from(node)] < max_held[usize::from(node)] && !table[at..].contains(&node) {
                 table.push(node);
             }
         }
-        // Towards the end, all nodes with room left may be in the list already.
+        // Near the end, every node with spare capacity may already be in the list.
         for node in walk() {
             if table.len() == at + copies {
                 break;
@@ -172,9 +171,9 @@ fn place(members: &[StableMember], partitions: PartitionCount, replicas: u8) -> 
         }
         let list = &mut table[at..];
         list.iter().for_each(|node| held[usize::from(*node)] += 1);
-        // The order within the list moves no data, so ownerships can be bounded as well: the owner is the first node
-        // that has room, or the one that is least above its bound.
-        let excess = |node: &u16| (owned[usize::from(*node)] + 1).saturating_sub(most_owned[usize::from(*node)]);
+        // Reordering the list moves no data, so ownership can be balanced too: the owner is the first node below its
+        // bound, or the node that exceeds it least.
+        let excess = |node: &u16| (owned[usize::from(*node)] + 1).saturating_sub(max_owned[usize::from(*node)]);
         let first = (0..copies).min_by_key(|at| excess(&list[*at])).unwrap_or_default();
         list[..=first].rotate_right(1);
         owned[usize::from(list[0])] += 1;
@@ -189,14 +188,14 @@ fn ring(members: &[StableMember]) -> Vec<(u64, u16)> {
         (0..count).map(move |number| VirtualNode { node, number, id: member.id.as_str() })
     });
     let mut ring = HashRing::new();
-    // The ring keeps those with equal hashes in this order: that of the ids.
+    // Hash collisions keep insertion order, which is by node id.
     ring.batch_add(virtual_nodes.collect());
-    // The lookups of `HashRing` clone it or find only one node, so it is taken apart and walked here.
+    // `HashRing` lookups either clone the ring or return a single node, so it is walked as a vector instead.
     ring.into_iter().map(|node| (hash(&node), node.node)).collect()
 }
 
-/// How many of `copies` × `partitions` each node takes at most: [`BOUND`] times its share by weight. A node whose share
-/// would be more than everything takes everything, and the others divide the rest.
+/// Returns node capacities: [`LOAD_FACTOR`] times the weighted share of `copies` × `partitions`. A node whose share
+/// exceeds one copy of every partition is capped there, and the other nodes divide the rest.
 fn bounds(weights: &[u64], partitions: u64, copies: u64) -> Vec<u64> {
     let mut bounds = vec![partitions; weights.len()];
     let mut by_weight: Vec<usize> = (0..weights.len()).collect();
@@ -208,13 +207,14 @@ fn bounds(weights: &[u64], partitions: u64, copies: u64) -> Vec<u64> {
             copies = copies.saturating_sub(1);
             total -= weight;
         } else {
-            bounds[node] = (BOUND.0 * partitions * copies * weight).div_ceil(BOUND.1 * total).min(partitions);
+            bounds[node] =
+                (LOAD_FACTOR.0 * partitions * copies * weight).div_ceil(LOAD_FACTOR.1 * total).min(partitions);
         }
     }
     bounds
 }
 
-fn fingerprint(ring: &StableMembers, partitions: PartitionCount, replicas: u8) -> u64 {
+fn fingerprint(stable: &StableMembers, partitions: PartitionCount, replicas: u8) -> u64 {
     struct Bytes(Vec<u8>);
     impl Hash for Bytes {
         fn hash<H: Hasher>(&self, state: &mut H) {
@@ -224,7 +224,7 @@ fn fingerprint(ring: &StableMembers, partitions: PartitionCount, replicas: u8) -
     let mut bytes = ALGORITHM.to_vec();
     bytes.extend_from_slice(&partitions.get().to_le_bytes());
     bytes.push(replicas);
-    for member in ring.as_slice() {
+    for member in stable.as_slice() {
         for name in [member.region.as_str(), member.id.as_str()] {
             bytes.extend_from_slice(&(name.len() as u64).to_le_bytes());
             bytes.extend_from_slice(name.as_bytes());

@@ -1,11 +1,12 @@
-//! Where a request for a partition goes, and which nodes receive the changes that this node accepts for it.
+//! Per-partition targets for requests and replication.
 
 use std::net::SocketAddr;
 
-use crate::placement::preference::RegionPlacement;
-use crate::{Member, Members, NodeId, Placement, Region};
 use tidings_common::config::Replicate;
 use tidings_swarm::{Partition, PartitionCount};
+
+use crate::placement::preference::RegionPlacement;
+use crate::{Member, Members, NodeId, Placement, Region};
 
 #[cfg(test)]
 mod tests;
@@ -15,30 +16,31 @@ mod tests;
 pub struct NodeIndex(pub u16);
 
 impl NodeIndex {
-    /// As a position in a list of all nodes.
+    /// Returns the index into [`RoutingTable::nodes`].
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
 }
 
-/// A node of the table.
+/// The routing attributes of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableNode {
     pub id: NodeId,
     pub region: Region,
     /// The node's start time, as in [`Member::incarnation`].
     pub incarnation: u64,
-    /// Where it accepts links.
+    /// Advertised RPC address.
     pub link: SocketAddr,
     pub alive: bool,
-    /// It holds no partitions.
-    pub is_edge: bool,
-    /// What other regions learn about the peers of its region.
+    /// The node has weight 0 and holds no partitions.
+    pub is_gateway: bool,
+    /// Data that the node's region shares with other regions.
     pub replicate: Replicate,
 }
 
-/// For each partition the nodes that serve it and those that receive its changes, as one node sees it now. Rebuilt when the
-/// members or the placement change; lookups allocate nothing. A partition that does not exist has no nodes.
+/// One node's view of the request and replication targets of every partition.
+///
+/// Rebuilt when membership or placement changes. Lookups do not allocate, and are empty for an unknown partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoutingTable {
     nodes: Vec<TableNode>,
@@ -47,26 +49,26 @@ pub struct RoutingTable {
     alone: bool,
     partitions: PartitionCount,
     rows: Vec<Row>,
-    /// The lists of all partitions: candidates, placed, replicas, cross-region, then those of the next one.
+    /// For each partition in turn: candidates, assigned nodes, replicas and cross-region targets.
     lists: Vec<NodeIndex>,
 }
 
-/// Where the lists of a partition are.
+/// Offset and lengths of one partition's lists.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Row {
     start: u32,
     in_region: u16,
     candidates: u16,
-    placed: u16,
+    assigned: u16,
     replicas: u16,
     cross_region: u16,
-    placed_here: bool,
+    assigned_here: bool,
     held_here: bool,
 }
 
 impl RoutingTable {
-    /// Makes the table of node `me`. Nodes of the placement that are not members are left out, as their addresses are
-    /// unknown. If `me` is not a member, all others are in other regions, and nothing is placed or held here.
+    /// Builds the table of node `me`. Assigned nodes that are not in `members` have no address and are omitted. If `me`
+    /// is not a member, all nodes count as remote-region nodes and nothing is assigned or held locally.
     pub fn build(me: &NodeId, members: &Members, placement: &Placement, partitions: PartitionCount) -> Self {
         let members = &members.0[..members.0.len().min(usize::from(u16::MAX))];
         let own = members.iter().position(|member| member.id == *me);
@@ -95,7 +97,7 @@ impl RoutingTable {
     /// The node with this index.
     ///
     /// # Panics
-    /// When the index is another table's.
+    /// Panics if `index` is out of range, which an index from another table may be.
     pub fn node(&self, index: NodeIndex) -> &TableNode {
         &self.nodes[index.index()]
     }
@@ -119,14 +121,14 @@ impl RoutingTable {
         Some(&self.node(index).region) == self.own_region()
     }
 
-    /// Whether there is a border between this node and another one: they are in different regions, and one of these keeps its
-    /// peers. Announces do not cross it, nor do records that stay in their region.
-    pub fn is_across_border(&self, index: NodeIndex) -> bool {
+    /// Whether a node is in another region and either region enforces data residency. Announces and region-local
+    /// records must not be sent to such a node.
+    pub fn crosses_residency_boundary(&self, index: NodeIndex) -> bool {
         let keeps = |replicate| replicate != Replicate::Full;
         !self.is_in_own_region(index) && (keeps(self.node(index).replicate) || keeps(self.replicate()))
     }
 
-    /// What other regions learn about the peers of this one.
+    /// Returns the data that this region shares with other regions.
     pub fn replicate(&self) -> Replicate {
         self.nodes.get(self.me.index()).map_or(Replicate::Full, |me| me.replicate)
     }
@@ -152,21 +154,21 @@ impl RoutingTable {
         self.lists(row.start, 0, row.candidates)
     }
 
-    /// The candidates in this node's region: the first ones of [`Self::candidates`].
+    /// The candidates in this node's region, a prefix of [`Self::candidates`].
     pub fn in_region(&self, partition: Partition) -> &[NodeIndex] {
         let row = self.row(partition);
         self.lists(row.start, 0, row.in_region)
     }
 
     /// The nodes of this region that are assigned a partition, including dead ones.
-    pub fn placed(&self, partition: Partition) -> &[NodeIndex] {
+    pub fn assigned(&self, partition: Partition) -> &[NodeIndex] {
         let row = self.row(partition);
-        self.lists(row.start, u32::from(row.candidates), row.placed)
+        self.lists(row.start, u32::from(row.candidates), row.assigned)
     }
 
     /// Whether this node is assigned a partition.
-    pub fn is_placed_here(&self, partition: Partition) -> bool {
-        self.row(partition).placed_here
+    pub fn is_assigned_here(&self, partition: Partition) -> bool {
+        self.row(partition).assigned_here
     }
 
     /// Whether this node holds a partition, according to its own gossip.
@@ -174,29 +176,29 @@ impl RoutingTable {
         self.row(partition).held_here
     }
 
-    /// The other nodes of this region that get every delta: those that are assigned the partition, including dead ones,
-    /// and all other holders.
+    /// The other nodes in this region that receive deltas: all assigned nodes, even dead ones, and all live holders.
     pub fn replicas(&self, partition: Partition) -> &[NodeIndex] {
         let row = self.row(partition);
-        self.lists(row.start, u32::from(row.candidates) + u32::from(row.placed), row.replicas)
+        self.lists(row.start, u32::from(row.candidates) + u32::from(row.assigned), row.replicas)
     }
 
-    /// For each other region the node that gets the deltas: its first candidate. If no node there holds the partition, the
-    /// first live node of those assigned to it, or the first of them if all are dead.
+    /// The delta target in each other region: its first candidate, else its first live assigned node, else its first
+    /// assigned node.
     pub fn first_in_other_regions(&self, partition: Partition) -> &[NodeIndex] {
         let row = self.row(partition);
-        let before = u32::from(row.candidates) + u32::from(row.placed) + u32::from(row.replicas);
+        let before = u32::from(row.candidates) + u32::from(row.assigned) + u32::from(row.replicas);
         self.lists(row.start, before, row.cross_region)
     }
 
-    /// Whether there is no other member, not even a dead one. Such a node also serves partitions that it does not hold.
-    /// A node that is kept out of its cluster, for example by a wrong clock, is not alone. Nor is an edge node, even if the
-    /// others have been away for so long that gossip has forgotten them.
+    /// Whether this node is the only known member, dead or alive, and so serves partitions without holding them.
+    ///
+    /// False for a node that is excluded from its cluster, for example by clock skew, and for a gateway node, even if
+    /// gossip has forgotten all other nodes.
     pub fn is_alone(&self) -> bool {
         self.alone
     }
 
-    /// How many bytes the lists take, without the nodes.
+    /// Size of the lists in bytes, excluding the nodes.
     pub fn size(&self) -> usize {
         size_of_val(self.rows.as_slice()) + size_of_val(self.lists.as_slice())
     }
@@ -211,7 +213,7 @@ impl RoutingTable {
     }
 
     /// Adds the next partition. If `own`, the first of the regions is this node's.
-    fn add(&mut self, partition: Partition, members: &[Member], regions: &[InRegion<'_>], own: bool) {
+    fn add(&mut self, partition: Partition, members: &[Member], regions: &[RegionMembers<'_>], own: bool) {
         let (home, others) = regions.split_at(usize::from(own));
         let start = self.lists.len();
         let mut row = Row { start: start as u32, ..Row::default() };
@@ -224,23 +226,23 @@ impl RoutingTable {
         for region in others {
             let first = self.lists.len();
             region.holders(partition, members, &mut self.lists);
-            let placed = || region.placed(partition);
-            let alive = || placed().find(|node| members[node.index()].alive);
-            cross_region.extend(self.lists.get(first).copied().or_else(alive).or_else(|| placed().next()));
+            let assigned = || region.assigned(partition);
+            let alive = || assigned().find(|node| members[node.index()].alive);
+            cross_region.extend(self.lists.get(first).copied().or_else(alive).or_else(|| assigned().next()));
         }
-        let placed_at = self.lists.len();
-        row.candidates = (placed_at - start) as u16;
+        let assigned_at = self.lists.len();
+        row.candidates = (assigned_at - start) as u16;
 
         for region in home {
-            self.lists.extend(region.placed(partition));
+            self.lists.extend(region.assigned(partition));
         }
         let replicas_at = self.lists.len();
-        row.placed = (replicas_at - placed_at) as u16;
-        let placed = &self.lists[placed_at..replicas_at];
-        row.placed_here = placed.contains(&self.me);
+        row.assigned = (replicas_at - assigned_at) as u16;
+        let assigned = &self.lists[assigned_at..replicas_at];
+        row.assigned_here = assigned.contains(&self.me);
         row.held_here = own && members[self.me.index()].held.contains(partition);
 
-        for at in (placed_at..replicas_at).chain(start..start + usize::from(row.in_region)) {
+        for at in (assigned_at..replicas_at).chain(start..start + usize::from(row.in_region)) {
             let node = self.lists[at];
             if node != self.me && !self.lists[replicas_at..].contains(&node) {
                 self.lists.push(node);
@@ -261,33 +263,33 @@ impl From<&Member> for TableNode {
             incarnation: member.incarnation,
             link: member.link,
             alive: member.alive,
-            is_edge: member.weight == 0,
+            is_gateway: member.weight == 0,
             replicate: member.replicate,
         }
     }
 }
 
 /// A region's members.
-struct InRegion<'a> {
-    /// Indexes of those that stay, then of those that leave, each by id.
+struct RegionMembers<'a> {
+    /// Sorted by id, with leaving members last.
     members: Vec<NodeIndex>,
     placement: Option<&'a RegionPlacement>,
-    /// For each node of the placement its index; `None` if it is not a member.
-    placed: Vec<Option<NodeIndex>>,
+    /// Maps placement indexes to table indexes; `None` for non-members.
+    assigned: Vec<Option<NodeIndex>>,
 }
 
-impl InRegion<'_> {
+impl RegionMembers<'_> {
     /// The nodes assigned to a partition.
-    fn placed(&self, partition: Partition) -> impl Iterator<Item = NodeIndex> {
+    fn assigned(&self, partition: Partition) -> impl Iterator<Item = NodeIndex> {
         let row = self.placement.map(|placement| placement.row(partition)).unwrap_or_default();
-        row.iter().filter_map(|at| self.placed[usize::from(*at)])
+        row.iter().filter_map(|at| self.assigned[usize::from(*at)])
     }
 
-    /// Appends the live holders of a partition: as they are placed, then others, then leaving ones.
+    /// Appends the live holders of a partition: assigned nodes in order, then other nodes, then leaving nodes.
     fn holders(&self, partition: Partition, members: &[Member], lists: &mut Vec<NodeIndex>) {
         let start = lists.len();
-        let placed = self.placed(partition).filter(|node| !members[node.index()].leaving);
-        for node in placed.chain(self.members.iter().copied()) {
+        let assigned = self.assigned(partition).filter(|node| !members[node.index()].leaving);
+        for node in assigned.chain(self.members.iter().copied()) {
             let member = &members[node.index()];
             if member.alive && member.held.contains(partition) && !lists[start..].contains(&node) {
                 lists.push(node);
@@ -297,7 +299,7 @@ impl InRegion<'_> {
 }
 
 /// The members by region: this node's first, then the others by name, beginning after it.
-fn regions<'a>(members: &[Member], placement: &'a Placement, own: Option<&Region>) -> Vec<InRegion<'a>> {
+fn regions<'a>(members: &[Member], placement: &'a Placement, own: Option<&Region>) -> Vec<RegionMembers<'a>> {
     let mut names: Vec<&Region> = members.iter().map(|member| &member.region).collect();
     names.sort();
     names.dedup();
@@ -311,8 +313,8 @@ fn regions<'a>(members: &[Member], placement: &'a Placement, own: Option<&Region
         here.sort_by_key(|at| members[at.index()].leaving);
         let index = |id: &NodeId| here.iter().copied().find(|at| members[at.index()].id == *id);
         let placement = placement.region(name);
-        let placed = placement.map(|placement| placement.nodes.iter().map(index).collect()).unwrap_or_default();
-        InRegion { members: here, placement, placed }
+        let assigned = placement.map(|placement| placement.nodes.iter().map(index).collect()).unwrap_or_default();
+        RegionMembers { members: here, placement, assigned }
     };
     names.into_iter().map(region).collect()
 }

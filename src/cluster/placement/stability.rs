@@ -1,4 +1,4 @@
-//! Which members count for placement. It changes slowly: a member that is briefly away keeps its place.
+//! Debounces membership for placement, so that a brief outage moves no partitions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,19 +8,19 @@ use crate::{Members, NodeId, Region};
 #[cfg(test)]
 mod tests;
 
-/// How many times `stable_after` dead members are kept if too many of a region died at once.
-const GUARDED: u32 = 3;
+/// Multiplier for `rebalance_delay` when much of a region fails at once.
+const MASS_FAILURE_FACTOR: u32 = 3;
 
-/// One node that counts for placement.
+/// A node that is eligible for placement.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StableMember {
     pub region: Region,
     pub id: NodeId,
-    /// Its share of the partitions, relative to the other nodes of its region.
+    /// Relative share of the region's partitions.
     pub weight: u16,
 }
 
-/// All nodes that count for placement, sorted by region and then by id. Equal sets give equal placements.
+/// The input to placement, sorted by region and id. Equal sets give equal placements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StableMembers(Vec<StableMember>);
 
@@ -44,19 +44,17 @@ impl FromIterator<StableMember> for StableMembers {
     }
 }
 
-/// Decides which members count for placement: those that are alive, and those that died less than `stable_after` ago.
+/// Tracks the members eligible for placement: live members, and members dead for less than `rebalance_delay`.
 ///
-/// - A member that leaves is removed at once. A restart within `stable_after` changes nothing.
-/// - Time counts from when this node noticed. A member that it has never seen alive counts as noticed when first heard of.
+/// - A leaving member is removed immediately. A restart within the delay changes nothing.
+/// - The delay starts when this node detects the failure, or first sees an already dead member.
 /// - A member that is no longer listed counts as dead.
-/// - **Guard**: if more than a third of a region's members are dead or were removed within the last `stable_after`, a
-///   member that is due for removal stays for another 2 × `stable_after`. Most likely this node is cut off, or a whole
-///   rack is down and will be back; moving a third of the data onto the rest would do more harm than one copy fewer.
-///   After 3 × `stable_after` from its death it is removed in any case. In a region of two the guard always holds, but
-///   there is nothing to move there anyway.
+/// - **Mass failure guard**: if more than a third of a region is dead or was removed within the last delay, the delay
+///   is tripled. Most likely this node is partitioned or a rack will come back, and moving that much data would do
+///   more harm than one missing copy. The guard always applies in a two-node region, where nothing can move anyway.
 #[derive(Debug)]
 pub struct StableMembership {
-    stable_after: Duration,
+    rebalance_delay: Duration,
     known: BTreeMap<NodeId, TrackedMember>,
 }
 
@@ -75,7 +73,7 @@ enum Presence {
         until: Duration,
         guarded: bool,
     },
-    /// No longer counts, but is remembered, so that it does not count as newly dead.
+    /// Removed from placement, but remembered so that it is not treated as newly dead.
     Gone {
         since: Duration,
     },
@@ -88,26 +86,25 @@ impl TrackedMember {
 }
 
 impl StableMembership {
-    /// Starts without members; dead ones stay for `stable_after`.
-    pub fn new(stable_after: Duration) -> Self {
-        Self { stable_after, known: BTreeMap::new() }
+    /// Creates an empty set in which dead members remain for `rebalance_delay`.
+    pub fn new(rebalance_delay: Duration) -> Self {
+        Self { rebalance_delay, known: BTreeMap::new() }
     }
 
-    /// Records the members as they are at this uptime, and returns those that count for placement. Called when the
-    /// members change, and periodically.
+    /// Applies the current member list and returns the eligible members. Call on every change, and periodically.
     pub fn update(&mut self, uptime: Duration, members: &Members) -> StableMembers {
         self.record(uptime, members);
         for (id, guarded) in self.due(uptime) {
             if let Some(known) = self.known.get_mut(&id) {
                 known.state = match known.state {
                     Presence::Dead { until, .. } if guarded => {
-                        Presence::Dead { until: until + self.stable_after * (GUARDED - 1), guarded }
+                        Presence::Dead { until: until + self.rebalance_delay * (MASS_FAILURE_FACTOR - 1), guarded }
                     }
                     _ => Presence::Gone { since: uptime },
                 };
             }
         }
-        // If this was not called for long, the guard's time may be over as well.
+        // After a long gap between calls, the extended delay may have expired too.
         for known in self.known.values_mut() {
             if matches!(known.state, Presence::Dead { until, guarded: true } if until <= uptime) {
                 known.state = Presence::Gone { since: uptime };
@@ -120,9 +117,9 @@ impl StableMembership {
     }
 
     fn record(&mut self, uptime: Duration, members: &Members) {
-        let dead = Presence::Dead { until: uptime + self.stable_after, guarded: false };
+        let dead = Presence::Dead { until: uptime + self.rebalance_delay, guarded: false };
         for member in &members.0 {
-            // An edge node holds nothing.
+            // Gateway nodes are never assigned partitions.
             if member.leaving || member.weight == 0 {
                 self.known.remove(&member.id);
                 continue;
@@ -140,7 +137,7 @@ impl StableMembership {
             if !listed && known.state == Presence::Alive {
                 known.state = dead;
             }
-            listed || known.counts() || self.stable_after > Self::removed_for(uptime, known)
+            listed || known.counts() || self.rebalance_delay > Self::removed_for(uptime, known)
         });
     }
 
@@ -159,7 +156,7 @@ impl StableMembership {
         let (mut dead, mut all) = (0, 0);
         for known in self.known.values().filter(|known| known.region == *region) {
             // A member removed longer ago no longer belongs to the region.
-            if known.counts() || self.stable_after > Self::removed_for(uptime, known) {
+            if known.counts() || self.rebalance_delay > Self::removed_for(uptime, known) {
                 all += 1;
                 dead += usize::from(known.state != Presence::Alive);
             }
@@ -167,7 +164,7 @@ impl StableMembership {
         dead * 3 > all
     }
 
-    /// How long ago the member was removed from placement.
+    /// Time since the member was removed from placement.
     fn removed_for(uptime: Duration, known: &TrackedMember) -> Duration {
         match known.state {
             Presence::Gone { since } => uptime.saturating_sub(since),

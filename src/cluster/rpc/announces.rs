@@ -1,5 +1,4 @@
-//! Announces forwarded to another node, and their replies, packed into byte strings: version 1 of the protocol between
-//! nodes.
+//! Packed encoding of forwarded announces and their replies (protocol version 1).
 //!
 //! ```text
 //! request  = incarnation (u64) · sent (u64) · announce…
@@ -8,9 +7,9 @@
 //! reply    = index (u16) · seeders, leechers, partial seeds, completed (u32 each) · length (u16) · compact peers
 //! ```
 //!
-//! The index of a reply is the position of its announce in the request. *Incarnation* is the sender's, and *sent* is the
-//! time in milliseconds on a clock of the sender that never jumps, so that a receiver that was paused can distinguish
-//! requests that queued up from new ones.
+//! The index of a reply is the position of its announce in the request. *Incarnation* is the sender's, and *sent* is in
+//! milliseconds on the sender's monotonic clock. They let a receiver that was paused tell queued requests from new
+//! ones.
 
 use tidings_protocol::{Announce, Counts, Event, Family, InfoHash};
 use tidings_swarm::{AddressFamily, V4, V6};
@@ -19,9 +18,9 @@ const V6_FLAG: u8 = 1;
 const SEEDER: u8 = 2;
 
 /// Maximum announces in one request: the index has to fit, and one slow request must not delay many announces.
-pub const MAX_ANNOUNCES: usize = 1024;
+pub(crate) const MAX_ANNOUNCES: usize = 1024;
 
-/// When a request was sent.
+/// The send time of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sent {
     /// The sender's incarnation.
@@ -38,9 +37,9 @@ pub fn begin(sent: Sent, announces: usize) -> Vec<u8> {
     out
 }
 
-/// The bytes are not a valid list.
+/// Invalid encoding of an announce batch or its replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid list of routed announces")]
+#[error("malformed announce batch")]
 pub struct Malformed;
 
 /// Appends an announce.
@@ -65,10 +64,10 @@ pub fn push_announce(out: &mut Vec<u8>, announce: &Announce) {
     }
 }
 
-/// Reads what [`begin`] and [`push_announce`] wrote.
+/// Decodes a request built with [`begin`] and [`push_announce`].
 ///
 /// # Errors
-/// When the bytes are anything else, or more than [`MAX_ANNOUNCES`].
+/// If the encoding is invalid or has more than `MAX_ANNOUNCES` announces.
 pub fn announces(mut bytes: &[u8]) -> Result<(Sent, Vec<Announce>), Malformed> {
     let [incarnation, millis] = [take(&mut bytes)?, take(&mut bytes)?].map(|it| u64::from_be_bytes(*it));
     let mut announces = Vec::with_capacity((bytes.len() / 29).min(MAX_ANNOUNCES));
@@ -94,7 +93,7 @@ pub fn announces(mut bytes: &[u8]) -> Result<(Sent, Vec<Announce>), Malformed> {
     Ok((Sent { incarnation, millis }, announces))
 }
 
-/// Appends a reply, whose peers `select` appends.
+/// Appends a reply. `select` must append its compact peers.
 pub fn push_reply(out: &mut Vec<u8>, index: u16, counts: &Counts, select: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(&index.to_be_bytes());
     for count in [counts.seeders, counts.leechers, counts.partial_seeds, counts.completed] {
@@ -116,11 +115,11 @@ pub struct RoutedReply<'a> {
     /// The position of its announce in the request.
     pub index: u16,
     pub counts: Counts,
-    /// Compact peers of the family of the announce.
+    /// Compact peers (BEP 23, BEP 7) in the address family of the announce.
     pub peers: &'a [u8],
 }
 
-/// Reads what [`push_reply`] wrote; stops at the first error.
+/// Decodes replies written by [`push_reply`], stopping after the first error.
 pub fn replies(mut bytes: &[u8]) -> impl Iterator<Item = Result<RoutedReply<'_>, Malformed>> {
     std::iter::from_fn(move || {
         (!bytes.is_empty()).then(|| {
@@ -151,9 +150,10 @@ fn take<'a, const N: usize>(bytes: &mut &'a [u8]) -> Result<&'a [u8; N], Malform
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
     use tidings_protocol::PeerAddr;
+
+    use super::*;
 
     const SENT: Sent = Sent { incarnation: 0x0102_0304_0506_0708, millis: 9 };
 
@@ -188,20 +188,24 @@ mod tests {
         }
 
         #[test]
-        fn replies_round_trip(list in prop::collection::vec((any::<u16>(), any::<[u32; 4]>(), prop::collection::vec(any::<u8>(), 0..60)), 0..20)) {
+        fn replies_round_trip(list in prop::collection::vec(any::<(u16, [u32; 4], Vec<u8>)>(), 0..20)) {
             let mut bytes = Vec::new();
-            let counts = |[seeders, leechers, partial_seeds, completed]: [u32; 4]| Counts { seeders, leechers, partial_seeds, completed };
+            let counts = |[seeders, leechers, partial_seeds, completed]: [u32; 4]| {
+                Counts { seeders, leechers, partial_seeds, completed }
+            };
             for (index, numbers, peers) in &list {
                 push_reply(&mut bytes, *index, &counts(*numbers), |out| out.extend_from_slice(peers));
             }
             let read: Result<Vec<_>, _> = replies(&bytes).collect();
-            let expected = list.iter().map(|(index, numbers, peers)| RoutedReply { index: *index, counts: counts(*numbers), peers });
+            let expected = list
+                .iter()
+                .map(|(index, numbers, peers)| RoutedReply { index: *index, counts: counts(*numbers), peers });
             prop_assert_eq!(read, Ok(expected.collect()));
         }
     }
 
     #[test]
-    fn golden_bytes() {
+    fn encoding_matches_golden_bytes() {
         let announce = Announce {
             info_hash: InfoHash([0xab; 20]),
             peer: PeerAddr::new([1, 2, 3, 4].into(), 0x1a2b),

@@ -1,29 +1,31 @@
-//! Frames: how messages are delimited on a connection.
+//! Message framing.
 //!
 //! ```text
-//! length: u32   of all that follows
-//! kind:   u8    1 hello, 2 welcome, 3 refuse, 4 request, 5 reply, 6 ping, 7 pong
-//! flags:  u8    bit 0, of a reply: the last one. Bit 1, of a request: traces follow its MessagePack
-//! id:     u64   of a request and its replies, of a ping and its pong; 0 otherwise
-//! body          hello, welcome, reply: MessagePack. Refuse: UTF-8. Request: the target's incarnation (u64), MessagePack
+//! length: u32   size of the rest of the frame
+//! kind:   u8    1 hello, 2 welcome, 3 refuse, 4 request, 5 reply, 6 ping, 7 pong, 8 reject
+//! flags:  u8    bit 0 (reply): final. Bit 1 (request): trace contexts follow the message
+//! id:     u64   matches replies and rejections to requests, and pongs to pings; otherwise 0
+//! body          hello, welcome, reply, reject: MessagePack
+//!               refuse: UTF-8
+//!               request: target incarnation (u64), service ID (u8), MessagePack
 //! ```
 //!
-//! Traces are a list of entries, each a position (u16) and a trace context (25 bytes, `telemetry::trace`), followed by their
-//! number (u16). A node that does not know the flag sees them as bytes after the MessagePack value, which it ignores.
+//! Each trace entry is a position (u16) and a 25-byte context, and the entries are followed by their count (u16). A
+//! reader without tracing support sees them as trailing bytes after the MessagePack value and ignores them.
 //!
-//! Numbers are big-endian. This layout and the meaning of the kinds 1 to 3 are the same in all versions of the protocol;
-//! all else belongs to the version that both sides have agreed on.
+//! Integers are big-endian. The header and kinds 1 to 3 are fixed across protocol versions; everything else depends on
+//! the negotiated version.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-
-use crate::rpc::{Hello, Reply, Request};
 use tidings_common::telemetry::trace::TraceContext;
 
-/// Bytes of the length in front of a frame.
-pub const PREFIX: usize = 4;
-/// Bytes of a frame in front of its body, without the length.
-pub const HEADER: usize = 10;
+use super::message::{Hello, RejectReason, Request, ServiceId};
+
+/// Size of the length prefix in bytes.
+pub(crate) const PREFIX: usize = 4;
+/// Size of the frame header in bytes, excluding the length prefix.
+pub(crate) const HEADER: usize = 10;
 
 const HELLO: u8 = 1;
 const WELCOME: u8 = 2;
@@ -32,28 +34,29 @@ const REQUEST: u8 = 4;
 const REPLY: u8 = 5;
 const PING: u8 = 6;
 const PONG: u8 = 7;
-/// Maximum nesting of values, so that a frame cannot overflow the stack of its reader.
-const DEPTH: usize = 16;
-/// The flag of a last reply.
+const REJECT: u8 = 8;
+/// Maximum nesting depth of a frame body.
+const MAX_DEPTH: usize = 16;
+/// Flag of a final reply.
 const LAST: u8 = 1;
-/// The flag of a request with traces.
+/// Flag of a request that carries trace contexts.
 const TRACED: u8 = 2;
-/// Bytes of a trace: a position and a context.
-const TRACE: usize = 2 + TraceContext::BYTES;
-/// Maximum traces in one request; further ones are left out.
+/// Size of a trace entry: a position and a context.
+const TRACE_BYTES: usize = 2 + TraceContext::BYTES;
+/// Maximum trace contexts in one request; the rest are dropped.
 const MAX_TRACES: usize = 256;
 
-/// The spans that a request is made for, each with the position of its announce in the request.
+/// The trace contexts of a request, each with the position of its announce.
 pub type RequestTraces = Vec<(u16, TraceContext)>;
 
-/// One frame. Bodies in MessagePack are left as they are, for [`decode`].
+/// A parsed frame. MessagePack bodies are borrowed undecoded; pass them to [`decode`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
     /// The first frame on a connection, sent by the node that opened it: an [`Opening`].
     Hello(&'a [u8]),
     /// The connection is accepted: a [`Welcome`].
     Welcome(&'a [u8]),
-    /// The connection is refused: the reason, as one sentence.
+    /// The connection is refused, with a human-readable reason.
     Refuse(&'a str),
     /// A [`Request`].
     Request {
@@ -61,11 +64,12 @@ pub enum Frame<'a> {
         id: u64,
         /// The incarnation of the target node.
         incarnation: u64,
+        service: ServiceId,
         body: &'a [u8],
-        /// The traces, for [`traces`]; most often empty.
+        /// Encoded trace contexts for [`traces`]; usually empty.
         traces: &'a [u8],
     },
-    /// A [`Reply`], one of several if not `last`.
+    /// A partial or final reply.
     Reply {
         /// The id of the request.
         id: u64,
@@ -73,9 +77,11 @@ pub enum Frame<'a> {
         last: bool,
         body: &'a [u8],
     },
-    /// To be answered with a [`Frame::Pong`] at once.
+    /// Ends request `id` with an error. The body is a [`RejectReason`].
+    Reject { id: u64, body: &'a [u8] },
+    /// A liveness probe that requires an immediate [`Frame::Pong`].
     Ping(u64),
-    /// The answer to a ping, with its number.
+    /// The reply to a ping, with the same ID.
     Pong(u64),
 }
 
@@ -86,9 +92,9 @@ pub struct Opening {
     pub hello: Hello,
     /// The connection carries bulk transfers, not requests that clients wait for.
     pub bulk: bool,
-    /// The name of the target node…
+    /// ID of the target node.
     pub target: String,
-    /// …and its incarnation.
+    /// Incarnation of the target node.
     pub target_incarnation: u64,
 }
 
@@ -101,18 +107,18 @@ pub struct Welcome {
     pub version: u16,
 }
 
-/// Why bytes are not a valid frame, or a message does not fit into one.
+/// Failure to encode or decode a frame.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum FrameError {
-    #[error("a frame is longer than the limit of {0} bytes")]
+    #[error("frame exceeds the limit of {0} bytes")]
     TooLong(usize),
-    #[error("a frame is shorter than its header")]
+    #[error("frame is shorter than its header")]
     TooShort,
-    /// The agreed version does not have this kind.
-    #[error("a frame is of an unknown kind")]
+    /// The kind is not valid here in the negotiated version.
+    #[error("unexpected frame kind")]
     Kind,
     /// The body does not match the kind.
-    #[error("the body of a frame cannot be read")]
+    #[error("malformed frame body")]
     Body,
 }
 
@@ -125,10 +131,10 @@ pub enum Parsed<'a> {
     Need(usize),
 }
 
-/// Reads the frame at the beginning of `input`. At most `limit` bytes may follow its length.
+/// Parses the frame at the start of `input`. `limit` is the maximum frame size, excluding the length prefix.
 ///
 /// # Errors
-/// When the stream cannot be read any further.
+/// If the frame is invalid. The stream cannot be resynchronized afterwards.
 pub fn parse(input: &[u8], limit: usize) -> Result<Parsed<'_>, FrameError> {
     let Some((length, rest)) = input.split_first_chunk::<PREFIX>() else {
         return Ok(Parsed::Need(PREFIX));
@@ -152,10 +158,13 @@ pub fn parse(input: &[u8], limit: usize) -> Result<Parsed<'_>, FrameError> {
         REFUSE => Frame::Refuse(std::str::from_utf8(body).map_err(|_| FrameError::Body)?),
         REQUEST => {
             let (incarnation, body) = body.split_first_chunk().ok_or(FrameError::Body)?;
+            let (&service, body) = body.split_first().ok_or(FrameError::Body)?;
             let (body, traces) = if flags & TRACED == 0 { (body, &[][..]) } else { split_traces(body)? };
-            Frame::Request { id, incarnation: u64::from_be_bytes(*incarnation), body, traces }
+            let (incarnation, service) = (u64::from_be_bytes(*incarnation), ServiceId(service));
+            Frame::Request { id, incarnation, service, body, traces }
         }
         REPLY => Frame::Reply { id, last: flags & LAST != 0, body },
+        REJECT => Frame::Reject { id, body },
         PING => Frame::Ping(id),
         PONG => Frame::Pong(id),
         _ => return Err(FrameError::Kind),
@@ -165,35 +174,35 @@ pub fn parse(input: &[u8], limit: usize) -> Result<Parsed<'_>, FrameError> {
 
 fn split_traces(body: &[u8]) -> Result<(&[u8], &[u8]), FrameError> {
     let (rest, count) = body.split_last_chunk().ok_or(FrameError::Body)?;
-    let bytes = usize::from(u16::from_be_bytes(*count)) * TRACE;
+    let bytes = usize::from(u16::from_be_bytes(*count)) * TRACE_BYTES;
     let at = rest.len().checked_sub(bytes).ok_or(FrameError::Body)?;
     Ok(rest.split_at(at))
 }
 
-/// Reads the traces of a request. Invalid ones are left out.
+/// Decodes the trace contexts of a request, skipping invalid ones.
 pub fn traces(bytes: &[u8]) -> RequestTraces {
-    let entries = bytes.as_chunks::<TRACE>().0.iter().take(MAX_TRACES);
-    let entry = |bytes: &[u8; TRACE]| {
+    let entries = bytes.as_chunks::<TRACE_BYTES>().0.iter().take(MAX_TRACES);
+    let entry = |bytes: &[u8; TRACE_BYTES]| {
         let (position, context) = bytes.split_first_chunk()?;
         Some((u16::from_be_bytes(*position), TraceContext::from_bytes(context.first_chunk()?)?))
     };
     entries.filter_map(entry).collect()
 }
 
-/// Reads a body in MessagePack. Fields that are not known are skipped.
+/// Decodes untrusted MessagePack, skipping unknown fields.
 ///
 /// # Errors
-/// [`FrameError::Body`].
+/// [`FrameError::Body`] if the input is invalid or nested too deeply.
 pub fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, FrameError> {
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(body);
-    deserializer.set_max_depth(DEPTH);
+    deserializer.set_max_depth(MAX_DEPTH);
     T::deserialize(&mut deserializer).map_err(|_| FrameError::Body)
 }
 
 /// Appends an opening.
 ///
 /// # Errors
-/// [`FrameError::TooLong`]; nothing is appended then. The same holds for the other functions that take a limit.
+/// [`FrameError::TooLong`] if the frame exceeds `limit`, in which case `out` is unchanged.
 pub fn write_hello(out: &mut Vec<u8>, opening: &Opening, limit: usize) -> Result<(), FrameError> {
     write(out, HELLO, 0, 0, limit, |out| pack(out, opening))
 }
@@ -201,31 +210,31 @@ pub fn write_hello(out: &mut Vec<u8>, opening: &Opening, limit: usize) -> Result
 /// Appends a welcome.
 ///
 /// # Errors
-/// See [`write_hello`].
+/// [`FrameError::TooLong`] if the frame exceeds `limit`, in which case `out` is unchanged.
 pub fn write_welcome(out: &mut Vec<u8>, welcome: &Welcome, limit: usize) -> Result<(), FrameError> {
     write(out, WELCOME, 0, 0, limit, |out| pack(out, welcome))
 }
 
-/// Appends a refusal.
+/// Appends the refusal of a connection.
 ///
 /// # Errors
-/// See [`write_hello`].
-pub fn write_refuse(out: &mut Vec<u8>, why: &str, limit: usize) -> Result<(), FrameError> {
+/// [`FrameError::TooLong`] if the frame exceeds `limit`, in which case `out` is unchanged.
+pub fn write_refuse(out: &mut Vec<u8>, reason: &str, limit: usize) -> Result<(), FrameError> {
     write(out, REFUSE, 0, 0, limit, |out| {
-        out.extend_from_slice(why.as_bytes());
+        out.extend_from_slice(reason.as_bytes());
         Ok(())
     })
 }
 
-/// Appends a request for the node with this incarnation, and the spans that it is made for.
+/// Appends a request addressed to one incarnation of a node.
 ///
 /// # Errors
-/// See [`write_hello`].
-pub fn write_request(
+/// [`FrameError::TooLong`] if the frame exceeds `limit`, in which case `out` is unchanged.
+pub fn write_request<R: Request>(
     out: &mut Vec<u8>,
     id: u64,
     incarnation: u64,
-    request: &Request,
+    request: &R,
     traces: &[(u16, TraceContext)],
     limit: usize,
 ) -> Result<(), FrameError> {
@@ -233,6 +242,7 @@ pub fn write_request(
     let flags = if traces.is_empty() { 0 } else { TRACED };
     write(out, REQUEST, flags, id, limit, |out| {
         out.extend_from_slice(&incarnation.to_be_bytes());
+        out.push(R::SERVICE.0);
         pack(out, request)?;
         if !traces.is_empty() {
             for (position, context) in traces {
@@ -248,9 +258,20 @@ pub fn write_request(
 /// Appends a reply.
 ///
 /// # Errors
-/// See [`write_hello`].
-pub fn write_reply(out: &mut Vec<u8>, id: u64, last: bool, reply: &Reply, limit: usize) -> Result<(), FrameError> {
+/// [`FrameError::TooLong`] if the frame exceeds `limit`, in which case `out` is unchanged.
+pub fn write_reply(
+    out: &mut Vec<u8>,
+    id: u64,
+    last: bool,
+    reply: &impl Serialize,
+    limit: usize,
+) -> Result<(), FrameError> {
     write(out, REPLY, if last { LAST } else { 0 }, id, limit, |out| pack(out, reply))
+}
+
+/// Appends the rejection of a request.
+pub fn write_reject(out: &mut Vec<u8>, id: u64, reason: RejectReason) {
+    let _ = write(out, REJECT, 0, id, usize::MAX, |out| pack(out, &reason));
 }
 
 /// Appends a ping.

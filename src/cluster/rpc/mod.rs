@@ -1,11 +1,23 @@
-//! What nodes send each other: messages, the frames around them, and packed lists of announces.
+//! The wire protocol between nodes.
+//!
+//! Requests are addressed to *services*. A service has its own message types, tied together by [`Request`], and a
+//! handler registered with [`Services`](crate::link::Services). Adding one requires no change to this crate, which
+//! defines only the messages of the tracker and replication services.
+//!
+//! Messages are MessagePack with named fields, so a newer node can add fields. High-volume data (announces, replies and
+//! records) is packed into byte strings whose layout is part of the negotiated protocol version.
 
 pub mod announces;
 mod frame;
 mod message;
+mod replication;
+mod tracker;
 
+pub(crate) use frame::PREFIX;
 pub use frame::{
-    Frame, FrameError, HEADER, Opening, PREFIX, Parsed, RequestTraces, Welcome, decode, parse, traces, write_hello,
-    write_ping, write_pong, write_refuse, write_reply, write_request, write_welcome,
+    Frame, FrameError, Opening, Parsed, RequestTraces, Welcome, decode, parse, traces, write_hello, write_ping,
+    write_pong, write_refuse, write_reject, write_reply, write_request, write_welcome,
 };
-pub use message::*;
+pub use message::{Hello, RejectReason, Request, ServiceId};
+pub use replication::{BUCKETS, ReplicationReply, ReplicationRequest};
+pub use tracker::{TrackerReply, TrackerRequest};

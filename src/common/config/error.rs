@@ -1,12 +1,25 @@
-//! Errors in the settings and where they are: one sentence for the operator.
+//! Configuration errors and their source locations.
 
-use std::fmt;
-use std::io;
 use std::path::PathBuf;
+use std::{fmt, io};
 
-use super::validate::Invalid;
+/// A value is out of range or conflicts with another setting.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct ValidationError {
+    /// The settings involved, as `section.key`.
+    pub keys: &'static [&'static str],
+    /// The violated constraint and a suggested fix.
+    pub message: String,
+}
 
-/// Settings that cannot be used.
+impl ValidationError {
+    pub(super) fn new(keys: &'static [&'static str], message: String) -> Self {
+        Self { keys, message }
+    }
+}
+
+/// A configuration error, displayed as `origin: problem`.
 #[derive(Debug, thiserror::Error)]
 #[error("{origin}: {problem}")]
 pub struct Error {
@@ -21,14 +34,14 @@ impl Error {
     }
 }
 
-/// Where a value comes from.
+/// The source of a configuration value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// The defaults, which are valid together.
+    /// The built-in defaults.
     Default,
-    /// The settings file as a whole.
+    /// The configuration file as a whole.
     File(PathBuf),
-    /// A line of the settings file, counted from 1.
+    /// A line of the configuration file, counted from 1.
     Line(PathBuf, usize),
     /// An environment variable, by name.
     Variable(String),
@@ -48,40 +61,30 @@ impl fmt::Display for Origin {
     }
 }
 
-/// An error in the settings. The `hint` of a variant is empty or begins with `": "`.
+/// The cause of a configuration error. A `hint` is either empty or starts with `": "`.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
-    #[error(
-        "cannot read the settings file ({0}): check its path and permissions, or leave out --config for the defaults"
-    )]
+    #[error("cannot read the configuration file: {0}")]
     Unreadable(#[source] io::Error),
-    #[error("this is not valid TOML ({0}): `tidings config` prints a file to start from")]
+    #[error("invalid TOML ({0}): `tidings config` prints a template")]
     Syntax(String),
-    #[error("there is no section [{name}]{hint}")]
-    UnknownSection {
-        name: String,
-        /// What was probably meant.
-        hint: String,
-    },
+    #[error("unknown section [{name}]{hint}")]
+    UnknownSection { name: String, hint: String },
     /// A plain value under the name of a section.
     #[error("{0} is a section: write [{0}] on a line of its own and its keys below")]
     NotASection(&'static str),
-    #[error("there is no key {name}{hint}")]
+    #[error("unknown key {name}{hint}")]
     UnknownKey {
         /// `section.key` as written.
         name: String,
-        /// What was probably meant.
         hint: String,
     },
-    /// A variable of the environment that begins with `TIDINGS_` and names no key.
-    #[error("this environment variable names no setting{hint}")]
-    UnknownVariable {
-        /// What was probably meant.
-        hint: String,
-    },
-    #[error("write it as --set section.key=value, such as --set announce.interval=1800")]
+    /// A `TIDINGS_*` environment variable that matches no setting.
+    #[error("unknown setting{hint}")]
+    UnknownVariable { hint: String },
+    #[error("expected --set section.key=value, such as --set announce.interval=30m")]
     NotAnAssignment,
-    #[error("{key} takes {expected}, not {found}: write it like {example}")]
+    #[error("{key} takes {expected}, not {found}; example: {example}")]
     WrongType {
         /// `section.key`.
         key: String,
@@ -92,17 +95,17 @@ pub enum Problem {
         example: String,
     },
     /// A value of the right type that the key does not accept.
-    #[error("{key} cannot be {value} ({reason}): write it like {example}")]
-    Unusable {
+    #[error("{key} cannot be {value} ({reason}); example: {example}")]
+    InvalidValue {
         /// `section.key`.
         key: String,
         value: String,
         reason: String,
         example: String,
     },
-    #[error("the value is not valid UTF-8: set it to plain text")]
-    NotText,
+    #[error("the value is not valid UTF-8")]
+    NotUtf8,
     /// A value out of range, or values that contradict each other.
     #[error(transparent)]
-    Invalid(#[from] Invalid),
+    Invalid(#[from] ValidationError),
 }

@@ -1,4 +1,4 @@
-//! The layers above the defaults, each parsed into assignments of one key.
+//! Parses the configuration file, environment and flags into per-key assignments.
 
 use std::ffi::OsString;
 use std::fs;
@@ -13,7 +13,7 @@ use super::reference::{SECTIONS, Section, default_of, example_of};
 use super::service_links::is_service_link;
 use super::suggest;
 
-/// A key that a layer sets to a value.
+/// A value for one key, with its source.
 pub(super) struct Assignment {
     pub(super) section: &'static str,
     pub(super) key: &'static str,
@@ -21,17 +21,16 @@ pub(super) struct Assignment {
     pub(super) origin: Origin,
 }
 
-/// Variables that share the prefix of the settings and are read elsewhere.
+/// `TIDINGS_*` variables that are not settings.
 const OTHER_VARIABLES: [&str; 2] = ["TIDINGS_LOG", "TIDINGS_LOG_FORMAT"];
 
-/// The assignments of a settings file, from top to bottom.
+/// Reads a configuration file into assignments, in file order.
 pub(super) fn file(path: &Path) -> Result<Vec<Assignment>, Error> {
     let text =
         fs::read_to_string(path).map_err(|error| Error::new(Origin::File(path.into()), Problem::Unreadable(error)))?;
     parse_file(path, &text)
 }
 
-/// The assignments in a settings file's text.
 pub(super) fn parse_file(path: &Path, text: &str) -> Result<Vec<Assignment>, Error> {
     let at = |offset: usize| {
         let before = text.as_bytes().get(..offset).unwrap_or(text.as_bytes());
@@ -55,7 +54,7 @@ pub(super) fn parse_file(path: &Path, text: &str) -> Result<Vec<Assignment>, Err
             let written = text[value.span()].to_string();
             // The only valid TOML that is rejected here is a number of more than 64 bits.
             let value = Value::deserialize(ValueDeserializer::from(value)).map_err(|_| {
-                fail(Problem::Unusable {
+                fail(Problem::InvalidValue {
                     key: format!("{}.{key}", section.name),
                     value: written,
                     reason: "the number is too large".into(),
@@ -68,14 +67,14 @@ pub(super) fn parse_file(path: &Path, text: &str) -> Result<Vec<Assignment>, Err
     Ok(assignments)
 }
 
-/// The entries of a table in the order of the file, so that the first error is reported first.
+/// Sorts entries into file order, so that the earliest error is the one reported.
 fn by_line<'i>(table: DeTable<'i>) -> Vec<(Spanned<toml::de::DeString<'i>>, Spanned<DeValue<'i>>)> {
     let mut entries: Vec<_> = table.into_iter().collect();
     entries.sort_by_key(|(key, _)| key.span().start);
     entries
 }
 
-/// The assignments of the environment: every variable named `TIDINGS_SECTION__KEY`. Service links are skipped.
+/// Parses `TIDINGS_SECTION__KEY` variables, skipping Kubernetes service links.
 pub(super) fn environment(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Result<Vec<Assignment>, Error> {
     let mut assignments = Vec::new();
     for (name, value) in variables {
@@ -89,14 +88,14 @@ pub(super) fn environment(variables: impl IntoIterator<Item = (OsString, OsStrin
             return Err(Error::new(origin, Problem::UnknownVariable { hint: suggest::variable(&name) }));
         };
         let Some(text) = value.to_str() else {
-            return Err(Error::new(origin, Problem::NotText));
+            return Err(Error::new(origin, Problem::NotUtf8));
         };
         assignments.push(Assignment { section, key, value: parse_value(section, key, text), origin });
     }
     Ok(assignments)
 }
 
-/// The assignments of the `--set section.key=value` flags.
+/// Parses `--set section.key=value` flags.
 pub(super) fn flags(flags: &[String]) -> Result<Vec<Assignment>, Error> {
     flags
         .iter()
@@ -113,7 +112,7 @@ fn parse_flag(flag: &str) -> Result<Assignment, Problem> {
     Ok(Assignment { section: section.name, key, value, origin: Origin::Flag(flag.into()) })
 }
 
-/// A value given outside a file: TOML, or plain text where a string is expected (so `node.id=7` needs no quotes).
+/// Parses a flag or variable as TOML. Strings need no quotes, so `node.id=7` and `announce.interval=15m` work.
 fn parse_value(section: &str, key: &str, text: &str) -> Value {
     match text.parse::<Value>() {
         Ok(value) if value.is_str() || !default_of(section, key).is_str() => value,

@@ -8,15 +8,18 @@ use toml::{Table, Value};
 
 use super::error::{Error, Origin, Problem};
 use super::layers::{self, Assignment};
+use super::range::{Range, Unit};
 use super::reference::{DEFAULTS, default_of, example_of};
 use super::settings::Settings;
-use super::validate;
 
-/// Loads the settings: `flags` (each `section.key=value`) over the `environment` (`TIDINGS_SECTION__KEY`) over the `file`
-/// (TOML) over the default.
+/// Maximum length of a duration or size, in bytes.
+const MAX_QUANTITY_LEN: usize = 24;
+
+/// Loads and validates the settings. In order of precedence: `flags` (`section.key=value`), `environment`
+/// (`TIDINGS_SECTION__KEY`), the TOML `file`, and the defaults.
 ///
 /// # Errors
-/// The first error of any layer, even if a higher layer overrides the value, or settings that contradict each other.
+/// Returns the first invalid value in any layer, even an overridden one, or the first conflict between settings.
 pub fn load(
     file: Option<&Path>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -36,7 +39,7 @@ fn apply(assignments: &[Assignment]) -> Result<Settings, Error> {
         settings = assign(&mut table, assignment).map_err(|problem| Error::new(assignment.origin.clone(), problem))?;
     }
     settings.validate().map_err(|invalid| {
-        // Among the keys of the rule, the one set by the highest layer is the likely mistake.
+        // Of the conflicting keys, the one set last is the most likely mistake.
         let origin = assignments
             .iter()
             .rev()
@@ -53,10 +56,25 @@ fn assign(table: &mut Table, assignment: &Assignment) -> Result<Settings, Proble
     let name = format!("{section}.{key}");
     let default = default_of(section, key);
     let value = &match value {
-        // A share may be written as 1 instead of 1.0.
+        // Accept 1 for 1.0.
         Value::Integer(number) if default.is_float() => Value::Float(*number as f64),
         other => other.clone(),
     };
+    let invalid = |reason: &str| Problem::InvalidValue {
+        key: name.clone(),
+        value: brief(value),
+        reason: reason.into(),
+        example: example_of(section, key),
+    };
+    let range = Range::of(&name);
+    if range.is_some_and(|range| range.unit != Unit::Count) {
+        if is_bare_number(value) {
+            return Err(invalid("missing unit"));
+        }
+        if value.as_str().is_some_and(|text| text.len() > MAX_QUANTITY_LEN) {
+            return Err(invalid("too long"));
+        }
+    }
     if !value.same_type(default) {
         return Err(Problem::WrongType {
             key: name,
@@ -65,24 +83,28 @@ fn assign(table: &mut Table, assignment: &Assignment) -> Result<Settings, Proble
             example: example_of(section, key),
         });
     }
-    if let Value::Integer(number) = value {
-        validate::check_range(&name, *number)?;
+    // Checked before deserializing, because the field's type may be too narrow for the value.
+    if let (Some(range), Value::Integer(number)) = (range, value) {
+        range.check_value((*number).into())?;
     }
     table[*section][*key] = value.clone();
-    Settings::deserialize(table.clone()).map_err(|error| Problem::Unusable {
-        key: name,
-        value: brief(value),
-        reason: error.message().replace('\n', ", "),
-        example: example_of(section, key),
-    })
+    let settings =
+        Settings::deserialize(table.clone()).map_err(|error| invalid(&error.message().replace('\n', ", ")))?;
+    range.map_or(Ok(()), |range| range.check(&settings))?;
+    Ok(settings)
 }
 
-/// The name of a value's type for operators.
+/// Returns whether `value` is a number without a unit, quoted or not.
+fn is_bare_number(value: &Value) -> bool {
+    value.is_integer() || value.is_float() || value.as_str().is_some_and(|text| text.trim().parse::<f64>().is_ok())
+}
+
+/// Names a value's type for error messages.
 fn kind(value: &Value) -> &'static str {
     match value {
         Value::String(_) => "a string",
-        Value::Integer(_) => "a whole number",
-        Value::Float(_) => "a number with a fraction",
+        Value::Integer(_) => "an integer",
+        Value::Float(_) => "a number",
         Value::Boolean(_) => "a boolean (true or false)",
         Value::Datetime(_) => "a date or time",
         Value::Array(_) => "a list",
@@ -92,9 +114,9 @@ fn kind(value: &Value) -> &'static str {
 
 /// The value as TOML on one line, truncated if long.
 fn brief(value: &Value) -> String {
-    const LONGEST: usize = 80;
+    const MAX_CHARS: usize = 80;
     let text = value.to_string().replace('\n', " ");
-    match text.char_indices().nth(LONGEST) {
+    match text.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,
     }

@@ -1,23 +1,36 @@
-//! The keys and their doc comments in [`Settings`], and the default file that is generated from them.
+//! Setting metadata derived from the doc comments of [`Settings`], and the default configuration file.
 
 use std::sync::LazyLock;
 
 use documented::{Documented, DocumentedFields};
 use toml::{Table, Value};
 
-use super::access::{AccessList, Clients};
-use super::cluster::Cluster;
-use super::emergency::Emergency;
-use super::settings::{Announce, Limits, Node, Ops, Settings, Tls};
-use super::slo::Slo;
-use super::telemetry::Telemetry;
+use super::range::Range;
+use super::settings::{
+    Acl, Admin, Announce, Cluster, Emergency, Limits, Node, RateLimit, Settings, Slo, Telemetry, Tls,
+};
 
-/// A section of the settings with its doc comments.
-pub(super) struct Section {
-    pub(super) name: &'static str,
-    docs: &'static str,
+/// A section of the configuration file.
+pub struct Section {
+    pub name: &'static str,
+    /// Description in Markdown.
+    pub docs: &'static str,
     pub(super) keys: &'static [&'static str],
     key_docs: &'static [&'static str],
+}
+
+/// The documentation of one setting.
+pub struct KeyDocs {
+    /// The key without its section.
+    pub name: &'static str,
+    /// Description in Markdown.
+    pub docs: &'static str,
+    /// The default as TOML, or `None` if the setting is unset by default.
+    pub default: Option<String>,
+    /// An example as TOML.
+    pub example: Option<&'static str>,
+    /// The valid range, such as `1s to 1h`.
+    pub range: Option<String>,
 }
 
 impl Section {
@@ -25,21 +38,31 @@ impl Section {
         Self { name, docs: T::DOCS, keys: T::FIELD_NAMES, key_docs: T::FIELD_DOCS }
     }
 
-    /// The keys, each with its doc comment.
-    fn documented_keys(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
-        self.keys.iter().copied().zip(self.key_docs.iter().copied())
+    /// Returns the documentation of each key, in declaration order.
+    pub fn documented_keys(&self) -> impl Iterator<Item = KeyDocs> {
+        self.keys.iter().zip(self.key_docs).map(|(&name, &docs)| {
+            let (docs, example) = match docs.split_once("Example:") {
+                Some((docs, example)) => (docs.trim(), Some(example.trim().trim_matches('`'))),
+                None => (docs, None),
+            };
+            let default = default_of(self.name, name);
+            // Optional keys have an example. For `acl.mode`, which has none, "off" is an ordinary value.
+            let is_unset = default.as_str() == Some("off") && example.is_some();
+            let range = Range::of(&format!("{}.{name}", self.name)).map(Range::to_string);
+            KeyDocs { name, docs, default: (!is_unset).then(|| default.to_string()), example, range }
+        })
     }
 }
 
 /// Every section, in the order of [`Settings`].
-pub(super) static SECTIONS: [Section; 11] = [
+pub static SECTIONS: [Section; 11] = [
     Section::of::<Node>("node"),
     Section::of::<Announce>("announce"),
     Section::of::<Tls>("tls"),
-    Section::of::<Ops>("ops"),
+    Section::of::<Admin>("admin"),
     Section::of::<Limits>("limits"),
-    Section::of::<Clients>("clients"),
-    Section::of::<AccessList>("access_list"),
+    Section::of::<RateLimit>("rate_limit"),
+    Section::of::<Acl>("acl"),
     Section::of::<Emergency>("emergency"),
     Section::of::<Cluster>("cluster"),
     Section::of::<Telemetry>("telemetry"),
@@ -50,57 +73,46 @@ pub(super) static SECTIONS: [Section; 11] = [
 pub(super) static DEFAULTS: LazyLock<Table> =
     LazyLock::new(|| Table::try_from(Settings::default()).expect("the default settings have a TOML form"));
 
-/// The default of a key that exists.
+/// Returns the default of a key. Panics if the key does not exist.
 pub(super) fn default_of(section: &str, key: &str) -> &'static Value {
     &DEFAULTS[section][key]
 }
 
-/// A valid value of the key, as TOML: the example of its doc comment, or else its default.
+/// Returns a valid value as TOML: the key's documented example, or its default.
 pub(super) fn example_of(section: &str, key: &str) -> String {
-    let docs = SECTIONS
+    SECTIONS
         .iter()
         .filter(|candidate| candidate.name == section)
         .flat_map(Section::documented_keys)
-        .find_map(|(name, docs)| (name == key).then_some(docs));
-    match docs.and_then(|docs| docs.rsplit_once(EXAMPLE)) {
-        Some((_, example)) => example.trim().trim_matches('`').into(),
-        None => default_of(section, key).to_string(),
-    }
+        .find_map(|docs| docs.example.filter(|_| docs.name == key))
+        .map_or_else(|| default_of(section, key).to_string(), String::from)
 }
 
-/// The marker of the example in a doc comment.
-const EXAMPLE: &str = "Example:";
-
-/// The default settings as a TOML file with a comment for every key. An optional key without a value is commented out.
+/// Renders the defaults as a documented TOML file, with unset keys commented out.
 pub fn default_file() -> String {
     let mut file = String::from(
-        "# The settings of Tidings with their defaults. Keys that are left out keep their default.\n\
-         # `--set section.key=value` and the variable TIDINGS_SECTION__KEY override this file;\n\
-         # \"off\" unsets an optional key.\n",
+        "# Default Tidings configuration. Omitted keys keep their defaults.\n\
+         # `--set section.key=value` and TIDINGS_SECTION__KEY variables override this file.\n\
+         # Durations and sizes need a unit (\"250ms\", \"64MiB\"). \"off\" unsets an optional key.\n",
     );
     for section in &SECTIONS {
         file.push('\n');
         comment(&mut file, section.docs);
         file.push_str(&format!("[{}]\n", section.name));
-        for (key, docs) in section.documented_keys() {
-            let default = default_of(section.name, key);
-            let optional = is_unset(section.name, key);
-            let (text, _) = docs.split_once(EXAMPLE).filter(|_| optional).unwrap_or((docs, ""));
+        for KeyDocs { name, docs, default, example, range } in section.documented_keys() {
             file.push('\n');
-            comment(&mut file, text);
-            if optional {
-                file.push_str(&format!("#{key} = {}\n", example_of(section.name, key)));
-            } else {
-                file.push_str(&format!("{key} = {default}\n"));
+            comment(&mut file, docs);
+            if let Some(range) = range {
+                comment(&mut file, &format!("Range: {range}."));
             }
+            file.push_str(&match (default, example) {
+                (Some(default), Some(example)) => format!("# Example: {example}\n{name} = {default}\n"),
+                (Some(default), None) => format!("{name} = {default}\n"),
+                (None, example) => format!("#{name} = {}\n", example.unwrap_or_default()),
+            });
         }
     }
     file
-}
-
-/// Whether the key is optional and has no value by default. (`access_list.mode` is "off" too, but that is a value.)
-fn is_unset(section: &str, key: &str) -> bool {
-    default_of(section, key).as_str() == Some("off") && (section, key) != ("access_list", "mode")
 }
 
 /// Appends a doc comment as comment lines.
@@ -115,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sections_are_those_of_the_settings() {
+    fn sections_match_settings() {
         let mut listed: Vec<_> = SECTIONS.iter().flat_map(|s| s.keys.iter().map(|key| (s.name, *key))).collect();
         listed.sort_unstable();
         let known: Vec<_> = DEFAULTS
@@ -144,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_printed_file_is_valid_with_its_optional_keys_too() {
+    fn uncommented_default_file_is_valid() {
         let commented_in: String = default_file()
             .lines()
             .map(|line| match line.strip_prefix('#') {
@@ -154,14 +166,14 @@ mod tests {
             .collect();
         let settings: Settings = toml::from_str(&commented_in).unwrap();
         assert_eq!(settings.validate(), Ok(()));
-        assert!(settings.node.data_dir.is_some() && settings.cluster.gossip.is_some());
+        assert!(settings.node.data_dir.is_some() && settings.cluster.gossip_listen.is_some());
         assert!(
             !Table::try_from(settings).unwrap()["tls"].as_table().unwrap().values().any(|v| v.as_str() == Some("off"))
         );
     }
 
     #[test]
-    fn every_example_is_a_value_of_its_key() {
+    fn every_example_parses() {
         for section in &SECTIONS {
             for key in section.keys {
                 let file = format!("[{}]\n{key} = {}", section.name, example_of(section.name, key));

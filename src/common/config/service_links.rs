@@ -1,5 +1,7 @@
-//! Variables that Kubernetes sets in the containers of a namespace for each of its services, in the form that Docker
-//! once used for links. Those of a service whose name begins with `tidings` look like settings.
+//! Detection of Kubernetes service link variables.
+//!
+//! Kubernetes injects Docker-style link variables for every service in a namespace. For a service named `tidings*`
+//! they share the prefix of the settings, and would otherwise be rejected as unknown.
 
 use std::ffi::{OsStr, OsString};
 use std::net::{IpAddr, SocketAddr};
@@ -7,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 const PREFIX: &str = "TIDINGS_";
 const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
 
-/// The names of those variables that are ignored because they have exactly the form of a service link.
+/// Returns the sorted names of the `TIDINGS_*` variables that are ignored as Kubernetes service links.
 pub fn service_links(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Vec<String> {
     let is_link = |(name, value): &(OsString, OsString)| is_service_link(&name.to_string_lossy(), value);
     let mut names: Vec<String> =
@@ -16,7 +18,7 @@ pub fn service_links(variables: impl IntoIterator<Item = (OsString, OsString)>) 
     names
 }
 
-/// Whether a variable has the name and the value of a service link. A service `tidings-x` has these:
+/// Checks both the name and the value. A service named `tidings-x` produces:
 ///
 /// ```text
 /// TIDINGS_X_SERVICE_HOST=10.0.0.1             TIDINGS_X_PORT_80_TCP=tcp://10.0.0.1:80
@@ -30,7 +32,7 @@ pub(super) fn is_service_link(name: &str, value: &OsStr) -> bool {
     else {
         return false;
     };
-    // The leading underscore makes the variables of a service called just `tidings` look like those of all others.
+    // Restore the underscore so that the suffix checks also match a service named exactly `tidings`.
     let rest = format!("_{rest}");
     let is_ip = value.parse::<IpAddr>().is_ok();
     let is_port = value.parse::<u16>().is_ok();
@@ -105,7 +107,7 @@ mod tests {
             ("TIDINGS_SERVICE_HOST", "tracker"),
             ("TIDINGS_SERVICE_PORT", "0.0.0.0:80"),
             ("TIDINGS_SERVICE", "10.96.0.9"),
-            ("TIDINGS_OPS_LISTEN", "10.96.0.9:80"),
+            ("TIDINGS_ADMIN_LISTEN", "10.96.0.9:80"),
             ("TIDINGS_OPS__SERVICE_HOST", "10.96.0.9"),
             ("TIDINGS_ANNOUNCE__PORT", "udp://10.96.0.9:6969"),
             ("TIDINGSX_SERVICE_HOST", "10.96.0.9"),

@@ -1,87 +1,70 @@
-//! Every setting, its meaning and its default. `tidings config` prints the doc comments below, so they are written for
-//! operators: the first paragraph says what the key does, with unit and range; an optional key ends with an `Example:`.
+//! Node settings and their defaults.
+//!
+//! The doc comments are user documentation: `tidings config` and `docs/reference/settings.md` are generated from them.
+//! Ranges are appended from the validation table. The comment of an optional key ends with an `Example:`.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use documented::{Documented, DocumentedFields};
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
-use super::access::{AccessList, Clients};
-use super::cluster::Cluster;
-use super::emergency::Emergency;
-use super::off;
-use super::slo::Slo;
-use super::telemetry::Telemetry;
+use super::{off, size};
 
-/// All settings of a node. The defaults make a working tracker.
+/// The settings of a node, one field per TOML section. The defaults run a standalone tracker.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
-    /// `[node]`
     pub node: Node,
-    /// `[announce]`
     pub announce: Announce,
-    /// `[tls]`
     pub tls: Tls,
-    /// `[ops]`
-    pub ops: Ops,
-    /// `[limits]`
+    pub admin: Admin,
     pub limits: Limits,
-    /// `[clients]`
-    pub clients: Clients,
-    /// `[access_list]`
-    pub access_list: AccessList,
-    /// `[emergency]`
+    pub rate_limit: RateLimit,
+    pub acl: Acl,
     pub emergency: Emergency,
-    /// `[cluster]`
     pub cluster: Cluster,
-    /// `[telemetry]`
     pub telemetry: Telemetry,
-    /// `[slo]`
     pub slo: Slo,
 }
 
 impl Settings {
-    /// The file with the token for requests to `ops.listen` that change something, see [`Ops::token_file`].
-    pub fn ops_token_file(&self) -> Option<PathBuf> {
-        let in_dir = |dir: &PathBuf| dir.join("ops-token");
-        self.ops
-            .token_file
-            .clone()
-            .or_else(|| self.node.data_dir.as_ref().map(in_dir))
-            .or_else(|| self.cluster.keys.as_ref().map(in_dir))
+    /// Returns the path of the admin API token: `admin.token_file`, or `admin-token` in the data or keys directory.
+    pub fn admin_token_file(&self) -> Option<PathBuf> {
+        let dir = self.node.data_dir.as_ref().or(self.cluster.keys_dir.as_ref());
+        self.admin.token_file.clone().or_else(|| dir.map(|dir| dir.join("admin-token")))
     }
 }
 
-/// The identity of this node and where it stores its data.
+/// Node identity and storage.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct Node {
-    /// The name of this node, unique in its cluster: letters, digits, `.`, `_` and `-`, at most 64 of them.
+    /// Node name, unique within the cluster: up to 64 letters, digits, `.`, `_` and `-`.
     pub id: String,
-    /// The region (data centre, zone) of this node, written like the id. Every region has its own replicas.
+    /// Region (data centre or zone), in the same format as `id`. Each region keeps its own replicas.
     pub region: String,
-    /// The directory for snapshots. When set, peers and completed counts survive a restart; otherwise they are in memory
-    /// only.
+    /// Directory for persistent state. If unset, peers and completed counts are lost on restart.
     ///
     /// Example: `"/var/lib/tidings"`
     #[serde(with = "off")]
     pub data_dir: Option<PathBuf>,
-    /// The time between two snapshots, in seconds, 1 to 3600. A crash loses the announces of at most one and a half times
-    /// this time.
-    pub snapshot_interval: u32,
-    /// The file with the key that encrypts the snapshots, 64 hexadecimal digits. Keep it on a different disk from data_dir.
-    /// Without it, a node cannot read these snapshots, and gets its peers from other nodes, or as they announce.
+    /// Interval between snapshots. A crash loses at most 1.5 intervals of announces.
+    #[serde(with = "humantime_serde")]
+    pub snapshot_interval: Duration,
+    /// File with the snapshot encryption key (64 hex digits). Keep it on a different disk from `data_dir`. Without the
+    /// key, a node cannot read encrypted snapshots and recovers its peers from other nodes or new announces.
     ///
     /// Example: `"/etc/tidings/snapshot.key"`
     #[serde(with = "off")]
-    pub snapshot_key: Option<PathBuf>,
-    /// The longest time that a starting node waits for what is missing, in seconds, 0 to 3600: a name that cannot be
-    /// resolved yet, an address that this host does not have yet, a port or a data directory that another process still
-    /// uses, room on the disk, a clock that is not set yet. After that, the process ends with exit code 1.
-    pub start_timeout: u32,
+    pub snapshot_key_file: Option<PathBuf>,
+    /// How long startup retries transient errors before exiting with code 1: an unresolvable name, an unassigned
+    /// address, a port or data directory in use, a full disk or an unset clock.
+    #[serde(with = "humantime_serde")]
+    pub startup_timeout: Duration,
 }
 
 impl Default for Node {
@@ -90,77 +73,75 @@ impl Default for Node {
             id: "tidings".into(),
             region: "local".into(),
             data_dir: None,
-            snapshot_interval: 30,
-            snapshot_key: None,
-            start_timeout: 10,
+            snapshot_interval: Duration::from_secs(30),
+            snapshot_key_file: None,
+            startup_timeout: Duration::from_secs(10),
         }
     }
 }
 
-/// Where clients announce and scrape, and the replies that they get.
+/// Client-facing listeners and tracker replies.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct Announce {
-    /// The addresses for UDP announces and scrapes (BEP 15). An IPv6 address serves IPv6 only; an empty list disables
-    /// UDP. On a host without IPv4 or IPv6, the default leaves out that address; addresses set here must exist.
-    pub udp: Vec<SocketAddr>,
-    /// The addresses for UDP from trusted proxies that put a header of the Simple Proxy Protocol before each datagram,
-    /// as Cloudflare Spectrum does. Datagrams from others are dropped.
+    /// Listen addresses for UDP announces and scrapes (BEP 15). An empty list disables UDP. IPv6 sockets are IPv6-only.
+    /// A default address is skipped if the host lacks its family; configured addresses must exist.
+    pub udp_listen: Vec<SocketAddr>,
+    /// Listen addresses for UDP from trusted proxies that use the Simple Proxy Protocol, such as Cloudflare Spectrum.
+    /// Datagrams from other sources are dropped.
     ///
     /// Example: `["203.0.113.7:6970"]`
-    pub udp_proxied: Vec<SocketAddr>,
-    /// The addresses for HTTP announces and scrapes (BEP 3), and for HTTPS if tls.cert is set. An empty list disables
-    /// HTTP. On a host without IPv4 or IPv6, the default leaves out that address; addresses set here must exist.
-    pub http: Vec<SocketAddr>,
-    /// The time between two announces of a client, in seconds, 1 to 28000; clients expect 300 to 10800. Every reply varies
-    /// it by up to 10 %, so that clients spread out.
-    pub interval: u32,
-    /// The shortest time between two announces of a client, in seconds, 1 to 28000, and at most the interval.
-    pub min_interval: u32,
-    /// The most peers in one reply, even if the client asks for more, 1 to 10000. If UDP is enabled, they must fit into
-    /// limits.udp_reply_bytes: 20 bytes plus 6 bytes per peer. (An IPv6 peer takes 18 bytes, so such replies may have
-    /// fewer.)
-    pub max_peers: u16,
-    /// The peers in a reply to a client that does not ask for a number, 1 to 10000, and at most max_peers.
-    pub default_peers: u16,
-    /// The time after its last announce at which a peer is forgotten, in seconds, 1 to 32000. It must be longer than
-    /// the interval plus its variation of 10 % and some delay.
-    pub peer_ttl: u16,
-    /// The threads that serve announces, 0 to 1024; 0 means one per processor core.
+    pub udp_proxy_listen: Vec<SocketAddr>,
+    /// Listen addresses for HTTP announces and scrapes (BEP 3), and for HTTPS if `[tls]` is configured. An empty list
+    /// disables HTTP. A default address is skipped if the host lacks its family; configured addresses must exist.
+    pub http_listen: Vec<SocketAddr>,
+    /// Announce interval sent to clients, with up to 10% jitter. Clients expect 5m to 3h.
+    #[serde(with = "humantime_serde")]
+    pub interval: Duration,
+    /// Minimum announce interval sent to clients. Must not exceed `interval`.
+    #[serde(with = "humantime_serde")]
+    pub min_interval: Duration,
+    /// Maximum number of peers per reply. With UDP enabled, 20 bytes plus 6 per peer must fit in
+    /// `limits.max_udp_reply_size`. IPv6 peers take 18 bytes each, so IPv6 replies may hold fewer.
+    pub max_numwant: u16,
+    /// Number of peers per reply if the client does not send `numwant`. Must not exceed `max_numwant`.
+    pub default_numwant: u16,
+    /// Time after its last announce at which a peer expires. Must cover `interval`, its jitter and a grace period.
+    #[serde(with = "humantime_serde")]
+    pub peer_ttl: Duration,
+    /// Number of threads serving announces; 0 means one per CPU core.
     pub threads: usize,
-    /// The networks of trusted reverse proxies. The proxy_header of other senders is ignored.
+    /// Networks of trusted reverse proxies. `proxy_header` is ignored in requests from other sources.
     ///
     /// Example: `["10.0.0.0/8", "fd00::/8"]`
     pub trusted_proxies: Vec<IpNet>,
-    /// The header in which a trusted proxy names its client: "forwarded" (RFC 7239), or one with a list of addresses. The
-    /// rightmost address that is not a trusted proxy counts.
+    /// Header that carries the client address: `forwarded` (RFC 7239) or any header with a list of addresses. The
+    /// rightmost address that is not a trusted proxy is used.
     pub proxy_header: String,
-    /// Whether trusted proxies begin each HTTP connection with a header of the PROXY protocol, version 1 or 2, which
-    /// names the client instead of proxy_header. Their connections without it are closed.
+    /// Take the client address from a PROXY protocol header (v1 or v2) instead of `proxy_header`. Connections from
+    /// trusted proxies that lack the header are closed.
     pub proxy_protocol: bool,
-    /// A Unix socket for HTTP from a reverse proxy on this host, which names its clients as trusted proxies do. Members of the
-    /// node's group may connect.
+    /// Unix socket for HTTP from a local reverse proxy, which is treated as trusted. Accessible to the node's group.
     ///
     /// Example: `"/run/tidings/http.sock"`
     #[serde(with = "off")]
     pub http_socket: Option<PathBuf>,
-    /// Whether anyone may read statistics of the whole cluster over HTTP, at /stats and /stats.json: how many torrents,
-    /// peers and announces there are, and which programs the clients run.
-    pub statistics: bool,
-    /// Whether an HTTP scrape without an info hash returns every swarm. This is expensive with many swarms.
+    /// Publish cluster-wide statistics at `/stats` and `/stats.json`: torrents, peers, announces and client software.
+    pub public_stats: bool,
+    /// Return every swarm for an HTTP scrape without an info hash. Expensive with many swarms.
     pub full_scrape: bool,
-    /// The directory to which a full scrape is written every ten minutes, as files that a web server can offer:
-    /// scrape-ipv4.zst and scrape-ipv6.zst. Each node's files list the torrents that it holds.
+    /// Directory to which a full scrape is exported every ten minutes, as `scrape-ipv4.zst` and `scrape-ipv6.zst`, for
+    /// a web server to publish. Each node exports the torrents that it holds.
     ///
     /// Example: `"/var/www/scrapes"`
     #[serde(with = "off")]
     pub full_scrape_dir: Option<PathBuf>,
-    /// The IPv4 address to give out for peers that announce from this host or its private network.
+    /// Public IPv4 address substituted for peers that announce from this host or its private network.
     ///
     /// Example: `"203.0.113.7"`
     #[serde(with = "off")]
     pub external_ipv4: Option<Ipv4Addr>,
-    /// The IPv6 address to give out for peers that announce from this host or its private network.
+    /// Public IPv6 address substituted for peers that announce from this host or its private network.
     ///
     /// Example: `"2001:db8::7"`
     #[serde(with = "off")]
@@ -169,23 +150,21 @@ pub struct Announce {
 
 impl Default for Announce {
     fn default() -> Self {
-        let everywhere =
-            || vec![SocketAddr::from((Ipv4Addr::UNSPECIFIED, 6969)), SocketAddr::from((Ipv6Addr::UNSPECIFIED, 6969))];
         Self {
-            udp: everywhere(),
-            udp_proxied: Vec::new(),
-            http: everywhere(),
-            interval: 1800,
-            min_interval: 900,
-            max_peers: 200,
-            default_peers: 50,
-            peer_ttl: 2700,
+            udp_listen: default_listen(),
+            udp_proxy_listen: Vec::new(),
+            http_listen: default_listen(),
+            interval: Duration::from_mins(30),
+            min_interval: Duration::from_mins(15),
+            max_numwant: 200,
+            default_numwant: 50,
+            peer_ttl: Duration::from_mins(45),
             threads: 0,
             trusted_proxies: Vec::new(),
             proxy_header: "x-forwarded-for".into(),
             proxy_protocol: false,
             http_socket: None,
-            statistics: false,
+            public_stats: false,
             full_scrape: false,
             full_scrape_dir: None,
             external_ipv4: None,
@@ -194,118 +173,467 @@ impl Default for Announce {
     }
 }
 
-/// HTTPS. With cert and key, or with shared, every announce.http address serves TLS as well as plain HTTP.
+impl Announce {
+    /// Returns `interval` in seconds, as sent to clients.
+    pub fn interval_secs(&self) -> u32 {
+        saturating_secs(self.interval)
+    }
+
+    /// Returns `min_interval` in seconds, as sent to clients.
+    pub fn min_interval_secs(&self) -> u32 {
+        saturating_secs(self.min_interval)
+    }
+
+    /// Returns `peer_ttl` in seconds, as used by the store. Exact for validated settings.
+    pub fn peer_ttl_secs(&self) -> u16 {
+        self.peer_ttl.as_secs().try_into().unwrap_or(u16::MAX)
+    }
+}
+
+fn default_listen() -> Vec<SocketAddr> {
+    vec![(Ipv4Addr::UNSPECIFIED, 6969).into(), (Ipv6Addr::UNSPECIFIED, 6969).into()]
+}
+
+fn saturating_secs(duration: Duration) -> u32 {
+    duration.as_secs().try_into().unwrap_or(u32::MAX)
+}
+
+/// HTTPS. With a certificate, every `announce.http_listen` address accepts both TLS and plain HTTP.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct Tls {
-    /// The file with the certificate chain, in PEM. A changed file is loaded without a restart.
+    /// Certificate chain in PEM format. Reloaded when the file changes.
     ///
     /// Example: `"/etc/tidings/cert.pem"`
     #[serde(with = "off")]
-    pub cert: Option<PathBuf>,
-    /// The file with the certificate's private key, in PEM. If all users of the host can read it, a warning is logged.
+    pub cert_file: Option<PathBuf>,
+    /// Private key in PEM format. A warning is logged if the file is world-readable.
     ///
     /// Example: `"/etc/tidings/key.pem"`
     #[serde(with = "off")]
-    pub key: Option<PathBuf>,
-    /// Whether to serve the certificate that all nodes share, instead of files: `tidings edge certificate` gets it from a
-    /// certificate authority. Until there is one, HTTPS connections fail.
+    pub key_file: Option<PathBuf>,
+    /// Serve the cluster-wide certificate obtained by `tidings edge certificate` instead of local files. HTTPS
+    /// connections fail until it has been issued.
     pub shared: bool,
 }
 
-/// Operations: health, metrics and the JSON API. Keep this address private.
+/// The admin API: health checks, metrics, the JSON API and the console. Do not expose it to the internet.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
-pub struct Ops {
-    /// The address for /healthz, /readyz, /metrics and /api/v1, or "off". The default becomes [::1]:7070 on a host without
-    /// 127.0.0.1.
+pub struct Admin {
+    /// Listen address, or `"off"`. The default falls back to `[::1]:7070` on a host without 127.0.0.1.
     #[serde(with = "off")]
     pub listen: Option<SocketAddr>,
-    /// Names that a request to this address may have in its Host header. IP addresses, names without a dot, names under
-    /// .local, .internal and .svc, node.id and cluster.advertise are always allowed.
+    /// Additional names accepted in the `Host` header. IP addresses, single-label names, names under `.local`,
+    /// `.internal` and `.svc`, `node.id` and `cluster.advertise_host` are always accepted.
     ///
-    /// Example: `["tracker-ops.example.org"]`
-    pub hosts: Vec<String>,
-    /// Networks whose clients may read everything here without the token, such as that of Prometheus. Clients with a
-    /// loopback address or with the address itself always may. /healthz and /readyz are open to all.
+    /// Example: `["tracker-admin.example.org"]`
+    pub allowed_hosts: Vec<String>,
+    /// Networks with read access without a token, for example for Prometheus. Loopback and the listen address itself
+    /// always have read access. `/healthz` and `/readyz` need no authentication.
     ///
     /// Example: `["10.0.0.0/8"]`
     pub trusted_readers: Vec<IpNet>,
-    /// The file with the token that requests need if they come from other hosts or change something. It is created at
-    /// the first start. The default is ops-token in node.data_dir or, without one, in cluster.keys.
+    /// File with the API token, which is required for remote access and for all writes. Created on first start.
+    /// Defaults to `admin-token` in `node.data_dir` or, if that is unset, in `cluster.keys_dir`.
     ///
-    /// Example: `"/etc/tidings/ops-token"`
+    /// Example: `"/etc/tidings/admin-token"`
     #[serde(with = "off")]
     pub token_file: Option<PathBuf>,
 }
 
-impl Default for Ops {
+impl Default for Admin {
     fn default() -> Self {
         Self {
-            listen: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 7070))),
-            hosts: Vec::new(),
+            listen: Some((Ipv4Addr::LOCALHOST, 7070).into()),
+            allowed_hosts: Vec::new(),
             trusted_readers: Vec::new(),
             token_file: None,
         }
     }
 }
 
-/// Limits on what one node stores and does at a time.
+/// Per-node resource limits. A host is an IPv4 address or an IPv6 /64.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// The largest UDP reply, in bytes, 256 to 65507. Replies of up to 1232 bytes are not fragmented on any IPv6 network, nor
-    /// on IPv4 networks that take packets of 1260 bytes, as all but a few tunnels do.
-    pub udp_reply_bytes: usize,
-    /// The most info hashes in one HTTP scrape, 1 to 10000. A UDP scrape is limited by the size of its reply.
-    pub scrape_hashes: usize,
-    /// The requests that may wait for one owner of partitions, 16 to 1048576. More are dropped (UDP) or refused (HTTP).
-    pub in_flight: usize,
-    /// The most swarms on this node, 0 to 1000000000; 0 means as many as fit into its memory, at most 20000000.
-    pub swarms: usize,
-    /// The most peers on this node, 0 to 1000000000; 0 means as many as fit into its memory, at most 50000000.
-    pub peers: usize,
-    /// The most peers in one swarm, 1 to 16000000.
-    pub peers_per_swarm: u32,
-    /// The most peers of one IPv4 address or IPv6 /64 network on this node, 0 to 1000000000; 0 means a fiftieth of
-    /// limits.peers, but at least 1000. Many clients may share an address, and a client announces every torrent.
-    pub peers_per_host: usize,
-    /// The most peers of one IPv4 address or IPv6 /64 network in one swarm, 128 to 16000000. In swarms with more than
-    /// 32 peers the count is inexact, and may include some 64 peers of other hosts.
-    pub swarm_peers_per_host: u32,
-    /// The changes that are queued for another node while it is unreachable, in bytes, 65536 to 4294967296. When the queue
-    /// is full, changes are dropped, and that node compares whole partitions when it is back.
-    pub hint_bytes: usize,
-    /// The swarms of other nodes whose last answers are cached, in case none of these nodes answers, 0 to 100000000.
-    pub stale_swarms: usize,
-    /// The most open HTTP connections, 1 to 1048576.
-    pub http_connections: usize,
-    /// The most open HTTP connections of one IPv4 address or one IPv6 network (/64), 1 to 1048576; trusted proxies have no
-    /// limit. A new connection above a limit closes the one that was idle the longest.
-    pub http_connections_per_address: usize,
-    /// The time after which an idle HTTP connection is closed, in seconds, 1 to 3600.
-    pub http_idle: u32,
-    /// The largest head of an HTTP request, in bytes, 1024 to 1048576.
-    pub http_request_bytes: usize,
+    /// Maximum UDP reply size. The default avoids fragmentation on all IPv6 paths, and on IPv4 paths with an MTU of at
+    /// least 1260.
+    #[serde(with = "size")]
+    pub max_udp_reply_size: usize,
+    /// Maximum number of info hashes per HTTP scrape. UDP scrapes are limited by the reply size.
+    pub max_scrape_hashes: usize,
+    /// Maximum number of requests in flight per partition owner. Excess requests are dropped (UDP) or rejected (HTTP).
+    pub max_in_flight: usize,
+    /// Maximum number of swarms on this node; 0 derives the limit from the available memory, up to 20 million.
+    pub max_swarms: usize,
+    /// Maximum number of peers on this node; 0 derives the limit from the available memory, up to 50 million.
+    pub max_peers: usize,
+    /// Maximum number of peers per swarm.
+    pub max_peers_per_swarm: u32,
+    /// Maximum number of peers per host across all swarms; 0 means 2% of `max_peers`, but at least 1000. A client
+    /// counts once per torrent, and many clients may share an address.
+    pub max_peers_per_host: usize,
+    /// Maximum number of peers per host in one swarm. In swarms of more than 32 peers the count is approximate and may
+    /// include about 64 peers from other hosts.
+    pub max_swarm_peers_per_host: u32,
+    /// Maximum size of the changes queued for each unreachable node. On overflow, changes are dropped and that node
+    /// catches up through anti-entropy.
+    #[serde(with = "size")]
+    pub max_hint_queue_size: usize,
+    /// Maximum number of remote swarms in the stale cache, which serves announces when no holder is reachable.
+    pub max_stale_swarms: usize,
+    /// Maximum number of open HTTP connections.
+    pub max_http_connections: usize,
+    /// Maximum number of open HTTP connections per host; trusted proxies are exempt. At either connection limit, a new
+    /// connection evicts the longest-idle one.
+    pub max_http_connections_per_host: usize,
+    /// Timeout for idle HTTP connections.
+    #[serde(with = "humantime_serde")]
+    pub http_idle_timeout: Duration,
+    /// Maximum size of an HTTP request line and its headers.
+    #[serde(with = "size")]
+    pub max_http_header_size: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            udp_reply_bytes: 1232,
-            scrape_hashes: 74,
-            in_flight: 16_384,
-            swarms: 0,
-            peers: 0,
-            peers_per_swarm: 1_000_000,
-            peers_per_host: 0,
-            swarm_peers_per_host: 256,
-            hint_bytes: 64 << 20,
-            stale_swarms: 65_536,
-            http_connections: 16_384,
-            http_connections_per_address: 1024,
-            http_idle: 60,
-            http_request_bytes: 16_384,
+            max_udp_reply_size: 1232,
+            max_scrape_hashes: 74,
+            max_in_flight: 16_384,
+            max_swarms: 0,
+            max_peers: 0,
+            max_peers_per_swarm: 1_000_000,
+            max_peers_per_host: 0,
+            max_swarm_peers_per_host: 256,
+            max_hint_queue_size: 64 << 20,
+            max_stale_swarms: 65_536,
+            max_http_connections: 16_384,
+            max_http_connections_per_host: 1024,
+            http_idle_timeout: Duration::from_mins(1),
+            max_http_header_size: 16 << 10,
+        }
+    }
+}
+
+/// Rate limits, enforced per node across UDP and HTTP. Excess requests are dropped (UDP) or rejected with a retry
+/// time (HTTP).
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct RateLimit {
+    /// UDP connects and TLS handshakes per second per client; 0 disables the limit.
+    pub connects_per_second: u32,
+    /// Announces per second per client; 0 disables the limit. A client announces each torrent separately, and many
+    /// clients may share an address.
+    pub announces_per_second: u32,
+    /// Scrapes per second per client; 0 disables the limit.
+    pub scrapes_per_second: u32,
+    /// Announces per second per torrent, across all clients; 0 disables the limit. Popular torrents receive thousands.
+    pub torrent_announces_per_second: u32,
+    /// Burst size, as time at the allowed rate: 10s at 100 per second allows 1000 requests at once.
+    #[serde(with = "humantime_serde")]
+    pub burst: Duration,
+    /// Length of the IPv4 prefix that identifies a client.
+    pub ipv4_prefix_length: u8,
+    /// Length of the IPv6 prefix that identifies a client.
+    pub ipv6_prefix_length: u8,
+    /// Networks that are never rate-limited or blocked.
+    pub exempt_networks: Vec<IpNet>,
+}
+
+impl Default for RateLimit {
+    fn default() -> Self {
+        Self {
+            connects_per_second: 100,
+            announces_per_second: 100,
+            scrapes_per_second: 100,
+            torrent_announces_per_second: 0,
+            burst: Duration::from_secs(10),
+            ipv4_prefix_length: 32,
+            ipv6_prefix_length: 64,
+            exempt_networks: private_networks(),
+        }
+    }
+}
+
+fn private_networks() -> Vec<IpNet> {
+    vec![
+        Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8).into(),
+        Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8).into(),
+        Ipv4Net::new_assert(Ipv4Addr::new(172, 16, 0, 0), 12).into(),
+        Ipv4Net::new_assert(Ipv4Addr::new(192, 168, 0, 0), 16).into(),
+        Ipv6Net::new_assert(Ipv6Addr::LOCALHOST, 128).into(),
+        Ipv6Net::new_assert(Ipv6Addr::new(0xfc00, 0, 0, 0, 0, 0, 0, 0), 7).into(),
+        Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10).into(),
+    ]
+}
+
+/// Local access control lists, reloaded on SIGHUP. They apply in addition to the cluster-wide lists of `tidings acl`.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Acl {
+    /// Torrent filter: `"off"` serves all torrents, `"allow"` only listed ones, `"deny"` all except listed ones.
+    pub mode: AccessMode,
+    /// Torrent list for `mode`: one info hash (40 hex digits) per line.
+    ///
+    /// Example: `"/etc/tidings/info-hashes.txt"`
+    #[serde(with = "off")]
+    pub torrents_file: Option<PathBuf>,
+    /// Blocked client networks: one CIDR prefix or address range per line, or a PeerGuardian text blocklist.
+    ///
+    /// Example: `"/etc/tidings/blocked.txt"`
+    #[serde(with = "off")]
+    pub blocked_networks_file: Option<PathBuf>,
+}
+
+/// Interpretation of the torrent list (`acl.mode`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AccessMode {
+    /// The list is ignored.
+    #[default]
+    Off,
+    /// Only listed torrents are served.
+    Allow,
+    /// Listed torrents are rejected.
+    Deny,
+}
+
+/// Load shedding in emergency mode, which `tidings emergency start` enables cluster-wide for a limited time. Full
+/// scrapes are disabled while it is active.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Emergency {
+    /// Announce interval in emergency mode, if longer than `announce.interval`. The peer TTL is extended to match.
+    #[serde(with = "humantime_serde")]
+    pub interval: Duration,
+    /// Divisor for the `[rate_limit]` rates.
+    pub rate_limit_divisor: u32,
+    /// Maximum requests per second per node; 0 disables the limit. Excess requests are dropped (UDP) or rejected
+    /// (HTTP).
+    pub max_requests_per_second: u32,
+    /// How long a region may have no partition holder before emergency mode starts automatically, for 15 minutes at a
+    /// time, so that the other regions can absorb its clients. `"0s"` disables the automatic start.
+    #[serde(with = "humantime_serde")]
+    pub region_loss_delay: Duration,
+}
+
+impl Default for Emergency {
+    fn default() -> Self {
+        Self {
+            interval: Duration::from_hours(1),
+            rate_limit_divisor: 4,
+            max_requests_per_second: 0,
+            region_loss_delay: Duration::from_mins(2),
+        }
+    }
+}
+
+impl Emergency {
+    /// Returns `interval` in seconds, as sent to clients.
+    pub fn interval_secs(&self) -> u32 {
+        saturating_secs(self.interval)
+    }
+}
+
+/// Membership and replication. The node runs standalone unless `gossip_listen` is set.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Cluster {
+    /// Cluster name, in the same format as `node.id`. Nodes with a different cluster name are rejected.
+    pub name: String,
+    /// UDP listen address for membership gossip.
+    ///
+    /// Example: `"10.0.0.1:7071"`
+    #[serde(with = "off")]
+    pub gossip_listen: Option<SocketAddr>,
+    /// TCP listen address for RPC and replication between nodes.
+    ///
+    /// Example: `"10.0.0.1:7072"`
+    #[serde(with = "off")]
+    pub rpc_listen: Option<SocketAddr>,
+    /// Host name or IP address advertised to other nodes, with the ports of `gossip_listen` and `rpc_listen`. Required
+    /// if either is a wildcard address. A name is resolved once, at startup.
+    ///
+    /// Example: `"tidings-1.example.org"`
+    #[serde(with = "off")]
+    pub advertise_host: Option<String>,
+    /// Gossip addresses (`host:port`) through which a starting node discovers the cluster.
+    ///
+    /// Example: `["tidings-1.example.org:7071"]`
+    pub seeds: Vec<String>,
+    /// Directory with the node certificate and cluster keys, as created by `tidings keys init`.
+    ///
+    /// Example: `"/etc/tidings/keys"`
+    #[serde(with = "off")]
+    pub keys_dir: Option<PathBuf>,
+    /// Allow unauthenticated cluster traffic on non-loopback addresses. Any host that can reach them then has full read
+    /// and write access.
+    pub insecure: bool,
+    /// File with the shared cluster secret. Defaults to the secret in `keys_dir`. A warning is logged if the file is
+    /// world-readable.
+    ///
+    /// Example: `"/etc/tidings/secret"`
+    #[serde(with = "off")]
+    pub secret_file: Option<PathBuf>,
+    /// Number of partitions. Must be a power of two and identical on all nodes.
+    pub partitions: u16,
+    /// Number of copies of each partition per region. Must be identical on all nodes.
+    pub replicas_per_region: u8,
+    /// Share of the partitions relative to the other nodes in the region. A node of weight 0 is a gateway node: it
+    /// holds no partitions, forwards requests, and serves cached replies when no holder is reachable.
+    pub weight: u16,
+    /// Data residency policy for peers that announce in this region. Other regions receive all records (`"full"`), only
+    /// scrape counts (`"counts"`) or nothing (`"none"`). Must be identical within a region.
+    pub replicate: Replicate,
+    /// Acknowledge an announce once the owner has stored it (`"owner"`), or once a replica has too (`"replica"`).
+    pub ack: Ack,
+    /// Timeout for a request forwarded to another node, after which the next holder is tried.
+    #[serde(with = "humantime_serde")]
+    pub request_timeout: Duration,
+    /// How long a node may be down before its partitions are reassigned.
+    #[serde(with = "humantime_serde")]
+    pub rebalance_delay: Duration,
+    /// Timeout for handing off partitions on shutdown.
+    #[serde(with = "humantime_serde")]
+    pub leave_timeout: Duration,
+}
+
+impl Default for Cluster {
+    fn default() -> Self {
+        Self {
+            name: "tidings".into(),
+            gossip_listen: None,
+            rpc_listen: None,
+            advertise_host: None,
+            seeds: Vec::new(),
+            keys_dir: None,
+            insecure: false,
+            secret_file: None,
+            partitions: 256,
+            replicas_per_region: 2,
+            weight: 1,
+            replicate: Replicate::default(),
+            ack: Ack::default(),
+            request_timeout: Duration::from_millis(250),
+            rebalance_delay: Duration::from_mins(1),
+            leave_timeout: Duration::from_secs(30),
+        }
+    }
+}
+
+/// The data residency policy of a region (`cluster.replicate`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Replicate {
+    /// Peer records are replicated to all regions.
+    #[default]
+    Full,
+    /// Only peer counts leave the region.
+    Counts,
+    /// No peer data leaves the region.
+    None,
+}
+
+impl Replicate {
+    pub const ALL: [Self; 3] = [Self::Full, Self::Counts, Self::None];
+
+    /// Returns the value as written in the configuration.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Full => "full",
+            Self::Counts => "counts",
+            Self::None => "none",
+        }
+    }
+}
+
+/// The acknowledgement level for announces (`cluster.ack`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Ack {
+    /// Reply once the partition owner has stored the announce.
+    #[default]
+    Owner,
+    /// Reply once the owner and one replica have stored the announce.
+    Replica,
+}
+
+/// Tracing. The standard OpenTelemetry variables (`OTEL_EXPORTER_OTLP_ENDPOINT`, `OTEL_TRACES_SAMPLER` and others)
+/// take precedence over this section, even over `--set`.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Telemetry {
+    /// URL of a collector that accepts OTLP over plaintext gRPC. If unset, traces are only kept in memory.
+    ///
+    /// Example: `"http://127.0.0.1:4317"`
+    #[serde(with = "off")]
+    pub otlp_endpoint: Option<String>,
+    /// Memory for recent traces, which `tidings trace` reads without a collector. Half is reserved for slow and failed
+    /// announces. `"0B"` disables the buffer and, unless `otlp_endpoint` is set, all tracing.
+    #[serde(with = "size")]
+    pub trace_buffer_size: usize,
+    /// Fraction of announces sampled on arrival (head sampling), from 0.0 to 1.0.
+    pub sample_ratio: f64,
+    /// Latency at which an announce counts as slow. Slow and failed announces are traced retroactively (tail sampling),
+    /// in less detail.
+    #[serde(with = "humantime_serde")]
+    pub slow_threshold: Duration,
+    /// Maximum number of slow or failed announces traced per second.
+    pub max_slow_traces_per_second: u32,
+    /// Networks whose `traceparent` is honoured, in an HTTP header or in UDP URL data (BEP 41). These hosts can force
+    /// tracing of all their announces.
+    ///
+    /// Example: `["192.0.2.0/24", "2001:db8::/32"]`
+    pub trusted_probes: Vec<IpNet>,
+}
+
+impl Default for Telemetry {
+    fn default() -> Self {
+        Self {
+            otlp_endpoint: None,
+            trace_buffer_size: 8 << 20,
+            sample_ratio: 1e-4,
+            slow_threshold: Duration::from_millis(250),
+            max_slow_traces_per_second: 10,
+            trusted_probes: Vec::new(),
+        }
+    }
+}
+
+/// Valid SLO latency thresholds in milliseconds. Each is a bucket bound of the announce latency histogram.
+pub(crate) const LATENCY_BOUNDS: [u32; 10] = [1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500];
+
+/// Service-level objectives over 30 days, from which `tidings slo rules` generates Prometheus rules. They do not
+/// affect request handling. Each target is a fraction from 0.94 to 0.999999.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Slo {
+    /// Target fraction of requests that are neither dropped (by the kernel or the node) nor rejected for lack of
+    /// capacity.
+    pub availability: f64,
+    /// Target fraction of announces served without a tracker error and without stale data.
+    pub correctness: f64,
+    /// Target fraction of announces served within the latency threshold.
+    pub latency: f64,
+    /// Latency threshold for announces served within the region. Must be a histogram bucket bound: 1, 5, 10, 25, 50,
+    /// 100, 250, 500, 1000 or 2500 ms.
+    #[serde(with = "humantime_serde")]
+    pub region_latency_threshold: Duration,
+    /// Latency threshold for announces served by another region. Takes the same values as `region_latency_threshold`.
+    #[serde(with = "humantime_serde")]
+    pub cross_region_latency_threshold: Duration,
+}
+
+impl Default for Slo {
+    fn default() -> Self {
+        Self {
+            availability: 0.9995,
+            correctness: 0.999,
+            latency: 0.95,
+            region_latency_threshold: Duration::from_millis(100),
+            cross_region_latency_threshold: Duration::from_millis(250),
         }
     }
 }

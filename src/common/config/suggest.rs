@@ -2,13 +2,13 @@
 
 use super::reference::SECTIONS;
 
-/// How similar two names must be, from 0 to 1, for one to be suggested for the other.
-const SIMILAR: f64 = 0.75;
+/// Minimum Jaro-Winkler similarity for a suggestion.
+const MIN_SIMILARITY: f64 = 0.75;
 
-/// A hint for an unknown section; for the name of a key, the section that it belongs to.
+/// A hint for an unknown section. If `name` is a key, the hint names its section.
 pub(super) fn section(name: &str) -> String {
-    if let Some(home) = home_of(name) {
-        return format!(": {name} belongs below [{home}]");
+    if let Some(home) = section_of(name) {
+        return format!(": {name} belongs in [{home}]");
     }
     match nearest(name, SECTIONS.iter().map(|section| section.name)) {
         Some(near) => format!(": did you mean [{near}]?"),
@@ -19,7 +19,7 @@ pub(super) fn section(name: &str) -> String {
 /// A hint for an unknown key of a known section.
 pub(super) fn key(section: &str, name: &str) -> String {
     let keys = SECTIONS.iter().find(|candidate| candidate.name == section).map_or(&[][..], |section| section.keys);
-    if let Some(home) = home_of(name) {
+    if let Some(home) = section_of(name) {
         return format!(": did you mean {home}.{name}?");
     }
     match nearest(name, keys.iter().copied()) {
@@ -44,19 +44,19 @@ pub(super) fn variable_name(section: &str, key: &str) -> String {
 }
 
 /// The section that has a key of this name.
-fn home_of(key: &str) -> Option<&'static str> {
+fn section_of(key: &str) -> Option<&'static str> {
     SECTIONS.iter().find(|section| section.keys.contains(&key)).map(|section| section.name)
 }
 
 /// The candidate most similar to the name, if any is similar enough.
 fn nearest<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    // The comparison takes time proportional to the product of both lengths, and a name of that size is not a typo.
+    // The comparison is quadratic, and a name this long is not a typo.
     if name.len() > 64 {
         return None;
     }
     candidates
         .map(|candidate| (strsim::jaro_winkler(name, candidate), candidate))
-        .filter(|(similarity, _)| *similarity >= SIMILAR)
+        .filter(|(similarity, _)| *similarity >= MIN_SIMILARITY)
         .max_by(|(a, _), (b, _)| a.total_cmp(b))
         .map(|(_, candidate)| candidate)
 }

@@ -11,7 +11,7 @@ use super::histogram::Histogram;
 pub struct EventLoop {
     /// The name of the thread.
     pub name: String,
-    /// How late timers fired. Timers are precise to a millisecond.
+    /// Timer delays, with millisecond resolution.
     pub lag: Histogram,
 }
 
@@ -27,16 +27,16 @@ impl EventLoop {
     }
 
     /// Ticks forever, only to measure the lag.
-    pub async fn watch(&self, every: Duration) {
-        let mut ticks = Self::ticks(every);
+    pub async fn watch(&self, period: Duration) {
+        let mut ticks = Self::ticks(period);
         loop {
             self.tick(&mut ticks).await;
         }
     }
 
     /// An interval that does not catch up on missed ticks.
-    pub fn ticks(every: Duration) -> Interval {
-        let mut ticks = interval(every);
+    pub fn ticks(period: Duration) -> Interval {
+        let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticks
     }
@@ -47,14 +47,14 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_blocked_thread_is_late() {
-        let held_up = EventLoop::new("serve-0".into());
+    async fn blocked_thread_records_lag() {
+        let event_loop = EventLoop::new("serve-0".into());
         let mut ticks = EventLoop::ticks(Duration::from_millis(1));
-        held_up.tick(&mut ticks).await;
+        event_loop.tick(&mut ticks).await;
         tokio::time::advance(Duration::from_millis(60)).await;
-        held_up.tick(&mut ticks).await;
-        let spread = held_up.lag.spread();
+        event_loop.tick(&mut ticks).await;
+        let snapshot = event_loop.lag.snapshot();
         // All but the first are later than 50 ms.
-        assert_eq!((spread.count, spread.up_to[7]), (2, 1));
+        assert_eq!((snapshot.count, snapshot.up_to[7]), (2, 1));
     }
 }

@@ -1,4 +1,4 @@
-//! Example traces for the buckets of a histogram (exemplars of OpenMetrics 1.0).
+//! OpenMetrics exemplars, which link histogram buckets to traces.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use parking_lot::Mutex;
 
 use super::histogram::{BUCKETS, bucket};
 
-/// A duration whose trace was recorded.
+/// An observation with a recorded trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Exemplar {
     pub trace: TraceId,
     pub duration: Duration,
-    /// When it ended, since the Unix epoch.
+    /// End time, since the Unix epoch.
     pub at: Duration,
 }
 
@@ -23,7 +23,7 @@ pub type BucketExemplars = [Option<Exemplar>; BUCKETS];
 pub struct Exemplars(Mutex<BucketExemplars>);
 
 impl Exemplars {
-    /// Replaces the exemplar of its bucket.
+    /// Stores `exemplar` in the bucket for its duration, replacing the previous one.
     pub fn put(&self, exemplar: Exemplar) {
         self.0.lock()[bucket(exemplar.duration)] = Some(exemplar);
     }

@@ -1,14 +1,14 @@
-//! Metrics as text that Prometheus scrapes.
+//! Prometheus and OpenMetrics text encoding.
 //!
-//! It is written here because no crate can add an exemplar to a histogram that it does not count itself.
+//! Hand-written because the client libraries cannot attach exemplars to externally maintained histograms.
 
 use std::fmt::Write as _;
 
 use super::exemplars::{BucketExemplars, Exemplar};
-use super::histogram::{BOUNDS_MICROS, Spread};
+use super::histogram::{BOUNDS_MICROS, HistogramSnapshot};
 use super::metrics::{Kind, Metric};
 
-/// The two formats that Prometheus understands.
+/// A metrics exposition format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// Prometheus text format 0.0.4.
@@ -18,10 +18,10 @@ pub enum Format {
 }
 
 impl Format {
-    /// The format for a request with this `Accept` header: OpenMetrics if it is mentioned.
+    /// Negotiates the format from an `Accept` header, preferring OpenMetrics.
     pub fn accepted(accept: Option<&str>) -> Self {
-        let asks = accept.is_some_and(|accept| accept.contains("application/openmetrics-text"));
-        if asks { Self::OpenMetrics } else { Self::Prometheus }
+        let is_listed = accept.is_some_and(|accept| accept.contains("application/openmetrics-text"));
+        if is_listed { Self::OpenMetrics } else { Self::Prometheus }
     }
 
     pub const fn content_type(self) -> &'static str {
@@ -40,7 +40,7 @@ impl Format {
     }
 }
 
-/// A snapshot of metrics and their values.
+/// Builds the body of a `/metrics` response.
 #[derive(Debug)]
 pub struct Exposition {
     format: Format,
@@ -58,8 +58,7 @@ impl Exposition {
         self.by_label(metric, [([""; 0], value)]);
     }
 
-    /// Adds a metric with one value per combination of label values, which are in the order of the metric's label names. A
-    /// metric is added once.
+    /// Adds one sample per label set, with values in the order of [`Metric::labels`]. Call at most once per metric.
     pub fn by_label<L: AsRef<str>, const N: usize>(
         &mut self,
         metric: &Metric,
@@ -77,26 +76,26 @@ impl Exposition {
     pub fn histograms<L: AsRef<str>, const N: usize>(
         &mut self,
         metric: &Metric,
-        values: impl IntoIterator<Item = ([L; N], Spread)>,
+        values: impl IntoIterator<Item = ([L; N], HistogramSnapshot)>,
     ) {
         let none = BucketExemplars::default();
-        self.histograms_with_exemplars(metric, values.into_iter().map(|(labels, spread)| (labels, spread, none)));
+        self.histograms_with_exemplars(metric, values.into_iter().map(|(labels, snapshot)| (labels, snapshot, none)));
     }
 
     /// Adds histograms whose buckets may have exemplars.
     pub fn histograms_with_exemplars<L: AsRef<str>, const N: usize>(
         &mut self,
         metric: &Metric,
-        values: impl IntoIterator<Item = ([L; N], Spread, BucketExemplars)>,
+        values: impl IntoIterator<Item = ([L; N], HistogramSnapshot, BucketExemplars)>,
     ) {
         debug_assert_eq!(metric.kind, Kind::Histogram, "{}", metric.name);
         let shows_exemplars = self.format == Format::OpenMetrics;
-        self.family(metric, values, |text, (values, spread, exemplars)| {
+        self.family(metric, values, |text, (values, snapshot, exemplars)| {
             let bounds = BOUNDS_MICROS.map(|micros| Some(micros as f64 / 1e6)).into_iter().chain([None]);
-            let counts = spread.up_to.into_iter().chain([spread.count]);
+            let counts = snapshot.up_to.into_iter().chain([snapshot.count]);
             for ((bound, count), exemplar) in bounds.zip(counts).zip(exemplars) {
                 let _ = write!(text, "{}_bucket", metric.name);
-                // With a decimal point, as OpenMetrics wants it: the same in both formats, or it would be another series.
+                // OpenMetrics requires a decimal point. Both formats use it so that the series are identical.
                 let le = bound.map_or_else(|| "+Inf".to_owned(), |bound| format!("{bound:?}"));
                 labels(text, metric, &values, Some(&le));
                 let _ = write!(text, " {count}");
@@ -109,9 +108,9 @@ impl Exposition {
             }
             let _ = write!(text, "{}_sum", metric.name);
             labels(text, metric, &values, None);
-            let _ = write!(text, " {}\n{}_count", spread.seconds, metric.name);
+            let _ = write!(text, " {}\n{}_count", snapshot.seconds, metric.name);
             labels(text, metric, &values, None);
-            let _ = writeln!(text, " {}", spread.count);
+            let _ = writeln!(text, " {}", snapshot.count);
         });
     }
 
@@ -131,7 +130,7 @@ impl Exposition {
         samples.for_each(|sample| write(&mut self.text, sample));
     }
 
-    /// The text of all metrics.
+    /// Finishes encoding and returns the body.
     pub fn text(mut self) -> Vec<u8> {
         if self.format == Format::OpenMetrics {
             self.text.push_str("# EOF\n");
@@ -167,17 +166,17 @@ fn labels<L: AsRef<str>>(text: &mut String, metric: &Metric, values: &[L], le: O
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::time::Duration;
 
     use opentelemetry::trace::TraceId;
 
+    use super::*;
     use crate::telemetry::exemplars::Exemplars;
     use crate::telemetry::histogram::Histogram;
     use crate::telemetry::metrics::{ALL, BUILD_INFO, EVENT_LOOP_LAG, OWNER_RESTARTS};
 
     #[test]
-    fn the_text_is_what_prometheus_documents() {
+    fn encodes_counters_and_gauges() {
         let text = |format| {
             let mut exposition = Exposition::new(format);
             exposition.single(&OWNER_RESTARTS, 3_000_000_000.0);
@@ -187,19 +186,19 @@ mod tests {
         };
         assert_eq!(
             text(Format::Prometheus),
-            "# HELP tidings_owner_restarts_total Owners and UDP frontends that failed and were replaced, which is always a bug.\n\
+            "# HELP tidings_owner_restarts_total Partition owners restarted after a panic.\n\
              # TYPE tidings_owner_restarts_total counter\n\
              tidings_owner_restarts_total 3000000000\n\
-             # HELP tidings_build_info The version of this program; always 1.\n\
+             # HELP tidings_build_info Build information; always 1.\n\
              # TYPE tidings_build_info gauge\n\
              tidings_build_info{version=\"a\\\"b\\\\c\\n\"} 1\n"
         );
         assert_eq!(
             text(Format::OpenMetrics),
-            "# HELP tidings_owner_restarts Owners and UDP frontends that failed and were replaced, which is always a bug.\n\
+            "# HELP tidings_owner_restarts Partition owners restarted after a panic.\n\
              # TYPE tidings_owner_restarts counter\n\
              tidings_owner_restarts_total 3000000000\n\
-             # HELP tidings_build_info The version of this program; always 1.\n\
+             # HELP tidings_build_info Build information; always 1.\n\
              # TYPE tidings_build_info gauge\n\
              tidings_build_info{version=\"a\\\"b\\\\c\\n\"} 1\n\
              # EOF\n"
@@ -207,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_buckets_of_a_histogram_add_up_and_have_their_exemplars() {
+    fn encodes_cumulative_buckets_with_exemplars() {
         let histogram = Histogram::default();
         histogram.record(Duration::from_millis(100), 3);
         histogram.record(Duration::from_secs(5), 1);
@@ -218,7 +217,7 @@ mod tests {
         }
         let text = |format| {
             let mut exposition = Exposition::new(format);
-            let values = [(["serve-0"], histogram.spread(), exemplars.all())];
+            let values = [(["serve-0"], histogram.snapshot(), exemplars.all())];
             exposition.histograms_with_exemplars(&EVENT_LOOP_LAG, values);
             String::from_utf8(exposition.text()).unwrap()
         };
@@ -250,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_for_openmetrics_gets_it() {
+    fn negotiates_format_from_accept_header() {
         let prometheus = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3,*/*;q=0.2";
         for (accept, format) in [
             (Some(prometheus), Format::OpenMetrics),
@@ -262,7 +261,7 @@ mod tests {
         }
     }
 
-    /// Help texts are not escaped, and counters have to lose their ending.
+    /// The encoder does not escape help texts, and relies on the `_total` suffix of counters.
     #[test]
     fn the_catalogue_needs_no_escapes() {
         for metric in ALL {

@@ -1,16 +1,16 @@
-//! A histogram of durations that many threads can record into.
+//! A lock-free latency histogram with fixed buckets.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The upper bounds of the buckets, in microseconds; the last bucket has none. 100 ms and 250 ms are exact bounds
-/// because the service objectives use them.
+/// Inclusive upper bucket bounds in microseconds, without the final `+Inf`. Includes every valid SLO threshold.
 pub const BOUNDS_MICROS: [u64; 13] =
     [250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000];
 
 pub(super) const BUCKETS: usize = BOUNDS_MICROS.len() + 1;
 
-/// Each duration is counted in the first bucket whose bound it does not exceed.
+/// A concurrent histogram of durations, bucketed by [`BOUNDS_MICROS`].
 #[derive(Debug, Default)]
 pub struct Histogram {
     buckets: [AtomicU64; BUCKETS],
@@ -19,12 +19,12 @@ pub struct Histogram {
 
 /// A snapshot of a [`Histogram`].
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Spread {
-    /// Cumulative: durations up to each bound, including those of all earlier buckets.
+pub struct HistogramSnapshot {
+    /// Cumulative count for each bound in [`BOUNDS_MICROS`].
     pub up_to: [u64; BOUNDS_MICROS.len()],
-    /// Durations in total.
+    /// Total number of observations.
     pub count: u64,
-    /// Their sum, in seconds.
+    /// Sum of all observations, in seconds.
     pub seconds: f64,
 }
 
@@ -32,31 +32,32 @@ impl Histogram {
     pub fn record(&self, duration: Duration, times: u64) {
         self.buckets[bucket(duration)].fetch_add(times, Relaxed);
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        // Wraps after 584 years in total, as counters may.
+        // Wraps after 584 years of observed time, which Prometheus treats as a counter reset.
         self.nanos.fetch_add(nanos.wrapping_mul(times), Relaxed);
     }
 
     /// A snapshot of all buckets.
-    pub fn spread(&self) -> Spread {
-        let mut spread = Spread { seconds: self.nanos.load(Relaxed) as f64 / 1e9, ..Spread::default() };
+    pub fn snapshot(&self) -> HistogramSnapshot {
+        let mut snapshot =
+            HistogramSnapshot { seconds: self.nanos.load(Relaxed) as f64 / 1e9, ..HistogramSnapshot::default() };
         for (at, bucket) in self.buckets.iter().enumerate() {
-            spread.count += bucket.load(Relaxed);
-            if let Some(up_to) = spread.up_to.get_mut(at) {
-                *up_to = spread.count;
+            snapshot.count += bucket.load(Relaxed);
+            if let Some(up_to) = snapshot.up_to.get_mut(at) {
+                *up_to = snapshot.count;
             }
         }
-        spread
+        snapshot
     }
 }
 
-/// The position of the bucket that a duration is in.
+/// Returns the bucket index for `duration`.
 pub(super) fn bucket(duration: Duration) -> usize {
     let micros = duration.as_nanos().div_ceil(1000);
     BOUNDS_MICROS.partition_point(|bound| u128::from(*bound) < micros)
 }
 
-impl Spread {
-    /// What was recorded after an earlier snapshot of the same histogram.
+impl HistogramSnapshot {
+    /// Returns the observations recorded since an `earlier` snapshot of the same histogram.
     pub fn since(&self, earlier: &Self) -> Self {
         Self {
             up_to: std::array::from_fn(|at| self.up_to[at].saturating_sub(earlier.up_to[at])),
@@ -65,8 +66,7 @@ impl Spread {
         }
     }
 
-    /// The duration that this share of all durations (from 0 to 1) does not exceed, interpolated within its bucket and at
-    /// most the last bound. `None` if nothing was recorded.
+    /// Estimates a quantile (0 to 1) by linear interpolation, capped at the last bound. Returns `None` if empty.
     pub fn quantile(&self, share: f64) -> Option<Duration> {
         if self.count == 0 {
             return None;
@@ -83,7 +83,7 @@ impl Spread {
     }
 }
 
-impl std::ops::AddAssign for Spread {
+impl std::ops::AddAssign for HistogramSnapshot {
     fn add_assign(&mut self, other: Self) {
         self.up_to.iter_mut().zip(other.up_to).for_each(|(sum, more)| *sum += more);
         self.count += other.count;
@@ -96,36 +96,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_is_in_the_first_bucket_whose_bound_it_does_not_exceed() {
+    fn bucket_bounds_are_inclusive() {
         let histogram = Histogram::default();
         histogram.record(Duration::from_millis(100), 2);
         histogram.record(Duration::from_millis(100) + Duration::from_nanos(1), 1);
         histogram.record(Duration::from_millis(250), 1);
         histogram.record(Duration::from_secs(3600), 1);
-        let spread = histogram.spread();
-        assert_eq!(spread.up_to[7..10], [0, 2, 4]);
-        assert_eq!((spread.up_to[12], spread.count), (4, 5));
-        assert!((spread.seconds - 3600.55).abs() < 1e-6, "{}", spread.seconds);
+        let snapshot = histogram.snapshot();
+        assert_eq!(snapshot.up_to[7..10], [0, 2, 4]);
+        assert_eq!((snapshot.up_to[12], snapshot.count), (4, 5));
+        assert!((snapshot.seconds - 3600.55).abs() < 1e-6, "{}", snapshot.seconds);
     }
 
     #[test]
-    fn quantiles_lie_within_the_bucket_that_has_them() {
+    fn quantiles_interpolate_within_buckets() {
         let histogram = Histogram::default();
-        assert_eq!(histogram.spread().quantile(0.5), None);
+        assert_eq!(histogram.snapshot().quantile(0.5), None);
         histogram.record(Duration::from_millis(2), 90);
         histogram.record(Duration::from_millis(80), 9);
-        let before = histogram.spread();
+        let before = histogram.snapshot();
         histogram.record(Duration::from_secs(9), 1);
-        let spread = histogram.spread();
-        let millis = |share| spread.quantile(share).unwrap().as_secs_f64() * 1000.0;
+        let snapshot = histogram.snapshot();
+        let millis = |share| snapshot.quantile(share).unwrap().as_secs_f64() * 1000.0;
         assert!((1.0..=2.5).contains(&millis(0.5)), "{}", millis(0.5));
         assert!((50.0..=100.0).contains(&millis(0.95)), "{}", millis(0.95));
         assert_eq!(millis(1.0), 2500.0);
-        let later = spread.since(&before);
+        let later = snapshot.since(&before);
         assert_eq!((later.count, later.quantile(0.5)), (1, Some(Duration::from_millis(2500))));
-        let mut twice = spread;
-        twice += spread;
-        assert_eq!((twice.count, twice.quantile(0.5)), (200, spread.quantile(0.5)));
+        let mut twice = snapshot;
+        twice += snapshot;
+        assert_eq!((twice.count, twice.quantile(0.5)), (200, snapshot.quantile(0.5)));
     }
 
     #[test]

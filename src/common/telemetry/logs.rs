@@ -1,4 +1,4 @@
-//! Logs, to standard error.
+//! Logging to standard error.
 
 use std::env;
 use std::io::{self, IsTerminal};
@@ -13,18 +13,19 @@ use super::trace::TraceExport;
 use super::trace::names::TARGET;
 
 /// Environment variable with the level, or with directives like `info,tidings_node::frontend=debug`.
-pub const LEVEL_VARIABLE: &str = "TIDINGS_LOG";
+pub(crate) const LEVEL_VARIABLE: &str = "TIDINGS_LOG";
 /// Environment variable with the format: `plain` or `json`.
-pub const FORMAT_VARIABLE: &str = "TIDINGS_LOG_FORMAT";
+pub(crate) const FORMAT_VARIABLE: &str = "TIDINGS_LOG_FORMAT";
 
 /// The log level or format in the environment is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogsError {
     #[error(
-        "{LEVEL_VARIABLE}: {0:?} is no log level: write off, error, warn, info, debug or trace, or directives such as info,tidings_node::frontend=debug"
+        "{LEVEL_VARIABLE}: invalid log level {0:?}: expected off, error, warn, info, debug, trace, or directives such \
+         as info,tidings_node::frontend=debug"
     )]
     Level(String),
-    #[error("{FORMAT_VARIABLE}: {0:?} is no log format: write plain or json")]
+    #[error("{FORMAT_VARIABLE}: invalid log format {0:?}: expected plain or json")]
     Format(String),
 }
 
@@ -39,7 +40,7 @@ impl Logs {
     /// Reads the configuration from the environment; the default is level `info` in plain text.
     ///
     /// # Errors
-    /// See [`LogsError`].
+    /// Fails if the level or format is invalid.
     pub fn from_env() -> Result<Self, LogsError> {
         let text = |name| env::var_os(name).map(|value| value.to_string_lossy().into_owned()).unwrap_or_default();
         Self::new(&text(LEVEL_VARIABLE), &text(FORMAT_VARIABLE))
@@ -48,9 +49,9 @@ impl Logs {
     /// Takes a level or directives, and a format; an empty string selects the default.
     ///
     /// # Errors
-    /// See [`LogsError`].
+    /// Fails if the level or format is invalid.
     pub fn new(level: &str, format: &str) -> Result<Self, LogsError> {
-        // `Targets` would take an empty directive for `error`, and a space for a part of the module's name.
+        // `Targets` would parse an empty directive as `error`, and whitespace as part of the target.
         let level = level.split(',').map(str::trim).filter(|part| !part.is_empty()).collect::<Vec<_>>().join(",");
         let level = level.as_str();
         // A single word that is not a level would be parsed as a module name, which turns all other logs off.
@@ -59,12 +60,12 @@ impl Logs {
         if is_word && level.parse::<LevelFilter>().is_err() || level.split(',').any(is_incomplete) {
             return Err(LogsError::Level(level.into()));
         }
-        // Info messages of these libraries are for their developers, and their spans would make every line longer.
-        let level_of_all = if is_word { level } else { "info" };
+        // These dependencies are noisy at info level, and their spans would prefix every line.
+        let default_level = if is_word { level } else { "info" };
         let directives = if level.contains(['=', ',']) {
             level.to_owned()
         } else {
-            format!("{level_of_all},chitchat=error,ractor=error,hyper=warn,rustls=warn")
+            format!("{default_level},chitchat=error,ractor=error,hyper=warn,rustls=warn")
         };
         let filter = directives.parse();
         let json = match format {
@@ -75,8 +76,8 @@ impl Logs {
         Ok(Self { filter: filter.map_err(|_| LogsError::Level(level.into()))?, json })
     }
 
-    /// Installs this configuration as the global subscriber, with span export if configured, and the list of the last
-    /// events. Does nothing if a subscriber is already installed.
+    /// Installs the global subscriber: log output, the recent-events buffer and, optionally, span export. Does nothing
+    /// if a subscriber is already installed.
     pub fn install(self, traces: Option<&TraceExport>) {
         let lines = fmt::layer().with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
         let lines = if self.json { lines.json().boxed() } else { lines.boxed() };
@@ -107,6 +108,15 @@ mod tests {
         assert_eq!(Logs::new("tidings=debug", "").unwrap().filter.to_string(), "tidings=debug");
         let filter = |level| Logs::new(level, "").unwrap().filter.to_string();
         assert_eq!(filter("warn,, tidings=info,"), filter("warn,tidings=info"));
+    }
+
+    #[test]
+    fn tidings_directive_matches_every_crate() {
+        let enabled = |level, target| Logs::new(level, "").unwrap().filter.would_enable(target, &tracing::Level::DEBUG);
+        for target in ["tidings::serve", "tidings_node::frontend", module_path!()] {
+            assert!(enabled("tidings=debug", target) && enabled("debug", target) && !enabled("", target), "{target}");
+        }
+        assert!(!enabled("tidings=debug", "hyper") && !enabled("tidings_node=debug", "tidings_cluster::link"));
     }
 
     #[test]

@@ -1,9 +1,12 @@
-//! Every metric by name. Names, labels and units follow <https://prometheus.io/docs/practices/naming/>; labels take few
-//! values, and never anything that a client chooses.
+//! The node's metric catalogue.
+//!
+//! Names follow <https://prometheus.io/docs/practices/naming/>. Labels have low cardinality and never contain
+//! client-controlled values.
 
+/// The definition of a metric family.
 #[derive(Debug)]
 pub struct Metric {
-    /// With the unit, as Prometheus recommends.
+    /// Full name, including the unit and `_total` suffixes.
     pub name: &'static str,
     pub kind: Kind,
     pub labels: &'static [&'static str],
@@ -12,16 +15,16 @@ pub struct Metric {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It only grows, from 0 at the start of what it counts.
+    /// A monotonically increasing count.
     Counter,
-    /// It goes up and down.
+    /// A value that can go up and down.
     Gauge,
     /// Distribution of durations, in seconds.
     Histogram,
 }
 
 impl Kind {
-    /// As both formats of Prometheus name it.
+    /// Returns the name used in `# TYPE` lines.
     pub const fn label(self) -> &'static str {
         match self {
             Self::Counter => "counter",
@@ -31,12 +34,12 @@ impl Kind {
     }
 }
 
-/// Defines metrics, and lists them all.
+/// Defines metric constants and an `ALL` slice that lists them.
 macro_rules! catalogue {
     ($(pub const $name:ident: Metric = $metric:expr;)*) => {
         $(pub const $name: Metric = $metric;)*
 
-        /// All of them.
+        /// Every metric in this catalogue.
         pub const ALL: &[&Metric] = &[$(&$name),*];
     };
 }
@@ -44,31 +47,29 @@ macro_rules! catalogue {
 pub(super) use catalogue;
 
 catalogue! {
-pub const BUILD_INFO: Metric = gauge("tidings_build_info", &["version"], "The version of this program; always 1.");
+pub const BUILD_INFO: Metric = gauge("tidings_build_info", &["version"], "Build information; always 1.");
 
-pub const NODE_INFO: Metric =
-    gauge("tidings_node_info", &["node", "region"], "The id and the region of this node; always 1.");
+pub const NODE_INFO: Metric = gauge("tidings_node_info", &["node", "region"], "Node ID and region; always 1.");
 
 pub const REQUESTS: Metric = counter(
     "tidings_requests_total",
     &["transport", "family", "action", "outcome"],
-    "Client requests by outcome; the family is that of the packet or connection.",
+    "Client requests by outcome. The family label is the address family of the packet or connection.",
 );
 pub const ANNOUNCE_DURATION: Metric = histogram(
     "tidings_announce_duration_seconds",
     &["transport", "family", "source"],
-    "Answered client announces, by time since they were read from the socket and by source: the owner of the partition, a \
-     replica of it in this region, a remote_region, or the local memory of earlier answers (stale). UDP announces are \
-     counted by the batch they were read in.",
+    "Announce latency since the socket read (per batch for UDP), by reply source: owner, replica, remote_region or \
+     stale.",
 );
 pub const REQUESTS_SHED: Metric = counter(
     "tidings_requests_shed_total",
     &[],
-    "Requests refused because the owner of their partition was at its limit.",
+    "Requests shed because their partition owner reached its in-flight limit.",
 );
 pub const UDP_REPLIES: Metric = counter("tidings_udp_replies_total", &[], "UDP replies sent.");
 pub const UDP_REPLIES_DROPPED: Metric =
-    counter("tidings_udp_replies_dropped_total", &[], "UDP replies that the kernel refused to send.");
+    counter("tidings_udp_replies_dropped_total", &[], "UDP replies that the kernel failed to send.");
 
 pub const UDP_RECEIVE_QUEUE: Metric = gauge(
     "tidings_udp_receive_queue_bytes",
@@ -78,7 +79,7 @@ pub const UDP_RECEIVE_QUEUE: Metric = gauge(
 pub const UDP_RECEIVE_QUEUE_LIMIT: Metric = gauge(
     "tidings_udp_receive_queue_limit_bytes",
     &[],
-    "Limit on that memory over all these queues; each has an equal share and drops what exceeds it.",
+    "Total receive buffer size of the announce sockets, divided equally among them.",
 );
 pub const UDP_RECEIVE_DROPPED: Metric = counter(
     "tidings_udp_receive_dropped_total",
@@ -89,39 +90,30 @@ pub const UDP_RECEIVE_DROPPED: Metric = counter(
 pub const EVENT_LOOP_LAG: Metric = histogram(
     "tidings_event_loop_lag_seconds",
     &["thread"],
-    "How late a thread ran a timer, sampled 50 times a second; timers are precise to a millisecond.",
+    "Event loop lag, sampled 50 times per second with millisecond resolution.",
 );
 
 pub const HTTP_CONNECTIONS: Metric = gauge("tidings_http_connections", &[], "Open HTTP connections.");
 pub const HTTP_CONNECTIONS_LIMIT: Metric =
-    gauge("tidings_http_connections_limit", &[], "Maximum open HTTP connections (limits.http_connections).");
+    gauge("tidings_http_connections_limit", &[], "Maximum open HTTP connections (limits.max_http_connections).");
 pub const HTTP_CONNECTIONS_ACCEPTED: Metric =
     counter("tidings_http_connections_accepted_total", &[], "HTTP connections accepted and served.");
 pub const HTTP_CONNECTIONS_EVICTED: Metric = counter(
     "tidings_http_connections_evicted_total",
     &[],
-    "HTTP connections closed for a newer one because a limit was reached; they were idle the longest.",
+    "Idle HTTP connections evicted to admit new ones at a connection limit.",
 );
-pub const HTTP_CONNECTIONS_REFUSED: Metric = counter(
-    "tidings_http_connections_refused_total",
+pub const HTTP_CONNECTIONS_REJECTED: Metric = counter(
+    "tidings_http_connections_rejected_total",
     &[],
-    "HTTP connections closed at once: the limit was reached and no other could be closed, or they waited during a restart.",
+    "HTTP connections closed on accept, because none could be evicted at the limit or they queued during a restart.",
 );
-pub const HTTP_CONNECTIONS_TIMED_OUT: Metric = counter(
-    "tidings_http_connections_timed_out_total",
-    &[],
-    "HTTP connections closed because no request arrived in time.",
-);
-pub const HTTP_CONNECTIONS_MALFORMED: Metric = counter(
-    "tidings_http_connections_malformed_total",
-    &[],
-    "HTTP connections closed because the client did not send HTTP.",
-);
-pub const HTTP_CONNECTION_PANICS: Metric = counter(
-    "tidings_http_connection_panics_total",
-    &[],
-    "HTTP connections that ended with a panic, which is always a bug.",
-);
+pub const HTTP_CONNECTIONS_TIMED_OUT: Metric =
+    counter("tidings_http_connections_timed_out_total", &[], "HTTP connections that timed out waiting for a request.");
+pub const HTTP_CONNECTIONS_MALFORMED: Metric =
+    counter("tidings_http_connections_malformed_total", &[], "HTTP connections closed after a protocol error.");
+pub const HTTP_CONNECTION_PANICS: Metric =
+    counter("tidings_http_connection_panics_total", &[], "HTTP connection tasks that panicked.");
 pub const HTTP_ACCEPT_ERRORS: Metric = counter(
     "tidings_http_accept_errors_total",
     &[],
@@ -131,242 +123,230 @@ pub const HTTP_TLS_HANDSHAKE_FAILURES: Metric =
     counter("tidings_http_tls_handshake_failures_total", &[], "TLS handshakes that failed.");
 
 pub const SWARMS: Metric =
-    gauge("tidings_swarms", &["family"], "Swarms held, including those with only stopped peers left.");
+    gauge("tidings_swarms", &["family"], "Swarms stored, including swarms that contain only tombstones.");
 pub const SWARMS_LIMIT: Metric =
-    gauge("tidings_swarms_limit", &[], "Maximum swarms the node holds, over both families (limits.swarms).");
-pub const PEERS: Metric = gauge("tidings_peers", &["family", "role"], "Peers held, by their role in the swarm.");
+    gauge("tidings_swarms_limit", &[], "Maximum number of swarms across both address families (limits.max_swarms).");
+pub const PEERS: Metric = gauge("tidings_peers", &["family", "role"], "Peers stored, by role in the swarm.");
 pub const PEERS_LIMIT: Metric = gauge(
     "tidings_peers_limit",
     &[],
-    "Maximum peers and tombstones the node holds, over both families (limits.peers).",
+    "Maximum number of peers and tombstones across both address families (limits.max_peers).",
 );
 pub const TOMBSTONES: Metric =
-    gauge("tidings_tombstones", &["family"], "Stopped peers remembered until their lifetime ends.");
+    gauge("tidings_tombstones", &["family"], "Stopped peers retained until their TTL expires.");
 pub const RECORDS_EXPIRED: Metric = counter(
     "tidings_records_expired_total",
     &["owner"],
-    "Peers and tombstones removed at the end of their lifetime, since their owner started.",
+    "Peers and tombstones expired. Resets when the owner restarts.",
 );
-pub const PEERS_REFUSED: Metric = counter(
-    "tidings_peers_refused_total",
+pub const PEERS_REJECTED: Metric = counter(
+    "tidings_peers_rejected_total",
     &["owner"],
-    "New peers that were answered but not stored because a limit was reached, since their owner started.",
+    "New peers served but not stored because of a capacity limit. Resets when the owner restarts.",
 );
-pub const HOST_PEERS_REFUSED: Metric = counter(
-    "tidings_host_peers_refused_total",
+pub const HOST_PEERS_REJECTED: Metric = counter(
+    "tidings_host_peers_rejected_total",
     &["owner"],
-    "New peers that were answered but not stored because their host has too many, since their owner started.",
+    "New peers served but not stored because of a per-host limit. Resets when the owner restarts.",
 );
-pub const LIMIT_REACHED: Metric = gauge(
-    "tidings_limit_reached",
-    &["limit"],
-    "1 while the node holds as many swarms or peers as it may, so that it stores no new ones.",
-);
+pub const LIMIT_REACHED: Metric =
+    gauge("tidings_limit_reached", &["limit"], "1 while the node is within 1% of its swarm or peer limit.");
 
 pub const CLIENT_ANNOUNCES: Metric = counter(
     "tidings_client_announces_total",
     &["program"],
-    "Announces by the program of the client, estimated from one of sixteen.",
+    "Announces by client software, estimated from a 1-in-16 sample.",
 );
-pub const BUSIEST_CLIENT: Metric = gauge(
-    "tidings_busiest_client_requests_per_second",
+pub const TOP_CLIENT: Metric = gauge(
+    "tidings_top_client_requests_per_second",
     &[],
-    "Requests of the client that sends the most, over the last five to ten minutes; /api/v1/clients lists more.",
+    "Request rate of the busiest client over the last 5 to 10 minutes.",
 );
 pub const EMERGENCY: Metric = gauge("tidings_emergency_mode", &[], "1 while the node is in emergency mode.");
 
-pub const OWNER_RESTARTS: Metric = counter(
-    "tidings_owner_restarts_total",
-    &[],
-    "Owners and UDP frontends that failed and were replaced, which is always a bug.",
-);
+pub const WORKER_UP: Metric = gauge("tidings_worker_up", &["worker"], "1 while a background worker is running.");
+pub const WORKER_FAILURES: Metric =
+    counter("tidings_worker_failures_total", &["worker"], "Panics and unexpected exits of a background worker.");
+
+pub const OWNER_RESTARTS: Metric =
+    counter("tidings_owner_restarts_total", &[], "Partition owners restarted after a panic.");
 pub const OWNER_IN_FLIGHT: Metric =
-    gauge("tidings_owner_in_flight", &["owner"], "Requests sent to an owner and not yet finished.");
+    gauge("tidings_owner_requests_in_flight", &["owner"], "Requests in flight to a partition owner.");
 pub const OWNER_IN_FLIGHT_LIMIT: Metric = gauge(
-    "tidings_owner_in_flight_limit",
+    "tidings_owner_requests_in_flight_limit",
     &[],
-    "Maximum requests in flight to one owner; requests above it are shed (limits.in_flight).",
+    "Maximum requests in flight to one owner; requests above it are shed (limits.max_in_flight).",
 );
 
 pub const SNAPSHOT_TIMESTAMP: Metric = gauge(
     "tidings_snapshot_last_timestamp_seconds",
     &[],
-    "When the last complete snapshot began, in seconds since the Unix epoch; 0 before the first.",
+    "Start of the last complete snapshot as Unix time; 0 before the first.",
 );
 pub const SNAPSHOT_DURATION: Metric =
-    gauge("tidings_snapshot_last_duration_seconds", &[], "How long the last complete snapshot took, in seconds.");
+    gauge("tidings_snapshot_last_duration_seconds", &[], "Duration of the last complete snapshot.");
 pub const SNAPSHOT_SIZE: Metric =
     gauge("tidings_snapshot_last_size_bytes", &[], "Size of the last complete snapshot, in bytes.");
 pub const SNAPSHOT_RECORDS: Metric =
     gauge("tidings_snapshot_last_records", &[], "Peers and tombstones in the last complete snapshot.");
 pub const SNAPSHOT_ERRORS: Metric =
-    counter("tidings_snapshot_errors_total", &[], "Snapshots that could not be written, or not for every owner.");
+    counter("tidings_snapshot_errors_total", &[], "Snapshots that failed for at least one owner.");
 pub const SNAPSHOT_RESTORED_RECORDS: Metric = counter(
     "tidings_snapshot_restored_records_total",
     &[],
-    "Peers and tombstones restored from snapshots, at startup and into replaced owners.",
+    "Peers and tombstones restored from snapshots, at startup or after an owner restart.",
 );
 pub const SNAPSHOT_CORRUPT_FILES: Metric =
-    counter("tidings_snapshot_corrupt_files_total", &[], "Corrupt snapshot files that were set aside.");
+    counter("tidings_snapshot_corrupt_files_total", &[], "Corrupt snapshot files quarantined.");
 
 pub const DATA_DISK_SIZE: Metric =
     gauge("tidings_data_disk_size_bytes", &[], "Size of the file system of node.data_dir, as of the last snapshot.");
 pub const DATA_DISK_AVAILABLE: Metric = gauge(
     "tidings_data_disk_available_bytes",
     &[],
-    "Bytes that this node can still write to that file system, as of the last snapshot.",
+    "Space available on the file system of node.data_dir, as of the last snapshot.",
 );
 
 pub const MEMBERS: Metric = gauge(
     "tidings_cluster_members",
     &["state"],
-    "Nodes of the cluster as this one sees them: up, unreachable (gossip hears them, their link does not answer), leaving, down.",
+    "Cluster members by state: up, unreachable (alive in gossip but not over RPC), leaving or down.",
 );
 pub const NODE_ALIVE: Metric = gauge(
     "tidings_cluster_node_alive",
     &["node"],
-    "Whether this node hears the gossip of another one. A node that is down is forgotten after 15 minutes.",
+    "1 if gossip reports a remote node as alive. The series is removed 15 minutes after the node goes down.",
 );
 pub const NODE_LEAVING: Metric = gauge(
     "tidings_cluster_node_leaving",
     &["node"],
-    "Whether a node has announced that it leaves; still 1 once it has stopped, until it starts again or is forgotten.",
+    "1 if a remote node is leaving or has left gracefully, until it restarts or expires from gossip.",
 );
 pub const PARTITIONS: Metric = gauge(
     "tidings_cluster_partitions",
     &["role"],
-    "Partitions that this node answers for (owned), has in sync (held) and is assigned (placed).",
+    "Partitions that this node serves (owned), has in sync (held) and should hold (assigned).",
 );
-pub const UNDER_REPLICATED: Metric = gauge(
-    "tidings_cluster_under_replicated_partitions",
-    &[],
-    "Partitions of which this region has fewer copies than it should.",
-);
-pub const HANDOFFS_RUNNING: Metric =
-    gauge("tidings_cluster_handoffs_running", &[], "Partitions being transferred to this node.");
-pub const TAKEOVERS: Metric =
-    counter("tidings_cluster_takeovers_total", &[], "Partitions taken over from nodes that went down.");
+pub const UNDER_REPLICATED: Metric =
+    gauge("tidings_cluster_under_replicated_partitions", &[], "Partitions with too few replicas in this region.");
+pub const HANDOFFS_IN_PROGRESS: Metric =
+    gauge("tidings_cluster_handoffs_in_progress", &[], "Partitions being transferred to this node.");
+pub const FAILOVERS: Metric =
+    counter("tidings_cluster_failovers_total", &[], "Partitions that failed over to this node.");
 pub const PULLS: Metric = counter(
     "tidings_cluster_pulls_total",
     &["purpose"],
-    "Partitions pulled in order to hold them (handoff), and comparisons with other copies (repair).",
+    "Partition pulls, for a new assignment (handoff) or anti-entropy (repair).",
 );
-pub const DIFFERENCES: Metric =
-    counter("tidings_cluster_differences_total", &[], "Comparisons of copies that found a difference.");
+pub const DIGEST_MISMATCHES: Metric =
+    counter("tidings_cluster_digest_mismatches_total", &[], "Anti-entropy comparisons that found a digest mismatch.");
 pub const PULLED_RECORDS: Metric =
     counter("tidings_cluster_pulled_records_total", &["purpose"], "Records received by pulls.");
 pub const PULLED_BYTES: Metric =
     counter("tidings_cluster_pulled_bytes_total", &["purpose"], "Bytes received by pulls.");
 pub const ROUTED: Metric = counter(
     "tidings_routed_announces_total",
-    &["way"],
-    "Announces sent to a node of this region (region) or of another region (cross_region), those of them that were sent a \
-     second time (retried), those that no holder answered (no_holder), and those served for other nodes (served).",
+    &["route"],
+    "Announces forwarded within the region (region) or to another one (cross_region), forwarded again (retried), \
+     without a reachable holder (no_holder), and handled for other nodes (served).",
 );
-pub const BORDER_VIOLATIONS: Metric = counter(
-    "tidings_border_violations_total",
+pub const RESIDENCY_VIOLATIONS: Metric = counter(
+    "tidings_data_residency_violations_total",
     &[],
-    "Batches of another region refused because they had peers that are to stay there (cluster.replicate).",
+    "Replication batches rejected for violating the source region's cluster.replicate policy.",
 );
-pub const STALE_ANSWERS: Metric = counter(
-    "tidings_stale_answers_total",
+pub const STALE_REPLIES: Metric = counter(
+    "tidings_stale_replies_total",
     &[],
-    "Announces answered from earlier answers, as no node that holds the swarm could be reached.",
+    "Announces served from the stale cache because no holder was reachable.",
 );
 pub const UNREPLICATED_REPLIES: Metric = counter(
     "tidings_unreplicated_replies_total",
     &[],
-    "Replies that were to wait for a replica (cluster.ack) and left without it.",
+    "Replies sent without the replica acknowledgement required by cluster.ack.",
 );
 pub const REPLICATED_RECORDS: Metric = counter(
     "tidings_replicated_records_total",
-    &["to"],
-    "Changed records put into the queues for replicas of this region (region) and for other regions (cross_region).",
+    &["scope"],
+    "Records queued for replication within the region (region) or to other regions (cross_region).",
 );
 pub const REPLICATION_QUEUE: Metric =
-    gauge("tidings_replication_queue_bytes", &["node"], "Bytes of changes waiting to be sent to a node.");
+    gauge("tidings_replication_queue_bytes", &["node"], "Size of the replication queue for a remote node.");
 pub const REPLICATION_QUEUE_LIMIT: Metric = gauge(
     "tidings_replication_queue_limit_bytes",
     &[],
-    "Maximum bytes of changes waiting for one node; above it they are dropped (limits.hint_bytes).",
+    "Maximum size of each replication queue (limits.max_hint_queue_size).",
 );
 pub const REPLICATION_LAG: Metric =
-    gauge("tidings_replication_lag_seconds", &["node"], "How long the oldest change has waited for a node.");
+    gauge("tidings_replication_lag_seconds", &["node"], "Age of the oldest change queued for a remote node.");
 pub const REPLICATION_DROPPED: Metric = counter(
     "tidings_replication_dropped_records_total",
     &["node"],
-    "Changed records dropped because the queue for a node was full; the node then compares whole partitions instead.",
+    "Records dropped from a full replication queue and left to anti-entropy.",
 );
 pub const REPLICATION_DELIVERED: Metric = counter(
     "tidings_replication_delivered_records_total",
     &["node"],
-    "Changed records delivered to a node, since it started.",
+    "Records replicated to a remote node since that node started.",
 );
 pub const REPLICATION_DELIVERED_BYTES: Metric = counter(
     "tidings_replication_delivered_bytes_total",
     &["node"],
-    "Bytes of changed records delivered to a node, since it started.",
+    "Bytes replicated to a remote node since that node started.",
 );
-pub const LINK_UP: Metric = gauge("tidings_link_up", &["node"], "Whether the link to a node takes requests.");
-pub const LINK_BREAKER_OPENED: Metric = counter(
-    "tidings_link_breaker_opened_total",
+pub const RPC_LINK_UP: Metric =
+    gauge("tidings_rpc_link_up", &["node"], "1 if the link to a remote node accepts requests.");
+pub const RPC_BREAKER_TRIPS: Metric = counter(
+    "tidings_rpc_circuit_breaker_trips_total",
     &["node"],
-    "Times the circuit breaker of a node opened because it did not answer in time.",
+    "Times the circuit breaker for a remote node opened after timeouts.",
 );
-pub const LINK_TIMEOUTS: Metric =
-    counter("tidings_link_timeouts_total", &["node"], "Requests to a node that were not answered in time.");
-pub const LINK_BYTES: Metric = counter(
-    "tidings_link_bytes_total",
-    &["node", "direction"],
-    "Bytes sent and received over the links that this node opened.",
-);
-pub const LINK_IN_FLIGHT: Metric =
-    gauge("tidings_link_in_flight", &["node", "class"], "Requests to a node waiting for a reply.");
-pub const LINK_IN_FLIGHT_LIMIT: Metric = gauge(
-    "tidings_link_in_flight_limit",
-    &["class"],
-    "Maximum requests waiting for replies of one node; requests above it fail at once.",
-);
-pub const LINK_QUEUE: Metric =
-    gauge("tidings_link_queue_bytes", &["node", "class"], "Bytes waiting to be written to a node.");
-pub const LINK_QUEUE_LIMIT: Metric = gauge(
-    "tidings_link_queue_limit_bytes",
-    &["class"],
-    "Maximum bytes waiting to be written to one node; above it requests fail at once.",
-);
-pub const LINK_NOT_TAKEN: Metric = counter(
-    "tidings_link_not_taken_total",
+pub const RPC_TIMEOUTS: Metric =
+    counter("tidings_rpc_timeouts_total", &["node"], "RPCs to a remote node that timed out.");
+pub const RPC_BYTES: Metric =
+    counter("tidings_rpc_bytes_total", &["node", "direction"], "Bytes sent and received on outbound links.");
+pub const RPC_IN_FLIGHT: Metric =
+    gauge("tidings_rpc_requests_in_flight", &["node", "class"], "RPCs in flight to a remote node.");
+pub const RPC_IN_FLIGHT_LIMIT: Metric =
+    gauge("tidings_rpc_requests_in_flight_limit", &["class"], "Maximum number of RPCs in flight per remote node.");
+pub const RPC_QUEUE: Metric =
+    gauge("tidings_rpc_queue_bytes", &["node", "class"], "Size of the send queue for a remote node.");
+pub const RPC_QUEUE_LIMIT: Metric =
+    gauge("tidings_rpc_queue_limit_bytes", &["class"], "Maximum size of each RPC send queue.");
+pub const RPC_REJECTED: Metric = counter(
+    "tidings_rpc_rejected_total",
     &["node", "class"],
-    "Requests to a node that failed at once: not connected, breaker open, or a queue at its limit.",
+    "RPCs rejected before sending: not connected, circuit breaker open or queue full.",
 );
-pub const LINK_INBOUND: Metric = gauge("tidings_link_inbound_connections", &[], "Connections opened by other nodes.");
-pub const LINK_INBOUND_REFUSED: Metric = counter(
-    "tidings_link_inbound_refused_total",
+pub const RPC_INBOUND: Metric = gauge("tidings_rpc_inbound_connections", &[], "Open inbound RPC connections.");
+pub const RPC_INBOUND_REJECTED: Metric = counter(
+    "tidings_rpc_inbound_rejected_total",
     &["reason"],
-    "Connections to cluster.link closed by this node: too many, handshake refused, peer does not read, invalid frames.",
+    "Inbound RPC connections closed because of the connection limit (limit), a failed handshake (handshake), a slow \
+     reader (slow) or invalid frames (malformed).",
 );
 pub const GOSSIP_DATAGRAMS: Metric =
-    counter("tidings_gossip_datagrams_total", &["outcome"], "Datagrams received on cluster.gossip, by outcome.");
+    counter("tidings_gossip_datagrams_total", &["outcome"], "Datagrams received on cluster.gossip_listen, by outcome.");
 pub const CERTIFICATE_EXPIRY: Metric = gauge(
     "tidings_cluster_certificate_expiry_timestamp_seconds",
     &[],
-    "When the certificate of this node in its cluster expires, in seconds since the Unix epoch.",
+    "Expiry of this node's cluster certificate, as Unix time.",
 );
 pub const CLOCK_SKEW: Metric = gauge(
     "tidings_cluster_clock_skew_seconds",
     &["node"],
-    "How far the clock of a node is ahead of this node's; negative if it is behind. Beyond 60 s it is refused.",
+    "Clock offset of a remote node, positive if it is ahead. Nodes are rejected above 60 seconds.",
 );
 pub const GOSSIP_RESTARTS: Metric =
     counter("tidings_gossip_restarts_total", &[], "Times gossip stopped unexpectedly and was restarted.");
-pub const STALLS: Metric =
-    counter("tidings_stalls_total", &[], "Times this process was paused for more than a second.");
+pub const PROCESS_PAUSES: Metric =
+    counter("tidings_process_pauses_total", &[], "Times this process was paused for more than a second.");
 
 pub const TRACE_SPANS: Metric = counter(
     "tidings_trace_spans_total",
     &["outcome"],
-    "Trace spans accepted by the collector (exported), dropped because the queue was full (queue_full), or lost because \
-     the export failed (failed).",
+    "Trace spans accepted by the collector (exported), dropped because the queue was full (queue_full), or lost \
+     because the export failed (failed).",
 );
 
 pub const TRACE_QUEUE: Metric = gauge("tidings_trace_queue_spans", &[], "Spans waiting to be exported.");

@@ -1,34 +1,32 @@
-//! What the system knows of this process.
+//! Process statistics from `/proc`.
 
 use procfs::process::{LimitValue, Process};
 use procfs::{ProcResult, WithCurrentSystemInfo};
 
-/// The process at one moment.
+/// A snapshot of this process's resource usage.
 #[derive(Clone, Copy, Debug)]
 pub struct ProcessStats {
-    /// Resident memory, in bytes.
     pub resident_bytes: u64,
-    /// Virtual memory, in bytes.
     pub virtual_bytes: u64,
-    /// Processor time of all threads, in seconds.
+    /// User and system CPU time of all threads.
     pub cpu_seconds: f64,
     pub open_fds: usize,
-    /// File descriptors that may be open; `None` when there is no limit.
+    /// Soft limit on open file descriptors; `None` if unlimited.
     pub max_fds: Option<u64>,
     /// When the process started, in seconds since the Unix epoch.
     pub start_time_seconds: f64,
 }
 
-/// The resident memory of this process, in bytes; `None` when `/proc` is not there or hides it.
+/// Returns the resident set size in bytes, or `None` if `/proc` is unavailable.
 pub fn resident_bytes() -> Option<u64> {
     Some(Process::myself().ok()?.stat().ok()?.rss_bytes().get())
 }
 
 impl ProcessStats {
-    /// Reads it from `/proc`.
+    /// Reads the current statistics.
     ///
     /// # Errors
-    /// When `/proc` is not there or hides the process.
+    /// Fails if `/proc` is not mounted or not accessible.
     pub fn read() -> ProcResult<Self> {
         let process = Process::myself()?;
         let stat = process.stat()?;

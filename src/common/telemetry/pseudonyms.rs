@@ -1,4 +1,4 @@
-//! Names for clients in what leaves the process: traces and the API.
+//! Client pseudonyms for traces and the admin API.
 
 use std::net::IpAddr;
 
@@ -8,47 +8,44 @@ use zeroize::Zeroizing;
 
 use crate::clock::Now;
 
-/// Milliseconds of a day.
-const DAY: u64 = 24 * 3600 * 1000;
+const MILLIS_PER_DAY: u64 = 24 * 3600 * 1000;
 
-/// Names clients by a keyed hash of their addresses; an IPv6 address by its /64 network, as a client has as many addresses
-/// there as it likes.
+/// Maps client addresses (IPv6: their /64) to pseudonyms that rotate daily.
 ///
-/// A hash without a key would be as good as the address: there are few enough to try them all. So the key is random, in
-/// memory only, and overwritten after the end of the day (UTC). From then on a name reveals nothing about any address, and
-/// clients have new ones. Each purpose has keys of its own, so that their names cannot be matched.
+/// An unkeyed hash could be reversed by enumerating addresses. The key is therefore random, held only in memory, and
+/// erased after the UTC day ends. Each instance has its own key, so pseudonyms cannot be correlated across instances.
 pub struct Pseudonyms {
     random: fn() -> u64,
     key: Mutex<Key>,
 }
 
-/// The key of a day, by its number since the Unix epoch.
+/// A hash key and the day, counted from the Unix epoch, for which it is valid.
 struct Key {
     day: u64,
     words: Zeroizing<[u64; 2]>,
 }
 
-/// No day has this number.
+/// Marks an absent or erased key.
 const NO_DAY: u64 = u64::MAX;
 
 impl Pseudonyms {
-    /// `random` is uniform over all of `u64`, and unpredictable.
+    /// `random` must be a cryptographically secure, uniform source.
     pub fn new(random: fn() -> u64) -> Self {
         Self { random, key: Mutex::new(Key { day: NO_DAY, words: Zeroizing::default() }) }
     }
 
-    /// Overwrites the key if its day is over. Call it regularly: without clients, nothing else replaces the key.
+    /// Erases an expired key. Call this periodically, because an idle node never rotates the key otherwise.
     pub fn forget(&self, now: Now) {
         let mut key = self.key.lock();
-        if key.day != now.wall_millis / DAY {
+        if key.day != now.wall_millis / MILLIS_PER_DAY {
             *key = Key { day: NO_DAY, words: Zeroizing::default() };
         }
     }
 
-    /// The name of a client for the rest of this day.
+    /// Returns the client's pseudonym for the current UTC day.
     pub fn name(&self, client: IpAddr, now: Now) -> u64 {
         let mut key = self.key.lock();
-        let day = now.wall_millis / DAY;
+        let day = now.wall_millis / MILLIS_PER_DAY;
         if key.day != day {
             *key = Key { day, words: Zeroizing::new([(self.random)(), (self.random)()]) };
         }
@@ -66,17 +63,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_has_a_name_for_a_day() {
+    fn pseudonyms_rotate_daily() {
         let [names, others] = [Pseudonyms::new(rand::random), Pseudonyms::new(rand::random)];
-        let at = |hours: u64| Now { wall_millis: 20_000 * DAY + hours * 3_600_000, ..Now::default() };
+        let at = |hours: u64| Now { wall_millis: 20_000 * MILLIS_PER_DAY + hours * 3_600_000, ..Now::default() };
         let [client, near, far]: [IpAddr; 3] =
             ["2001:db8::1", "2001:db8::ffff:1", "2001:db8:0:1::1"].map(|ip| ip.parse().unwrap());
         let name = names.name(client, at(0));
         assert_eq!([names.name(client, at(23)), names.name(near, at(1))], [name; 2]);
         assert_ne!(names.name(far, at(1)), name);
-        assert_ne!(others.name(client, at(1)), name, "purposes cannot be matched");
+        assert_ne!(others.name(client, at(1)), name, "instances must not share keys");
         assert_ne!(names.name(client, at(24)), name);
-        assert_ne!(names.name(client, at(0)), name, "the key is gone for good");
+        assert_ne!(names.name(client, at(0)), name, "the old key must be erased");
         let name = names.name(client, at(1));
         names.forget(at(2));
         assert_eq!(names.name(client, at(1)), name);

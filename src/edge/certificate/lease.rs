@@ -1,36 +1,37 @@
-//! The right to order a certificate: a record on most of the name servers, with its holder and its end.
+//! Lease that serializes certificate orders: a TXT record, `HOLDER EXPIRY`, on a majority of the name servers.
 
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 
-use crate::dns::{Change, DnsError, DnsServer, Kind, Plan, Record, RecordSet, Records, next_serial};
+use crate::dns::{
+    ChangeSet, DnsError, DnsServer, RecordChange, RecordKey, RecordSet, RecordType, Records, next_serial,
+};
 
-/// Seconds that resolvers may keep the records. The authorities ask the servers themselves.
+/// In seconds. CAs query the authoritative servers, so caching does not delay validation.
 const TTL: u32 = 20;
 
-/// The right to order, which ends by itself.
-pub struct Lease<'a> {
-    record: Record,
+/// An exclusive, expiring right to order a certificate.
+pub(crate) struct Lease<'a> {
+    record: RecordKey,
     set: RecordSet,
-    /// The servers that have the record: more than half.
+    /// Servers that hold the lease record.
     servers: Vec<&'a dyn DnsServer>,
 }
 
 impl<'a> Lease<'a> {
-    /// Takes the lease for a name until a time, both in seconds since the Unix epoch; `None` if another agent has it,
-    /// or not enough servers have accepted it.
+    /// Acquires the lease for `name`. Times are in Unix seconds. Returns `None` if the lease is held or contended.
     ///
     /// # Errors
-    /// When it was not taken because servers could not be reached, or have refused.
-    pub async fn take(
+    /// Fails if unreachable or failing servers prevented a majority.
+    pub(crate) async fn acquire(
         servers: &'a [Box<dyn DnsServer>],
         name: &str,
         holder: &str,
         now: u32,
         until: u32,
     ) -> Result<Option<Self>, DnsError> {
-        let record = Record { name: format!("_tidings-acme.{name}"), kind: Kind::Txt };
+        let record = RecordKey { name: format!("_tidings-acme.{name}"), kind: RecordType::Txt };
         let set = RecordSet::new(TTL, [format!("{holder} {until}")]);
         let serial = next_serial(servers, now).await;
         let taken = join_all(servers.iter().map(async |server| {
@@ -38,8 +39,8 @@ impl<'a> Lease<'a> {
             if !is_free(current.as_ref(), holder, now) {
                 return Err(DnsError::Conflict);
             }
-            let change = Change { record: record.clone(), from: current, to: Some(set.clone()) };
-            server.update(&Plan { changes: vec![change], unchanged: Records::new() }, serial).await?;
+            let change = RecordChange { record: record.clone(), from: current, to: Some(set.clone()) };
+            server.update(&ChangeSet { changes: vec![change], unchanged: Records::new() }, serial).await?;
             Ok(&**server)
         }))
         .await;
@@ -48,59 +49,51 @@ impl<'a> Lease<'a> {
         for taken in taken {
             match taken {
                 Ok(server) => lease.servers.push(server),
-                // The authority may ask this server, which would lack the proof.
+                // One conflict defeats a majority: the CA may query this server, which would lack the challenge record.
                 Err(DnsError::Conflict) => is_taken = true,
                 Err(error) => failure = Some(error),
             }
         }
-        // Servers that cannot compare do not keep two agents apart.
-        let taken = lease.servers.iter().filter(|server| server.compares()).count();
-        if !is_taken && taken * 2 > servers.iter().filter(|server| server.compares()).count() {
+        // Servers without compare-and-swap cannot provide mutual exclusion.
+        let taken = lease.servers.iter().filter(|server| server.supports_cas()).count();
+        if !is_taken && taken * 2 > servers.iter().filter(|server| server.supports_cas()).count() {
             return Ok(Some(lease));
         }
-        lease.give_back(now).await;
+        lease.release(now).await;
         failure.filter(|_| !is_taken).map_or(Ok(None), Err)
     }
 
-    /// Publishes texts on the servers that have the lease, as long as it is still there. Each name gets its texts as
-    /// records; without any, it loses its records.
-    ///
-    /// # Errors
-    /// When one of them does not take the texts.
-    pub async fn publish(&self, texts: &[(String, BTreeSet<String>)], now: u32) -> Result<(), DnsError> {
+    /// Replaces the TXT records of each name, conditional on still holding the lease. An empty set deletes them.
+    pub(crate) async fn publish(&self, texts: &[(String, BTreeSet<String>)], now: u32) -> Result<(), DnsError> {
         let serial = self.next_serial(now).await;
         let published = join_all(self.servers.iter().map(async |server| {
             let names: Vec<_> = texts.iter().map(|(name, _)| name.clone()).collect();
             let mut current = server.read(&names).await?;
             let change = |(name, values): &(String, BTreeSet<String>)| {
-                let record = Record { name: name.clone(), kind: Kind::Txt };
+                let record = RecordKey { name: name.clone(), kind: RecordType::Txt };
                 let to = (!values.is_empty()).then(|| RecordSet::new(TTL, values.iter().cloned()));
-                Change { from: current.remove(&record), record, to }
+                RecordChange { from: current.remove(&record), record, to }
             };
             let changes: Vec<_> = texts.iter().map(change).filter(|change| change.from != change.to).collect();
             let unchanged = Records::from([(self.record.clone(), self.set.clone())]);
-            if changes.is_empty() { Ok(()) } else { server.update(&Plan { changes, unchanged }, serial).await }
+            if changes.is_empty() { Ok(()) } else { server.update(&ChangeSet { changes, unchanged }, serial).await }
         }))
         .await;
-        // An authority may ask any of them.
+        // The CA may query any server, so all must succeed.
         published.into_iter().collect()
     }
 
-    /// Waits until an authority sees what was published, whichever server it asks.
-    ///
-    /// # Errors
-    /// See [`DnsError`].
-    pub async fn settle(&self) -> Result<(), DnsError> {
-        join_all(self.servers.iter().map(|server| server.settle())).await.into_iter().collect()
+    /// Waits until published records are visible on all authoritative servers.
+    pub(crate) async fn wait_for_propagation(&self) -> Result<(), DnsError> {
+        join_all(self.servers.iter().map(|server| server.wait_for_propagation())).await.into_iter().collect()
     }
 
-    /// Lets other agents order again.
-    pub async fn give_back(self, now: u32) {
+    pub(crate) async fn release(self, now: u32) {
         let serial = self.next_serial(now).await;
-        let change = Change { record: self.record.clone(), from: Some(self.set.clone()), to: None };
-        let plan = Plan { changes: vec![change], unchanged: Records::new() };
-        // Where this fails, the lease expires by itself.
-        join_all(self.servers.iter().map(|server| server.update(&plan, serial))).await;
+        let change = RecordChange { record: self.record.clone(), from: Some(self.set.clone()), to: None };
+        let change_set = ChangeSet { changes: vec![change], unchanged: Records::new() };
+        // On failure the lease simply expires.
+        join_all(self.servers.iter().map(|server| server.update(&change_set, serial))).await;
     }
 
     async fn next_serial(&self, now: u32) -> u32 {
@@ -109,13 +102,13 @@ impl<'a> Lease<'a> {
     }
 }
 
-/// Whether an agent may take the lease, as far as one server knows.
+/// Whether the lease record on one server is absent, expired or held by `holder`.
 fn is_free(current: Option<&RecordSet>, holder: &str, now: u32) -> bool {
-    let is_over = |text: &String| match text.rsplit_once(' ') {
+    let is_available = |text: &String| match text.rsplit_once(' ') {
         Some((other, until)) => other == holder || until.parse().is_ok_and(|until: u32| until < now),
         None => false,
     };
-    current.is_none_or(|set| set.values.iter().all(is_over))
+    current.is_none_or(|set| set.values.iter().all(is_available))
 }
 
 #[cfg(test)]
@@ -123,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_is_free_when_it_is_over_or_ones_own() {
+    fn expired_or_own_lease_is_free() {
         let set = |text: &str| RecordSet::new(TTL, [text.to_owned()]);
         assert!(is_free(None, "a", 100));
         assert!(is_free(Some(&set("a 200")), "a", 100));

@@ -1,14 +1,18 @@
-//! A certificate for all nodes from a certificate authority (ACME, RFC 8555). DNS records prove that the name is ours, so it
-//! does not matter which site the authority reaches. One agent orders at a time; a record on the name servers decides which.
+//! ACME (RFC 8555) issuance of the certificate that all nodes share.
+//!
+//! DNS-01 challenges work no matter which anycast site the CA reaches. A lease on the name servers lets one agent
+//! order at a time.
 
+mod agent;
+mod error;
 mod lease;
 mod order;
-mod revocation;
+mod rotation;
 mod schedule;
 mod settings;
 
-pub use lease::Lease;
-pub use order::{Issued, OrderError, order};
-pub use revocation::revoke;
-pub use schedule::{Schedule, is_due};
+pub use agent::CertificateAgent;
+pub use error::CertificateError;
+pub use order::OrderError;
+pub use rotation::revoke_file;
 pub use settings::CertificateSettings;

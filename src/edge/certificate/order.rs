@@ -1,49 +1,44 @@
-//! An order of a certificate, from the account at the authority to the chain.
+//! ACME accounts and orders.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::PathBuf;
+use std::{fs, io};
 
 use instant_acme::{
     Account, AccountCredentials, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder, OrderStatus,
     RetryPolicy,
 };
+use tidings_common::files;
 
 use super::lease::Lease;
 use super::settings::CertificateSettings;
 use crate::dns::DnsError;
-use tidings_common::files;
 
 /// A certificate chain and its private key, both PEM.
-pub struct Issued {
+pub(crate) struct Issued {
     pub chain: String,
     pub key: String,
 }
 
-/// Why there is no certificate.
+/// Failure of an ACME operation.
 #[derive(Debug, thiserror::Error)]
 pub enum OrderError {
-    #[error("the authority has refused or failed: {0}")]
+    #[error("ACME request failed")]
     Acme(#[from] instant_acme::Error),
-    #[error("a name server has not taken the proof: {0}")]
+    #[error("cannot publish the DNS-01 challenge")]
     Dns(#[from] DnsError),
-    #[error("the authority does not take proofs by DNS")]
-    NoDns,
-    #[error("the authority has refused the order ({0:?}): it could not see the proof in the DNS")]
+    #[error("the CA does not offer DNS-01 challenges")]
+    Dns01Unsupported,
+    #[error("DNS-01 validation failed (order status {0:?})")]
     Status(OrderStatus),
-    #[error("cannot keep the account in certificate.accounts: {0}")]
+    #[error("cannot access the ACME account in certificate.state_dir")]
     Account(#[from] io::Error),
-    #[error("the account in certificate.accounts is damaged: {0}")]
-    Damaged(#[from] serde_json::Error),
+    #[error("corrupt ACME account in certificate.state_dir")]
+    Corrupt(#[from] serde_json::Error),
 }
 
-/// Orders a certificate for the names in the settings from the authority with this directory URL, while the lease
-/// lasts. `now` is the time in seconds since the Unix epoch.
-///
-/// # Errors
-/// See [`OrderError`].
-pub async fn order(
+/// Orders a certificate for the configured names from the CA at `directory`. `now` is in Unix seconds.
+pub(crate) async fn order(
     settings: &CertificateSettings,
     directory: &str,
     lease: &Lease<'_>,
@@ -53,33 +48,33 @@ pub async fn order(
     step("account");
     let names: Vec<_> = settings.names.iter().cloned().map(Identifier::Dns).collect();
     let mut order = account.new_order(&NewOrder::new(&names)).await?;
-    let mut proofs = BTreeMap::<String, BTreeSet<String>>::new();
-    let ordered = prove(&mut order, lease, &mut proofs, &patience(settings), now).await;
-    // The proofs are no longer needed, whether the order succeeded or not.
-    let names: Vec<_> = proofs.into_keys().map(|name| (name, BTreeSet::new())).collect();
+    let mut challenges = BTreeMap::<String, BTreeSet<String>>::new();
+    let ordered = solve_challenges(&mut order, lease, &mut challenges, &retry_policy(settings), now).await;
+    // Clean up whether or not validation succeeded.
+    let names: Vec<_> = challenges.into_keys().map(|name| (name, BTreeSet::new())).collect();
     let removed = lease.publish(&names, now).await;
     ordered?;
-    // Proofs that are left do no harm, and the next order removes them.
+    // Leftover records are harmless, and the next order removes them.
     if let Err(error) = removed {
-        tracing::warn!(event = "proofs_not_removed", "records of the order are still on a name server: {error}");
+        tracing::warn!(event = "challenge_cleanup_failed", "cannot remove DNS-01 challenge records: {error}");
     }
     let key = order.finalize().await?;
     step("finalized");
-    let chain = order.poll_certificate(&patience(settings)).await?;
+    let chain = order.poll_certificate(&retry_policy(settings)).await?;
     step("issued");
     Ok(Issued { chain, key })
 }
 
 fn step(step: &str) {
-    tracing::debug!(event = "order_advanced", step, "the order goes on");
+    tracing::debug!(event = "order_advanced", step, "ACME order step completed");
 }
 
-/// Shows the authority that the names are ours.
-async fn prove(
+/// Completes a DNS-01 challenge for each pending authorization, tracking published records in `challenges`.
+async fn solve_challenges(
     order: &mut instant_acme::Order,
     lease: &Lease<'_>,
-    proofs: &mut BTreeMap<String, BTreeSet<String>>,
-    patience: &RetryPolicy,
+    challenges: &mut BTreeMap<String, BTreeSet<String>>,
+    retry_policy: &RetryPolicy,
     now: u32,
 ) -> Result<(), OrderError> {
     let mut authorizations = order.authorizations();
@@ -88,39 +83,38 @@ async fn prove(
         if authorization.status == AuthorizationStatus::Valid {
             continue;
         }
-        let mut challenge = authorization.challenge(ChallengeType::Dns01).ok_or(OrderError::NoDns)?;
+        let mut challenge = authorization.challenge(ChallengeType::Dns01).ok_or(OrderError::Dns01Unsupported)?;
         let name = format!("_acme-challenge.{}", challenge.identifier().to_string().trim_start_matches("*."));
-        proofs.entry(name).or_default().insert(challenge.key_authorization().dns_value());
-        lease.publish(&proofs.clone().into_iter().collect::<Vec<_>>(), now).await?;
-        lease.settle().await?;
+        challenges.entry(name).or_default().insert(challenge.key_authorization().dns_value());
+        lease.publish(&challenges.clone().into_iter().collect::<Vec<_>>(), now).await?;
+        lease.wait_for_propagation().await?;
         step("published");
         challenge.set_ready().await?;
         step("ready");
     }
-    match order.poll_ready(patience).await? {
+    match order.poll_ready(retry_policy).await? {
         OrderStatus::Ready => Ok(()),
         status => Err(OrderError::Status(status)),
     }
 }
 
-/// How often to ask an authority whether it is done. Time is left to remove the proofs.
-fn patience(settings: &CertificateSettings) -> RetryPolicy {
-    RetryPolicy::default().backoff(1.2).timeout(settings.timeout() / 2)
+/// Polls for half of the order timeout, which leaves time to remove the challenge records.
+fn retry_policy(settings: &CertificateSettings) -> RetryPolicy {
+    RetryPolicy::default().backoff(1.2).timeout(settings.timeout / 2)
 }
 
-/// Where the account at an authority is kept.
 pub(super) fn account_file(settings: &CertificateSettings, directory: &str) -> PathBuf {
     let name: String = directory.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
-    settings.accounts.join(format!("{name}.json"))
+    settings.state_dir.join(format!("{name}.json"))
 }
 
-/// The account at an authority, which is created when it is first needed.
+/// Loads the account for a CA, registering one on first use.
 pub(super) async fn account(settings: &CertificateSettings, directory: &str) -> Result<Account, OrderError> {
     let builder = || {
-        if settings.roots.as_os_str().is_empty() {
+        if settings.ca_file.as_os_str().is_empty() {
             Account::builder()
         } else {
-            Account::builder_with_root(&settings.roots)
+            Account::builder_with_root(&settings.ca_file)
         }
     };
     let path = account_file(settings, directory);
@@ -132,8 +126,8 @@ pub(super) async fn account(settings: &CertificateSettings, directory: &str) -> 
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error.into()),
     }
-    // First, so that no account is created that cannot be stored.
-    files::make_dir(&settings.accounts)?;
+    // Create the directory first, to avoid registering an account that cannot be stored.
+    files::make_dir(&settings.state_dir)?;
     let contact: Vec<_> = settings.contact.iter().map(String::as_str).collect();
     let new = NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
     let (account, credentials) = builder()?.create(&new, directory.to_owned(), None).await?;

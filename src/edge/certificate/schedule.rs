@@ -1,47 +1,46 @@
-//! When to order a certificate, and from which authority. Pure.
+//! Renewal timing, retry backoff and CA failover.
 
 use std::time::Duration;
 
-/// The first pause after a failure, and the longest one.
-const PAUSES: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(3600)];
-/// How long an authority may fail before the next one is asked.
-const PATIENCE: Duration = Duration::from_secs(3600);
+const MIN_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_BACKOFF: Duration = Duration::from_secs(3600);
+/// Duration of continuous failure after which the next CA is used.
+const CA_FAILOVER_DELAY: Duration = Duration::from_secs(3600);
 
-/// Whether a certificate that is valid from `start` to `end` should be renewed: when a third of its time is left. All
-/// times are in seconds since the Unix epoch.
-pub fn is_due(start: i64, end: i64, now: i64) -> bool {
+/// Whether at most a third of the validity period remains. Times are in Unix seconds.
+pub(crate) fn is_due(start: i64, end: i64, now: i64) -> bool {
     now >= end - (end - start) / 3
 }
 
-/// When to order again after failures, and where.
+/// Retry state for failed orders.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Schedule {
-    /// When the first of the failed orders failed, and how many have failed since.
+pub(crate) struct Schedule {
+    /// Uptime of the first failure, and the number of consecutive failures.
     failing: Option<(Duration, u32)>,
 }
 
 impl Schedule {
-    pub fn succeeded(&mut self) {
+    pub(crate) fn succeeded(&mut self) {
         self.failing = None;
     }
 
-    /// An order has failed at this uptime.
-    pub fn failed(&mut self, now: Duration) {
+    /// Records a failed order at uptime `now`.
+    pub(crate) fn failed(&mut self, now: Duration) {
         let (since, count) = self.failing.unwrap_or((now, 0));
         self.failing = Some((since, count + 1));
     }
 
-    /// Which of `count` authorities to ask at this uptime.
-    pub fn authority(&self, now: Duration, count: usize) -> usize {
+    /// Returns the index of the CA to use at uptime `now`.
+    pub(crate) fn ca_index(&self, now: Duration, count: usize) -> usize {
         let since = self.failing.map_or(now, |(since, _)| since);
-        (now.saturating_sub(since).as_secs() / PATIENCE.as_secs()) as usize % count.max(1)
+        (now.saturating_sub(since).as_secs() / CA_FAILOVER_DELAY.as_secs()) as usize % count.max(1)
     }
 
-    /// How long to wait for the next order. `random` is from 0 to 1, so that agents do not collide again.
-    pub fn pause(&self, random: f64) -> Duration {
+    /// Returns the delay before the next order. `random`, from 0 to 1, adds jitter.
+    pub(crate) fn backoff(&self, random: f64) -> Duration {
         let Some((_, failures)) = self.failing else { return Duration::ZERO };
-        let pause = PAUSES[0].saturating_mul(1 << (failures - 1).min(16)).min(PAUSES[1]);
-        pause.mul_f64(0.75 + random / 4.0)
+        let backoff = MIN_BACKOFF.saturating_mul(1 << (failures - 1).min(16)).min(MAX_BACKOFF);
+        backoff.mul_f64(0.75 + random / 4.0)
     }
 }
 
@@ -50,28 +49,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_third_of_the_time_is_left_for_renewal() {
+    fn renews_with_one_third_remaining() {
         let day = 86_400;
         assert!(!is_due(0, 90 * day, 59 * day));
         assert!(is_due(0, 90 * day, 60 * day));
-        assert!(is_due(0, 0, 1), "there is none");
+        assert!(is_due(0, 0, 1), "a missing certificate is due");
     }
 
     #[test]
-    fn an_authority_that_is_down_for_an_hour_is_replaced() {
+    fn switches_ca_after_one_hour() {
         let (mut schedule, mut now, mut orders) = (Schedule::default(), Duration::from_secs(5000), 0);
-        assert_eq!((schedule.authority(now, 2), schedule.pause(1.0)), (0, Duration::ZERO));
-        let began = now;
-        while schedule.authority(now, 2) == 0 {
+        assert_eq!((schedule.ca_index(now, 2), schedule.backoff(1.0)), (0, Duration::ZERO));
+        let start = now;
+        while schedule.ca_index(now, 2) == 0 {
             schedule.failed(now);
-            now += schedule.pause(1.0);
+            now += schedule.backoff(1.0);
             orders += 1;
         }
-        assert!((Duration::from_secs(3600)..Duration::from_secs(7200)).contains(&(now - began)), "{:?}", now - began);
+        assert!((Duration::from_secs(3600)..Duration::from_secs(7200)).contains(&(now - start)), "{:?}", now - start);
         assert!((4..10).contains(&orders), "{orders} orders within an hour");
         schedule.succeeded();
-        assert_eq!(schedule.authority(now, 2), 0);
+        assert_eq!(schedule.ca_index(now, 2), 0);
         (0..100).for_each(|_| schedule.failed(now));
-        assert!(schedule.pause(0.0) >= Duration::from_secs(2700) && schedule.pause(1.0) <= Duration::from_secs(3600));
+        assert!(
+            schedule.backoff(0.0) >= Duration::from_secs(2700) && schedule.backoff(1.0) <= Duration::from_secs(3600)
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The section `[certificate]` of the settings.
+//! The `[certificate]` section of the DNS settings.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -6,42 +6,35 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-/// What to order, and where. The example of the DNS settings explains each setting.
+use crate::settings::check_duration;
+
+/// ACME settings, documented in [`dns::EXAMPLE`](crate::dns::EXAMPLE).
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CertificateSettings {
     pub names: Vec<String>,
-    pub directories: Vec<String>,
-    pub contact: Vec<String>,
-    pub accounts: PathBuf,
-    pub roots: PathBuf,
-    pub ops: SocketAddr,
-    pub token_file: PathBuf,
-    timeout: u32,
+    pub(super) directories: Vec<String>,
+    pub(super) contact: Vec<String>,
+    pub(super) state_dir: PathBuf,
+    pub(super) ca_file: PathBuf,
+    pub(super) admin: SocketAddr,
+    pub(super) token_file: PathBuf,
+    #[serde(with = "humantime_serde")]
+    pub(super) timeout: Duration,
 }
 
 impl CertificateSettings {
-    pub fn check(&self) -> Result<(), String> {
-        if !(5..=3600).contains(&self.timeout) {
-            return Err(format!("certificate.timeout cannot be {}: set it to 5 to 3600 seconds", self.timeout));
-        }
+    pub(crate) fn check(&self) -> Result<(), String> {
+        check_duration("certificate.timeout", self.timeout, Duration::from_secs(5), Duration::from_secs(3600))?;
         if self.names.is_empty() || self.directories.is_empty() {
-            return Err("certificate.names and certificate.directories cannot be empty".into());
+            return Err("certificate.names and certificate.directories must not be empty".into());
         }
-        if !self.ops.ip().is_loopback() {
-            return Err(format!(
-                "certificate.ops cannot be {}: the private key must not leave this host in clear",
-                self.ops
-            ));
+        if !self.admin.ip().is_loopback() {
+            return Err("certificate.admin must be a loopback address: the private key is sent unencrypted".into());
         }
         match self.directories.iter().find(|url| !url.starts_with("https://")) {
-            Some(url) => Err(format!("certificate.directories cannot hold {url:?}: write a URL with https")),
+            Some(url) => Err(format!("certificate.directories: {url:?} is not an https:// URL")),
             None => Ok(()),
         }
-    }
-
-    /// How long an order may take.
-    pub fn timeout(&self) -> Duration {
-        Duration::from_secs(self.timeout.into())
     }
 }

@@ -1,42 +1,47 @@
-//! What goes wrong with name servers.
+//! Name server errors.
 
 use std::io;
 use std::time::Duration;
 
 use domain::base::iana::Rcode;
 use domain::tsig::ValidationError;
-use hyper::StatusCode;
+use reqwest::StatusCode;
 
-/// How long a server may take for a request.
-pub(super) const DEADLINE: Duration = Duration::from_secs(3);
+use crate::http::HttpError;
 
-/// Why a server has not answered, or has not carried out a request.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Failure of a request to a name server.
 #[derive(Debug, thiserror::Error)]
 pub enum DnsError {
-    #[error("it cannot be reached: {0}")]
+    #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("it does not answer within {DEADLINE:?}")]
-    Late,
-    #[error("its answer is malformed")]
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    #[error("timed out after {REQUEST_TIMEOUT:?}")]
+    Timeout,
+    #[error("malformed response")]
     Malformed,
-    #[error("its answer is not signed as it should be: {0}")]
+    #[error("response too large")]
+    TooLarge,
+    #[error("invalid TSIG signature in the response: {0}")]
     Signature(ValidationError),
-    #[error("it answers {0} instead of its records")]
-    Answer(Rcode),
-    #[error("it has taken the change, and still has the old records")]
+    #[error("query failed with {0}")]
+    Query(Rcode),
+    #[error("update was acknowledged but not applied")]
     Ignored,
-    #[error("its records have changed since the plan was made")]
+    #[error("records were modified concurrently")]
     Conflict,
-    #[error("it refuses the update ({0}): check its rules for updates, and the key")]
-    Refused(Rcode),
-    #[error("its API answers {0}: {1}")]
+    #[error("update rejected ({0}); check the TSIG key and the server's update policy")]
+    Rejected(Rcode),
+    #[error("API returned {0}: {1}")]
     Api(StatusCode, String),
     #[cfg(feature = "route53")]
-    #[error("the service refuses: {0}")]
+    #[error("Route 53 request failed: {0}")]
     Service(String),
     #[cfg(feature = "route53")]
-    #[error("the file must have the id of an access key and its secret, with a space between them")]
+    #[error("expected an access key ID and a secret access key, separated by a space")]
     Credentials,
-    #[error("{0:?} is no name or value of a record")]
+    #[error("invalid record name or value {0:?}")]
     Value(String),
 }

@@ -1,20 +1,21 @@
-//! The records by which clients find the tracker, on several independent name servers: what they should be, how they differ, and
-//! changes that take effect as a whole or not at all.
+//! DNS failover: keeps the tracker's records identical on independent name servers, with one atomic update each.
 
-mod choice;
+mod changeset;
 mod error;
-mod plan;
 mod powerdns;
+mod reconciler;
 mod records;
 mod rfc2136;
 #[cfg(feature = "route53")]
 mod route53;
+mod selection;
 mod server;
 mod settings;
 
-pub use choice::choose;
+pub use changeset::{ChangeSet, RecordChange, Records, UnsafeChange};
 pub use error::DnsError;
-pub use plan::{Change, Guard, Plan, Records, Unsafe};
-pub use records::{Kind, Record, RecordSet};
-pub use server::{DnsServer, next_serial};
-pub use settings::{DnsSettings, EXAMPLE};
+pub use reconciler::{ReconcileError, Reconciler, ServerResult};
+pub use records::{RecordKey, RecordSet, RecordType};
+pub use server::DnsServer;
+pub(crate) use server::next_serial;
+pub use settings::{DnsSettings, EXAMPLE, ServerSettingsError};

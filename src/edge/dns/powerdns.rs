@@ -1,41 +1,38 @@
-//! The HTTP API of PowerDNS, which, unlike updates, can divide clients among addresses (with LUA records).
+//! PowerDNS HTTP API provider. Supports weights through LUA records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::{Method, Request};
+use reqwest::{Client, Method, RequestBuilder};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::error::{DEADLINE, DnsError};
-use super::plan::{Change, Plan, Records};
-use super::records::{Kind, Record, RecordSet};
+use super::changeset::{ChangeSet, RecordChange, Records};
+use super::error::{DnsError, REQUEST_TIMEOUT};
+use super::records::{RecordKey, RecordSet, RecordType};
 use super::server::DnsServer;
-use crate::https::{HttpsClient, https_client};
+use crate::http::{self, HttpError};
 
-/// The longest answer that is read, in bytes.
-const MAX_ANSWER: usize = 16 << 20;
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
-/// A zone at a server.
-pub struct PowerDns {
-    /// Of the API, as in the settings.
-    pub url: String,
+/// One zone on a PowerDNS server.
+pub(crate) struct PowerDns {
+    /// Base URL of the API.
+    url: String,
     zone: String,
     key: String,
-    client: HttpsClient,
+    client: Client,
 }
 
 #[derive(Deserialize)]
 struct Zone {
     serial: u32,
-    rrsets: Vec<Set>,
+    rrsets: Vec<RrSet>,
 }
 
-/// The records of a name and type.
+/// An RRset in the API's JSON format.
 #[derive(Debug, Deserialize, Serialize)]
-struct Set {
+struct RrSet {
     name: String,
     #[serde(rename = "type")]
     kind: String,
@@ -52,34 +49,37 @@ struct Content {
 }
 
 impl PowerDns {
-    /// # Errors
-    /// When there are no root certificates.
-    pub fn new(url: &str, zone: &str, key: &str) -> Result<Self, DnsError> {
+    pub(crate) fn new(url: &str, zone: &str, key: &str) -> Result<Self, DnsError> {
         let url = url.trim_end_matches('/').to_owned();
-        Ok(Self { url, zone: format!("{zone}."), key: key.to_owned(), client: https_client()? })
+        Ok(Self { url, zone: format!("{zone}."), key: key.to_owned(), client: http::client()? })
     }
 
     async fn zone(&self) -> Result<Zone, DnsError> {
-        let answer = self.request(Method::GET, Bytes::new()).await?;
-        serde_json::from_slice(&answer).map_err(|_| DnsError::Malformed)
+        let response = Self::send(self.request(Method::GET)).await?;
+        serde_json::from_slice(&response).map_err(|_| DnsError::Malformed)
     }
 
-    async fn request(&self, method: Method, body: Bytes) -> Result<Bytes, DnsError> {
-        let uri = format!("{}/api/v1/servers/localhost/zones/{}", self.url, self.zone);
-        let request = Request::builder().method(method).uri(&uri).header("x-api-key", &self.key);
-        let request = request.header("content-type", "application/json").body(Full::new(body));
-        let request = request.map_err(|_| DnsError::Value(uri))?;
+    fn request(&self, method: Method) -> RequestBuilder {
+        let url = format!("{}/api/v1/servers/localhost/zones/{}", self.url, self.zone);
+        self.client.request(method, url).header("x-api-key", &self.key)
+    }
+
+    async fn send(request: RequestBuilder) -> Result<Vec<u8>, DnsError> {
         let exchange = async {
-            let answer = self.client.request(request).await.map_err(std::io::Error::other)?;
-            let status = answer.status();
-            let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await.map_err(|_| DnsError::Malformed)?;
-            let body = body.to_bytes();
+            let mut response = request.send().await.map_err(HttpError::from)?;
+            let (status, mut body) = (response.status(), Vec::new());
+            while let Some(chunk) = response.chunk().await.map_err(HttpError::from)? {
+                if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
+                    return Err(DnsError::TooLarge);
+                }
+                body.extend_from_slice(&chunk);
+            }
             if status.is_success() {
                 return Ok(body);
             }
             Err(DnsError::Api(status, String::from_utf8_lossy(&body).chars().take(200).collect()))
         };
-        timeout(DEADLINE, exchange).await.map_err(|_| DnsError::Late)?
+        timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| DnsError::Timeout)?
     }
 }
 
@@ -89,11 +89,11 @@ impl DnsServer for PowerDns {
         self.url.clone()
     }
 
-    fn has_weights(&self) -> bool {
+    fn supports_weights(&self) -> bool {
         true
     }
 
-    fn compares(&self) -> bool {
+    fn supports_cas(&self) -> bool {
         false
     }
 
@@ -112,51 +112,51 @@ impl DnsServer for PowerDns {
         Ok(self.zone().await?.serial)
     }
 
-    /// The API takes no preconditions, so the records are compared right before the change.
-    async fn update(&self, plan: &Plan, _serial: u32) -> Result<(), DnsError> {
-        let changed = plan.changes.iter().map(|Change { record, from, .. }| (record, from.as_ref()));
-        let expected = || changed.clone().chain(plan.unchanged.iter().map(|(record, set)| (record, Some(set))));
+    /// The API has no preconditions, so this compares and then writes, which is not atomic.
+    async fn update(&self, change_set: &ChangeSet, _serial: u32) -> Result<(), DnsError> {
+        let changed = change_set.changes.iter().map(|RecordChange { record, from, .. }| (record, from.as_ref()));
+        let expected = || changed.clone().chain(change_set.unchanged.iter().map(|(record, set)| (record, Some(set))));
         let names: BTreeSet<String> = expected().map(|(record, _)| record.name.clone()).collect();
         let mut current = self.read(&names.iter().cloned().collect::<Vec<_>>()).await?;
         if expected().any(|(record, set)| current.get(record) != set) {
             return Err(DnsError::Conflict);
         }
-        for Change { record, to, .. } in &plan.changes {
+        for RecordChange { record, to, .. } in &change_set.changes {
             match to {
                 Some(set) => _ = current.insert(record.clone(), set.clone()),
                 None => _ = current.remove(record),
             }
         }
-        // All types of these names at once, as addresses may move between records of their own type and LUA records.
-        let changed: BTreeSet<&String> = plan.changes.iter().map(|change| &change.record.name).collect();
-        let rrsets: Vec<Set> = changed.into_iter().flat_map(|name| sets(name, &current)).collect();
-        let body = serde_json::json!({ "rrsets": rrsets }).to_string();
-        self.request(Method::PATCH, body.into()).await.map(|_| ())
+        // Rewrite all types of each name, because addresses can move between A/AAAA and LUA records.
+        let changed: BTreeSet<&String> = change_set.changes.iter().map(|change| &change.record.name).collect();
+        let rrsets: Vec<RrSet> = changed.into_iter().flat_map(|name| sets(name, &current)).collect();
+        let body = serde_json::json!({ "rrsets": rrsets });
+        Self::send(self.request(Method::PATCH).json(&body)).await.map(|_| ())
     }
 }
 
-/// The sets that a name needs for these records.
-fn sets(name: &str, records: &Records) -> Vec<Set> {
-    let get = |kind| records.get(&Record { name: name.to_owned(), kind });
-    let has_weights = |kind: &Kind| get(*kind).is_some_and(|set| !set.weights.is_empty());
-    let [mut plain, lua]: [Vec<Kind>; 2] =
-        [false, true].map(|lua| Kind::ALL.into_iter().filter(|kind| has_weights(kind) == lua).collect());
+/// Encodes all records of `name` as RRset changes.
+fn sets(name: &str, records: &Records) -> Vec<RrSet> {
+    let get = |kind| records.get(&RecordKey { name: name.to_owned(), kind });
+    let is_weighted = |kind: &RecordType| get(*kind).is_some_and(|set| !set.weights.is_empty());
+    let [mut plain, lua]: [Vec<RecordType>; 2] =
+        [false, true].map(|lua| RecordType::ALL.into_iter().filter(|kind| is_weighted(kind) == lua).collect());
     plain.retain(|kind| get(*kind).is_some());
-    let set = |kind: String, ttl, contents: Vec<String>| Set {
+    let set = |kind: String, ttl, contents: Vec<String>| RrSet {
         name: format!("{name}."),
         kind,
         ttl,
         changetype: if contents.is_empty() { "DELETE" } else { "REPLACE" }.into(),
         records: contents.into_iter().map(|content| Content { content }).collect(),
     };
-    let ttl = |kinds: &[Kind]| kinds.iter().filter_map(|kind| get(*kind)).map(|set| set.ttl).min().unwrap_or(0);
+    let ttl = |kinds: &[RecordType]| kinds.iter().filter_map(|kind| get(*kind)).map(|set| set.ttl).min().unwrap_or(0);
     let mut sets = Vec::new();
-    for kind in Kind::ALL {
+    for kind in RecordType::ALL {
         let values = get(kind).filter(|_| plain.contains(&kind)).map(|set| set.values.iter());
-        let text = |value: &String| if kind == Kind::Txt { format!("{value:?}") } else { value.clone() };
+        let text = |value: &String| if kind == RecordType::Txt { format!("{value:?}") } else { value.clone() };
         sets.push(set(kind.to_string(), ttl(&[kind]), values.into_iter().flatten().map(text).collect()));
     }
-    let choice = |kind: &Kind| {
+    let choice = |kind: &RecordType| {
         let set = get(*kind)?;
         let weight = |value: &String| set.weights.get(value).copied().unwrap_or_default();
         let choices: Vec<_> = set.values.iter().map(|value| format!("{{{},'{value}'}}", weight(value))).collect();
@@ -166,15 +166,15 @@ fn sets(name: &str, records: &Records) -> Vec<Set> {
     sets
 }
 
-fn read_set(name: &str, set: Set) -> Vec<(Record, RecordSet)> {
-    let record = |kind| Record { name: name.to_owned(), kind };
+fn read_set(name: &str, set: RrSet) -> Vec<(RecordKey, RecordSet)> {
+    let record = |kind| RecordKey { name: name.to_owned(), kind };
     let contents = set.records.into_iter().map(|record| record.content);
     match &*set.kind {
-        "A" => vec![(record(Kind::A), RecordSet::new(set.ttl, contents))],
-        "AAAA" => vec![(record(Kind::Aaaa), RecordSet::new(set.ttl, contents))],
+        "A" => vec![(record(RecordType::A), RecordSet::new(set.ttl, contents))],
+        "AAAA" => vec![(record(RecordType::Aaaa), RecordSet::new(set.ttl, contents))],
         "TXT" => {
             let texts = contents.map(|text| text.trim_matches('"').replace("\" \"", "").replace("\\\"", "\""));
-            vec![(record(Kind::Txt), RecordSet::new(set.ttl, texts))]
+            vec![(record(RecordType::Txt), RecordSet::new(set.ttl, texts))]
         }
         "LUA" => {
             contents.filter_map(|content| read_lua(set.ttl, &content)).map(|(kind, set)| (record(kind), set)).collect()
@@ -183,10 +183,10 @@ fn read_set(name: &str, set: Set) -> Vec<(Record, RecordSet)> {
     }
 }
 
-/// The inverse of what [`sets`] writes. Any other code is returned as a value, so that it is shown before it is replaced.
-fn read_lua(ttl: u32, content: &str) -> Option<(Kind, RecordSet)> {
+/// Parses a LUA record written by [`sets`]. Other code becomes a plain value, so that it appears in the diff.
+fn read_lua(ttl: u32, content: &str) -> Option<(RecordType, RecordSet)> {
     let (kind, code) = content.split_once(' ')?;
-    let kind = Kind::ALL.into_iter().find(|other| other.to_string() == kind)?;
+    let kind = RecordType::ALL.into_iter().find(|other| other.to_string() == kind)?;
     let choices = code.strip_prefix("\"pickwrandom({{").and_then(|code| code.strip_suffix("}})\""));
     let choice = |text: &str| {
         let (weight, value) = text.split_once(',')?;
@@ -207,16 +207,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn record_sets_round_trip() {
         let name = "tracker.example.org";
-        let record = |kind| Record { name: name.into(), kind };
+        let record = |kind| RecordKey { name: name.into(), kind };
         let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
         let mut weighted = RecordSet::new(30, texts(&["192.0.2.1", "192.0.2.2"]));
         weighted.weights = [("192.0.2.1".to_owned(), 90), ("192.0.2.2".to_owned(), 10)].into();
         let records = Records::from([
-            (record(Kind::A), weighted),
-            (record(Kind::Aaaa), RecordSet::new(30, texts(&["2001:db8::1"]))),
-            (record(Kind::Txt), RecordSet::new(30, texts(&["BITTORRENT UDP:6969"]))),
+            (record(RecordType::A), weighted),
+            (record(RecordType::Aaaa), RecordSet::new(30, texts(&["2001:db8::1"]))),
+            (record(RecordType::Txt), RecordSet::new(30, texts(&["BITTORRENT UDP:6969"]))),
         ]);
         let sets = sets(name, &records);
         let lua = sets.iter().find(|set| set.kind == "LUA").unwrap();
@@ -225,6 +225,6 @@ mod tests {
             sets.into_iter().filter(|set| !set.records.is_empty()).flat_map(|set| read_set(name, set)).collect();
         assert_eq!(read, records);
         let (kind, other) = read_lua(30, "A \"ifportup(443, {'192.0.2.1'})\"").unwrap();
-        assert!(kind == Kind::A && other.values.iter().any(|value| value.contains("ifportup")), "{other:?}");
+        assert!(kind == RecordType::A && other.values.iter().any(|value| value.contains("ifportup")), "{other:?}");
     }
 }

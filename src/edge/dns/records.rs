@@ -1,41 +1,41 @@
-//! Records as operators read them.
+//! Provider-independent DNS records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// The types of record that the tracker needs.
+/// Supported record types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum RecordType {
     A,
     Aaaa,
     Txt,
 }
 
-/// The key of a record set: a name without its last dot, and a type.
+/// Identifies a record set. `name` has no trailing dot.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Record {
+pub struct RecordKey {
     pub name: String,
-    pub kind: Kind,
+    pub kind: RecordType,
 }
 
-/// All records of one name and type. There is at least one.
+/// All records of one name and type. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordSet {
     /// In seconds.
     pub ttl: u32,
-    /// Addresses, or texts.
+    /// IP addresses or TXT strings.
     pub values: BTreeSet<String>,
-    /// The share of the clients that each value is for; empty if all shares are equal.
+    /// Relative weight of each value. Empty if all weights are equal.
     pub weights: BTreeMap<String, u8>,
 }
 
 impl RecordSet {
-    /// A set whose values have equal shares of the clients.
+    /// Creates an unweighted set.
     pub fn new(ttl: u32, values: impl IntoIterator<Item = String>) -> Self {
         Self { ttl, values: values.into_iter().collect(), weights: BTreeMap::new() }
     }
 
-    /// The values, each with its weight if it has one.
+    /// Formats each value with its weight, if any.
     pub fn texts(&self) -> BTreeSet<String> {
         let text = |value: &String| match self.weights.get(value) {
             Some(weight) => format!("{value} (weight {weight})"),
@@ -45,11 +45,11 @@ impl RecordSet {
     }
 }
 
-impl Kind {
+impl RecordType {
     pub const ALL: [Self; 3] = [Self::A, Self::Aaaa, Self::Txt];
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for RecordType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::A => "A",

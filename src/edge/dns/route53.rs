@@ -1,4 +1,4 @@
-//! Amazon Route 53, whose changes name what they replace, and which can divide clients among addresses (weighted records).
+//! Amazon Route 53 provider. Supports weighted records and compare-and-swap.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -9,22 +9,24 @@ use aws_credential_types::Credentials;
 use aws_sdk_route53::config::{BehaviorVersion, Region};
 use aws_sdk_route53::error::{BuildError, ProvideErrorMetadata, SdkError};
 use aws_sdk_route53::types::{
-    Change as ZoneChange, ChangeAction, ChangeBatch, ChangeStatus, ResourceRecord, ResourceRecordSet, RrType,
+    Change, ChangeAction, ChangeBatch, ChangeStatus, ResourceRecord, ResourceRecordSet, RrType,
 };
 use aws_sdk_route53::{Client, Config};
 use aws_smithy_http_client::Builder;
-use aws_smithy_http_client::tls::{Provider, rustls_provider::CryptoMode};
+use aws_smithy_http_client::tls::Provider;
+use aws_smithy_http_client::tls::rustls_provider::CryptoMode;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
-use super::error::{DEADLINE, DnsError};
-use super::plan::{Change, Plan, Records};
-use super::records::{Kind, Record, RecordSet};
+use super::changeset::{ChangeSet, RecordChange, Records};
+use super::error::{DnsError, REQUEST_TIMEOUT};
+use super::records::{RecordKey, RecordSet, RecordType};
 use super::server::DnsServer;
+use crate::error_chain;
 
-/// How long a change may take to reach all name servers.
-const SETTLED: Duration = Duration::from_secs(180);
-/// What the service's error says if records differ from those that a change names.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(180);
+const PROPAGATION_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Fragments of the error messages that indicate a concurrent modification.
 const CONFLICTS: [&str; 3] = ["not found", "already exists", "do not match"];
 
 /// A hosted zone.
@@ -36,11 +38,7 @@ pub struct Route53 {
 }
 
 impl Route53 {
-    /// For the zone with this id. `credentials` are the id of an access key and its secret, with a space between them;
-    /// `endpoint` is only for services that imitate Route 53.
-    ///
-    /// # Errors
-    /// When the credentials are malformed.
+    /// `zone` is the hosted zone ID, and `credentials` is `ACCESS_KEY_ID SECRET`. `endpoint` selects an emulator.
     pub fn new(zone: &str, credentials: &str, endpoint: Option<String>) -> Result<Self, DnsError> {
         let mut words = credentials.split_whitespace();
         let (Some(id), Some(secret), None) = (words.next(), words.next(), words.next()) else {
@@ -56,17 +54,17 @@ impl Route53 {
         Ok(Self { zone: zone.to_owned(), client: Client::from_conf(config.build()), last: Mutex::default() })
     }
 
-    /// The sets of a name, of which there are several if they have weights.
+    /// Lists the record sets of a name. Each weighted value is a separate set.
     async fn sets(&self, name: &str) -> Result<Vec<ResourceRecordSet>, DnsError> {
-        // The list begins with this name, which has only a few.
+        // The listing starts at this name, whose few sets fit on the first page.
         let request = self.client.list_resource_record_sets().hosted_zone_id(&self.zone).start_record_name(name);
-        let answer = timeout(DEADLINE, request.send()).await.map_err(|_| DnsError::Late)?;
-        let answer = answer.map_err(|error| refusal(&error))?;
+        let response = timeout(REQUEST_TIMEOUT, request.send()).await.map_err(|_| DnsError::Timeout)?;
+        let response = response.map_err(|error| service_error(&error))?;
         let is_of_name = |set: &ResourceRecordSet| set.name.trim_end_matches('.').eq_ignore_ascii_case(name);
-        Ok(answer.resource_record_sets.into_iter().filter(is_of_name).collect())
+        Ok(response.resource_record_sets.into_iter().filter(is_of_name).collect())
     }
 
-    /// The sets of these names, each with its name as it is here.
+    /// Lists the record sets of several names, each paired with the caller's spelling of its name.
     async fn all_sets(&self, names: &[String]) -> Result<Vec<(String, ResourceRecordSet)>, DnsError> {
         let mut all = Vec::new();
         for name in names {
@@ -79,8 +77,8 @@ impl Route53 {
 fn records(sets: &[(String, ResourceRecordSet)]) -> Records {
     let mut records = Records::new();
     for (name, set) in sets {
-        let Some(kind) = Kind::ALL.into_iter().find(|kind| rr_type(*kind) == set.r#type) else { continue };
-        let found = records.entry(Record { name: name.clone(), kind }).or_insert_with(|| RecordSet::new(0, []));
+        let Some(kind) = RecordType::ALL.into_iter().find(|kind| rr_type(*kind) == set.r#type) else { continue };
+        let found = records.entry(RecordKey { name: name.clone(), kind }).or_insert_with(|| RecordSet::new(0, []));
         found.ttl = set.ttl.unwrap_or_default().try_into().unwrap_or_default();
         let values = set.resource_records.iter().flatten();
         let values: Vec<String> = values.map(|record| record.value.trim_matches('"').replace("\\\"", "\"")).collect();
@@ -93,34 +91,29 @@ fn records(sets: &[(String, ResourceRecordSet)]) -> Records {
     records
 }
 
-/// The service's reason for a failure, in the same words each time.
-fn refusal<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E>) -> DnsError {
+/// Formats an SDK error without its request ID, so that repeated failures can be deduplicated.
+fn service_error<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E>) -> DnsError {
     if let Some(code) = error.code() {
         return DnsError::Service(format!("{code}: {}", error.message().unwrap_or_default()));
     }
-    let (mut text, mut cause) = (error.to_string(), error.source());
-    while let Some(next) = cause {
-        text += &format!(": {next}");
-        cause = next.source();
-    }
-    DnsError::Service(text)
+    DnsError::Service(error_chain(error))
 }
 
-fn rr_type(kind: Kind) -> RrType {
+fn rr_type(kind: RecordType) -> RrType {
     match kind {
-        Kind::A => RrType::A,
-        Kind::Aaaa => RrType::Aaaa,
-        Kind::Txt => RrType::Txt,
+        RecordType::A => RrType::A,
+        RecordType::Aaaa => RrType::Aaaa,
+        RecordType::Txt => RrType::Txt,
     }
 }
 
-/// How the service stores a record set: as one set, or as one for each value if they have weights.
-fn to_sets(record: &Record, set: &RecordSet) -> Result<Vec<ResourceRecordSet>, BuildError> {
+/// Encodes a record set as one Route 53 set, or as one per value if weighted.
+fn to_sets(record: &RecordKey, set: &RecordSet) -> Result<Vec<ResourceRecordSet>, BuildError> {
     let builder = || {
         ResourceRecordSet::builder().name(format!("{}.", record.name)).r#type(rr_type(record.kind)).ttl(set.ttl.into())
     };
     let value = |value: &String| {
-        let text = if record.kind == Kind::Txt { format!("{value:?}") } else { value.clone() };
+        let text = if record.kind == RecordType::Txt { format!("{value:?}") } else { value.clone() };
         ResourceRecord::builder().value(text).build()
     };
     if set.weights.is_empty() {
@@ -145,11 +138,11 @@ impl DnsServer for Route53 {
         format!("Route 53, {}", self.zone)
     }
 
-    fn has_weights(&self) -> bool {
+    fn supports_weights(&self) -> bool {
         true
     }
 
-    fn compares(&self) -> bool {
+    fn supports_cas(&self) -> bool {
         true
     }
 
@@ -161,9 +154,9 @@ impl DnsServer for Route53 {
         Ok(0)
     }
 
-    async fn update(&self, plan: &Plan, _serial: u32) -> Result<(), DnsError> {
-        let changed = plan.changes.iter().map(|Change { record, from, .. }| (record, from.as_ref()));
-        let expected = || changed.clone().chain(plan.unchanged.iter().map(|(record, set)| (record, Some(set))));
+    async fn update(&self, change_set: &ChangeSet, _serial: u32) -> Result<(), DnsError> {
+        let changed = change_set.changes.iter().map(|RecordChange { record, from, .. }| (record, from.as_ref()));
+        let expected = || changed.clone().chain(change_set.unchanged.iter().map(|(record, set)| (record, Some(set))));
         let names: BTreeSet<String> = expected().map(|(record, _)| record.name.clone()).collect();
         let sets = self.all_sets(&names.into_iter().collect::<Vec<_>>()).await?;
         let current = records(&sets);
@@ -173,13 +166,12 @@ impl DnsServer for Route53 {
         let mut changes = Vec::new();
         let mut add = |action: ChangeAction, sets: Vec<ResourceRecordSet>| {
             for set in sets {
-                changes.push(ZoneChange::builder().action(action.clone()).resource_record_set(set).build()?);
+                changes.push(Change::builder().action(action.clone()).resource_record_set(set).build()?);
             }
             Ok::<_, DnsError>(())
         };
-        // Deleted sets must be exactly as they were read, including identifiers that others may have given them, or the
-        // whole batch is refused.
-        for Change { record, to, .. } in &plan.changes {
+        // Route 53 rejects the batch unless each deleted set matches exactly, including identifiers set by other tools.
+        for RecordChange { record, to, .. } in &change_set.changes {
             let is_changed =
                 |(name, set): &&(String, ResourceRecordSet)| *name == record.name && set.r#type == rr_type(record.kind);
             add(ChangeAction::Delete, sets.iter().filter(is_changed).map(|(_, set)| set.clone()).collect())?;
@@ -187,33 +179,33 @@ impl DnsServer for Route53 {
         }
         let batch = ChangeBatch::builder().set_changes(Some(changes)).build()?;
         let request = self.client.change_resource_record_sets().hosted_zone_id(&self.zone).change_batch(batch);
-        match timeout(DEADLINE, request.send()).await.map_err(|_| DnsError::Late)? {
-            Ok(answer) => {
-                *self.last.lock() = answer.change_info.map(|change| change.id);
+        match timeout(REQUEST_TIMEOUT, request.send()).await.map_err(|_| DnsError::Timeout)? {
+            Ok(response) => {
+                *self.last.lock() = response.change_info.map(|change| change.id);
                 Ok(())
             }
             Err(error) => {
                 let text = error.message().unwrap_or_default();
                 let is_conflict = CONFLICTS.iter().any(|conflict| text.contains(conflict));
-                Err(if is_conflict { DnsError::Conflict } else { refusal(&error) })
+                Err(if is_conflict { DnsError::Conflict } else { service_error(&error) })
             }
         }
     }
 
-    /// This usually takes less than a minute.
-    async fn settle(&self) -> Result<(), DnsError> {
+    /// Propagation usually takes less than a minute.
+    async fn wait_for_propagation(&self) -> Result<(), DnsError> {
         let Some(id) = self.last.lock().clone() else { return Ok(()) };
-        let is_there = async {
+        let propagated = async {
             loop {
-                let answer = self.client.get_change().id(&id).send().await;
-                let answer = answer.map_err(|error| refusal(&error))?;
-                if answer.change_info.is_some_and(|change| change.status == ChangeStatus::Insync) {
+                let response = self.client.get_change().id(&id).send().await;
+                let response = response.map_err(|error| service_error(&error))?;
+                if response.change_info.is_some_and(|change| change.status == ChangeStatus::Insync) {
                     return Ok(());
                 }
-                sleep(Duration::from_secs(2)).await;
+                sleep(PROPAGATION_POLL_INTERVAL).await;
             }
         };
-        let late = || DnsError::Service(format!("a change has not reached all its name servers within {SETTLED:?}"));
-        timeout(SETTLED, is_there).await.map_err(|_| late())?
+        let timed_out = |_| DnsError::Service(format!("change not propagated within {PROPAGATION_TIMEOUT:?}"));
+        timeout(PROPAGATION_TIMEOUT, propagated).await.map_err(timed_out)?
     }
 }

@@ -1,16 +1,16 @@
-//! Who the clients are, estimated from a sample of their requests: which send the most, and which programs they run.
+//! Sampled client statistics: top talkers and client software.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-
 use tidings_common::clock::Now;
 use tidings_common::telemetry::pseudonyms::Pseudonyms;
 use tidings_swarm::{Busiest, SAMPLED};
 
-/// Programs by the first bytes of their peer ids (BEP 20).
+/// Client software by peer id prefix (BEP 20).
 const PROGRAMS: [([u8; 3], &str); 21] = [
     (*b"-AZ", "vuze"),
     (*b"-BC", "bitcomet"),
@@ -34,7 +34,6 @@ const PROGRAMS: [([u8; 3], &str); 21] = [
     (*b"-qB", "qbittorrent"),
     (*b"A2-", "aria2"),
 ];
-/// All others.
 const OTHER: &str = "other";
 
 /// Counts of sampled requests. Shared by all threads.
@@ -45,17 +44,17 @@ pub struct ClientStats {
 }
 
 impl ClientStats {
-    /// See [`Pseudonyms::new`].
+    /// `random` generates the daily keys that turn client addresses into pseudonyms.
     pub fn new(random: fn() -> u64) -> Self {
         Self { names: Pseudonyms::new(random), busiest: Mutex::default(), programs: Default::default() }
     }
 
-    /// Overwrites the key for the names of clients if its day is over.
+    /// Erases the pseudonym key if it has expired.
     pub fn forget(&self, now: Now) {
         self.names.forget(now);
     }
 
-    /// Counts a request of the sample, which stands for [`SAMPLED`] ones. Announces have a peer id.
+    /// Counts a sampled request, which represents [`SAMPLED`] requests. Only announces have a peer id.
     pub fn count(&self, client: IpAddr, peer_id: Option<&[u8; 20]>, now: Now) {
         self.busiest.lock().count(self.names.name(client, now), now.uptime);
         if let Some(peer_id) = peer_id {
@@ -63,13 +62,13 @@ impl ClientStats {
         }
     }
 
-    /// The clients with the most requests of the last five to ten minutes, at most `limit`: the name that each has for
-    /// this day, and at least how many requests a second it has sent.
+    /// Returns the top `limit` clients of the last five to ten minutes, each as its daily pseudonym and a lower bound
+    /// on its requests per second.
     pub fn busiest(&self, now: Now, limit: usize) -> Vec<(u64, f64)> {
         self.busiest.lock().list(now.uptime, limit)
     }
 
-    /// Announces by the program of the client, since the start.
+    /// Estimated announces since startup, by client software.
     pub fn programs(&self) -> BTreeMap<&'static str, u64> {
         let names = PROGRAMS.iter().map(|(_, name)| *name).chain([OTHER]);
         let mut sums = BTreeMap::new();
@@ -78,7 +77,7 @@ impl ClientStats {
     }
 }
 
-/// Its position in the counts.
+/// Index into `ClientStats::programs`.
 fn program(peer_id: &[u8; 20]) -> usize {
     PROGRAMS.iter().position(|(code, _)| peer_id.starts_with(code)).unwrap_or(PROGRAMS.len())
 }
@@ -90,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_are_known_by_their_peer_ids_and_clients_by_a_name() {
+    fn counts_by_software_and_pseudonym() {
         let stats = ClientStats::new(rand::random);
         let now = Now { uptime: Duration::from_secs(10), ..Now::default() };
         let [one, two]: [IpAddr; 2] = ["192.0.2.1", "192.0.2.2"].map(|ip| ip.parse().unwrap());

@@ -1,36 +1,34 @@
-//! Files with an entry on each line.
+//! Reader for line-based list files.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
-/// Why a list cannot be used.
+/// A list file is unreadable or invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum ListError {
-    /// The file cannot be read.
     #[error("cannot read {}: {error}; check {key}", path.display())]
     Read {
-        /// The setting that names it.
+        /// The setting or argument that specifies `path`.
         key: &'static str,
-        /// The file.
         path: PathBuf,
-        /// What the system said.
         error: io::Error,
     },
     /// A line is neither an entry nor a comment.
     #[error("{}:{line}: expected {expected}, or a comment that starts with #", path.display())]
     Line {
-        /// The file.
         path: PathBuf,
-        /// The number of the line, from 1.
+        /// One-based line number.
         line: usize,
-        /// What an entry is.
+        /// Description of a valid entry.
         expected: &'static str,
     },
 }
 
-/// Calls `add` with each line that is not empty, without comments; `add` returns whether the line is an entry. `key` is
-/// the setting that names the file.
+/// Calls `add` with each non-empty line, stripped of `#` comments. `key` and `expected` are used in error messages.
+///
+/// # Errors
+/// Fails if the file is unreadable or `add` returns `false`.
 pub fn read_list(
     path: &Path,
     key: &'static str,
@@ -39,7 +37,7 @@ pub fn read_list(
 ) -> Result<(), ListError> {
     let failed = |error| ListError::Read { key, path: path.to_owned(), error };
     let mut file = BufReader::new(File::open(path).map_err(failed)?);
-    // Bytes, not text: a comment in another encoding is no reason to refuse the file.
+    // Read bytes, so that comments need not be UTF-8.
     let mut bytes = Vec::new();
     let mut line = 0;
     while file.read_until(b'\n', &mut bytes).map_err(failed)? > 0 {

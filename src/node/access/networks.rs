@@ -1,4 +1,4 @@
-//! Sets of networks, and the blocklists that hold them.
+//! IP address sets and blocklist parsing.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
@@ -7,7 +7,7 @@ use ipnet::{IpNet, Ipv4Subnets, Ipv6Subnets};
 
 use super::list_file::{ListError, read_list};
 
-/// A set of addresses: ranges that neither overlap nor touch, in order.
+/// A set of IP addresses, stored as sorted, disjoint, non-adjacent ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Networks {
     v4: Vec<(u32, u32)>,
@@ -18,22 +18,22 @@ pub struct Networks {
 type AddrRange = (IpAddr, IpAddr);
 
 impl Networks {
-    /// Reads a blocklist: on each line a network (`203.0.113.0/24`), an address or a range (`203.0.113.1-203.0.113.9`), or a line
-    /// of a PeerGuardian list in one of its text formats (`name:first-last`, `first - last , level , name`).
+    /// Loads a blocklist. Each line is a network (`203.0.113.0/24`), an address, a range (`203.0.113.1-203.0.113.9`),
+    /// or an entry in a PeerGuardian text format (`name:first-last`, `first - last , level , name`).
     ///
     /// # Errors
-    /// When the file cannot be read or holds something else.
+    /// Fails if the file is unreadable or has an invalid line.
     pub fn load(path: &Path) -> Result<Self, ListError> {
-        Ok(Self::of(read_ranges(path, "clients.blocked")?))
+        Ok(Self::from_ranges(read_ranges(path, "acl.blocked_networks_file")?))
     }
 
-    fn of(ranges: impl IntoIterator<Item = AddrRange>) -> Self {
+    fn from_ranges(ranges: impl IntoIterator<Item = AddrRange>) -> Self {
         let mut all = Self::default();
         for range in ranges {
             match range {
                 (IpAddr::V4(first), IpAddr::V4(last)) => all.v4.push((first.into(), last.into())),
                 (IpAddr::V6(first), IpAddr::V6(last)) => all.v6.push((first.into(), last.into())),
-                // No parser returns it.
+                // The parsers reject mixed-family ranges.
                 _ => {}
             }
         }
@@ -46,8 +46,8 @@ impl Networks {
     #[inline]
     pub fn contains(&self, ip: IpAddr) -> bool {
         match ip {
-            IpAddr::V4(ip) => has(&self.v4, ip.into()),
-            IpAddr::V6(ip) => has(&self.v6, ip.into()),
+            IpAddr::V4(ip) => ranges_contain(&self.v4, ip.into()),
+            IpAddr::V6(ip) => ranges_contain(&self.v6, ip.into()),
         }
     }
 
@@ -57,16 +57,16 @@ impl Networks {
     }
 }
 
-/// The networks in a blocklist that has the formats of [`Networks::load`]. `key` is the setting or argument that names it.
+/// Reads a blocklist in the format of `Networks::load` as CIDR networks. Errors cite `key` as the source of `path`.
 ///
 /// # Errors
-/// When the file cannot be read or holds something else.
+/// Fails if the file is unreadable or has an invalid line.
 pub fn read_networks(path: &Path, key: &'static str) -> Result<Vec<IpNet>, ListError> {
     let subnets = |range: AddrRange| -> Vec<IpNet> {
         match range {
             (IpAddr::V4(first), IpAddr::V4(last)) => Ipv4Subnets::new(first, last, 0).map(IpNet::V4).collect(),
             (IpAddr::V6(first), IpAddr::V6(last)) => Ipv6Subnets::new(first, last, 0).map(IpNet::V6).collect(),
-            // No parser returns it.
+            // The parsers reject mixed-family ranges.
             _ => Vec::new(),
         }
     };
@@ -88,11 +88,11 @@ fn read_ranges(path: &Path, key: &'static str) -> Result<Vec<AddrRange>, ListErr
 
 impl FromIterator<IpNet> for Networks {
     fn from_iter<I: IntoIterator<Item = IpNet>>(nets: I) -> Self {
-        Self::of(nets.into_iter().map(|net| (net.network(), net.broadcast())))
+        Self::from_ranges(nets.into_iter().map(|net| (net.network(), net.broadcast())))
     }
 }
 
-fn has<T: Copy + Ord>(ranges: &[(T, T)], address: T) -> bool {
+fn ranges_contain<T: Copy + Ord>(ranges: &[(T, T)], address: T) -> bool {
     let at = ranges.partition_point(|(_, last)| *last < address);
     ranges.get(at).is_some_and(|(first, _)| *first <= address)
 }
@@ -109,19 +109,19 @@ fn merge<T: Copy + Ord>(ranges: &mut Vec<(T, T)>, after: impl Fn(T) -> Option<T>
     ranges.shrink_to_fit();
 }
 
-/// What a line of a blocklist says.
+/// A parsed blocklist line.
 #[derive(Debug, PartialEq, Eq)]
 pub enum BlocklistEntry {
     /// The first and the last address of a range.
     Blocked(AddrRange),
-    /// A range whose access level lets it pass.
+    /// A range with an access level of 128 or more, which is not blocked.
     Allowed,
 }
 
-/// Access levels from here on let a range pass, in the format of eMule and PeerGuardian.
-const ALLOWED: u16 = 128;
+/// Lowest access level that is not blocked in the eMule and PeerGuardian format.
+const MIN_ALLOWED_LEVEL: u16 = 128;
 
-/// Reads a line of a blocklist. Names in it may have any encoding.
+/// Parses a blocklist line; `None` if it is invalid. Names may use any encoding.
 pub fn parse_blocklist_line(line: &[u8]) -> Option<BlocklistEntry> {
     let text = String::from_utf8_lossy(line);
     if let Ok(net) = text.parse::<IpNet>() {
@@ -138,7 +138,7 @@ fn parse_with_level(text: &str) -> Option<BlocklistEntry> {
     let (range, rest) = text.split_once(',')?;
     let range = parse_range(range)?;
     let level = rest.split(',').next()?.trim().parse::<u16>().ok()?;
-    Some(if level < ALLOWED { BlocklistEntry::Blocked(range) } else { BlocklistEntry::Allowed })
+    Some(if level < MIN_ALLOWED_LEVEL { BlocklistEntry::Blocked(range) } else { BlocklistEntry::Allowed })
 }
 
 fn parse_range(text: &str) -> Option<AddrRange> {
@@ -147,7 +147,7 @@ fn parse_range(text: &str) -> Option<AddrRange> {
     (first.is_ipv4() == last.is_ipv4() && first <= last).then_some((first, last))
 }
 
-/// Like the standard library's parser, but accepts leading zeros in IPv4 addresses, as blocklists have them.
+/// Unlike the standard library, accepts leading zeros in IPv4 addresses, which blocklists use.
 fn parse_address(text: &str) -> Option<IpAddr> {
     if text.contains(':') {
         return text.parse::<Ipv6Addr>().ok().map(IpAddr::V6);
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_formats_are_read() {
+    fn parses_common_blocklist_formats() {
         for (line, entry) in [
             ("203.0.113.0/24", range("203.0.113.0", "203.0.113.255")),
             ("203.0.113.7", range("203.0.113.7", "203.0.113.7")),
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_also_read_as_networks() {
+    fn converts_ranges_to_cidr() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "Someone:203.0.113.1-203.0.113.4\n2001:db8::/32\n").unwrap();
         let networks: Vec<String> =
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_may_have_comments_and_errors_name_the_line() {
+    fn skips_comments_and_reports_line_numbers() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), b"# ours\n\nSoci\xe9t\xe9:203.0.113.1-203.0.113.9\n0.0.0.0/32\n").unwrap();
         let networks = Networks::load(file.path()).unwrap();
@@ -217,14 +217,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn merged_ranges_have_the_same_addresses(ranges in prop::collection::vec((0u32..60, 0u32..9), 0..12)) {
+        fn merging_preserves_membership(ranges in prop::collection::vec((0u32..60, 0u32..9), 0..12)) {
             let near_the_end = |number: u32| u32::MAX - 64 + number;
             let range = |(first, more): &(u32, u32)| {
                 let last = near_the_end(first + more.min(&(64 - first)));
                 (IpAddr::V4(near_the_end(*first).into()), IpAddr::V4(last.into()))
             };
             let all: Vec<_> = ranges.iter().map(range).collect();
-            let networks = Networks::of(all.clone());
+            let networks = Networks::from_ranges(all.clone());
             for address in (0..=64).map(near_the_end) {
                 let ip = IpAddr::V4(address.into());
                 prop_assert_eq!(networks.contains(ip), all.iter().any(|(first, last)| (first..=last).contains(&&ip)));
@@ -233,7 +233,9 @@ mod tests {
         }
 
         #[test]
-        fn no_line_panics(line in prop::collection::vec(any::<u8>(), 0..60), text in "[0-9a-f.:/, -]{0,40}") {
+        fn arbitrary_lines_never_panic(
+            line in prop::collection::vec(any::<u8>(), 0..60), text in "[0-9a-f.:/, -]{0,40}",
+        ) {
             parse_blocklist_line(&line);
             parse_blocklist_line(text.as_bytes());
         }

@@ -1,31 +1,32 @@
-//! Which info hashes the tracker serves.
+//! The file-based torrent allow or deny list.
 
 use std::path::Path;
 
-use super::info_hashes::InfoHashes;
-use super::list_file::{ListError, read_list};
-use tidings_common::config::{AccessList, AccessMode};
+use tidings_common::config::{AccessMode, Acl};
 use tidings_protocol::InfoHash;
 
-/// A list of info hashes to serve, or not to serve.
+use super::info_hashes::InfoHashes;
+use super::list_file::{ListError, read_list};
+
+/// An allow list or deny list of info hashes.
 #[derive(Clone, Debug, Default)]
 pub enum TorrentList {
     /// Every info hash is served.
     #[default]
     Off,
-    /// Only these are served.
+    /// Only the listed info hashes are served.
     Allow(InfoHashes),
-    /// All but these are served.
+    /// The listed info hashes are rejected.
     Deny(InfoHashes),
 }
 
 impl TorrentList {
-    /// The list that the settings name: one info hash a line.
+    /// Loads the configured file, which has one hexadecimal info hash per line.
     ///
     /// # Errors
-    /// When its file cannot be read or holds something else.
-    pub fn load(settings: &AccessList) -> Result<Self, ListError> {
-        match (settings.mode, &settings.path) {
+    /// Fails if the file is unreadable or has an invalid line.
+    pub fn load(settings: &Acl) -> Result<Self, ListError> {
+        match (settings.mode, &settings.torrents_file) {
             (AccessMode::Allow, Some(path)) => load(path).map(Self::Allow),
             (AccessMode::Allow, None) => Ok(Self::Allow(InfoHashes::default())),
             (AccessMode::Deny, Some(path)) => load(path).map(Self::Deny),
@@ -33,10 +34,10 @@ impl TorrentList {
         }
     }
 
-    /// See [`InfoHashes::touch`].
-    pub fn touch(&self, info_hashes: &[InfoHash]) {
+    /// Prefetches the filter words that [`Self::permits`] reads for these hashes.
+    pub fn prefetch(&self, info_hashes: &[InfoHash]) {
         if let Self::Allow(hashes) | Self::Deny(hashes) = self {
-            hashes.touch(info_hashes);
+            hashes.prefetch(info_hashes);
         }
     }
 
@@ -53,7 +54,7 @@ impl TorrentList {
 
 fn load(path: &Path) -> Result<InfoHashes, ListError> {
     let mut hashes: Vec<InfoHash> = Vec::new();
-    read_list(path, "access_list.path", "an info hash of 40 hexadecimal digits", |line| {
+    read_list(path, "acl.torrents_file", "an info hash of 40 hexadecimal digits", |line| {
         let hash = std::str::from_utf8(line).ok().and_then(|text| text.parse::<InfoHash>().ok());
         hashes.extend(hash);
         hash.is_some()
@@ -73,11 +74,11 @@ mod tests {
     fn list(mode: AccessMode, content: &[u8]) -> Result<TorrentList, ListError> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), content).unwrap();
-        TorrentList::load(&AccessList { mode, path: Some(file.path().to_owned()) })
+        TorrentList::load(&Acl { mode, torrents_file: Some(file.path().to_owned()), ..Acl::default() })
     }
 
     #[test]
-    fn each_mode_decides_as_it_says() {
+    fn applies_allow_and_deny_modes() {
         let content = format!("# ours\n\n  {LISTED}  # caf\u{e9}\r\n");
         let [allow, deny] = [AccessMode::Allow, AccessMode::Deny].map(|mode| list(mode, content.as_bytes()).unwrap());
         assert!(allow.permits(&LISTED) && !allow.permits(&OTHER));
@@ -89,17 +90,18 @@ mod tests {
     }
 
     #[test]
-    fn a_comment_need_not_be_utf8() {
+    fn accepts_non_utf8_comments() {
         let content = b"# caf\xe9\nabababababababababababababababababababab\n";
         assert!(list(AccessMode::Allow, content).unwrap().permits(&LISTED));
     }
 
     #[test]
-    fn an_error_names_the_file_and_the_line() {
+    fn errors_include_file_and_line() {
         let error = list(AccessMode::Deny, format!("{LISTED}\n\n{LISTED}00\n").as_bytes()).unwrap_err().to_string();
         assert!(error.contains(":3: expected an info hash"), "{error}");
-        let settings = AccessList { mode: AccessMode::Allow, path: Some(PathBuf::from("/nonexistent/list")) };
+        let settings =
+            Acl { mode: AccessMode::Allow, torrents_file: Some(PathBuf::from("/nonexistent/list")), ..Acl::default() };
         let error = TorrentList::load(&settings).unwrap_err().to_string();
-        assert!(error.contains("/nonexistent/list") && error.contains("access_list.path"), "{error}");
+        assert!(error.contains("/nonexistent/list") && error.contains("acl.torrents_file"), "{error}");
     }
 }

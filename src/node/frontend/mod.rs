@@ -1,5 +1,6 @@
-//! Where clients come in: UDP and HTTP, and what both have in common.
+//! Client-facing UDP and HTTP listeners.
 
 pub mod external;
 pub mod http;
 pub mod udp;
+mod unbatched;

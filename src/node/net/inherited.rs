@@ -1,6 +1,7 @@
-//! Sockets that a service manager keeps while the process starts again
-//! ([FileDescriptorStoreMax](https://www.freedesktop.org/software/systemd/man/latest/systemd.service.html)). What clients send
-//! meanwhile waits in them.
+//! Socket handover across restarts through systemd's [file descriptor store]. Requests queue in the sockets while the
+//! process is down.
+//!
+//! [file descriptor store]: https://www.freedesktop.org/software/systemd/man/latest/systemd.service.html
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,91 +16,93 @@ use tokio::time::timeout;
 
 use super::kernel;
 
-/// The name under which the service manager keeps them.
-const NAME: &str = "announce";
-/// Descriptors in a message; the kernel allows 253.
-const MESSAGE: usize = 128;
-/// How long the service manager may take to process messages.
-const BARRIER: Duration = Duration::from_secs(5);
+const FD_NAME: &str = "announce";
+/// The kernel's limit is 253.
+const MAX_FDS_PER_MESSAGE: usize = 128;
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The sockets that the previous process has left, each with its kind (`DGRAM` or `STREAM`) and address.
+/// Sockets inherited from the previous process, keyed by type (`DGRAM` or `STREAM`) and address.
 #[derive(Debug, Default)]
-pub struct InheritedSockets(Vec<((Type, SocketAddr), Socket)>);
+pub(crate) struct InheritedSockets(Vec<((Type, SocketAddr), Socket)>);
 
 impl InheritedSockets {
     /// Takes the sockets that the service manager has passed to this process. Later calls return none.
-    pub fn take() -> Self {
+    pub(crate) fn take() -> Self {
         let sockets = kernel::passed_descriptors().into_iter().map(Socket::from);
-        let placed = sockets.filter_map(|socket| {
-            let place = (socket.r#type().ok()?, socket.local_addr().ok()?.as_socket()?);
-            Some((place, socket))
+        let keyed = sockets.filter_map(|socket| {
+            let key = (socket.r#type().ok()?, socket.local_addr().ok()?.as_socket()?);
+            Some((key, socket))
         });
-        Self(placed.collect())
+        Self(keyed.collect())
     }
 
-    /// Closes all but `each` sockets at each of these addresses. The service manager has its own duplicates: until it closes
-    /// them, too, the kernel sends clients to sockets that nothing reads, and their ports stay in use.
+    /// Keeps up to `per_addr` sockets for every given address and closes the rest, including the service manager's
+    /// duplicates. Otherwise their ports would stay in use and the kernel would route clients to unread sockets.
     ///
     /// # Errors
-    /// Those of messages to the service manager; [`io::ErrorKind::TimedOut`] if it does not process them.
-    pub async fn close_others(&mut self, udp: &[SocketAddr], tcp: &[SocketAddr], each: usize) -> io::Result<()> {
+    /// Fails if the service manager cannot be notified or does not respond in time.
+    pub(crate) async fn close_unused(
+        &mut self,
+        udp: &[SocketAddr],
+        tcp: &[SocketAddr],
+        per_addr: usize,
+    ) -> io::Result<()> {
         let (udp, tcp) = (udp.iter().map(|addr| (Type::DGRAM, *addr)), tcp.iter().map(|addr| (Type::STREAM, *addr)));
-        let mut wanted = udp.chain(tcp).collect::<Vec<_>>().repeat(each);
+        let mut wanted = udp.chain(tcp).collect::<Vec<_>>().repeat(per_addr);
         let before = self.0.len();
-        self.0.retain(|(place, _)| {
-            let at = wanted.iter().position(|wanted| wanted == place);
+        self.0.retain(|(key, _)| {
+            let at = wanted.iter().position(|wanted| wanted == key);
             at.map(|at| wanted.swap_remove(at)).is_some()
         });
         if self.0.len() == before {
             return Ok(());
         }
-        // The service manager removes all that have the name. The others are stored again at once, not after the start, so
-        // that the next process inherits them even if this one fails.
-        sd_notify::notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(NAME)])?;
-        keep(&self.0.iter().map(|(_, socket)| socket.as_fd()).collect::<Vec<_>>())?;
+        // Removal is by name and drops every socket. Store the remaining ones again immediately, so that the next
+        // process inherits them even if this one fails to start.
+        sd_notify::notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(FD_NAME)])?;
+        store(&self.0.iter().map(|(_, socket)| socket.as_fd()).collect::<Vec<_>>())?;
         barrier().await
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Duplicates, for an attempt to start that may fail.
+    /// Duplicates the sockets, so that a failed startup attempt does not close them.
     ///
     /// # Errors
-    /// When no descriptor is left.
-    pub fn try_clone(&self) -> io::Result<Self> {
-        let sockets = self.0.iter().map(|(place, socket)| Ok((*place, socket.try_clone()?)));
+    /// Fails if file descriptors are exhausted.
+    pub(crate) fn try_clone(&self) -> io::Result<Self> {
+        let sockets = self.0.iter().map(|(key, socket)| Ok((*key, socket.try_clone()?)));
         sockets.collect::<io::Result<_>>().map(Self)
     }
 
-    /// Whether one of them is at this address.
-    pub fn have(&self, kind: Type, addr: SocketAddr) -> bool {
-        self.0.iter().any(|(place, _)| *place == (kind, addr))
+    pub(crate) fn contains(&self, kind: Type, addr: SocketAddr) -> bool {
+        self.0.iter().any(|(key, _)| *key == (kind, addr))
     }
 
-    /// One of those at this address.
-    pub fn take_at(&mut self, kind: Type, addr: SocketAddr) -> Option<Socket> {
-        let at = self.0.iter().position(|(place, _)| *place == (kind, addr))?;
+    /// Removes and returns one socket of this type that is bound to `addr`.
+    pub(crate) fn take_at(&mut self, kind: Type, addr: SocketAddr) -> Option<Socket> {
+        let at = self.0.iter().position(|(key, _)| *key == (kind, addr))?;
         Some(self.0.swap_remove(at).1)
     }
 }
 
-/// Has the service manager keep these sockets, if it can.
+/// Adds the sockets to the service manager's file descriptor store, if there is one.
 ///
 /// # Errors
-/// Those of sending it a message.
-pub fn keep(sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
-    let store = [NotifyState::FdStore, NotifyState::FdName(NAME)];
-    sockets.chunks(MESSAGE).try_for_each(|sockets| sd_notify::notify_with_fds(&store, sockets))
+/// Fails if the service manager cannot be notified.
+pub(crate) fn store(sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
+    let state = [NotifyState::FdStore, NotifyState::FdName(FD_NAME)];
+    sockets.chunks(MAX_FDS_PER_MESSAGE).try_for_each(|sockets| sd_notify::notify_with_fds(&state, sockets))
 }
 
-/// Waits until the service manager has processed the messages so far: it then closes the descriptor that comes with this one.
+/// Waits until the service manager has processed all earlier messages, which it signals by closing the passed socket.
 /// systemd closes sockets in the background, so removed ones may stay open for a moment longer.
 async fn barrier() -> io::Result<()> {
     let (mut ours, passed) = UnixStream::pair()?;
     sd_notify::notify_with_fds(&[NotifyState::Custom("BARRIER=1")], &[passed.as_fd()])?;
     drop(passed);
-    timeout(BARRIER, ours.read(&mut [0])).await??;
+    timeout(BARRIER_TIMEOUT, ours.read(&mut [0])).await??;
     Ok(())
 }

@@ -1,36 +1,35 @@
-//! System calls that no crate wraps as we need them: batched datagrams (`recvmmsg`, `sendmmsg`), a few socket options,
-//! the state of the clock, the advice on huge pages, and descriptors from a service manager. The only module with
-//! `unsafe` code; what it offers is safe.
+//! Safe wrappers for system calls without a suitable crate: `recvmmsg`, `sendmmsg`, socket options, `adjtimex`,
+//! `madvise` and inherited descriptors. This is the only module with `unsafe` code.
 
 #![allow(unsafe_code, reason = "system calls that take pointers")]
 
-use std::io;
 use std::mem::{MaybeUninit, zeroed};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
-use std::ptr;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::{io, ptr};
 
 use libc::{c_int, iovec, mmsghdr, sockaddr_in6};
 
-/// Bytes of the longest socket address that we use, `sockaddr_in6`.
+/// Size of the largest supported socket address.
 const NAME_LEN: usize = size_of::<sockaddr_in6>();
-/// Words of control data for one datagram: room for the larger packet information, that of IPv6.
+/// Control buffer size per datagram, in 64-bit words; enough for `in6_pktinfo`.
 const CONTROL_WORDS: usize = 5;
 const CONTROL_LEN: usize = CONTROL_WORDS * 8;
 
-/// The remote end of a datagram, and the local address it came to: what is needed to answer it.
-/// It keeps the kernel's own form of the remote address, which goes back to the kernel as it came.
+/// The remote and local address of a received datagram, as needed to reply. The remote address stays in the kernel's
+/// format, so replying needs no conversion.
 #[derive(Clone, Copy)]
 pub struct Endpoint {
     /// A `sockaddr_in` or `sockaddr_in6`.
     name: [u8; NAME_LEN],
     name_len: u8,
-    /// Set for sockets that are bound to every address, so that the answer comes from the address that was asked.
+    /// Set on wildcard sockets, so that the reply is sent from the request's destination address.
     local: Option<Local>,
 }
 
-/// A local address and the interface it was reached by.
+/// A local address; for IPv6, with the index of the receiving interface.
 #[derive(Clone, Copy)]
 enum Local {
     V4([u8; 4]),
@@ -72,56 +71,47 @@ impl From<SocketAddr> for Endpoint {
     }
 }
 
-/// Makes the kernel report the local address that each datagram was sent to.
-///
-/// # Errors
-/// Those of `setsockopt`.
-pub fn enable_packet_info(socket: BorrowedFd<'_>, ipv6: bool) -> io::Result<()> {
+/// Makes the kernel report the destination address of each datagram.
+pub(crate) fn enable_packet_info(socket: BorrowedFd<'_>, ipv6: bool) -> io::Result<()> {
     let (level, option) =
         if ipv6 { (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO) } else { (libc::IPPROTO_IP, libc::IP_PKTINFO) };
     set_int(socket, level, option, 1)
 }
 
-/// Sets the receive buffer to `bytes`, above the system's limit when the process may do that, up to the limit if not.
-///
-/// # Errors
-/// Those of `setsockopt`.
-pub fn set_receive_buffer(socket: BorrowedFd<'_>, bytes: c_int) -> io::Result<()> {
+/// Sets the receive buffer size. It is capped at `net.core.rmem_max` unless the process has `CAP_NET_ADMIN`.
+pub(crate) fn set_receive_buffer(socket: BorrowedFd<'_>, bytes: c_int) -> io::Result<()> {
     set_int(socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, bytes)
         .or_else(|_| set_int(socket, libc::SOL_SOCKET, libc::SO_RCVBUF, bytes))
 }
 
-/// Lets datagrams arrive that are larger than the MTU of the path, whatever ICMP says about it (which anyone can
-/// forge): networks fragment IPv4, and IPv6 is sent in packets of at most 1280 bytes, which pass everywhere (RFC 8200).
-///
-/// # Errors
-/// Those of `setsockopt`.
-pub fn allow_fragments(socket: BorrowedFd<'_>, ipv6: bool) -> io::Result<()> {
+/// Delivers datagrams larger than the path MTU without relying on ICMP, which can be spoofed. Routers may fragment
+/// IPv4, and IPv6 is fragmented at the minimum MTU of 1280 bytes (RFC 8200).
+pub(crate) fn allow_fragments(socket: BorrowedFd<'_>, ipv6: bool) -> io::Result<()> {
     let v4 = || set_int(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_OMIT);
     if ipv6 { set_int(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU, 1280) } else { v4() }
 }
 
-/// Lets the kernel back a range of addresses by huge pages; `false` when it will not. Only a hint: it changes no byte of the
-/// memory, so any range may be passed whatever owns it.
-pub fn advise_huge_pages(start: usize, len: usize) -> bool {
+/// Requests transparent huge pages for an address range, and returns whether the kernel accepted. This never changes
+/// memory contents, so any range is safe to pass.
+pub(crate) fn advise_huge_pages(start: usize, len: usize) -> bool {
     // SAFETY: MADV_HUGEPAGE alters neither the contents nor the validity of the range; the kernel checks its bounds.
     unsafe { libc::madvise(ptr::without_provenance_mut(start), len, libc::MADV_HUGEPAGE) == 0 }
 }
 
 /// Takes over the file descriptors that a service manager has passed to this process (sd_listen_fds(3)). Later calls
 /// return none.
-pub fn passed_descriptors() -> Vec<OwnedFd> {
+pub(crate) fn passed_descriptors() -> Vec<OwnedFd> {
     static TAKEN: AtomicBool = AtomicBool::new(false);
     if TAKEN.swap(true, Relaxed) {
         return Vec::new();
     }
     let passed = sd_notify::listen_fds().into_iter().flatten();
-    // SAFETY: `listen_fds` has just set a flag on each of them, so they are open. They are for this process to own, as the
-    // variables with its process id say, and are taken only once.
+    // SAFETY: `listen_fds` has just set a flag on each descriptor, so they are open. `LISTEN_PID` assigns them to this
+    // process, and `TAKEN` ensures that they get only one owner.
     passed.map(|descriptor| unsafe { OwnedFd::from_raw_fd(descriptor) }).collect()
 }
 
-/// Whether the kernel's clock follows a time server; `None` where the kernel does not say.
+/// Whether the system clock is synchronised to a time source; `None` if `adjtimex` fails.
 pub fn is_clock_synchronised() -> Option<bool> {
     let mut state = MaybeUninit::<libc::timex>::zeroed();
     // SAFETY: zeros are valid for all fields, which are integers; with no modes set, the call only fills them.
@@ -131,7 +121,7 @@ pub fn is_clock_synchronised() -> Option<bool> {
 
 fn set_int(socket: BorrowedFd<'_>, level: c_int, option: c_int, value: c_int) -> io::Result<()> {
     let (pointer, len) = (ptr::from_ref(&value).cast(), size_of::<c_int>() as libc::socklen_t);
-    // SAFETY: the pointer and the length are those of `value`, which the call only reads.
+    // SAFETY: the pointer and length describe `value`, which the call only reads.
     let result = unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, pointer, len) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
@@ -153,7 +143,7 @@ pub struct Receiver {
 unsafe impl Send for Receiver {}
 
 impl Receiver {
-    /// Room for `count` datagrams of up to `datagram_len` bytes; longer ones are reported as truncated.
+    /// Allocates buffers for `count` datagrams of up to `datagram_len` bytes.
     pub fn new(count: usize, datagram_len: usize, with_packet_info: bool) -> Self {
         // SAFETY: all-zero bytes are valid for both structs of integers and raw pointers.
         let (iovec, header) = unsafe { (zeroed::<iovec>(), zeroed::<mmsghdr>()) };
@@ -168,15 +158,15 @@ impl Receiver {
         }
     }
 
-    /// How many datagrams one call can return.
+    /// Maximum number of datagrams per call.
     pub fn capacity(&self) -> usize {
         self.headers.len()
     }
 
-    /// Receives what is there without waiting, and returns how many datagrams that were.
+    /// Receives queued datagrams without blocking and returns their number.
     ///
     /// # Errors
-    /// Those of `recvmmsg`; [`io::ErrorKind::WouldBlock`] when there is none.
+    /// Returns the OS error; [`io::ErrorKind::WouldBlock`] if the queue is empty.
     pub fn receive(&mut self, socket: BorrowedFd<'_>) -> io::Result<usize> {
         let datagrams = self.data.chunks_exact_mut(self.datagram_len);
         let buffers = datagrams.zip(&mut self.iovecs).zip(self.names.iter_mut().zip(&mut self.controls));
@@ -208,10 +198,10 @@ impl Receiver {
         usize::try_from(received).map_err(|_| io::Error::last_os_error())
     }
 
-    /// A datagram of the last [`Receiver::receive`]; `None` when it was longer than the buffer.
+    /// Returns a datagram from the last [`Receiver::receive`]; `None` if it was truncated.
     ///
     /// # Panics
-    /// When `at` is not less than [`Receiver::capacity`].
+    /// Panics if `at` is not less than [`Receiver::capacity`].
     pub fn datagram(&self, at: usize) -> Option<(&[u8], Endpoint)> {
         let header = &self.headers[at];
         if header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0 {
@@ -224,15 +214,15 @@ impl Receiver {
         Some((&self.data[start..start + len], Endpoint { name: self.names[at], name_len, local }))
     }
 
-    /// The local address in a datagram's control data: one message, as no other kind was asked for.
+    /// Reads the destination address from the first control message; no other message type is enabled.
     fn local(&self, at: usize) -> Option<Local> {
         let header = &self.headers[at].msg_hdr;
         if header.msg_flags & libc::MSG_CTRUNC != 0 {
             return None;
         }
         // SAFETY: the kernel wrote `msg_controllen` bytes of well-formed control messages into `controls[at]`;
-        // CMSG_FIRSTHDR returns null or a header that lies within them. The data is read only when the message is of
-        // the type that has it and long enough to hold it, and unaligned.
+        // CMSG_FIRSTHDR returns null or a header within them. The data is read unaligned, and only after checking the
+        // message's type and length.
         unsafe {
             let message = libc::CMSG_FIRSTHDR(header).as_ref()?;
             let len = message.cmsg_len as usize;
@@ -256,19 +246,19 @@ impl Receiver {
     }
 }
 
-/// Buffers for one `sendmmsg`. They point to nothing between calls.
-pub struct Sender {
+/// Buffers for one `sendmmsg`. Their pointers are valid only during a call.
+pub(crate) struct Sender {
     iovecs: Box<[MaybeUninit<iovec>]>,
     headers: Box<[MaybeUninit<mmsghdr>]>,
     controls: Box<[[u64; CONTROL_WORDS]]>,
 }
 
-// SAFETY: the raw pointers in `iovecs` and `headers` are never read but by the call that has just written them.
+// SAFETY: the raw pointers in `iovecs` and `headers` are read only by the call that has just written them.
 unsafe impl Send for Sender {}
 
 impl Sender {
-    /// Room for `count` datagrams in one call.
-    pub fn new(count: usize) -> Self {
+    /// Allocates buffers for `count` datagrams per call.
+    pub(crate) fn new(count: usize) -> Self {
         Self {
             iovecs: vec![MaybeUninit::uninit(); count].into(),
             headers: vec![MaybeUninit::uninit(); count].into(),
@@ -276,11 +266,11 @@ impl Sender {
         }
     }
 
-    /// Sends datagrams without waiting, as many as there is room for in one call, and returns how many the kernel took.
+    /// Sends one batch of datagrams without blocking and returns how many the kernel accepted.
     ///
     /// # Errors
-    /// Those of `sendmmsg`, which concern the first datagram; the others have not been tried.
-    pub fn send<'a>(
+    /// Returns the OS error for the first datagram; the others were not attempted.
+    pub(crate) fn send<'a>(
         &mut self,
         socket: BorrowedFd<'_>,
         datagrams: impl Iterator<Item = (&'a [u8], &'a Endpoint)>,
@@ -320,7 +310,7 @@ impl Sender {
 /// Writes a control message that sets the source address, into the control buffer of `CONTROL_LEN` bytes that `header`
 /// points to.
 fn write_packet_info(header: &mut libc::msghdr, local: Local) {
-    /// Writes the one message.
+    /// Writes a single control message.
     ///
     /// # Safety
     /// `header` points to a control buffer of `CONTROL_LEN` bytes, and `T` has no padding and at most 20 bytes.

@@ -1,12 +1,11 @@
-//! Statistics of the kernel's UDP receive queues: datagrams waiting to be read, and datagrams dropped because a queue was
-//! full.
+//! Depth and drop counts of the kernel's UDP receive queues.
 
 use std::io;
 use std::net::SocketAddr;
 
 /// Totals over the receive queues of several sockets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KernelQueues {
+pub(crate) struct KernelQueues {
     /// Memory used by waiting datagrams, in bytes.
     pub bytes: u64,
     /// Datagrams dropped because a queue was full, since the sockets were created.
@@ -16,11 +15,11 @@ pub struct KernelQueues {
 /// Sums over all sockets of this network namespace bound to one of these addresses.
 ///
 /// # Errors
-/// When `/proc` is not available.
-pub fn read(addrs: &[SocketAddr]) -> io::Result<KernelQueues> {
+/// Fails if `/proc` is unavailable.
+pub(crate) fn read(addrs: &[SocketAddr]) -> io::Result<KernelQueues> {
     let mut sum = KernelQueues::default();
     for (path, v6) in [("/proc/self/net/udp", false), ("/proc/self/net/udp6", true)] {
-        let wanted: Vec<_> = addrs.iter().filter(|addr| addr.is_ipv6() == v6).map(|addr| as_in_proc(*addr)).collect();
+        let wanted: Vec<_> = addrs.iter().filter(|addr| addr.is_ipv6() == v6).map(|addr| proc_format(*addr)).collect();
         if wanted.is_empty() {
             continue;
         }
@@ -37,8 +36,8 @@ pub fn read(addrs: &[SocketAddr]) -> io::Result<KernelQueues> {
     Ok(sum)
 }
 
-/// The address in words of 32 bits in this machine's byte order, then the port.
-fn as_in_proc(addr: SocketAddr) -> String {
+/// Formats an address as in `/proc/net/udp`: native-endian 32-bit words, then the port, all in hexadecimal.
+fn proc_format(addr: SocketAddr) -> String {
     let word = |bytes: &[u8; 4]| format!("{:08X}", u32::from_ne_bytes(*bytes));
     let ip = match addr {
         SocketAddr::V4(addr) => word(&addr.ip().octets()),
@@ -54,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_queue_and_its_drops_are_reported() {
+    fn reports_queue_depth_and_drops() {
         for addr in ["127.0.0.1:0", "[::1]:0"] {
             let (full, sender) = (UdpSocket::bind(addr).unwrap(), UdpSocket::bind(addr).unwrap());
             let to = full.local_addr().unwrap();

@@ -1,13 +1,13 @@
-//! Sockets without any tracker protocol: batched datagrams, and the outbox through which owners send UDP replies (and end
-//! the traces of the requests they answer).
+//! Protocol-independent socket I/O: binding, handover across restarts, and batched datagrams.
 
 pub mod bind;
 pub mod families;
-pub mod inherited;
+pub(crate) mod inherited;
 mod kernel;
-pub mod kernel_queue;
+pub(crate) mod kernel_queue;
 pub mod outbox;
-mod turn;
+mod yield_once;
 
-pub use kernel::{Endpoint, Receiver, advise_huge_pages, is_clock_synchronised};
-pub use turn::yield_once;
+pub(crate) use kernel::{Endpoint, advise_huge_pages};
+pub use kernel::{Receiver, is_clock_synchronised};
+pub(crate) use yield_once::yield_once;

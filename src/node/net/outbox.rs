@@ -1,21 +1,23 @@
-//! The replies of a thread, sent by one `sendmmsg` per round. A traced reply ends its trace when it is sent.
+//! Per-thread queue of UDP replies, sent in batches with `sendmmsg`.
 
 use std::io;
 use std::net::UdpSocket;
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::{Mutex, MutexGuard};
+use tidings_common::telemetry::trace::RequestTrace;
+use tidings_common::telemetry::trace::names::span;
 use tokio::sync::Notify;
 
 use super::kernel::{Endpoint, Sender};
-use tidings_common::telemetry::trace::{RequestTrace, names::span};
 
-/// Datagrams of one `sendmmsg`.
-const BATCH: usize = 64;
-/// Replies that may wait; with more of them a writer flushes by itself.
-const WAITING: usize = 4 * BATCH;
+/// Maximum datagrams per `sendmmsg`.
+const MAX_BATCH: usize = 64;
+/// Queue length at which a writer flushes immediately.
+const MAX_QUEUED: usize = 4 * MAX_BATCH;
 
 /// The outbox of one thread. Frontends and owners on that thread share it. Only replies from other nodes are written by
 /// another thread, so its lock is rarely contended.
@@ -26,14 +28,13 @@ pub struct Outbox {
     dropped: AtomicU64,
 }
 
-/// Replies that wait to be sent.
 struct Queue {
     sockets: Arc<[UdpSocket]>,
-    /// The replies' bytes, one after the other.
+    /// Concatenated reply payloads.
     bytes: Vec<u8>,
     replies: Vec<Reply>,
-    /// The traces of the replies that are traced: most often none.
-    #[expect(clippy::vec_box, reason = "it came in a box, and is far larger than a reply")]
+    /// Traces to finish at the next flush; usually empty.
+    #[expect(clippy::vec_box, reason = "traces are large and already boxed")]
     traced: Vec<Box<RequestTrace>>,
     sender: Sender,
     /// A frontend of this thread will call [`Outbox::flush`] soon.
@@ -53,14 +54,14 @@ pub struct Writer<'a> {
 }
 
 impl Outbox {
-    /// An outbox that sends through these sockets, which its replies name by position.
+    /// Creates an outbox. Replies select a socket by its index in `sockets`.
     pub fn new(sockets: Arc<[UdpSocket]>) -> Self {
         let queue = Queue {
             sockets,
             bytes: Vec::new(),
-            replies: Vec::with_capacity(WAITING),
+            replies: Vec::with_capacity(MAX_QUEUED),
             traced: Vec::new(),
-            sender: Sender::new(BATCH),
+            sender: Sender::new(MAX_BATCH),
             flush_due: false,
         };
         Self { queue: Mutex::new(queue), flush: Notify::new(), sent: AtomicU64::new(0), dropped: AtomicU64::new(0) }
@@ -71,31 +72,31 @@ impl Outbox {
         Writer { outbox: self, queue: self.queue.lock() }
     }
 
-    /// Sends all that waits.
+    /// Sends all queued replies.
     pub fn flush(&self) {
         self.queue.lock().flush(self);
     }
 
-    /// Returns when replies were written while no flush was due: an owner answered another thread's frontend.
+    /// Waits until replies are queued with no flush pending, as when an owner serves another thread's frontend.
     pub async fn written(&self) {
         self.flush.notified().await;
     }
 
-    /// Datagrams sent, since the start.
+    /// Datagrams sent since startup.
     pub fn sent(&self) -> u64 {
         self.sent.load(Relaxed)
     }
 
-    /// Datagrams that the kernel refused, since the start.
+    /// Datagrams that failed to send since startup.
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Relaxed)
     }
 }
 
 impl Writer<'_> {
-    /// Adds one reply, which `write` appends to the buffer it is given, to be sent by the socket at `socket`.
+    /// Queues the reply that `write` appends, for the socket at index `socket`.
     pub fn reply(&mut self, socket: u8, to: &Endpoint, write: impl FnOnce(&mut Vec<u8>)) {
-        // A writer that panicked may have left the beginning of a reply.
+        // Discard any partial reply left by a writer that panicked.
         let start = self.queue.replies.last().map_or(0, |reply| reply.end);
         self.queue.bytes.truncate(start);
         write(&mut self.queue.bytes);
@@ -103,7 +104,7 @@ impl Writer<'_> {
         if end > start {
             self.queue.replies.push(Reply { end, socket, to: *to });
         }
-        if self.queue.replies.len() >= WAITING {
+        if self.queue.replies.len() >= MAX_QUEUED {
             self.queue.flush(self.outbox);
         }
     }
@@ -113,12 +114,12 @@ impl Writer<'_> {
         self.queue.traced.push(trace);
     }
 
-    /// Promises that the caller will flush this outbox soon, after the owners have had their turn.
-    pub fn promise_flush(&mut self) {
+    /// Promises that the caller will flush this outbox after yielding to the owners.
+    pub(crate) fn promise_flush(&mut self) {
         self.queue.flush_due = true;
     }
 
-    /// Ends the writing. When no flush is promised, the thread's flusher is woken.
+    /// Unlocks the outbox, and wakes the thread's flush task unless a flush has been promised.
     pub fn finish(self) {
         let empty = self.queue.replies.is_empty() && self.queue.traced.is_empty();
         if !self.queue.flush_due && !empty {
@@ -150,8 +151,8 @@ impl Queue {
                     next += count;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // Full send buffer, unreachable network, source port 0, a firewall's refusal: UDP may lose datagrams,
-                // and the others must not wait for this one.
+                // Full send buffer, unreachable network, port 0 or a firewall rule. UDP is lossy anyway, so drop this
+                // datagram instead of delaying the rest.
                 Err(_) => {
                     dropped += 1;
                     next += 1;

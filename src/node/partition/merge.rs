@@ -1,32 +1,32 @@
-//! Merges records of other nodes, or of an earlier run, into the partitions of an owner.
+//! Merges records from deltas, chunks and snapshots into an owner's partitions.
 
-use crate::partition::Partitions;
-use crate::partition::record_codec::{AgedRecord, CheckedBatch, Malformed, SwarmRecords};
 use tidings_common::clock::Now;
 use tidings_common::faults;
 use tidings_protocol::{Family, InfoHash};
-use tidings_swarm::MAX_SKEW;
-use tidings_swarm::{AddressFamily, HlcTime, Record, Role, Second, Stamp, Store, V4, V6};
+use tidings_swarm::{AddressFamily, HlcTime, MAX_SKEW, Record, Role, Second, Stamp, Store, V4, V6};
 
-/// The outcomes of merging some records.
+use crate::partition::Partitions;
+use crate::partition::record_codec::{AgedRecord, CheckedBatch, Malformed, SwarmRecords};
+
+/// Number of merged records by result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MergeCounts {
-    /// Their peers are stored now, with these records or later ones.
+    /// Records whose peer is now stored, with this or a newer stamp.
     pub kept: u64,
-    /// Older than the lifetime of a peer.
+    /// Records older than the peer TTL.
     pub expired: u64,
-    /// Not allowed by a limit of the settings.
-    pub refused: u64,
-    /// New here: they replaced older records, or there were none.
+    /// Records rejected by a configured limit.
+    pub rejected: u64,
+    /// Records that were inserted or replaced an older record.
     pub changed: u64,
-    /// So far in the future that no clock may follow; they were given stamps of our own time.
+    /// Records stamped beyond the maximum clock skew, and restamped with local time.
     pub ahead: u64,
 }
 
 impl MergeCounts {
     fn add(&mut self, kept: bool, changed: bool) {
         self.kept += u64::from(kept);
-        self.refused += u64::from(!kept);
+        self.rejected += u64::from(!kept);
         self.changed += u64::from(changed);
     }
 }
@@ -35,7 +35,7 @@ impl std::ops::AddAssign for MergeCounts {
     fn add_assign(&mut self, other: Self) {
         self.kept += other.kept;
         self.expired += other.expired;
-        self.refused += other.refused;
+        self.rejected += other.rejected;
         self.changed += other.changed;
         self.ahead += other.ahead;
     }
@@ -48,7 +48,7 @@ pub enum AnyRecord {
     V6(Record<V6>),
 }
 
-/// A family, and where an owner stores it.
+/// Maps an address family to its store in [`Partitions`].
 pub trait StoredFamily: AddressFamily {
     fn store(partitions: &Partitions) -> &Store<Self>;
     fn store_mut(partitions: &mut Partitions) -> &mut Store<Self>;
@@ -83,8 +83,9 @@ impl StoredFamily for V6 {
     }
 }
 
-/// Merges what has just changed on another node. `waited` is the age of the batch in seconds, rounded up. Counts
-/// completions that are news, and calls `changed` with every record that is news and has to be passed on.
+/// Merges deltas from another node, counts new completions, and calls `changed` for each record that changed the store.
+///
+/// `waited` is the age of the batch in seconds, rounded up.
 pub fn merge_deltas(
     batch: CheckedBatch<'_>,
     waited: u32,
@@ -105,7 +106,7 @@ pub fn merge_deltas(
 /// Merges a chunk of another node's copy of a partition. `waited` is its age in seconds.
 ///
 /// # Errors
-/// When the bytes are not a batch; nothing was merged then.
+/// Fails without merging anything if `bytes` is not a valid batch.
 pub fn merge_chunk(bytes: &[u8], waited: u32, partitions: &mut Partitions, now: Now) -> Result<MergeCounts, Malformed> {
     let batch = CheckedBatch::new(bytes)?;
     let mut merger = Merger::new(partitions, now, waited);
@@ -123,23 +124,23 @@ pub fn merge_chunk(bytes: &[u8], waited: u32, partitions: &mut Partitions, now: 
 pub struct Merger<'a> {
     partitions: &'a mut Partitions,
     now: Now,
-    /// Seconds that have passed since the ages of the records were true.
+    /// Seconds since the records' ages were encoded.
     waited: u32,
-    /// No living peer has an earlier stamp, whatever its age says: that does not grow while a virtual machine is paused.
+    /// Oldest possible stamp of a live peer. Ages alone are unreliable: they stop while a virtual machine is paused.
     oldest: HlcTime,
     pub counts: MergeCounts,
 }
 
 impl<'a> Merger<'a> {
     pub fn new(partitions: &'a mut Partitions, now: Now, waited: u32) -> Self {
-        // A stamp may be a quarter of a lifetime older than the last announce (`Record::renewal_due`).
-        let longest = u64::from(partitions.v4.ttl()) * 1_250 + MAX_SKEW.as_millis() as u64;
-        let oldest = HlcTime::from_millis(now.wall_millis.saturating_sub(longest));
+        // A stamp may predate the last announce by a quarter of the TTL (`Record::renewal_due`).
+        let max_stamp_age = u64::from(partitions.v4.ttl()) * 1_250 + MAX_SKEW.as_millis() as u64;
+        let oldest = HlcTime::from_millis(now.wall_millis.saturating_sub(max_stamp_age));
         Self { partitions, now, waited, oldest, counts: MergeCounts::default() }
     }
 
-    /// Merges some records of a copy, then the completed count of their swarm.
-    pub fn merge_copy<F: StoredFamily>(
+    /// Merges records from a chunk or snapshot, then the swarm's completed count.
+    pub(crate) fn merge_copy<F: StoredFamily>(
         &mut self,
         info_hash: &InfoHash,
         completed: u32,
@@ -174,10 +175,10 @@ impl<'a> Merger<'a> {
         Second::new(self.now.uptime.as_secs())
     }
 
-    /// The record in terms of this node's clocks; none if its lifetime is over.
+    /// Converts a record to this node's clocks; `None` if it has expired.
     fn localize<F: StoredFamily>(&mut self, record: AgedRecord<F>) -> Option<Record<F>> {
         let AgedRecord { stamp, age, key } = record;
-        // Checked before it becomes a second of our clock, which cannot distinguish a huge age from a small one.
+        // Check the age before converting it to `Second`, which wraps.
         let age = u32::from(age).saturating_add(self.waited);
         let lives = |age: &u16| *age <= F::store(self.partitions).ttl() && stamp.time() >= self.oldest;
         let Some(age) = u16::try_from(age).ok().filter(lives) else {
@@ -187,22 +188,21 @@ impl<'a> Merger<'a> {
         if stamp.role() == Role::Stopped && faults::DROP_TOMBSTONES_EARLY.is_on() {
             return None;
         }
-        let believable = self.believable(stamp, age);
-        self.counts.ahead += u64::from(believable != stamp);
-        Some(Record { stamp: believable, seen: self.second().minus(age), key })
+        let clamped = self.clamp_stamp(stamp, age);
+        self.counts.ahead += u64::from(clamped != stamp);
+        Some(Record { stamp: clamped, seen: self.second().minus(age), key })
     }
 
-    /// The stamp, or, if it is so far in the future that no clock may follow it, one as old as the record by our clock.
+    /// Returns `stamp`, or a local stamp of the same age if `stamp` is beyond the maximum clock skew.
     ///
-    /// That happens when the clock of another node is wrong, or was wrong when the snapshot was made, or ours is now. The
-    /// record is still the last one of its peer, so it is stored; but with its old stamp it would win over everything
-    /// that the peer announces until that future has come.
-    fn believable(&mut self, stamp: Stamp, age: u16) -> Stamp {
+    /// This happens if the remote or local clock is wrong, or was wrong at snapshot time. The record is still the
+    /// peer's latest and is stored, but a future stamp would override the peer's later announces.
+    fn clamp_stamp(&mut self, stamp: Stamp, age: u16) -> Stamp {
         if self.partitions.observe(stamp.time(), self.now).is_ok() {
             return stamp;
         }
         let made = self.partitions.tick(self.now).minus(u64::from(age) * 1_000);
-        Stamp::new(made, stamp.role(), stamp.counted()).staying(stamp.stays())
+        Stamp::new(made, stamp.role(), stamp.counted()).with_region_local(stamp.is_region_local())
     }
 }
 

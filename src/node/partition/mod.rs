@@ -1,24 +1,29 @@
-//! The partitions of a node: the actors that own them, what replicates their changes, what keeps their copies on other
-//! nodes equal, and what writes them to disk.
+//! Partition storage: owner actors, replication, anti-entropy, handoff and snapshots.
 
 pub mod anti_entropy;
-pub mod manager;
+mod manager;
 pub mod merge;
-pub mod owner;
+mod owner;
 pub mod record_codec;
-pub mod replication;
-pub mod serving;
+mod replication;
+pub(crate) mod serving;
 pub mod snapshot;
 #[cfg(test)]
 mod testing;
 
-pub use manager::{
-    Gossip, MANAGER_TICK, ManagerArguments, ManagerMessage, ManagerStatus, MemberState, MemberStatus, PartitionManager,
-    SharedStatus, Transfer,
+pub use manager::{Gossip, SharedStatus};
+pub(crate) use manager::{MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager};
+pub(crate) use owner::{
+    AnnounceBatch, AnnounceMetrics, AnnounceReplyTo, AnnounceRequest, Overloaded, OwnerContext, OwnerHandle,
+    OwnerMessage, PartialReplies, RemoteBatch, ReplyData, ReplyWriter, StartOwner, Supervisor, SupervisorArguments,
+    TracedReply, summary,
 };
-pub use owner::{
-    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, Answer, Answers, Common, HttpAnswer, Message, Overloaded,
-    OwnerHandle, OwnerIndex, OwnerThread, Owners, PartialReplies, Partitions, PeerBatch, ReplyWriter, Start, Status,
-    Supervisor, SupervisorArguments, Tally, UdpClient, jittered, summary, trace_slow,
+pub use owner::{OwnerIndex, OwnerThread, Owners, Partitions, UdpClient};
+pub use replication::SharedRoutes;
+pub(crate) use replication::{Replication, Route, Routes};
+
+#[cfg(test)]
+pub(crate) use self::{
+    owner::OwnerStatus,
+    replication::{DeltaQueue, RemoteHandle},
 };
-pub use replication::{DeltaQueue, Peer, QueueStatus, Replication, Route, Routes, SharedRoutes};

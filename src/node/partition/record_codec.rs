@@ -1,4 +1,4 @@
-//! Records of swarms as bytes: in snapshots, in deltas between nodes, and in the chunks of a partition that is copied.
+//! Binary encoding of swarm records, shared by snapshots, deltas and chunks.
 //!
 //! ```text
 //! batch  = entry…                                               all numbers little-endian
@@ -6,8 +6,8 @@
 //! record = stamp (u64) · age in seconds (u16) · key (6 or 18)
 //! ```
 //!
-//! Ages are as of the moment when the entry was made; a reader adds the time that has passed since. A swarm may have
-//! several entries, and a record may occur more than once: the merge law resolves that.
+//! Ages are relative to the time of encoding; the reader adds the time elapsed since. A swarm may span several entries,
+//! and records may repeat, since merging is idempotent.
 
 use std::marker::PhantomData;
 
@@ -15,58 +15,61 @@ use tidings_common::telemetry::trace::TraceContext;
 use tidings_protocol::{Family, InfoHash};
 use tidings_swarm::{AddressFamily, Record, Second, Stamp};
 
-/// Bytes of an entry before its records.
-const HEAD: usize = 29;
-/// The offset of the count in them.
-const COUNT: usize = 25;
+/// Size of an entry header.
+const HEADER_LEN: usize = 29;
+/// Offset of the record count in an entry header.
+const COUNT_OFFSET: usize = 25;
 
-/// The most spans that a batch remembers: far more than fit into a request between nodes.
+/// Maximum spans linked to a batch; far more than fit into an RPC request.
 const MAX_CAUSES: usize = 64;
 
-/// Bytes that are not a batch of records.
+/// Error for a truncated or invalid record batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a batch of records")]
+#[error("malformed record batch")]
 pub struct Malformed;
 
-/// A batch that is being written.
+/// Encoder for a batch of records.
 #[derive(Clone, Debug, Default)]
 pub struct RecordBatch {
     bytes: Vec<u8>,
-    /// Where in the bytes the batch begins.
+    /// Offset of the batch in `bytes`.
     start: usize,
     pub records: usize,
     pub entries: usize,
-    /// Spans of what has made some of the records change, at most [`MAX_CAUSES`].
+    /// Spans of up to 64 traced announces that changed these records.
     pub causes: Vec<TraceContext>,
     /// The offset of the entry that [`RecordBatch::push_one`] may extend.
     open: Option<usize>,
 }
 
 impl RecordBatch {
-    /// An empty batch that follows some other bytes.
+    /// Creates an empty batch prefixed with `head`.
     pub fn after(head: Vec<u8>) -> Self {
         Self { start: head.len(), bytes: head, ..Self::default() }
     }
 
-    /// Notes a span that has made one of the records change.
-    pub fn caused_by(&mut self, span: TraceContext) {
+    /// Links the span of an announce that changed a record in this batch.
+    pub(crate) fn caused_by(&mut self, span: TraceContext) {
         if self.causes.len() < MAX_CAUSES && !self.causes.contains(&span) {
             self.causes.push(span);
         }
     }
 
-    /// Appends some records of a swarm, as old as they are at `now`.
+    /// Appends an entry for a swarm, with ages relative to `now`.
     pub fn push<F: AddressFamily>(&mut self, info_hash: &InfoHash, completed: u32, records: &[Record<F>], now: Second) {
-        self.bytes.reserve(HEAD + records.len() * stride(F::FAMILY));
+        self.bytes.reserve(HEADER_LEN + records.len() * stride(F::FAMILY));
         self.head(F::FAMILY, info_hash, completed, records.len());
         records.iter().for_each(|record| self.record(record, now));
     }
 
-    /// Appends one record that has changed. It shares the entry of the previous record if that is of the same swarm.
+    /// Appends one delta. Consecutive deltas of the same swarm share an entry.
     pub fn push_one<F: AddressFamily>(&mut self, info_hash: &InfoHash, record: &Record<F>, now: Second) {
-        match self.open.filter(|at| self.bytes[*at] == mark(F::FAMILY) && self.bytes[at + 1..at + 21] == info_hash.0) {
+        match self
+            .open
+            .filter(|at| self.bytes[*at] == family_tag(F::FAMILY) && self.bytes[at + 1..at + 21] == info_hash.0)
+        {
             Some(at) => {
-                let count = self.bytes[at + COUNT..].first_chunk_mut();
+                let count = self.bytes[at + COUNT_OFFSET..].first_chunk_mut();
                 if let Some(count) = count {
                     *count = (u32::from_le_bytes(*count) + 1).to_le_bytes();
                 }
@@ -81,18 +84,18 @@ impl RecordBatch {
     }
 
     /// Appends an entry of another batch.
-    pub fn push_swarm(&mut self, swarm: &SwarmRecords<'_>) {
+    pub(crate) fn push_swarm(&mut self, swarm: &SwarmRecords<'_>) {
         self.head(swarm.family, &swarm.info_hash, swarm.completed, swarm.len());
         self.bytes.extend_from_slice(swarm.records);
         self.records += swarm.len();
     }
 
-    /// The batch, without the bytes before it. It was written here, so it needs no check.
+    /// Returns the batch without its prefix. Locally encoded, so it needs no validation.
     pub fn checked(&self) -> CheckedBatch<'_> {
         CheckedBatch(&self.bytes[self.start..])
     }
 
-    /// The batch, including the bytes before it.
+    /// Returns the encoded batch, including its prefix.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -106,7 +109,7 @@ impl RecordBatch {
     }
 
     fn head(&mut self, family: Family, info_hash: &InfoHash, completed: u32, records: usize) {
-        self.bytes.push(mark(family));
+        self.bytes.push(family_tag(family));
         self.bytes.extend_from_slice(&info_hash.0);
         self.bytes.extend_from_slice(&completed.to_le_bytes());
         self.bytes.extend_from_slice(&(records as u32).to_le_bytes());
@@ -122,16 +125,16 @@ impl RecordBatch {
     }
 }
 
-/// A record as it was written: with an age instead of a time.
+/// A decoded record, with a relative age instead of a local time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AgedRecord<F: AddressFamily> {
     pub stamp: Stamp,
-    /// In seconds, when its entry was made.
+    /// Age in seconds at the time of encoding.
     pub age: u16,
     pub key: F::Key,
 }
 
-/// An entry within the bytes of a batch.
+/// A borrowed entry of an encoded batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SwarmRecords<'a> {
     pub family: Family,
@@ -150,20 +153,20 @@ impl<'a> SwarmRecords<'a> {
         self.records.is_empty()
     }
 
-    /// Whether one of them stays in its region.
-    pub fn some_stay(&self) -> bool {
+    /// Returns whether data residency confines any of the records to its region.
+    pub(crate) fn has_region_local(&self) -> bool {
         let stamps = self.records.chunks_exact(stride(self.family)).filter_map(|record| record.first_chunk());
-        stamps.into_iter().any(|stamp| Stamp::from_bits(u64::from_le_bytes(*stamp)).stays())
+        stamps.into_iter().any(|stamp| Stamp::from_bits(u64::from_le_bytes(*stamp)).is_region_local())
     }
 
-    /// The records; none if they are of the other family.
+    /// Iterates over the records; empty if `F` is not the entry's family.
     pub fn records<F: AddressFamily>(&self) -> AgedRecords<'a, F> {
         let bytes = if self.family == F::FAMILY { self.records } else { &[] };
         AgedRecords { bytes, family: PhantomData }
     }
 }
 
-/// The records of a [`SwarmRecords`].
+/// Iterator returned by [`SwarmRecords::records`].
 #[derive(Clone, Debug)]
 pub struct AgedRecords<'a, F> {
     bytes: &'a [u8],
@@ -188,13 +191,15 @@ impl<F: AddressFamily> Iterator for AgedRecords<'_, F> {
     }
 }
 
-/// A batch that is known to be whole, so that reading it cannot fail half-way.
+/// A validated batch, whose decoding cannot fail.
 #[derive(Clone, Copy, Debug)]
 pub struct CheckedBatch<'a>(&'a [u8]);
 
 impl<'a> CheckedBatch<'a> {
+    /// Validates an encoded batch.
+    ///
     /// # Errors
-    /// When the bytes are not a batch.
+    /// Fails if an entry is truncated or has an unknown family.
     pub fn new(bytes: &'a [u8]) -> Result<Self, Malformed> {
         check(bytes).map(|_| Self(bytes))
     }
@@ -204,27 +209,27 @@ impl<'a> CheckedBatch<'a> {
     }
 }
 
-/// Reads the entries of a batch without copying them. Nothing follows an error.
+/// Zero-copy iterator over the entries of a batch. Ends after the first error.
 #[derive(Clone, Debug)]
 pub struct SwarmRecordsIter<'a>(&'a [u8]);
 
-/// The entries of a batch that has not been checked.
+/// Iterates over the entries of an unvalidated batch.
 pub fn swarms(bytes: &[u8]) -> SwarmRecordsIter<'_> {
     SwarmRecordsIter(bytes)
 }
 
-/// Checks that the bytes are a whole batch, and returns the number of records in it.
+/// Validates an encoded batch and returns its record count.
 ///
 /// # Errors
-/// When they are not.
+/// Fails if an entry is truncated or has an unknown family.
 pub fn check(bytes: &[u8]) -> Result<usize, Malformed> {
     swarms(bytes).try_fold(0, |records, swarm| Ok(records + swarm?.len()))
 }
 
 impl<'a> SwarmRecordsIter<'a> {
     fn entry(&mut self) -> Option<SwarmRecords<'a>> {
-        let (&mark, rest) = self.0.split_first()?;
-        let family = match mark {
+        let (&family_tag, rest) = self.0.split_first()?;
+        let family = match family_tag {
             4 => Family::V4,
             6 => Family::V6,
             _ => return None,
@@ -259,13 +264,13 @@ impl<'a> Iterator for SwarmRecordsIter<'a> {
     }
 }
 
-/// Bytes of a record.
+/// Encoded size of a record.
 fn stride(family: Family) -> usize {
     10 + family.stride()
 }
 
 /// The first byte of an entry.
-fn mark(family: Family) -> u8 {
+fn family_tag(family: Family) -> u8 {
     match family {
         Family::V4 => 4,
         Family::V6 => 6,
@@ -273,4 +278,98 @@ fn mark(family: Family) -> u8 {
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use proptest::prelude::*;
+    use tidings_swarm::{V4, V6};
+
+    use super::*;
+
+    fn record<F: AddressFamily>(stamp: u64, age: u16, key: u8, now: Second) -> Record<F> {
+        let key = F::key_from(&vec![key; F::FAMILY.stride()]).unwrap();
+        Record { stamp: Stamp::from_bits(stamp), seen: now.minus(age), key }
+    }
+
+    proptest! {
+        #[test]
+        fn decodes_or_rejects_arbitrary_bytes(
+            bytes in prop::collection::vec(prop_oneof![Just(4u8), Just(6), Just(0), any::<u8>()], 0..400),
+        ) {
+            let mut read = 0;
+            let mut whole = RecordBatch::default();
+            for part in swarms(&bytes) {
+                let Ok(part) = part else { break };
+                let records = part.records::<V4>().count() + part.records::<V6>().count();
+                prop_assert_eq!(records, part.len());
+                read += HEADER_LEN + part.records.len();
+                whole.push_swarm(&part);
+            }
+            prop_assert_eq!(whole.bytes(), &bytes[..read]);
+            prop_assert_eq!(check(&bytes).ok(), (read == bytes.len()).then_some(whole.records));
+        }
+
+        #[test]
+        fn rejects_truncated_batch(cut in 1usize..100) {
+            let (now, mut batch) = (Second::new(9), RecordBatch::default());
+            batch.push(&InfoHash([1; 20]), 7, &[record::<V6>(5, 3, 1, now), record(6, 4, 2, now)], now);
+            let bytes = batch.bytes();
+            prop_assume!(cut < bytes.len());
+            prop_assert_eq!(check(&bytes[..cut]), Err(Malformed));
+            prop_assert_eq!(swarms(&bytes[..cut]).count(), 1, "nothing follows the error");
+        }
+
+        #[test]
+        fn batch_round_trips(
+            records in prop::collection::vec((0u8..3, any::<bool>(), any::<u64>(), 0u16..3_000, any::<u8>()), 0..60),
+        ) {
+            let (now, mut batch) = (Second::new(70_000), RecordBatch::default());
+            for (swarm, v6, stamp, age, key) in &records {
+                match v6 {
+                    false => batch.push_one(&InfoHash([*swarm; 20]), &record::<V4>(*stamp, *age, *key, now), now),
+                    true => batch.push_one(&InfoHash([*swarm; 20]), &record::<V6>(*stamp, *age, *key, now), now),
+                }
+            }
+            let runs = records.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1)).count();
+            prop_assert_eq!((batch.records, batch.entries), (records.len(), runs));
+            let mut read = Vec::new();
+            for part in swarms(batch.bytes()) {
+                let part = part.unwrap();
+                prop_assert_eq!(part.completed, 0);
+                let swarm = part.info_hash.0[0];
+                read.extend(part.records::<V4>().map(|it| (swarm, false, it.stamp.to_bits(), it.age, it.key[5])));
+                read.extend(part.records::<V6>().map(|it| (swarm, true, it.stamp.to_bits(), it.age, it.key[17])));
+            }
+            prop_assert_eq!(read, records);
+        }
+    }
+
+    #[test]
+    fn version_1_encoding_is_stable() {
+        let (now, mut batch) = (Second::new(300), RecordBatch::after(vec![0xAA]));
+        batch.push(&InfoHash([9; 20]), 0x0102, &[record::<V4>(0x1122_3344, 258, 7, now)], now);
+        assert!(!batch.is_empty());
+        let expected = [
+            &[0xAA, 4][..],
+            &[9; 20],
+            &[2, 1, 0, 0],
+            &[1, 0, 0, 0],
+            &[0x44, 0x33, 0x22, 0x11, 0, 0, 0, 0],
+            &[2, 1],
+            &[7; 6],
+        ];
+        assert_eq!(batch.into_bytes(), expected.concat());
+    }
+
+    #[test]
+    fn only_consecutive_deltas_share_an_entry() {
+        let (now, mut batch) = (Second::new(300), RecordBatch::default());
+        let swarm = InfoHash([9; 20]);
+        batch.push(&swarm, 5, &[record::<V4>(1, 0, 1, now)], now);
+        batch.push_one(&swarm, &record::<V4>(2, 0, 2, now), now);
+        batch.push(&swarm, 5, &[record::<V4>(3, 0, 3, now)], now);
+        batch.push_one(&swarm, &record::<V4>(4, 0, 4, now), now);
+        batch.push_one(&swarm, &record::<V4>(5, 0, 5, now), now);
+        let lengths: Vec<_> =
+            swarms(batch.bytes()).map(|part| part.unwrap()).map(|it| (it.completed, it.len())).collect();
+        assert_eq!(lengths, [(5, 1), (0, 1), (5, 1), (0, 2)]);
+    }
+}

@@ -1,28 +1,28 @@
-//! Owners in memory, as nodes that exchange records in tests.
+//! Test fixtures: in-memory nodes that exchange records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_common::clock::Now;
+use tidings_protocol::{Announce, Counts, Event, Family, InfoHash, PeerAddr};
+use tidings_swarm::{Partition, PartitionCount, *};
+
 use crate::partition::Partitions;
 use crate::partition::anti_entropy::digest::{DigestWalk, Window};
 use crate::partition::merge::{AnyRecord, MergeCounts, StoredFamily};
 use crate::partition::record_codec::{self, CheckedBatch, RecordBatch};
-use tidings_common::clock::Now;
-use tidings_protocol::{Announce, Counts, Event, Family, InfoHash, PeerAddr};
-use tidings_swarm::*;
-use tidings_swarm::{Partition, PartitionCount};
 
-pub const TTL: u16 = 2_700;
-pub const WALL: u64 = 1_700_000_000_000;
+pub(crate) const TTL: u16 = 2_700;
+pub(crate) const WALL: u64 = 1_700_000_000_000;
 
-pub fn info_hash(swarm: u32) -> InfoHash {
+pub(crate) fn info_hash(swarm: u32) -> InfoHash {
     let mut bytes = [7; 20];
     bytes[..4].copy_from_slice(&swarm.to_be_bytes());
     InfoHash(bytes)
 }
 
-pub fn peer(v6: bool, number: u32) -> PeerAddr {
+pub(crate) fn peer(v6: bool, number: u32) -> PeerAddr {
     let ip = if v6 {
         (0x2001_0db8_u128 << 96 | u128::from(number)).to_be_bytes().into()
     } else {
@@ -32,12 +32,12 @@ pub fn peer(v6: bool, number: u32) -> PeerAddr {
 }
 
 /// Stamps by swarm and peer.
-pub type Records = BTreeMap<(InfoHash, PeerAddr), Stamp>;
+pub(crate) type Records = BTreeMap<(InfoHash, PeerAddr), Stamp>;
 /// Completed counts by family (true is IPv6) and swarm.
-pub type Completed = BTreeMap<(bool, InfoHash), u32>;
+pub(crate) type Completed = BTreeMap<(bool, InfoHash), u32>;
 
-/// An owner's data, and the time there.
-pub struct Node {
+/// An owner's partitions with a manual clock.
+pub(crate) struct Node {
     pub partitions: Partitions,
     pub hash: KeyedHash,
     pub now: Now,
@@ -45,24 +45,31 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(partitions: PartitionCount, uptime: u64, wall_millis: u64) -> Self {
+    pub(crate) fn new(partitions: PartitionCount, uptime: u64, wall_millis: u64) -> Self {
         let hash = KeyedHash::new(&[1; 16]);
         let quota = Arc::new(Quota::new(1 << 20, 1 << 21, 1 << 21));
         let now = Now { uptime: Duration::from_secs(uptime), wall_millis };
         Self { partitions: Partitions::new(hash, partitions, TTL, &quota), hash, now, clock: Hlc::default() }
     }
 
-    pub fn second(&self) -> Second {
+    pub(crate) fn second(&self) -> Second {
         Second::new(self.now.uptime.as_secs())
     }
 
-    pub fn pass(&mut self, millis: u64) {
+    pub(crate) fn advance(&mut self, millis: u64) {
         self.now.uptime += Duration::from_millis(millis);
         self.now.wall_millis += millis;
     }
 
     /// Applies an announce, and returns its delta, if it has one.
-    pub fn announce(&mut self, v6: bool, swarm: u32, number: u32, event: Event, seeder: bool) -> Option<Vec<u8>> {
+    pub(crate) fn announce(
+        &mut self,
+        v6: bool,
+        swarm: u32,
+        number: u32,
+        event: Event,
+        seeder: bool,
+    ) -> Option<Vec<u8>> {
         let (info_hash, peer) = (info_hash(swarm), peer(v6, number));
         let announce = Announce { info_hash, peer, event, seeder, num_want: 0 };
         let time = self.clock.tick(self.now.wall_millis);
@@ -90,7 +97,7 @@ impl Node {
         Some(batch.into_bytes())
     }
 
-    /// Lets the clock follow records of another node, as an owner's clock does.
+    /// Advances the logical clock past the stamps in a batch, as an owner does.
     fn observe(&mut self, bytes: &[u8]) {
         for part in record_codec::swarms(bytes).map(Result::unwrap) {
             let (v4, v6) = (part.records::<V4>().map(|it| it.stamp), part.records::<V6>().map(|it| it.stamp));
@@ -98,7 +105,7 @@ impl Node {
         }
     }
 
-    pub fn merge_deltas(&mut self, bytes: &[u8], waited: u32) -> Vec<InfoHash> {
+    pub(crate) fn merge_deltas(&mut self, bytes: &[u8], waited: u32) -> Vec<InfoHash> {
         self.observe(bytes);
         let mut changed = Vec::new();
         let note = |info_hash: &InfoHash, _| changed.push(*info_hash);
@@ -107,19 +114,19 @@ impl Node {
         changed
     }
 
-    pub fn merge_chunk(&mut self, bytes: &[u8], waited: u32) -> MergeCounts {
+    pub(crate) fn merge_chunk(&mut self, bytes: &[u8], waited: u32) -> MergeCounts {
         self.observe(bytes);
         crate::partition::merge::merge_chunk(bytes, waited, &mut self.partitions, self.now).unwrap()
     }
 
-    pub fn digest(&self, partition: Partition, window: Window, budget: usize) -> Vec<u64> {
+    pub(crate) fn digest(&self, partition: Partition, window: Window, budget: usize) -> Vec<u64> {
         let mut walk = DigestWalk::new(partition, window);
         while !walk.step(&self.partitions, self.now, budget) {}
         walk.digest().to_vec()
     }
 
-    /// All records with stamps in the window that are not expired, and the counts of their swarms.
-    pub fn contents(&self, window: Window) -> (Records, Completed) {
+    /// Returns the unexpired records stamped within `window`, and the completed counts of their swarms.
+    pub(crate) fn contents(&self, window: Window) -> (Records, Completed) {
         fn collect<F: StoredFamily>(node: &Node, window: Window, records: &mut Records, completed: &mut Completed) {
             let store = F::store(&node.partitions);
             for (info_hash, counts, swarm) in (0..store.len()).filter_map(|at| store.swarm(at)) {
@@ -139,7 +146,7 @@ impl Node {
         (records, completed)
     }
 
-    pub fn counts(&self, swarm: u32) -> Counts {
+    pub(crate) fn counts(&self, swarm: u32) -> Counts {
         let info_hash = info_hash(swarm);
         self.partitions.counts(Family::V4, &self.hash.swarm_key(info_hash))
     }

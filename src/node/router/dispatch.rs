@@ -1,42 +1,42 @@
-//! Sends the announces of frontends to where they are answered: an owner of this node, or another node.
+//! Dispatches announces from frontends to local owners and remote nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use arc_swap::Guard;
+use tidings_cluster::NodeIndex;
+use tidings_common::telemetry::trace::names::span;
+use tidings_common::telemetry::trace::{BatchTimes, RequestTrace};
+use tidings_protocol::{Announce, AnnounceReply, Source};
 use tokio::sync::oneshot;
 
 use super::forward::Forwarding;
-use super::{DEADLINE, PATIENCE, Router, Unavailable, receive};
+use super::{FORWARD_BUDGET_FACTOR, OWNER_TIMEOUT, Router, Unavailable, receive};
 use crate::net::outbox::Outbox;
 use crate::partition::{
-    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, HttpAnswer, Message, OwnerHandle, OwnerIndex, Route, Routes,
+    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerHandle, OwnerIndex, OwnerMessage, Route, Routes, TracedReply,
 };
-use tidings_cluster::NodeIndex;
-use tidings_common::telemetry::trace::{BatchTimes, RequestTrace, names::span};
-use tidings_protocol::{Announce, AnnounceReply, Source};
 
-/// What a batch is routed by, loaded once.
+/// Owners and routes, loaded once per batch.
 pub struct RoutingSnapshot<'a> {
     router: &'a Router,
     owners: Guard<Arc<Vec<OwnerHandle>>>,
     routes: Option<Guard<Arc<Routes>>>,
 }
 
-/// Where an announce goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Destination {
-    /// To an owner of this node.
+    /// A local owner.
     Owner(OwnerIndex),
-    /// To another node.
+    /// A remote node.
     Node(NodeIndex),
-    /// No node that holds the partition can be reached.
+    /// No holder of the partition is reachable.
     NoHolder,
 }
 
-/// The announces of a batch, by where they go.
+/// A batch of announces, grouped by destination.
 #[derive(Default)]
-pub struct RoutedBatch {
+pub(crate) struct RoutedBatch {
     by_owner: Vec<Vec<AnnounceRequest>>,
     by_node: Vec<Vec<AnnounceRequest>>,
     no_holder: Vec<AnnounceRequest>,
@@ -56,9 +56,9 @@ impl RoutingSnapshot<'_> {
 }
 
 impl RoutedBatch {
-    /// Adds an announce, and sets its source by who will answer it.
+    /// Routes an announce and sets its `source` accordingly.
     #[inline]
-    pub fn push(&mut self, mut request: AnnounceRequest, snapshot: &RoutingSnapshot<'_>) {
+    pub(crate) fn push(&mut self, mut request: AnnounceRequest, snapshot: &RoutingSnapshot<'_>) {
         let (destination, source) = snapshot.route(request.hash);
         request.source = source;
         let list = match destination {
@@ -69,9 +69,15 @@ impl RoutedBatch {
         list.push(request);
     }
 
-    /// Sends every announce to its destination. Their replies leave through `outbox`, or through that of their owner's
-    /// thread. Returns how many were shed.
-    pub fn dispatch(&mut self, snapshot: &RoutingSnapshot<'_>, outbox: &Arc<Outbox>, times: BatchTimes) -> usize {
+    /// Sends every announce to its destination, and returns the number shed.
+    ///
+    /// Forwarded announces reply through `outbox`; local owners use their own thread's outbox.
+    pub(crate) fn dispatch(
+        &mut self,
+        snapshot: &RoutingSnapshot<'_>,
+        outbox: &Arc<Outbox>,
+        times: BatchTimes,
+    ) -> usize {
         let router = snapshot.router;
         let mut shed = 0;
         for (at, list) in self.by_owner.iter_mut().enumerate().filter(|(_, list)| !list.is_empty()) {
@@ -98,8 +104,7 @@ fn list_at(lists: &mut Vec<Vec<AnnounceRequest>>, at: usize) -> &mut Vec<Announc
     &mut lists[at]
 }
 
-/// Takes a list, and leaves room for as many again. The next batch is probably as long, and growing step by step would cost a busy
-/// node a percent of its time.
+/// Takes a list and preallocates the same length for the next batch. Regrowing it costs a busy node 1 % of its CPU.
 fn take(list: &mut Vec<AnnounceRequest>) -> Vec<AnnounceRequest> {
     let next = Vec::with_capacity(list.len());
     std::mem::replace(list, next)
@@ -110,38 +115,38 @@ impl Router {
         RoutingSnapshot { router: self, owners: self.owners.load(), routes: self.routes() }
     }
 
-    /// Applies an announce, wherever its owner is, and returns the reply.
+    /// Applies an announce on the local or remote owner, and returns the reply.
     ///
     /// # Errors
-    /// [`Unavailable`] when the owner is overloaded or does not answer in time, and no other node does.
+    /// [`Unavailable`] if the local owner is overloaded or times out, and no other node replies.
     pub async fn announce(&self, announce: Announce) -> Result<AnnounceReply, Unavailable> {
         let times = BatchTimes { received: self.clock.uptime(), ..BatchTimes::default() };
-        self.announce_by_http(announce, None, times).await.map(|(reply, _)| reply)
+        self.announce_traced(announce, None, times).await.map(|(reply, _)| reply)
     }
 
-    /// The same for an HTTP frontend, with the trace, which comes back to be finished once the client has the reply.
+    /// Like [`Router::announce`], but carries a trace, which the caller finishes after writing the response.
     ///
     /// # Errors
-    /// See [`Router::announce`].
-    pub async fn announce_by_http(
+    /// [`Unavailable`] if the local owner is overloaded or times out, and no other node replies.
+    pub(crate) async fn announce_traced(
         &self,
         announce: Announce,
         mut trace: Option<Box<RequestTrace>>,
         times: BatchTimes,
-    ) -> Result<HttpAnswer, Unavailable> {
+    ) -> Result<TracedReply, Unavailable> {
         let hash = self.owners.hash(&announce.info_hash);
-        let (reply, answer) = oneshot::channel();
-        let deadline = {
+        let (reply, receiver) = oneshot::channel();
+        let timeout = {
             let snapshot = self.snapshot();
             let (destination, source) = snapshot.route(hash);
             if let Some(trace) = &mut trace {
                 trace.steps().step(span::ROUTE);
             }
-            let request = AnnounceRequest { announce, hash, source, reply_to: AnnounceReplyTo::Http(reply), trace };
+            let request = AnnounceRequest { announce, hash, source, reply_to: AnnounceReplyTo::Channel(reply), trace };
             match (destination, &self.cluster, &snapshot.routes) {
                 (Destination::Owner(owner), ..) => {
                     self.send_to_owner(snapshot.owners.get(owner.0), vec![request], times);
-                    DEADLINE
+                    OWNER_TIMEOUT
                 }
                 (destination, Some(cluster), Some(routes)) => {
                     let forwarding = Forwarding::new(self, vec![request], None, times).ok_or(Unavailable)?;
@@ -149,21 +154,21 @@ impl Router {
                         Destination::Node(node) => forwarding.send(routes, node),
                         _ => forwarding.answer_stale(),
                     }
-                    // An owner of this node may be asked in the end.
-                    cluster.deadline * PATIENCE + DEADLINE
+                    // The last attempt may fall back to a local owner.
+                    cluster.request_timeout * FORWARD_BUDGET_FACTOR + OWNER_TIMEOUT
                 }
-                // A node without a cluster has no other destinations.
+                // A standalone node has only local destinations.
                 _ => return Err(Unavailable),
             }
         };
-        let (reply, mut trace) = receive(answer, deadline).await?;
+        let (reply, mut trace) = receive(receiver, timeout).await?;
         if let Some(trace) = &mut trace {
             trace.steps().restart();
         }
         Ok((reply, trace))
     }
 
-    /// Sends announces to owners of this node. Returns how many were shed.
+    /// Sends announces to local owners, and returns the number shed.
     pub(super) fn send_to_owners(&self, requests: Vec<AnnounceRequest>, times: BatchTimes) -> usize {
         let groups = self.owners.group_by_owner(requests, |request| request.hash);
         groups.map(|(owner, requests)| self.send_to_owner(Some(&owner), requests, times)).sum()
@@ -171,8 +176,8 @@ impl Router {
 
     fn send_to_owner(&self, owner: Option<&OwnerHandle>, requests: Vec<AnnounceRequest>, times: BatchTimes) -> usize {
         let count = requests.len();
-        let batch = AnnounceBatch { requests, times, until: times.received + self.max_age(), peer: None };
-        if owner.is_some_and(|owner| owner.send(Message::Announces(batch)).is_ok()) {
+        let batch = AnnounceBatch { requests, times, until: times.received + self.max_age(), remote: None };
+        if owner.is_some_and(|owner| owner.send(OwnerMessage::Announces(batch)).is_ok()) {
             return 0;
         }
         self.owners.shed.fetch_add(count as u64, Relaxed);

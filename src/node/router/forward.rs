@@ -1,36 +1,39 @@
-//! Announces on their way to another node: a batch is one request, and its replies go to the clients as they come. What is
-//! not answered in time goes to the next node that holds its partition, and in the end is answered from what this node knows.
+//! Forwards announces to remote nodes, one RPC per batch, and relays replies as they arrive.
+//!
+//! Failed or timed-out announces are retried on the next holder, and finally answered from stale local data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::stale::SwarmAnswer;
-use super::{ClusterRouting, Router};
-use crate::net::outbox::Outbox;
-use crate::partition::{AnnounceReplyTo, AnnounceRequest, Answer, ReplyWriter, Route, Routes, jittered};
 use tidings_cluster::link::{Class, Completion, LinkError};
-use tidings_cluster::rpc::{Reply, Request, announces};
+use tidings_cluster::rpc::{TrackerReply, TrackerRequest, announces};
 use tidings_cluster::{NodeId, NodeIndex};
-use tidings_common::telemetry::trace::{AnsweredFrom, BatchTimes, ErrorType, Transport, Unsampled, names::span};
+use tidings_common::telemetry::trace::names::span;
+use tidings_common::telemetry::trace::{BatchTimes, ErrorType, ReplySource, Transport, Unsampled};
 use tidings_protocol::Source;
 
-/// Announces of one request to another node, and what is needed to answer them.
+use super::stale::SwarmReply;
+use super::{ClusterRouting, Router};
+use crate::net::outbox::Outbox;
+use crate::partition::{AnnounceReplyTo, AnnounceRequest, ReplyData, ReplyWriter, Route, Routes};
+
+/// An in-flight batch of forwarded announces.
 pub(super) struct Forwarding {
     router: Router,
     cluster: Arc<ClusterRouting>,
-    /// By their position in the request; `None` once answered.
+    /// Indexed by position in the RPC request; `None` once answered.
     requests: Vec<Option<AnnounceRequest>>,
-    /// `None` if none came by UDP.
+    /// `None` if the batch has no UDP announces.
     outbox: Option<Arc<Outbox>>,
     times: BatchTimes,
-    /// Nodes that were asked. By name, as the next one may be chosen from another routing table.
+    /// Nodes already tried. Stored by ID, because a retry may use a newer routing table.
     tried: Vec<NodeId>,
 }
 
 impl Forwarding {
-    /// For a batch with these times; `None` on a node without a cluster.
+    /// Returns `None` on a standalone node.
     pub(super) fn new(
         router: &Router,
         requests: Vec<AnnounceRequest>,
@@ -42,7 +45,7 @@ impl Forwarding {
         Some(Self { router: router.clone(), cluster, requests, outbox, times, tried: Vec::new() })
     }
 
-    /// The rest of this batch for another node.
+    /// Creates the retry of a subset of this batch.
     fn continued(&self, requests: Vec<AnnounceRequest>) -> Self {
         Self {
             router: self.router.clone(),
@@ -55,28 +58,29 @@ impl Forwarding {
     }
 
     pub(super) fn send(mut self, routes: &Routes, node: NodeIndex) {
-        // Read only once: after a pause before this, no time is left; after one later on, the request arrives late.
+        // Read the clock once: an earlier pause exhausts the time budget, and the receiver detects a later pause.
         let now = self.cluster.clock.uptime();
-        let (Some(deadline), Some(peer)) = (self.cluster.time_left(self.times.received, now), routes.peer(node)) else {
+        let (Some(timeout), Some(remote)) = (self.cluster.time_left(self.times.received, now), routes.remote(node))
+        else {
             return self.answer_stale();
         };
         self.cluster.count_forwarded(routes, node, self.requests.len(), !self.tried.is_empty());
-        self.tried.push(peer.link.target().id.clone());
+        self.tried.push(remote.link.target().id.clone());
 
         let mut packed = announces::begin(self.cluster.sent(now), self.requests.len());
         let mut spans = Vec::new();
         for (index, request) in self.requests.iter_mut().flatten().enumerate() {
             announces::push_announce(&mut packed, &request.announce);
             if let Some(trace) = &mut request.trace {
-                let context = trace.begin_call(span::CALL_ANNOUNCES, peer.link.target().id.to_string());
+                let context = trace.begin_call(span::CALL_ANNOUNCES, remote.link.target().id.to_string());
                 spans.push((index as u16, context));
             }
         }
-        let request = Request::Announces(packed.into());
-        peer.link.send_traced(Class::Request, &request, &spans, deadline, Box::new(self));
+        let request = TrackerRequest::Announces(packed.into());
+        remote.link.send_traced(Class::Request, &request, &spans, timeout, Box::new(self));
     }
 
-    /// Sends the announces that got no answer, because of `error`, to the next holders of their partitions.
+    /// Retries the announces left unanswered by `error` on the next holders of their partitions.
     fn try_next(&mut self, error: ErrorType) {
         let mut left: Vec<AnnounceRequest> = self.requests.drain(..).flatten().collect();
         if left.is_empty() {
@@ -96,17 +100,17 @@ impl Forwarding {
         }
     }
 
-    /// For when no holder of the partitions can be reached in time: answers with what other nodes last returned for the
-    /// swarms, or with what this node knows of them, and stores the announces here until the others are back.
+    /// Fallback when no holder is reachable in time: replies from the stale cache or the local store, and stores the
+    /// announces locally until the holders return.
     pub(super) fn answer_stale(mut self) {
         let now = self.cluster.clock.uptime();
-        // This node was paused in the meantime: the client has asked elsewhere, and may have announced other things there.
+        // This node was paused. The client has retried elsewhere, and may have sent newer announces there.
         if now.saturating_sub(self.times.received) > self.router.max_age() {
-            self.cluster.answers.count_late(self.requests.iter().flatten());
+            self.cluster.announce_metrics.count_late(self.requests.iter().flatten());
             return;
         }
         let requests: Vec<AnnounceRequest> = self.requests.drain(..).flatten().collect();
-        let interval = self.cluster.emergency.stale_interval(now);
+        let intervals = self.cluster.emergency.intervals(now);
         let mut out = ReplyWriter::new(self.outbox.as_deref());
         let mut here = Vec::with_capacity(requests.len());
         for mut request in requests {
@@ -121,20 +125,20 @@ impl Forwarding {
                 here.push(request);
                 continue;
             };
-            let interval = jittered(interval, rand::random());
-            request.answer(&Answer { counts, peers: &peers, interval, from: AnsweredFrom::Cache }, &mut out);
+            let interval = intervals.choose(true, rand::random());
+            request.answer(&ReplyData { counts, peers: &peers, interval, from: ReplySource::Cache }, &mut out);
             let (source, reply_to, trace) = (Source::Stale, AnnounceReplyTo::Answered, None);
             here.push(AnnounceRequest { announce, hash, source, reply_to, trace });
         }
-        out.finish(None, self.times, &self.cluster.answers, &self.cluster.traces);
+        out.finish(None, self.times, &self.cluster.announce_metrics, &self.cluster.traces);
         self.router.send_to_owners(here, self.times);
     }
 
-    /// Answers the announces that the other node has replied to.
+    /// Relays one part of the remote node's reply to the clients.
     fn answer(&mut self, bytes: &[u8]) {
         let now = self.cluster.clock.uptime();
         let slow = self.cluster.traces.is_slow(self.times.received, now);
-        let usual = self.cluster.emergency.interval(now);
+        let intervals = self.cluster.emergency.intervals(now);
         let mut out = ReplyWriter::new(self.outbox.as_deref());
         let mut to_cache = Vec::with_capacity(self.requests.len());
         for reply in announces::replies(bytes).map_while(Result::ok) {
@@ -145,28 +149,28 @@ impl Forwarding {
                 self.trace_unsampled(&request, Unsampled::Slow, now);
             }
             let family = request.announce.peer.family();
-            to_cache.push(SwarmAnswer { hash: request.hash, family, counts: reply.counts, peers: reply.peers });
+            to_cache.push(SwarmReply { hash: request.hash, family, counts: reply.counts, peers: reply.peers });
             if let Some(trace) = &mut request.trace {
                 trace.end_call(None);
             }
-            let interval = jittered(usual, rand::random());
-            let from = AnsweredFrom::Remote;
-            request.answer(&Answer { counts: reply.counts, peers: reply.peers, interval, from }, &mut out);
+            let interval = intervals.choose(false, rand::random());
+            let from = ReplySource::Remote;
+            request.answer(&ReplyData { counts: reply.counts, peers: reply.peers, interval, from }, &mut out);
         }
         if let Some(writer) = &mut out.udp {
             writer.promise_flush();
         }
-        out.finish(None, self.times, &self.cluster.answers, &self.cluster.traces);
+        out.finish(None, self.times, &self.cluster.announce_metrics, &self.cluster.traces);
         self.cluster.stale.put(to_cache, now);
         if let Some(outbox) = &self.outbox {
             outbox.flush();
         }
     }
 
-    /// Traces an announce by UDP that was not sampled but was slow or has failed, as far as the rate limit allows.
+    /// Traces a slow or failed UDP announce that was not sampled, subject to the trace rate limit.
     fn trace_unsampled(&self, request: &AnnounceRequest, why: Unsampled, now: Duration) {
         let traces = &self.cluster.traces;
-        // HTTP frontends do this by themselves.
+        // The HTTP frontend traces its own requests.
         let by_udp = matches!(request.reply_to, AnnounceReplyTo::Udp(_));
         if request.trace.is_some() || !by_udp || !traces.allows_unsampled(now) {
             return;
@@ -176,12 +180,12 @@ impl Forwarding {
         let trace = traces.record_unsampled(self.times, why, Transport::Udp, request.client(), Some(&summary), node);
         if let Some(trace) = trace {
             let (family, took) = (request.announce.peer.family(), now.saturating_sub(self.times.received));
-            self.cluster.answers.traced(Transport::Udp, family, request.source, took, trace);
+            self.cluster.announce_metrics.traced(Transport::Udp, family, request.source, took, trace);
         }
     }
 }
 
-/// Announces by the node that is asked next, those for this node's owners, and those that no node can be asked for.
+/// Announces grouped by the destination of their next attempt.
 #[derive(Default)]
 struct NextHops {
     by_node: BTreeMap<NodeIndex, Vec<AnnounceRequest>>,
@@ -190,7 +194,7 @@ struct NextHops {
 }
 
 impl NextHops {
-    /// Chooses the next holder of each announce's partition, without the nodes that were tried.
+    /// Routes each announce to the next holder that is not in `tried`.
     fn choose(
         router: &Router,
         routes: &Routes,
@@ -216,12 +220,14 @@ impl NextHops {
 }
 
 impl Completion for Forwarding {
-    fn reply(&mut self, reply: Reply, last: bool) {
-        if let Reply::Announces(bytes) = &reply {
+    type Reply = TrackerReply;
+
+    fn reply(&mut self, reply: TrackerReply, last: bool) {
+        if let TrackerReply::Announces(bytes) = &reply {
             self.answer(bytes);
         }
         if last {
-            self.try_next(ErrorType::NotAnswered);
+            self.try_next(ErrorType::MissingReply);
         }
     }
 

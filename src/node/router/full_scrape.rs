@@ -1,51 +1,53 @@
-//! The counts of every swarm, a batch at a time.
+//! Full scrapes: streams the counts of all local swarms in batches.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tidings_protocol::{Counts, Family, InfoHash};
+use tidings_swarm::{AddressFamily, Store};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 
 use super::{Router, Unavailable};
 use crate::partition::{OwnerIndex, Partitions};
-use tidings_protocol::{Counts, Family, InfoHash};
-use tidings_swarm::{AddressFamily, Store};
 
-/// Swarms of a batch: owners look them up in a few dozen microseconds.
-const BATCH: usize = 512;
-/// Batches that wait for a slow reader.
-const WAITING: usize = 2;
-/// Full scrapes of a node that run at a time.
-const READERS: usize = 16;
-/// How long a list of info hashes is used for new full scrapes. The counts are always fresh.
-const FRESH: Duration = Duration::from_secs(30);
-/// How long a full scrape may take, however slowly its client reads.
-const LONGEST: Duration = Duration::from_secs(600);
+/// Swarms per batch; takes owners a few dozen microseconds.
+const BATCH_SIZE: usize = 512;
+/// Maximum batches buffered for a slow reader.
+const MAX_BUFFERED_BATCHES: usize = 2;
+/// Maximum concurrent full scrapes per node.
+const MAX_CONCURRENT: usize = 16;
+/// Time for which new full scrapes reuse an info hash list. Counts are never cached.
+const LIST_TTL: Duration = Duration::from_secs(30);
+/// Timeout for a whole full scrape, including time spent waiting for the client.
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Swarms and their counts; an error, after which nothing comes, when an owner did not answer in time.
-pub type Batch = Result<Vec<(InfoHash, Counts)>, Unavailable>;
+/// Swarms and their counts, or an error that ends the stream if an owner timed out.
+pub(crate) type FullScrapeBatch = Result<Vec<(InfoHash, Counts)>, Unavailable>;
 
-/// Why a full scrape does not begin.
+/// Error returned by [`FullScrapes::start`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FullScrapeError {
-    /// As many as are allowed are running, or older ones still use both lists of the family.
-    #[error("too many clients list all torrents of this tracker, try again later")]
+    /// The concurrency limit is reached, or older scrapes still use both lists of the family.
+    #[error("too many concurrent full scrapes, try again later")]
     Busy,
-    /// An owner did not answer in time.
+    /// An owner is overloaded or timed out.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
 }
 
-/// The full scrapes of a node. Each walks a list of all info hashes, 20 bytes each; those that begin within half a minute
-/// share one, and there are at most two lists of each family.
+/// Runs full scrapes with bounded memory.
+///
+/// Each scrape iterates over a list of all info hashes (20 bytes per swarm). Scrapes that start within 30 seconds share
+/// a list, and there are at most two lists per family.
 pub struct FullScrapes {
     router: Router,
     readers: Arc<Semaphore>,
-    /// By family. Locked while a list is made, so that the others wait for it and do not make their own.
+    /// Indexed by family. Locked while a list is built, so that concurrent scrapes share the result.
     lists: [Mutex<Lists>; 2],
 }
 
-/// Lists live as long as a full scrape walks them.
+/// Weak references, so that a list is freed when its last scrape ends.
 #[derive(Default)]
 struct Lists {
     newest: Weak<List>,
@@ -54,28 +56,29 @@ struct Lists {
 
 struct List {
     info_hashes: Vec<InfoHash>,
-    made: Instant,
+    created: Instant,
 }
 
 impl FullScrapes {
     pub fn new(router: Router) -> Self {
-        Self { router, readers: Arc::new(Semaphore::new(READERS)), lists: Default::default() }
+        Self { router, readers: Arc::new(Semaphore::new(MAX_CONCURRENT)), lists: Default::default() }
     }
 
-    /// Starts to walk all swarms of a family that this node has peers of, in the order of their info hashes, as a bencoded
-    /// dictionary wants them. The walk ends early when the receiver is dropped, or with an error after ten minutes.
+    /// Streams all non-empty local swarms of a family, sorted by info hash as bencoded dictionaries require (BEP 3).
+    ///
+    /// Stops when the receiver is dropped, or with an error after ten minutes.
     ///
     /// # Errors
-    /// See [`FullScrapeError`].
-    pub async fn start(&self, family: Family) -> Result<mpsc::Receiver<Batch>, FullScrapeError> {
+    /// Fails if too many full scrapes are running or an owner is unavailable.
+    pub async fn start(&self, family: Family) -> Result<mpsc::Receiver<FullScrapeBatch>, FullScrapeError> {
         let permit = self.readers.clone().try_acquire_owned().map_err(|_| FullScrapeError::Busy)?;
         let list = self.list(family).await?;
-        let (batches, receiver) = mpsc::channel(WAITING);
+        let (batches, receiver) = mpsc::channel(MAX_BUFFERED_BATCHES);
         tokio::spawn(walk(self.router.clone(), family, list, permit, batches));
         Ok(receiver)
     }
 
-    /// How many lists are in memory.
+    /// Returns the number of info hash lists in memory.
     pub async fn lists(&self) -> usize {
         let mut alive = 0;
         for lists in &self.lists {
@@ -85,11 +88,11 @@ impl FullScrapes {
         alive
     }
 
-    /// All info hashes of a family, in order and up to half a minute old.
+    /// Returns the sorted info hashes of a family, cached for up to [`LIST_TTL`].
     async fn list(&self, family: Family) -> Result<Arc<List>, FullScrapeError> {
         let mut lists = self.lists[family as usize].lock().await;
         if let Some(newest) = lists.newest.upgrade() {
-            if newest.made.elapsed() < FRESH {
+            if newest.created.elapsed() < LIST_TTL {
                 return Ok(newest);
             }
             if lists.older.strong_count() > 0 {
@@ -97,8 +100,8 @@ impl FullScrapes {
             }
         }
         let info_hashes = self.router.info_hashes(family).await?;
-        let list = Arc::new(List { info_hashes, made: Instant::now() });
-        // Only now, as making a list may fail.
+        let list = Arc::new(List { info_hashes, created: Instant::now() });
+        // Rotate only now, because building the list may fail.
         if lists.older.strong_count() == 0 {
             lists.older = std::mem::take(&mut lists.newest);
         }
@@ -113,12 +116,13 @@ async fn walk(
     family: Family,
     list: Arc<List>,
     permit: OwnedSemaphorePermit,
-    batches: mpsc::Sender<Batch>,
+    batches: mpsc::Sender<FullScrapeBatch>,
 ) {
-    let walked = timeout(LONGEST, router.walk(family, &list.info_hashes, &batches)).await.unwrap_or(Err(Unavailable));
+    let walked =
+        timeout(SCRAPE_TIMEOUT, router.walk(family, &list.info_hashes, &batches)).await.unwrap_or(Err(Unavailable));
     drop((list, permit));
     if let Err(unavailable) = walked {
-        // The reader may have gone.
+        // The client may have disconnected.
         let _ = batches.send(Err(unavailable)).await;
     }
 }
@@ -127,11 +131,11 @@ impl Router {
     async fn info_hashes(&self, family: Family) -> Result<Vec<InfoHash>, Unavailable> {
         let mut info_hashes = Vec::new();
         for owner in (0..self.owners.load().len()).map(OwnerIndex) {
-            // Downwards from above any position, see `Store::swarm`.
+            // Descending order, so that concurrent removals skip no swarm (`Store::swarm`).
             let mut end = usize::MAX;
             while end > 0 {
-                let names = move |partitions: &mut Partitions, _| names(partitions, family, end);
-                let (found, next) = self.visit_owner(owner, names).await?;
+                let list_page = move |partitions: &mut Partitions, _| list_page(partitions, family, end);
+                let (found, next) = self.visit_owner(owner, list_page).await?;
                 info_hashes.extend(found);
                 end = next;
             }
@@ -147,15 +151,15 @@ impl Router {
         &self,
         family: Family,
         info_hashes: &[InfoHash],
-        batches: &mpsc::Sender<Batch>,
+        batches: &mpsc::Sender<FullScrapeBatch>,
     ) -> Result<(), Unavailable> {
-        for info_hashes in info_hashes.chunks(BATCH) {
+        for info_hashes in info_hashes.chunks(BATCH_SIZE) {
             let keys: Vec<_> = info_hashes.iter().map(|info_hash| self.owners.key(*info_hash)).collect();
-            let counts = self.scrape_here(family, &keys).await?;
+            let counts = self.scrape_local(family, &keys).await?;
             let swarms = info_hashes.iter().copied().zip(counts);
-            // A swarm of tombstones alone does not exist for clients.
-            let living = swarms.filter(|(_, counts)| counts.seeders + counts.leechers > 0);
-            if batches.send(Ok(living.collect())).await.is_err() {
+            // Hide swarms that contain only tombstones.
+            let live = swarms.filter(|(_, counts)| counts.seeders + counts.leechers > 0);
+            if batches.send(Ok(live.collect())).await.is_err() {
                 return Ok(());
             }
         }
@@ -163,11 +167,11 @@ impl Router {
     }
 }
 
-/// The info hashes of up to [`BATCH`] swarms below the position `end`, and where to continue.
-fn names(partitions: &Partitions, family: Family, end: usize) -> (Vec<InfoHash>, usize) {
+/// The info hashes of up to [`BATCH_SIZE`] swarms below the position `end`, and where to continue.
+fn list_page(partitions: &Partitions, family: Family, end: usize) -> (Vec<InfoHash>, usize) {
     fn of<F: AddressFamily>(store: &Store<F>, end: usize) -> (Vec<InfoHash>, usize) {
         let end = end.min(store.len());
-        let start = end.saturating_sub(BATCH);
+        let start = end.saturating_sub(BATCH_SIZE);
         ((start..end).filter_map(|at| store.swarm(at)).map(|(info_hash, ..)| info_hash).collect(), start)
     }
     match family {
@@ -178,18 +182,19 @@ fn names(partitions: &Partitions, family: Family, end: usize) -> (Vec<InfoHash>,
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::partition::Owners;
-    use crate::router::tests::idle_owner;
     use tidings_common::clock::SystemClock;
     use tidings_swarm::{KeyedHash, PartitionCount};
 
+    use super::*;
+    use crate::partition::Owners;
+    use crate::router::tests::idle_owner;
+
     #[tokio::test(start_paused = true)]
-    async fn a_list_that_cannot_be_made_takes_no_place() {
+    async fn failed_listing_occupies_no_slot() {
         let owners = Arc::new(Owners::new(KeyedHash::new(&[1; 16]), PartitionCount::new(4)));
         let scrapes = FullScrapes::new(Router::new(owners.clone(), None, Arc::new(SystemClock::start())));
         let _in_use = scrapes.list(Family::V4).await.ok().unwrap();
-        tokio::time::advance(FRESH).await;
+        tokio::time::advance(LIST_TTL).await;
         owners.set(OwnerIndex(0), &idle_owner(0).await);
         for _ in 0..2 {
             assert_eq!(scrapes.list(Family::V4).await.err(), Some(FullScrapeError::Unavailable(Unavailable)));

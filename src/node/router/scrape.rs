@@ -1,55 +1,56 @@
-//! Scrapes: their swarms may lie with many owners, here and on other nodes.
+//! Scrapes, fanned out to local owners and remote nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::oneshot;
-
-use super::{ClusterRouting, DEADLINE, Router, Unavailable, receive};
-use crate::partition::{Message, Route, Routes};
 use tidings_cluster::link::Class;
-use tidings_cluster::rpc::{Reply, Request};
+use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
 use tidings_cluster::{NodeId, NodeIndex};
 use tidings_common::config::Replicate;
 use tidings_protocol::{Counts, Family, InfoHash};
 use tidings_swarm::SwarmKey;
+use tokio::sync::oneshot;
 
-/// A swarm that is asked for, and its position in the scrape.
-type Wanted = (usize, SwarmKey);
+use super::{ClusterRouting, OWNER_TIMEOUT, Router, Unavailable, receive};
+use crate::partition::{OwnerMessage, Route, Routes};
+
+/// A requested swarm and its index in the scrape.
+type ScrapeItem = (usize, SwarmKey);
 
 impl Router {
-    /// The counts of some swarms in one family, in the order of their info hashes, which may repeat. For swarms that no
-    /// other node can be asked for, the counts are those that this node knows.
+    /// Returns the counts of the given swarms in request order. `info_hashes` may contain duplicates.
+    ///
+    /// Swarms without a reachable holder get this node's local counts.
     ///
     /// # Errors
-    /// [`Unavailable`] when any owner of this node is overloaded or does not answer within 250 ms.
+    /// [`Unavailable`] if a local owner is overloaded or does not reply within 250 ms.
     pub async fn scrape(&self, family: Family, info_hashes: &[InfoHash]) -> Result<Vec<Counts>, Unavailable> {
         let mut counts = vec![Counts::default(); info_hashes.len()];
         let keys = info_hashes.iter().map(|info_hash| self.owners.key(*info_hash));
-        let mut wanted: Vec<Wanted> = keys.enumerate().collect();
+        let mut pending: Vec<ScrapeItem> = keys.enumerate().collect();
         if let Some(cluster) = &self.cluster {
-            wanted = self.scrape_others(cluster, family, wanted, &mut counts).await;
+            pending = self.scrape_remote(cluster, family, pending, &mut counts).await;
         }
-        let keys: Vec<SwarmKey> = wanted.iter().map(|(_, key)| *key).collect();
-        let local = self.scrape_here(family, &keys).await?;
-        wanted.iter().zip(local).for_each(|((at, _), swarm)| counts[*at] = swarm);
+        let keys: Vec<SwarmKey> = pending.iter().map(|(_, key)| *key).collect();
+        let local = self.scrape_local(family, &keys).await?;
+        pending.iter().zip(local).for_each(|((at, _), swarm)| counts[*at] = swarm);
         if let Some(cluster) = &self.cluster {
-            self.add_kept(cluster, family, info_hashes, &mut counts).await;
+            self.add_confined_counts(cluster, family, info_hashes, &mut counts).await;
         }
         Ok(counts)
     }
 
-    /// Adds the peers of regions that share only their number. Such a region also has the peers of all others, so only what it
-    /// counts beyond this node's counts is added.
-    async fn add_kept(
+    /// Adds the peers of regions that share only counts. Such a region also stores the other regions' peers, so only
+    /// its excess over this node's counts is added.
+    async fn add_confined_counts(
         &self,
         cluster: &ClusterRouting,
         family: Family,
         info_hashes: &[InfoHash],
         counts: &mut [Counts],
     ) {
-        let mut by_node: BTreeMap<NodeIndex, Vec<Wanted>> = BTreeMap::new();
+        let mut by_node: BTreeMap<NodeIndex, Vec<ScrapeItem>> = BTreeMap::new();
         let mut calls = Vec::new();
         {
             let routes = cluster.routes.load();
@@ -57,12 +58,12 @@ impl Router {
                 return;
             }
             for (at, key) in info_hashes.iter().map(|info_hash| self.owners.key(*info_hash)).enumerate() {
-                for node in routes.counting(self.owners.partition(key.hash)) {
+                for node in routes.count_only_holders(self.owners.partition(key.hash)) {
                     by_node.entry(node).or_default().push((at, key));
                 }
             }
             for (node, swarms) in by_node {
-                calls.extend(scrape_node(&routes, node, family, swarms, cluster.deadline));
+                calls.extend(scrape_node(&routes, node, family, swarms, cluster.request_timeout));
             }
         }
         let own = counts.to_vec();
@@ -73,28 +74,28 @@ impl Router {
         }
     }
 
-    /// Fills in the counts of swarms that other nodes hold. Returns the swarms to be asked for here.
-    async fn scrape_others(
+    /// Fills in the counts of swarms held by remote nodes. Returns the swarms to scrape locally.
+    async fn scrape_remote(
         &self,
         cluster: &ClusterRouting,
         family: Family,
-        mut wanted: Vec<Wanted>,
+        mut pending: Vec<ScrapeItem>,
         counts: &mut [Counts],
-    ) -> Vec<Wanted> {
+    ) -> Vec<ScrapeItem> {
         let (mut here, mut tried, began) = (Vec::new(), Vec::new(), cluster.clock.uptime());
-        while let Some(deadline) = cluster.time_left(began, cluster.clock.uptime()).filter(|_| !wanted.is_empty()) {
-            let mut by_node: BTreeMap<NodeIndex, Vec<Wanted>> = BTreeMap::new();
+        while let Some(timeout) = cluster.time_left(began, cluster.clock.uptime()).filter(|_| !pending.is_empty()) {
+            let mut by_node: BTreeMap<NodeIndex, Vec<ScrapeItem>> = BTreeMap::new();
             let mut calls = Vec::new();
             {
                 let routes = cluster.routes.load();
-                for swarm in wanted.drain(..) {
+                for swarm in pending.drain(..) {
                     match routes.next(self.owners.partition(swarm.1.hash), &tried) {
                         Route::Node(node, ..) => by_node.entry(node).or_default().push(swarm),
                         Route::Here(_) | Route::NoHolder => here.push(swarm),
                     }
                 }
                 for (node, swarms) in by_node {
-                    calls.extend(scrape_node(&routes, node, family, swarms, deadline));
+                    calls.extend(scrape_node(&routes, node, family, swarms, timeout));
                 }
             }
             for (node, swarms, received) in join_all(calls).await {
@@ -104,52 +105,52 @@ impl Router {
                     }
                     None => {
                         tried.push(node);
-                        wanted.extend(swarms);
+                        pending.extend(swarms);
                     }
                 }
             }
         }
-        here.append(&mut wanted);
+        here.append(&mut pending);
         here
     }
 
-    /// The counts of some swarms as this node knows them.
+    /// Returns the local counts of the given swarms.
     ///
     /// # Errors
-    /// [`Unavailable`] when any owner is overloaded or does not answer within 250 ms.
-    pub(super) async fn scrape_here(&self, family: Family, keys: &[SwarmKey]) -> Result<Vec<Counts>, Unavailable> {
+    /// [`Unavailable`] if an owner is overloaded or does not reply within 250 ms.
+    pub(super) async fn scrape_local(&self, family: Family, keys: &[SwarmKey]) -> Result<Vec<Counts>, Unavailable> {
         if self.owners.load().is_empty() {
             return Err(Unavailable);
         }
         let mut replies = Vec::new();
-        for (owner, wanted) in self.owners.group_by_owner(keys.iter().copied().enumerate(), |(_, key)| key.hash) {
-            let (positions, keys): (Vec<usize>, Vec<SwarmKey>) = wanted.into_iter().unzip();
+        for (owner, pending) in self.owners.group_by_owner(keys.iter().copied().enumerate(), |(_, key)| key.hash) {
+            let (positions, keys): (Vec<usize>, Vec<SwarmKey>) = pending.into_iter().unzip();
             let (reply, counts) = oneshot::channel();
-            self.send(&owner, Message::Scrape(family, keys, reply))?;
+            self.send(&owner, OwnerMessage::Scrape(family, keys, reply))?;
             replies.push((positions, counts));
         }
         let mut counts = vec![Counts::default(); keys.len()];
         for (positions, reply) in replies {
-            positions.into_iter().zip(receive(reply, DEADLINE).await?).for_each(|(at, swarm)| counts[at] = swarm);
+            positions.into_iter().zip(receive(reply, OWNER_TIMEOUT).await?).for_each(|(at, swarm)| counts[at] = swarm);
         }
         Ok(counts)
     }
 }
 
-/// Asks another node for the counts of some swarms; `None` if it does not answer.
+/// Scrapes a remote node. The future yields no counts if the request fails.
 fn scrape_node(
     routes: &Routes,
     node: NodeIndex,
     family: Family,
-    swarms: Vec<Wanted>,
-    deadline: Duration,
-) -> Option<impl Future<Output = (NodeId, Vec<Wanted>, Option<Vec<Counts>>)> + use<>> {
-    let link = routes.peer(node)?.link.clone();
+    swarms: Vec<ScrapeItem>,
+    timeout: Duration,
+) -> Option<impl Future<Output = (NodeId, Vec<ScrapeItem>, Option<Vec<Counts>>)> + use<>> {
+    let link = routes.remote(node)?.link.clone();
     let info_hashes: Vec<u8> = swarms.iter().flat_map(|(_, key)| key.info_hash.0).collect();
-    let request = Request::Scrape { v6: family == Family::V6, info_hashes: info_hashes.into() };
+    let request = TrackerRequest::Scrape { v6: family == Family::V6, info_hashes: info_hashes.into() };
     Some(async move {
-        let received = match link.call(Class::Request, &request, deadline).await {
-            Ok(Reply::Counts(received)) if received.len() == swarms.len() => Some(received),
+        let received = match link.call(Class::Request, &request, timeout).await {
+            Ok(TrackerReply::Counts(received)) if received.len() == swarms.len() => Some(received),
             _ => None,
         };
         let counts = |[seeders, leechers, partial_seeds, completed]: [u32; 4]| Counts {

@@ -1,135 +1,70 @@
-//! Requests of other nodes.
+//! The tracker and replication RPC services, which serve other nodes from the local owners.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, OnceLock};
 
-use futures_util::future::BoxFuture;
 use ractor::ActorRef;
-use serde_bytes::ByteBuf;
-use tokio::sync::mpsc;
-
-use super::lateness::Lateness;
-use super::{ClusterRouting, Router};
-use crate::access::shared::{ChangeId, ChangeLog};
-use crate::partition::anti_entropy::chunk::Chunk;
-use crate::partition::anti_entropy::digest::Window;
-use crate::partition::{
-    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, ManagerMessage, Message, PartialReplies, PeerBatch, serving,
-    summary,
-};
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{ReplyTo, Service};
-use tidings_cluster::rpc::announces;
-use tidings_cluster::rpc::{MAX_REPORT, Refusal, Reply, Request, Topic};
+use tidings_cluster::rpc::{
+    RejectReason, ReplicationReply, ReplicationRequest, TrackerReply, TrackerRequest, announces,
+};
 use tidings_common::config::Replicate;
-use tidings_common::telemetry::trace::{BatchTimes, ErrorType, RequestTrace, names::span};
+use tidings_common::telemetry::trace::names::span;
+use tidings_common::telemetry::trace::{BatchTimes, ErrorType, RequestTrace};
 use tidings_protocol::{Family, InfoHash, Source};
 use tidings_swarm::Partition;
 
-/// The most info hashes in one scrape from another node.
-const MAX_SCRAPE: usize = 10_000;
+use super::lateness::Lateness;
+use super::{ClusterRouting, Router};
+use crate::partition::anti_entropy::chunk::Chunk;
+use crate::partition::anti_entropy::digest::Window;
+use crate::partition::{
+    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, ManagerMessage, OwnerMessage, PartialReplies, RemoteBatch,
+    serving, summary,
+};
 
-/// Makes the reports that operators want of this node.
-pub trait Reports: Send + Sync {
-    /// A report in MessagePack; `None` if there is none now.
-    fn report(&self, topic: Topic) -> BoxFuture<'static, Option<Vec<u8>>>;
-}
+/// Maximum number of info hashes in a forwarded scrape.
+const MAX_SCRAPE_HASHES: usize = 10_000;
 
-/// The changes of the shared lists, and where to report nodes whose lists differ.
-pub struct SharedListLog {
-    pub log: Arc<ChangeLog>,
-    pub differing: mpsc::Sender<NodeId>,
-}
-
-/// Answers other nodes from the owners of this one.
-pub struct ClusterService {
+/// Serves forwarded announces and scrapes.
+pub(crate) struct TrackerService {
     router: Router,
-    manager: OnceLock<ActorRef<ManagerMessage>>,
-    reports: OnceLock<Box<dyn Reports>>,
-    lists: OnceLock<SharedListLog>,
     lateness: Lateness,
 }
 
-impl ClusterService {
-    /// Answers from the owners of this router.
-    pub fn new(router: Router) -> Self {
-        Self {
-            router,
-            manager: OnceLock::new(),
-            reports: OnceLock::new(),
-            lists: OnceLock::new(),
-            lateness: Lateness::default(),
+impl Service for TrackerService {
+    type Request = TrackerRequest;
+
+    fn handle(&self, from: &NodeId, request: TrackerRequest, reply: ReplyTo<TrackerReply>) {
+        let Some(cluster) = self.router.cluster.as_ref() else { return };
+        let is_restricted = crosses_residency_boundary(cluster, from);
+        match request {
+            // Announces never cross a residency boundary, and counts only if this region shares them.
+            TrackerRequest::Announces(_) if is_restricted => reply.reject(RejectReason::NotHeld),
+            TrackerRequest::Scrape { .. }
+                if is_restricted && cluster.routes.load().table.replicate() == Replicate::None =>
+            {
+                reply.reject(RejectReason::NotHeld);
+            }
+            TrackerRequest::Announces(packed) => self.announces(cluster, from, &packed, reply),
+            TrackerRequest::Scrape { v6, info_hashes } => self.scrape(v6, &info_hashes, reply),
         }
     }
+}
 
-    /// Passes on what concerns the partition manager, from now on.
-    pub fn set_manager(&self, manager: ActorRef<ManagerMessage>) {
-        // Called once, by the node that makes both.
-        let _ = self.manager.set(manager);
+impl TrackerService {
+    pub(crate) fn new(router: Router) -> Self {
+        Self { router, lateness: Lateness::default() }
     }
 
-    /// Answers requests for reports, from now on.
-    pub fn set_reports(&self, reports: Box<dyn Reports>) {
-        // Called once, by the node that makes both.
-        let _ = self.reports.set(reports);
-    }
-
-    /// Answers requests about the shared lists, from now on.
-    pub fn set_lists(&self, lists: SharedListLog) {
-        // Called once, by the node that makes both.
-        let _ = self.lists.set(lists);
-    }
-
-    /// Compares the shared lists of another node with those of this one.
-    fn list_digest(&self, from: &NodeId, digest: u64, reply: &ReplyTo) {
-        let Some(lists) = self.lists.get() else { return refuse(reply, Refusal::Overloaded) };
-        if digest != *lists.log.digest().borrow() {
-            // If the channel is full, the next digest of that node reports it again.
-            let _ = lists.differing.try_send(from.clone());
-        }
-        reply.send(&Reply::Done, true);
-    }
-
-    /// The change with this id, or the ids of all.
-    fn list_changes(&self, id: Option<ByteBuf>, reply: ReplyTo) {
-        let Some(log) = self.lists.get().map(|lists| lists.log.clone()) else {
-            return refuse(&reply, Refusal::Overloaded);
-        };
-        let id = id.map(|id| <[u8; 16]>::try_from(&id[..]));
-        // It may wait for the disk.
-        tokio::task::spawn_blocking(move || match id {
-            None => {
-                let ids: Vec<u8> = log.ids().into_iter().flat_map(|id| id.0).collect();
-                reply.send(&Reply::ListChanges(ids.into()), true);
-            }
-            Some(Err(_)) => refuse(&reply, Refusal::Malformed),
-            Some(Ok(id)) => match log.read(ChangeId(id)) {
-                Ok(Some(change)) => reply.send(&Reply::ListChange(change.into()), true),
-                Ok(None) => refuse(&reply, Refusal::NotHeld),
-                Err(_) => refuse(&reply, Refusal::Overloaded),
-            },
-        });
-    }
-
-    fn report(&self, topic: Topic, reply: ReplyTo) {
-        let Some(reports) = self.reports.get() else { return refuse(&reply, Refusal::Overloaded) };
-        let report = reports.report(topic);
-        tokio::spawn(async move {
-            match report.await.filter(|report| report.len() <= MAX_REPORT) {
-                Some(report) => reply.send(&Reply::Report(report.into()), true),
-                None => refuse(&reply, Refusal::Overloaded),
-            }
-        });
-    }
-
-    /// Announces of another node's clients: sorts them by owner, each of which sends a part of the reply.
-    fn announces(&self, cluster: &ClusterRouting, from: &NodeId, packed: &[u8], reply: ReplyTo) {
-        let Ok((sent, announces)) = announces::announces(packed) else { return refuse(&reply, Refusal::Malformed) };
+    /// Groups the announces by owner. Each owner sends its own part of the reply.
+    fn announces(&self, cluster: &ClusterRouting, from: &NodeId, packed: &[u8], reply: ReplyTo<TrackerReply>) {
+        let Ok((sent, announces)) = announces::announces(packed) else { return reply.reject(RejectReason::Malformed) };
         let now = cluster.clock.uptime();
         let mut traces = OpenTraces::start(cluster, &reply);
-        if self.lateness.is_late(from, sent, now, cluster.deadline) {
+        if self.lateness.is_late(from, sent, now, cluster.request_timeout) {
             traces.fail(ErrorType::Late);
-            return refuse(&reply, Refusal::Overloaded);
+            return reply.reject(RejectReason::Overloaded);
         }
 
         let owners = &self.router.owners;
@@ -137,7 +72,7 @@ impl ClusterService {
         let requests = announces.iter().enumerate().filter_map(|(index, announce)| {
             let (index, hash) = (index as u16, owners.hash(&announce.info_hash));
             let partition = owners.partition(hash);
-            // What is not held here is left without an answer, and the other node asks the next one.
+            // The sender retries unanswered announces on the next holder.
             if !routes.table.is_held_here(partition) {
                 return None;
             }
@@ -145,51 +80,63 @@ impl ClusterService {
             if let Some(trace) = &mut trace {
                 trace.describe(&summary(announce, partition));
             }
-            let reply_to = AnnounceReplyTo::Peer(index);
+            let reply_to = AnnounceReplyTo::Remote(index);
             Some(AnnounceRequest { announce: *announce, hash, source: Source::Owner, reply_to, trace })
         });
         let groups: Vec<_> = owners.group_by_owner(requests, |request| request.hash).collect();
         traces.fail(ErrorType::NotHeld);
         if groups.is_empty() {
-            return refuse(&reply, Refusal::NotHeld);
+            return reply.reject(RejectReason::NotHeld);
         }
 
-        let peer = PeerBatch { replies: PartialReplies::new(reply, groups.len()) };
-        let until = now + cluster.deadline;
-        let times = BatchTimes { received: now, handed: now, began: now };
+        let remote = RemoteBatch { replies: PartialReplies::new(reply, groups.len()) };
+        let until = now + cluster.request_timeout;
+        let times = BatchTimes { received: now, dispatched: now, began: now };
         for (owner, requests) in groups {
             let count = requests.len() as u64;
-            let batch = AnnounceBatch { requests, times, until, peer: Some(peer.clone()) };
-            // An owner that is overloaded sends an empty part.
-            if self.router.send(&owner, Message::Announces(batch)).is_ok() {
+            let batch = AnnounceBatch { requests, times, until, remote: Some(remote.clone()) };
+            // An overloaded owner sends an empty part.
+            if self.router.send(&owner, OwnerMessage::Announces(batch)).is_ok() {
                 cluster.metrics.served.fetch_add(count, Relaxed);
             }
         }
     }
 
-    fn scrape(&self, v6: bool, packed: &[u8], reply: ReplyTo) {
+    fn scrape(&self, v6: bool, packed: &[u8], reply: ReplyTo<TrackerReply>) {
         let (info_hashes, rest) = packed.as_chunks::<20>();
-        if !rest.is_empty() || info_hashes.len() > MAX_SCRAPE {
-            return refuse(&reply, Refusal::Malformed);
+        if !rest.is_empty() || info_hashes.len() > MAX_SCRAPE_HASHES {
+            return reply.reject(RejectReason::Malformed);
         }
         let info_hashes = info_hashes.iter().map(|bytes| InfoHash(*bytes));
         let keys: Vec<_> = info_hashes.map(|info_hash| self.router.owners.key(info_hash)).collect();
         let router = self.router.clone();
         tokio::spawn(async move {
             let family = if v6 { Family::V6 } else { Family::V4 };
-            match router.scrape_here(family, &keys).await {
-                Err(_) => refuse(&reply, Refusal::Overloaded),
+            match router.scrape_local(family, &keys).await {
+                Err(_) => reply.reject(RejectReason::Overloaded),
                 Ok(counts) => {
                     let counts = counts.iter().map(|it| [it.seeders, it.leechers, it.partial_seeds, it.completed]);
-                    reply.send(&Reply::Counts(counts.collect()), true);
+                    reply.send(&TrackerReply::Counts(counts.collect()), true);
                 }
             }
         });
     }
+}
 
-    /// Whether another node may copy a partition: it is held here, and if that node is in this region, this one already
-    /// replicates all changes to it. Otherwise changes between the copy and the first delta could be lost.
-    fn may_copy(&self, cluster: &ClusterRouting, partition: Partition, from: &NodeId) -> bool {
+/// Merges deltas and serves pulls.
+pub(crate) struct ReplicationService {
+    router: Router,
+    manager: ActorRef<ManagerMessage>,
+}
+
+impl ReplicationService {
+    pub(crate) fn new(router: Router, manager: ActorRef<ManagerMessage>) -> Self {
+        Self { router, manager }
+    }
+
+    /// A node may pull a partition that is held here. Within the region it must also be receiving deltas already, or
+    /// it could miss the changes between its pull and the first delta.
+    fn may_pull(&self, cluster: &ClusterRouting, partition: Partition, from: &NodeId) -> bool {
         let routes = cluster.routes.load();
         let table = &routes.table;
         let Some(node) = table.index_of(from) else { return false };
@@ -198,75 +145,60 @@ impl ClusterService {
     }
 }
 
-impl Service for ClusterService {
-    fn handle(&self, from: &NodeId, request: Request, reply: ReplyTo) {
+impl Service for ReplicationService {
+    type Request = ReplicationRequest;
+
+    fn handle(&self, from: &NodeId, request: ReplicationRequest, reply: ReplyTo<ReplicationReply>) {
         let Some(cluster) = self.router.cluster.as_ref() else { return };
-        let Some(across_border) = is_across_border(cluster, from) else {
-            // Of a change to a list, `NotHeld` would say that it has become void.
-            let is_change = matches!(request, Request::ListChange(_));
-            return refuse(&reply, if is_change { Refusal::Overloaded } else { Refusal::NotHeld });
-        };
+        let shareable_only = crosses_residency_boundary(cluster, from);
         let owners = self.router.owners.clone();
         match request {
-            // Announces do not cross the border, and counts only if this region shares them.
-            Request::Announces(_) if across_border => refuse(&reply, Refusal::NotHeld),
-            Request::Scrape { .. } if across_border && cluster.routes.load().table.replicate() == Replicate::None => {
-                refuse(&reply, Refusal::NotHeld);
+            ReplicationRequest::Deltas { records, .. } if shareable_only && serving::has_region_local(&records) => {
+                cluster.metrics.residency_violations.fetch_add(1, Relaxed);
+                reply.reject(RejectReason::Malformed);
             }
-            Request::Deltas { pieces, .. } if across_border && serving::some_stay(&pieces) => {
-                cluster.metrics.border_violations.fetch_add(1, Relaxed);
-                refuse(&reply, Refusal::Malformed);
+            ReplicationRequest::Compare => {
+                let _ = self.manager.cast(ManagerMessage::Compare(from.clone()));
+                reply.send(&ReplicationReply::Done, true);
             }
-            Request::Announces(packed) => self.announces(cluster, from, &packed, reply),
-            Request::Scrape { v6, info_hashes } => self.scrape(v6, &info_hashes, reply),
-            Request::Report(topic) => self.report(topic, reply),
-            Request::ListDigest(digest) => self.list_digest(from, digest, &reply),
-            Request::ListChanges => self.list_changes(None, reply),
-            Request::ListChange(id) => self.list_changes(Some(id), reply),
-            Request::Compare => {
-                if let Some(manager) = self.manager.get() {
-                    let _ = manager.cast(ManagerMessage::Compare(from.clone()));
-                }
-                reply.send(&Reply::Done, true);
-            }
-            Request::Deltas { forward, waited, pieces } => {
+            ReplicationRequest::Deltas { forward, waited, records } => {
                 let caller = reply.traces().first().copied();
                 let mut trace = caller.and_then(|(_, caller)| cluster.traces.start_server(span::CALL_DELTAS, caller));
-                let steps = trace.as_mut().map(|trace| trace.lend());
-                serving::merge_deltas(&owners, forward, waited, &pieces, steps.as_deref(), move |done| match done {
+                let steps = trace.as_mut().map(|trace| trace.fork_steps());
+                serving::merge_deltas(&owners, forward, waited, &records, steps.as_deref(), move |done| match done {
                     Ok(()) => {
-                        // Before the other node can have the reply.
+                        // The span must end before the caller's does.
                         trace.into_iter().for_each(|trace| trace.finish());
-                        reply.send(&Reply::Done, true);
+                        reply.send(&ReplicationReply::Done, true);
                     }
-                    Err(refusal) => {
+                    Err(reason) => {
                         if let Some(trace) = &mut trace {
-                            trace.fail(ErrorType::NotMerged);
+                            trace.fail(ErrorType::MergeFailed);
                         }
-                        refuse(&reply, refusal);
+                        reply.reject(reason);
                     }
                 });
             }
-            Request::Digest { partition, .. } | Request::Fetch { partition, .. }
-                if !self.may_copy(cluster, partition, from) =>
+            ReplicationRequest::Digest { partition, .. } | ReplicationRequest::Fetch { partition, .. }
+                if !self.may_pull(cluster, partition, from) =>
             {
-                refuse(&reply, Refusal::NotHeld);
+                reply.reject(RejectReason::NotHeld);
             }
-            Request::Digest { partition, from, to } => {
+            ReplicationRequest::Digest { partition, from, to } => {
                 tokio::spawn(async move {
-                    match serving::digest(&owners, partition, Window { from, to }, across_border).await {
-                        Some(digest) => reply.send(&Reply::Digest(digest), true),
-                        None => refuse(&reply, Refusal::Overloaded),
+                    match serving::digest(&owners, partition, Window { from, to }, shareable_only).await {
+                        Some(digest) => reply.send(&ReplicationReply::Digest(digest), true),
+                        None => reply.reject(RejectReason::Overloaded),
                     }
                 });
             }
-            Request::Fetch { partition, buckets, cursor } => {
+            ReplicationRequest::Fetch { partition, buckets, cursor } => {
                 tokio::spawn(async move {
-                    match serving::chunk(&owners, partition, buckets, cursor.into_vec(), across_border).await {
+                    match serving::chunk(&owners, partition, buckets, cursor.into_vec(), shareable_only).await {
                         Ok(Chunk { batch, next }) => {
-                            reply.send(&Reply::Chunk { pieces: batch.into(), next: next.into() }, true);
+                            reply.send(&ReplicationReply::Chunk { records: batch.into(), next: next.into() }, true);
                         }
-                        Err(refusal) => refuse(&reply, refusal),
+                        Err(reason) => reply.reject(reason),
                     }
                 });
             }
@@ -274,27 +206,31 @@ impl Service for ClusterService {
     }
 }
 
-/// Whether there is a border between this node and another one; `None` if that is no member. A node that was removed, or whose
-/// clock or settings keep it out, may still have a valid certificate.
-fn is_across_border(cluster: &ClusterRouting, node: &NodeId) -> Option<bool> {
-    let table = &cluster.routes.load().table;
-    match table.index_of(node) {
-        Some(node) => Some(table.is_across_border(node)),
-        // This node has just started and knows no other yet: that one may be anywhere.
-        None if table.nodes().len() <= 1 => Some(table.replicate() != Replicate::Full),
-        None => None,
+impl Router {
+    /// Whether to serve the RPCs of a node. A valid certificate is not enough: the node may have been removed, or be
+    /// excluded by its clock or settings. Until the first member is discovered, any node is accepted.
+    pub(crate) fn accepts_requests_from(&self, node: &NodeId) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| {
+            let table = &cluster.routes.load().table;
+            table.nodes().len() <= 1 || table.index_of(node).is_some()
+        })
     }
 }
 
-fn refuse(reply: &ReplyTo, refusal: Refusal) {
-    reply.send(&Reply::Refused(refusal), true);
+fn crosses_residency_boundary(cluster: &ClusterRouting, node: &NodeId) -> bool {
+    let table = &cluster.routes.load().table;
+    match table.index_of(node) {
+        Some(node) => table.crosses_residency_boundary(node),
+        // An undiscovered node may be in any region.
+        None => table.replicate() != Replicate::Full,
+    }
 }
 
-/// The traces of those announces of a request that the other node traces, by their position.
+/// Server spans of the sampled announces in a request, by position.
 struct OpenTraces(Vec<(u16, Box<RequestTrace>)>);
 
 impl OpenTraces {
-    fn start(cluster: &ClusterRouting, reply: &ReplyTo) -> Self {
+    fn start(cluster: &ClusterRouting, reply: &ReplyTo<TrackerReply>) -> Self {
         let start = |(position, caller): &(u16, _)| {
             Some((*position, cluster.traces.start_server(span::CALL_ANNOUNCES, *caller)?))
         };
@@ -306,7 +242,7 @@ impl OpenTraces {
         Some(self.0.swap_remove(at).1)
     }
 
-    /// Marks the traces that were not taken as failed.
+    /// Marks the remaining spans as failed.
     fn fail(&mut self, error: ErrorType) {
         self.0.iter_mut().for_each(|(_, trace)| trace.fail(error));
     }

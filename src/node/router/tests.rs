@@ -1,62 +1,64 @@
-//! The router of node `a`, whose routes change while announces are on their way to other nodes.
+//! Router tests for node `a`, including route changes while requests are in flight.
 
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
-use tokio::sync::mpsc;
-
-use super::*;
-use crate::net::outbox::Outbox;
-use crate::partition::{AnnounceReplyTo, AnnounceRequest, DeltaQueue, Peer, Status};
-use tidings_cluster::link::{self, Class, Links, Service, testing};
+use tidings_cluster::link::{self, Class, Links, Service, Services, testing};
 use tidings_cluster::rpc::announces::{self, Sent};
-use tidings_cluster::rpc::{Refusal, Reply, Request};
+use tidings_cluster::rpc::{RejectReason, TrackerReply, TrackerRequest};
 use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMembers};
 use tidings_common::clock::SystemClock;
 use tidings_common::config::Settings;
 use tidings_common::telemetry::trace::BatchTimes;
 use tidings_protocol::{Announce, Event, Family, PeerAddr, Source};
 use tidings_swarm::{KeyedHash, PartitionCount};
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::net::outbox::Outbox;
+use crate::partition::{AnnounceReplyTo, AnnounceRequest, DeltaQueue, OwnerStatus, RemoteHandle};
 
 const PARTITIONS: PartitionCount = PartitionCount::new(1);
-/// Only what never happens takes this long.
-const LONG: Duration = Duration::from_secs(60);
+/// Long enough never to expire in a passing test.
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// An owner that takes messages and does nothing.
+/// An owner that ignores all messages.
 struct Idle;
 
 impl Actor for Idle {
-    type Msg = Message;
+    type Msg = OwnerMessage;
     type State = ();
     type Arguments = ();
 
-    async fn pre_start(&self, _: ActorRef<Message>, (): ()) -> Result<(), ActorProcessingErr> {
+    async fn pre_start(&self, _: ActorRef<OwnerMessage>, (): ()) -> Result<(), ActorProcessingErr> {
         Ok(())
     }
 }
 
-/// An owner that lets `limit` requests be in flight, and never finishes any.
-pub async fn idle_owner(limit: usize) -> OwnerHandle {
-    OwnerHandle::new(Idle::spawn(None, Idle, ()).await.unwrap().0, Arc::new(Status::default()), limit)
+/// Starts an owner that accepts `limit` requests and never completes any.
+pub(crate) async fn idle_owner(limit: usize) -> OwnerHandle {
+    OwnerHandle::new(Idle::spawn(None, Idle, ()).await.unwrap().0, Arc::new(OwnerStatus::default()), limit)
 }
 
-/// Passes on where the replies to its requests go.
-struct Kept(mpsc::UnboundedSender<link::ReplyTo>);
+/// Hands each request's reply handle to the test.
+struct CapturingService(mpsc::UnboundedSender<link::ReplyTo<TrackerReply>>);
 
-impl Service for Kept {
-    fn handle(&self, _: &NodeId, _: Request, reply: link::ReplyTo) {
+impl Service for CapturingService {
+    type Request = TrackerRequest;
+
+    fn handle(&self, _: &NodeId, _: TrackerRequest, reply: link::ReplyTo<TrackerReply>) {
         self.0.send(reply).unwrap();
     }
 }
 
-/// Another node, and the requests that it has received.
-async fn node(id: &str) -> (Arc<Links>, mpsc::UnboundedReceiver<link::ReplyTo>) {
-    let (kept, requests) = mpsc::unbounded_channel();
-    (testing::start(testing::config(id), Arc::new(Kept(kept))).await, requests)
+/// Starts a remote node, and returns the reply handles of its incoming requests.
+async fn node(id: &str) -> (Arc<Links>, mpsc::UnboundedReceiver<link::ReplyTo<TrackerReply>>) {
+    let (sender, requests) = mpsc::unbounded_channel();
+    (testing::start(testing::config(id), Arc::new(CapturingService(sender))).await, requests)
 }
 
-/// The routes of `a` when these nodes are members, of which `holders` hold everything.
+/// The routes of `a`, where each of `holders` holds all partitions.
 fn routes(links: Option<&Links>, members: &[&str], holders: &[&str]) -> Routes {
     let member = |id: &&str| Member {
         region: "eu".into(),
@@ -65,12 +67,12 @@ fn routes(links: Option<&Links>, members: &[&str], holders: &[&str]) -> Routes {
     };
     let members = Members(members.iter().map(member).collect());
     let placement = Placement::compute(&StableMembers::default(), PARTITIONS, 1);
-    let peer = |member: &Member| {
+    let remote = |member: &Member| {
         let (link, clock) = (links?.link(&member.id)?, Arc::new(SystemClock::start()));
-        Some(Peer { queue: DeltaQueue::new(link.clone(), 0, LONG, clock, Traces::off()), link })
+        Some(RemoteHandle { queue: DeltaQueue::new(link.clone(), 0, TEST_TIMEOUT, clock, Traces::off()), link })
     };
-    let peers = members.0.iter().map(peer).collect();
-    Routes::new(RoutingTable::build(&"a".into(), &members, &placement, PARTITIONS), peers)
+    let remotes = members.0.iter().map(remote).collect();
+    Routes::new(RoutingTable::build(&"a".into(), &members, &placement, PARTITIONS), remotes)
 }
 
 fn router(routes: Routes) -> Router {
@@ -78,12 +80,12 @@ fn router(routes: Routes) -> Router {
     let cluster = ClusterRouting {
         incarnation: 1,
         routes: Arc::new(ArcSwap::from_pointee(routes)),
-        deadline: LONG,
-        stale: StaleCache::new(0, LONG),
+        request_timeout: TEST_TIMEOUT,
+        stale: StaleCache::new(0, TEST_TIMEOUT),
         emergency: Arc::new(Emergency::new(&Settings::default())),
         clock: clock.clone(),
         traces: Traces::off(),
-        answers: Arc::new(Answers::new(clock.clone())),
+        announce_metrics: Arc::new(AnnounceMetrics::new(clock.clone())),
         metrics: RouterMetrics::default(),
     };
     let owners = Arc::new(Owners::new(KeyedHash::new(&[1; 16]), PARTITIONS));
@@ -95,7 +97,7 @@ fn announce() -> Announce {
     Announce { info_hash: InfoHash([7; 20]), peer, event: Event::None, seeder: false, num_want: 50 }
 }
 
-/// Routes an announce by a snapshot, and sends it after the routes have been replaced.
+/// Routes an announce, replaces the routes, and then dispatches it.
 fn send(router: &Router, meanwhile: Routes) {
     let snapshot = router.snapshot();
     let (announce, mut batch) = (announce(), RoutedBatch::default());
@@ -108,12 +110,12 @@ fn send(router: &Router, meanwhile: Routes) {
     batch.dispatch(&snapshot, &Arc::new(Outbox::new(Vec::new().into())), times);
 }
 
-async fn next(requests: &mut mpsc::UnboundedReceiver<link::ReplyTo>) -> link::ReplyTo {
-    timeout(LONG, requests.recv()).await.expect("the node is asked").unwrap()
+async fn next(requests: &mut mpsc::UnboundedReceiver<link::ReplyTo<TrackerReply>>) -> link::ReplyTo<TrackerReply> {
+    timeout(TEST_TIMEOUT, requests.recv()).await.expect("timed out waiting for a request").unwrap()
 }
 
 #[tokio::test]
-async fn an_announce_reaches_its_node_though_the_new_table_is_shorter() {
+async fn dispatch_survives_shrinking_routing_table() {
     let ((a, _), (c, mut requests)) = (node("a").await, node("c").await);
     testing::connect(&a, &[("c", &c)]).await;
     let router = router(routes(Some(&a), &["a", "b", "c"], &["c"]));
@@ -122,12 +124,12 @@ async fn an_announce_reaches_its_node_though_the_new_table_is_shorter() {
 }
 
 #[tokio::test]
-async fn a_node_that_has_not_been_asked_is_not_skipped_because_its_place_in_the_table_has_changed() {
+async fn retry_tracks_tried_nodes_by_id() {
     let ((a, _), (b, mut of_b), (c, mut of_c)) = (node("a").await, node("b").await, node("c").await);
     testing::connect(&a, &[("b", &b), ("c", &c)]).await;
     let router = router(routes(Some(&a), &["a", "b", "c"], &["b", "c"]));
     send(&router, routes(Some(&a), &["a", "c"], &["c"]));
-    // Refuses.
+    // Dropping the reply handle rejects the request.
     drop(next(&mut of_b).await);
     next(&mut of_c).await;
 
@@ -136,39 +138,50 @@ async fn a_node_that_has_not_been_asked_is_not_skipped_because_its_place_in_the_
         let router = router.clone();
         tokio::spawn(async move { router.scrape(Family::V4, &[InfoHash([7; 20])]).await })
     };
-    let refused = next(&mut of_b).await;
+    let rejected = next(&mut of_b).await;
     router.cluster.as_ref().unwrap().routes.store(Arc::new(routes(Some(&a), &["a", "c"], &["c"])));
-    drop(refused);
+    drop(rejected);
     next(&mut of_c).await;
     scrape.abort();
 }
 
 #[tokio::test]
-async fn requests_of_a_node_that_is_no_member_are_refused() {
+async fn rejects_requests_from_non_members() {
     let router = router(routes(None, &["a", "b"], &["a"]));
-    let a = testing::start(testing::config("a"), Arc::new(ClusterService::new(router))).await;
-    // This service has no lists yet.
-    for (name, refusal) in [("b", Refusal::Overloaded), ("c", Refusal::NotHeld)] {
+    let a = testing::start(testing::config("a"), services(&router)).await;
+    for (name, refusal) in [("b", RejectReason::Malformed), ("c", RejectReason::NotHeld)] {
         let (other, _) = node(name).await;
         testing::connect(&other, &[("a", &a)]).await;
-        let reply = other.link(&"a".into()).unwrap().call(Class::Request, &Request::ListChanges, LONG).await;
+        let reply = other
+            .link(&"a".into())
+            .unwrap()
+            .call(Class::Request, &TrackerRequest::Announces(Vec::new().into()), TEST_TIMEOUT)
+            .await;
         assert_eq!(reply, Err(refusal.into()), "{name}");
     }
 }
 
 #[tokio::test]
-async fn each_announce_of_another_node_counts_as_shed_or_served() {
+async fn forwarded_announces_count_as_shed_or_served() {
     let router = router(routes(None, &["a", "b"], &["a"]));
-    let a = testing::start(testing::config("a"), Arc::new(ClusterService::new(router.clone()))).await;
+    let a = testing::start(testing::config("a"), services(&router)).await;
     let (b, _) = node("b").await;
     testing::connect(&b, &[("a", &a)]).await;
     let mut packed = announces::begin(Sent { incarnation: 1, millis: 0 }, 3);
     (0..3).for_each(|_| announces::push_announce(&mut packed, &announce()));
-    let request = Request::Announces(packed.into());
+    let request = TrackerRequest::Announces(packed.into());
     let cluster = router.cluster.as_ref().unwrap();
     for (limit, shed, served) in [(0, 3, 0), (3, 3, 3)] {
         router.owners.set(OwnerIndex(0), &idle_owner(limit).await);
-        let _: Result<Reply, _> = b.link(&"a".into()).unwrap().call(Class::Request, &request, LONG).await;
+        let _: Result<TrackerReply, _> =
+            b.link(&"a".into()).unwrap().call(Class::Request, &request, TEST_TIMEOUT).await;
         assert_eq!((router.owners.shed.load(Relaxed), cluster.metrics.served.load(Relaxed)), (shed, served));
     }
+}
+
+fn services(router: &Router) -> Arc<Services> {
+    let members = router.clone();
+    let services = Services::new(move |node| members.accepts_requests_from(node));
+    services.register(TrackerService::new(router.clone()));
+    Arc::new(services)
 }

@@ -1,60 +1,61 @@
-//! The part of a node that stores and answers: the owners of its partitions, the router to them, and replication.
-//! Nothing in it listens on a socket or reads a file.
+//! The I/O-free core of a node: partition owners, the router and replication.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use ractor::{Actor, ActorRef, SpawnErr};
-
-use crate::access::Emergency;
-use crate::partition::{
-    Answers, Common, OwnerIndex, OwnerThread, Owners, Replication, Routes, SharedRoutes, Start, Supervisor,
-    SupervisorArguments,
-};
-use crate::router::{ClusterRouting, Router, RouterMetrics, StaleCache};
-use tidings_cluster::{Me, Member, Members, PartitionSet, Placement, RoutingTable, StableMembers};
+use tidings_cluster::{Member, Members, NodeDescriptor, PartitionSet, Placement, RoutingTable, StableMembers};
 use tidings_common::clock::Clock;
 use tidings_common::config::Settings;
 use tidings_common::telemetry::trace::Traces;
 use tidings_swarm::{KeyedHash, PartitionCount, Quota};
 
-/// The time between two ticks of an owner: short, so that each has little to do.
-pub const OWNER_TICK: Duration = Duration::from_millis(20);
+use crate::access::Emergency;
+use crate::partition::{
+    AnnounceMetrics, OwnerContext, OwnerIndex, OwnerThread, Owners, Replication, Routes, SharedRoutes, StartOwner,
+    Supervisor, SupervisorArguments,
+};
+use crate::router::{ClusterRouting, Router, RouterMetrics, StaleCache};
+use crate::workers::WorkerRegistry;
 
-/// Called with an owner that was restarted, and so is empty.
+/// Interval between owner ticks. It is short so that each tick does little work.
+pub const OWNER_TICK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Callback for an owner that has restarted with an empty store.
 pub type OnOwnerRestart = Arc<dyn Fn(OwnerIndex) + Send + Sync>;
 
 pub struct Core {
-    /// What all owners share.
-    pub common: Arc<Common>,
+    /// State shared by all owners.
+    pub common: Arc<OwnerContext>,
     pub router: Router,
-    /// `None` for a node without a cluster.
+    /// `None` on a standalone node.
     pub routes: Option<SharedRoutes>,
-    /// Requests that may be in flight to one owner.
+    pub workers: WorkerRegistry,
+    /// Maximum number of requests in flight to one owner.
     pub in_flight: usize,
 }
 
 impl Core {
-    /// A core without owners, see [`start_owners`](Self::start_owners). `me` is `None` for a node without a cluster;
-    /// `placement` is the key that assigns info hashes to partitions.
+    /// Creates the core; [`start_owners`](Self::start_owners) must follow. `placement` is the key that maps info hashes
+    /// to partitions, and `me` is `None` on a standalone node.
     pub fn new(
         settings: &Settings,
         placement: &[u8; 16],
-        me: Option<&Me>,
+        me: Option<&NodeDescriptor>,
         clock: Arc<dyn Clock>,
         traces: Traces,
     ) -> Self {
         let hash = KeyedHash::new(placement);
         let partitions = PartitionCount::new(settings.cluster.partitions);
-        let routes = me.map(routes_of_one_node);
+        let routes = me.map(initial_routes);
         let mut limits = settings.limits.clone();
-        // This changes nothing for a whole node, whose limits already fit its memory.
+        // Resolves automatic limits for tests and simulations. A real node has already fitted them to its memory.
         limits.fit_into(u64::MAX);
-        let quota = Quota::new(limits.swarms, limits.peers, limits.peers_per_swarm as usize);
-        let (in_swarm, seed) = (limits.swarm_peers_per_host as usize, hash.hash(b"hosts"));
-        let quota = quota.with_host_caps(in_swarm, limits.peers_per_host, seed);
-        let common = Arc::new(Common {
+        let quota = Quota::new(limits.max_swarms, limits.max_peers, limits.max_peers_per_swarm as usize);
+        let (in_swarm, seed) = (limits.max_swarm_peers_per_host as usize, hash.hash(b"hosts"));
+        let quota = quota.with_host_caps(in_swarm, limits.max_peers_per_host, seed);
+        let common = Arc::new(OwnerContext {
             hash,
             partitions,
             emergency: Arc::new(Emergency::new(settings)),
@@ -65,30 +66,29 @@ impl Core {
                 .clone()
                 .map(|routes| Arc::new(Replication::new(routes, partitions, settings.cluster.ack))),
             traces,
-            answers: Arc::new(Answers::new(clock.clone())),
+            announce_metrics: Arc::new(AnnounceMetrics::new(clock.clone())),
         });
 
         let owners = Arc::new(Owners::new(hash, partitions));
         let routing = me.zip(routes.clone()).map(|(me, routes)| cluster_routing(settings, me, routes, &common));
         let router = Router::new(owners, routing, clock);
-        Self { common, router, routes, in_flight: limits.in_flight }
+        Self { common, router, routes, workers: WorkerRegistry::default(), in_flight: limits.max_in_flight }
     }
 
-    /// Starts an owner on each of `threads` (which may repeat), under a supervisor that restarts it when it fails. `seed`
-    /// seeds the owners' choice of peers.
+    /// Starts one supervised owner per entry of `threads`, which may repeat. `seed` seeds peer selection.
     ///
     /// # Errors
-    /// When an actor does not start.
+    /// If an actor fails to start.
     pub async fn start_owners(
         &self,
         threads: Vec<OwnerThread>,
         seed: u64,
         on_restart: OnOwnerRestart,
-    ) -> Result<ActorRef<Start>, SpawnErr> {
+    ) -> Result<ActorRef<StartOwner>, SpawnErr> {
         let arguments = SupervisorArguments {
             common: self.common.clone(),
             owners: self.router.owners().clone(),
-            places: threads,
+            threads,
             in_flight: self.in_flight,
             seed,
             refill: on_restart,
@@ -98,23 +98,28 @@ impl Core {
     }
 }
 
-fn cluster_routing(settings: &Settings, me: &Me, routes: SharedRoutes, common: &Common) -> Arc<ClusterRouting> {
-    let ttl = Duration::from_secs(settings.announce.peer_ttl.into());
+fn cluster_routing(
+    settings: &Settings,
+    me: &NodeDescriptor,
+    routes: SharedRoutes,
+    common: &OwnerContext,
+) -> Arc<ClusterRouting> {
+    let ttl = settings.announce.peer_ttl;
     Arc::new(ClusterRouting {
         incarnation: me.incarnation,
         routes,
-        deadline: Duration::from_millis(settings.cluster.deadline.into()),
-        stale: StaleCache::new(settings.limits.stale_swarms, ttl),
+        request_timeout: settings.cluster.request_timeout,
+        stale: StaleCache::new(settings.limits.max_stale_swarms, ttl),
         emergency: common.emergency.clone(),
         clock: common.clock.clone(),
         traces: common.traces.clone(),
-        answers: common.answers.clone(),
+        announce_metrics: common.announce_metrics.clone(),
         metrics: RouterMetrics::default(),
     })
 }
 
-/// The routes of a node that has not discovered any other.
-fn routes_of_one_node(me: &Me) -> SharedRoutes {
+/// Initial routes, before any other member is discovered.
+fn initial_routes(me: &NodeDescriptor) -> SharedRoutes {
     let member = Member {
         id: me.id.clone(),
         region: me.region.clone(),

@@ -1,21 +1,21 @@
-//! Why a node does not start, or does not reload.
+//! Startup and reload errors.
 
 use std::io::{self, ErrorKind};
 
 use hyper::header::InvalidHeaderName;
+use tidings_api::TokenError;
+use tidings_cluster::KeyDirError;
 
 use super::cluster::ClusterError;
 use super::secret::SecretError;
 use super::sockets::{BindError, UnixBindError};
 use crate::access::ListError;
-use crate::access::shared::LogError;
 use crate::frontend::http::TlsError;
-use crate::ops::TokenError;
+use crate::metadata::MetadataError;
 use crate::partition::snapshot::DataDirError;
-use tidings_cluster::KeyDirError;
 
-/// Whether the same call may succeed later with the same settings.
-fn may_pass(error: &io::Error) -> bool {
+/// Whether a retry with the same settings may succeed.
+fn is_transient(error: &io::Error) -> bool {
     let by_number = [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::EIO].map(Some).contains(&error.raw_os_error());
     by_number
         || matches!(
@@ -46,10 +46,10 @@ pub enum StartError {
     #[error(transparent)]
     AccessList(#[from] ListError),
     #[error(transparent)]
-    SharedLists(#[from] LogError),
+    Metadata(#[from] MetadataError),
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error("announce.proxy_header is not the name of a header: {0}")]
+    #[error("announce.proxy_header is not a valid header name: {0}")]
     ProxyHeader(#[from] InvalidHeaderName),
     #[error(transparent)]
     Secret(#[from] SecretError),
@@ -58,17 +58,17 @@ pub enum StartError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
-    OpsToken(#[from] TokenError),
-    /// The system refuses a thread, a socket option or the like.
-    #[error("the system refuses what a node needs: {0}")]
+    AdminToken(#[from] TokenError),
+    /// The operating system denied a thread, a socket option or a similar resource.
+    #[error("cannot acquire system resources: {0}")]
     System(#[from] std::io::Error),
-    #[error("cannot start the owners of partitions: {0}")]
+    #[error("cannot start the partition owners: {0}")]
     Owners(#[from] ractor::SpawnErr),
 }
 
 impl StartError {
-    /// Whether the same start may succeed later.
-    pub fn may_pass(&self) -> bool {
+    /// Whether a retry with the same settings may succeed.
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Bind(BindError { error, .. })
             | Self::UnixBind(UnixBindError { error, .. })
@@ -76,33 +76,33 @@ impl StartError {
             | Self::Secret(SecretError::Read { error, .. } | SecretError::Write { error, .. })
             | Self::DataDir(DataDirError::Unusable { error, .. })
             | Self::Cluster(ClusterError::Keys(KeyDirError::Read { error, .. }))
-            | Self::OpsToken(TokenError::Io { error, .. })
-            | Self::System(error) => may_pass(error),
-            Self::SharedLists(LogError::Open { error, .. }) => match &**error {
-                redb::Error::Io(error) => may_pass(error),
+            | Self::AdminToken(TokenError::Io { error, .. })
+            | Self::System(error) => is_transient(error),
+            Self::Metadata(MetadataError::Open { error, .. }) => match &**error {
+                redb::Error::Io(error) => is_transient(error),
                 error => matches!(error, redb::Error::PreviousIo),
             },
-            // A node that ends may close its lists a moment after it has released its data directory.
+            // A stopping node may close its database shortly after it has released the data directory.
             Self::DataDir(DataDirError::InUse { .. })
-            | Self::SharedLists(LogError::InUse { .. })
+            | Self::Metadata(MetadataError::InUse { .. })
             | Self::Cluster(ClusterError::Keys(KeyDirError::Clock { .. })) => true,
             Self::Cluster(cluster) => {
                 !matches!(cluster, ClusterError::Keys(_) | ClusterError::Refused(_) | ClusterError::Manager(_))
             }
             Self::AccessList(_)
-            | Self::SharedLists(_)
+            | Self::Metadata(_)
             | Self::Tls(_)
             | Self::ProxyHeader(_)
             | Self::Secret(_)
-            | Self::OpsToken(_)
+            | Self::AdminToken(_)
             | Self::Owners(_) => false,
         }
     }
 
-    /// Whether other settings can help.
-    pub fn is_settings(&self) -> bool {
+    /// Whether the configuration is at fault.
+    pub fn is_config_error(&self) -> bool {
         let system = matches!(self, Self::System(_) | Self::Owners(_) | Self::Cluster(ClusterError::Manager(_)));
-        !system && !self.may_pass()
+        !system && !self.is_transient()
     }
 }
 
@@ -112,7 +112,7 @@ impl From<KeyDirError> for StartError {
     }
 }
 
-/// Why a reload failed and changed nothing. Each message contains the path of the file.
+/// A failed reload, which has changed nothing. Each message includes the path of the file.
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {
     #[error(transparent)]
@@ -130,16 +130,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_and_a_file_in_use_are_no_mistakes_in_the_settings() {
-        let is_settings = |error: redb::Error| {
-            StartError::from(LogError::Open { path: "lists.redb".into(), error: Box::new(error) }).is_settings()
+    fn disk_and_lock_errors_are_transient() {
+        let is_config_error = |error: redb::Error| {
+            StartError::from(MetadataError::Open { path: "metadata.redb".into(), error: Box::new(error) })
+                .is_config_error()
         };
         for number in [libc::ENOSPC, libc::EIO, libc::EMFILE] {
-            assert!(!is_settings(io::Error::from_raw_os_error(number).into()), "{number}");
+            assert!(!is_config_error(io::Error::from_raw_os_error(number).into()), "{number}");
         }
-        assert!(is_settings(io::Error::from_raw_os_error(libc::EACCES).into()));
-        assert!(is_settings(redb::Error::Corrupted(String::new())));
-        let in_use = StartError::from(LogError::InUse { path: "lists.redb".into() });
-        assert!(in_use.may_pass(), "the node that has it open may be ending");
+        assert!(is_config_error(io::Error::from_raw_os_error(libc::EACCES).into()));
+        assert!(is_config_error(redb::Error::Corrupted(String::new())));
+        let in_use = StartError::from(MetadataError::InUse { path: "metadata.redb".into() });
+        assert!(in_use.is_transient(), "the node holding the lock may be stopping");
     }
 }

@@ -1,7 +1,13 @@
-//! The files that a node reads: all of them before it starts, and some of them again on a reload.
+//! Loading of configured files at startup and on reload.
 
 use std::fmt;
 use std::sync::Arc;
+
+use tidings_cluster::KeyDir;
+use tidings_cluster::key_dir::SECRET;
+use tidings_common::clock::Clock;
+use tidings_common::config::Settings;
+use tidings_common::files::is_exposed;
 
 use super::cluster::{Cluster, Keys};
 use super::error::{ReloadError, StartError};
@@ -11,14 +17,9 @@ use crate::access::FileLists;
 use crate::frontend::http::{LoadedCertificate, Tls};
 use crate::frontend::udp::ConnectionIds;
 use crate::partition::snapshot::DataDir;
-use tidings_cluster::KeyDir;
-use tidings_cluster::key_dir::SECRET;
-use tidings_common::clock::Clock;
-use tidings_common::config::Settings;
-use tidings_common::files::is_exposed;
 
-/// All files of a starting node.
-pub struct Files {
+/// The files read at startup.
+pub(crate) struct Files {
     pub lists: FileLists,
     pub data_dir: Option<DataDir>,
     pub keys: Option<(Keys, KeyDir)>,
@@ -27,38 +28,43 @@ pub struct Files {
 }
 
 impl Files {
-    pub fn load(settings: &Settings, clock: &dyn Clock) -> Result<Self, StartError> {
+    pub(crate) fn load(settings: &Settings, clock: &dyn Clock) -> Result<Self, StartError> {
         let loaded = Self {
             lists: FileLists::load(settings)?,
             data_dir: settings.node.data_dir.as_deref().map(DataDir::open).transpose()?,
             keys: Keys::load(settings, clock)?,
             secret: Secret::load(settings)?,
-            tls: match (&settings.tls.cert, &settings.tls.key) {
+            tls: match (&settings.tls.cert_file, &settings.tls.key_file) {
                 (Some(cert), Some(key)) => Some(Arc::new(Tls::load(cert, key)?)),
                 _ if settings.tls.shared => Some(Arc::new(Tls::shared()?)),
                 _ => None,
             },
         };
-        warn_of_exposed(settings);
+        warn_about_exposed_secrets(settings);
         Ok(loaded)
     }
 }
 
-/// Only a warning, as containers get their secrets in files that all users in them can read. The files in
-/// `cluster.keys`, which `tidings keys` makes private, are refused.
-fn warn_of_exposed(settings: &Settings) {
+/// Only warns, because container runtimes mount secrets world-readable. Exposed files in `cluster.keys_dir` are an
+/// error, since `tidings keys` creates them private.
+fn warn_about_exposed_secrets(settings: &Settings) {
     let own = settings.node.data_dir.as_ref().map(|dir| dir.join(SECRET));
-    for path in
-        settings.tls.key.iter().chain(&settings.cluster.secret_file).chain(&settings.node.snapshot_key).chain(&own)
+    for path in settings
+        .tls
+        .key_file
+        .iter()
+        .chain(&settings.cluster.secret_file)
+        .chain(&settings.node.snapshot_key_file)
+        .chain(&own)
     {
         if is_exposed(path) {
-            tracing::warn!("all users of this host can read or change {0}: chmod o= {0}", path.display());
+            tracing::warn!("{0} is accessible to all users; run chmod o= {0}", path.display());
         }
     }
 }
 
-/// The files that can change while a node runs, all loaded and found good, but not in use yet.
-pub struct Reloaded {
+/// The reloadable files, validated but not yet installed.
+pub(crate) struct Reloaded {
     lists: FileLists,
     certificate: Option<LoadedCertificate>,
     connection_ids: Option<ConnectionIds>,
@@ -67,14 +73,14 @@ pub struct Reloaded {
 
 impl Reloaded {
     /// Loads the files without changing anything.
-    pub fn load(
+    pub(crate) fn load(
         settings: &Settings,
         frontends: &Frontends,
         cluster: Option<&Cluster>,
         clock: &dyn Clock,
     ) -> Result<Self, ReloadError> {
-        // Without a shared file the secret may be a random one of this process, and a new one would void all connection ids.
-        let has_secret_file = settings.cluster.secret_file.is_some() || settings.cluster.keys.is_some();
+        // Without a secret file the secret may be random, and regenerating it would invalidate all connection IDs.
+        let has_secret_file = settings.cluster.secret_file.is_some() || settings.cluster.keys_dir.is_some();
         let secret = has_secret_file.then(|| Secret::load(settings)).transpose()?;
         let keys = cluster.and_then(Cluster::keys);
         Ok(Self {
@@ -85,13 +91,13 @@ impl Reloaded {
         })
     }
 
-    /// Puts all of them to use. Nothing here can fail, so a reload happens as a whole.
-    pub fn install(self, frontends: &Frontends, cluster: Option<&Cluster>) -> Installed {
+    /// Installs all files. This cannot fail, which makes a reload atomic.
+    pub(crate) fn install(self, frontends: &Frontends, cluster: Option<&Cluster>) -> Installed {
         let mut installed = Installed(Vec::new());
         if !self.lists.is_off() {
             installed.0.push("access lists");
         }
-        // The UDP and HTTP frontends share it.
+        // Shared with the UDP frontends.
         frontends.http.access.replace(self.lists);
         if let (Some(certificate), Some(tls)) = (self.certificate, &frontends.http.tls) {
             tls.install(certificate);
@@ -109,14 +115,14 @@ impl Reloaded {
     }
 }
 
-/// What a reload put to use, as text for the log.
+/// The items installed by a reload, displayed as a comma-separated list.
 #[derive(Debug)]
 pub struct Installed(Vec<&'static str>);
 
 impl fmt::Display for Installed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0[..] {
-            [] => f.write_str("the settings name no file that can be reloaded"),
+            [] => f.write_str("no reloadable files are configured"),
             parts => f.write_str(&parts.join(", ")),
         }
     }

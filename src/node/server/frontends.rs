@@ -1,19 +1,19 @@
-//! The part of a node that clients talk to: what its UDP and HTTP frontends share.
+//! Construction of the shared state of the UDP and HTTP frontends.
 
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use hyper::header::InvalidHeaderName;
+use tidings_common::config::Settings;
+use tidings_protocol::answered_by::AnsweredBy;
 
 use super::core::Core;
 use super::secret::Secret;
 use crate::access::{Access, FileLists};
-use crate::frontend::external::External;
+use crate::frontend::external::ExternalAddrs;
 use crate::frontend::http::{Connections, FullScrape, HttpContext, HttpMetrics, HttpOptions, Tls};
 use crate::frontend::udp::{ConnectionIds, UdpContext};
 use crate::router::FullScrapes;
-use tidings_common::config::Settings;
-use tidings_protocol::answered_by::AnsweredBy;
 
 pub struct Frontends {
     pub udp: Arc<UdpContext>,
@@ -22,7 +22,7 @@ pub struct Frontends {
 
 impl Frontends {
     /// # Errors
-    /// When `announce.proxy_header` is not the name of a header.
+    /// If `announce.proxy_header` is not a valid header name.
     pub fn new(
         settings: &Settings,
         core: &Core,
@@ -44,10 +44,10 @@ fn udp_context(settings: &Settings, core: &Core, secret: &Secret, access: Arc<Ac
         router: core.router.clone(),
         connection_ids: ArcSwap::from_pointee(ConnectionIds::new(&secret.connection_ids)),
         access,
-        external: External { ipv4: announce.external_ipv4, ipv6: announce.external_ipv6 },
-        default_peers: announce.default_peers,
-        max_peers: announce.max_peers,
-        reply_bytes: settings.limits.udp_reply_bytes,
+        external: ExternalAddrs { ipv4: announce.external_ipv4, ipv6: announce.external_ipv6 },
+        default_peers: announce.default_numwant,
+        max_peers: announce.max_numwant,
+        reply_bytes: settings.limits.max_udp_reply_size,
         answered_by: AnsweredBy { node: settings.node.id.clone(), region: settings.node.region.clone() },
         clock: core.common.clock.clone(),
         traces: core.common.traces.clone(),
@@ -55,7 +55,7 @@ fn udp_context(settings: &Settings, core: &Core, secret: &Secret, access: Arc<Ac
     }
 }
 
-/// With `full_scrape`, a scrape without an info hash lists every swarm.
+/// Builds the HTTP frontend state. With `full_scrape`, a scrape without an info hash lists every swarm.
 pub fn http_context(
     options: HttpOptions,
     core: &Core,
@@ -70,7 +70,7 @@ pub fn http_context(
             Box::pin(async move { scrapes.start(family).await })
         })
     };
-    let connections = Arc::new(Connections::new(options.connections, options.connections_per_address));
+    let connections = Arc::new(Connections::new(options.max_connections, options.max_connections_per_address));
     HttpContext {
         statistics: OnceLock::new(),
         options,
@@ -80,7 +80,7 @@ pub fn http_context(
         full_scrape: scrapes.map(start),
         random: rand::random,
         traces: core.common.traces.clone(),
-        answers: core.common.answers.clone(),
+        announce_metrics: core.common.announce_metrics.clone(),
         connections,
         metrics: Arc::new(HttpMetrics::default()),
     }

@@ -1,35 +1,34 @@
 //! Huge pages for the heap.
 //!
-//! A store is read at random, so with pages of 4 KiB nearly every announce misses the TLB several times, which in a
-//! virtual machine costs two page walks each. Most systems give huge pages only to memory for which they were requested, and
-//! the allocator does not do so by default, so this worker does it for the heap's mappings as they appear.
+//! Store access is random, so with 4 KiB pages nearly every announce misses the TLB several times, and in a virtual
+//! machine each miss costs two page walks. Most systems provide huge pages only on request and the allocator does not
+//! request them, so this worker calls `madvise` on heap mappings as they appear.
 
 use std::time::Duration;
 
 use procfs::process::{MMPermissions, MMapPath, Process};
-use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::net::advise_huge_pages;
 
-/// How often to look for new mappings. Memory that was touched before its mapping was found stays on small pages until
-/// the kernel collapses them.
-const PERIOD: Duration = Duration::from_secs(1);
-/// Mappings of less than two huge pages are left alone: stacks and the like.
-const LEAST: u64 = 4 << 20;
+/// Memory touched before its mapping is found stays on small pages until the kernel collapses them.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// Skips mappings smaller than two huge pages, such as stacks.
+const MIN_MAPPING_BYTES: u64 = 4 << 20;
 
-/// The worker `huge-pages`, until `stop` turns true. It ends by itself where the system lists no mappings or has no huge
-/// pages.
-pub async fn advise(mut stop: watch::Receiver<bool>) {
-    let mut ticks = interval(PERIOD);
+/// Never returns. Idles on systems without `/proc` or huge pages, which is not a failure.
+pub(crate) async fn run() {
+    advise_while_supported().await;
+    std::future::pending().await
+}
+
+async fn advise_while_supported() {
+    let mut ticks = interval(SCAN_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // Mappings that were advised. One that has grown counts as new.
+    // A mapping that has grown counts as new.
     let mut known = Vec::new();
     loop {
-        tokio::select! {
-            _ = ticks.tick() => {}
-            () = async { drop(stop.wait_for(|stop| *stop).await) } => return,
-        }
+        ticks.tick().await;
         let Ok(mappings) = heap() else { return };
         for &(start, end) in mappings.iter().filter(|mapping| !known.contains(*mapping)) {
             let advised = usize::try_from(start).ok().zip(usize::try_from(end - start).ok());
@@ -41,13 +40,13 @@ pub async fn advise(mut stop: watch::Receiver<bool>) {
     }
 }
 
-/// The mappings that allocators made for themselves, those without access included: an arena grows into them.
+/// Lists the allocator's mappings, including inaccessible ones because arenas grow into them.
 fn heap() -> procfs::ProcResult<Vec<(u64, u64)>> {
     let maps = Process::myself()?.maps()?;
     let heap = maps.into_iter().filter(|map| {
         let executable = map.perms.intersects(MMPermissions::EXECUTE | MMPermissions::SHARED);
         let anonymous = matches!(map.pathname, MMapPath::Anonymous | MMapPath::Heap);
-        anonymous && !executable && map.address.1 - map.address.0 >= LEAST
+        anonymous && !executable && map.address.1 - map.address.0 >= MIN_MAPPING_BYTES
     });
     Ok(heap.map(|map| map.address).collect())
 }

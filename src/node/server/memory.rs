@@ -1,11 +1,10 @@
-//! How much memory this process may use.
+//! Detection of the process's memory limit.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
-/// The smallest of the machine's memory and the limits of the control groups that this process is in, in bytes;
-/// `u64::MAX` if none of them can be read.
-pub fn available() -> u64 {
+/// Returns the minimum of physical memory and all cgroup limits in bytes, or `u64::MAX` if none is readable.
+pub(crate) fn available() -> u64 {
     available_below(Path::new("/"))
 }
 
@@ -14,8 +13,8 @@ fn available_below(root: &Path) -> u64 {
     let groups = read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     let limits = groups.lines().filter_map(group_limit_files).flat_map(|(mount, group, file)| {
         let mount = root.join(mount);
-        // A limit binds everything below it. In a container the path of the group may be that on the host, which does
-        // not exist here; the container's own limit is then at the mount point.
+        // Limits apply to all descendants. In a container, the cgroup path may be the host's and not exist here; the
+        // container's limit is then at the mount point.
         let group: PathBuf = mount.join(group.trim_start_matches('/'));
         let groups: Vec<PathBuf> =
             group.ancestors().take_while(|it| it.starts_with(&mount)).map(Path::to_owned).collect();
@@ -24,8 +23,8 @@ fn available_below(root: &Path) -> u64 {
     limits.chain(machine).min().unwrap_or(u64::MAX)
 }
 
-/// The mount point, the group, and the file with its limit, for a line of `/proc/self/cgroup`: `0::/group` of version 2, or
-/// `9:memory:/group` of version 1.
+/// Maps a line of `/proc/self/cgroup` to its mount point, cgroup and limit file. The line is `0::/group` in cgroup v2
+/// and `9:memory:/group` in v1.
 fn group_limit_files(line: &str) -> Option<(&'static str, &str, &'static str)> {
     let mut parts = line.splitn(3, ':');
     let (id, controllers, group) = (parts.next()?, parts.next()?, parts.next()?);
@@ -36,12 +35,12 @@ fn group_limit_files(line: &str) -> Option<(&'static str, &str, &'static str)> {
     is_memory.then_some(("sys/fs/cgroup/memory", group, "memory.limit_in_bytes"))
 }
 
-/// The number in a file; none if there is no limit (`max`).
+/// Reads a limit file. Returns `None` for `max`.
 fn limit(file: &Path) -> Option<u64> {
     read_to_string(file).ok()?.trim().parse().ok()
 }
 
-/// `MemTotal` of `/proc/meminfo`.
+/// Parses `MemTotal` from `/proc/meminfo`, in bytes.
 fn machine(meminfo: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kibibytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
@@ -52,7 +51,7 @@ fn machine(meminfo: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// What is available on a system with these files.
+    /// Detects the limit in a fake root directory.
     fn with_files(files: &[(&str, &str)]) -> u64 {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in files {
@@ -66,25 +65,25 @@ mod tests {
     const MACHINE: (&str, &str) = ("proc/meminfo", "MemTotal:        4096 kB\nMemFree:         100 kB\n");
 
     #[test]
-    fn without_groups_it_is_the_memory_of_the_machine() {
+    fn defaults_to_physical_memory() {
         assert_eq!(with_files(&[MACHINE]), 4 << 20);
         assert_eq!(with_files(&[]), u64::MAX);
-        assert!((64 << 20..u64::MAX).contains(&available()), "of this machine");
+        assert!((64 << 20..u64::MAX).contains(&available()), "implausible limit on this machine");
     }
 
     #[test]
-    fn the_least_limit_of_a_group_and_those_above_it_counts() {
+    fn uses_lowest_ancestor_limit() {
         let group = ("proc/self/cgroup", "0::/system.slice/tidings.service\n");
         let own = |limit| ("sys/fs/cgroup/system.slice/tidings.service/memory.max", limit);
         let above = |limit| ("sys/fs/cgroup/system.slice/memory.max", limit);
         assert_eq!(with_files(&[MACHINE, group, own("1048576\n"), above("max\n")]), 1 << 20);
         assert_eq!(with_files(&[MACHINE, group, own("max\n"), above("2097152\n")]), 2 << 20);
         assert_eq!(with_files(&[MACHINE, group, own("max\n"), above("max\n")]), 4 << 20);
-        assert_eq!(with_files(&[MACHINE, group, own("8388608\n")]), 4 << 20, "more than there is");
+        assert_eq!(with_files(&[MACHINE, group, own("8388608\n")]), 4 << 20, "capped at physical memory");
     }
 
     #[test]
-    fn a_container_has_its_limit_at_the_mount_point() {
+    fn finds_container_limit_at_mount_point() {
         let limit = ("sys/fs/cgroup/memory.max", "3145728\n");
         assert_eq!(with_files(&[MACHINE, ("proc/self/cgroup", "0::/\n"), limit]), 3 << 20);
         let host = ("proc/self/cgroup", "11:cpu,cpuacct:/docker/1\n9:memory:/docker/1\n0::/docker/1\n");

@@ -1,5 +1,7 @@
-//! A whole node, built in parts: [`Core`] stores and answers, [`Frontends`] serve clients, [`Cluster`] connects it to the
-//! other nodes, and [`ops`](crate::ops) reports its state. Simulations and tests build the same parts without the rest.
+//! Node assembly and lifecycle.
+//!
+//! [`Core`] stores swarms, [`Frontends`] serve clients, [`Cluster`] connects to other nodes, and [`admin`] exposes the
+//! node's state. Simulations and tests build these parts individually.
 
 mod background;
 pub mod cluster;
@@ -9,12 +11,11 @@ mod files;
 pub mod frontends;
 mod huge_pages;
 mod memory;
-mod operations;
 mod owner_restarts;
-mod patience;
 mod scrape_files;
 mod secret;
 mod sockets;
+mod startup_retry;
 mod threads;
 
 use std::net::TcpListener;
@@ -22,125 +23,137 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ractor::ActorRef;
-
-pub use self::cluster::{Cluster, ClusterError, ClusterParts, Identity, MemberSource};
-pub use self::core::Core;
-pub use self::error::{ReloadError, StartError};
-pub use self::files::Installed;
-pub use self::frontends::Frontends;
-pub use self::secret::{Secret, SecretError};
-pub use self::sockets::BindError;
-pub use crate::ops::Addrs;
-
-use self::background::Background;
-use self::core::OWNER_TICK;
-use self::files::{Files, Reloaded};
-use self::operations::ReportedParts;
-use self::owner_restarts::OwnerRestarts;
-use self::patience::Patience;
-use self::sockets::Sockets;
-use self::threads::Threads;
-use crate::access::shared::ChangeLog;
-use crate::net::inherited::{self, InheritedSockets};
-use crate::ops;
-use crate::partition::snapshot::{self, DataDir, Snapshots};
-use crate::partition::{OwnerThread, Start};
-use crate::router::Router;
 use tidings_cluster::Conflict;
 use tidings_common::clock::Clock;
 use tidings_common::config::Settings;
+use tidings_common::telemetry::event_loop::EventLoop;
 use tidings_common::telemetry::trace::{TraceExport, Traces};
 
-/// Owners on each thread. A single one would make the rest of its thread wait for every long batch; measured, more than
-/// two make the batches smaller and cost throughput.
+pub use self::cluster::{Cluster, ClusterError, ClusterParts, Identity, MemberSource};
+pub use self::core::Core;
+use self::core::OWNER_TICK_INTERVAL;
+pub(crate) use self::error::ReloadError;
+pub use self::error::StartError;
+pub(crate) use self::files::Installed;
+use self::files::{Files, Reloaded};
+pub(crate) use self::frontends::Frontends;
+use self::owner_restarts::OwnerRestarts;
+pub use self::secret::{Secret, SecretError};
+pub use self::sockets::BindError;
+use self::sockets::Sockets;
+use self::startup_retry::StartupRetry;
+use self::threads::Threads;
+use crate::admin;
+pub use crate::admin::Addrs;
+use crate::frontend::http::SharedCertificate;
+use crate::net::inherited::{self, InheritedSockets};
+use crate::partition::snapshot::{self, DataDir, Snapshots};
+use crate::partition::{OwnerThread, StartOwner};
+use crate::router::Router;
+use crate::tables::Tables;
+use crate::workers::Workers;
+
+/// With one owner per thread, every long batch delays the rest of the thread. More than two measurably reduce batch
+/// size and throughput.
 const OWNERS_PER_THREAD: usize = 2;
-/// How long the owners may take to finish when the node stops.
-const STOP: Duration = Duration::from_secs(5);
+const OWNER_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running node.
 pub struct Node {
-    context: Arc<ops::Context>,
+    context: Arc<admin::Context>,
     frontends: Frontends,
-    supervisor: ActorRef<Start>,
+    supervisor: ActorRef<StartOwner>,
     snapshots: Option<Snapshots>,
     threads: Threads,
     cluster: Option<Cluster>,
-    ops: Option<ops::Server>,
-    background: Background,
+    admin: Option<admin::Server>,
+    background: Workers,
 }
 
 impl Node {
-    /// Starts a node. Must be called within the control runtime, on which the supervisor lives. Traces go to `export`, if
-    /// there is one.
+    /// Starts a node, using the current runtime as its control runtime. Tracing is off without an `export`.
     ///
     /// # Errors
-    /// See [`StartError`]. The parts that had been started stop again.
+    /// If a file, socket or thread is unavailable, or the cluster rejects the node. Parts already started are stopped.
     pub async fn start(
         mut settings: Settings,
         clock: Arc<dyn Clock>,
         export: Option<&TraceExport>,
     ) -> Result<Self, StartError> {
         settings.limits.fit_into(memory::available());
-        // ---- Files and identity: mistakes in the settings show before anything starts ----
-        let patience = Patience::new(Duration::from_secs(settings.node.start_timeout.into()));
-        let files = patience.attempt(async || Files::load(&settings, &*clock)).await?;
-        let identity = patience.attempt(async || Ok(Identity::new(&settings, &files.secret, &*clock).await?)).await?;
-        let token = ops::Token::of_node(&settings, rand::random())?;
+        // Files and sockets come first, so that configuration errors surface before anything runs.
+        let retry = StartupRetry::new(settings.node.startup_timeout);
+        let files = retry.attempt(async || Files::load(&settings, &*clock)).await?;
+        let identity = retry.attempt(async || Ok(Identity::new(&settings, &files.secret, &*clock).await?)).await?;
+        let token = tidings_api::Token::for_node(&settings, rand::random())?;
         tracing::debug!(event = "files_loaded", "files loaded");
 
-        // ---- Sockets ----
-        let (sockets, ops_listener) = bind_sockets(&settings, identity.as_ref(), &patience).await?;
+        let (sockets, admin_listener) = bind_sockets(&settings, identity.as_ref(), &retry).await?;
         let mut addrs = sockets.addrs.clone();
-        addrs.ops = ops_listener.as_ref().map(TcpListener::local_addr).transpose()?;
-        tracing::debug!(event = "sockets_bound", ?addrs, threads = sockets.of_threads.len(), "sockets bound");
+        addrs.admin = admin_listener.as_ref().map(TcpListener::local_addr).transpose()?;
+        tracing::debug!(event = "sockets_bound", ?addrs, threads = sockets.per_thread.len(), "sockets bound");
 
-        // ---- Core: owners, router, replication ----
         let key = &files.secret.placement;
         let traces = export.map_or_else(Traces::off, |export| Traces::new(export, clock.clone(), rand::random));
         let core = Core::new(&settings, key, identity.as_ref().map(|identity| &identity.me), clock, traces);
         tracing::debug!(event = "core_built", partitions = settings.cluster.partitions, "core built");
 
-        // ---- Frontends ----
         let frontends = Frontends::new(&settings, &core, &files.secret, files.lists, files.tls.clone())?;
-        let lists = patience.attempt(async || open_lists(&settings, &frontends, &core)).await?;
+        let tables = retry.attempt(async || open_tables(&settings, &frontends, &core)).await?;
         tracing::debug!(event = "frontends_built", tls = files.tls.is_some(), "frontends built");
 
-        // ---- Threads, background workers and owners ----
-        let (mut threads, restarts) = (Threads::start(sockets)?, OwnerRestarts::default());
-        let background = Background::start(files.tls.as_ref());
-        let supervisor = start_owners(&core, &threads, &restarts).await?;
+        let (mut threads, restarts) = (Threads::start(sockets, &core.workers)?, OwnerRestarts::default());
+        let (background, control_loop) = (core.workers.group(), Arc::new(EventLoop::new("control".into())));
+        background::spawn_process_workers(&background, &control_loop, files.tls);
+        let supervisor = start_owners(&core, &threads, &restarts, &background).await?;
 
-        // ---- Snapshots: restored before clients are served, so that they do not get empty swarms ----
-        let snapshots = restore_snapshots(&settings, files.data_dir, &core, &restarts).await?;
-
-        // ---- Cluster: joined before clients are served, for the same reason ----
+        // Restore and join before serving, so that clients do not get empty swarms.
+        let snapshots = restore_snapshots(&settings, files.data_dir, &core, &restarts, &background).await?;
         let cluster = match (identity, core.routes.clone()) {
             (Some(identity), Some(routes)) => {
                 let parts = ClusterParts::new(&settings, identity, files.keys, routes, &core);
-                Some(join_cluster(&settings, &core, parts, &restarts, &lists).await?)
+                Some(join_cluster(&settings, &core, parts, &restarts, &tables).await?)
             }
             _ => None,
         };
 
-        // ---- Serve ----
-        threads.serve(&frontends, &settings.announce.trusted_proxies, OWNER_TICK)?;
-        let certificate = background.serve(&settings, &core, &frontends, &files.secret, &lists);
+        threads.serve(&frontends, &settings.announce.trusted_proxies, OWNER_TICK_INTERVAL)?;
         tracing::debug!(event = "frontends_serving", "frontends serving");
 
-        // ---- Operations ----
-        let parts = ReportedParts {
-            core: &core,
-            frontends: &frontends,
-            threads: &threads,
-            background: &background,
-            snapshots: snapshots.as_ref(),
-            cluster: cluster.as_ref(),
-        };
-        let context = parts.start_reporting(settings, addrs, lists, certificate);
-        let ops = ops_listener.map(|listener| ops::Server::start(listener, context.clone(), token)).transpose()?;
-        tracing::debug!(event = "ops_started", addr = ?context.addrs.ops, "operations started");
+        let context = Arc::new(admin::Context {
+            settings,
+            addrs,
+            threads: threads.len(),
+            router: core.router.clone(),
+            udp: frontends.udp.clone(),
+            http: frontends.http.clone(),
+            outboxes: threads.outboxes().cloned().collect(),
+            udp_receive_bytes: threads.udp_receive_bytes(),
+            event_loops: threads.event_loops().cloned().chain([control_loop]).collect(),
+            announce_metrics: core.common.announce_metrics.clone(),
+            load: admin::LoadMeter::default(),
+            snapshots: snapshots.as_ref().map(Snapshots::status).cloned(),
+            cluster: cluster.as_ref().map(Cluster::view),
+            replication: core.common.replication.clone(),
+            certificate: Arc::new(SharedCertificate::new(&files.secret.placement, tables.certificate.clone())),
+            tables,
+            workers: core.workers.clone(),
+            site: parking_lot::Mutex::default(),
+            leave: Arc::default(),
+            clock: core.common.clock.clone(),
+        });
+        background::spawn_node_workers(&background, &context);
+        if context.settings.announce.public_stats {
+            context.http.statistics.get_or_init(|| Box::new(crate::stats::statistics(&context)));
+        }
+        if let Some(cluster) = &cluster {
+            cluster.services().register(admin::ReportService::new(&context));
+        }
+        let admin =
+            admin_listener.map(|listener| admin::Server::start(listener, context.clone(), token)).transpose()?;
+        tracing::debug!(event = "admin_started", addr = ?context.addrs.admin, "admin server started");
 
-        Ok(Self { context, frontends, supervisor, snapshots, threads, cluster, ops, background })
+        Ok(Self { context, frontends, supervisor, snapshots, threads, cluster, admin, background })
     }
 
     pub fn addrs(&self) -> &Addrs {
@@ -151,16 +164,15 @@ impl Node {
         &self.context.router
     }
 
-    /// The parts of the node that its operations report on.
-    pub fn context(&self) -> &ops::Context {
+    /// Returns handles to the node's components, as used by the admin API.
+    pub fn context(&self) -> &admin::Context {
         &self.context
     }
 
-    /// Loads the access lists, the certificate, the keys for connection ids and those of the cluster again, and puts
-    /// them to use if all of them are good. Requests see the new ones from then on.
+    /// Atomically reloads the list files, the TLS certificate, the connection ID keys and the cluster keys.
     ///
     /// # Errors
-    /// When one of them cannot be used. Nothing changes then.
+    /// If any file is unreadable or invalid, in which case nothing changes.
     pub fn reload(&self) -> Result<Installed, ReloadError> {
         let cluster = self.cluster.as_ref();
         let loaded = Reloaded::load(&self.context.settings, &self.frontends, cluster, &*self.context.clock)?;
@@ -169,12 +181,12 @@ impl Node {
         Ok(installed)
     }
 
-    /// Returns when an operator has requested that the node leaves its cluster.
+    /// Waits until an operator requests that the node leave its cluster.
     pub async fn leave_requested(&self) {
         self.context.leave.notified().await;
     }
 
-    /// Returns when the partition manager has failed: without it the node would keep an outdated view of its cluster.
+    /// Waits until the partition manager fails. The node must then stop, as its view of the cluster would go stale.
     pub async fn failed(&self) {
         match &self.cluster {
             Some(cluster) => cluster.manager_failed().await,
@@ -194,15 +206,15 @@ impl Node {
         }
     }
 
-    /// Hands its partitions off, stops listening, lets the owners finish, writes a last snapshot, and ends the threads.
-    pub async fn stop(mut self) {
-        if let Some(ops) = &self.ops {
-            ops.stopping();
+    /// Shuts down gracefully: hands off partitions, drains the frontends, and writes a final snapshot.
+    pub async fn stop(self) {
+        if let Some(admin) = &self.admin {
+            admin.stopping();
         }
         if let Some(cluster) = &self.cluster {
             cluster.leave().await;
         }
-        self.background.stop();
+        self.background.stop().await;
         self.threads.stop_frontends().await;
         tracing::debug!(event = "frontends_stopped", "frontends stopped");
 
@@ -212,24 +224,24 @@ impl Node {
         }
         if let Some(snapshots) = self.snapshots {
             snapshots.finish().await;
-            tracing::debug!(event = "snapshots_finished", "last snapshot finished");
+            tracing::debug!(event = "snapshots_finished", "final snapshot finished");
         }
 
-        // An actor that does not stop in time ends with its thread.
-        let _ = self.supervisor.stop_and_wait(None, Some(STOP)).await;
-        self.threads.end();
-        if let Some(ops) = self.ops {
-            ops.stop().await;
+        // After a timeout, the owners are dropped with their threads.
+        let _ = self.supervisor.stop_and_wait(None, Some(OWNER_STOP_TIMEOUT)).await;
+        self.threads.join();
+        if let Some(admin) = self.admin {
+            admin.stop().await;
         }
         tracing::debug!(event = "node_stopped", "node stopped");
     }
 }
 
-/// The sockets of each serving thread, and the listener for operations.
+/// Binds the sockets of all serving threads, and the admin listener.
 async fn bind_sockets(
     settings: &Settings,
     identity: Option<&Identity>,
-    patience: &Patience,
+    retry: &StartupRetry,
 ) -> Result<(Sockets, Option<TcpListener>), StartError> {
     let announce = &settings.announce;
     let threads = match announce.threads {
@@ -237,41 +249,46 @@ async fn bind_sockets(
         threads => threads,
     };
     let mut inherited = InheritedSockets::take();
-    let udp = [&announce.udp[..], &announce.udp_proxied].concat();
-    if let Err(error) = inherited.close_others(&udp, &announce.http, threads).await {
-        tracing::warn!("the service manager has not closed old sockets; stop and start the service: {error}");
+    let udp = [&announce.udp_listen[..], &announce.udp_proxy_listen].concat();
+    if let Err(error) = inherited.close_unused(&udp, &announce.http_listen, threads).await {
+        tracing::warn!("cannot remove old sockets from the service manager; stop and start the service: {error}");
     }
-    let bound = patience.attempt(async || {
+    let bound = retry.attempt(async || {
         let mut sockets = Sockets::bind(announce, threads, inherited.try_clone()?)?;
         if let Some(path) = &announce.http_socket {
             sockets.bind_unix(path)?;
         }
-        let ops_listener = settings.ops.listen.map(sockets::bind_ops).transpose()?;
+        let admin_listener = settings.admin.listen.map(sockets::bind_admin).transpose()?;
         if let Some(identity) = identity {
             sockets::check_cluster(identity.gossip, identity.link)?;
         }
-        Ok((sockets, ops_listener))
+        Ok((sockets, admin_listener))
     });
-    let (sockets, ops_listener) = bound.await?;
+    let (sockets, admin_listener) = bound.await?;
     sockets.log_missing_families();
-    if let Err(error) = inherited::keep(&sockets.descriptors()) {
-        tracing::warn!("the service manager does not keep the sockets for a restart: {error}");
+    if let Err(error) = inherited::store(&sockets.descriptors()) {
+        tracing::warn!("cannot store sockets with the service manager, so a restart will close them: {error}");
     }
-    Ok((sockets, ops_listener))
+    Ok((sockets, admin_listener))
 }
 
-async fn start_owners(core: &Core, threads: &Threads, restarts: &OwnerRestarts) -> Result<ActorRef<Start>, StartError> {
+async fn start_owners(
+    core: &Core,
+    threads: &Threads,
+    restarts: &OwnerRestarts,
+    workers: &Workers,
+) -> Result<ActorRef<StartOwner>, StartError> {
     // Owners of neighbouring partitions live on different threads.
-    let places: Vec<OwnerThread> = (0..OWNERS_PER_THREAD).flat_map(|_| threads.owner_threads()).collect();
-    let supervisor = core.start_owners(places, rand::random(), restarts.callback()).await?;
+    let owner_threads: Vec<OwnerThread> = (0..OWNERS_PER_THREAD).flat_map(|_| threads.owner_threads()).collect();
+    let supervisor = core.start_owners(owner_threads, rand::random(), restarts.callback()).await?;
+    let actor = supervisor.clone();
+    workers.monitor("owner-supervisor", async move { actor.wait(None).await });
     tracing::debug!(event = "owners_started", owners = core.router.owners().load().len(), "owners started");
     Ok(supervisor)
 }
 
-/// The lists that operators change while the node runs.
-fn open_lists(settings: &Settings, frontends: &Frontends, core: &Core) -> Result<Arc<ChangeLog>, StartError> {
-    let (access, clock) = (frontends.http.access.clone(), core.common.clock.clone());
-    Ok(Arc::new(ChangeLog::open(settings.node.data_dir.as_deref(), access, clock)?))
+fn open_tables(settings: &Settings, frontends: &Frontends, core: &Core) -> Result<Tables, StartError> {
+    Ok(Tables::open(settings.node.data_dir.as_deref(), &frontends.http.access, &core.common.clock, rand::random())?)
 }
 
 async fn join_cluster(
@@ -279,33 +296,34 @@ async fn join_cluster(
     core: &Core,
     parts: ClusterParts,
     restarts: &OwnerRestarts,
-    lists: &Arc<ChangeLog>,
+    tables: &Tables,
 ) -> Result<Cluster, StartError> {
     let cluster = Cluster::start(settings, core, parts).await?;
     restarts.set_manager(cluster.manager().clone());
-    let after = Duration::from_secs(settings.emergency.after_region_loss.into());
-    cluster.share_lists(lists.clone(), settings.node.id.as_str().into(), after);
+    cluster.attach_tables(tables, settings);
     cluster.wait_until_joined().await?;
-    tracing::debug!(event = "cluster_built", "cluster part started");
+    tracing::debug!(event = "cluster_built", "cluster components started");
     Ok(cluster)
 }
 
-/// `None` without a data directory.
+/// Starts the snapshot thread and waits for the restore. Returns `None` without a data directory.
 async fn restore_snapshots(
     settings: &Settings,
     dir: Option<DataDir>,
     core: &Core,
     restarts: &OwnerRestarts,
+    workers: &Workers,
 ) -> Result<Option<Snapshots>, StartError> {
     let Some(dir) = dir else { return Ok(None) };
     let config = snapshot::SnapshotConfig {
         node_id: settings.node.id.clone(),
-        interval: Duration::from_secs(settings.node.snapshot_interval.into()),
+        interval: settings.node.snapshot_interval,
         emergency: core.common.emergency.clone(),
-        key: settings.node.snapshot_key.as_deref().map(secret::snapshot_key).transpose()?,
+        key: settings.node.snapshot_key_file.as_deref().map(secret::snapshot_key).transpose()?,
     };
     let (owners, clock) = (core.router.owners().clone(), core.common.clock.clone());
     let mut snapshots = Snapshots::start(config, dir, owners, clock, restarts.refill.clone())?;
+    workers.monitor("snapshots", snapshots.exited());
     snapshots.restored().await;
     tracing::debug!(event = "snapshots_restored", "snapshots restored");
     Ok(Some(snapshots))

@@ -1,5 +1,4 @@
-//! What happens when an owner failed and was restarted: it is empty, so it gets its records back from the last snapshot
-//! and from other nodes.
+//! Refills a restarted owner from the last snapshot and from other nodes.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,26 +8,26 @@ use super::core::OnOwnerRestart;
 use crate::partition::{ManagerMessage, snapshot};
 
 #[derive(Clone, Default)]
-pub struct OwnerRestarts {
+pub(crate) struct OwnerRestarts {
     /// Restores owners from the snapshot.
     pub refill: snapshot::RefillTrigger,
     manager: Arc<OnceLock<ActorRef<ManagerMessage>>>,
 }
 
 impl OwnerRestarts {
-    /// Restarts are reported to this manager from now on. Owners start before it does.
-    pub fn set_manager(&self, manager: ActorRef<ManagerMessage>) {
-        // Set once per node, so there is none yet.
+    /// Reports later restarts to the manager, which starts after the owners.
+    pub(crate) fn set_manager(&self, manager: ActorRef<ManagerMessage>) {
+        // Called once per node.
         let _ = self.manager.set(manager);
     }
 
-    pub fn callback(&self) -> OnOwnerRestart {
+    pub(crate) fn callback(&self) -> OnOwnerRestart {
         let restarts = self.clone();
         Arc::new(move |owner| {
-            tracing::debug!(event = "owner_restarted", owner = owner.0, "an owner was restarted and is being refilled");
+            tracing::debug!(event = "owner_restarted", owner = owner.0, "refilling restarted owner");
             restarts.refill.request();
             if let Some(manager) = restarts.manager.get() {
-                // The manager ends only with the node.
+                // Fails only while the node is stopping.
                 let _ = manager.cast(ManagerMessage::Replaced(owner));
             }
         })

@@ -1,4 +1,4 @@
-//! Full scrapes as files, which a web server can offer to everybody at no cost to the tracker.
+//! Periodic export of full scrapes to files, which a web server can publish at no cost to the tracker.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
@@ -7,75 +7,66 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, watch};
-
-use crate::access::{Access, AccessLists};
-use crate::router::{Batch, FullScrapeError, FullScrapes, Unavailable};
 use tidings_common::clock::Clock;
 use tidings_common::files::TEMPORARY;
-use tidings_protocol::Family;
-use tidings_protocol::bencode;
+use tidings_protocol::{Family, bencode};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
-/// Time from one file to the next.
-const EVERY: Duration = Duration::from_secs(600);
+use crate::access::{Access, AccessLists};
+use crate::router::{FullScrapeBatch, FullScrapeError, FullScrapes, Unavailable};
+use crate::workers::run_blocking;
 
-/// Why a file was not replaced.
+const EXPORT_INTERVAL: Duration = Duration::from_secs(600);
+
 #[derive(Debug, thiserror::Error)]
 enum ScrapeFileError {
     #[error(transparent)]
     Start(#[from] FullScrapeError),
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
-    #[error("the node stops")]
+    #[error("the node is stopping")]
     Stopped,
     #[error("cannot write {}: {error}; check announce.full_scrape_dir", path.display())]
     Write { path: PathBuf, error: io::Error },
 }
 
-/// The worker `scrape-files`, until `stop` turns true: it writes the counts of all swarms that the node holds, as a
-/// bencoded scrape reply (BEP 48) with Zstandard around it, one file for each address family.
-pub async fn write_scrapes(
-    dir: PathBuf,
-    scrapes: FullScrapes,
-    access: Arc<Access>,
-    clock: Arc<dyn Clock>,
-    mut stop: watch::Receiver<bool>,
-) {
+/// Writes the counts of all local swarms as a Zstandard-compressed scrape response (BEP 48), one file per address
+/// family. Never returns.
+pub(crate) async fn write_scrapes(dir: PathBuf, scrapes: FullScrapes, access: Arc<Access>, clock: Arc<dyn Clock>) {
     loop {
         for (family, name) in [(Family::V4, "scrape-ipv4.zst"), (Family::V6, "scrape-ipv6.zst")] {
             if access.emergency().is_on(clock.uptime()) {
                 continue;
             }
             let path = dir.join(name);
-            match write_scrape(path, scrapes.start(family).await, access.all_lists(), stop.clone()).await {
-                Ok(()) => tracing::debug!(worker = "scrape-files", "{name} is new"),
-                Err(error) => tracing::warn!(worker = "scrape-files", "{name} stays as it was: {error}"),
+            match write_scrape(path, scrapes.start(family).await, access.all_lists()).await {
+                Ok(()) => tracing::debug!(worker = "scrape-files", "wrote {name}"),
+                Err(error) => tracing::warn!(worker = "scrape-files", "cannot update {name}: {error}"),
             }
         }
-        tokio::select! {
-            _ = stop.wait_for(|stop| *stop) => return,
-            () = tokio::time::sleep(EVERY) => {}
-        }
+        tokio::time::sleep(EXPORT_INTERVAL).await;
     }
 }
 
 async fn write_scrape(
     path: PathBuf,
-    batches: Result<mpsc::Receiver<Batch>, FullScrapeError>,
+    batches: Result<mpsc::Receiver<FullScrapeBatch>, FullScrapeError>,
     lists: Arc<AccessLists>,
-    stop: watch::Receiver<bool>,
 ) -> Result<(), ScrapeFileError> {
     let batches = batches?;
-    let written = tokio::task::spawn_blocking(move || compress(&path, batches, &lists, &stop));
-    written.await.unwrap_or(Err(ScrapeFileError::Stopped))
+    // The blocking task outlives this future if the worker is cancelled.
+    let stop = CancellationToken::new();
+    let _cancel_on_drop = stop.clone().drop_guard();
+    run_blocking(move || compress(&path, batches, &lists, &stop)).await
 }
 
-/// Replaces the file when all of the new one is written.
+/// Streams the batches to a temporary file, then renames it to `path`.
 fn compress(
     path: &Path,
-    mut batches: mpsc::Receiver<Batch>,
+    mut batches: mpsc::Receiver<FullScrapeBatch>,
     lists: &AccessLists,
-    stop: &watch::Receiver<bool>,
+    stop: &CancellationToken,
 ) -> Result<(), ScrapeFileError> {
     let failed = |error| ScrapeFileError::Write { path: path.to_owned(), error };
     let temporary = path.with_added_extension(TEMPORARY);
@@ -92,8 +83,8 @@ fn compress(
         out.write_all(&text).map_err(failed)?;
         text.clear();
     }
-    // If the node stops, the batches may have ended early.
-    if *stop.borrow() {
+    // During shutdown the stream may be truncated.
+    if stop.is_cancelled() {
         return Err(ScrapeFileError::Stopped);
     }
     bencode::write_scrape_end(&mut text);
@@ -103,24 +94,25 @@ fn compress(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::access::FileLists;
-    use crate::server::Core;
     use tidings_common::clock::{Now, SystemClock};
     use tidings_common::config::Settings;
     use tidings_common::telemetry::trace::Traces;
 
+    use super::*;
+    use crate::access::FileLists;
+    use crate::server::Core;
+
     #[tokio::test(start_paused = true)]
-    async fn no_files_are_written_in_emergency_mode() {
+    async fn skips_export_in_emergency_mode() {
         let (settings, clock) = (Settings::default(), Arc::new(SystemClock::start()));
         let core = Core::new(&settings, &[1; 16], None, clock.clone(), Traces::off());
         let access = Arc::new(Access::new(FileLists::default(), &settings, 7, core.common.emergency.clone()));
         for (left, files) in [(3_600_000, 0), (0, 2)] {
             access.emergency().set_end(left, Now::default());
-            let (dir, stop) = (tempfile::tempdir().unwrap(), watch::Sender::new(false));
+            let dir = tempfile::tempdir().unwrap();
             let scrapes = FullScrapes::new(core.router.clone());
-            let writer = write_scrapes(dir.path().into(), scrapes, access.clone(), clock.clone(), stop.subscribe());
-            assert!(tokio::time::timeout(EVERY / 2, writer).await.is_err());
+            let writer = write_scrapes(dir.path().into(), scrapes, access.clone(), clock.clone());
+            assert!(tokio::time::timeout(EXPORT_INTERVAL / 2, writer).await.is_err());
             assert_eq!(fs::read_dir(dir.path()).unwrap().count(), files);
         }
     }

@@ -1,30 +1,29 @@
-//! The secret that nodes of a cluster share.
+//! The cluster secret and the snapshot key.
 
-use std::fs;
 use std::hash::Hasher;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use siphasher::sip::SipHasher24;
-
-use crate::partition::snapshot::SnapshotKey;
 use tidings_cluster::key_dir::SECRET;
 use tidings_common::config::Settings;
 use tidings_common::files;
 
-/// The most keys for connection ids: each additional one makes an id easier to guess.
+use crate::partition::snapshot::SnapshotKey;
+
+/// Each additional key makes a connection ID easier to guess.
 const MAX_CONNECTION_ID_KEYS: usize = 16;
 
-/// Keys of 16 secret bytes.
+/// The 128-bit keys shared by all nodes of a cluster.
 ///
-/// The file holds 64 hexadecimal digits on its first line: 32 for placement, which stay while the cluster runs, and 32 for
-/// the key that makes connection ids. Each further line holds 32 digits, another key whose ids are still accepted, so that
-/// this key can be rotated. Text from a `#` on is a comment.
+/// The first line of the file has 64 hexadecimal digits: 32 for the placement key, which must not change while the
+/// cluster runs, and 32 for the current connection ID key. Each further line has another accepted connection ID key,
+/// which allows rotation. `#` starts a comment.
 #[derive(Clone)]
 pub struct Secret {
     /// Assigns info hashes to partitions.
     pub placement: [u8; 16],
-    /// The first one makes connection ids; ids made with any of them are accepted. Never empty.
+    /// The first key issues connection IDs, and all keys validate them. Never empty.
     pub connection_ids: Vec<[u8; 16]>,
 }
 
@@ -39,17 +38,17 @@ pub enum SecretError {
         path.display()
     )]
     Malformed { path: PathBuf },
-    #[error("cannot read node.snapshot_key {}: {error}", path.display())]
+    #[error("cannot read node.snapshot_key_file {}: {error}", path.display())]
     NoSnapshotKey { path: PathBuf, error: io::Error },
-    #[error("{} has no key for snapshots: write one with `openssl rand -hex 32`", path.display())]
+    #[error("{} is not a valid snapshot key; generate one with `openssl rand -hex 32`", path.display())]
     SnapshotKey { path: PathBuf },
 }
 
-/// Reads the key of the snapshots.
+/// Reads the snapshot encryption key.
 ///
 /// # Errors
-/// When there is none in the file.
-pub fn snapshot_key(path: &Path) -> Result<SnapshotKey, SecretError> {
+/// If the file is unreadable or does not contain 64 hexadecimal digits.
+pub(crate) fn snapshot_key(path: &Path) -> Result<SnapshotKey, SecretError> {
     let path = path.to_owned();
     let text = match fs::read(&path) {
         Ok(text) => text,
@@ -61,16 +60,16 @@ pub fn snapshot_key(path: &Path) -> Result<SnapshotKey, SecretError> {
 }
 
 impl Secret {
-    /// The secret in `cluster.secret_file`; else the one in `cluster.keys`; else the one in the data directory, which is
-    /// created if it does not exist; else, for a node that stores nothing, one of this process alone.
+    /// Loads the secret from `cluster.secret_file`, `cluster.keys_dir` or the data directory, in that order. It is
+    /// created in the data directory if missing. A node with none of these settings gets an ephemeral secret.
     ///
     /// # Errors
-    /// See [`SecretError`].
+    /// If the file cannot be read or created, or is malformed.
     pub fn load(settings: &Settings) -> Result<Self, SecretError> {
         if let Some(path) = &settings.cluster.secret_file {
             return Self::read(path);
         }
-        if let Some(keys) = &settings.cluster.keys {
+        if let Some(keys) = &settings.cluster.keys_dir {
             return Self::read(&keys.join(SECRET));
         }
         let Some(data_dir) = &settings.node.data_dir else { return Ok(Self::from_bytes(rand::random())) };
@@ -85,7 +84,7 @@ impl Secret {
         }
     }
 
-    /// What nodes compare to find out whether they have the same key for placement. It does not reveal the key.
+    /// Lets nodes compare their placement keys without revealing them.
     pub fn fingerprint(&self) -> u64 {
         let mut hasher = SipHasher24::new_with_key(&self.placement);
         hasher.write(b"tidings: fingerprint of the placement key");
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_secret_file_is_refused() {
+    fn rejects_malformed_secret_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secret");
         let mut settings = Settings::default();
@@ -160,13 +159,13 @@ mod tests {
     }
 
     #[test]
-    fn further_lines_are_keys_still_accepted() {
+    fn parses_additional_connection_id_keys() {
         let [placement, old, new] = ["aa", "01", "02"].map(|byte| byte.repeat(16));
         let secret =
             Secret::parse(format!("{placement}{new}\n{old} # until May\r\n\n# step: use\n").as_bytes()).unwrap();
         assert_eq!((secret.placement, &secret.connection_ids), ([0xaa; 16], &vec![[2; 16], [1; 16]]));
         let rotated = Secret::parse(format!("{placement}{old}").as_bytes()).unwrap();
-        assert_eq!(secret.fingerprint(), rotated.fingerprint(), "keys of connection ids may be rotated");
+        assert_eq!(secret.fingerprint(), rotated.fingerprint(), "rotation must keep the fingerprint");
         let other = Secret::parse(format!("{old}{new}").as_bytes()).unwrap();
         assert_ne!(secret.fingerprint(), other.fingerprint());
         let full = format!("{placement}{new}{}", format!("\n{old}").repeat(MAX_CONNECTION_ID_KEYS - 1));

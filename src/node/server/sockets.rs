@@ -1,4 +1,4 @@
-//! The announce sockets: for each thread one at every address.
+//! Socket binding. Each serving thread gets its own socket for every announce address.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -6,21 +6,21 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
 use socket2::Type;
-
-use crate::frontend::http::Listening;
-use crate::net::inherited::InheritedSockets;
-use crate::net::{bind, families};
-use crate::ops::Addrs;
 use tidings_common::config;
 
-/// Why the node cannot listen on an address.
+use crate::admin::Addrs;
+use crate::frontend::http::HttpListener;
+use crate::net::inherited::InheritedSockets;
+use crate::net::{bind, families};
+
+/// Failure to listen on an address.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {transport} {addr}: {}", reason(error, key))]
 pub struct BindError {
     /// `UDP` or `TCP`.
     pub transport: &'static str,
     pub addr: SocketAddr,
-    /// The settings key that names it.
+    /// The setting that contains the address.
     pub key: &'static str,
     pub error: io::Error,
 }
@@ -38,35 +38,35 @@ fn reason(error: &io::Error, key: &str) -> String {
 }
 
 /// The sockets of all threads.
-pub struct Sockets {
+pub(crate) struct Sockets {
     pub addrs: Addrs,
-    /// Requests may have waited in them since the previous process.
+    /// Whether the sockets come from a previous process and may hold queued requests.
     pub inherited: bool,
-    /// Default addresses of a family that this host does not have.
-    left_out: Vec<SocketAddr>,
-    /// Those of each thread, in the order of `addrs`.
-    pub of_threads: Vec<ThreadSockets>,
+    /// Default addresses skipped because the host lacks their family.
+    skipped: Vec<SocketAddr>,
+    /// Each thread's sockets are in the order of `addrs`.
+    pub per_thread: Vec<ThreadSockets>,
 }
 
 #[derive(Default)]
-pub struct ThreadSockets {
+pub(crate) struct ThreadSockets {
     pub udp: Vec<UdpSocket>,
-    /// For proxies that name the client of each datagram.
+    /// For proxies that prefix each datagram with the client's address.
     pub proxied: Vec<UdpSocket>,
-    pub http: Vec<Listening>,
+    pub http: Vec<HttpListener>,
 }
 
 impl ThreadSockets {
     fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         let http = self.http.iter().filter_map(|listener| match listener {
-            Listening::Tcp(listener) => Some(listener.as_fd()),
-            Listening::Unix(_) => None,
+            HttpListener::Tcp(listener) => Some(listener.as_fd()),
+            HttpListener::Unix(_) => None,
         });
         self.udp.iter().chain(&self.proxied).map(AsFd::as_fd).chain(http)
     }
 }
 
-/// Why the node cannot listen at a Unix socket.
+/// Failure to listen on a Unix socket.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen at {}: {error}; change announce.http_socket", path.display())]
 pub struct UnixBindError {
@@ -74,7 +74,7 @@ pub struct UnixBindError {
     pub error: io::Error,
 }
 
-/// How sockets are bound: replaced in tests.
+/// The bind functions, which tests replace.
 struct Binder {
     udp: fn(SocketAddr, bool) -> io::Result<UdpSocket>,
     tcp: fn(SocketAddr, bool) -> io::Result<TcpListener>,
@@ -83,37 +83,42 @@ struct Binder {
 const SYSTEM: Binder = Binder { udp: bind::udp, tcp: bind::tcp };
 
 impl Sockets {
-    /// Binds all addresses for this many threads, or takes over sockets that are bound to them already. Default
-    /// addresses are left out if the host lacks their family.
+    /// Binds every address once per thread, reusing inherited sockets. Skips default addresses whose family the host
+    /// lacks.
     ///
     /// # Errors
-    /// See [`BindError`].
-    pub fn bind(settings: &config::Announce, threads: usize, inherited: InheritedSockets) -> Result<Self, BindError> {
-        Self::bind_by(&SYSTEM, settings, threads, inherited)
+    /// If an address is in use or cannot be bound.
+    pub(crate) fn bind(
+        settings: &config::Announce,
+        threads: usize,
+        inherited: InheritedSockets,
+    ) -> Result<Self, BindError> {
+        Self::bind_with(&SYSTEM, settings, threads, inherited)
     }
 
-    fn bind_by(
+    fn bind_with(
         binder: &Binder,
         settings: &config::Announce,
         threads: usize,
         mut inherited: InheritedSockets,
     ) -> Result<Self, BindError> {
-        let of_threads = (0..threads).map(|_| ThreadSockets::default()).collect();
+        let per_thread = (0..threads).map(|_| ThreadSockets::default()).collect();
         let inherits = !inherited.is_empty();
-        let mut sockets = Self { addrs: Addrs::default(), inherited: inherits, left_out: Vec::new(), of_threads };
+        let mut sockets = Self { addrs: Addrs::default(), inherited: inherits, skipped: Vec::new(), per_thread };
         let default = config::Announce::default();
-        // Sockets that share a port would also share it with those of another tracker. Binding it exclusively first
-        // shows whether there is one.
-        for (key, addrs) in [("announce.udp", &settings.udp), ("announce.udp_proxied", &settings.udp_proxied)] {
-            let exclusive = |addr| match inherited.have(Type::DGRAM, addr) {
+        // `SO_REUSEPORT` would silently share the port with another tracker. Binding exclusively first detects that.
+        for (key, addrs) in
+            [("announce.udp_listen", &settings.udp_listen), ("announce.udp_proxy_listen", &settings.udp_proxy_listen)]
+        {
+            let exclusive = |addr| match inherited.contains(Type::DGRAM, addr) {
                 true => Ok(addr),
                 false => (binder.udp)(addr, false).and_then(|socket| socket.local_addr()),
             };
-            let is_proxied = key != "announce.udp";
-            let udp = sockets.present(addrs, !is_proxied && *addrs == default.udp, exclusive);
+            let is_proxied = key != "announce.udp_listen";
+            let udp = sockets.probe_addrs(addrs, !is_proxied && *addrs == default.udp_listen, exclusive);
             for (addr, bound) in udp.map_err(|(addr, error)| failed("UDP", addr, key, error))? {
                 if is_proxied { &mut sockets.addrs.udp_proxied } else { &mut sockets.addrs.udp }.push(bound);
-                for thread in &mut sockets.of_threads {
+                for thread in &mut sockets.per_thread {
                     let socket = inherited
                         .take_at(Type::DGRAM, bound)
                         .map_or_else(|| (binder.udp)(bound, true), |socket| Ok(socket.into()));
@@ -122,40 +127,40 @@ impl Sockets {
                 }
             }
         }
-        let exclusive = |addr| match inherited.have(Type::STREAM, addr) {
+        let exclusive = |addr| match inherited.contains(Type::STREAM, addr) {
             true => Ok(addr),
             false => (binder.tcp)(addr, false).and_then(|socket| socket.local_addr()),
         };
-        let http = sockets.present(&settings.http, settings.http == default.http, exclusive);
-        for (addr, bound) in http.map_err(|(addr, error)| failed("TCP", addr, "announce.http", error))? {
+        let http = sockets.probe_addrs(&settings.http_listen, settings.http_listen == default.http_listen, exclusive);
+        for (addr, bound) in http.map_err(|(addr, error)| failed("TCP", addr, "announce.http_listen", error))? {
             sockets.addrs.http.push(bound);
-            for thread in &mut sockets.of_threads {
+            for thread in &mut sockets.per_thread {
                 let socket = inherited
                     .take_at(Type::STREAM, bound)
                     .map_or_else(|| (binder.tcp)(bound, true), |socket| Ok(socket.into()));
-                let socket = socket.map_err(|error| failed("TCP", addr, "announce.http", error))?;
-                thread.http.push(Listening::Tcp(socket));
+                let socket = socket.map_err(|error| failed("TCP", addr, "announce.http_listen", error))?;
+                thread.http.push(HttpListener::Tcp(socket));
             }
         }
         Ok(sockets)
     }
 
-    /// Lets all threads accept at a Unix socket.
+    /// Binds a Unix socket and shares it between all threads.
     ///
     /// # Errors
-    /// See [`UnixBindError`].
-    pub fn bind_unix(&mut self, path: &Path) -> Result<(), UnixBindError> {
+    /// If the socket cannot be bound or duplicated.
+    pub(crate) fn bind_unix(&mut self, path: &Path) -> Result<(), UnixBindError> {
         let failed = |error| UnixBindError { path: path.to_owned(), error };
         let listener = bind::unix(path).map_err(failed)?;
-        for thread in &mut self.of_threads {
-            thread.http.push(Listening::Unix(listener.try_clone().map_err(failed)?));
+        for thread in &mut self.per_thread {
+            thread.http.push(HttpListener::Unix(listener.try_clone().map_err(failed)?));
         }
         Ok(())
     }
 
-    /// The addresses that can be bound, with the ports that they get. If they are `optional`, some may be missing, but
-    /// not all.
-    fn present(
+    /// Pairs each bindable address with its actual local address. If `optional`, an unavailable address family is an
+    /// error only when no address remains.
+    fn probe_addrs(
         &mut self,
         addrs: &[SocketAddr],
         optional: bool,
@@ -169,22 +174,23 @@ impl Sockets {
                 Err(error) => return Err((addr, error)),
             }
         }
-        self.left_out.extend(missing.iter().map(|(addr, _)| *addr));
+        self.skipped.extend(missing.iter().map(|(addr, _)| *addr));
         match missing.into_iter().next() {
             Some(first) if bound.is_empty() => Err(first),
             _ => Ok(bound),
         }
     }
 
-    /// The sockets that another process can take over.
-    pub fn descriptors(&self) -> Vec<BorrowedFd<'_>> {
-        self.of_threads.iter().flat_map(ThreadSockets::descriptors).collect()
+    /// Returns the sockets that the next process can inherit.
+    pub(crate) fn descriptors(&self) -> Vec<BorrowedFd<'_>> {
+        self.per_thread.iter().flat_map(ThreadSockets::descriptors).collect()
     }
 
-    /// Logs which addresses no client can reach, because the host lacks their family.
-    pub fn log_missing_families(&self) {
-        let bound = self.addrs.udp.iter().chain(&self.addrs.http).filter(|addr| families::reached(**addr).is_none());
-        let mut missing: Vec<&SocketAddr> = self.left_out.iter().chain(bound).collect();
+    /// Logs the addresses that are unreachable because the host lacks their family.
+    pub(crate) fn log_missing_families(&self) {
+        let bound =
+            self.addrs.udp.iter().chain(&self.addrs.http).filter(|addr| families::connect_addr(**addr).is_none());
+        let mut missing: Vec<&SocketAddr> = self.skipped.iter().chain(bound).collect();
         missing.sort_unstable();
         missing.dedup();
         for addr in missing {
@@ -198,24 +204,23 @@ fn failed(transport: &'static str, addr: SocketAddr, key: &'static str, error: i
     BindError { transport, addr, key, error }
 }
 
-/// Binds the address for operations. The default is at the loopback address that the host has.
+/// Binds the admin address. The default falls back to whichever loopback family the host has.
 ///
 /// # Errors
-/// See [`BindError`].
-pub fn bind_ops(addr: SocketAddr) -> Result<TcpListener, BindError> {
-    let is_default = Some(addr) == config::Ops::default().listen;
-    let addr = if is_default { families::present_loopback(addr) } else { addr };
-    bind::tcp(addr, false).map_err(|error| failed("TCP", addr, "ops.listen", error))
+/// If the address is in use or cannot be bound.
+pub(crate) fn bind_admin(addr: SocketAddr) -> Result<TcpListener, BindError> {
+    let is_default = Some(addr) == config::Admin::default().listen;
+    let addr = if is_default { families::available_loopback(addr) } else { addr };
+    bind::tcp(addr, false).map_err(|error| failed("TCP", addr, "admin.listen", error))
 }
 
-/// Binds the addresses for other nodes for a moment, so that an error shows before anything has started that would have
-/// to stop again.
+/// Test-binds the cluster addresses, so that a conflict surfaces before any component has started.
 ///
 /// # Errors
-/// See [`BindError`].
-pub fn check_cluster(gossip: SocketAddr, link: SocketAddr) -> Result<(), BindError> {
-    bind::udp(gossip, false).map_err(|error| failed("UDP", gossip, "cluster.gossip", error))?;
-    bind::tcp(link, false).map_err(|error| failed("TCP", link, "cluster.link", error))?;
+/// If an address is in use or cannot be bound.
+pub(crate) fn check_cluster(gossip: SocketAddr, link: SocketAddr) -> Result<(), BindError> {
+    bind::udp(gossip, false).map_err(|error| failed("UDP", gossip, "cluster.gossip_listen", error))?;
+    bind::tcp(link, false).map_err(|error| failed("TCP", link, "cluster.rpc_listen", error))?;
     Ok(())
 }
 
@@ -224,23 +229,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn port_in_use_is_reported_although_threads_share_ports() {
+    fn detects_port_conflict_despite_reuseport() {
         let settings = config::Announce {
-            udp: vec!["127.0.0.1:0".parse().unwrap(), "[::1]:0".parse().unwrap()],
-            http: vec!["127.0.0.1:0".parse().unwrap()],
+            udp_listen: vec!["127.0.0.1:0".parse().unwrap(), "[::1]:0".parse().unwrap()],
+            http_listen: vec!["127.0.0.1:0".parse().unwrap()],
             ..Default::default()
         };
         let sockets = Sockets::bind(&settings, 3, InheritedSockets::default()).unwrap();
-        assert_eq!(sockets.of_threads.len(), 3);
+        assert_eq!(sockets.per_thread.len(), 3);
         for (udp, http) in [(sockets.addrs.udp.clone(), vec![]), (vec![], sockets.addrs.http.clone())] {
-            let again = config::Announce { udp, http, ..Default::default() };
+            let again = config::Announce { udp_listen: udp, http_listen: http, ..Default::default() };
             let error = Sockets::bind(&again, 1, InheritedSockets::default()).err().unwrap().to_string();
             assert!(error.contains("the port is in use") && error.contains("announce."), "{error}");
         }
     }
 
     #[test]
-    fn only_default_addresses_may_lack_and_not_all_of_them() {
+    fn skips_only_unavailable_default_addresses() {
         const NO_IPV6: Binder = Binder {
             udp: |addr, _| if addr.is_ipv6() { Err(no_family()) } else { bind::udp(LOCAL, true) },
             tcp: |addr, _| if addr.is_ipv6() { Err(no_family()) } else { bind::tcp(LOCAL, true) },
@@ -251,18 +256,19 @@ mod tests {
             io::Error::from_raw_os_error(libc::EAFNOSUPPORT)
         }
         let default = config::Announce::default();
-        let sockets = Sockets::bind_by(&NO_IPV6, &default, 2, InheritedSockets::default()).unwrap();
-        assert_eq!((sockets.addrs.udp.len(), sockets.addrs.http.len(), sockets.left_out.len()), (1, 1, 2));
-        assert!(sockets.of_threads.iter().all(|thread| thread.udp.len() == 1 && thread.http.len() == 1));
+        let sockets = Sockets::bind_with(&NO_IPV6, &default, 2, InheritedSockets::default()).unwrap();
+        assert_eq!((sockets.addrs.udp.len(), sockets.addrs.http.len(), sockets.skipped.len()), (1, 1, 2));
+        assert!(sockets.per_thread.iter().all(|thread| thread.udp.len() == 1 && thread.http.len() == 1));
 
-        let written = config::Announce { http: vec!["[::]:80".parse().unwrap()], ..default.clone() };
-        let proxied = config::Announce { udp: vec![], udp_proxied: default.udp.clone(), ..default.clone() };
+        let explicit = config::Announce { http_listen: vec!["[::]:80".parse().unwrap()], ..default.clone() };
+        let proxied =
+            config::Announce { udp_listen: vec![], udp_proxy_listen: default.udp_listen.clone(), ..default.clone() };
         for (binder, settings, key) in [
-            (&NO_IPV6, &written, "announce.http"),
-            (&NO_IPV6, &proxied, "announce.udp_proxied"),
-            (&NOTHING, &default, "announce.udp"),
+            (&NO_IPV6, &explicit, "announce.http_listen"),
+            (&NO_IPV6, &proxied, "announce.udp_proxy_listen"),
+            (&NOTHING, &default, "announce.udp_listen"),
         ] {
-            let error = Sockets::bind_by(binder, settings, 1, InheritedSockets::default()).err().unwrap().to_string();
+            let error = Sockets::bind_with(binder, settings, 1, InheritedSockets::default()).err().unwrap().to_string();
             assert!(error.contains("this host lacks its address family; change ") && error.ends_with(key), "{error}");
         }
     }

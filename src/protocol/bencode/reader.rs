@@ -1,31 +1,30 @@
-//! A strict bencode reader. It accepts the one canonical encoding of a value and nothing else, so that it finds what
-//! lenient clients forgive and strict ones do not.
+//! A bencode parser that accepts only the canonical encoding, to catch output that strict clients would reject.
 
-/// How deep lists and dictionaries may be nested. Replies of trackers need three levels.
+/// Maximum nesting depth of lists and dictionaries. Tracker responses need three levels.
 pub const MAX_DEPTH: usize = 16;
 
-/// A value; strings are borrowed from the input.
+/// A bencode value whose strings borrow from the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value<'a> {
-    /// `i…e`
+    /// An integer: `i…e`.
     Int(i64),
-    /// `length:…`; bytes in any encoding.
+    /// A byte string in any encoding: `length:…`.
     Bytes(&'a [u8]),
-    /// `l…e`
+    /// A list: `l…e`.
     List(Vec<Value<'a>>),
-    /// `d…e`, in ascending order of the keys.
+    /// A dictionary, sorted by key: `d…e`.
     Dict(Vec<(&'a [u8], Value<'a>)>),
 }
 
 impl<'a> Value<'a> {
-    /// The value of `key`, if this is a dictionary that has it.
+    /// Looks up `key`. Returns `None` if it is missing or the value is not a dictionary.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<&Value<'a>> {
         let Self::Dict(entries) = self else { return None };
         let at = entries.binary_search_by_key(&key.as_ref(), |&(key, _)| key).ok()?;
         Some(&entries[at].1)
     }
 
-    /// The integer, if this is one.
+    /// Returns the integer, or `None` for another type.
     pub const fn as_int(&self) -> Option<i64> {
         match *self {
             Self::Int(int) => Some(int),
@@ -33,7 +32,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The string, if this is one.
+    /// Returns the byte string, or `None` for another type.
     pub const fn as_bytes(&self) -> Option<&'a [u8]> {
         match *self {
             Self::Bytes(bytes) => Some(bytes),
@@ -41,7 +40,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The elements, if this is a list.
+    /// Returns the list elements, or `None` for another type.
     pub fn as_list(&self) -> Option<&[Value<'a>]> {
         match self {
             Self::List(values) => Some(values),
@@ -50,30 +49,33 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Why bytes are not bencode.
+/// The input is not canonical bencode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The input ends within a value.
-    #[error("the input ends within a value")]
+    #[error("unexpected end of input")]
     End,
     /// No value starts with this byte.
-    #[error("no value starts with byte {0:#04x}")]
+    #[error("unexpected byte {0:#04x}")]
     UnexpectedByte(u8),
     /// An integer or a length with leading zeros, without digits, negative zero, or too large.
-    #[error("a number is not in canonical form or too large")]
+    #[error("non-canonical or out-of-range number")]
     Number,
     /// A key is not greater than the one before it.
-    #[error("the keys of a dictionary are not in ascending order")]
+    #[error("unsorted or duplicate dictionary keys")]
     KeyOrder,
     /// Nested deeper than [`MAX_DEPTH`].
-    #[error("values are nested deeper than {MAX_DEPTH} levels")]
+    #[error("nesting exceeds {MAX_DEPTH} levels")]
     Depth,
-    /// Bytes follow the value.
-    #[error("{0} bytes are left behind the value")]
+    /// This many bytes follow the value.
+    #[error("{0} trailing bytes")]
     Trailing(usize),
 }
 
-/// Parses one value that takes up all of `input`. This takes up to about 32 times as much memory as the input.
+/// Parses `input` as exactly one value. Allocates up to about 32 times the size of the input.
+///
+/// # Errors
+/// Fails if the input is malformed, not canonical, nested deeper than [`MAX_DEPTH`] or has trailing bytes.
 pub fn parse(input: &[u8]) -> Result<Value<'_>, Error> {
     let mut reader = Reader { rest: input };
     let value = reader.value(MAX_DEPTH)?;
@@ -83,10 +85,10 @@ pub fn parse(input: &[u8]) -> Result<Value<'_>, Error> {
     }
 }
 
-/// The encoded value of `key` in the dictionary that `input` begins with. Info hashes are computed from such bytes.
+/// Returns the still-encoded value of `key` in the dictionary at the start of `input`, as needed for info hashes.
 ///
 /// # Errors
-/// When the input is no dictionary.
+/// Fails if the input is not a dictionary, or is malformed before the end of that value.
 pub fn raw_value<'a>(input: &'a [u8], key: &[u8]) -> Result<Option<&'a [u8]>, Error> {
     let mut reader = Reader { rest: input };
     match reader.peek()? {
@@ -94,10 +96,10 @@ pub fn raw_value<'a>(input: &'a [u8], key: &[u8]) -> Result<Option<&'a [u8]>, Er
         byte => return Err(Error::UnexpectedByte(byte)),
     }
     while !reader.at_end()? {
-        let (found, begins) = (reader.bytes()?, reader.rest);
+        let (found, start) = (reader.bytes()?, reader.rest);
         reader.value(MAX_DEPTH - 1)?;
         if found == key {
-            return Ok(Some(&begins[..begins.len() - reader.rest.len()]));
+            return Ok(Some(&start[..start.len() - reader.rest.len()]));
         }
     }
     Ok(None)
@@ -171,7 +173,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Takes the end of a list or dictionary, if it comes next.
+    /// Consumes the terminator of a list or dictionary, if it is next.
     fn at_end(&mut self) -> Result<bool, Error> {
         let at_end = self.peek()? == b'e';
         if at_end {
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_value_are_found() {
+    fn raw_value_returns_encoded_bytes() {
         assert_eq!(raw_value(b"d1:ai1e4:infod1:xleee", b"info"), Ok(Some(&b"d1:xlee"[..])));
         assert_eq!(raw_value(b"d1:ai1ee", b"info"), Ok(None));
         assert_eq!(raw_value(b"le", b"info"), Err(Error::UnexpectedByte(b'l')));
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_35_unsorted_or_repeated_keys_are_refused() {
+    fn trap_35_rejects_unsorted_or_duplicate_keys() {
         assert_eq!(parse(b"d1:bi0e1:ai0ee"), Err(Error::KeyOrder));
         assert_eq!(parse(b"d1:ai0e1:ai0ee"), Err(Error::KeyOrder));
     }
@@ -263,7 +265,7 @@ mod tests {
         }
 
         #[test]
-        fn integers_round_trip_and_no_prefix_is_valid(int: i64) {
+        fn integers_round_trip_unless_truncated(int: i64) {
             let text = format!("i{int}e");
             prop_assert_eq!(parse(text.as_bytes()), Ok(Value::Int(int)));
             for len in 0..text.len() {

@@ -1,4 +1,4 @@
-//! Replies to HTTP announces and scrapes. Keys are written in sorted order, as clients insist on it.
+//! Bodies of HTTP announce and scrape responses. Keys are written in sorted order, which clients require.
 
 use std::io::Write as _;
 use std::net::IpAddr;
@@ -7,25 +7,25 @@ use super::{write_bytes, write_int};
 use crate::udp::Peers;
 use crate::{Counts, Family, InfoHash, PeerList};
 
-/// The longest text of an address: eight groups of four digits and the colons between them.
-const MAX_IP_TEXT: usize = 8 * 4 + 7;
+/// Maximum length of a formatted IP address: eight groups of four digits and seven colons.
+const MAX_IP_TEXT_LEN: usize = 8 * 4 + 7;
 
-/// What an announce is answered with.
+/// The fields of an HTTP announce response.
 #[derive(Clone, Copy, Debug)]
 pub struct AnnounceReply<'a> {
     /// The swarm after the announce.
     pub counts: Counts,
     /// Seconds until the next regular announce.
     pub interval: u32,
-    /// Seconds before which the client should not announce again at all.
+    /// Minimum time between announces, in seconds.
     pub min_interval: u32,
     /// The client's address as the tracker sees it (BEP 24).
     pub external_ip: Option<IpAddr>,
-    /// Some of the swarm's peers.
+    /// The peers selected for the client.
     pub peers: &'a PeerList,
     /// Peers as one string (BEP 23, BEP 7) instead of a list of dictionaries.
     pub compact: bool,
-    /// A text for the user; the announce has succeeded nevertheless.
+    /// A non-fatal `warning message` for the user.
     pub warning: Option<&'a str>,
     /// The reply may be out of date, which is marked by the key `tracker stale`.
     pub stale: bool,
@@ -33,9 +33,8 @@ pub struct AnnounceReply<'a> {
 
 /// Appends the reply to an announce.
 ///
-/// Dictionaries of peers hold `ip` and `port`, never `peer id`: a peer is known by its address alone, as its id differs
-/// per connection, port and torrent. `peers` is always there, even if empty and the peers are in `peers6`, because
-/// clients consider a reply without it broken.
+/// Non-compact peers have `ip` and `port` but no `peer id`, which the tracker does not store. `peers` is always
+/// present, even if all peers are in `peers6`, because clients reject a reply without it.
 pub fn write_announce(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
     out.reserve(192 + reply.peers.compact.len());
     out.extend_from_slice(b"d8:complete");
@@ -81,11 +80,11 @@ pub fn write_announce(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
 fn write_peer_dictionaries(out: &mut Vec<u8>, peers: &PeerList) {
     out.push(b'l');
     for peer in Peers::from_compact(peers.family, &peers.compact).iter().flat_map(Peers::iter) {
-        let mut text = [0; MAX_IP_TEXT];
+        let mut text = [0; MAX_IP_TEXT_LEN];
         let mut rest = &mut text[..];
         // Cannot fail, as every address fits.
         let _ = write!(rest, "{}", peer.ip());
-        let len = MAX_IP_TEXT - rest.len();
+        let len = MAX_IP_TEXT_LEN - rest.len();
         out.extend_from_slice(b"d2:ip");
         write_bytes(out, &text[..len]);
         out.extend_from_slice(b"4:port");
@@ -95,12 +94,12 @@ fn write_peer_dictionaries(out: &mut Vec<u8>, peers: &PeerList) {
     out.push(b'e');
 }
 
-/// When a failed client may come back (BEP 31).
+/// The `retry in` value of a failure response (BEP 31).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryIn {
-    /// After this many **minutes**, at least one.
+    /// Retry after this many **minutes**; 0 is written as 1.
     Minutes(u32),
-    /// Not at all.
+    /// The failure is permanent.
     Never,
 }
 
@@ -111,7 +110,7 @@ pub fn write_failure(out: &mut Vec<u8>, reason: &str, retry_in: Option<RetryIn>)
     write_bytes(out, reason.as_bytes());
     match retry_in {
         Some(RetryIn::Minutes(minutes)) => {
-            // libtorrent ignores `retry in`, and comes back after half an hour if there is no interval.
+            // libtorrent ignores `retry in`, and waits 30 minutes unless there is an interval.
             out.extend_from_slice(b"8:interval");
             write_int(out, minutes.max(1) * 60);
             out.extend_from_slice(b"8:retry in");
@@ -123,8 +122,7 @@ pub fn write_failure(out: &mut Vec<u8>, reason: &str, retry_in: Option<RetryIn>)
     out.push(b'e');
 }
 
-/// Appends the reply to a scrape (BEP 48). It is a dictionary, so `swarms` is sorted and repeated info hashes are
-/// answered once.
+/// Appends a scrape reply (BEP 48). Sorts and deduplicates `swarms`, because the reply is a dictionary.
 pub fn write_scrape(out: &mut Vec<u8>, swarms: &mut Vec<(InfoHash, Counts)>) {
     swarms.sort_unstable_by_key(|&(info_hash, _)| info_hash);
     swarms.dedup_by_key(|&mut (info_hash, _)| info_hash);
@@ -135,12 +133,12 @@ pub fn write_scrape(out: &mut Vec<u8>, swarms: &mut Vec<(InfoHash, Counts)>) {
     write_scrape_end(out);
 }
 
-/// Appends what comes before the first swarm of a scrape reply that is written in pieces.
+/// Appends the prefix of a streamed scrape reply.
 pub fn write_scrape_begin(out: &mut Vec<u8>) {
     out.extend_from_slice(b"d5:filesd");
 }
 
-/// Appends one swarm to a scrape reply. The caller goes through the swarms in ascending order of their hashes.
+/// Appends one swarm to a streamed scrape reply. Must be called in ascending info hash order.
 pub fn write_scrape_entry(out: &mut Vec<u8>, info_hash: &InfoHash, counts: &Counts) {
     write_bytes(out, &info_hash.0);
     out.extend_from_slice(b"d8:complete");
@@ -154,7 +152,7 @@ pub fn write_scrape_entry(out: &mut Vec<u8>, info_hash: &InfoHash, counts: &Coun
     out.push(b'e');
 }
 
-/// Appends what comes after the last swarm of a scrape reply.
+/// Appends the suffix of a streamed scrape reply.
 pub fn write_scrape_end(out: &mut Vec<u8>) {
     out.extend_from_slice(b"ee");
 }
@@ -195,21 +193,21 @@ mod tests {
     }
 
     #[test]
-    fn compact_ipv4() {
+    fn writes_compact_ipv4_peers() {
         let golden = b"d8:completei3e10:downloadedi7e10:incompletei5e8:intervali1800e12:min intervali900e\
             5:peers12:\xc0\x00\x02\x01\x1a\xe1\x7f\x00\x00\x01\x00\x50e";
         assert_eq!(announce(&v4(), true), golden);
     }
 
     #[test]
-    fn trap_35_ipv6_peers_come_beside_an_empty_peers() {
+    fn trap_35_ipv6_reply_includes_empty_peers() {
         let golden = b"d8:completei3e10:downloadedi7e10:incompletei5e8:intervali1800e12:min intervali900e\
             5:peers0:6:peers618:\x20\x01\x0d\xb8\0\0\0\0\0\0\0\0\0\0\0\x01\x1a\xe1e";
         assert_eq!(announce(&v6(), true), golden);
     }
 
     #[test]
-    fn trap_29_dictionaries_if_asked_for() {
+    fn trap_29_writes_non_compact_peers() {
         let reply = announce(&v4(), false);
         let end = b"5:peersld2:ip9:192.0.2.14:porti6881eed2:ip9:127.0.0.14:porti80eeee";
         assert!(reply.ends_with(end), "{}", reply.escape_ascii());
@@ -219,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn bep_24_external_ip_is_raw_bytes_and_canonical() {
+    fn external_ip_is_canonical_raw_bytes() {
         let peers = v4();
         let reply = |ip: &str| {
             let mut out = Vec::new();
@@ -260,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn scrape_golden() {
+    fn scrape_matches_golden_bytes() {
         let mut out = Vec::new();
         write_scrape(&mut out, &mut vec![(InfoHash(*b"aaaaaaaaaaaaaaaaaaaa"), COUNTS)]);
         let golden =
@@ -282,7 +280,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn trap_35_scrape_is_sorted_and_each_swarm_is_there_once(
+        fn trap_35_scrape_is_sorted_and_deduplicated(
             swarms in prop::collection::vec((prop::array::uniform20(0u8..2), counts()), 0..20),
         ) {
             let mut out = Vec::new();

@@ -1,39 +1,41 @@
-//! The head of an HTTP response.
+//! Parser for the status line and headers of an HTTP/1 response.
 
 use httparse::{Response, Status};
 
-/// The most headers that a response may have.
 const MAX_HEADERS: usize = 64;
 
-/// A complete head.
+/// Framing information from a complete response head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
     /// Whether another request may follow on the connection.
     pub keep_alive: bool,
-    /// The offset of the body.
+    /// Offset of the body, in bytes.
     pub body: usize,
-    /// Length of head and body; without it the body ends with the stream.
+    /// Length of head and body, in bytes; `None` if the body extends to the end of the stream.
     pub total: Option<usize>,
 }
 
-/// Why a response is rejected.
+/// A response head that BitTorrent clients cannot use.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeadError {
+    /// The head is not valid HTTP/1, or has more than 64 headers.
     #[error("not an HTTP response: {0}")]
-    NoHttp(#[from] httparse::Error),
-    /// Clients do not read the body of any other status.
+    Malformed(#[from] httparse::Error),
+    /// The status is not 200, so clients would ignore the body.
     #[error("HTTP status {0}")]
     Status(u16),
-    #[error("Content-Length: {0}")]
+    /// `Content-Length` is not an unsigned 32-bit integer.
+    #[error("invalid Content-Length: {0}")]
     Length(String),
-    #[error("Transfer-Encoding: {0} is not understood by all BitTorrent clients")]
+    /// The response uses a transfer encoding, such as `chunked`.
+    #[error("Transfer-Encoding: {0} is not supported by all BitTorrent clients")]
     Encoding(String),
 }
 
 /// Parses the head of a response; `None` if it is incomplete.
 ///
 /// # Errors
-/// See [`HeadError`].
+/// Fails if the head is malformed, the status is not 200 or a transfer encoding is used.
 pub fn parse_head(input: &[u8]) -> Result<Option<Head>, HeadError> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut response = Response::new(&mut headers);
@@ -72,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_incomplete_head_is_recognised() {
+    fn parses_only_complete_valid_heads() {
         let head = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\nX-Node: eu-1 \r\n\r\n";
         for len in 0..head.len() {
             assert!(parse_head(&head[..len]).unwrap().is_none(), "{len}");

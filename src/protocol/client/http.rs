@@ -1,44 +1,51 @@
-//! Requests over HTTP/1.1, plain or TLS, one at a time.
+//! A sequential HTTP/1.1 client with optional TLS.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{CertificateError, ClientConfig};
+use rustls::CertificateError;
+use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::head::{Head, HeadError, header, parse_head};
+use super::tls::Tls;
 
-/// More than any answer to a request for a few peers needs.
-const MAX_RESPONSE: usize = 64 << 10;
-
-/// The trusted certificates, and the name that the server must prove.
-#[derive(Clone, Debug)]
-pub struct Tls {
-    pub config: Arc<ClientConfig>,
-    /// The host of the URL.
-    pub name: ServerName<'static>,
-}
+/// Far more than an announce response needs.
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// A connection to one tracker, reopened when the tracker closes it between requests.
+///
+/// ```no_run
+/// use tidings_protocol::InfoHash;
+/// use tidings_protocol::client::{HttpClient, read_scrape, scrape_target};
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let mut client = HttpClient::new("192.0.2.1:6969".parse()?, "tracker.example:6969", None);
+/// let mut target = Vec::new();
+/// scrape_target(&mut target, "/announce", [InfoHash([7; 20])]);
+/// for (_, counts) in read_scrape(client.get(&target).await?.body())? {
+///     println!("{} seeders", counts.seeders);
+/// }
+/// # Ok(())
+/// # }
+/// ```
 pub struct HttpClient {
     addr: SocketAddr,
     tls: Option<Tls>,
-    /// What each connection begins with, ahead of TLS and requests.
+    /// Sent first on every connection, before the TLS handshake.
     preface: &'static [u8],
-    /// All header lines, each with its end.
+    /// CRLF-terminated header lines.
     headers: String,
     local: Option<IpAddr>,
     stream: Option<Box<dyn Stream>>,
-    /// Whether the stream has already carried an answer.
-    proven: bool,
+    /// The stream has already carried a response.
+    reused: bool,
     certificates: Vec<CertificateDer<'static>>,
     expired: Option<u64>,
 }
@@ -50,30 +57,34 @@ pub struct HttpReply {
     body: usize,
 }
 
-/// Why a request has no answer.
+/// An HTTP request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
-    /// The connection cannot be opened, or broke.
+    /// Connecting, reading or writing failed.
     #[error("{0}")]
     Io(#[from] io::Error),
     /// The TLS handshake failed.
     #[error("TLS: {0}")]
     Tls(io::Error),
+    /// The status line or headers are unusable.
     #[error(transparent)]
     Head(#[from] HeadError),
-    #[error("the connection was closed without an answer")]
+    /// The server closed the connection without sending anything.
+    #[error("connection closed without a response")]
     Closed,
-    #[error("the connection was closed within a response")]
-    Cut,
-    #[error("{0} bytes follow the response")]
+    /// The server closed the connection before the response was complete.
+    #[error("truncated response")]
+    Truncated,
+    /// This many bytes follow the body declared by `Content-Length`.
+    #[error("{0} trailing bytes after the response")]
     Trailing(usize),
-    #[error("a response of more than {MAX_RESPONSE} bytes")]
+    /// The response exceeds 64 KiB.
+    #[error("response exceeds {MAX_RESPONSE_BYTES} bytes")]
     TooLong,
 }
 
 impl HttpClient {
-    /// A client of the tracker at `addr`, with `authority` as `Host` header, and over HTTPS with `tls`. It is not connected
-    /// yet.
+    /// Creates an unconnected client. `authority` is the `Host` header; `tls` selects HTTPS.
     pub fn new(addr: SocketAddr, authority: &str, tls: Option<Tls>) -> Self {
         let headers =
             format!("Host: {authority}\r\nUser-Agent: {}\r\n", concat!("tidings/", env!("CARGO_PKG_VERSION")));
@@ -84,18 +95,18 @@ impl HttpClient {
             headers,
             local: None,
             stream: None,
-            proven: false,
+            reused: false,
             certificates: Vec::new(),
             expired: None,
         }
     }
 
-    /// Begins each new connection with these bytes, as a proxy that speaks the PROXY protocol does.
-    pub fn begin_with(&mut self, preface: &'static [u8]) {
+    /// Sets bytes to send first on every new connection, such as a PROXY protocol header.
+    pub fn set_preface(&mut self, preface: &'static [u8]) {
         self.preface = preface;
     }
 
-    /// Adds a header to all requests from now on.
+    /// Adds a header to all subsequent requests.
     pub fn add_header(&mut self, name: &str, value: &str) {
         self.headers += &format!("{name}: {value}\r\n");
     }
@@ -105,12 +116,12 @@ impl HttpClient {
         self.local
     }
 
-    /// The certificates that the tracker has presented, its own first; none without TLS.
+    /// The server's certificate chain, leaf first; empty without TLS.
     pub fn certificates(&self) -> &[CertificateDer<'static>] {
         &self.certificates
     }
 
-    /// When the tracker's certificate expired, if that made the last handshake fail, in seconds since the Unix epoch.
+    /// If the last handshake failed on an expired certificate, its expiry time in seconds since the Unix epoch.
     pub fn certificate_expired(&self) -> Option<u64> {
         self.expired
     }
@@ -118,13 +129,13 @@ impl HttpClient {
     /// Opens the connection.
     ///
     /// # Errors
-    /// [`HttpError::Io`] and [`HttpError::Tls`].
+    /// Fails if the TCP connection or the TLS handshake fails.
     pub async fn connect(&mut self) -> Result<(), HttpError> {
         let mut stream = TcpStream::connect(self.addr).await?;
         stream.set_nodelay(true)?;
         stream.write_all(self.preface).await?;
         self.local = Some(stream.local_addr()?.ip());
-        self.proven = false;
+        self.reused = false;
         self.stream = Some(match &self.tls {
             None => Box::new(stream),
             Some(tls) => {
@@ -132,27 +143,26 @@ impl HttpClient {
                 let connected = connector.connect(tls.name.clone(), stream).await;
                 self.expired = connected.as_ref().err().and_then(expired);
                 let stream = connected.map_err(HttpError::Tls)?;
-                let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-                self.certificates = shown.iter().map(|certificate| certificate.clone().into_owned()).collect();
+                let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+                self.certificates = chain.iter().map(|certificate| certificate.clone().into_owned()).collect();
                 Box::new(stream)
             }
         });
         Ok(())
     }
 
-    /// Sends a GET for `target` and returns the response. There is no timeout: the caller sets one and may drop this future
-    /// at any time.
+    /// Sends a GET request for `target`, connecting if necessary. Has no timeout of its own, and is cancel safe.
     ///
     /// # Errors
-    /// See [`HttpError`].
+    /// Fails on I/O and TLS errors, a status other than 200, and malformed or oversized responses.
     pub async fn get(&mut self, target: &[u8]) -> Result<HttpReply, HttpError> {
         // Taken out, so that a dropped request closes its connection.
         if let Some(stream) = self.stream.take() {
-            let proven = self.proven;
+            let reused = self.reused;
             match self.send(stream, target).await {
                 // A tracker may close an idle connection at any time: retry once, as HTTP clients do.
-                Err(HttpError::Closed | HttpError::Io(_)) if proven => {}
-                answer => return answer,
+                Err(HttpError::Closed | HttpError::Io(_)) if reused => {}
+                result => return result,
             }
         }
         self.connect().await?;
@@ -166,13 +176,13 @@ impl HttpClient {
         stream.flush().await?;
         let (reply, keep_alive) = read(&mut stream).await?;
         if keep_alive {
-            (self.stream, self.proven) = (Some(stream), true);
+            (self.stream, self.reused) = (Some(stream), true);
         }
         Ok(reply)
     }
 }
 
-/// When the certificate expired, if that made a handshake fail.
+/// Extracts the expiry time from an "expired certificate" handshake error.
 fn expired(error: &io::Error) -> Option<u64> {
     match error.get_ref()?.downcast_ref()? {
         rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
@@ -192,7 +202,7 @@ async fn read(stream: &mut Box<dyn Stream>) -> Result<(HttpReply, bool), HttpErr
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => true,
             Err(error) => return Err(error.into()),
         };
-        if input.len() > MAX_RESPONSE {
+        if input.len() > MAX_RESPONSE_BYTES {
             return Err(HttpError::TooLong);
         }
         match parse_head(&input)? {
@@ -204,13 +214,14 @@ async fn read(stream: &mut Box<dyn Stream>) -> Result<(HttpReply, bool), HttpErr
                 return Ok((HttpReply { input, body }, keep_alive && !ended));
             }
             _ if ended && input.is_empty() => return Err(HttpError::Closed),
-            _ if ended => return Err(HttpError::Cut),
+            _ if ended => return Err(HttpError::Truncated),
             _ => {}
         }
     }
 }
 
 impl HttpReply {
+    /// The raw response body, normally bencoded.
     pub fn body(&self) -> &[u8] {
         &self.input[self.body..]
     }

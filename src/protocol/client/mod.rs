@@ -1,18 +1,44 @@
-//! A client of trackers over UDP and HTTP, for `tidings probe`, the readiness check and the load generator. It is strict
-//! where real clients are lenient, so that it finds faults that only some of them would notice.
+//! Tracker clients for probes, readiness checks and load tests: [`UdpClient`] and [`HttpClient`].
+//!
+//! They are stricter than real clients, to detect faults that only some clients would notice. The request writers and
+//! response parsers can also be used without I/O:
+//!
+//! ```
+//! use tidings_protocol::client::{AnnounceParams, TrackerUrl, announce_target, read_announce};
+//! use tidings_protocol::{Event, InfoHash};
+//!
+//! let url: TrackerUrl = "https://tracker.example/announce".parse()?;
+//! let params = AnnounceParams {
+//!     info_hash: InfoHash([b'a'; 20]),
+//!     peer_id: *b"-TR4060-0123456789ab",
+//!     key: 0,
+//!     event: Event::Started,
+//!     left: 1024,
+//!     num_want: 50,
+//!     port: 6881,
+//! };
+//! let mut target = Vec::new();
+//! announce_target(&mut target, &url.path, &params);
+//! assert!(target.starts_with(b"/announce?info_hash=aaaa"));
+//!
+//! assert_eq!(read_announce(b"d8:intervali1800e5:peers0:e")?.interval, 1800);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 mod head;
 mod http;
-mod near;
+mod private_addr;
 mod reply;
 mod request;
+mod tls;
 mod udp;
 mod url;
 
 pub use head::{Head, HeadError, header, parse_head};
-pub use http::{HttpClient, HttpError, HttpReply, Tls};
-pub use near::is_near;
-pub use reply::{Announced, ReplyError, read_announce, read_scrape};
+pub use http::{HttpClient, HttpError, HttpReply};
+pub use private_addr::is_private;
+pub use reply::{AnnounceResponse, ReplyError, read_announce, read_scrape};
 pub use request::{AnnounceParams, announce_target, scrape_target, url_data};
-pub use udp::{Resend, UdpClient, UdpError};
+pub use tls::{AnyCertificate, Tls};
+pub use udp::{RetryPolicy, UdpClient, UdpError};
 pub use url::{Scheme, TrackerUrl, UrlError};

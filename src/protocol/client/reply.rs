@@ -6,62 +6,77 @@ use crate::bencode::{self, Value};
 use crate::udp::Peers;
 use crate::{Counts, Family};
 
-/// The answer to an announce.
+/// A parsed HTTP announce response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Announced<'a> {
+pub struct AnnounceResponse<'a> {
     /// Seconds until the next announce.
     pub interval: u32,
-    /// The shortest time until then, in seconds, if given.
+    /// Minimum time between announces, in seconds.
     pub min_interval: Option<u32>,
+    /// Number of seeders (`complete`).
     pub seeders: Option<u32>,
+    /// Number of leechers (`incomplete`).
     pub leechers: Option<u32>,
-    /// IPv4 peers; `None` without the key.
+    /// IPv4 peers; `None` if the key is absent.
     pub peers: Option<Peers<'a>>,
-    /// IPv6 peers (BEP 7); `None` without the key.
+    /// IPv6 peers (BEP 7); `None` if the key is absent.
     pub peers6: Option<Peers<'a>>,
-    /// The warning message.
+    /// The `warning message`, decoded lossily as UTF-8.
     pub warning: Option<Cow<'a, str>>,
-    /// Whether the tracker marks the answer as possibly out of date.
+    /// The response is marked as possibly out of date (`tracker stale`, a Tidings extension).
     pub stale: bool,
 }
 
-/// Why a body is rejected.
+/// A response body is invalid or reports a failure.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
     /// Not canonical bencode, or followed by other bytes.
     #[error("not canonical bencode: {0}")]
     Bencode(#[from] bencode::Error),
-    /// The failure reason of the tracker.
-    #[error("refused: {0}")]
-    Refused(String),
+    /// The tracker rejected the request with this `failure reason`.
+    #[error("rejected: {0}")]
+    Rejected(String),
+    /// This required key is absent.
     #[error("{0} is missing")]
     Missing(&'static str),
-    /// Not a number from 0 to 2^32 - 1.
+    /// The value of this key is not an unsigned 32-bit integer.
     #[error("{0} is not a count")]
-    NoCount(&'static str),
+    InvalidCount(&'static str),
+    /// The value of this key is not a byte string.
     #[error("{0} is not a string")]
-    NoString(&'static str),
-    #[error("{0} is not a string, although the request said compact=1")]
+    InvalidString(&'static str),
+    /// The peer list under this key is not in compact form.
+    #[error("{0} is not a string despite compact=1")]
     NotCompact(&'static str),
     /// The last peer is truncated.
     #[error("{key} has {len} bytes, which is not a multiple of {stride}")]
-    Stride { key: &'static str, len: usize, stride: usize },
+    Stride {
+        /// `peers` or `peers6`.
+        key: &'static str,
+        /// Length of the value, in bytes.
+        len: usize,
+        /// Size of one compact peer, in bytes.
+        stride: usize,
+    },
+    /// A key of `files` has this length instead of 20 bytes.
     #[error("files has a key of {0} bytes, which is not an info hash")]
     NoInfoHash(usize),
 }
 
-/// Reads the answer to an announce with `compact=1`.
+/// Parses the response to an announce with `compact=1`.
 ///
 /// # Errors
-/// See [`ReplyError`].
-pub fn read_announce(body: &[u8]) -> Result<Announced<'_>, ReplyError> {
+/// Fails if the body is not canonical bencode, has a `failure reason`, or has a missing or invalid key.
+pub fn read_announce(body: &[u8]) -> Result<AnnounceResponse<'_>, ReplyError> {
     let reply = accepted(body)?;
     let warning = match reply.get("warning message") {
-        Some(text) => Some(String::from_utf8_lossy(text.as_bytes().ok_or(ReplyError::NoString("warning message"))?)),
+        Some(text) => {
+            Some(String::from_utf8_lossy(text.as_bytes().ok_or(ReplyError::InvalidString("warning message"))?))
+        }
         None => None,
     };
     let optional = |key| reply.get(key).is_some().then(|| count(&reply, key)).transpose();
-    Ok(Announced {
+    Ok(AnnounceResponse {
         interval: count(&reply, "interval")?,
         min_interval: optional("min interval")?,
         seeders: optional("complete")?,
@@ -73,11 +88,10 @@ pub fn read_announce(body: &[u8]) -> Result<Announced<'_>, ReplyError> {
     })
 }
 
-/// Reads the answer to a scrape: info hashes in ascending order, and their counts. The keys that BEP 48 requires must be
-/// present.
+/// Parses a scrape response into info hashes and their counts, sorted by info hash.
 ///
 /// # Errors
-/// See [`ReplyError`].
+/// Fails if the body is not canonical bencode, has a `failure reason`, or lacks a key that BEP 48 requires.
 pub fn read_scrape(body: &[u8]) -> Result<Vec<([u8; 20], Counts)>, ReplyError> {
     let reply = accepted(body)?;
     let Some(Value::Dict(files)) = reply.get("files") else { return Err(ReplyError::Missing("files")) };
@@ -94,21 +108,21 @@ pub fn read_scrape(body: &[u8]) -> Result<Vec<([u8; 20], Counts)>, ReplyError> {
     files.iter().map(read).collect()
 }
 
-/// Parses a body that has no failure reason.
+/// Parses a body and turns a `failure reason` into an error.
 fn accepted(body: &[u8]) -> Result<Value<'_>, ReplyError> {
     let reply = bencode::parse(body)?;
     match reply.get("failure reason") {
         None => Ok(reply),
         Some(reason) => {
-            let reason = reason.as_bytes().ok_or(ReplyError::NoString("failure reason"))?;
-            Err(ReplyError::Refused(String::from_utf8_lossy(reason).into_owned()))
+            let reason = reason.as_bytes().ok_or(ReplyError::InvalidString("failure reason"))?;
+            Err(ReplyError::Rejected(String::from_utf8_lossy(reason).into_owned()))
         }
     }
 }
 
 fn count(value: &Value<'_>, key: &'static str) -> Result<u32, ReplyError> {
     let int = value.get(key).ok_or(ReplyError::Missing(key))?;
-    int.as_int().and_then(|int| u32::try_from(int).ok()).ok_or(ReplyError::NoCount(key))
+    int.as_int().and_then(|int| u32::try_from(int).ok()).ok_or(ReplyError::InvalidCount(key))
 }
 
 fn compact<'a>(reply: &Value<'a>, key: &'static str, family: Family) -> Result<Option<Peers<'a>>, ReplyError> {
@@ -123,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_announce_is_parsed_completely() {
+    fn parses_all_announce_fields() {
         let body =
             b"d8:completei1e10:incompletei2e8:intervali1800e12:min intervali900e5:peers6:\x7f\x01\x02\x03\x1a\xe1\
             13:tracker stalei1e15:warning message4:slowe";
@@ -135,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_of_an_announce_is_checked() {
+    fn rejects_invalid_announce_fields() {
         for (bad, text) in [
             (&b"d5:peers0:e"[..], "interval is missing"),
             (b"d8:intervali-1e5:peers0:e", "interval is not a count"),
@@ -144,10 +158,10 @@ mod tests {
             (b"d8:intervali9e6:peers66:123456e", "peers6 has 6 bytes"),
             (b"d8:intervali9e5:peerslee", "compact=1"),
             (b"d8:intervali9e15:warning messagei1ee", "warning message is not a string"),
-            (b"d14:failure reason2:noe", "refused: no"),
+            (b"d14:failure reason2:noe", "rejected: no"),
             (b"d14:failure reasoni1ee", "failure reason is not a string"),
             (b"d5:peers0:8:intervali9ee", "not canonical bencode"),
-            (b"d8:intervali9e5:peers0:e\n", "1 bytes are left"),
+            (b"d8:intervali9e5:peers0:e\n", "1 trailing bytes"),
             (b"<html>", "not canonical bencode"),
         ] {
             let error = read_announce(bad).unwrap_err().to_string();
@@ -156,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_of_a_scrape_is_checked() {
+    fn rejects_invalid_scrape_fields() {
         let good = b"d5:filesd20:aaaaaaaaaaaaaaaaaaaad8:completei1e10:downloadedi2e10:incompletei3eeee";
         let counts = Counts { seeders: 1, completed: 2, leechers: 3, partial_seeds: 0 };
         assert_eq!(read_scrape(good).unwrap(), [([b'a'; 20], counts)]);
@@ -164,7 +178,7 @@ mod tests {
             (&b"de"[..], "files is missing"),
             (b"d5:filesd3:aaadeee", "3 bytes"),
             (b"d5:filesd20:aaaaaaaaaaaaaaaaaaaadeee", "complete is missing"),
-            (b"d14:failure reason2:noe", "refused: no"),
+            (b"d14:failure reason2:noe", "rejected: no"),
         ] {
             let error = read_scrape(bad).unwrap_err().to_string();
             assert!(error.contains(text), "{error}");

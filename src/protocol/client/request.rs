@@ -1,22 +1,25 @@
-//! The requests of a client over any transport, and how they are written for HTTP (BEP 3, 7, 23, 48).
+//! Request parameters and their HTTP encoding (BEP 3, 7, 23, 48).
 
 use std::io::Write as _;
 
-use crate::udp;
-use crate::{Event, InfoHash};
+use crate::{Event, InfoHash, udp};
 
 /// The parameters of an announce over any transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AnnounceParams {
+    /// The torrent to announce.
     pub info_hash: InfoHash,
-    /// Tidings ignores it, and the key: a peer is its address and port.
+    /// The client's peer id (BEP 20). Tidings identifies peers by address and port instead.
     pub peer_id: [u8; 20],
+    /// Identifies the client across address changes. Ignored by Tidings.
     pub key: u32,
+    /// The state change to report.
     pub event: Event,
     /// Bytes that the peer still has to download.
     pub left: i64,
-    /// Peers to ask for; -1 for the tracker's default.
+    /// Number of peers requested; -1 for the tracker's default.
     pub num_want: i32,
+    /// The port on which the peer accepts connections.
     pub port: u16,
 }
 
@@ -67,8 +70,8 @@ pub fn announce_target(out: &mut Vec<u8>, path: &str, params: &AnnounceParams) {
     });
 }
 
-/// Appends the request target of an HTTP scrape. By convention (BEP 48) the last `/announce` of the announce URL's path becomes
-/// `/scrape`; where there is none, `/scrape` is appended to the path.
+/// Appends the request target of an HTTP scrape. Following BEP 48, the last `/announce` in `path` becomes `/scrape`; if
+/// there is none, `/scrape` is appended.
 pub fn scrape_target(out: &mut Vec<u8>, path: &str, info_hashes: impl IntoIterator<Item = InfoHash>) {
     let (path, query) = path.split_once('?').unwrap_or((path, ""));
     let (before, after) = path.rsplit_once("/announce").unwrap_or((path, ""));
@@ -87,12 +90,12 @@ pub fn scrape_target(out: &mut Vec<u8>, path: &str, info_hashes: impl IntoIterat
     }
 }
 
-/// The options of a UDP announce that carry this path and query of its URL (BEP 41).
+/// Encodes the path and query of an announce URL as UDP options (BEP 41).
 pub fn url_data(path: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(path.len() + 2);
-    for piece in path.as_bytes().chunks(255) {
-        out.extend_from_slice(&[udp::URL_DATA, piece.len() as u8]);
-        out.extend_from_slice(piece);
+    for chunk in path.as_bytes().chunks(255) {
+        out.extend_from_slice(&[udp::URL_DATA, chunk.len() as u8]);
+        out.extend_from_slice(chunk);
     }
     out
 }
@@ -129,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn an_announce_follows_the_query_of_the_url() {
+    fn announce_appends_to_existing_query() {
         for (path, before) in [("/announce", "/announce?info_hash="), ("/announce?k=1", "/announce?k=1&info_hash=")] {
             let target = target(|out| announce_target(out, path, &PARAMS));
             assert!(target.starts_with(before), "{target}");
@@ -140,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_scrape_url_follows_bep_48() {
+    fn scrape_url_follows_bep_48() {
         let hashes = [PARAMS.info_hash, InfoHash([1; 20])];
         for (path, before) in [
             ("/announce", "/scrape?info_hash="),
@@ -156,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_url_takes_several_options() {
+    fn long_url_spans_several_options() {
         let path = format!("/announce?k={}", "x".repeat(300));
         let options = url_data(&path);
         assert_eq!(options.len(), path.len() + 4);

@@ -1,4 +1,4 @@
-//! Requests over UDP (BEP 15), one at a time.
+//! A sequential UDP client (BEP 15).
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -10,69 +10,94 @@ use tokio::time::timeout;
 use crate::Family;
 use crate::udp::{Response, ResponseError, TransactionId, parse_response};
 
-/// Room for the longest possible datagram.
-const MAX_DATAGRAM: usize = 1 << 16;
+const MAX_DATAGRAM_BYTES: usize = 1 << 16;
 
-/// When and how often an unanswered datagram is sent again.
+/// Retransmission policy for UDP requests.
 #[derive(Clone, Copy, Debug)]
-pub struct Resend {
+pub struct RetryPolicy {
+    /// Time to wait for a reply before each retransmission.
     pub after: Duration,
+    /// Maximum number of retransmissions. After the last one the client waits indefinitely.
     pub times: u32,
 }
 
-/// A socket that is connected to one tracker.
+/// A UDP socket connected to one tracker.
+///
+/// ```no_run
+/// use std::time::Duration;
+///
+/// use tidings_protocol::client::{RetryPolicy, UdpClient};
+/// use tidings_protocol::udp::{self, Response, TransactionId};
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let retry = RetryPolicy { after: Duration::from_secs(1), times: 2 };
+/// let mut client = UdpClient::new("192.0.2.1:6969".parse()?, TransactionId(1), retry).await?;
+/// if let Response::Connect { connection_id, .. } = client.exchange(udp::encode_connect).await? {
+///     let response = client.exchange(|out, id| udp::encode_scrape(out, connection_id, id, &[[7; 20]])).await?;
+///     println!("{response:?}");
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct UdpClient {
     socket: UdpSocket,
     family: Family,
-    resend: Resend,
+    retry: RetryPolicy,
     first: u32,
     requests: u32,
     out: Vec<u8>,
     buffer: Vec<u8>,
 }
 
-/// Why a request failed.
+/// A UDP request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum UdpError {
-    /// The request cannot be delivered, or no program listens there.
+    /// Sending or receiving failed, for example because the port is closed.
     #[error("{0}")]
     Io(#[from] io::Error),
+    /// The reply is not a valid BEP 15 response.
     #[error("malformed reply: {0}")]
     Malformed(#[from] ResponseError),
-    #[error("the reply has the transaction id {got:08x}, the request had {asked:08x}")]
-    TransactionId { got: u32, asked: u32 },
+    /// The reply matches no request sent from this socket.
+    #[error("unexpected transaction id {got:08x}, expected {expected:08x}")]
+    TransactionId {
+        /// Transaction id of the reply.
+        got: u32,
+        /// Transaction id of the pending request.
+        expected: u32,
+    },
 }
 
 impl UdpClient {
-    /// A socket for `addr`, with transaction ids from `first` on.
+    /// Connects a new socket to `addr`. Transaction ids count up from `first`.
     ///
     /// # Errors
-    /// There is no free socket, or no route to the address.
-    pub async fn new(addr: SocketAddr, first: TransactionId, resend: Resend) -> io::Result<Self> {
+    /// Fails if the socket cannot be created or there is no route to `addr`.
+    pub async fn new(addr: SocketAddr, first: TransactionId, retry: RetryPolicy) -> io::Result<Self> {
         let (any, family): (IpAddr, _) = match addr {
             SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED.into(), Family::V4),
             SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED.into(), Family::V6),
         };
         let socket = UdpSocket::bind((any, 0)).await?;
         socket.connect(addr).await?;
-        let (out, buffer) = (Vec::new(), vec![0; MAX_DATAGRAM]);
-        Ok(Self { socket, family, resend, first: first.0, requests: 0, out, buffer })
+        let (out, buffer) = (Vec::new(), vec![0; MAX_DATAGRAM_BYTES]);
+        Ok(Self { socket, family, retry, first: first.0, requests: 0, out, buffer })
     }
 
-    /// The local address.
+    /// The source address of requests.
     ///
     /// # Errors
-    /// The system does not know it.
+    /// Returns the error from `getsockname`.
     pub fn local_ip(&self) -> io::Result<IpAddr> {
         self.socket.local_addr().map(|addr| addr.ip())
     }
 
-    /// Sends the request that `encode` appends, resends it while there is no answer, and returns the reply. There is no
-    /// timeout: the caller sets one and may drop this future at any time.
+    /// Sends the request that `encode` writes and returns the reply, retransmitting as configured. Late replies to
+    /// earlier requests are ignored. Has no timeout of its own, and is cancel safe.
     ///
     /// # Errors
-    /// See [`UdpError`]. Late replies to earlier requests of this socket are ignored.
+    /// Fails on an I/O error, a malformed reply or an unknown transaction id.
     pub async fn exchange(
         &mut self,
         encode: impl FnOnce(&mut Vec<u8>, TransactionId),
@@ -81,39 +106,39 @@ impl UdpClient {
         self.requests += 1;
         self.out.clear();
         encode(&mut self.out, id);
-        let mut resends = self.resend.times;
+        let mut retries = self.retry.times;
         let len = loop {
             self.socket.send(&self.out).await?;
             let (requests, first) = (self.requests, self.first);
-            let answer =
-                answer(&self.socket, &mut self.buffer, self.family, id, |id| id.0.wrapping_sub(first) < requests);
-            if resends == 0 {
-                break answer.await?;
+            let reply =
+                receive(&self.socket, &mut self.buffer, self.family, id, |id| id.0.wrapping_sub(first) < requests);
+            if retries == 0 {
+                break reply.await?;
             }
-            if let Ok(answered) = timeout(self.resend.after, answer).await {
-                break answered?;
+            if let Ok(result) = timeout(self.retry.after, reply).await {
+                break result?;
             }
-            resends -= 1;
+            retries -= 1;
         };
         Ok(parse_response(&self.buffer[..len], self.family)?)
     }
 }
 
 /// Waits for the reply to a request, and returns its length.
-async fn answer(
+async fn receive(
     socket: &UdpSocket,
     buffer: &mut [u8],
     family: Family,
-    asked: TransactionId,
+    expected: TransactionId,
     is_ours: impl Fn(TransactionId) -> bool,
 ) -> Result<usize, UdpError> {
     loop {
         let len = socket.recv(buffer).await?;
         match parse_response(&buffer[..len], family)?.transaction_id() {
-            id if id == asked => return Ok(len),
-            // A resent request is answered twice.
+            id if id == expected => return Ok(len),
+            // A retransmitted request may get several replies.
             id if is_ours(id) => {}
-            id => return Err(UdpError::TransactionId { got: id.0, asked: asked.0 }),
+            id => return Err(UdpError::TransactionId { got: id.0, expected: expected.0 }),
         }
     }
 }

@@ -1,13 +1,13 @@
-//! Announce URLs, as in a torrent.
+//! Announce URL parsing.
 
-use std::fmt;
-use std::io;
 use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::str::FromStr;
+use std::{fmt, io};
 
+/// The transport of an announce URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
-    /// BEP 15.
+    /// `udp://` (BEP 15).
     Udp,
     /// BEP 3 over plain HTTP.
     Http,
@@ -18,26 +18,30 @@ pub enum Scheme {
 /// A valid announce URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrackerUrl {
+    /// The transport.
     pub scheme: Scheme,
     /// A name or an IP address, the latter without brackets.
     pub host: String,
-    /// The port: that of the scheme if the URL names none.
+    /// The explicit port, or the scheme's default.
     pub port: u16,
     /// Path and query of the announce URL, `/announce` if the URL has none.
     pub path: String,
     text: String,
 }
 
-/// Why a URL is rejected.
+/// An announce URL is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
-    #[error("write udp://HOST:PORT, http://HOST:PORT/announce or https://HOST/announce")]
+    /// The scheme is missing, or is not `udp`, `http` or `https`.
+    #[error("expected udp://HOST:PORT, http://HOST:PORT/announce or https://HOST/announce")]
     Scheme,
+    /// The host or port in this authority is invalid.
     #[error("{0:?} is not HOST:PORT; put an IPv6 address in brackets")]
     Host(String),
-    /// UDP has no default port.
-    #[error("the port is missing: write udp://HOST:PORT")]
+    /// A UDP URL has no port; there is no default.
+    #[error("the port is missing: expected udp://HOST:PORT")]
     NoPort,
+    /// The path contains `#` or a character that is not visible ASCII.
     #[error("the path has a space, a fragment or a byte that must be percent-encoded")]
     Path,
 }
@@ -53,22 +57,22 @@ impl FromStr for TrackerUrl {
             _ => return Err(UrlError::Scheme),
         };
         let (authority, path) = rest.find(['/', '?']).map_or((rest, ""), |at| rest.split_at(at));
-        let wrong = || UrlError::Host(authority.to_owned());
+        let invalid = || UrlError::Host(authority.to_owned());
         let (host, port) = match authority.strip_prefix('[') {
             Some(inner) => {
-                let (host, port) = inner.split_once(']').ok_or_else(wrong)?;
-                host.parse::<Ipv6Addr>().map_err(|_| wrong())?;
-                (host, if port.is_empty() { None } else { Some(port.strip_prefix(':').ok_or_else(wrong)?) })
+                let (host, port) = inner.split_once(']').ok_or_else(invalid)?;
+                host.parse::<Ipv6Addr>().map_err(|_| invalid())?;
+                (host, if port.is_empty() { None } else { Some(port.strip_prefix(':').ok_or_else(invalid)?) })
             }
             None => authority.split_once(':').map_or((authority, None), |(host, port)| (host, Some(port))),
         };
         let is_host =
             |c: char| c.is_alphanumeric() || matches!(c, '.' | '-' | '_') || (authority.starts_with('[') && c == ':');
         if host.is_empty() || !host.chars().all(is_host) {
-            return Err(wrong());
+            return Err(invalid());
         }
         let port = match (port, scheme) {
-            (Some(port), _) => port.parse().ok().filter(|port| *port != 0).ok_or_else(wrong)?,
+            (Some(port), _) => port.parse().ok().filter(|port| *port != 0).ok_or_else(invalid)?,
             (None, Scheme::Udp) => return Err(UrlError::NoPort),
             (None, Scheme::Http) => 80,
             (None, Scheme::Https) => 443,
@@ -102,10 +106,10 @@ impl TrackerUrl {
         }
     }
 
-    /// The addresses of the host, in the system's order. Blocks if the host is a name.
+    /// Resolves the host with the system resolver. Blocks unless the host is an IP address.
     ///
     /// # Errors
-    /// The system cannot resolve the name, or it has no address.
+    /// Fails if resolution fails or returns no addresses.
     pub fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
         let found: Vec<_> = (self.host.as_str(), self.port).to_socket_addrs()?.collect();
         if found.is_empty() { Err(io::Error::other("the name has no address")) } else { Ok(found) }
@@ -121,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn valid_urls() {
+    fn parses_valid_urls() {
         for (text, scheme, host, port, path, authority) in [
             ("udp://t.example:6969", Scheme::Udp, "t.example", 6969, "/announce", "t.example:6969"),
             ("udp://[::1]:6969/announce", Scheme::Udp, "::1", 6969, "/announce", "[::1]:6969"),
@@ -137,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_urls() {
+    fn rejects_invalid_urls() {
         for text in ["", "t.example:80", "ftp://t.example", "wss://t.example", "UDP://t.example:1"] {
             assert_eq!(parse(text), Err(UrlError::Scheme), "{text}");
         }

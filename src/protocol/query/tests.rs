@@ -13,8 +13,8 @@ fn event(name: &str) -> Event {
 }
 
 #[test]
-fn the_query_of_a_real_client() {
-    // The keys and the order of transmission 4.
+fn parses_transmission_query() {
+    // As sent by Transmission 4.
     let query = b"info_hash=%124Vx%9A%BC%DE%F1%23Eg%89%AB%CD%EF%124Vx%9A&peer_id=-TR4060-0123456789ab&port=51413\
         &uploaded=0&downloaded=0&left=1048576&numwant=80&key=7A3B9C1D&compact=1&supportcrypto=1&event=started\
         &ipv6=2001%3Adb8%3A%3A1";
@@ -25,7 +25,6 @@ fn the_query_of_a_real_client() {
         seeder: false,
         num_want: Some(80),
         compact: true,
-        no_peer_id: false,
     };
     assert_eq!(AnnounceQuery::parse(query), Ok(expected));
 }
@@ -47,7 +46,7 @@ fn trap_13_port_zero_only_on_stopped() {
 }
 
 #[test]
-fn trap_14_num_want_absent_or_negative_is_the_default() {
+fn trap_14_invalid_num_want_uses_default() {
     let num_want = |rest| announce(rest).unwrap().num_want;
     for rest in ["", "&numwant=-1", "&numwant=", "&numwant", "&numwant=many"] {
         assert_eq!(num_want(rest), None, "{rest}");
@@ -91,14 +90,17 @@ fn trap_26_paused_is_an_event() {
 }
 
 #[test]
-fn trap_29_compact_unless_refused() {
-    let form = |rest| announce(rest).map(|query| (query.compact, query.no_peer_id)).unwrap();
-    assert_eq!(form(""), (true, false));
-    assert_eq!(form("&compact=1"), (true, false));
-    assert_eq!(form("&compact"), (true, false));
-    assert_eq!(form("&compact=0"), (false, false));
-    assert_eq!(form("&compact=0&no_peer_id=1"), (false, true));
-    assert_eq!(form("&compact=0&no_peer_id=0"), (false, false));
+fn trap_29_compact_is_default() {
+    for (rest, compact) in [
+        ("", true),
+        ("&compact=1", true),
+        ("&compact", true),
+        ("&compact=0", false),
+        ("&compact=0&no_peer_id=1", false),
+        ("&compact=0;no_peer_id=0", false),
+    ] {
+        assert_eq!(announce(rest).unwrap().compact, compact, "{rest}");
+    }
 }
 
 #[test]
@@ -109,8 +111,8 @@ fn trap_30_info_hash_is_raw_bytes() {
     assert_eq!(hash(&[b'%'; 20]), Ok([b'%'; 20]));
     assert_eq!(hash(b"aaaaaaaaaaaaaaaaaaa="), Ok(*b"aaaaaaaaaaaaaaaaaaa="));
     assert_eq!(hash(b"0123456789abcdefABCD0123456789abcdef0123"), Err(QueryError::HexInfoHash));
-    for wrong in [&b""[..], b"aaaaaaaaaaaaaaaaaaa", b"aaaaaaaaaaaaaaaaaaaaa", &[b'x'; 40], &[b'a'; 64]] {
-        assert_eq!(hash(wrong), Err(QueryError::InfoHashLength));
+    for invalid in [&b""[..], b"aaaaaaaaaaaaaaaaaaa", b"aaaaaaaaaaaaaaaaaaaaa", &[b'x'; 40], &[b'a'; 64]] {
+        assert_eq!(hash(invalid), Err(QueryError::InfoHashLength));
     }
 }
 
@@ -124,7 +126,7 @@ fn trap_31_missing_values_do_not_shift_the_others() {
 }
 
 #[test]
-fn trap_31_a_question_mark_or_a_semicolon_separates_before_a_known_key() {
+fn trap_31_accepts_alternative_separators() {
     let peer = "peer_id=-TR4060-0123456789ab";
     let expected = announce("&left=0&event=started").unwrap();
     for query in [
@@ -142,8 +144,8 @@ fn trap_31_a_question_mark_or_a_semicolon_separates_before_a_known_key() {
 }
 
 #[test]
-fn trap_30_twenty_raw_bytes_hold_any_separator() {
-    // Each is 20 bytes long; the separators and keys that it seems to contain are part of it.
+fn trap_30_raw_values_may_contain_separators() {
+    // Each value is exactly 20 bytes, including the apparent separators and keys.
     for raw in ["-qB4650-?;;left=7;ab", "-qB4650-;port=1?left", "-qB4650-01234;left=7", ";left=7?left=7;left="] {
         let query = format!("peer_id={raw}&{HASH}&port=6881&left=0");
         assert_eq!(AnnounceQuery::parse(query.as_bytes()), announce("&left=0"), "{raw}");
@@ -155,7 +157,7 @@ fn trap_30_twenty_raw_bytes_hold_any_separator() {
 }
 
 #[test]
-fn the_last_of_several_values_counts() {
+fn last_duplicate_key_wins() {
     assert_eq!(announce("&port=x&port=7").map(|query| query.port), Ok(7));
     assert_eq!(announce("&port=7&port=x"), Err(QueryError::Port));
 }
@@ -170,8 +172,8 @@ fn encode(bytes: &[u8], style: &[u8]) -> Vec<u8> {
     bytes.iter().zip(style).flat_map(escape).collect()
 }
 
-/// Any 20 bytes, often with what looks like a separator and a key.
-fn twenty() -> impl Strategy<Value = [u8; 20]> {
+/// Generates 20 bytes that often contain an apparent separator and key.
+fn raw_value() -> impl Strategy<Value = [u8; 20]> {
     let keys = "(;left=7|;port=9|[?]port=9|[?]key=1|[ -~]){20}";
     prop_oneof![any::<[u8; 20]>(), keys.prop_map(|text| std::array::from_fn(|at| text.as_bytes()[at]))]
 }
@@ -179,7 +181,8 @@ fn twenty() -> impl Strategy<Value = [u8; 20]> {
 proptest! {
     #[test]
     fn any_info_hash_in_any_encoding(
-        hash in twenty(), peer_id in twenty(), style: [u8; 20], separator in "[&;?]", port in 1u16.., num_want: u32,
+        hash in raw_value(), peer_id in raw_value(), style: [u8; 20], separator in "[&;?]",
+        port in 1u16.., num_want: u32,
     ) {
         let mut query = b"peer_id=".to_vec();
         query.extend(encode(&peer_id, &style));
@@ -205,7 +208,7 @@ proptest! {
 
 proptest! {
     #[test]
-    fn info_hashes_are_decoded_as_the_library_does(text in "(%[0-9a-fA-F]{2}|%[0-9a-gG%]?|[ -~\\x80]){14,24}") {
+    fn decoding_matches_percent_encoding_crate(text in "(%[0-9a-fA-F]{2}|%[0-9a-gG%]?|[ -~\\x80]){14,24}") {
         let expected = <[u8; 20]>::try_from(percent_decode(text.as_bytes()).collect::<Vec<u8>>()).ok();
         prop_assert_eq!(parse_info_hash(text.as_bytes()).ok(), expected.map(InfoHash));
     }

@@ -2,11 +2,13 @@
 
 const END_OF_OPTIONS: u8 = 0;
 const NOP: u8 = 1;
-/// The type of an option that holds a piece of the announce URL.
+/// The option type that carries a chunk of the announce URL (BEP 41).
 pub const URL_DATA: u8 = 2;
 
-/// The bytes after an announce, read only when asked for. What follows a malformed option is ignored: clients put all
-/// kinds of things there, and none of it may make an announce fail.
+/// The lazily parsed options after an announce (BEP 41).
+///
+/// Parsing stops silently at the first malformed option, because clients append arbitrary data that must not fail the
+/// announce.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options<'a>(&'a [u8]);
 
@@ -15,7 +17,7 @@ pub struct Options<'a>(&'a [u8]);
 pub enum UdpOption<'a> {
     /// Up to 255 bytes of the path and query of the announce URL; a longer URL takes several options.
     UrlData(&'a [u8]),
-    /// An option that this version does not know.
+    /// An option of an unsupported type.
     Unknown {
         /// The option's type.
         kind: u8,
@@ -25,7 +27,7 @@ pub enum UdpOption<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// Options in wire form.
+    /// Wraps encoded options without validating them.
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
@@ -40,7 +42,7 @@ impl<'a> Options<'a> {
         OptionIter(self.0)
     }
 
-    /// The pieces of the announce URL's path and query, in order.
+    /// The chunks of the announce URL's path and query, in order.
     pub fn url_data(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         self.iter().filter_map(|option| match option {
             UdpOption::UrlData(data) => Some(data),
@@ -67,7 +69,7 @@ impl<'a> Iterator for OptionIter<'a> {
 
     fn next(&mut self) -> Option<UdpOption<'a>> {
         loop {
-            // Whatever follows an end or a malformed option is ignored, so the iterator stays empty from there on.
+            // `take` fuses the iterator after an end marker or a malformed option.
             let (&kind, rest) = std::mem::take(&mut self.0).split_first()?;
             match kind {
                 END_OF_OPTIONS => return None,
@@ -95,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn url_data_is_joined_over_padding_and_unknown_options() {
+    fn url_data_skips_other_options() {
         assert_eq!(url(b"\x02\x09/announce\x01\x07\x02??\x02\x05?k=v1\x00\x02\x01x"), b"/announce?k=v1");
     }
 
@@ -108,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_found_behind_the_end() {
+    fn stops_at_end_marker() {
         let mut options = Options::new(b"\x00\x02\x01x").iter();
         assert_eq!((options.next(), options.next()), (None, None));
     }

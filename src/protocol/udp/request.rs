@@ -1,4 +1,4 @@
-//! What clients send.
+//! UDP request parsing and encoding.
 
 use std::fmt;
 
@@ -10,71 +10,70 @@ use crate::{Event, InfoHash};
 pub enum Request<'a> {
     /// Requests a connection id.
     Connect {
-        /// To be returned.
+        /// Must be echoed in the reply.
         transaction_id: TransactionId,
     },
     /// Enters, refreshes or leaves a swarm, and requests peers.
     Announce(Announce<'a>),
     /// Requests the counts of swarms.
     Scrape {
-        /// To be checked before anything is answered.
+        /// Must be verified before replying.
         connection_id: ConnectionId,
-        /// To be returned.
+        /// Must be echoed in the reply.
         transaction_id: TransactionId,
-        /// At least one. The answer is positional, so order and duplicates are kept.
+        /// At least one info hash. The reply is positional, so order and duplicates are preserved.
         info_hashes: &'a [[u8; 20]],
     },
 }
 
-/// An announce as it is in the datagram. The fields that a tracker has no use for (peer id, uploaded, downloaded, and
-/// the IP address that a client claims to have) are left out.
+/// A UDP announce request. Omits `uploaded`, `downloaded`, the client-supplied IP address and the peer id, which
+/// [`announced_peer_id`] extracts on demand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Announce<'a> {
-    /// To be checked before anything is answered.
+    /// Must be verified before replying.
     pub connection_id: ConnectionId,
-    /// To be returned.
+    /// Must be echoed in the reply.
     pub transaction_id: TransactionId,
-    /// The swarm.
+    /// The torrent being announced.
     pub info_hash: InfoHash,
-    /// What has happened to the peer.
+    /// The reported state change; [`Event::None`] if unknown.
     pub event: Event,
-    /// Bytes that the peer lacks. It may be huge or negative while that is unknown (magnet links).
+    /// Bytes left to download. May be huge or negative while the size is unknown (magnet links).
     pub left: i64,
-    /// The same for all addresses of one client.
+    /// Identifies a client across its addresses.
     pub key: u32,
-    /// How many peers the client wants; negative for the tracker's default.
+    /// Number of peers requested; negative for the tracker's default.
     pub num_want: i32,
     /// The port on which the peer accepts connections. Zero only if the peer has stopped.
     pub port: u16,
-    /// The options of BEP 41.
+    /// Trailing options (BEP 41).
     pub options: Options<'a>,
 }
 
 impl Announce<'_> {
-    /// Whether the peer lacks nothing. An unknown `left` is a leecher's.
+    /// Whether `left` is zero. An unknown size counts as a leecher.
     pub const fn is_seeder(&self) -> bool {
         self.left == 0
     }
 }
 
-/// What is wrong with a request.
+/// The defect in a malformed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
     /// The datagram ends within a fixed field.
     TooShort,
     /// A connect request without the magic number of BEP 15.
     NoMagic,
-    /// Neither connect nor announce nor scrape.
+    /// The action is not connect, announce or scrape.
     UnknownAction,
-    /// No peer can connect to port 0.
+    /// An announce other than `stopped` has port 0.
     PortZero,
-    /// A scrape without a whole info hash.
+    /// A scrape has no complete info hash.
     NoInfoHash,
 }
 
 impl Malformed {
-    /// The message for an error reply, and the value of a metric label. Short, as it has to fit into replies to short
-    /// requests.
+    /// The message for an error reply. Terse, because the reply must not be longer than the request.
     pub const fn message(self) -> &'static str {
         match self {
             Self::TooShort => "too short",
@@ -92,38 +91,40 @@ impl fmt::Display for Malformed {
     }
 }
 
-/// Why a datagram is not a valid request, and whether the sender may be sent an error.
+/// An invalid request, classified by whether it may get an error reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// May be answered with an error **if the connection id is valid**. That error is never longer than the datagram.
+    /// May get an error reply **if the connection id is valid**. That reply is never longer than the request.
     #[error("{reason}")]
     Sendable {
-        /// To be checked before anything is answered.
+        /// Must be verified before replying.
         connection_id: ConnectionId,
-        /// To be returned.
+        /// Must be echoed in the reply.
         transaction_id: TransactionId,
-        /// What is wrong.
+        /// The defect to report.
         reason: Malformed,
     },
-    /// Must not be answered: the datagram is not BitTorrent's, or shorter than an answer would be.
+    /// Must be dropped: the datagram is not a tracker request, or is shorter than the error reply would be.
     #[error("{0}")]
     Unsendable(Malformed),
 }
 
-/// The info hash of a datagram that is an announce; for others the result is meaningless.
+/// Extracts the info hash from an announce without parsing it. The result is meaningless for other datagrams.
 #[inline]
 pub fn announced_hash(datagram: &[u8]) -> Option<InfoHash> {
     Some(InfoHash(datagram.get(16..36)?.try_into().ok()?))
 }
 
-/// The peer id of a datagram that is an announce; for others the result is meaningless.
+/// Extracts the peer id from an announce without parsing it. The result is meaningless for other datagrams.
 #[inline]
 pub fn announced_peer_id(datagram: &[u8]) -> Option<[u8; 20]> {
     datagram.get(36..56)?.try_into().ok()
 }
 
-/// Parses a datagram received by a tracker. Bytes after a connect request are ignored, as are those after the last
-/// whole info hash of a scrape; those after an announce are its [`Options`].
+/// Parses a request. Trailing bytes are ignored after a connect or a scrape, and are [`Options`] after an announce.
+///
+/// # Errors
+/// Fails if the datagram is malformed. The error indicates whether a reply is safe to send.
 #[inline]
 pub fn parse_request(datagram: &[u8]) -> Result<Request<'_>, ParseError> {
     let too_short = ParseError::Unsendable(Malformed::TooShort);
@@ -131,7 +132,7 @@ pub fn parse_request(datagram: &[u8]) -> Result<Request<'_>, ParseError> {
     let connection_id = ConnectionId(fields.u64().ok_or(too_short)?);
     let action = fields.u32().ok_or(too_short)?;
     let transaction_id = TransactionId(fields.u32().ok_or(too_short)?);
-    let refuse = |reason: Malformed| {
+    let reject = |reason: Malformed| {
         if 8 + reason.message().len() <= datagram.len() {
             ParseError::Sendable { connection_id, transaction_id, reason }
         } else {
@@ -141,25 +142,25 @@ pub fn parse_request(datagram: &[u8]) -> Result<Request<'_>, ParseError> {
     match action {
         action::ANNOUNCE => {
             let announce = parse_announce(connection_id, transaction_id, fields);
-            let announce = announce.ok_or_else(|| refuse(Malformed::TooShort))?;
-            // Some clients stop with port 0; as they only leave, it does no harm.
+            let announce = announce.ok_or_else(|| reject(Malformed::TooShort))?;
+            // Some clients send `stopped` with port 0, which is harmless because it adds no peer.
             if announce.port == 0 && announce.event != Event::Stopped {
-                return Err(refuse(Malformed::PortZero));
+                return Err(reject(Malformed::PortZero));
             }
             Ok(Request::Announce(announce))
         }
         action::CONNECT if connection_id.0 == CONNECT_MAGIC => Ok(Request::Connect { transaction_id }),
         action::CONNECT => Err(ParseError::Unsendable(Malformed::NoMagic)),
         action::SCRAPE => match fields.0.as_chunks().0 {
-            [] => Err(refuse(Malformed::NoInfoHash)),
+            [] => Err(reject(Malformed::NoInfoHash)),
             info_hashes => Ok(Request::Scrape { connection_id, transaction_id, info_hashes }),
         },
-        // No answer, so that two trackers cannot be made to send each other errors for ever.
+        // Never reply, so that a spoofed datagram cannot start an error loop between two trackers.
         _ => Err(ParseError::Unsendable(Malformed::UnknownAction)),
     }
 }
 
-/// Parses what follows the transaction id.
+/// Parses the fields after the transaction id.
 #[inline]
 fn parse_announce<'a>(
     connection_id: ConnectionId,
@@ -175,7 +176,7 @@ fn parse_announce<'a>(
         1 => Event::Completed,
         2 => Event::Started,
         3 => Event::Stopped,
-        // BEP 15 has no number for it, but libtorrent sends this one.
+        // Not in BEP 15, but sent by libtorrent.
         4 => Event::Paused,
         _ => Event::None,
     };
@@ -211,7 +212,7 @@ pub fn encode_announce(out: &mut Vec<u8>, announce: &Announce<'_>, peer_id: &[u8
     out.extend_from_slice(&announce.left.to_be_bytes());
     out.extend_from_slice(&[0; 8]); // uploaded
     out.extend_from_slice(&event.to_be_bytes());
-    out.extend_from_slice(&[0; 4]); // IP address: the packet's
+    out.extend_from_slice(&[0; 4]); // IP address: use the source address
     out.extend_from_slice(&announce.key.to_be_bytes());
     out.extend_from_slice(&announce.num_want.to_be_bytes());
     out.extend_from_slice(&announce.port.to_be_bytes());

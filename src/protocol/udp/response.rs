@@ -1,28 +1,27 @@
-//! What a tracker answers.
+//! UDP response encoding and parsing.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::{ConnectionId, Fields, TransactionId, action};
 use crate::{Counts, Family, PeerAddr};
 
-/// Bytes of an announce reply before its peers.
+/// Size of an announce reply without its peers, in bytes.
 pub const ANNOUNCE_REPLY_HEAD: usize = 20;
-/// Bytes of the action and the transaction id that every reply starts with.
+/// The action and transaction id that start every reply.
 const HEADER_LEN: usize = 8;
-/// Bytes of one swarm's counts in a scrape reply.
 const SCRAPE_ENTRY_LEN: usize = 12;
 
-/// How many peers fit into an announce reply of at most `reply_bytes`.
+/// Maximum number of peers in an announce reply of `reply_bytes` bytes.
 pub const fn max_peers(family: Family, reply_bytes: usize) -> usize {
     reply_bytes.saturating_sub(ANNOUNCE_REPLY_HEAD) / family.stride()
 }
 
-/// How many swarms fit into a scrape reply of at most `reply_bytes`.
+/// Maximum number of entries in a scrape reply of `reply_bytes` bytes.
 pub const fn max_scrape(reply_bytes: usize) -> usize {
     reply_bytes.saturating_sub(HEADER_LEN) / SCRAPE_ENTRY_LEN
 }
 
-/// Appends a connect reply. It is as long as the shortest request, so it amplifies nothing.
+/// Appends a connect reply. It is no longer than the request, so it cannot be used for amplification.
 #[inline]
 pub fn write_connect(out: &mut Vec<u8>, transaction_id: TransactionId, connection_id: ConnectionId) {
     let mut reply = [0; 16];
@@ -31,7 +30,7 @@ pub fn write_connect(out: &mut Vec<u8>, transaction_id: TransactionId, connectio
     out.extend_from_slice(&reply);
 }
 
-/// Appends an announce reply up to its peers; the caller appends those, in the compact form of the packet's family.
+/// Appends the header of an announce reply. The caller then appends compact peers of the request's address family.
 /// `interval` is in seconds.
 #[inline]
 pub fn write_announce(out: &mut Vec<u8>, transaction_id: TransactionId, interval: u32, counts: &Counts) {
@@ -43,8 +42,8 @@ pub fn write_announce(out: &mut Vec<u8>, transaction_id: TransactionId, interval
     out.extend_from_slice(&reply);
 }
 
-/// Appends a scrape reply up to its entries; the caller appends one [`write_scrape_entry`] for each hash of the request,
-/// in that order, up to [`max_scrape`].
+/// Appends the header of a scrape reply. The caller then calls [`write_scrape_entry`] for each requested hash, in
+/// order, at most [`max_scrape`] times.
 #[inline]
 pub fn write_scrape(out: &mut Vec<u8>, transaction_id: TransactionId) {
     out.extend_from_slice(&header(action::SCRAPE, transaction_id));
@@ -60,8 +59,8 @@ pub fn write_scrape_entry(out: &mut Vec<u8>, counts: &Counts) {
     out.extend_from_slice(&entry);
 }
 
-/// Appends an error reply of at most `limit` bytes, cutting `message` (ASCII) short if need be. For an address that is
-/// not proven by a valid connection id, `limit` is the length of the request.
+/// Appends an error reply, truncating the ASCII `message` so that the reply fits in `limit` bytes. To prevent
+/// amplification, pass the request length unless the connection id was valid.
 pub fn write_error(out: &mut Vec<u8>, transaction_id: TransactionId, message: &str, limit: usize) {
     let len = message.len().min(limit.saturating_sub(HEADER_LEN));
     out.extend_from_slice(&header(action::ERROR, transaction_id));
@@ -73,7 +72,7 @@ fn header(action: u32, transaction_id: TransactionId) -> [u8; HEADER_LEN] {
     (u64::from(action) << 32 | u64::from(transaction_id.0)).to_be_bytes()
 }
 
-/// BEP 15 counts in signed integers; what is too large must not look negative.
+/// BEP 15 integers are signed, so large values saturate instead of turning negative.
 #[inline]
 fn int(value: u32) -> [u8; 4] {
     value.min(i32::MAX.cast_unsigned()).to_be_bytes()
@@ -82,44 +81,44 @@ fn int(value: u32) -> [u8; 4] {
 /// A well-formed reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Response<'a> {
-    /// To a connect request.
+    /// Reply to a connect request.
     Connect {
-        /// The request's.
+        /// Echoed from the request.
         transaction_id: TransactionId,
-        /// To be sent along with announces and scrapes.
+        /// The token for subsequent announces and scrapes.
         connection_id: ConnectionId,
     },
-    /// To an announce.
+    /// Reply to an announce.
     Announce {
-        /// The request's.
+        /// Echoed from the request.
         transaction_id: TransactionId,
         /// Seconds until the next announce.
         interval: u32,
-        /// Peers of the swarm that lack something.
+        /// Number of peers without the complete torrent.
         leechers: u32,
-        /// Peers of the swarm that have everything.
+        /// Number of peers with the complete torrent.
         seeders: u32,
-        /// Some of the swarm's peers.
+        /// The peers selected for the client.
         peers: Peers<'a>,
     },
-    /// To a scrape.
+    /// Reply to a scrape.
     Scrape {
-        /// The request's.
+        /// Echoed from the request.
         transaction_id: TransactionId,
-        /// One for each hash of the request, in that order.
+        /// One entry per requested hash, in request order.
         entries: ScrapeEntries<'a>,
     },
-    /// The request has failed.
+    /// The tracker rejected the request.
     Error {
-        /// The request's.
+        /// Echoed from the request.
         transaction_id: TransactionId,
-        /// Why. The encoding is not defined.
+        /// Human-readable reason, in an unspecified encoding.
         message: &'a [u8],
     },
 }
 
 impl Response<'_> {
-    /// The transaction id of the request that this answers.
+    /// The transaction id echoed from the request.
     pub const fn transaction_id(&self) -> TransactionId {
         match *self {
             Self::Connect { transaction_id, .. }
@@ -133,22 +132,22 @@ impl Response<'_> {
 /// Peers of one family in compact form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Peers<'a> {
-    /// BEP 15 over IPv4.
+    /// IPv4 addresses and ports in network byte order (BEP 23).
     V4(&'a [[u8; 6]]),
-    /// BEP 15 over IPv6.
+    /// IPv6 addresses and ports in network byte order (BEP 7).
     V6(&'a [[u8; 18]]),
 }
 
 impl<'a> Peers<'a> {
-    /// Reads compact peers; `None` if `bytes` does not end with a whole one.
+    /// Wraps compact peers; `None` if the length is not a multiple of [`Family::stride`].
     pub fn from_compact(family: Family, bytes: &'a [u8]) -> Option<Self> {
         match family {
-            Family::V4 => whole(bytes).map(Self::V4),
-            Family::V6 => whole(bytes).map(Self::V6),
+            Family::V4 => exact_chunks(bytes).map(Self::V4),
+            Family::V6 => exact_chunks(bytes).map(Self::V6),
         }
     }
 
-    /// How many there are.
+    /// Returns the number of peers.
     pub const fn len(&self) -> usize {
         match self {
             Self::V4(peers) => peers.len(),
@@ -156,14 +155,14 @@ impl<'a> Peers<'a> {
         }
     }
 
-    /// Whether there are none.
+    /// Returns `true` if there are no peers.
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// The peers, in the order of the reply.
     pub fn iter(&self) -> impl Iterator<Item = PeerAddr> + use<'a> {
-        // One of the two halves is empty, which spares a boxed iterator.
+        // Chaining with an empty slice avoids a boxed iterator.
         let (v4, v6): (&[_], &[_]) = match *self {
             Self::V4(peers) => (peers, &[]),
             Self::V6(peers) => (&[], peers),
@@ -179,17 +178,17 @@ impl<'a> Peers<'a> {
     }
 }
 
-/// The counts of the swarms of a scrape.
+/// The per-swarm counts in a scrape reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrapeEntries<'a>(&'a [[u8; SCRAPE_ENTRY_LEN]]);
 
 impl<'a> ScrapeEntries<'a> {
-    /// How many there are.
+    /// Returns the number of entries.
     pub const fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Returns `true` if there are no entries.
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -204,23 +203,26 @@ impl<'a> ScrapeEntries<'a> {
     }
 }
 
-/// Why a datagram is not a valid reply.
+/// A datagram is not a valid BEP 15 reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResponseError {
-    /// Not the action of a reply.
+    /// The action is not connect, announce, scrape or error.
     #[error("unknown action {0}")]
     UnknownAction(u32),
-    /// Too short or too long for the action, or the last peer or entry is not whole.
-    #[error("a {action} reply cannot have {len} bytes")]
+    /// The datagram is too short, too long, or ends within a peer or entry.
+    #[error("invalid length for {action} reply: {len} bytes")]
     Length {
-        /// The reply's kind.
+        /// Name of the action, or `tracker` if the header is incomplete.
         action: &'static str,
-        /// Its length.
+        /// Length of the datagram, in bytes.
         len: usize,
     },
 }
 
-/// Parses a datagram received by a client over `family`, strictly: nothing may be missing and nothing left over.
+/// Parses a reply. `family` is the address family of the socket, which determines the peer format.
+///
+/// # Errors
+/// Fails on an unknown action, and on missing or trailing bytes.
 pub fn parse_response(datagram: &[u8], family: Family) -> Result<Response<'_>, ResponseError> {
     let length = |action| move || ResponseError::Length { action, len: datagram.len() };
     let mut fields = Fields(datagram);
@@ -229,7 +231,7 @@ pub fn parse_response(datagram: &[u8], family: Family) -> Result<Response<'_>, R
     match action {
         action::CONNECT => parse_connect(transaction_id, fields).ok_or_else(length("connect")),
         action::ANNOUNCE => parse_announce(transaction_id, fields, family).ok_or_else(length("announce")),
-        action::SCRAPE => whole(fields.0)
+        action::SCRAPE => exact_chunks(fields.0)
             .map(|entries| Response::Scrape { transaction_id, entries: ScrapeEntries(entries) })
             .ok_or_else(length("scrape")),
         action::ERROR => Ok(Response::Error { transaction_id, message: fields.0 }),
@@ -248,7 +250,7 @@ fn parse_announce(transaction_id: TransactionId, mut fields: Fields<'_>, family:
     Some(Response::Announce { transaction_id, interval, leechers, seeders, peers })
 }
 
-fn whole<const N: usize>(bytes: &[u8]) -> Option<&[[u8; N]]> {
+fn exact_chunks<const N: usize>(bytes: &[u8]) -> Option<&[[u8; N]]> {
     let (chunks, rest) = bytes.as_chunks();
     rest.is_empty().then_some(chunks)
 }

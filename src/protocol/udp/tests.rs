@@ -39,12 +39,12 @@ fn scrape(body: &[u8]) -> Vec<u8> {
     [&b"\x01\x02\x03\x04\x05\x06\x07\x08\0\0\0\x02\x0a\x0b\x0c\x0d"[..], body].concat()
 }
 
-fn refused(reason: Malformed) -> Result<Request<'static>, ParseError> {
+fn rejected(reason: Malformed) -> Result<Request<'static>, ParseError> {
     Err(ParseError::Sendable { connection_id: ID, transaction_id: TRANSACTION, reason })
 }
 
 #[test]
-fn golden_connect() {
+fn connect_matches_golden_bytes() {
     let request = b"\0\0\x04\x17\x27\x10\x19\x80\0\0\0\0\x0a\x0b\x0c\x0d";
     assert_eq!(written(|out| encode_connect(out, TRANSACTION)), request);
     assert_eq!(parse_request(request), Ok(Request::Connect { transaction_id: TRANSACTION }));
@@ -56,7 +56,7 @@ fn golden_connect() {
 }
 
 #[test]
-fn golden_announce() {
+fn announce_matches_golden_bytes() {
     let request = [
         &b"\x01\x02\x03\x04\x05\x06\x07\x08"[..], // connection id
         b"\0\0\0\x01",                            // action
@@ -90,7 +90,7 @@ fn golden_announce() {
 }
 
 #[test]
-fn golden_scrape() {
+fn scrape_matches_golden_bytes() {
     let hashes = [*b"aaaaaaaaaaaaaaaaaaaa", *b"bbbbbbbbbbbbbbbbbbbb"];
     let request = written(|out| encode_scrape(out, ID, TRANSACTION, &hashes));
     assert_eq!(request, scrape(b"aaaaaaaaaaaaaaaaaaaabbbbbbbbbbbbbbbbbbbb"));
@@ -105,7 +105,7 @@ fn golden_scrape() {
 }
 
 #[test]
-fn golden_error() {
+fn error_matches_golden_bytes() {
     let reply = written(|out| write_error(out, TRANSACTION, "no hash", 1232));
     assert_eq!(reply, b"\0\0\0\x03\x0a\x0b\x0c\x0dno hash");
     let response = Response::Error { transaction_id: TRANSACTION, message: b"no hash" };
@@ -113,7 +113,7 @@ fn golden_error() {
 }
 
 #[test]
-fn trap_08_the_family_of_the_packet_decides_the_stride() {
+fn trap_08_address_family_determines_stride() {
     let reply = |peers: &[u8]| {
         let mut out = written(|out| write_announce(out, TRANSACTION, 1800, &COUNTS));
         out.extend_from_slice(peers);
@@ -133,7 +133,7 @@ fn trap_08_the_family_of_the_packet_decides_the_stride() {
 fn trap_13_port_zero_only_on_stopped() {
     for event in [Event::None, Event::Started, Event::Completed] {
         let request = encoded(&Announce { port: 0, event, ..ANNOUNCE });
-        assert_eq!(parse_request(&request), refused(Malformed::PortZero));
+        assert_eq!(parse_request(&request), rejected(Malformed::PortZero));
     }
     let stopped = Announce { port: 0, event: Event::Stopped, ..ANNOUNCE };
     assert_eq!(parse_request(&encoded(&stopped)), Ok(Request::Announce(stopped)));
@@ -155,7 +155,7 @@ fn trap_15_replies_fit_the_path_mtu() {
 }
 
 #[test]
-fn trap_16_scrape_takes_the_whole_hashes() {
+fn trap_16_parser_ignores_partial_hash() {
     for extra in 0..20 {
         let request = scrape(&vec![b'a'; 40 + extra]);
         let info_hashes: &[_] = &[[b'a'; 20]; 2];
@@ -163,7 +163,7 @@ fn trap_16_scrape_takes_the_whole_hashes() {
         assert_eq!(parse_request(&request), Ok(expected), "{extra} bytes left over");
     }
     for len in 0..20 {
-        assert_eq!(parse_request(&scrape(&vec![b'a'; len])), refused(Malformed::NoInfoHash), "{len} bytes");
+        assert_eq!(parse_request(&scrape(&vec![b'a'; len])), rejected(Malformed::NoInfoHash), "{len} bytes");
     }
 }
 
@@ -241,7 +241,7 @@ fn trap_21_errors_never_amplify() {
 }
 
 #[test]
-fn replies_of_trackers_are_never_answered() {
+fn reflected_replies_get_no_reply() {
     let error = written(|out| write_error(out, TRANSACTION, "reflected to another tracker", 98));
     assert!(matches!(parse_request(&error), Err(ParseError::Unsendable(_))));
     for action in [3, 4, u32::MAX] {
@@ -280,17 +280,17 @@ proptest! {
     }
 
     #[test]
-    fn an_announce_cut_short_is_refused(len in 0..ANNOUNCE_REQUEST_LEN) {
+    fn rejects_truncated_announce(len in 0..ANNOUNCE_REQUEST_LEN) {
         let request = encoded(&ANNOUNCE);
         let error = parse_request(&request[..len]).unwrap_err();
         match len {
             0..17 => prop_assert_eq!(error, ParseError::Unsendable(Malformed::TooShort)),
-            _ => prop_assert_eq!(Err(error), refused(Malformed::TooShort)),
+            _ => prop_assert_eq!(Err(error), rejected(Malformed::TooShort)),
         }
     }
 
     #[test]
-    fn no_request_panics_and_no_error_is_longer(
+    fn arbitrary_requests_never_panic_or_amplify(
         mut datagram in prop::collection::vec(any::<u8>(), 0..200), action in 0u8..5,
     ) {
         if let Some(field) = datagram.get_mut(8..12) {
@@ -307,7 +307,9 @@ proptest! {
     }
 
     #[test]
-    fn announce_replies_round_trip(v6: bool, peers in prop::collection::vec(any::<([u8; 16], u16)>(), 0..70), cut in 1usize..6) {
+    fn announce_replies_round_trip(
+        v6: bool, peers in prop::collection::vec(any::<([u8; 16], u16)>(), 0..70), cut in 1usize..6,
+    ) {
         let family = if v6 { Family::V6 } else { Family::V4 };
         let mut reply = written(|out| write_announce(out, TRANSACTION, 1800, &COUNTS));
         let mut expected = Vec::new();

@@ -1,21 +1,18 @@
-//! A table of open addressing with linear probing.
+//! An open-addressing table with linear probing.
 
-/// An entry of a table: a position and a tag from its hash, which rules out most other keys without comparing them. All ones mean
-/// that there is none.
-pub trait Entry: Copy + Eq {
-    /// No entry.
+/// A position packed with a hash tag, which avoids most key comparisons.
+pub(crate) trait Entry: Copy + Eq {
+    /// Marks a free slot: all bits set.
     const EMPTY: Self;
-    /// Entries can hold the positions below this one.
+    /// Exclusive upper bound on positions.
     const MAX_POSITIONS: usize;
-    /// The largest part of a table that is in use. Short entries are so dense that passing over more of them costs little.
-    const FULL: (usize, usize);
-    /// By how much a full table grows.
+    /// Maximum load factor, as a fraction. Higher for short entries, which are cheaper to probe.
+    const MAX_LOAD: (usize, usize);
+    /// Growth factor, as a fraction.
     const GROWTH: (usize, usize);
 
-    /// The entry for a position and its hash.
     fn new(hash: u64, position: usize) -> Self;
     fn position(self) -> usize;
-    /// Whether both have the same tag.
     fn has_same_tag(self, other: Self) -> bool;
 }
 
@@ -24,11 +21,11 @@ macro_rules! entry {
         impl Entry for $type {
             const EMPTY: Self = Self::MAX;
             const MAX_POSITIONS: usize = (1 << $position_bits) - 1;
-            const FULL: (usize, usize) = $full;
+            const MAX_LOAD: (usize, usize) = $full;
             const GROWTH: (usize, usize) = $growth;
 
             fn new(hash: u64, position: usize) -> Self {
-                // These bits have no part in choosing the entry's home.
+                // The tag uses hash bits that do not affect the home slot.
                 debug_assert!(position < Self::MAX_POSITIONS);
                 let tag = hash as u32 >> (32 + $position_bits - Self::BITS);
                 (tag as Self) << $position_bits | position as Self
@@ -45,21 +42,21 @@ macro_rules! entry {
     };
 }
 
-// Between 70 % and 87 % in use.
+// Load factor between 70 % and 87 %.
 entry!(u16, 10, full: (7, 8), growth: (5, 4));
-// Between 53 % and 80 % in use.
+// Load factor between 53 % and 80 %.
 entry!(u32, 24, full: (4, 5), growth: (3, 2));
 
-/// One table of open addressing. It is never full.
+/// Invariant: an allocated table always has a free slot.
 #[derive(Clone, Debug)]
-pub struct Table<E> {
+pub(crate) struct Table<E> {
     pub(super) entries: Box<[E]>,
     len: u32,
 }
 
-/// An entry's place in a table: fast range reduction of the upper half of the hash. Tables are so small that the lower bits of
-/// that half have no effect here; those choose the part of a split.
-pub fn home(hash: u64, capacity: usize) -> usize {
+/// Returns the home slot by fast range reduction of the upper half of the hash. Tables are small, so the low bits of
+/// that half barely affect the slot and are free to select the part of a split.
+pub(crate) fn home(hash: u64, capacity: usize) -> usize {
     (((hash >> 32) * capacity as u64) >> 32) as usize
 }
 
@@ -71,41 +68,39 @@ impl<E> Default for Table<E> {
 
 impl<E: Entry> Table<E> {
     /// An empty table that is two thirds full when it holds `len` entries.
-    pub fn for_len(len: usize) -> Self {
+    pub(crate) fn for_len(len: usize) -> Self {
         Self { entries: vec![E::EMPTY; (len * 3 / 2).max(8)].into_boxed_slice(), len: 0 }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len as usize
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         size_of_val(&*self.entries)
     }
 
-    pub fn positions(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn positions(&self) -> impl Iterator<Item = usize> {
         self.entries.iter().filter(|entry| **entry != E::EMPTY).map(|entry| entry.position())
     }
 
-    /// See `Index::find`.
-    pub fn find(&self, hash: u64, is: impl FnMut(usize) -> bool) -> Option<usize> {
-        self.probe(hash, is).map(|at| self.entries[at].position())
+    pub(crate) fn find(&self, hash: u64, matches: impl FnMut(usize) -> bool) -> Option<usize> {
+        self.probe(hash, matches).map(|at| self.entries[at].position())
     }
 
-    /// See `Index::insert`.
-    pub fn insert(&mut self, hash: u64, position: usize, hash_of: impl Fn(usize) -> u64) {
-        if (self.len() + 1) * E::FULL.1 > self.entries.len() * E::FULL.0 {
+    pub(crate) fn insert(&mut self, hash: u64, position: usize, hash_of: impl Fn(usize) -> u64) {
+        if (self.len() + 1) * E::MAX_LOAD.1 > self.entries.len() * E::MAX_LOAD.0 {
             self.resize((self.entries.len() * E::GROWTH.0 / E::GROWTH.1).max(8), &hash_of);
         }
         self.add(hash, position);
     }
 
-    /// Removes a position, and returns whether it was there.
-    pub fn remove(&mut self, hash: u64, position_held: usize, hash_of: impl Fn(usize) -> u64) -> bool {
+    /// Removes a position and returns whether it was present.
+    pub(crate) fn remove(&mut self, hash: u64, position_held: usize, hash_of: impl Fn(usize) -> u64) -> bool {
         let Some(mut hole) = self.probe(hash, |position| position == position_held) else { return false };
         let capacity = self.entries.len();
         let mut next = hole;
-        // Pull back each entry of the run that may move into the hole, so that no lookup stops short of it.
+        // Backward-shift deletion keeps probe runs contiguous.
         loop {
             next = if next + 1 == capacity { 0 } else { next + 1 };
             let entry = self.entries[next];
@@ -121,34 +116,33 @@ impl<E: Entry> Table<E> {
         }
         self.entries[hole] = E::EMPTY;
         self.len -= 1;
-        // Below 45 %, to 2/3: far from both the next growth and the next shrinking.
+        // Shrink from 45 % to 67 % load, well clear of both resize thresholds.
         if capacity > 64 && self.len as usize * 20 < capacity * 9 {
             self.resize((self.len as usize * 3 / 2).max(8), &hash_of);
         }
         true
     }
 
-    /// See `Index::relocate`.
-    pub fn relocate(&mut self, hash: u64, from: usize, to: usize) {
+    pub(crate) fn relocate(&mut self, hash: u64, from: usize, to: usize) {
         if let Some(at) = self.probe(hash, |position| position == from) {
             self.entries[at] = E::new(hash, to);
         }
     }
 
-    fn probe(&self, hash: u64, mut is: impl FnMut(usize) -> bool) -> Option<usize> {
+    fn probe(&self, hash: u64, mut matches: impl FnMut(usize) -> bool) -> Option<usize> {
         let capacity = self.entries.len();
         if capacity == 0 {
             return None;
         }
         let wanted = E::new(hash, 0);
         let mut at = home(hash, capacity);
-        // Ends: the table is never full.
+        // Terminates because the table is never full.
         loop {
             let entry = self.entries[at];
             if entry == E::EMPTY {
                 return None;
             }
-            if entry.has_same_tag(wanted) && is(entry.position()) {
+            if entry.has_same_tag(wanted) && matches(entry.position()) {
                 return Some(at);
             }
             at = if at + 1 == capacity { 0 } else { at + 1 };
@@ -161,8 +155,8 @@ impl<E: Entry> Table<E> {
         old.positions().for_each(|position| self.add(hash_of(position), position));
     }
 
-    /// Puts a position into the first free place from its home on; there is one.
-    pub fn add(&mut self, hash: u64, position: usize) {
+    /// Inserts without resizing. The caller guarantees a free slot.
+    pub(crate) fn add(&mut self, hash: u64, position: usize) {
         let mut at = home(hash, self.entries.len());
         while self.entries[at] != E::EMPTY {
             at = if at + 1 == self.entries.len() { 0 } else { at + 1 };

@@ -1,25 +1,26 @@
-//! Operations on one partition of a store: scan it, count its swarms, drop it.
+//! Scanning and dropping single partitions of a store.
 
 use std::ops::RangeInclusive;
 
-use super::super::index::scan_order;
-use super::super::record::{AddressFamily, Record};
-use super::super::stamp::Role;
-use super::Store;
-use crate::Partition;
 use tidings_protocol::InfoHash;
 
-/// The most records of a swarm that are removed in one step, as each has to be subtracted from its host's count.
-const MAX_FORGOTTEN: usize = 8192;
+use super::Store;
+use crate::Partition;
+use crate::index::scan_order;
+use crate::record::{AddressFamily, Record};
+use crate::stamp::Role;
+
+/// Maximum records dropped from a swarm per step. Each one costs an update of the host sketch.
+const MAX_DROPPED_PER_STEP: usize = 8192;
 
 impl<F: AddressFamily> Store<F> {
-    /// Swarms in a partition.
+    /// Returns the number of swarms in a partition.
     pub fn partition_len(&self, partition: Partition) -> usize {
         self.indexes.get(partition.index()).map_or(0, |index| index.len())
     }
 
-    /// The swarms of a partition whose keyed hash is in this range of [`scan_order`], and in a stripe (the top four bits
-    /// of the hash) whose bit is set: in scan order, then by info hash.
+    /// Returns the swarms of a partition whose keyed hash is within `range` of [`scan_order`] and whose stripe (the top
+    /// four hash bits) is set in the `stripes` mask. Sorted by scan order, then info hash.
     pub fn swarms_between(
         &self,
         partition: Partition,
@@ -35,34 +36,34 @@ impl<F: AddressFamily> Store<F> {
         swarms
     }
 
-    /// The records of a swarm whose keys' keyed hash is in this range of [`scan_order`], in no order.
+    /// Returns, in arbitrary order, the records of a swarm whose key hash is within `range` of [`scan_order`].
     pub fn records_between(&self, hash: u64, info_hash: &InfoHash, range: &RangeInclusive<u32>) -> Vec<Record<F>> {
         let Some(at) = self.find(hash, info_hash) else { return Vec::new() };
         self.swarms[at].peers.records_between(&self.hash, range)
     }
 
-    /// A swarm's records and completed count.
+    /// Returns a swarm's completed count and records.
     pub fn swarm_of(&self, hash: u64, info_hash: &InfoHash) -> Option<(u32, &[Record<F>])> {
         let at = self.find(hash, info_hash)?;
         Some((self.swarms[at].completed, self.swarms[at].peers.records()))
     }
 
-    /// The keyed hash of an info hash, by which swarms are placed.
+    /// Computes the keyed hash that determines a swarm's partition.
     pub fn hash(&self, info_hash: &InfoHash) -> u64 {
         self.hash.info_hash(info_hash)
     }
 
-    /// Removes up to `budget` swarms of a partition, or a part of a large one, and releases their share of the quota. Returns
-    /// true when none is left.
+    /// Removes up to `budget` swarms of a partition, or part of one large swarm, and releases their quota. Returns true
+    /// once the partition is empty.
     pub fn drop_partition_step(&mut self, partition: Partition, budget: usize) -> bool {
         let Some(index) = self.indexes.get(partition.index()) else { return true };
         let mut positions = Vec::new();
-        index.some(budget.max(1), &mut positions);
-        // By name, as every removal moves another swarm.
+        index.any_positions(budget.max(1), &mut positions);
+        // Removals invalidate positions, so resolve them to info hashes first.
         let swarms: Vec<InfoHash> = positions.into_iter().map(|at| self.swarms[at].info_hash).collect();
         for info_hash in swarms {
             if let Some(at) = self.find(self.hash.info_hash(&info_hash), &info_hash) {
-                if !self.forget_records(at) {
+                if !self.release_records(at) {
                     return false;
                 }
                 self.remove(at);
@@ -71,12 +72,12 @@ impl<F: AddressFamily> Store<F> {
         self.partition_len(partition) == 0
     }
 
-    /// Subtracts the records of a swarm from the totals and the quota before the swarm is removed. Of a large swarm it
-    /// removes only some, and returns false.
-    fn forget_records(&mut self, at: usize) -> bool {
+    /// Subtracts a swarm's records from the totals and the quota, ahead of its removal. For a very large swarm, removes
+    /// only one step's worth and returns false.
+    fn release_records(&mut self, at: usize) -> bool {
         let (peers, totals, quota) = (&mut self.swarms[at].peers, &mut self.totals, &self.quota);
-        if peers.records().len() > MAX_FORGOTTEN {
-            peers.remove_last(MAX_FORGOTTEN, &self.hash, |record| {
+        if peers.records().len() > MAX_DROPPED_PER_STEP {
+            peers.remove_last(MAX_DROPPED_PER_STEP, &self.hash, |record| {
                 *totals.role(record.role()) -= 1;
                 quota.remove(std::slice::from_ref(record));
             });

@@ -1,12 +1,11 @@
-//! What the store may cost, and what it does when a cap is reached.
+//! Memory bounds, work bounds and quotas.
 
-use super::super::many::MAX_PASSED;
-use super::super::peers::Peers;
-use super::super::selection::PeerSelection;
 use super::*;
+use crate::large_swarm::MAX_SKIPPED;
+use crate::peers::{PeerSelection, Peers};
 
 #[test]
-fn a_large_swarm_spends_at_most_28_bytes_a_peer_at_every_size() {
+fn large_swarm_fits_28_bytes_per_peer() {
     let mut tracker = Tracker::<V4>::new();
     let empty = tracker.store.heap_bytes();
     for number in 0..300_000 {
@@ -16,7 +15,7 @@ fn a_large_swarm_spends_at_most_28_bytes_a_peer_at_every_size() {
             assert!(bytes <= 28 * number as usize, "{bytes} bytes for {number} peers");
         }
     }
-    // And on the way back: every pass finds one more part expired.
+    // The bound must also hold while the swarm shrinks, by one group of peers per sweep.
     tracker.now += u64::from(TTL) - 100;
     for number in 0..300_000 {
         // The last to renew is the last to expire.
@@ -37,8 +36,8 @@ fn a_large_swarm_spends_at_most_28_bytes_a_peer_at_every_size() {
 }
 
 #[test]
-fn a_million_swarms_of_two_million_peers_fit_into_85_megabytes() {
-    // A tenth of that: first with two peers in each swarm, then with peers in random swarms.
+fn million_swarms_fit_85_megabytes() {
+    // At one tenth scale, with an even and a random distribution of peers.
     let (swarms, peers) = (100_000u32, 200_000);
     let even = |number: u32| number % swarms;
     let random = |number: u32| (random(number.into()) % u64::from(swarms)) as u32;
@@ -51,7 +50,7 @@ fn a_million_swarms_of_two_million_peers_fit_into_85_megabytes() {
 }
 
 #[test]
-fn a_small_swarm_that_has_lost_most_of_its_peers_returns_their_memory() {
+fn shrinking_small_swarm_releases_memory() {
     let mut tracker = Tracker::<V4>::new();
     (0..30).for_each(|number| _ = tracker.leecher(0, number));
     let before = tracker.store.heap_bytes();
@@ -64,7 +63,7 @@ fn a_small_swarm_that_has_lost_most_of_its_peers_returns_their_memory() {
 }
 
 #[test]
-fn a_full_quota_keeps_known_peers_and_tells_new_ones_of_others() {
+fn full_quota_serves_without_storing() {
     let quota = Arc::new(Quota::new(3, 50, 40));
     let mut tracker = Tracker::<V4>::with_quota(quota.clone());
     // A swarm may have 40 peers.
@@ -73,14 +72,11 @@ fn a_full_quota_keeps_known_peers_and_tells_new_ones_of_others() {
     }
     assert_eq!(tracker.store.totals().refused, 5);
     let (counts, returned) = tracker.leecher(0, 44);
-    assert_eq!((counts.leechers, returned.len()), (40, 40), "it is sent all that are stored");
+    assert_eq!((counts.leechers, returned.len()), (40, 40), "a rejected peer still gets a peer list");
     assert_eq!(tracker.seeder(0, 7).0, Counts { seeders: 1, leechers: 39, partial_seeds: 0, completed: 1 });
     let stamp = Stamp::new(HlcTime::from_millis(1), Role::Leecher, false);
     let record = |number| Record::<V4> { stamp, seen: Second::new(65_000), key: key::<V4>(number) };
-    assert!(
-        !tracker.store.merge(info_hash(0), record(44), tracker.now()).kept,
-        "a replica learns that it was not stored"
-    );
+    assert!(!tracker.store.merge(info_hash(0), record(44), tracker.now()).kept, "the merge reports the rejection");
     assert!(tracker.store.merge(info_hash(0), record(1), tracker.now()).kept);
 
     // All stores of the node share 50 peers and 3 swarms.
@@ -107,7 +103,7 @@ fn a_full_quota_keeps_known_peers_and_tells_new_ones_of_others() {
 }
 
 #[test]
-fn a_sweep_looks_at_no_more_than_its_budget() {
+fn sweep_respects_budget() {
     let mut tracker = Tracker::<V4>::new();
     (0..1_000).for_each(|number| _ = tracker.leecher(0, number));
     (1..500).for_each(|swarm| _ = tracker.leecher(swarm, 0));
@@ -127,7 +123,7 @@ fn a_sweep_looks_at_no_more_than_its_budget() {
 }
 
 #[test]
-fn records_that_expire_behind_a_pass_do_not_make_its_next_step_longer() {
+fn expiry_during_sweep_respects_budget() {
     let mut tracker = Tracker::<V4>::new();
     (0..10_000).for_each(|number| _ = tracker.announce(0, number, Event::None, number % 3 == 0, 0));
     tracker.store.sweep(8_000, tracker.now());
@@ -141,7 +137,7 @@ fn records_that_expire_behind_a_pass_do_not_make_its_next_step_longer() {
 }
 
 #[test]
-fn a_crowd_that_comes_and_goes_during_a_pass_does_not_stop_it() {
+fn sweep_progresses_under_churn() {
     let mut tracker = Tracker::<V4>::new();
     (0..2_000).for_each(|number| _ = tracker.leecher(0, number));
     tracker.now += u64::from(TTL) + 1;
@@ -159,7 +155,7 @@ fn a_crowd_that_comes_and_goes_during_a_pass_does_not_stop_it() {
 }
 
 #[test]
-fn a_selection_does_not_look_through_all_that_have_expired() {
+fn selection_scan_is_bounded() {
     let (hash, mut peers, now) = (keyed_hash(), None::<Peers<V4>>, Second::new(u64::from(TTL) + 1));
     for number in 0..50_000 {
         let stamp = Stamp::new(HlcTime::from_millis(1), Role::Leecher, false);
@@ -170,19 +166,19 @@ fn a_selection_does_not_look_through_all_that_have_expired() {
     }
     let (peers, mut found) = (peers.unwrap(), 0);
     for seed in 0..500 {
-        let (asker, random) = (key::<V4>(100_000), random(seed));
-        let selection = PeerSelection { asker, role: Role::Leecher, want: 50, now, ttl: TTL, random };
+        let (requester, random) = (key::<V4>(100_000), random(seed));
+        let selection = PeerSelection { requester, role: Role::Leecher, want: 50, now, ttl: TTL, random };
         let mut out = Vec::new();
-        assert!(peers.select(&selection, &mut out), "it knows that it may have missed some");
+        assert!(peers.select(&selection, &mut out), "the selection reports truncation");
         found += out.len() / 6;
     }
-    // If it looked at all of them, every selection would find the living one.
-    let expected = 500 * (50 + MAX_PASSED) / 50_000;
+    // An unbounded scan would find the live peer every time.
+    let expected = 500 * (50 + MAX_SKIPPED) / 50_000;
     assert!((1..3 * expected).contains(&found), "{found} times, expected {expected}");
 }
 
 #[test]
-fn announces_dig_out_the_living_among_the_expired_without_a_sweep() {
+fn announces_uncover_live_peers_without_sweep() {
     let mut tracker = Tracker::<V4>::new();
     (0..20_000).for_each(|number| _ = tracker.announce(0, number, Event::None, number % 2 == 0, 0));
     tracker.now += u64::from(TTL) + 1;
@@ -193,12 +189,12 @@ fn announces_dig_out_the_living_among_the_expired_without_a_sweep() {
         announces += 1;
         assert!(announces <= 2_500, "{} are removed after {announces} announces", expired(&tracker));
     }
-    // Each removes a few: the client must not wait for thousands.
+    // Each announce removes only a few records, which bounds its latency.
     let before = expired(&tracker);
     tracker.leecher(0, 200_001);
     assert!(expired(&tracker) - before <= 16);
     assert!(
         tracker.store.records(&info_hash(0)).iter().any(|record| record.expired(now, TTL)),
-        "the sweep does the rest"
+        "the remainder is left to the sweep"
     );
 }

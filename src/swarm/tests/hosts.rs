@@ -1,4 +1,4 @@
-//! What one host may take of a swarm and of the node.
+//! Per-host limits.
 
 use super::*;
 
@@ -6,7 +6,7 @@ use super::*;
 fn at<F: AddressFamily>(host: u32, port: u16) -> PeerAddr {
     let ip: IpAddr = match F::FAMILY {
         Family::V4 => Ipv4Addr::from_bits(0xC600_0000 + host).into(),
-        // Another address of the network for each port.
+        // Each port gets its own address within the /64.
         Family::V6 => Ipv6Addr::from_bits((0x2001_0DB8 << 32 | u128::from(host)) << 64 | u128::from(port)).into(),
     };
     PeerAddr::new(ip, port)
@@ -27,7 +27,7 @@ impl<F: AddressFamily> Tracker<F> {
         self.store.records(&info_hash).iter().any(|record| record.key == key)
     }
 
-    /// How many records the node's counts of hosts include.
+    /// Number of records in the node-wide host sketch.
     fn counted(&self) -> usize {
         self.store.quota().hosts.as_ref().unwrap().total()
     }
@@ -37,23 +37,23 @@ impl<F: AddressFamily> Tracker<F> {
     }
 }
 
-fn a_host_has_its_share_of_a_swarm<F: AddressFamily>() {
-    // Once with so few peers that they are compared, and then with so many that they are only counted.
+fn check_swarm_host_limit<F: AddressFamily>() {
+    // Covers both the exact scan and the sketch.
     for others in [0, 20, 3_000] {
         let mut tracker = Tracker::<F>::with_host_caps(128, 1_000);
         for host in 1..=others {
             assert!(tracker.stores(0, at::<F>(host, 80), Event::None), "{host} of {others} hosts");
         }
         let stored = (1..=1_000).filter(|port| tracker.stores(0, at::<F>(0, *port), Event::None)).count();
-        let least = if others < 32 { 128 } else { 64 };
-        assert!((least..=128).contains(&stored), "{stored} beside {others} other hosts");
+        let min = if others < 32 { 128 } else { 64 };
+        assert!((min..=128).contains(&stored), "{stored} beside {others} other hosts");
         assert_eq!(tracker.store.totals().refused_hosts, 1_000 - stored as u64);
-        // Known peers are still stored, and so are those of other hosts.
+        // Known peers and other hosts are unaffected.
         assert!((1..=64).all(|port| tracker.stores(0, at::<F>(0, port), Event::None)));
         assert!(tracker.stores(0, at::<F>(10_000, 80), Event::None));
         // The host may have peers in other swarms.
         assert!(tracker.stores(1, at::<F>(0, 80), Event::None));
-        // Its share is free again when its peers have gone.
+        // Expiry releases the host's quota.
         tracker.now += u64::from(TTL) + 1;
         tracker.sweep_all();
         assert!(tracker.stores(0, at::<F>(0, 2_000), Event::None));
@@ -61,37 +61,37 @@ fn a_host_has_its_share_of_a_swarm<F: AddressFamily>() {
 }
 
 #[test]
-fn a_host_has_its_share_of_a_swarm_and_no_more() {
-    a_host_has_its_share_of_a_swarm::<V4>();
-    a_host_has_its_share_of_a_swarm::<V6>();
+fn enforces_host_limit_per_swarm() {
+    check_swarm_host_limit::<V4>();
+    check_swarm_host_limit::<V6>();
 }
 
 #[test]
-fn a_host_has_its_share_of_the_node_and_no_more() {
+fn enforces_host_limit_per_node() {
     let mut tracker = Tracker::<V4>::with_host_caps(256, 500);
     let stored = (0..21_000).filter(|number| tracker.stores(*number, at::<V4>(0, 80), Event::None)).count();
-    assert_eq!(stored, 500, "of 21,000 swarms of its own");
-    assert_eq!(tracker.store.len(), 500, "those that it does not get into are not made");
+    assert_eq!(stored, 500, "one host announced to 21,000 swarms");
+    assert_eq!(tracker.store.len(), 500, "rejected announces create no swarms");
     for host in 1..5_000 {
         assert!(tracker.stores(host % 700, at::<V4>(host, 80), Event::None), "host {host}");
     }
-    // The stores of both families share the cap on the node, but a network is not an address.
+    // Both families share one sketch, but their hosts are distinct.
     let mut other = Tracker::<V6>::with_quota(tracker.store.quota().clone());
     assert!(other.stores(0, at::<V6>(0, 80), Event::None));
     assert_eq!(tracker.counted(), 5_500);
     drop(tracker);
-    assert_eq!(other.counted(), 1, "a store that ends gives back what it has");
+    assert_eq!(other.counted(), 1, "dropping a store releases its counts");
 }
 
 #[test]
-fn peers_of_the_own_machine_have_no_cap_in_a_swarm() {
+fn loopback_is_exempt_from_swarm_limit() {
     let mut tracker = Tracker::<V4>::with_host_caps(3, 50);
     let here = |port| PeerAddr::new(Ipv4Addr::LOCALHOST.into(), port);
     assert_eq!((1..100).filter(|port| tracker.stores(0, here(*port), Event::None)).count(), 50);
 }
 
 #[test]
-fn records_of_other_nodes_count_but_are_not_refused() {
+fn replicated_records_count_but_bypass_limit() {
     let mut tracker = Tracker::<V4>::with_host_caps(3, 1_000);
     for port in 1..=50 {
         let key = V4::key(at::<V4>(0, port)).unwrap();
@@ -104,7 +104,7 @@ fn records_of_other_nodes_count_but_are_not_refused() {
 }
 
 #[test]
-fn even_the_largest_share_of_a_swarm_is_enforced() {
+fn enforces_host_limit_above_16_bits() {
     let mut tracker = Tracker::<V6>::with_host_caps(70_000, usize::MAX);
     let peer = |number: u128| PeerAddr::new(Ipv6Addr::from_bits(0x2001_0DB8 << 96 | number).into(), 80);
     for number in 0..70_000 {
@@ -116,7 +116,7 @@ fn even_the_largest_share_of_a_swarm_is_enforced() {
 }
 
 #[test]
-fn a_large_swarm_of_a_partition_that_is_dropped_goes_in_steps() {
+fn drops_large_swarm_in_steps() {
     let mut tracker = Tracker::<V4>::with_host_caps(256, 1_000);
     for host in 0..30_000 {
         let event = if host % 5 == 0 { Event::Stopped } else { Event::None };
@@ -135,7 +135,7 @@ fn a_large_swarm_of_a_partition_that_is_dropped_goes_in_steps() {
 }
 
 #[test]
-fn counts_of_hosts_do_not_drift() {
+fn host_counts_do_not_drift() {
     let mut tracker = Tracker::<V4>::with_host_caps(128, 400);
     let mut seed = 1;
     for step in 0..30_000 {
@@ -162,5 +162,5 @@ fn counts_of_hosts_do_not_drift() {
     assert!((1..=20).all(|port| tracker.stores(0, at::<V4>(0, port), Event::None)));
     assert_eq!(tracker.store.clear(), 20);
     assert_eq!((tracker.counted(), tracker.store.len()), (0, 0));
-    assert!(tracker.stores(0, at::<V4>(0, 1), Event::None), "an empty store is as good as a new one");
+    assert!(tracker.stores(0, at::<V4>(0, 1), Event::None), "a cleared store accepts peers");
 }

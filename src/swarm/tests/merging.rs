@@ -1,10 +1,10 @@
-//! The laws of the merge: whatever the order and however often records arrive, all copies become equal.
+//! Convergence of merges under reordering and duplication.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// One announce somewhere in a cluster, as a record on its way.
+/// A replicated record in transit.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     swarm: u32,
@@ -15,7 +15,7 @@ struct Entry {
 const NOW: u64 = 70_000;
 
 fn entry() -> impl Strategy<Value = Entry> {
-    // Few instants and few peers, so that equal clocks of different nodes occur.
+    // Few distinct times and peers, to provoke ties.
     let roles = prop::sample::select(&[Role::Leecher, Role::PartialSeed, Role::Seeder, Role::Stopped][..]);
     (0u32..2, prop_oneof![0u32..3, 0u32..80], roles, any::<bool>(), 0u16..60, 0u32..9).prop_map(
         |(swarm, number, role, counted, age, completed)| {
@@ -27,10 +27,10 @@ fn entry() -> impl Strategy<Value = Entry> {
     )
 }
 
-type Copied = Vec<(InfoHash, u32, Vec<(u64, u16, [u8; 6])>)>;
+type Contents = Vec<(InfoHash, u32, Vec<(u64, u16, [u8; 6])>)>;
 
-/// All that a store holds and that is not expired, in a canonical order.
-fn contents(store: &Store<V4>, now: Second) -> Copied {
+/// Returns the unexpired contents of a store in canonical order.
+fn contents(store: &Store<V4>, now: Second) -> Contents {
     let mut swarms: Vec<_> = (0..store.len())
         .filter_map(|at| store.swarm(at))
         .map(|(info_hash, counts, records)| {
@@ -61,7 +61,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_merge_of_records_is_commutative_associative_and_idempotent(
+    fn merge_is_commutative_associative_and_idempotent(
         stamps in prop::collection::vec((0u64..3, 0u64..64, 0u16..4), 3)
     ) {
         let now = Second::new(NOW);
@@ -76,7 +76,7 @@ proptest! {
     }
 
     #[test]
-    fn any_order_and_any_repetition_of_a_log_makes_the_same_copies(
+    fn copies_converge_despite_reordering_and_duplicates(
         (log, shuffled, repeated) in prop::collection::vec(entry(), 1..150).prop_flat_map(|log| {
             let doubled = [log.clone(), log.clone()].concat();
             (Just(log.clone()), Just(log).prop_shuffle(), Just(doubled).prop_shuffle())
@@ -97,7 +97,7 @@ proptest! {
         merge_all(&mut third, &shuffled, now);
         prop_assert_eq!(contents(&first, now), contents(&second, now));
         prop_assert_eq!(contents(&first, now), contents(&third, now));
-        // And a fourth that copies the first, as a handoff does.
+        // A fourth store copies the first, as in a handoff.
         let mut fourth = store::<V4>();
         for (info_hash, counts, records) in (0..first.len()).rev().filter_map(|at| first.swarm(at)) {
             records.iter().for_each(|record| _ = fourth.merge(info_hash, *record, now));
@@ -107,7 +107,7 @@ proptest! {
     }
 
     #[test]
-    fn it_makes_no_difference_whether_records_expire_before_or_after_the_merge(
+    fn expiry_commutes_with_merge(
         log in prop::collection::vec(entry(), 1..150), later in 0u64..u64::from(TTL),
     ) {
         let (now, later) = (Second::new(NOW), Second::new(NOW + later));
@@ -126,7 +126,7 @@ proptest! {
     }
 
     #[test]
-    fn a_stopped_peer_never_returns(
+    fn stale_records_never_resurrect_peer(
         ages in prop::collection::vec(1u16..TTL, 1..20),
         waits in prop::collection::vec((0u64..u64::from(TTL), any::<prop::sample::Index>(), 1usize..20), 1..60),
         others in 0u32..50,
@@ -134,7 +134,7 @@ proptest! {
         let mut tracker = Tracker::<V4>::new();
         let start = tracker.now;
         (0..others).for_each(|number| _ = tracker.leecher(0, 100 + number));
-        // Copies of the peer from before it stopped, still on their way between other nodes.
+        // Records from before the stop that are still in transit.
         let copies: Vec<_> = ages.iter().map(|age| {
             let made = tracker.now - u64::from(*age);
             let stamp = Stamp::new(HlcTime::from_millis(made * 1000), Role::Leecher, false);
@@ -143,7 +143,7 @@ proptest! {
         tracker.leecher(0, 1);
         tracker.stop(0, 1);
         for (wait, copy, budget) in waits {
-            // No copy travels for longer than the clock of ages reaches.
+            // Stay within `Second::MAX_AGE`.
             tracker.now = (tracker.now + wait).min(start + 30_000);
             tracker.store.sweep(budget, tracker.now());
             tracker.store.merge(info_hash(0), *copy.get(&copies), tracker.now());
@@ -151,14 +151,14 @@ proptest! {
             prop_assert!(records.iter().all(|record| record.key != key::<V4>(1) || record.role() == Role::Stopped));
             tracker.leecher(0, 2);
         }
-        // Unless it comes back by itself.
+        // A new announce does bring the peer back.
         tracker.leecher(0, 1);
         prop_assert!(tracker.leecher(0, 2).1.contains(&key::<V4>(1)));
     }
 }
 
 #[test]
-fn a_copy_of_a_copy_gets_no_younger() {
+fn equal_stamps_keep_greatest_age() {
     let now = Second::new(NOW);
     let stamp = Stamp::new(HlcTime::from_millis(1), Role::Leecher, false);
     let record = |age| Record::<V4> { stamp, seen: now.minus(age), key: key::<V4>(1) };
@@ -170,8 +170,8 @@ fn a_copy_of_a_copy_gets_no_younger() {
 }
 
 #[test]
-fn an_expired_record_loses_against_a_living_one_whether_or_not_it_was_swept() {
-    // Its clock was ahead, so its stamp is the greater of the two.
+fn live_record_replaces_expired_record() {
+    // The expired record comes from a fast clock, so it has the greater stamp.
     for swept in [false, true] {
         for others in [0, 60] {
             let mut tracker = Tracker::<V4>::new();

@@ -1,4 +1,4 @@
-//! The store as its users see it, against a naive model and the laws that replication builds on.
+//! Store tests and their shared fixtures.
 
 mod bounds;
 mod hosts;
@@ -38,7 +38,6 @@ fn info_hash(number: u32) -> InfoHash {
     InfoHash(bytes)
 }
 
-/// The peer with this number.
 fn peer<F: AddressFamily>(number: u32) -> PeerAddr {
     let [_, a, b, c] = number.to_be_bytes();
     let ip: IpAddr = match F::FAMILY {
@@ -52,13 +51,13 @@ fn key<F: AddressFamily>(number: u32) -> F::Key {
     F::key(peer::<F>(number)).unwrap()
 }
 
-/// A store with a clock: what a test of single announces needs.
+/// A store with a manual clock and deterministic randomness.
 struct Tracker<F: AddressFamily> {
     store: Store<F>,
     clock: Hlc,
     /// The clock's reading at the latest announce.
     last: HlcTime,
-    /// What the latest announce has to replicate to other nodes.
+    /// The delta produced by the latest announce.
     change: Option<Record<F>>,
     /// Seconds since the start.
     now: u64,
@@ -92,8 +91,8 @@ impl<F: AddressFamily> Tracker<F> {
         let announce = Announce { info_hash, peer: peer::<F>(number), event, seeder, num_want };
         let (hash, time) = (keyed_hash().info_hash(&info_hash), self.clock.tick(self.now * 1000));
         self.last = time;
-        self.store.touch_swarm(hash, &info_hash);
-        self.store.touch_peers(hash, &info_hash, key::<F>(number), self.random);
+        self.store.prefetch_swarm(hash, &info_hash);
+        self.store.prefetch_peers(hash, &info_hash, key::<F>(number), self.random);
         let outcome = self.store.announce(hash, &announce, key::<F>(number), self.now(), time);
         self.change = outcome.change;
         self.random = random(self.random);
@@ -124,23 +123,23 @@ impl<F: AddressFamily> Tracker<F> {
     }
 }
 
-/// Finishes the pass that may be under way, and one more, in steps of an odd size.
+/// Completes the current pass and one more, in steps of an odd size.
 fn sweep_all<F: AddressFamily>(store: &mut Store<F>, now: Second) {
     for _ in 0..2 {
         while !store.sweep(37, now) {}
     }
 }
 
-/// The peers of a compact list, which must be whole and all different.
+/// Parses a compact peer list, asserting that it is well-formed and free of duplicates.
 fn keys<F: AddressFamily>(compact: &[u8]) -> Vec<F::Key> {
     assert_eq!(compact.len() % F::FAMILY.stride(), 0);
     let keys: Vec<_> = compact.chunks(F::FAMILY.stride()).map(|bytes| F::key_from(bytes).unwrap()).collect();
     let distinct: BTreeSet<&[u8]> = keys.iter().map(AsRef::as_ref).collect();
-    assert_eq!(distinct.len(), keys.len(), "a peer is in the list twice");
+    assert_eq!(distinct.len(), keys.len(), "duplicate peer");
     keys
 }
 
-/// The number after this one in a fixed sequence (SplitMix64).
+/// One step of SplitMix64.
 fn random(seed: u64) -> u64 {
     let mut z = seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
     z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

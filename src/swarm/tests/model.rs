@@ -1,43 +1,42 @@
-//! What a store has to do, written as plainly as possible: a map of maps, full scans, clocks that never wrap.
+//! A reference model of the store: nested maps, full scans and clocks that never wrap.
 
 use std::collections::BTreeMap;
 
 use super::*;
 
-/// A peer of the model.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Known {
+pub(crate) struct ModelPeer {
     pub stamp: Stamp,
     pub seen: u64,
 }
 
-impl Known {
+impl ModelPeer {
     fn valid(&self, now: u64) -> bool {
         now - self.seen <= TTL.into()
     }
 
-    pub fn alive(&self, now: u64) -> bool {
+    pub(crate) fn alive(&self, now: u64) -> bool {
         self.valid(now) && self.stamp.role() != Role::Stopped
     }
 }
 
 #[derive(Debug, Default)]
-pub struct ModelSwarm {
+pub(crate) struct ModelSwarm {
     pub completed: u32,
-    pub peers: BTreeMap<u32, Known>,
+    pub peers: BTreeMap<u32, ModelPeer>,
 }
 
 /// Swarms by number, peers by number.
 #[derive(Debug, Default)]
-pub struct Model {
+pub(crate) struct Model {
     pub swarms: BTreeMap<u32, ModelSwarm>,
 }
 
 impl Model {
-    /// An announce after which the store replicates `change`. When a renewal is replicated is the store's choice,
-    /// within the bounds that are asserted here.
-    #[expect(clippy::too_many_arguments, reason = "one announce and what came of it")]
-    pub fn announce<F: AddressFamily>(
+    /// Applies an announce for which the store produced `change`. The store may choose which renewals to replicate,
+    /// within the bounds asserted here.
+    #[expect(clippy::too_many_arguments, reason = "an announce and its result")]
+    pub(crate) fn announce<F: AddressFamily>(
         &mut self,
         swarm: u32,
         number: u32,
@@ -54,9 +53,9 @@ impl Model {
         }
         let renews = matches!(event, Event::None | Event::Paused) && alive.is_some_and(|it| it.stamp.role() == role);
         if change.is_none() {
-            let replicated = alive.filter(|_| renews).expect("only a renewal is not replicated").stamp;
-            assert!(time.millis() < replicated.time().millis() + u64::from(TTL / 4) * 1000, "each quarter");
-            self.swarms.entry(swarm).or_default().peers.insert(number, Known { stamp: replicated, seen: now });
+            let replicated = alive.filter(|_| renews).expect("only renewals may skip replication").stamp;
+            assert!(time.millis() < replicated.time().millis() + u64::from(TTL / 4) * 1000, "renewal is overdue");
+            self.swarms.entry(swarm).or_default().peers.insert(number, ModelPeer { stamp: replicated, seen: now });
             return;
         }
         let swarm = self.swarms.entry(swarm).or_default();
@@ -67,33 +66,33 @@ impl Model {
         }
         let stamp = Stamp::new(time, role, counted);
         assert_eq!(change.map(|it| (it.stamp, it.seen, it.key)), Some((stamp, Second::new(now), key::<F>(number))));
-        swarm.peers.insert(number, Known { stamp, seen: now });
+        swarm.peers.insert(number, ModelPeer { stamp, seen: now });
     }
 
-    pub fn merge(&mut self, swarm: u32, number: u32, record: Known, now: u64) {
+    pub(crate) fn merge(&mut self, swarm: u32, number: u32, record: ModelPeer, now: u64) {
         if !record.valid(now) {
             return;
         }
         let peers = &mut self.swarms.entry(swarm).or_default().peers;
         let known = peers.get(&number).filter(|known| known.valid(now));
-        let loses = |known: &Known| (known.stamp, u64::MAX - known.seen) > (record.stamp, u64::MAX - record.seen);
+        let loses = |known: &ModelPeer| (known.stamp, u64::MAX - known.seen) > (record.stamp, u64::MAX - record.seen);
         if !known.is_some_and(loses) {
             peers.insert(number, record);
         }
     }
 
-    /// The living peers of a swarm.
-    pub fn alive(&self, swarm: u32, now: u64) -> BTreeMap<u32, Known> {
+    /// The live peers of a swarm.
+    pub(crate) fn alive(&self, swarm: u32, now: u64) -> BTreeMap<u32, ModelPeer> {
         let peers = self.swarms.get(&swarm).into_iter().flat_map(|swarm| &swarm.peers);
         peers.filter(|(_, known)| known.alive(now)).map(|(number, known)| (*number, *known)).collect()
     }
 
-    /// Whether the store still has to hold anything of a swarm, tombstones included.
-    pub fn remembers(&self, swarm: u32, now: u64) -> bool {
+    /// Whether a swarm has unexpired records, including tombstones.
+    pub(crate) fn remembers(&self, swarm: u32, now: u64) -> bool {
         self.swarms.get(&swarm).is_some_and(|swarm| swarm.peers.values().any(|known| known.valid(now)))
     }
 
-    pub fn counts(&self, swarm: u32, now: u64) -> Counts {
+    pub(crate) fn counts(&self, swarm: u32, now: u64) -> Counts {
         let alive = self.alive(swarm, now);
         let of = |role| alive.values().filter(|known| known.stamp.role() == role).count() as u32;
         Counts {
@@ -104,21 +103,21 @@ impl Model {
         }
     }
 
-    /// The peers that `asker` may be sent.
-    pub fn useful(&self, swarm: u32, asker: u32, role: Role, now: u64) -> Vec<u32> {
-        let wanted = |(number, known): (u32, Known)| {
-            let of_use = match role {
+    /// The peers that may be returned to `requester`.
+    pub(crate) fn eligible(&self, swarm: u32, requester: u32, role: Role, now: u64) -> Vec<u32> {
+        let wanted = |(number, known): (u32, ModelPeer)| {
+            let is_eligible = match role {
                 Role::Leecher => true,
                 Role::Seeder | Role::PartialSeed => known.stamp.role() == Role::Leecher,
                 Role::Stopped => false,
             };
-            (of_use && number != asker).then_some(number)
+            (is_eligible && number != requester).then_some(number)
         };
         self.alive(swarm, now).into_iter().filter_map(wanted).collect()
     }
 }
 
-pub fn role(event: Event, seeder: bool) -> Role {
+pub(crate) fn role(event: Event, seeder: bool) -> Role {
     match (event, seeder) {
         (Event::Stopped, _) => Role::Stopped,
         (_, true) => Role::Seeder,

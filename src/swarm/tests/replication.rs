@@ -1,4 +1,4 @@
-//! What a store replicates to other nodes, and how it merges what they send.
+//! Delta generation, tombstones and partition removal.
 
 use proptest::prelude::*;
 
@@ -7,7 +7,7 @@ use super::*;
 const QUARTER: u64 = TTL as u64 / 4;
 
 impl<F: AddressFamily> Tracker<F> {
-    /// The record of an announce that has to be replicated, if any.
+    /// Announces a peer and returns the resulting delta, if any.
     fn replicated(&mut self, number: u32, event: Event, seeder: bool) -> Option<Record<F>> {
         self.announce(0, number, event, seeder, 0);
         self.change
@@ -18,7 +18,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_renewal_is_replicated_once_per_quarter(
+    fn replicates_renewals_every_quarter_ttl(
         number in 0u32..1 << 24,
         start in 0u64..200_000,
         interval in 1u64..1_000,
@@ -43,7 +43,7 @@ proptest! {
                 }
             }
             let [held] = tracker.store.records(&info_hash(0)) else { panic!("one peer") };
-            prop_assert_eq!((held.stamp, held.seen), (stamp, tracker.now()), "the age is kept, whatever is replicated");
+            prop_assert_eq!((held.stamp, held.seen), (stamp, tracker.now()), "every renewal resets the age");
         }
         let passed = tracker.now - start;
         // One more for each wrap of the clock, and for the partial quarters at both ends.
@@ -51,7 +51,7 @@ proptest! {
     }
 
     #[test]
-    fn through_several_nodes_it_is_replicated_once_per_quarter_too(
+    fn renewal_replication_holds_across_nodes(
         starts in prop::array::uniform3(0u64..70_000),
         announces in prop::collection::vec((0usize..3, 1u64..600, prop::option::of(0usize..3)), 1..200),
     ) {
@@ -65,7 +65,7 @@ proptest! {
             wall += wait;
             nodes.iter_mut().for_each(|node| node.now += wait);
             if let Some(restarted) = restarted && restarted != at {
-                // It comes back empty and pulls what the other node has.
+                // The node restarts empty and pulls the other node's copy.
                 let uptime = nodes[restarted].now;
                 nodes[restarted] = Tracker::new();
                 nodes[restarted].now = uptime;
@@ -96,18 +96,18 @@ proptest! {
 }
 
 #[test]
-fn everything_but_a_plain_renewal_is_replicated_at_once() {
+fn replicates_changes_immediately() {
     for others in [0, 5, 100] {
         let mut tracker = Tracker::<V4>::new();
         (0..others).for_each(|number| _ = tracker.leecher(0, 1_000 + number));
         let mut last = tracker.replicated(1, Event::None, false).expect("a new peer").stamp;
         let steps = [
-            (Event::Started, false, "an event, though nothing changes"),
-            (Event::Paused, false, "a leecher that is now a partial seed"),
-            (Event::None, false, "and back"),
+            (Event::Started, false, "an event without a role change"),
+            (Event::Paused, false, "leecher to partial seed"),
+            (Event::None, false, "partial seed to leecher"),
             (Event::None, true, "a completion without its event"),
-            (Event::Completed, true, "the event again"),
-            (Event::None, false, "a seeder that lacks something"),
+            (Event::Completed, true, "a repeated completion"),
+            (Event::None, false, "seeder to leecher"),
             (Event::Stopped, false, "a tombstone"),
             (Event::None, true, "a peer that comes back"),
             (Event::Stopped, true, "a tombstone"),
@@ -118,12 +118,12 @@ fn everything_but_a_plain_renewal_is_replicated_at_once() {
             assert!(record.stamp > last, "{what}");
             last = record.stamp;
         }
-        assert!(tracker.replicated(1, Event::Stopped, false).is_none(), "nothing is kept of a second stop");
+        assert!(tracker.replicated(1, Event::Stopped, false).is_none(), "a second stop is ignored");
     }
 }
 
 #[test]
-fn partial_seeds_say_so_with_every_announce_and_are_replicated_once_per_quarter() {
+fn repeated_paused_event_is_a_renewal() {
     let mut tracker = Tracker::<V6>::new();
     let mut replicated = 0;
     for _ in 0..100 {
@@ -134,22 +134,22 @@ fn partial_seeds_say_so_with_every_announce_and_are_replicated_once_per_quarter(
 }
 
 #[test]
-fn peers_that_started_together_are_not_replicated_together() {
+fn renewal_replication_is_staggered() {
     let mut tracker = Tracker::<V4>::new();
     (0..1_000).for_each(|number| _ = tracker.replicated(number, Event::Started, false));
-    let mut most = 0;
+    let mut max = 0;
     for _ in 0..70 {
         tracker.now += 10;
-        most = most.max((0..1_000).filter(|number| tracker.replicated(*number, Event::None, false).is_some()).count());
+        max = max.max((0..1_000).filter(|number| tracker.replicated(*number, Event::None, false).is_some()).count());
     }
-    assert!(most < 60, "{most} of 1,000 peers within ten seconds");
+    assert!(max < 60, "{max} of 1,000 peers within ten seconds");
 }
 
 #[test]
-fn a_wall_clock_that_was_set_back_stops_no_renewals() {
+fn renewals_replicate_after_clock_rollback() {
     let mut tracker = Tracker::<V4>::new();
     tracker.replicated(1, Event::Started, false);
-    // The stamps hardly advance until the wall clock has caught up; the store's own clock runs on.
+    // Stamps stall until the wall clock catches up, but the store's clock keeps running.
     let info_hash = info_hash(0);
     let announce = Announce { info_hash, peer: peer::<V4>(1), event: Event::None, seeder: false, num_want: 0 };
     let mut replicated = 0;
@@ -164,7 +164,7 @@ fn a_wall_clock_that_was_set_back_stops_no_renewals() {
 }
 
 #[test]
-fn a_partition_can_be_dropped_in_steps_while_the_others_serve() {
+fn drops_partition_while_serving_others() {
     let quota = Arc::new(Quota::new(usize::MAX, usize::MAX, usize::MAX));
     let mut tracker = Tracker::<V4>::with_quota(quota.clone());
     let events = [Event::None, Event::Paused, Event::Completed, Event::Stopped];
@@ -176,7 +176,7 @@ fn a_partition_can_be_dropped_in_steps_while_the_others_serve() {
     let of = |partition: Partition| {
         move |swarm: &u32| keyed_hash().info_hash(&info_hash(*swarm)) % 4 == u64::from(partition.0)
     };
-    // That of the large swarm.
+    // The partition of the large swarm.
     let gone = (keyed_hash().info_hash(&info_hash(0)) % 4) as u16;
     for partition in 0..4 {
         let mut walked = partition_swarms(&tracker.store, Partition(partition));
@@ -192,7 +192,7 @@ fn a_partition_can_be_dropped_in_steps_while_the_others_serve() {
     }
     assert!((10..100).contains(&steps), "{steps} steps");
     assert!(partition_swarms(&tracker.store, Partition(gone)).is_empty());
-    // What is left is complete, and the totals match it.
+    // The other partitions are intact and match the totals.
     let mut totals = Totals::default();
     for (swarm, counts) in
         (0..700).filter(|swarm| !of(Partition(gone))(swarm)).map(|swarm| (swarm, tracker.counts(swarm)))
@@ -211,20 +211,20 @@ fn a_partition_can_be_dropped_in_steps_while_the_others_serve() {
     assert_eq!(held, totals);
     (0..4).for_each(|partition| while !tracker.store.drop_partition_step(Partition(partition), 1_000) {});
     assert_eq!(tracker.store.totals(), Totals::default());
-    assert!(tracker.store.drop_partition_step(Partition(4), 1), "a partition that is none is empty");
-    // The quota has it all back.
+    assert!(tracker.store.drop_partition_step(Partition(4), 1), "an unknown partition is empty");
+    // The quota is fully released.
     assert_eq!(format!("{quota:?}").matches("records: 0").count(), 1, "{quota:?}");
 }
 
 #[test]
-fn a_stop_that_is_heard_before_the_start_that_it_ends_is_the_last_word() {
+fn stop_wins_over_delayed_start() {
     let (mut elsewhere, mut here) = (Tracker::<V4>::new(), Tracker::<V4>::new());
     here.store.keep_all_stops();
     for life in 0..3 {
         let started = elsewhere.replicated(1, Event::Started, life == 1).unwrap();
-        // This node knows nothing of the peer in its first life, and a tombstone in the others.
+        // The peer is unknown here in the first round, and a tombstone in later rounds.
         here.now += 10;
-        let stopped = here.replicated(1, Event::Stopped, false).expect("others have to learn of it");
+        let stopped = here.replicated(1, Event::Stopped, false).expect("the stop is replicated");
         assert!(stopped.role() == Role::Stopped && stopped.stamp > started.stamp);
         let late = here.store.merge_delta(info_hash(0), started, here.now());
         assert_eq!(late, Merged { kept: true, changed: false });
@@ -236,7 +236,7 @@ fn a_stop_that_is_heard_before_the_start_that_it_ends_is_the_last_word() {
 }
 
 #[test]
-fn a_stop_that_is_repeated_keeps_that_a_completion_was_counted() {
+fn repeated_stop_keeps_counted_flag() {
     let mut node = Tracker::<V4>::new();
     node.store.keep_all_stops();
     node.replicated(1, Event::Started, false);
@@ -248,7 +248,7 @@ fn a_stop_that_is_repeated_keeps_that_a_completion_was_counted() {
 }
 
 #[test]
-fn a_node_by_itself_keeps_no_stop_of_whom_it_does_not_know() {
+fn standalone_store_ignores_unknown_stop() {
     let mut node = Tracker::<V4>::new();
     assert!(node.replicated(1, Event::Stopped, false).is_none());
     assert!(node.store.is_empty());
@@ -260,12 +260,15 @@ fn partition_swarms<F: AddressFamily>(store: &Store<F>, partition: Partition) ->
 }
 
 #[test]
-fn a_store_keeps_its_settings_when_it_is_cleared() {
+fn clear_preserves_settings() {
     let mut tracker = Tracker::<V4>::new();
     tracker.store.keep_all_stops();
     tracker.store.keep_in_region();
-    assert!(tracker.replicated(1, Event::Started, false).unwrap().stamp.stays());
+    assert!(tracker.replicated(1, Event::Started, false).unwrap().stamp.is_region_local());
     assert_eq!(tracker.store.clear(), 1);
-    assert!(tracker.replicated(1, Event::Started, false).unwrap().stamp.stays(), "the peer must not leave its region");
+    assert!(
+        tracker.replicated(1, Event::Started, false).unwrap().stamp.is_region_local(),
+        "the peer must not leave its region"
+    );
     assert!(tracker.replicated(2, Event::Stopped, false).is_some(), "another node may know this peer");
 }

@@ -1,11 +1,10 @@
-//! Which peers the store returns.
+//! Peer selection.
 
 use std::collections::HashMap;
 
 use super::*;
 
-/// Asks `rounds` times for `want` peers of a swarm and fails if some peer that may be returned comes up much more or
-/// less often than the others.
+/// Selects `want` peers `rounds` times and asserts a uniform distribution over the eligible peers.
 fn assert_even(tracker: &mut Tracker<V4>, want: u16, rounds: usize, eligible: &[u32]) {
     let mut seen: HashMap<_, usize> = HashMap::new();
     for _ in 0..rounds {
@@ -22,13 +21,13 @@ fn assert_even(tracker: &mut Tracker<V4>, want: u16, rounds: usize, eligible: &[
         assert!((count - mean).abs() < 6.0 * deviation, "peer {number}: {count} times, expected {mean:.0}");
         chi_square += (count - mean).powi(2) / mean;
     }
-    assert!(seen.is_empty(), "only peers that may be returned");
-    // Windows make neighbours come together, which widens the distribution; four times its mean is far outside of it.
+    assert!(seen.is_empty(), "ineligible peers were returned");
+    // Windows correlate neighbours and widen the distribution, but four times the mean is still far in the tail.
     assert!(chi_square < 4.0 * eligible.len() as f64, "chi-square {chi_square:.0} of {} peers", eligible.len());
 }
 
 #[test]
-fn every_peer_is_returned_about_equally_often() {
+fn selection_is_uniform() {
     for (size, want) in [(2, 1), (7, 2), (32, 3), (33, 5), (200, 20), (2_000, 50)] {
         let mut tracker = Tracker::new();
         (0..size).for_each(|number| _ = tracker.leecher(0, number));
@@ -37,9 +36,9 @@ fn every_peer_is_returned_about_equally_often() {
     }
 }
 
-/// A run of peers that cannot be returned must not make the one after it more likely.
+/// A run of ineligible peers must not make its successor more likely.
 #[test]
-fn peers_that_are_passed_over_do_not_favour_their_neighbours_in_small_swarms() {
+fn skipped_peers_do_not_bias_small_swarms() {
     let mut tracker = Tracker::new();
     (0..20).for_each(|number| _ = tracker.seeder(0, 100 + number));
     (0..10).for_each(|number| _ = tracker.leecher(0, number));
@@ -47,7 +46,7 @@ fn peers_that_are_passed_over_do_not_favour_their_neighbours_in_small_swarms() {
 }
 
 #[test]
-fn a_leecher_gets_half_uploaders_and_what_one_kind_lacks_the_other_fills() {
+fn leecher_gets_half_uploaders_if_available() {
     for (leechers, seeders, want, expected_seeders) in [
         (100, 100, 50, 25),
         (100, 10, 50, 10),
@@ -67,7 +66,7 @@ fn a_leecher_gets_half_uploaders_and_what_one_kind_lacks_the_other_fills() {
 }
 
 #[test]
-fn expired_peers_are_not_returned_even_before_the_sweep() {
+fn never_selects_expired_peers() {
     for size in [1, 2, 20, 200] {
         let mut tracker = Tracker::<V4>::new();
         (0..size).for_each(|number| _ = tracker.leecher(0, number));
@@ -76,7 +75,7 @@ fn expired_peers_are_not_returned_even_before_the_sweep() {
         tracker.now += 1;
         assert_eq!(tracker.leecher(0, 1_001).1, [key::<V4>(1_000)]);
         if size > 20 {
-            // The counts of a large swarm lag until the sweep; those of a small one never do.
+            // Only the counts of large swarms lag until the sweep.
             tracker.sweep_all();
         }
         assert_eq!(tracker.counts(0).leechers, 2);
@@ -84,7 +83,7 @@ fn expired_peers_are_not_returned_even_before_the_sweep() {
 }
 
 #[test]
-fn ages_survive_the_wrap_of_the_clock() {
+fn expiry_survives_clock_wrap() {
     // A week in steps of a quarter of an hour: ten wraps.
     let mut tracker = Tracker::<V4>::new();
     for step in 0..700 {
@@ -92,7 +91,7 @@ fn ages_survive_the_wrap_of_the_clock() {
         tracker.leecher(0, 1);
         tracker.leecher(0, 2 + step);
         tracker.store.sweep(1_000, tracker.now());
-        // The regular one, and the four latest of those that came once.
+        // The renewing peer, plus the four most recent one-time peers.
         assert_eq!(tracker.counts(0).leechers, 1 + 4.min(step + 1));
     }
 }

@@ -1,8 +1,8 @@
-//! Any sequence of announces, merges, sweeps and passing time leaves the store as the naive model says.
+//! Model-based tests over random sequences of announces, merges, sweeps and clock advances.
 
 use proptest::prelude::*;
 
-use super::model::{Known, Model, role};
+use super::model::{Model, ModelPeer, role};
 use super::*;
 
 const SWARMS: u32 = 3;
@@ -16,15 +16,15 @@ enum Step {
         seeder: bool,
         num_want: u16,
     },
-    /// Many peers in a row, one event.
-    Crowd {
+    /// The same event from a range of peers.
+    Burst {
         swarm: u32,
         from: u32,
         count: u32,
         event: Event,
         seeder: bool,
     },
-    /// A record of another node: made `age` seconds ago by a clock that is up to 20 s off.
+    /// A remote record, written `age` seconds ago with up to 20 s of clock skew.
     Merge {
         swarm: u32,
         number: u32,
@@ -33,7 +33,7 @@ enum Step {
         age: u16,
         skew: i8,
     },
-    Pass {
+    Advance {
         seconds: u64,
     },
     Sweep {
@@ -60,19 +60,23 @@ fn steps() -> impl Strategy<Value = Step> {
     let roles = prop::sample::select(&[Role::Leecher, Role::PartialSeed, Role::Seeder, Role::Stopped][..]);
     prop_oneof![
         40 => (0..SWARMS, numbers(), events(), any::<bool>(), 0u16..60)
-            .prop_map(|(swarm, number, event, seeder, num_want)| Step::Announce { swarm, number, event, seeder, num_want }),
+            .prop_map(|(swarm, number, event, seeder, num_want)| {
+                Step::Announce { swarm, number, event, seeder, num_want }
+            }),
         2 => (0..SWARMS, 0u32..100, 1u32..300, events(), any::<bool>())
-            .prop_map(|(swarm, from, count, event, seeder)| Step::Crowd { swarm, from, count, event, seeder }),
+            .prop_map(|(swarm, from, count, event, seeder)| Step::Burst { swarm, from, count, event, seeder }),
         15 => (0..SWARMS, numbers(), roles, any::<bool>(), 0..TTL + 5, -20i8..20)
-            .prop_map(|(swarm, number, role, counted, age, skew)| Step::Merge { swarm, number, role, counted, age, skew }),
-        6 => (1u64..u64::from(TTL) / 2).prop_map(|seconds| Step::Pass { seconds }),
-        1 => Just(Step::Pass { seconds: u64::from(TTL) + 1 }),
+            .prop_map(|(swarm, number, role, counted, age, skew)| {
+                Step::Merge { swarm, number, role, counted, age, skew }
+            }),
+        6 => (1u64..u64::from(TTL) / 2).prop_map(|seconds| Step::Advance { seconds }),
+        1 => Just(Step::Advance { seconds: u64::from(TTL) + 1 }),
         10 => (1usize..60).prop_map(|budget| Step::Sweep { budget }),
         2 => Just(Step::SweepAll),
     ]
 }
 
-/// The store under test and the model of it.
+/// The store under test and its reference model.
 struct Pair<F: AddressFamily> {
     tracker: Tracker<F>,
     model: Model,
@@ -84,7 +88,7 @@ impl<F: AddressFamily> Pair<F> {
             Step::Announce { swarm, number, event, seeder, num_want } => {
                 self.announce(swarm, number, event, seeder, num_want);
             }
-            Step::Crowd { swarm, from, count, event, seeder } => {
+            Step::Burst { swarm, from, count, event, seeder } => {
                 (from..from + count).for_each(|number| self.announce(swarm, number, event, seeder, 7));
             }
             Step::Merge { swarm, number, role, counted, age, skew } => {
@@ -95,9 +99,9 @@ impl<F: AddressFamily> Pair<F> {
                 let stamp = Stamp::new(time, role, counted);
                 let record = Record { stamp, seen: self.tracker.now().minus(age), key: key::<F>(number) };
                 assert!(self.tracker.store.merge(info_hash(swarm), record, self.tracker.now()).kept);
-                self.model.merge(swarm, number, Known { stamp, seen: now - u64::from(age) }, now);
+                self.model.merge(swarm, number, ModelPeer { stamp, seen: now - u64::from(age) }, now);
             }
-            Step::Pass { seconds } => self.tracker.now += seconds,
+            Step::Advance { seconds } => self.tracker.now += seconds,
             Step::Sweep { budget } => _ = self.tracker.store.sweep(budget, self.tracker.now()),
             Step::SweepAll => self.sweep_all(),
         }
@@ -108,14 +112,14 @@ impl<F: AddressFamily> Pair<F> {
         let (counts, returned) = self.tracker.announce(swarm, number, event, seeder, num_want);
         let now = self.tracker.now;
         self.model.announce(swarm, number, event, seeder, now, self.tracker.last, self.tracker.change);
-        let useful = self.model.useful(swarm, number, role(event, seeder), now);
-        assert_eq!(returned.len(), useful.len().min(num_want.into()), "num_want is exact");
-        let useful: Vec<_> = useful.into_iter().map(key::<F>).collect();
-        assert!(returned.iter().all(|key| useful.contains(key)), "only living, useful, other peers");
+        let eligible = self.model.eligible(swarm, number, role(event, seeder), now);
+        assert_eq!(returned.len(), eligible.len().min(num_want.into()), "num_want is exact");
+        let eligible: Vec<_> = eligible.into_iter().map(key::<F>).collect();
+        assert!(returned.iter().all(|key| eligible.contains(key)), "ineligible peers were returned");
         assert_eq!(counts, self.tracker.counts(swarm));
     }
 
-    /// What holds at any time, however much the sweep still has to do.
+    /// Checks the invariants that hold regardless of sweep progress.
     fn check(&mut self) {
         let now = self.tracker.now;
         let mut totals = Totals::default();
@@ -144,7 +148,7 @@ impl<F: AddressFamily> Pair<F> {
             assert_eq!(held, expected);
 
             if records.is_empty() && counts == Counts::default() {
-                // It had no peers left, so it may be forgotten, and with it its completed count.
+                // An empty swarm may be removed along with its completed count.
                 assert!(!self.model.remembers(swarm, now));
                 self.model.swarms.remove(&swarm);
             } else {
@@ -156,12 +160,12 @@ impl<F: AddressFamily> Pair<F> {
         assert_eq!(held, totals);
     }
 
-    /// After a whole pass nothing expired is left.
+    /// Runs a full sweep and checks that nothing expired remains.
     fn sweep_all(&mut self) {
         self.tracker.sweep_all();
         let now = self.tracker.now;
         let remembered: Vec<u32> = (0..SWARMS).filter(|swarm| self.model.remembers(*swarm, now)).collect();
-        assert_eq!(self.tracker.store.len(), remembered.len(), "emptied swarms vanish");
+        assert_eq!(self.tracker.store.len(), remembered.len(), "empty swarms are removed");
         self.model.swarms.retain(|swarm, _| remembered.contains(swarm));
         for swarm in 0..SWARMS {
             assert_eq!(self.tracker.counts(swarm), self.model.counts(swarm, now));
@@ -185,12 +189,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn an_ipv4_store_does_what_the_model_does(steps in prop::collection::vec(steps(), 1..250)) {
+    fn ipv4_store_matches_model(steps in prop::collection::vec(steps(), 1..250)) {
         run::<V4>(steps);
     }
 
     #[test]
-    fn an_ipv6_store_does_what_the_model_does(steps in prop::collection::vec(steps(), 1..250)) {
+    fn ipv6_store_matches_model(steps in prop::collection::vec(steps(), 1..250)) {
         run::<V6>(steps);
     }
 }

@@ -1,9 +1,9 @@
-//! Protocol traps that are decided in the store, each named after its number in `docs/traps.md`.
+//! The numbered protocol pitfalls (traps) that the store is responsible for.
 
 use super::*;
 
 #[test]
-fn trap_05_a_peer_is_its_address_not_its_id() {
+fn trap_05_address_identifies_peer() {
     let mut tracker = Tracker::<V4>::new();
     tracker.leecher(0, 1);
     let (counts, returned) = tracker.announce(0, 1, Event::Started, false, 50);
@@ -20,7 +20,7 @@ fn trap_06_families_do_not_mix() {
 }
 
 #[test]
-fn trap_08_a_mapped_address_is_its_ipv4_address() {
+fn trap_08_mapped_address_is_ipv4() {
     let mapped = PeerAddr::new("::ffff:10.0.0.1".parse().unwrap(), 6881);
     assert_eq!(V6::key(mapped), None);
     assert_eq!(V4::key(mapped), Some(key::<V4>(1)));
@@ -45,39 +45,39 @@ fn trap_22_completed_is_counted_once() {
     for others in [0, 5, 100] {
         let mut tracker = Tracker::<V4>::new();
         (0..others).for_each(|number| _ = tracker.leecher(0, 1_000 + number));
-        // Not at all for a peer that was never seen downloading, however often it says so.
+        // Never counted for a peer that was not seen downloading.
         for _ in 0..3 {
             assert_eq!(tracker.announce(0, 1, Event::Completed, true, 0).0.completed, 0);
         }
-        // Once for one that was seen, also when the event is lost and a plain announce reports it.
+        // Counted once otherwise, even if the event is lost and a regular announce reports the completion.
         for (number, event) in [(2, Event::Completed), (3, Event::None)] {
             tracker.announce(0, number, Event::Started, false, 0);
             assert_eq!(tracker.announce(0, number, event, true, 0).0.completed, number - 1);
             for event in [Event::Completed, Event::None, Event::Completed] {
                 assert_eq!(tracker.announce(0, number, event, true, 0).0.completed, number - 1);
             }
-            // It selects another file, finishes that too, and is still the same download.
+            // Selecting and finishing another file is still the same download.
             tracker.announce(0, number, Event::None, false, 0);
             assert_eq!(tracker.announce(0, number, Event::Completed, true, 0).0.completed, number - 1);
-            // A restart sends it again.
+            // A restarted client repeats the event.
             tracker.stop(0, number);
             assert_eq!(tracker.announce(0, number, Event::Completed, true, 0).0.completed, number - 1);
         }
-        // `completed` with something left is no completion.
+        // `completed` with bytes left does not count.
         tracker.leecher(0, 4);
         assert_eq!(tracker.announce(0, 4, Event::Completed, false, 0).0.completed, 2);
     }
 }
 
 #[test]
-fn trap_23_stopped_makes_no_swarm_and_gets_no_peers() {
+fn trap_23_stop_creates_and_returns_nothing() {
     let mut tracker = Tracker::<V4>::new();
     assert_eq!(tracker.stop(0, 1), (Counts::default(), vec![]));
     assert!(tracker.store.is_empty());
     assert_eq!(tracker.store.totals(), Totals::default());
     for number in 0..100 {
         tracker.leecher(0, number);
-        // From a peer that is not there, and from one that is, twice.
+        // Stop an unknown peer, then a known peer twice.
         let before = tracker.counts(0);
         assert_eq!(tracker.stop(0, 1_000), (before, vec![]));
         tracker.leecher(0, 500);
@@ -88,7 +88,7 @@ fn trap_23_stopped_makes_no_swarm_and_gets_no_peers() {
 }
 
 #[test]
-fn trap_24_stopped_and_started_keep_their_order() {
+fn trap_24_stop_and_start_stay_ordered() {
     let mut tracker = Tracker::<V4>::new();
     tracker.leecher(0, 1);
     // All within one millisecond of the wall clock.
@@ -99,7 +99,7 @@ fn trap_24_stopped_and_started_keep_their_order() {
 }
 
 #[test]
-fn trap_25_seeders_and_partial_seeds_get_leechers_only() {
+fn trap_25_uploaders_get_only_leechers() {
     for (leechers, uploaders) in [(1, 1), (1, 2), (5, 20), (0, 40), (3, 300)] {
         let mut tracker = Tracker::<V4>::new();
         let wanted: Vec<_> = (0..leechers).map(key::<V4>).collect();
@@ -118,7 +118,7 @@ fn trap_25_seeders_and_partial_seeds_get_leechers_only() {
 }
 
 #[test]
-fn trap_26_a_paused_peer_is_a_leecher_that_is_a_partial_seed() {
+fn trap_26_paused_peer_is_partial_seed() {
     let mut tracker = Tracker::<V4>::new();
     let (counts, _) = tracker.announce(0, 1, Event::Paused, false, 50);
     assert_eq!(counts, Counts { leechers: 1, partial_seeds: 1, ..Counts::default() });

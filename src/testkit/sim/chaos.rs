@@ -1,4 +1,4 @@
-//! Carries out the events of a plan, and records the faults that last.
+//! Applies the events of a plan to the simulation, and logs the resulting faults.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -6,17 +6,16 @@ use std::time::Duration;
 
 use turmoil::Sim;
 
-use super::faults::{Crash, NetFault};
+use super::faults::{Crash, NetFault, Stall};
 use super::node::{self, Command};
 use super::plan::{self, Event, NodeSpec};
 use super::{NodeState, World};
 
-/// Once the network delivers again, everything sent to a paused node is in its queues within this time: longer than the latency
-/// of the slowest link.
-const ARRIVED: Duration = Duration::from_millis(600);
+/// Time after a stall for held messages to reach the node's queues. Exceeds the latency of the slowest link.
+const DELIVERY_DELAY: Duration = Duration::from_millis(600);
 
-/// The current faults.
-enum Lasting {
+/// A fault that is currently in effect.
+enum ActiveFault {
     Stall(usize),
     Cut(usize, usize),
     Split(usize),
@@ -29,30 +28,30 @@ enum Lasting {
 pub struct Chaos {
     world: Arc<World>,
     next: usize,
-    /// Lasting faults: until when, and their index in the log of faults.
-    lasting: Vec<(Duration, Lasting, Option<usize>)>,
+    /// Active faults, with their end time and index in the network fault log.
+    active: Vec<(Duration, ActiveFault, Option<usize>)>,
 }
 
 impl Chaos {
     pub fn new(world: &Arc<World>) -> Self {
-        Self { world: world.clone(), next: 0, lasting: Vec::new() }
+        Self { world: world.clone(), next: 0, active: Vec::new() }
     }
 
-    /// Ends the faults that are over and starts those that are due.
+    /// Ends expired faults and starts due events.
     pub fn step(&mut self, sim: &mut Sim<'_>) {
         let now = *self.world.time.lock();
         let all_over = now >= self.world.plan.faults_end;
         let mut over = Vec::new();
         let mut at = 0;
-        while at < self.lasting.len() {
-            if now >= self.lasting[at].0 || all_over {
-                over.push(self.lasting.remove(at));
+        while at < self.active.len() {
+            if now >= self.active[at].0 || all_over {
+                over.push(self.active.remove(at));
             } else {
                 at += 1;
             }
         }
-        for (_, lasting, fault) in &over {
-            self.end(sim, lasting);
+        for (_, active, fault) in &over {
+            self.end(sim, active);
             if let Some(fault) = fault {
                 self.world.faults.lock().net[*fault].until = Some(now);
             }
@@ -70,18 +69,18 @@ impl Chaos {
 
     /// Pauses a node's process until this time.
     fn pause(&self, node: usize, until: Duration) {
-        self.world.nodes.lock().get_mut(&node).expect("registered").runs_from = until;
+        self.world.nodes.lock().get_mut(&node).expect("registered").paused_until = until;
     }
 
-    /// Carries out an event now.
-    pub fn happen(&mut self, sim: &mut Sim<'_>, event: Event) {
+    /// Applies an event immediately.
+    pub fn apply(&mut self, sim: &mut Sim<'_>, event: Event) {
         let now = *self.world.time.lock();
         self.begin(sim, event, now);
     }
 
     fn is_down(&self, node: usize) -> bool {
-        let down = |lasting: &Lasting| matches!(lasting, Lasting::Down(other, _) if *other == node);
-        self.lasting.iter().any(|(_, lasting, _)| down(lasting))
+        let down = |active: &ActiveFault| matches!(active, ActiveFault::Down(other, _) if *other == node);
+        self.active.iter().any(|(_, active, _)| down(active))
             || self.world.nodes.lock().get(&node).is_none_or(|node| node.gone)
     }
 
@@ -91,23 +90,24 @@ impl Chaos {
             regions[self.world.plan.nodes[node].region] = true;
             regions
         };
-        let (time, lasting, regions) = match event {
+        let (time, active, regions) = match event {
             Event::Stall { node, time } => {
-                self.pause(node, now + time + ARRIVED);
-                (time, Lasting::Stall(node), Some([true; 3]))
+                self.pause(node, now + time + DELIVERY_DELAY);
+                self.world.faults.lock().stalls.push(Stall { node, from: now, until: now + time + DELIVERY_DELAY });
+                (time, ActiveFault::Stall(node), Some([true; 3]))
             }
             Event::Cut { from, to, time } => {
                 let (a, b) = (region(from), region(to));
-                (time, Lasting::Cut(from, to), Some([0, 1, 2].map(|at| a[at] || b[at])))
+                (time, ActiveFault::Cut(from, to), Some([0, 1, 2].map(|at| a[at] || b[at])))
             }
-            Event::Split { region, time } => (time, Lasting::Split(region), Some([true; 3])),
-            Event::Isolate { node, time } => (time, Lasting::Isolate(node), Some([true; 3])),
+            Event::Split { region, time } => (time, ActiveFault::Split(region), Some([true; 3])),
+            Event::Isolate { node, time } => (time, ActiveFault::Isolate(node), Some([true; 3])),
             Event::Slow { latency, time } => {
-                (time, Lasting::Slow(latency), (latency > Duration::from_millis(100)).then_some([true; 3]))
+                (time, ActiveFault::Slow(latency), (latency > Duration::from_millis(100)).then_some([true; 3]))
             }
             Event::Clock { node, millis, time } => {
                 self.world.nodes.lock()[&node].offset.store(millis, Relaxed);
-                (time, Lasting::Clock(node), None)
+                (time, ActiveFault::Clock(node), None)
             }
             Event::Crash { node, down, silent } => {
                 let leaving = self.world.nodes.lock()[&node].gone;
@@ -116,7 +116,7 @@ impl Chaos {
                 }
                 let region = self.world.plan.nodes[node].region;
                 self.world.faults.lock().crashes.push(Crash { node, region, at: now });
-                (down, Lasting::Down(node, silent), None)
+                (down, ActiveFault::Down(node, silent), None)
             }
             Event::Join { region, clock } => return self.join(sim, region, clock),
             Event::Leave { node } => {
@@ -134,7 +134,7 @@ impl Chaos {
             faults.net.push(NetFault { from: now, until: None, regions });
             faults.net.len() - 1
         });
-        self.lasting.push((now + time, lasting, fault));
+        self.active.push((now + time, active, fault));
         self.connect(sim);
         if let Event::Crash { node, .. } = event {
             sim.crash(plan::name(node));
@@ -144,24 +144,24 @@ impl Chaos {
         }
     }
 
-    fn end(&self, sim: &mut Sim<'_>, lasting: &Lasting) {
-        match lasting {
-            Lasting::Clock(node) => {
+    fn end(&self, sim: &mut Sim<'_>, active: &ActiveFault) {
+        match active {
+            ActiveFault::Clock(node) => {
                 let nodes = self.world.nodes.lock();
                 nodes[node].offset.store(nodes[node].clock, Relaxed);
                 drop(nodes);
-                self.world.trace(format!("the clock of {} is right", plan::name(*node)));
+                self.world.trace(format!("clock of {} restored", plan::name(*node)));
             }
-            Lasting::Down(node, _) => {
+            ActiveFault::Down(node, _) => {
                 self.connect(sim);
                 self.world.trace(format!("{} starts", plan::name(*node)));
                 sim.bounce(plan::name(*node));
             }
-            Lasting::Stall(node) => {
-                self.pause(*node, self.world.now() + ARRIVED);
-                self.world.trace(format!("{} goes on", plan::name(*node)));
+            ActiveFault::Stall(node) => {
+                self.pause(*node, self.world.now() + DELIVERY_DELAY);
+                self.world.trace(format!("{} resumes", plan::name(*node)));
             }
-            _ => self.world.trace("a fault of the network ends"),
+            _ => self.world.trace("network fault ends"),
         }
     }
 
@@ -173,21 +173,25 @@ impl Chaos {
         self.connect(sim);
     }
 
-    /// Sets every link between two hosts to the state that all lasting faults together require.
+    /// Applies the combined effect of all active faults to every link.
     fn connect(&self, sim: &Sim<'_>) {
         let nodes: Vec<(usize, usize)> = self.world.nodes.lock().iter().map(|(at, node)| (*at, node.region)).collect();
-        let slow = self.lasting.iter().rev().find_map(|(_, lasting, _)| match lasting {
-            Lasting::Slow(latency) => Some(*latency),
+        let slow = self.active.iter().rev().find_map(|(_, active, _)| match active {
+            ActiveFault::Slow(latency) => Some(*latency),
             _ => None,
         });
-        let lasts = |test: &dyn Fn(&Lasting) -> bool| self.lasting.iter().any(|(_, lasting, _)| test(lasting));
-        let stalled = |node: usize| lasts(&|it| matches!(it, Lasting::Stall(other) if *other == node));
-        let silent = |node: usize| lasts(&|it| matches!(it, Lasting::Down(other, true) if *other == node));
+        let any_active = |test: &dyn Fn(&ActiveFault) -> bool| self.active.iter().any(|(_, active, _)| test(active));
+        let stalled = |node: usize| any_active(&|it| matches!(it, ActiveFault::Stall(other) if *other == node));
+        let silent = |node: usize| any_active(&|it| matches!(it, ActiveFault::Down(other, true) if *other == node));
         for (at, (a, region_a)) in nodes.iter().enumerate() {
             let a_name = plan::name(*a);
             for (b, region_b) in &nodes[at + 1..] {
                 let b_name = plan::name(*b);
-                let latency = if region_a == region_b { self.world.plan.near } else { self.world.plan.far };
+                let latency = if region_a == region_b {
+                    self.world.plan.local_latency
+                } else {
+                    self.world.plan.cross_region_latency
+                };
                 sim.set_link_latency(a_name.as_str(), b_name.as_str(), slow.unwrap_or(latency));
                 if stalled(*a) || stalled(*b) {
                     sim.hold(a_name.as_str(), b_name.as_str());
@@ -196,13 +200,13 @@ impl Chaos {
                 sim.release(a_name.as_str(), b_name.as_str());
                 let apart = silent(*a)
                     || silent(*b)
-                    || lasts(&|it| match it {
-                        Lasting::Isolate(node) => node == a || node == b,
-                        Lasting::Split(region) => (region == region_a) != (region == region_b),
+                    || any_active(&|it| match it {
+                        ActiveFault::Isolate(node) => node == a || node == b,
+                        ActiveFault::Split(region) => (region == region_a) != (region == region_b),
                         _ => false,
                     });
                 let cut = |from: usize, to: usize| {
-                    apart || lasts(&|it| matches!(it, Lasting::Cut(x, y) if *x == from && *y == to))
+                    apart || any_active(&|it| matches!(it, ActiveFault::Cut(x, y) if *x == from && *y == to))
                 };
                 if cut(*a, *b) {
                     sim.partition_oneway(a_name.as_str(), b_name.as_str());
@@ -221,7 +225,7 @@ impl Chaos {
     }
 }
 
-/// The name of the host of a region's clients.
+/// Returns the host name of a region's clients.
 pub fn client_name(region: usize) -> String {
     format!("clients-{}", plan::region_name(region))
 }

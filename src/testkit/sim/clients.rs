@@ -1,4 +1,4 @@
-//! Clients of a region: peers that start, renew, complete, and stop or vanish, each at any node of its region.
+//! Simulated clients. Peers start, renew, complete, and stop or disappear, using random nodes of their region.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,33 +14,31 @@ use tidings_protocol::{Announce, AnnounceReply, Counts, Event, Family, InfoHash}
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::invariants::{i1_kept, i3_lifetime, i7_answers};
-use super::oracle::{Op, Returned};
-use super::plan::{self, Burst, HUSH, Plan, Profile};
+use super::invariants::{availability, durability, expiry};
+use super::oracle::{Op, ReturnedPeers};
+use super::plan::{self, Burst, Plan, Profile, QUIET_PERIOD};
 use super::tickets::{self, Payload};
 use super::{World, node};
 
-/// How long a client waits for one node.
-pub const PATIENCE: Duration = Duration::from_secs(1);
+/// Timeout for one request, after which the client tries the next node.
+pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The content of a request.
 #[derive(Clone, Debug)]
-pub enum What {
+pub enum Operation {
     Announce(Announce),
     Scrape(Family, Vec<InfoHash>),
 }
 
-/// A request.
 #[derive(Clone, Debug)]
-pub struct Ask {
+pub struct ClientRequest {
     pub id: u64,
     pub sent: Duration,
-    pub what: What,
+    pub operation: Operation,
 }
 
-/// The answer of a node, which has neither reply nor counts if the node cannot serve the request.
+/// A node's response. `reply` and `counts` are both `None` if the node rejected the request.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct ClientResponse {
     pub id: u64,
     pub reply: Option<AnnounceReply>,
     pub counts: Option<Vec<Counts>>,
@@ -53,7 +51,7 @@ pub struct Clients {
     pub world: Arc<World>,
     pub region: usize,
     socket: turmoil::net::UdpSocket,
-    waiting: Mutex<(u64, BTreeMap<u64, oneshot::Sender<Answer>>)>,
+    waiting: Mutex<(u64, BTreeMap<u64, oneshot::Sender<ClientResponse>>)>,
 }
 
 /// Runs the clients of a region.
@@ -63,19 +61,19 @@ pub async fn run(world: Arc<World>, region: usize) -> turmoil::Result {
     let plan = &clients.world.plan;
     for number in 0..plan.clients {
         let random = SmallRng::seed_from_u64(plan.seed ^ u64::from(number) << 40 ^ (region as u64) << 56);
-        tokio::spawn(clients.clone().life(number, random));
+        tokio::spawn(clients.clone().run_client(number, random));
     }
     for burst in plan.bursts.iter().copied().filter(|burst| burst.region == region) {
         tokio::spawn(clients.clone().burst(burst));
     }
     tokio::spawn(clients.clone().watch());
-    tokio::spawn(clients.clone().last_look());
+    tokio::spawn(clients.clone().final_reads());
     loop {
         let (payload, _) = clients.world.tickets.recv(&clients.socket).await?;
-        if let Payload::Answer(answer) = payload
-            && let Some(waiting) = clients.waiting.lock().1.remove(&answer.id)
+        if let Payload::ClientResponse(response) = payload
+            && let Some(waiting) = clients.waiting.lock().1.remove(&response.id)
         {
-            let _ = waiting.send(answer);
+            let _ = waiting.send(response);
         }
     }
 }
@@ -89,15 +87,15 @@ struct Peer {
 }
 
 impl Clients {
-    /// Runs one client: one peer after the other.
-    async fn life(self: Arc<Self>, number: u32, mut random: SmallRng) {
+    /// Runs one client, which acts as a series of peers.
+    async fn run_client(self: Arc<Self>, number: u32, mut random: SmallRng) {
         let plan = self.world.plan.clone();
-        let busy = plan.end - HUSH;
-        // Half of them do not announce again once the faults are over: their last announce must still be kept.
+        let busy = plan.end - QUIET_PERIOD;
+        // Half the clients go silent when the faults end, so that later announces cannot mask a lost record.
         let until = if number.is_multiple_of(2) { plan.faults_end } else { busy };
         let (first, pause, renewal) = match plan.profile {
             Profile::Steady => (12_000, 400..1_500, 400..1_500),
-            Profile::Trickle => (3_000, 500..3_000, 1_000..4_000),
+            Profile::Overflow => (3_000, 500..3_000, 1_000..4_000),
             _ => (8_000, 300..9_000, 5_000..28_000),
         };
         sleep(Duration::from_millis(6_500 + random.random_range(0..first))).await;
@@ -114,7 +112,7 @@ impl Clients {
                     return;
                 }
                 let failed_over = self.announce(peer, event, &mut random).await;
-                // Often the next event is due while the first request still waits for a node that is paused.
+                // After a failover, often send the next event while the first request is queued at the paused node.
                 let soon = failed_over && random.random_bool(0.5);
                 let pause = if soon { 200..2_000 } else { renewal.clone() };
                 sleep(Duration::from_millis(random.random_range(pause))).await;
@@ -136,10 +134,9 @@ impl Clients {
         }
     }
 
-    /// Seeders of one swarm, many at a time.
+    /// Announces many seeders of one swarm concurrently.
     async fn burst(self: Arc<Self>, burst: Burst) {
-        /// Requests in flight.
-        const AT_ONCE: usize = 200;
+        const MAX_IN_FLIGHT: usize = 200;
         sleep(burst.at.saturating_sub(self.world.now())).await;
         // Unique among the clients of all regions and bursts.
         let first = (self.region as u32) << 20 | 0xc0_0000 | (burst.at.as_millis() as u32 & 0xf) << 16;
@@ -151,15 +148,15 @@ impl Clients {
                 clients.announce(peer, Event::Started, &mut random).await;
             }
         });
-        futures_util::stream::iter(announces).for_each_concurrent(AT_ONCE, |announce| announce).await;
+        futures_util::stream::iter(announces).for_each_concurrent(MAX_IN_FLIGHT, |announce| announce).await;
     }
 
-    /// A leecher that is in every swarm and always asks for all peers.
+    /// Runs a leecher that keeps requesting the full peer list of random swarms.
     async fn watch(self: Arc<Self>) {
         let plan = &self.world.plan;
         let mut random = SmallRng::seed_from_u64(plan.seed ^ 0x3a7c);
         sleep(Duration::from_secs(6)).await;
-        while self.world.now() < plan.end - HUSH && plan.profile != Profile::Steady {
+        while self.world.now() < plan.end - QUIET_PERIOD && plan.profile != Profile::Steady {
             let swarm = random.random_range(0..plan.swarms);
             let peer = Peer { swarm, number: (self.region as u32) << 20 | 0xfe000, seeder: false };
             self.announce(peer, Event::None, &mut random).await;
@@ -167,8 +164,8 @@ impl Clients {
         }
     }
 
-    /// At the end, a new client asks every node for every swarm.
-    async fn last_look(self: Arc<Self>) {
+    /// Requests every swarm from every node at the end of the run.
+    async fn final_reads(self: Arc<Self>) {
         let plan = &self.world.plan;
         if plan.profile == Profile::Steady {
             return;
@@ -182,21 +179,22 @@ impl Clients {
                 self.announce_at(peer, Event::Started, &[*node]).await;
             }
         }
-        self.world.trace(format!("clients of {} have looked", plan::region_name(self.region)));
-        self.world.oracle.lock().looked += 1;
+        self.world.trace(format!("final reads in {} are done", plan::region_name(self.region)));
+        self.world.oracle.lock().final_reads_done += 1;
     }
 
-    /// Returns whether the first node did not answer.
+    /// Announces to the region's nodes in random order. Returns whether the first attempt failed.
     async fn announce(&self, peer: Peer, event: Event, random: &mut SmallRng) -> bool {
         let mut nodes = self.world.nodes_of(self.region);
         nodes.shuffle(random);
         self.announce_at(peer, event, &nodes).await > 0
     }
 
-    /// Announces at the first of these nodes that answers. Returns how many do not.
+    /// Tries `nodes` in order until one replies. Returns the number of failed attempts.
     async fn announce_at(&self, peer: Peer, event: Event, nodes: &[usize]) -> usize {
         let Peer { swarm, number, seeder } = peer;
-        let (world, began) = (&self.world, self.world.now());
+        let world = &self.world;
+        let mut timeouts = Vec::new();
         for (tried, node) in nodes.iter().enumerate() {
             let announce = Announce {
                 info_hash: plan::info_hash(swarm),
@@ -208,14 +206,18 @@ impl Clients {
             let sent = world.now();
             let op = Op { sent, acked: None, stopped: event == Event::Stopped, seeder, region: self.region };
             let at = world.oracle.lock().sent((swarm, announce.peer), op);
-            let answer = self.ask(*node, What::Announce(announce)).await;
+            let response = self.request(*node, Operation::Announce(announce)).await;
+            if response.is_none() {
+                timeouts.push((*node, sent));
+            }
             let name = plan::name(*node);
-            let Some((answer, reply)) = answer.and_then(|answer| answer.reply.clone().map(|reply| (answer, reply)))
+            let Some((response, reply)) =
+                response.and_then(|response| response.reply.clone().map(|reply| (response, reply)))
             else {
-                world.trace(format!("{:?} {event:?} in {swarm} at {name}: no answer", announce.peer));
+                world.trace(format!("{:?} {event:?} in {swarm} at {name}: no response", announce.peer));
                 continue;
             };
-            let returned = Returned::new(&reply.peers);
+            let returned = ReturnedPeers::new(&reply.peers);
             world.trace(format!(
                 "{:?} {event:?}{} in {swarm} at {name}: {} peers, {:?}{}{}",
                 announce.peer,
@@ -223,18 +225,19 @@ impl Clients {
                 returned.0.len(),
                 reply.counts,
                 if reply.stale { " stale" } else { "" },
-                if answer.last_resort { " last resort" } else { "" },
+                if response.last_resort { " last resort" } else { "" },
             ));
             world.oracle.lock().acked((swarm, announce.peer), at, world.now());
             let whole = event != Event::Stopped && !seeder;
+            // The steady swarm has thousands of peers, too many to check in each reply. The final state is checked.
             if world.plan.profile == Profile::Steady {
                 return tried;
             }
-            i1_kept::returned(world, self.region, (swarm, announce.peer), sent, whole && !reply.stale, &returned);
-            i3_lifetime::returned(world, swarm, &returned, reply.stale);
+            durability::check_reply(world, self.region, (swarm, announce.peer), sent, whole && !reply.stale, &returned);
+            expiry::check_reply(world, swarm, &returned, reply.stale);
             return tried;
         }
-        i7_answers::unanswered(world, self.region, nodes, began);
+        availability::check_timeouts(world, self.region, &timeouts);
         nodes.len()
     }
 
@@ -243,13 +246,13 @@ impl Clients {
         nodes.shuffle(random);
         let family = if random.random_bool(0.5) { Family::V4 } else { Family::V6 };
         let info_hashes = (0..plan.swarms).map(plan::info_hash).collect();
-        let answer = self.ask(nodes[0], What::Scrape(family, info_hashes)).await;
-        let counts = answer.and_then(|answer| answer.counts);
+        let response = self.request(nodes[0], Operation::Scrape(family, info_hashes)).await;
+        let counts = response.and_then(|response| response.counts);
         self.world.trace(format!("scrape of {family:?} at {}: {counts:?}", plan::name(nodes[0])));
     }
 
-    async fn ask(&self, node: usize, what: What) -> Option<Answer> {
-        let (sender, answer) = oneshot::channel();
+    async fn request(&self, node: usize, operation: Operation) -> Option<ClientResponse> {
+        let (sender, response) = oneshot::channel();
         let id = {
             let mut waiting = self.waiting.lock();
             waiting.0 += 1;
@@ -258,10 +261,10 @@ impl Clients {
             id
         };
         let to = SocketAddr::new(turmoil::lookup(plan::name(node)), node::PORT);
-        let ask = Ask { id, sent: self.world.now(), what };
-        self.world.tickets.send(&self.socket, to, Payload::Ask(ask)).await;
-        let answer = timeout(PATIENCE, answer).await;
+        let request = ClientRequest { id, sent: self.world.now(), operation };
+        self.world.tickets.send(&self.socket, to, Payload::ClientRequest(request)).await;
+        let response = timeout(CLIENT_TIMEOUT, response).await;
         self.waiting.lock().1.remove(&id);
-        answer.ok()?.ok()
+        response.ok()?.ok()
     }
 }

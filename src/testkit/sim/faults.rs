@@ -1,12 +1,12 @@
-//! A log of faults: invariants do not report what these explain.
+//! Log of injected faults. Invariants use it to exempt the operations that a fault can affect.
 
 use std::time::Duration;
 
-/// A fault of the network.
+/// A stall, cut, split or slowdown of the network.
 #[derive(Clone, Copy, Debug)]
 pub struct NetFault {
     pub from: Duration,
-    /// None while it lasts.
+    /// `None` while the fault is active.
     pub until: Option<Duration>,
     /// The affected regions.
     pub regions: [bool; 3],
@@ -19,20 +19,45 @@ pub struct Crash {
     pub at: Duration,
 }
 
+/// An interval during which a node is paused and its messages are held.
+#[derive(Clone, Copy, Debug)]
+pub struct Stall {
+    pub node: usize,
+    pub from: Duration,
+    pub until: Duration,
+}
+
 #[derive(Debug, Default)]
 pub struct FaultLog {
     pub net: Vec<NetFault>,
     pub crashes: Vec<Crash>,
+    /// Sorted by start time.
+    pub stalls: Vec<Stall>,
 }
 
-/// After a network fault, links have to reconnect and copies have to be compared.
-pub const REPAIR: Duration = Duration::from_secs(25);
+/// Time allowed after a network fault for links to reconnect and anti-entropy to finish.
+pub const REPAIR_PERIOD: Duration = Duration::from_secs(25);
 
 impl FaultLog {
     /// Whether a network fault affected a region between two times, including the time for its repair.
     pub fn net(&self, region: usize, from: Duration, to: Duration) -> bool {
         let touches = |fault: &&NetFault| fault.regions[region] && fault.from <= to;
-        self.net.iter().filter(touches).any(|fault| fault.until.is_none_or(|until| until + REPAIR >= from))
+        self.net.iter().filter(touches).any(|fault| fault.until.is_none_or(|until| until + REPAIR_PERIOD >= from))
+    }
+
+    /// Whether `node` was stalled at any point between two times.
+    pub fn stalled(&self, node: usize, from: Duration, to: Duration) -> bool {
+        self.stalls.iter().any(|stall| stall.node == node && stall.from <= to && stall.until >= from)
+    }
+
+    /// The total time between `from` and `to` during which at least one node was stalled.
+    pub fn stall_time(&self, mut from: Duration, to: Duration) -> Duration {
+        let mut total = Duration::ZERO;
+        for stall in &self.stalls {
+            total += stall.until.min(to).saturating_sub(stall.from.max(from));
+            from = from.max(stall.until);
+        }
+        total
     }
 
     /// The time by which the last replica in the region has a change that was made at `at`.
@@ -46,7 +71,7 @@ impl FaultLog {
         late.max().unwrap_or_default().max(at + lag)
     }
 
-    /// How many different nodes of a region crashed between two times.
+    /// The number of distinct nodes of a region that crashed between two times.
     pub fn crashed(&self, region: usize, from: Duration, to: Duration) -> usize {
         let in_time = |crash: &&Crash| crash.region == region && (from..=to).contains(&crash.at);
         let mut nodes: Vec<_> = self.crashes.iter().filter(in_time).map(|crash| crash.node).collect();

@@ -1,6 +1,7 @@
-//! Gossip that is the same in every run of a seed: chitchat chooses its partners by the system's randomness, this one by the
-//! seed. It sends its whole state to three other nodes every half second, treats nodes without new heartbeats as dead, and
-//! passes what it has received to the library's own view.
+//! Deterministic replacement for chitchat, which chooses its partners with system randomness.
+//!
+//! Each node sends its full state to three partners every 500 ms, marks nodes without new heartbeats as dead, and feeds
+//! the result to the production membership [`View`].
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,8 +14,8 @@ use rand::{RngExt, SeedableRng};
 use tidings_cluster::gossip::clocks::{Clocks, SealHeader};
 use tidings_cluster::membership::advertised::Advertised;
 use tidings_cluster::membership::pause_guard::PauseGuard;
-use tidings_cluster::membership::view::{ObservedNode, Start, View};
-use tidings_cluster::{Me, Members, PartitionSet};
+use tidings_cluster::membership::view::{GossipId, ObservedNode, View};
+use tidings_cluster::{Members, NodeDescriptor, PartitionSet};
 use tidings_common::clock::{Clock, Now};
 use tidings_common::faults;
 use tidings_node::partition::Gossip;
@@ -26,20 +27,20 @@ use super::World;
 use super::tickets::{Payload, bind};
 
 pub const PORT: u16 = 7071;
-const PERIOD: Duration = Duration::from_millis(500);
+const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
 /// A node without a new heartbeat for this long is dead.
-const DEAD: Duration = Duration::from_millis(2_600);
-/// Nodes that each round sends to.
-const PARTNERS: usize = 3;
+const FAILURE_TIMEOUT: Duration = Duration::from_millis(2_600);
+/// Partners per round.
+const FANOUT: usize = 3;
 
-/// The state of all nodes that a node knows.
-pub type Rumours = Vec<(Start, GossipState)>;
+/// The state of all nodes known to the sender.
+pub type GossipMessage = Vec<(GossipId, GossipState)>;
 
-/// What a node advertises.
+/// The gossiped state of one node.
 #[derive(Clone, Debug)]
 pub struct GossipState {
     heartbeat: u64,
-    /// Its wall clock when it sent this, in milliseconds since the Unix epoch.
+    /// The node's wall clock at this heartbeat, as Unix time in milliseconds.
     wall: u64,
     advertised: Advertised,
 }
@@ -49,13 +50,13 @@ struct Known {
     seen: Duration,
 }
 
-pub struct Scripted {
+pub struct ScriptedGossip {
     own: Mutex<Advertised>,
     changed: Notify,
     clocks: Clocks,
 }
 
-impl Gossip for Scripted {
+impl Gossip for ScriptedGossip {
     fn set_held(&self, held: PartitionSet) {
         self.own.lock().held = held;
         self.changed.notify_one();
@@ -74,33 +75,33 @@ impl Gossip for Scripted {
 /// Starts gossip as a task of the current host.
 pub async fn start(
     world: &Arc<World>,
-    me: Me,
+    me: NodeDescriptor,
     seeds: Vec<IpAddr>,
     seed: u64,
     clock: Arc<dyn Clock>,
-) -> std::io::Result<(Arc<Scripted>, watch::Receiver<Arc<Members>>)> {
+) -> std::io::Result<(Arc<ScriptedGossip>, watch::Receiver<Arc<Members>>)> {
     let own = Advertised { me: me.clone(), leaving: false, held: PartitionSet::default() };
     let (sender, members) = watch::channel(Arc::new(Members(vec![own.member(true)])));
-    let scripted = Arc::new(Scripted { own: Mutex::new(own), changed: Notify::new(), clocks: Clocks::default() });
+    let scripted = Arc::new(ScriptedGossip { own: Mutex::new(own), changed: Notify::new(), clocks: Clocks::default() });
     let socket = bind(PORT).await?;
     let (world, script) = (world.clone(), scripted.clone());
     tokio::spawn(async move {
         let gossip = SocketAddr::new(me.link.ip(), PORT);
-        let start = Start { id: me.id.as_str().into(), generation: me.incarnation, gossip };
+        let start = GossipId { id: me.id.as_str().into(), generation: me.incarnation, gossip };
         let mut view = View::new(me, gossip);
-        let mut known: BTreeMap<(Arc<str>, u64), (Start, Known)> = BTreeMap::new();
+        let mut known: BTreeMap<(Arc<str>, u64), (GossipId, Known)> = BTreeMap::new();
         let mut random = SmallRng::seed_from_u64(seed);
-        let began = world.now();
-        let mut guard = PauseGuard::new(PERIOD, Duration::ZERO);
-        let (mut rounds, mut heartbeat, clocks) = (interval(PERIOD), 0, &script.clocks);
+        let start_time = world.now();
+        let mut guard = PauseGuard::new(GOSSIP_INTERVAL, Duration::ZERO);
+        let (mut rounds, mut heartbeat, clocks) = (interval(GOSSIP_INTERVAL), 0, &script.clocks);
         loop {
             let mut round = false;
             tokio::select! {
                 biased;
-                heard = world.tickets.recv(&socket) => {
-                    let Ok((Payload::Rumours(rumours), _)) = heard else { continue };
-                    if measure(clocks, &rumours, clock.now()) {
-                        merge(&mut known, rumours, &start, world.now());
+                observed = world.tickets.recv(&socket) => {
+                    let Ok((Payload::GossipMessage(message), _)) = observed else { continue };
+                    if measure(clocks, &message, clock.now()) {
+                        merge(&mut known, message, &start, world.now());
                     }
                     continue;
                 }
@@ -111,36 +112,36 @@ pub async fn start(
             let own = script.own.lock().clone();
             if round {
                 heartbeat += 1;
-                let mut rumours: Rumours =
+                let mut message: GossipMessage =
                     known.values().map(|(start, known)| (start.clone(), known.state.clone())).collect();
                 let wall = clock.now().wall_millis;
-                rumours.push((start.clone(), GossipState { heartbeat, wall, advertised: own.clone() }));
+                message.push((start.clone(), GossipState { heartbeat, wall, advertised: own.clone() }));
                 let mut partners: Vec<IpAddr> = known.values().map(|(start, _)| start.gossip.ip()).collect();
                 partners.extend(&seeds);
                 partners.sort();
                 partners.dedup();
                 partners.retain(|ip| *ip != gossip.ip());
-                for _ in 0..PARTNERS.min(partners.len()) {
+                for _ in 0..FANOUT.min(partners.len()) {
                     let partner = partners.swap_remove(random.random_range(0..partners.len()));
-                    let payload = Payload::Rumours(rumours.clone());
+                    let payload = Payload::GossipMessage(message.clone());
                     world.tickets.send(&socket, SocketAddr::new(partner, PORT), payload).await;
                 }
-                guard.wake(now - began);
+                guard.wake(now - start_time);
             }
-            let heard: Vec<ObservedNode> = known
+            let observed: Vec<ObservedNode> = known
                 .values()
                 .map(|(start, known)| ObservedNode {
                     start: start.clone(),
-                    alive: now.saturating_sub(known.seen) < DEAD,
+                    alive: now.saturating_sub(known.seen) < FAILURE_TIMEOUT,
                     heartbeat: known.state.heartbeat,
                     advertised: Ok(known.state.advertised.clone()),
                 })
                 .collect();
-            if !guard.holds(now - began) {
+            if !guard.holds(now - start_time) {
                 view.set_clocks(clocks.readings(clock.uptime()));
             }
             let before = sender.borrow().clone();
-            let (members, _) = view.update(&heard, &own, &before, guard.holds(now - began), now - began);
+            let (members, _) = view.update(&observed, &own, &before, guard.holds(now - start_time), now - start_time);
             if *before != members && sender.send(Arc::new(members)).is_err() {
                 return;
             }
@@ -149,25 +150,30 @@ pub async fn start(
     Ok((scripted, members))
 }
 
-/// Measures the clock of the sender, whose own state comes last, as the real transport does for sealed datagrams. Returns
-/// whether its message is accepted.
-fn measure(clocks: &Clocks, rumours: &Rumours, now: Now) -> bool {
-    let Some((start, GossipState { heartbeat, wall, advertised })) = rumours.last() else { return false };
+/// Measures the sender's clock, as the real transport does, and returns whether to accept the message. The sender's own
+/// state is the last entry.
+fn measure(clocks: &Clocks, message: &GossipMessage, now: Now) -> bool {
+    let Some((start, GossipState { heartbeat, wall, advertised })) = message.last() else { return false };
     let (node, established) = (advertised.me.id.clone(), !advertised.held.is_empty());
     let (session, counter, wall) = (start.generation, *heartbeat, *wall);
     clocks.measure(&SealHeader { session, counter, wall, node, established }, now);
     u128::from(wall.abs_diff(now.wall_millis)) <= MAX_SKEW.as_millis() || faults::ADMIT_WRONG_CLOCKS.is_on()
 }
 
-fn merge(known: &mut BTreeMap<(Arc<str>, u64), (Start, Known)>, rumours: Rumours, own: &Start, now: Duration) {
-    for (start, state) in rumours {
+fn merge(
+    known: &mut BTreeMap<(Arc<str>, u64), (GossipId, Known)>,
+    message: GossipMessage,
+    own: &GossipId,
+    now: Duration,
+) {
+    for (start, state) in message {
         if start == *own {
             continue;
         }
         let entry = known.entry((start.id.clone(), start.generation));
         match entry {
             std::collections::btree_map::Entry::Vacant(entry) => {
-                // Its next heartbeat shows whether it is alive.
+                // Assumed alive until the failure timeout passes without a heartbeat.
                 entry.insert((start, Known { state, seen: now }));
             }
             std::collections::btree_map::Entry::Occupied(mut entry) => {

@@ -1,42 +1,41 @@
-//! A simulated cluster on virtual time: the state that its parts share, and the verdict.
+//! Deterministic cluster simulation on virtual time.
 
 pub mod chaos;
-pub mod clients;
-pub mod dump;
-pub mod faults;
-pub mod gossip;
+mod clients;
+mod dump;
+mod faults;
+mod gossip;
 pub mod invariants;
-pub mod net;
-pub mod node;
-pub mod oracle;
+mod net;
+mod node;
+mod oracle;
 pub mod plan;
 pub mod run;
-pub mod tickets;
+mod tickets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use faults::FaultLog;
+use node::Command;
+use oracle::Oracle;
 use parking_lot::Mutex;
+use plan::{NodeSpec, Plan};
+use tickets::Tickets;
 use tidings_common::clock::{Clock, Now};
 use tidings_node::partition::{Owners, SharedRoutes, SharedStatus};
 use tidings_swarm::MAX_SKEW;
 use tokio::sync::mpsc::UnboundedSender;
 
-use faults::FaultLog;
-use node::Command;
-use oracle::Oracle;
-use plan::{NodeSpec, Plan};
-use tickets::Tickets;
-
 /// The wall clock at the start of every simulation, in milliseconds since the Unix epoch.
 pub const EPOCH: u64 = 1_700_000_000_000;
 
-/// State of all hosts and the driver. Everything runs on one thread; the locks are there because tasks must be `Send`.
+/// State shared by all hosts and the driver. Single-threaded; the locks only make tasks `Send`.
 pub struct World {
     pub plan: Plan,
-    /// The time between steps, when no host runs.
+    /// Simulated time, for use between steps when no host is running.
     pub time: Mutex<Duration>,
     trace: Mutex<Vec<String>>,
     violations: Mutex<Vec<Violation>>,
@@ -45,7 +44,7 @@ pub struct World {
     pub oracle: Mutex<Oracle>,
     pub faults: Mutex<FaultLog>,
     nonce: AtomicU64,
-    /// How often each invariant was checked; one that never is proves nothing.
+    /// Number of evaluations of each invariant, to detect vacuous passes.
     checks: Mutex<BTreeMap<&'static str, u64>>,
 }
 
@@ -53,25 +52,26 @@ pub struct World {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub invariant: &'static str,
-    pub what: String,
+    pub message: String,
 }
 
-/// A node as the driver sees it.
+/// The driver's view of a node.
 pub struct NodeState {
     pub name: String,
     pub region: usize,
-    /// Since when it serves clients.
+    /// Time at which the node began serving clients; `None` while it is down.
     pub serving: Option<Duration>,
-    /// Until then its process is paused and reads no datagrams, so that those sent to it meanwhile are in its queues.
-    pub runs_from: Duration,
-    /// It has left for good.
+    /// The process is paused until this time, while incoming datagrams queue up.
+    pub paused_until: Duration,
+    /// The node has left the cluster permanently.
     pub gone: bool,
     pub incarnation: u64,
-    /// The error of its wall clock in milliseconds: at first, and now.
+    /// Initial wall clock offset in milliseconds.
     pub clock: i64,
+    /// Current wall clock offset in milliseconds.
     pub offset: Arc<AtomicI64>,
     pub running: Option<Running>,
-    /// The numbers of the announces that clients have sent to it.
+    /// Nonces of the announces received directly from clients.
     pub nonces: BTreeSet<u16>,
     pub restarts: u64,
 }
@@ -109,7 +109,7 @@ impl World {
 
     /// Whether the process of a node is not paused.
     pub fn runs(&self, node: usize) -> bool {
-        self.nodes.lock().get(&node).is_none_or(|node| node.runs_from <= self.now())
+        self.nodes.lock().get(&node).is_none_or(|node| node.paused_until <= self.now())
     }
 
     pub fn trace(&self, line: impl AsRef<str>) {
@@ -117,17 +117,17 @@ impl World {
         self.trace.lock().push(format!("{:>9.3} {}", now.as_secs_f64(), line.as_ref()));
     }
 
-    pub fn violated(&self, invariant: &'static str, what: impl Into<String>) {
-        let what = what.into();
-        self.trace(format!("VIOLATION {invariant}: {what}"));
-        self.violations.lock().push(Violation { invariant, what });
+    pub fn violated(&self, invariant: &'static str, message: impl Into<String>) {
+        let message = message.into();
+        self.trace(format!("VIOLATION {invariant}: {message}"));
+        self.violations.lock().push(Violation { invariant, message });
     }
 
     pub fn checked(&self, invariant: &'static str) {
         *self.checks.lock().entry(invariant).or_default() += 1;
     }
 
-    /// A unique number for an announce. It is sent as the number of wanted peers, which is always more than there are.
+    /// Returns a nonce that identifies an announce. It travels as `num_want`, and is large enough to request all peers.
     pub fn nonce(&self) -> u16 {
         300 + (self.nonce.fetch_add(1, Relaxed) % 65_000) as u16
     }
@@ -144,18 +144,17 @@ impl World {
         self.checks.lock().clone()
     }
 
-    /// The nodes of a region that clients may know of.
+    /// Returns the nodes of a region that clients may use.
     pub fn nodes_of(&self, region: usize) -> Vec<usize> {
         let nodes = self.nodes.lock();
-        let known = nodes.iter().filter(|(_, node)| node.region == region && !node.gone && !node.is_outside());
+        let known = nodes.iter().filter(|(_, node)| node.region == region && !node.gone && !node.is_excluded());
         known.map(|(at, _)| *at).collect()
     }
 }
 
 impl NodeState {
-    /// Whether its clock was so wrong from the start that it cannot join the cluster. Such a node is never ready, so clients
-    /// do not know of it.
-    pub fn is_outside(&self) -> bool {
+    /// Whether the node's initial clock offset prevents it from joining. It never becomes ready, so clients avoid it.
+    pub fn is_excluded(&self) -> bool {
         u128::from(self.clock.unsigned_abs()) > MAX_SKEW.as_millis()
     }
 
@@ -164,7 +163,7 @@ impl NodeState {
             name: plan::name(at),
             region: spec.region,
             serving: None,
-            runs_from: Duration::ZERO,
+            paused_until: Duration::ZERO,
             gone: false,
             incarnation: 0,
             clock: spec.clock,
@@ -176,7 +175,7 @@ impl NodeState {
     }
 }
 
-/// The clocks of one run of a node.
+/// The clock of one node incarnation.
 pub struct SimClock {
     world: Arc<World>,
     started: Duration,

@@ -1,4 +1,4 @@
-//! Links over turmoil's TCP, whose frames are inspected: they show what nodes really send to each other.
+//! Link transport over turmoil's TCP. Inspects RPC frames for the single-hop and fencing invariants.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,16 +10,16 @@ use std::task::{Context, Poll};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidings_cluster::link::net::{Listener, Net, Stream};
-use tidings_cluster::rpc::{Frame, Parsed, Refusal, Reply, Request, decode, parse};
+use tidings_cluster::rpc::{Frame, Parsed, RejectReason, TrackerRequest, decode, parse};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::World;
-use super::invariants::{i5_one_hop, i8_fencing};
+use super::invariants::{fencing, single_hop};
 
 pub const PORT: u16 = 7072;
 
-/// The network of one run of a node.
+/// The transport of one node incarnation.
 pub struct SimNet {
     pub world: Arc<World>,
     pub node: usize,
@@ -28,10 +28,10 @@ pub struct SimNet {
 
 impl Net for SimNet {
     fn connect(&self, addr: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
-        let watch = Watch::new(self, false);
+        let inspector = FrameInspector::new(self, false);
         Box::pin(async move {
             let stream = TcpStream::connect(addr).await?;
-            Ok(Box::new(Watched { stream, watch }) as Box<dyn Stream>)
+            Ok(Box::new(InspectedStream { stream, inspector }) as Box<dyn Stream>)
         })
     }
 
@@ -54,8 +54,8 @@ impl Listener for SimListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>> {
         Box::pin(async {
             let (stream, peer) = self.listener.accept().await?;
-            let watch = Watch::new(&self.net, true);
-            Ok((Box::new(Watched { stream, watch }) as Box<dyn Stream>, peer))
+            let inspector = FrameInspector::new(&self.net, true);
+            Ok((Box::new(InspectedStream { stream, inspector }) as Box<dyn Stream>, peer))
         })
     }
 
@@ -64,32 +64,32 @@ impl Listener for SimListener {
     }
 }
 
-struct Watched {
+struct InspectedStream {
     stream: TcpStream,
-    watch: Watch,
+    inspector: FrameInspector,
 }
 
 /// The inspected state of a connection.
-struct Watch {
+struct FrameInspector {
     world: Arc<World>,
     node: usize,
     incarnation: u64,
-    /// Whether the other side opened it.
+    /// Whether the remote node opened the connection.
     inbound: bool,
     read: Mutex<Vec<u8>>,
     written: Mutex<Vec<u8>>,
-    /// Requests for another incarnation that must be refused.
-    foreign: Mutex<BTreeSet<u64>>,
+    /// IDs of requests addressed to another incarnation, which must be rejected.
+    fenced: Mutex<BTreeSet<u64>>,
 }
 
-impl Watch {
+impl FrameInspector {
     fn new(net: &SimNet, inbound: bool) -> Self {
         let (world, node, incarnation) = (net.world.clone(), net.node, net.incarnation);
-        let (read, written, foreign) = Default::default();
-        Self { world, node, incarnation, inbound, read, written, foreign }
+        let (read, written, fenced) = Default::default();
+        Self { world, node, incarnation, inbound, read, written, fenced }
     }
 
-    fn saw(&self, bytes: &mut Vec<u8>, more: &[u8]) {
+    fn feed(&self, bytes: &mut Vec<u8>, more: &[u8]) {
         bytes.extend_from_slice(more);
         let mut start = 0;
         while let Ok(Parsed::Frame(frame, used)) = parse(&bytes[start..], 8 << 20) {
@@ -101,19 +101,18 @@ impl Watch {
 
     fn frame(&self, frame: &Frame<'_>) {
         match *frame {
-            Frame::Request { id, incarnation, .. } if self.inbound => {
-                if incarnation != self.incarnation {
-                    self.foreign.lock().insert(id);
-                }
-                self.world.checked(i8_fencing::NAME);
+            Frame::Request { id, incarnation, .. } if self.inbound && incarnation != self.incarnation => {
+                self.fenced.lock().insert(id);
             }
-            Frame::Reply { id, body, .. } if self.inbound && self.foreign.lock().contains(&id) => {
-                let refused = matches!(decode::<Reply>(body), Ok(Reply::Refused(Refusal::Incarnation)));
-                i8_fencing::check(&self.world, self.node, refused);
+            Frame::Reply { id, body, .. } | Frame::Reject { id, body }
+                if self.inbound && self.fenced.lock().contains(&id) =>
+            {
+                let refused = matches!(frame, Frame::Reject { .. }) && decode(body) == Ok(RejectReason::Incarnation);
+                fencing::check(&self.world, self.node, refused);
             }
             Frame::Request { body, .. } if !self.inbound => {
-                if let Ok(Request::Announces(packed)) = decode::<Request>(body) {
-                    i5_one_hop::check(&self.world, self.node, &packed);
+                if let Ok(TrackerRequest::Announces(packed)) = decode::<TrackerRequest>(body) {
+                    single_hop::check(&self.world, self.node, &packed);
                 }
             }
             _ => {}
@@ -121,22 +120,22 @@ impl Watch {
     }
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for InspectedStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
-        if self.watch.inbound && buf.filled().len() > before {
-            self.watch.saw(&mut self.watch.read.lock(), &buf.filled()[before..]);
+        if self.inspector.inbound && buf.filled().len() > before {
+            self.inspector.feed(&mut self.inspector.read.lock(), &buf.filled()[before..]);
         }
         polled
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for InspectedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write(cx, buf);
         if let Poll::Ready(Ok(written)) = polled {
-            self.watch.saw(&mut self.watch.written.lock(), &buf[..written]);
+            self.inspector.feed(&mut self.inspector.written.lock(), &buf[..written]);
         }
         polled
     }

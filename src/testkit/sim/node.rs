@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use tidings_cluster::Me;
+use tidings_cluster::NodeDescriptor;
 use tidings_cluster::link::{Security, VERSIONS};
 use tidings_common::clock::{Clock, Pauses};
 use tidings_common::config::Settings;
@@ -17,33 +17,33 @@ use tidings_node::frontend::udp::Arrivals;
 use tidings_node::net::outbox::Outbox;
 use tidings_node::partition::{OwnerThread, Owners};
 use tidings_node::router::Router;
-use tidings_node::server::core::OWNER_TICK;
+use tidings_node::server::core::OWNER_TICK_INTERVAL;
 use tidings_node::server::{Cluster, ClusterParts, Core, Identity, MemberSource};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{interval, sleep};
 use turmoil::net::UdpSocket;
 
-use super::clients::{Answer, Ask, What};
+use super::clients::{ClientRequest, ClientResponse, Operation};
 use super::dump::{self, Dump};
-use super::invariants::i7_answers;
+use super::invariants::availability;
 use super::net::{self, SimNet};
 use super::plan::{self, TTL};
 use super::tickets::{self, Payload, TicketTransport};
 use super::{Running, SimClock, World, gossip};
 
 const OWNERS: usize = 2;
-/// Requests that may be in flight to one owner.
-pub const IN_FLIGHT: usize = 512;
-/// The port for requests of clients.
+/// Maximum requests in flight per owner.
+pub const MAX_IN_FLIGHT: usize = 512;
+/// Port for client requests.
 pub const PORT: u16 = 6969;
 
-/// Commands of the driver to a node.
+/// A command from the driver to a node.
 pub enum Command {
     Dump(Arc<Mutex<Option<Dump>>>),
     Leave,
 }
 
-/// The settings that all nodes have.
+/// Returns the settings shared by all nodes.
 pub fn settings(world: &World) -> Settings {
     let mut settings = Settings::default();
     let (cluster, plan) = (&mut settings.cluster, &world.plan);
@@ -51,15 +51,16 @@ pub fn settings(world: &World) -> Settings {
     cluster.partitions = plan.partitions;
     cluster.replicas_per_region = plan.replicas;
     cluster.ack = plan.ack;
-    cluster.stable_after = 8;
+    cluster.rebalance_delay = Duration::from_secs(8);
     cluster.seeds = vec!["192.0.2.1:7071".into()];
-    settings.limits.hint_bytes = plan.hint_bytes;
-    settings.limits.in_flight = IN_FLIGHT;
-    (settings.limits.swarms, settings.limits.peers, settings.limits.peers_per_swarm) = (10_000, 100_000, 10_000);
+    settings.limits.max_hint_queue_size = plan.hint_bytes;
+    settings.limits.max_in_flight = MAX_IN_FLIGHT;
+    (settings.limits.max_swarms, settings.limits.max_peers, settings.limits.max_peers_per_swarm) =
+        (10_000, 100_000, 10_000);
     // All IPv6 peers are in one network, which counts as one host.
-    (settings.limits.peers_per_host, settings.limits.swarm_peers_per_host) = (100_000, 10_000);
-    settings.limits.stale_swarms = 100;
-    settings.announce.peer_ttl = TTL;
+    (settings.limits.max_peers_per_host, settings.limits.max_swarm_peers_per_host) = (100_000, 10_000);
+    settings.limits.max_stale_swarms = 100;
+    settings.announce.peer_ttl = Duration::from_secs(TTL.into());
     settings
 }
 
@@ -69,13 +70,20 @@ fn node_settings(world: &World, seeds: &[IpAddr]) -> Settings {
     settings
 }
 
-/// The versions of the protocol that a node speaks, the first time that it runs or later.
+/// Returns a node's protocol version range, which a planned upgrade changes at its first restart.
 fn versions(world: &World, restarts: u64) -> [u16; 2] {
     world.plan.upgrade.filter(|_| restarts > 1).unwrap_or(VERSIONS)
 }
 
-fn identity(settings: &Settings, node: usize, region: usize, ip: IpAddr, versions: [u16; 2], clock: &dyn Clock) -> Me {
-    Me {
+fn identity(
+    settings: &Settings,
+    node: usize,
+    region: usize,
+    ip: IpAddr,
+    versions: [u16; 2],
+    clock: &dyn Clock,
+) -> NodeDescriptor {
+    NodeDescriptor {
         id: plan::name(node).as_str().into(),
         region: plan::region_name(region).as_str().into(),
         incarnation: clock.now().wall_millis,
@@ -84,18 +92,17 @@ fn identity(settings: &Settings, node: usize, region: usize, ip: IpAddr, version
         replicate: settings.cluster.replicate,
         partitions: settings.cluster.partitions,
         replicas: settings.cluster.replicas_per_region,
-        peer_ttl: settings.announce.peer_ttl,
+        peer_ttl: settings.announce.peer_ttl_secs(),
         secret: 7,
         versions,
     }
 }
 
-/// One run of a node, from its start until it crashes or has left.
+/// Runs one incarnation of a node until it crashes or leaves.
 pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let ip = turmoil::lookup(plan::name(node));
     let seeds: Vec<IpAddr> = (0..world.plan.nodes.len().min(3)).map(|at| turmoil::lookup(plan::name(at))).collect();
     let settings = node_settings(&world, &seeds);
-    let partitions = settings.cluster.partitions;
     let (offset, region, restarts) = {
         let mut nodes = world.nodes.lock();
         let state = nodes.get_mut(&node).expect("registered");
@@ -157,7 +164,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
         tokio::select! {
             biased;
             command = received.recv() => match command {
-                Some(Command::Dump(to)) => *to.lock() = Some(dump::take(&owners, &routes, &cluster, partitions).await),
+                Some(Command::Dump(to)) => *to.lock() = dump::take(&owners, &routes, &cluster, &world.plan).await,
                 Some(Command::Leave) => leaving = Some(cluster.leave().boxed()),
                 None => return Ok(()),
             },
@@ -200,7 +207,7 @@ impl Frontend {
     }
 
     async fn tick(self, owners: Arc<Owners>) {
-        let mut ticks = interval(OWNER_TICK);
+        let mut ticks = interval(OWNER_TICK_INTERVAL);
         loop {
             ticks.tick().await;
             if self.world.runs(self.node) {
@@ -212,7 +219,7 @@ impl Frontend {
         }
     }
 
-    /// Answers each request in a task of its own.
+    /// Serves client requests, each in its own task.
     async fn serve(self, mut stopped: oneshot::Receiver<()>) {
         let mut arrivals = Arrivals::new(self.pauses.clone());
         let Ok(socket) = tickets::bind(PORT).await else { return };
@@ -224,45 +231,47 @@ impl Frontend {
                 got = world.tickets.recv(&socket) => got,
             };
             while !world.runs(self.node) {
-                sleep(OWNER_TICK).await;
+                sleep(OWNER_TICK_INTERVAL).await;
             }
             let late = arrivals.batch(self.clock.uptime(), true) && !faults::APPLY_LATE.is_on();
             let mut next = got.ok();
             while let Some((payload, from)) = next {
                 match payload {
-                    Payload::Ask(Ask { what: What::Announce(announce), .. }) if late => {
-                        world.trace(format!("{} drops {:?}, which waited", plan::name(self.node), announce.peer));
+                    Payload::ClientRequest(ClientRequest { operation: Operation::Announce(announce), .. }) if late => {
+                        world.trace(format!("{} drops late announce of {:?}", plan::name(self.node), announce.peer));
                     }
-                    // A real request sent before this node served would have found no socket.
-                    Payload::Ask(ask) if ask.sent >= started => {
-                        tokio::spawn(self.clone().answer(ask, from, socket.clone()));
+                    // On a real host, requests sent before startup would have found no socket.
+                    Payload::ClientRequest(request) if request.sent >= started => {
+                        tokio::spawn(self.clone().respond(request, from, socket.clone()));
                     }
                     _ => {}
                 }
                 next = world.tickets.try_recv(&socket);
             }
-            arrivals.none();
+            arrivals.mark_drained();
         }
-        // Accepted requests still get their answers.
+        // Drain in-flight requests.
         sleep(Duration::from_millis(700)).await;
     }
 
-    async fn answer(self, ask: Ask, from: SocketAddr, socket: Arc<UdpSocket>) {
+    async fn respond(self, request: ClientRequest, from: SocketAddr, socket: Arc<UdpSocket>) {
         let (world, router) = (&self.world, &self.router);
-        let began = world.now();
+        let start_time = world.now();
         let last_resort = || router.cluster().map_or(0, |cluster| cluster.metrics.last_resort.load(Relaxed));
         let before = last_resort();
+        let shed_before = router.owners().shed.load(Relaxed);
         let (mut reply, mut counts) = (None, None);
-        match &ask.what {
-            What::Announce(announce) => {
+        match &request.operation {
+            Operation::Announce(announce) => {
                 world.nodes.lock().get_mut(&self.node).expect("registered").nonces.insert(announce.num_want);
                 let replied = router.announce(*announce).await;
                 reply = replied.map_err(|error| world.trace(format!("{}: {error}", plan::name(self.node)))).ok();
             }
-            What::Scrape(family, info_hashes) => counts = router.scrape(*family, info_hashes).await.ok(),
+            Operation::Scrape(family, info_hashes) => counts = router.scrape(*family, info_hashes).await.ok(),
         }
-        i7_answers::answered(world, self.node, began, reply.is_some() || counts.is_some());
-        let answer = Answer { id: ask.id, reply, counts, last_resort: last_resort() > before };
-        world.tickets.send(&socket, from, Payload::Answer(answer)).await;
+        let shed = router.owners().shed.load(Relaxed) > shed_before;
+        availability::check_response(world, self.node, start_time, reply.is_some() || counts.is_some(), shed);
+        let response = ClientResponse { id: request.id, reply, counts, last_resort: last_resort() > before };
+        world.tickets.send(&socket, from, Payload::ClientResponse(response)).await;
     }
 }

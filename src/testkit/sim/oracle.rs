@@ -1,4 +1,4 @@
-//! What clients know: their announces, and which of these were acknowledged.
+//! Client-side history of announces and acknowledgements, against which the cluster is checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,19 +13,19 @@ pub type Key = (u32, PeerAddr);
 #[derive(Clone, Copy, Debug)]
 pub struct Op {
     pub sent: Duration,
-    /// When it was acknowledged. If it was not, it may have been applied, or may still be.
+    /// Time of the acknowledgement. An unacknowledged announce may or may not take effect.
     pub acked: Option<Duration>,
     pub stopped: bool,
     pub seeder: bool,
     pub region: usize,
 }
 
-/// All announces.
+/// The announce history of every peer.
 #[derive(Default)]
 pub struct Oracle {
     pub ops: BTreeMap<Key, Vec<Op>>,
-    /// Regions whose clients have asked for all swarms at the end.
-    pub looked: usize,
+    /// Number of regions that have completed their final reads.
+    pub final_reads_done: usize,
 }
 
 impl Oracle {
@@ -43,7 +43,7 @@ impl Oracle {
     }
 }
 
-/// The last acknowledged announce of a peer, unless a stop was tried after it.
+/// Returns a peer's last acknowledged announce, unless the peer ever attempted to stop.
 pub fn alive(ops: &[Op]) -> Option<&Op> {
     let at = ops.iter().rposition(|op| op.acked.is_some() && !op.stopped)?;
     // An announce that was concurrent with a stop may have been applied before it.
@@ -52,9 +52,9 @@ pub fn alive(ops: &[Op]) -> Option<&Op> {
 }
 
 /// The peers of a reply.
-pub struct Returned(pub BTreeSet<PeerAddr>);
+pub struct ReturnedPeers(pub BTreeSet<PeerAddr>);
 
-impl Returned {
+impl ReturnedPeers {
     pub fn new(list: &PeerList) -> Self {
         let peers = list.compact.chunks_exact(list.family.stride()).filter_map(|bytes| match list.family {
             Family::V4 => V4::key_from(bytes).map(V4::peer),

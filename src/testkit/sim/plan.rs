@@ -9,43 +9,42 @@ use tidings_common::config::Ack;
 use tidings_protocol::{InfoHash, PeerAddr};
 use tidings_swarm::MAX_SKEW;
 
-/// Lifetime of a peer, in seconds.
+/// Peer TTL in seconds.
 pub const TTL: u16 = 120;
-/// There are no faults before this.
-pub const CALM: Duration = Duration::from_secs(14);
-/// Clients are quiet for this long before copies are compared.
-pub const HUSH: Duration = Duration::from_secs(8);
+/// Fault-free period at the start of a run.
+pub const WARMUP_PERIOD: Duration = Duration::from_secs(14);
+/// Period without client traffic before the final checks.
+pub const QUIET_PERIOD: Duration = Duration::from_secs(8);
 
-/// The kind of a run.
+/// The fault mix and workload of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// Crashes, restarts, joins and leaves, one after the other, with a working network. Promises hold at every moment.
+    /// Sequential crashes, restarts, joins and leaves on a healthy network. Invariants hold throughout.
     Nodes,
-    /// Cuts, splits, stalls and slow links, one after the other, and a crash now and then.
+    /// Sequential cuts, splits, stalls and slow links, with occasional crashes.
     Network,
-    /// All of these at the same time.
+    /// Overlapping node and network faults.
     Storm,
     /// Clocks that jump by up to five minutes.
     Clocks,
-    /// No faults except stalls of less than a second, with tiny queues; repair must be done long before the next regular
-    /// comparison of copies.
-    Trickle,
-    /// No faults, and one swarm that new peers join all the time: nothing needs repair.
+    /// Sub-second stalls with tiny delta queues. Repair must finish well before the next regular comparison.
+    Overflow,
+    /// No faults, and a single swarm that new peers keep joining. Nothing needs repair.
     Steady,
-    /// Whole regions are paused, clocks differ by up to a minute, and a node whose clock is further off tries to join.
+    /// Whole regions pause, clocks differ by up to a minute, and a node with a larger skew tries to join.
     Regions,
-    /// Thousands of peers come at once; repair must be done long before the next regular comparison of copies.
+    /// Thousands of peers join at once. Repair must finish well before the next regular comparison.
     Bursts,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct NodeSpec {
     pub region: usize,
-    /// The error of its wall clock in milliseconds.
+    /// Wall clock offset in milliseconds.
     pub clock: i64,
 }
 
-/// Many peers that come at once, to a swarm of their own.
+/// Many peers that join a dedicated swarm at once.
 #[derive(Clone, Copy, Debug)]
 pub struct Burst {
     pub at: Duration,
@@ -55,7 +54,7 @@ pub struct Burst {
 
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
-    /// A node dies and comes back. `silent`: its host dies, too, so that no connection is closed.
+    /// A node crashes and restarts. If `silent`, its host fails too, so its connections are not closed.
     Crash { node: usize, down: Duration, silent: bool },
     /// All messages to and from a node are delayed until the stall ends.
     Stall { node: usize, time: Duration },
@@ -67,11 +66,11 @@ pub enum Event {
     Isolate { node: usize, time: Duration },
     /// All links between nodes have this latency.
     Slow { latency: Duration, time: Duration },
-    /// The wall clock of a node is wrong.
+    /// A node's wall clock is temporarily offset by `millis`.
     Clock { node: usize, millis: i64, time: Duration },
-    /// A node joins; its wall clock is wrong by `clock` milliseconds.
+    /// A node joins with a wall clock offset of `clock` milliseconds.
     Join { region: usize, clock: i64 },
-    /// A node leaves.
+    /// A node leaves gracefully.
     Leave { node: usize },
 }
 
@@ -80,7 +79,7 @@ pub struct Plan {
     pub seed: u64,
     pub profile: Profile,
     pub chitchat: bool,
-    /// The versions of the protocol that a node speaks once it was restarted, if they are others than before.
+    /// Protocol version range that nodes switch to when they restart.
     pub upgrade: Option<[u16; 2]>,
     pub regions: usize,
     pub nodes: Vec<NodeSpec>,
@@ -89,15 +88,15 @@ pub struct Plan {
     pub ack: Ack,
     pub hint_bytes: usize,
     pub gossip_loss: f64,
-    pub near: Duration,
-    pub far: Duration,
+    pub local_latency: Duration,
+    pub cross_region_latency: Duration,
     pub swarms: u32,
     pub clients: u32,
     pub bursts: Vec<Burst>,
     pub events: Vec<(Duration, Event)>,
-    /// There are no faults after this.
+    /// Time at which all faults end.
     pub faults_end: Duration,
-    /// Copies have to be equal after this.
+    /// Deadline for convergence.
     pub end: Duration,
 }
 
@@ -106,12 +105,12 @@ const fn secs(seconds: u64) -> Duration {
 }
 
 impl Plan {
-    /// The plan of a seed, which also chooses the profile. It uses the scripted gossip.
+    /// Generates a plan with scripted gossip. The seed also selects the profile.
     pub fn new(seed: u64) -> Self {
         let profile = match seed % 20 {
             13 => Profile::Regions,
             17 => Profile::Bursts,
-            9 => Profile::Trickle,
+            9 => Profile::Overflow,
             19 => Profile::Steady,
             other => match other % 10 {
                 0..4 => Profile::Nodes,
@@ -123,16 +122,16 @@ impl Plan {
         Self::of(seed, profile)
     }
 
-    /// The plan of a seed for a given profile.
+    /// Generates a plan with the given profile.
     pub fn of(seed: u64, profile: Profile) -> Self {
         let mut random = SmallRng::seed_from_u64(seed);
-        let dull = matches!(profile, Profile::Trickle | Profile::Steady);
+        let minimal = matches!(profile, Profile::Overflow | Profile::Steady);
         let regions = match profile {
-            _ if dull => 1,
+            _ if minimal => 1,
             Profile::Regions => random.random_range(2..4),
             _ => [1, 1, 1, 2, 2, 3][random.random_range(0..6)],
         };
-        let per_region = match (dull, regions) {
+        let per_region = match (minimal, regions) {
             (true, _) => 3..4,
             (_, 1) => 3..6,
             (_, 2) => 2..4,
@@ -158,8 +157,8 @@ impl Plan {
             ack: if random.random_bool(0.4) { Ack::Replica } else { Ack::Owner },
             hint_bytes: if random.random_bool(0.2) { 600 } else { 64 << 10 },
             gossip_loss: if random.random_bool(0.5) { 0.0 } else { 0.1 },
-            near: Duration::from_millis(random.random_range(2..40)),
-            far: Duration::from_millis(random.random_range(40..90)),
+            local_latency: Duration::from_millis(random.random_range(2..40)),
+            cross_region_latency: Duration::from_millis(random.random_range(40..90)),
             swarms: random.random_range(4..10),
             clients: random.random_range(8..16),
             bursts: Vec::new(),
@@ -168,15 +167,15 @@ impl Plan {
             end: secs(60 + 78),
         };
         match profile {
-            Profile::Nodes => plan.one_by_one(&mut random, false),
-            Profile::Network => plan.one_by_one(&mut random, true),
+            Profile::Nodes => plan.sequential_faults(&mut random, false),
+            Profile::Network => plan.sequential_faults(&mut random, true),
             Profile::Storm => plan.storm(&mut random),
             Profile::Clocks => plan.clocks(&mut random),
-            Profile::Trickle => {
+            Profile::Overflow => {
                 plan.hint_bytes = 100;
                 plan.ack = Ack::Owner;
                 plan.clients = 25;
-                let mut at = CALM;
+                let mut at = WARMUP_PERIOD;
                 while at < secs(29) {
                     let time = Duration::from_millis(random.random_range(600..800));
                     plan.events.push((at, Event::Stall { node: random.random_range(0..plan.nodes.len()), time }));
@@ -187,7 +186,7 @@ impl Plan {
             Profile::Steady => {
                 plan.swarms = 1;
                 plan.clients = 120;
-                plan.near = Duration::from_millis(60);
+                plan.local_latency = Duration::from_millis(60);
                 (plan.faults_end, plan.end) = (secs(60), secs(60 + 20));
             }
             Profile::Regions => plan.paused_regions(&mut random),
@@ -197,8 +196,8 @@ impl Plan {
         plan
     }
 
-    fn one_by_one(&mut self, random: &mut SmallRng, network: bool) {
-        let mut at = CALM;
+    fn sequential_faults(&mut self, random: &mut SmallRng, network: bool) {
+        let mut at = WARMUP_PERIOD;
         let (mut total, mut left) = (self.nodes.len(), Vec::new());
         while at < self.faults_end - secs(8) {
             let time = Duration::from_millis(random.random_range(500..9_000));
@@ -227,15 +226,15 @@ impl Plan {
         }
     }
 
-    /// Pauses all nodes of a region at once, one region after the other, and crashes a node in between. No two clocks are further
-    /// apart than [`MAX_SKEW`], except that of a node that tries to join.
+    /// Pauses one whole region at a time, with occasional crashes in between. All clocks are within [`MAX_SKEW`] of
+    /// each other, except for one node that tries to join.
     fn paused_regions(&mut self, random: &mut SmallRng) {
-        let most = MAX_SKEW.as_millis() as i64 / 2 - 1_000;
-        self.nodes.iter_mut().for_each(|node| node.clock = random.random_range(-most..most));
+        let max_offset = MAX_SKEW.as_millis() as i64 / 2 - 1_000;
+        self.nodes.iter_mut().for_each(|node| node.clock = random.random_range(-max_offset..max_offset));
         let (clock, region) = (random.random_range(95_000..600_000), random.random_range(0..self.regions));
         let clock = if random.random_bool(0.7) { clock } else { -clock };
         self.events.push((secs(9), Event::Join { region, clock }));
-        let mut at = CALM;
+        let mut at = WARMUP_PERIOD;
         while at < self.faults_end - secs(10) {
             let time = Duration::from_millis(random.random_range(1_000..9_000));
             let region = random.random_range(0..self.regions);
@@ -253,7 +252,7 @@ impl Plan {
     fn bursts(&mut self, random: &mut SmallRng) {
         self.hint_bytes = 1 << 20;
         for _ in 0..random.random_range(2..5) {
-            let at = CALM + Duration::from_millis(random.random_range(0..10_000));
+            let at = WARMUP_PERIOD + Duration::from_millis(random.random_range(0..10_000));
             let (region, peers) = (random.random_range(0..self.regions), random.random_range(500..2_500));
             self.bursts.push(Burst { at, region, peers });
             let (node, time) = (random.random_range(0..self.nodes.len()), random.random_range(300..800));
@@ -264,7 +263,7 @@ impl Plan {
 
     fn storm(&mut self, random: &mut SmallRng) {
         for _ in 0..random.random_range(5..14) {
-            let at = CALM + Duration::from_millis(random.random_range(0..34_000));
+            let at = WARMUP_PERIOD + Duration::from_millis(random.random_range(0..34_000));
             let time = Duration::from_millis(random.random_range(200..11_000));
             let node = random.random_range(0..self.nodes.len());
             let event = match random.random_range(0..10) {
@@ -282,7 +281,7 @@ impl Plan {
 
     fn clocks(&mut self, random: &mut SmallRng) {
         for _ in 0..random.random_range(2..6) {
-            let at = CALM + Duration::from_millis(random.random_range(0..34_000));
+            let at = WARMUP_PERIOD + Duration::from_millis(random.random_range(0..34_000));
             let node = random.random_range(0..self.nodes.len());
             let time = Duration::from_millis(random.random_range(200..11_000));
             let event = match random.random_range(0..4) {
@@ -298,14 +297,14 @@ impl Plan {
             }
             _ => None,
         });
-        let believed = future.max().unwrap_or_default().saturating_sub(MAX_SKEW);
-        // The comparisons after a cut may come before that; an owner compares every 45 s, in turns with up to two copies of its
-        // region and one of each of two other regions, and once more to replicate the result within its region.
-        self.end = self.faults_end.max(believed) + secs(5 * 45);
+        let stamps_accepted = future.max().unwrap_or_default().saturating_sub(MAX_SKEW);
+        // The comparisons after a cut may run before then. Allow five regular rounds of 45 s: two copies in the region,
+        // two other regions, and one more to propagate the result within the region.
+        self.end = self.faults_end.max(stamps_accepted) + secs(5 * 45);
     }
 
-    fn skew(&self, random: &mut SmallRng, node: usize, most: i64, time: Duration) -> Event {
-        Event::Clock { node, millis: random.random_range(-most..most), time }
+    fn skew(&self, random: &mut SmallRng, node: usize, max_offset: i64, time: Duration) -> Event {
+        Event::Clock { node, millis: random.random_range(-max_offset..max_offset), time }
     }
 
     fn network_event(&self, random: &mut SmallRng, node: usize, time: Duration) -> Event {
@@ -325,25 +324,20 @@ impl Plan {
         stay > 2
     }
 
-    /// The longest delay of a message.
-    pub fn longest_hold(&self) -> Duration {
-        let holds = self.events.iter().filter_map(|(_, event)| match event {
-            Event::Stall { time, .. } => Some(*time),
-            _ => None,
-        });
-        // Stalls may follow each other.
-        holds.sum()
-    }
-
-    /// Whether the clocks of nodes differ, or change.
-    pub fn has_skew(&self) -> bool {
+    /// Whether clock skew can affect stamps issued between two times.
+    pub fn has_skew(&self, from: Duration, to: Duration) -> bool {
         self.nodes.iter().any(|node| node.clock != 0)
-            || self.events.iter().any(|(_, event)| matches!(event, Event::Clock { .. }))
+            || self.events.iter().any(|&(at, event)| {
+                let Event::Clock { millis, time, .. } = event else { return false };
+                // Logical clocks stay ahead until true time catches up. One more second covers step rounding.
+                let catch_up = Duration::from_millis(millis.max(0).unsigned_abs()) + secs(1);
+                at <= to && at + time + catch_up >= from
+            })
     }
 
-    /// Whether a clock may be off by more than `MAX_SKEW`.
-    pub fn wild_clocks(&self) -> bool {
-        self.profile == Profile::Clocks
+    /// Whether skew beyond [`MAX_SKEW`] can affect records between two times. Such records remain for up to a TTL.
+    pub fn has_excess_skew(&self, from: Duration, to: Duration) -> bool {
+        self.profile == Profile::Clocks && self.has_skew(from.saturating_sub(secs(TTL.into())), to)
     }
 }
 
@@ -355,7 +349,7 @@ pub fn region_name(region: usize) -> String {
     ["eu", "us", "ap"][region].to_owned()
 }
 
-/// The info hash of a swarm. Those with odd numbers are IPv6 swarms.
+/// Returns the info hash of a swarm.
 pub fn info_hash(swarm: u32) -> InfoHash {
     let mut bytes = [0x5a; 20];
     bytes[..4].copy_from_slice(&swarm.wrapping_mul(0x9e37_79b9).to_be_bytes());
@@ -363,7 +357,7 @@ pub fn info_hash(swarm: u32) -> InfoHash {
     InfoHash(bytes)
 }
 
-/// The peer with a number in a swarm.
+/// Returns the address of a peer. Odd-numbered swarms use IPv6.
 pub fn peer(swarm: u32, number: u32) -> PeerAddr {
     let [_, b, c, d] = number.to_be_bytes();
     let ip: IpAddr = match swarm % 2 {

@@ -13,20 +13,20 @@ use super::node::Command;
 use super::plan::Plan;
 use super::{EPOCH, Violation, World, clients, invariants};
 
-/// The length of a simulation step. Timers within a host are exact, messages are rounded up to it.
+/// Length of a simulation step. Timers within a host are exact; message delays are rounded up to a step.
 const STEP: Duration = Duration::from_millis(20);
-/// Steps between two checks of the invariants that must always hold.
-const LOOK: u32 = 5;
+/// Steps between periodic invariant checks.
+const STEPS_PER_CHECK: u32 = 5;
 
 /// The result of a run.
 #[derive(Debug, PartialEq)]
-pub struct Outcome {
+pub struct RunReport {
     pub violations: Vec<Violation>,
     pub trace: Vec<String>,
     pub checks: BTreeMap<&'static str, u64>,
 }
 
-/// The hosts of all nodes and clients.
+/// Builds a simulation with the hosts of all nodes and clients.
 pub fn hosts(world: &Arc<World>) -> Sim<'static> {
     let plan = &world.plan;
     let mut sim = Builder::new()
@@ -35,7 +35,7 @@ pub fn hosts(world: &Arc<World>) -> Sim<'static> {
         .simulation_duration(Duration::from_secs(3600))
         .tick_duration(STEP)
         .min_message_latency(Duration::from_millis(1))
-        .max_message_latency(plan.near)
+        .max_message_latency(plan.local_latency)
         .tcp_capacity(4096)
         .udp_capacity(1024)
         .build();
@@ -49,8 +49,8 @@ pub fn hosts(world: &Arc<World>) -> Sim<'static> {
     sim
 }
 
-/// Runs a plan. `each_second` is called every second of its time.
-pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> Outcome {
+/// Runs a plan, calling `each_second` once per simulated second.
+pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
     let world = World::new(plan);
     let plan = world.plan.clone();
     let mut sim = hosts(&world);
@@ -69,14 +69,14 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> Outcome {
         }
         *world.time.lock() = sim.elapsed();
         steps += 1;
-        if u32::is_multiple_of(steps, LOOK) {
-            invariants::always(&world);
+        if u32::is_multiple_of(steps, STEPS_PER_CHECK) {
+            invariants::check_periodic(&world);
         }
         if dumps.is_none() && now >= plan.end {
-            dumps = Some(ask_for_dumps(&world));
+            dumps = Some(request_dumps(&world));
         }
-        let looked = world.oracle.lock().looked == plan.regions;
-        if now >= plan.end + Duration::from_secs(1) && looked || now >= plan.end + Duration::from_secs(60) {
+        let final_reads_done = world.oracle.lock().final_reads_done == plan.regions;
+        if now >= plan.end + Duration::from_secs(1) && final_reads_done || now >= plan.end + Duration::from_secs(60) {
             break;
         }
         if now >= plan.end + Duration::from_secs(2) && plan.profile == super::plan::Profile::Steady {
@@ -89,26 +89,27 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> Outcome {
         .filter_map(|(node, dump)| {
             let taken = dump.lock().take();
             if taken.is_none() {
-                world.violated("run", format!("n{node} does not return its dump"));
+                world.violated("run", format!("n{node} is down or unresponsive at the end of the run"));
             }
             Some((node, taken?))
         })
         .collect();
-    invariants::at_the_end(&world, &dumps);
+    invariants::check_final(&world, &dumps);
     drop(sim);
-    Outcome { violations: world.violations(), checks: world.checks(), trace: world.take_trace() }
+    RunReport { violations: world.violations(), checks: world.checks(), trace: world.take_trace() }
 }
 
 type Dumps = Vec<(usize, Arc<Mutex<Option<Dump>>>)>;
 
-fn ask_for_dumps(world: &World) -> Dumps {
+fn request_dumps(world: &World) -> Dumps {
     let nodes = world.nodes.lock();
-    let members = nodes.iter().filter(|(_, node)| !node.is_outside());
-    let running = members.filter_map(|(at, node)| Some((*at, node.running.as_ref()?)));
-    running
-        .map(|(at, running)| {
+    let members = nodes.iter().filter(|(_, node)| !node.is_excluded() && !node.gone);
+    members
+        .map(|(&at, node)| {
             let to = Arc::<Mutex<Option<Dump>>>::default();
-            let _ = running.commands.send(Command::Dump(to.clone()));
+            if let Some(running) = &node.running {
+                let _ = running.commands.send(Command::Dump(to.clone()));
+            }
             (at, to)
         })
         .collect()

@@ -1,6 +1,7 @@
-//! Datagrams by ticket: only a number goes through turmoil's UDP, and the receiver takes the content out of a table. So loss,
-//! delay and cuts are real, and nothing has to be encoded. chitchat could not be simulated otherwise, as its codec is
-//! private.
+//! Simulated datagrams without serialisation, needed because chitchat's codec is private.
+//!
+//! Only a ticket number travels over turmoil's UDP, and the receiver looks up the payload in a shared table. Loss,
+//! delay and partitions still apply.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,15 +17,15 @@ use rand::{RngExt, SeedableRng};
 use turmoil::net::UdpSocket;
 
 use super::World;
-use super::clients::{Answer, Ask};
-use super::gossip::Rumours;
+use super::clients::{ClientRequest, ClientResponse};
+use super::gossip::GossipMessage;
 
 /// The content of a datagram.
 pub enum Payload {
     Chitchat(ChitchatEnvelope),
-    Rumours(Rumours),
-    Ask(Ask),
-    Answer(Answer),
+    GossipMessage(GossipMessage),
+    ClientRequest(ClientRequest),
+    ClientResponse(ClientResponse),
 }
 
 /// Datagrams in flight.
@@ -39,8 +40,8 @@ struct Inner {
     random: SmallRng,
 }
 
-/// A datagram is lost if it has not been received when this many others have been sent.
-const KEPT: u64 = 20_000;
+/// An undelivered datagram is discarded after this many later sends.
+const MAX_IN_FLIGHT: u64 = 20_000;
 
 impl Tickets {
     pub fn new(seed: u64, loss: f64) -> Self {
@@ -48,18 +49,18 @@ impl Tickets {
         Self { inner: Mutex::new(Inner { next: 0, open: BTreeMap::new(), random }), loss }
     }
 
-    /// Sends a datagram; gossip may get lost.
+    /// Sends a datagram. Gossip is subject to the plan's loss rate.
     pub async fn send(&self, socket: &UdpSocket, to: SocketAddr, payload: Payload) {
         let ticket = {
             let mut inner = self.inner.lock();
-            let gossip = matches!(payload, Payload::Chitchat(_) | Payload::Rumours(_));
+            let gossip = matches!(payload, Payload::Chitchat(_) | Payload::GossipMessage(_));
             if gossip && self.loss > 0.0 && inner.random.random_bool(self.loss) {
                 return;
             }
             inner.next += 1;
             let ticket = inner.next;
             inner.open.insert(ticket, payload);
-            while inner.open.first_key_value().is_some_and(|(first, _)| first + KEPT < ticket) {
+            while inner.open.first_key_value().is_some_and(|(first, _)| first + MAX_IN_FLIGHT < ticket) {
                 inner.open.pop_first();
             }
             ticket
@@ -68,7 +69,7 @@ impl Tickets {
         let _ = socket.send_to(&ticket.to_be_bytes(), to).await;
     }
 
-    /// The next datagram, if one has arrived.
+    /// Returns the next datagram without waiting.
     pub fn try_recv(&self, socket: &UdpSocket) -> Option<(Payload, SocketAddr)> {
         let mut bytes = [0; 8];
         loop {
@@ -79,7 +80,7 @@ impl Tickets {
         }
     }
 
-    /// The next datagram.
+    /// Waits for the next datagram.
     pub async fn recv(&self, socket: &UdpSocket) -> io::Result<(Payload, SocketAddr)> {
         let mut bytes = [0; 8];
         loop {
@@ -91,7 +92,7 @@ impl Tickets {
     }
 }
 
-/// Listens at a port of the current host.
+/// Binds a UDP port on the current host.
 pub async fn bind(port: u16) -> io::Result<UdpSocket> {
     UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await
 }

@@ -1,5 +1,4 @@
-//! What limits and a long list cost: replies per CPU second. The quick form only checks that it works; `tests/acceptance access`
-//! measures.
+//! CPU and memory cost of rate limits and large lists.
 
 use std::io::{BufWriter, Write};
 use std::net::IpAddr;
@@ -9,18 +8,18 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tempfile::{NamedTempFile, TempDir};
-use tidings_common::config::{Clients, Settings};
-use tidings_node::access::{Access, Emergency, FileLists, RequestKind};
+use tidings_common::config::{RateLimit, Settings};
+use tidings_node::access::{Access, Admission, ClientRequest, Emergency, FileLists, Operation};
 use tidings_testkit::binary::command;
-use tidings_testkit::compared::{Compared, median, move_to_core};
+use tidings_testkit::comparison::{MeasuredTracker, median, pin_to_core};
 use tidings_testkit::figures::{Figures, choose, cores};
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
 
-/// How often each tracker is measured in a round.
+/// Measurements per tracker and round.
 const TURNS: usize = 10;
 
-/// A list of random info hashes for `tidings list import`.
+/// A list of random info hashes for `tidings acl import`.
 fn deny_list(count: usize) -> NamedTempFile {
     let file = NamedTempFile::new().unwrap();
     let mut out = BufWriter::new(file.reopen().unwrap());
@@ -34,13 +33,13 @@ fn deny_list(count: usize) -> NamedTempFile {
     file
 }
 
-/// The data directory of a tracker that has imported this list.
-fn given(list: &NamedTempFile) -> TempDir {
+/// Imports a list into a new data directory.
+fn imported_dir(list: &NamedTempFile) -> TempDir {
     let dir = TempDir::new().unwrap();
     let tracker = TrackerProcess::start(&[format!("node.data_dir={}", dir.path().display())]);
     let mut import = command(None);
-    import.args(["list", "import", "denied-torrents"]).arg(list.path()).args(["--reason", "a test", "--ops"]);
-    import.arg(tracker.ops.to_string()).arg("--token-file").arg(dir.path().join("ops-token"));
+    import.args(["acl", "import", "denied-torrents"]).arg(list.path()).args(["--reason", "a test", "--admin"]);
+    import.arg(tracker.admin.to_string()).arg("--token-file").arg(dir.path().join("admin-token"));
     let output = import.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     tracker.terminate();
@@ -48,57 +47,74 @@ fn given(list: &NamedTempFile) -> TempDir {
 }
 
 #[test]
-fn a_long_list_takes_little_memory() {
-    let [with, without] = [given(&deny_list(choose(1000, 5_000_000))), TempDir::new().unwrap()];
+#[ignore = "acceptance"]
+fn large_list_fits_memory_budget() {
+    let [with, without] = [imported_dir(&deny_list(choose(1000, 5_000_000))), TempDir::new().unwrap()];
     let memory = |dir: &TempDir| TrackerProcess::start(&[format!("node.data_dir={}", dir.path().display())]).memory().0;
     let list = memory(&with).saturating_sub(memory(&without));
     let mut figures = Figures::default();
     let value = format!("{:.1} MB", list as f64 / 1e6);
-    figures.row("memory of a list", value, "≤ 100 MB", list <= 100_000_000);
-    figures.verdict();
+    figures.check("memory of a list", value, "≤ 100 MB", list <= 100_000_000);
+    figures.assert_passed();
 }
 
-/// Forged addresses must not fill the memory of a node.
+/// Measures the RSS of the test process, so it must not run beside other tests.
 #[test]
+#[ignore = "slow"]
 fn forged_addresses_take_no_memory() {
-    let settings = Settings { clients: Clients { exempt: Vec::new(), ..Clients::default() }, ..Settings::default() };
+    let settings = Settings {
+        rate_limit: RateLimit { exempt_networks: Vec::new(), ..RateLimit::default() },
+        ..Settings::default()
+    };
     let access = Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings)));
     let resident = || procfs::process::Process::myself().unwrap().status().unwrap().vmrss.unwrap() * 1024;
-    let (lists, count) = (access.all_lists(), choose(2_000_000u32, 100_000_000));
-    let ask = |number: u32| {
+    let count = choose(2_000_000u32, 100_000_000);
+    let is_admitted = |number: u32| {
         // Each address once, in random order, a million a second.
         let client = IpAddr::from(number.wrapping_mul(0x9E37_79B1).to_be_bytes());
-        access.admit(&lists, RequestKind::Connect, client, Duration::from_micros(number.into())).is_ok()
+        Admission::new(&access, Duration::from_micros(number.into()))
+            .check(&ClientRequest { ip: client, operation: Operation::Connect })
+            .is_ok()
     };
-    let began = (0..100_000).filter(|number| ask(*number)).count();
+    let warmup = (0..100_000).filter(|number| is_admitted(*number)).count();
     let before = resident();
-    let served = began + (100_000..count).filter(|number| ask(*number)).count();
+    let served = warmup + (100_000..count).filter(|number| is_admitted(*number)).count();
     let grown = resident().saturating_sub(before);
     println!("{served} of {count} forged connects were within their limits");
     let mut figures = Figures::default();
     let value = format!("{grown} bytes");
-    figures.row(&format!("memory that {count} forged addresses take"), value, "≤ 1 MB", grown <= 1_000_000);
-    figures.verdict();
+    figures.check(&format!("RSS growth from {count} forged addresses"), value, "≤ 1 MB", grown <= 1_000_000);
+    figures.assert_passed();
 }
 
 #[test]
-fn limits_and_a_long_list_cost_little() {
+#[ignore = "acceptance"]
+fn limits_and_lists_cost_little_cpu() {
     let (seconds, cores, count) = (choose(1, 2), cores(), choose(1000, 5_000_000));
-    move_to_core(cores[1]);
+    pin_to_core(cores[1]);
     let list = deny_list(count);
     let population = choose("--swarms 100 --peers 2000 --sources 256", "--swarms 100000 --peers 500000 --sources 4096");
     let base = |dir: &TempDir| {
         let dir = format!("node.data_dir={}", dir.path().display());
-        vec!["announce.threads=1".to_owned(), "node.snapshot_interval=3600".to_owned(), dir]
+        vec!["announce.threads=1".to_owned(), "node.snapshot_interval=3600s".to_owned(), dir]
     };
-    let [listed, empty] = [given(&list), TempDir::new().unwrap()];
+    let [listed, empty] = [imported_dir(&list), TempDir::new().unwrap()];
     let off = || {
-        let unlimited = ["clients.connects=0", "clients.announces=0", "clients.scrapes=0"];
+        let unlimited = [
+            "rate_limit.connects_per_second=0",
+            "rate_limit.announces_per_second=0",
+            "rate_limit.scrapes_per_second=0",
+        ];
         [base(&empty), unlimited.map(str::to_owned).into()].concat()
     };
     let on = || {
-        // The clients of the load are not exempt, but stay below their limits, which still have to be looked up.
-        let limited = ["clients.exempt=[]", "clients.connects=10000", "clients.announces=10000", "clients.burst=3600"];
+        // The load stays below these limits, but every request still pays for the lookup.
+        let limited = [
+            "rate_limit.exempt_networks=[]",
+            "rate_limit.connects_per_second=10000",
+            "rate_limit.announces_per_second=10000",
+            "rate_limit.burst=3600s",
+        ];
         [base(&listed), limited.map(str::to_owned).into()].concat()
     };
     let mut ratios = Vec::new();
@@ -110,30 +126,30 @@ fn limits_and_a_long_list_cost_little() {
             let last = start(on());
             [start(off()), last]
         };
-        let mut compared = trackers.map(|tracker| Compared::new(tracker, cores[1], population, seconds));
+        let mut compared = trackers.map(|tracker| MeasuredTracker::new(tracker, cores[1], population, seconds));
         for turn in 0..choose(1, TURNS) {
             for at in 0..2 {
                 compared[(turn + at) % 2].measure(cores[1], population, seconds);
             }
         }
-        let [plain, full] = compared.each_ref().map(Compared::rate);
+        let [plain, full] = compared.each_ref().map(MeasuredTracker::rate);
         println!("round {round}: {plain:.0} replies per CPU second without, {full:.0} with limits and list");
         ratios.push(full / plain);
     }
 
     // During a reload, both the old and the new list are in memory.
-    let listed = ["access_list.mode=deny".to_owned(), format!("access_list.path={}", list.path().display())];
+    let listed = ["acl.mode=deny".to_owned(), format!("acl.torrents_file={}", list.path().display())];
     let tracker = TrackerProcess::start_with(cores[0], &listed, &[]);
     let before = tracker.memory().0;
     tracker.signal(rustix::process::Signal::HUP);
-    wait_until("the list is read again", || tracker.log().contains("access lists"));
-    std::thread::sleep(Duration::from_secs(1));
-    println!("memory {before} bytes before a reload, {} after it, {} at most", tracker.memory().0, tracker.memory().1);
+    wait_until("the list is reloaded", || tracker.log().contains("access lists"));
+    let (after, peak) = tracker.memory();
+    println!("RSS in bytes: {before} before a reload, {after} after, {peak} at peak");
 
-    println!("against both off, round by round: {ratios:.3?}");
+    println!("ratio to baseline per round: {ratios:.3?}");
     let ratio = median(ratios);
     let mut figures = Figures::default();
     let share = format!("{ratio:.3}");
-    figures.timing("replies per CPU second with limits and a deny list", share, "≥ 0.97 of both off", ratio >= 0.97);
-    figures.verdict();
+    figures.timing("replies per CPU second with limits and a deny list", share, "≥ 0.97 of baseline", ratio >= 0.97);
+    figures.assert_passed();
 }

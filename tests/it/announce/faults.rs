@@ -1,27 +1,26 @@
-//! Owners that panic or are too slow.
+//! Owner panics and overload.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_node::partition::OwnerIndex;
 use tidings_protocol::InfoHash;
-
+use tidings_testkit::udp_client::{ANNOUNCE, Announce, Client, be32, leecher};
 use tidings_testkit::wait::wait_until;
 
 use super::node::{Node, settings};
-use tidings_testkit::udp_client::{ANNOUNCE, Announce, Client, be32, leecher};
 
 fn swarm(number: u8) -> Announce {
     Announce { info_hash: [number.wrapping_mul(151); 20], ..leecher(1) }
 }
 
 #[test]
-fn a_panic_in_one_owner_is_counted_and_the_others_go_on() {
+fn owner_panic_is_isolated_and_counted() {
     let node = Node::start(settings());
     let (client, router) = (node.v4(), node.get().router());
     let owner_of = |number| router.owners().owner_of_swarm(router.owners().hash(&InfoHash(swarm(number).info_hash)));
     (0..64).for_each(|number| _ = client.announce(&swarm(number)));
 
-    let visit = router.visit_owner(OwnerIndex(0), |_, _| -> () { panic!("on purpose") });
+    let visit = router.visit_owner(OwnerIndex(0), |_, _| -> () { panic!("injected panic") });
     assert!(node.runtime.block_on(visit).is_err());
 
     // The others still have their peers.
@@ -39,17 +38,17 @@ fn a_panic_in_one_owner_is_counted_and_the_others_go_on() {
 }
 
 #[test]
-fn trap_37_an_owner_that_is_behind_has_a_bounded_queue() {
+fn trap_37_slow_owner_queue_is_bounded() {
     let mut settings = settings();
-    settings.limits.in_flight = 16;
+    settings.limits.max_in_flight = 16;
     let node = Node::start(settings);
     let router = node.get().router();
-    // Enough clients for the sockets of both threads: the kernel chooses by the source port.
+    // The kernel picks the socket by source port, so use enough clients to reach both threads.
     let clients: Vec<Client> = (0..16).map(|_| node.v4()).collect();
     let owners = router.owners();
-    let of_first =
+    let on_first_owner =
         |number: &u8| owners.owner_of_swarm(owners.hash(&InfoHash(swarm(*number).info_hash))) == OwnerIndex(0);
-    let swarms: Vec<u8> = (0..64).filter(of_first).take(4).collect();
+    let swarms: Vec<u8> = (0..64).filter(on_first_owner).take(4).collect();
     let (held, wait) = std::sync::mpsc::channel::<()>();
     let visit = router.clone();
     let busy = node.runtime.spawn(async move { visit.visit_owner(OwnerIndex(0), move |_, _| wait.recv()).await });
@@ -64,9 +63,9 @@ fn trap_37_an_owner_that_is_behind_has_a_bounded_queue() {
         router.owners().shed.load(Relaxed) > 0
     });
     drop(held);
-    // The visit may have missed its deadline.
+    // The visit may have timed out.
     let _ = node.runtime.block_on(busy);
-    // An announce that was shed is lost like a packet; the next one is answered.
+    // Shedding is temporary: once the owner resumes, announces succeed.
     for client in &clients {
         let reply = client.request(&swarm(1).bytes(client.id, 1)).unwrap();
         assert_eq!(be32(&reply), ANNOUNCE);

@@ -1,9 +1,9 @@
-//! A whole node, end to end over real sockets and at byte level: the traps of `docs/traps.md` that show there, and what
-//! operators do with a running node.
+//! End-to-end, byte-level tests of a single node over real sockets, including the traps in `docs/reference/traps.md`.
 
+mod admission;
 mod faults;
+mod lifecycle;
 mod node;
-mod operations;
 mod proxied;
 mod requests;
 mod scrapes;

@@ -1,20 +1,20 @@
-//! A node in this process, on ports that the system chooses.
+//! An in-process node on ephemeral ports.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tidings_common::clock::{Clock, Now, SystemClock};
 use tidings_common::config::Settings;
 use tidings_node::server;
+use tidings_testkit::udp_client::Client;
 use tokio::runtime::Runtime;
 
-use tidings_testkit::udp_client::Client;
-
-/// A real clock that a test can advance.
+/// A real clock that a test can advance or freeze.
 pub struct TestClock {
     system: SystemClock,
+    frozen: OnceLock<Now>,
     ahead_millis: AtomicU64,
 }
 
@@ -22,11 +22,17 @@ impl TestClock {
     pub fn advance(&self, by: Duration) {
         self.ahead_millis.fetch_add(by.as_millis() as u64, Relaxed);
     }
+
+    /// Stops the passage of real time.
+    pub fn freeze(&self) {
+        self.frozen.get_or_init(|| self.system.now());
+    }
 }
 
 impl Clock for TestClock {
     fn now(&self) -> Now {
-        let (Now { uptime, wall_millis }, ahead) = (self.system.now(), self.ahead_millis.load(Relaxed));
+        let Now { uptime, wall_millis } = self.frozen.get().copied().unwrap_or_else(|| self.system.now());
+        let ahead = self.ahead_millis.load(Relaxed);
         Now { uptime: uptime + Duration::from_millis(ahead), wall_millis: wall_millis + ahead }
     }
 }
@@ -42,17 +48,21 @@ pub struct Node {
 pub fn settings() -> Settings {
     let mut settings = Settings::default();
     let free: Vec<SocketAddr> = vec!["127.0.0.1:0".parse().unwrap(), "[::1]:0".parse().unwrap()];
-    settings.announce.udp = free.clone();
-    settings.announce.http = free;
+    settings.announce.udp_listen = free.clone();
+    settings.announce.http_listen = free;
     settings.announce.threads = 2;
-    settings.ops.listen = None;
+    settings.admin.listen = None;
     settings
 }
 
 impl Node {
     pub fn start(settings: Settings) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let clock = Arc::new(TestClock { system: SystemClock::start(), ahead_millis: AtomicU64::new(0) });
+        let clock = Arc::new(TestClock {
+            system: SystemClock::start(),
+            frozen: OnceLock::new(),
+            ahead_millis: AtomicU64::new(0),
+        });
         let node = runtime.block_on(server::Node::start(settings, clock.clone(), None)).unwrap();
         Self { clock, runtime, node: Some(node) }
     }

@@ -4,19 +4,20 @@ use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::node::{Node, settings};
 use tidings_testkit::http;
 use tidings_testkit::udp_client::{
     ANNOUNCE, Announce, COMPLETED, CONNECT, CONNECT_MAGIC, Client, ERROR, HASH, SCRAPE, STARTED, STOPPED, be32, head,
     leecher, socket,
 };
 
+use super::node::{Node, settings};
+
 fn local(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
 #[test]
-fn trap_01_an_old_or_foreign_id_is_answered_with_an_error_no_longer_than_the_request() {
+fn trap_01_invalid_id_gets_short_error() {
     let node = Node::start(settings());
     let client = node.v4();
     client.announce(&leecher(1));
@@ -29,14 +30,14 @@ fn trap_01_an_old_or_foreign_id_is_answered_with_an_error_no_longer_than_the_req
         let scrape = [&head(id, SCRAPE, 6)[..], &HASH].concat();
         assert!(8 + client.error(&scrape).len() <= scrape.len());
     }
-    // A client that connects again is served: nothing was banned.
+    // Invalid ids do not get the client banned.
     let mut client = client;
     client.connect();
     assert_eq!(client.announce(&leecher(1)).leechers, 1);
 }
 
 #[test]
-fn trap_02_the_id_is_valid_from_another_port() {
+fn trap_02_id_survives_port_change() {
     let node = Node::start(settings());
     let first = node.v4();
     let other = Client { socket: socket(node.get().addrs().udp[0]), id: first.id };
@@ -45,21 +46,21 @@ fn trap_02_the_id_is_valid_from_another_port() {
 }
 
 #[test]
-fn trap_03_a_node_with_the_same_secret_accepts_the_id() {
+fn trap_03_nodes_sharing_secret_accept_id() {
     let secret = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(secret.path(), "5a".repeat(32)).unwrap();
     let mut settings = settings();
     settings.cluster.secret_file = Some(secret.path().to_owned());
-    let (one, other, stranger) =
+    let (one, other, foreign) =
         (Node::start(settings.clone()), Node::start(settings), Node::start(super::node::settings()));
     let client = one.v4();
     let at = |node: &Node| Client { socket: socket(node.get().addrs().udp[0]), id: client.id };
     assert_eq!(at(&other).announce(&leecher(1)).leechers, 1);
-    at(&stranger).error(&leecher(1).bytes(client.id, 5));
+    at(&foreign).error(&leecher(1).bytes(client.id, 5));
 }
 
 #[test]
-fn trap_05_one_peer_id_at_two_ports_is_two_peers() {
+fn trap_05_peers_are_keyed_by_address() {
     let node = Node::start(settings());
     let client = node.v4();
     client.announce(&leecher(1));
@@ -71,7 +72,7 @@ fn trap_05_one_peer_id_at_two_ports_is_two_peers() {
 }
 
 #[test]
-fn trap_06_families_are_apart() {
+fn trap_06_address_families_are_separate() {
     let node = Node::start(settings());
     let (v4, v6) = (node.v4(), node.v6());
     v4.announce(&leecher(1));
@@ -84,7 +85,7 @@ fn trap_06_families_are_apart() {
 }
 
 #[test]
-fn trap_07_the_two_hashes_of_a_hybrid_torrent_are_two_swarms() {
+fn trap_07_hybrid_torrent_has_two_swarms() {
     let node = Node::start(settings());
     let client = node.v4();
     let v2 = *b"a SHA-256, truncated";
@@ -95,7 +96,7 @@ fn trap_07_the_two_hashes_of_a_hybrid_torrent_are_two_swarms() {
 }
 
 #[test]
-fn trap_13_port_zero_is_refused_unless_stopped() {
+fn trap_13_rejects_port_zero_unless_stopped() {
     let node = Node::start(settings());
     let client = node.v4();
     assert_eq!(client.error(&leecher(0).bytes(client.id, 5)), "port is 0");
@@ -117,7 +118,7 @@ fn trap_14_numwant_is_exact_and_has_a_default() {
 }
 
 #[test]
-fn trap_15_a_reply_fits_the_smallest_mtu_of_ipv6() {
+fn trap_15_reply_fits_minimum_ipv6_mtu() {
     let node = Node::start(settings());
     let client = node.v6();
     (1..=300).for_each(|port| _ = client.announce(&leecher(port)));
@@ -127,7 +128,7 @@ fn trap_15_a_reply_fits_the_smallest_mtu_of_ipv6() {
 }
 
 #[test]
-fn trap_18_options_and_other_bytes_after_an_announce_are_accepted() {
+fn trap_18_accepts_trailing_announce_bytes() {
     let node = Node::start(settings());
     let client = node.v4();
     for (port, rest) in [(1, &b"\x02\x09/announce\x00"[..]), (2, b"\x02\xff"), (3, &[0xee; 900])] {
@@ -137,7 +138,7 @@ fn trap_18_options_and_other_bytes_after_an_announce_are_accepted() {
 }
 
 #[test]
-fn trap_19_an_unknown_event_is_a_plain_announce() {
+fn trap_19_unknown_event_is_ignored() {
     let node = Node::start(settings());
     let client = node.v4();
     for (port, event) in [(1, 5), (2, 9), (3, u32::MAX)] {
@@ -146,7 +147,7 @@ fn trap_19_an_unknown_event_is_a_plain_announce() {
 }
 
 #[test]
-fn trap_20_a_peer_that_does_not_know_what_is_left_is_a_leecher() {
+fn trap_20_unknown_size_counts_as_leecher() {
     let node = Node::start(settings());
     let client = node.v4();
     for (port, left) in [(1, -1), (2, i64::MAX), (3, i64::MIN)] {
@@ -156,25 +157,25 @@ fn trap_20_a_peer_that_does_not_know_what_is_left_is_a_leecher() {
 }
 
 #[test]
-fn trap_21_an_unproven_source_gets_no_more_bytes_than_it_sent() {
+fn trap_21_no_amplification_for_unverified_sources() {
     let node = Node::start(settings());
     let client = node.v4();
     let socket = socket(node.get().addrs().udp[0]);
     let full = [&leecher(1).bytes(client.id ^ 1, 0)[..], &[0; 100]].concat();
-    let (mut sent, mut answered) = (0, 0);
-    // Sends a connect and reads all answers up to the one to it, which is exactly as long as the request.
+    let (mut sent, mut replies) = (0, 0);
+    // Uses a connect as a barrier, and checks every reply that precedes the connect reply.
     let mut read_up_to = |connect: u32| {
         socket.send(&head(CONNECT_MAGIC, CONNECT, connect)).unwrap();
         let mut buffer = [0; 4096];
         loop {
-            let len = socket.recv(&mut buffer).expect("the connect is answered");
+            let len = socket.recv(&mut buffer).expect("connect timed out");
             let request = be32(&buffer[4..]);
             if request == connect {
                 return assert_eq!((len, be32(&buffer)), (16, CONNECT));
             }
             assert!(len <= request as usize, "{len} bytes for {request}");
             assert_eq!(be32(&buffer), ERROR);
-            answered += 1;
+            replies += 1;
         }
     };
     for action in [CONNECT, ANNOUNCE, SCRAPE, ERROR, 77] {
@@ -191,11 +192,11 @@ fn trap_21_an_unproven_source_gets_no_more_bytes_than_it_sent() {
         }
     }
     read_up_to(20_000);
-    assert!(answered > 0 && answered < sent, "{answered} of {sent}");
+    assert!(replies > 0 && replies < sent, "{replies} of {sent}");
 }
 
 #[test]
-fn trap_22_completed_counts_once_and_not_for_strangers() {
+fn trap_22_completed_counts_once_per_known_leecher() {
     let node = Node::start(settings());
     let client = node.v4();
     let done = |port| Announce { left: 0, event: COMPLETED, ..leecher(port) };
@@ -207,7 +208,7 @@ fn trap_22_completed_counts_once_and_not_for_strangers() {
 }
 
 #[test]
-fn trap_23_stopped_gets_no_peers_and_makes_no_swarm() {
+fn trap_23_stopped_yields_no_peers_or_swarm() {
     let node = Node::start(settings());
     let client = node.v4();
     let stopped = |port| Announce { event: STOPPED, ..leecher(port) };
@@ -215,14 +216,14 @@ fn trap_23_stopped_gets_no_peers_and_makes_no_swarm() {
     assert_eq!((reply.leechers, reply.seeders, reply.peers.len()), (0, 0, 0));
     let hash = tidings_protocol::InfoHash(HASH);
     let visit = node.get().router().visit(&hash, |partitions, _| partitions.v4.is_empty());
-    assert!(node.runtime.block_on(visit).unwrap(), "a swarm was made");
+    assert!(node.runtime.block_on(visit).unwrap(), "stopped created a swarm");
     (1..=5).for_each(|port| _ = client.announce(&leecher(port)));
     let reply = client.announce(&stopped(1));
     assert_eq!((reply.leechers, reply.peers), (4, vec![]));
 }
 
 #[test]
-fn trap_24_stopped_and_started_in_one_burst_keep_their_order() {
+fn trap_24_burst_preserves_event_order() {
     let node = Node::start(settings());
     let client = node.v4();
     for round in 0..50 {
@@ -235,7 +236,7 @@ fn trap_24_stopped_and_started_in_one_burst_keep_their_order() {
 }
 
 #[test]
-fn trap_25_a_seeder_gets_leechers_only() {
+fn trap_25_seeder_receives_only_leechers() {
     let node = Node::start(settings());
     let client = node.v4();
     let seeder = |port| Announce { left: 0, ..leecher(port) };
@@ -246,16 +247,16 @@ fn trap_25_a_seeder_gets_leechers_only() {
 }
 
 #[test]
-fn trap_27_the_interval_varies_by_at_most_a_tenth_within_what_clients_accept() {
+fn trap_27_udp_interval_jitter_is_bounded() {
     let node = Node::start(settings());
     let client = node.v4();
     let intervals: HashSet<u32> = (0..200).map(|_| client.announce(&leecher(1)).interval).collect();
-    assert!(intervals.len() > 20, "it does not vary");
+    assert!(intervals.len() > 20, "too little jitter");
     assert!(intervals.iter().all(|interval| (1620..=1980).contains(interval) && (300..=10_800).contains(interval)));
 }
 
 #[test]
-fn trap_08_a_mapped_address_behind_a_proxy_is_an_ipv4_peer() {
+fn trap_08_forwarded_mapped_address_is_ipv4() {
     let mut settings = settings();
     settings.announce.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
     let node = Node::start(settings);

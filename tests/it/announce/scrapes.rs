@@ -1,7 +1,8 @@
 //! Scrapes over UDP, which are positional.
 
-use super::node::{Node, settings};
 use tidings_testkit::udp_client::{Announce, HASH, SCRAPE, head, leecher, scraped};
+
+use super::node::{Node, settings};
 
 /// Info hashes that spread over all partitions.
 fn hash(number: u8) -> [u8; 20] {
@@ -9,10 +10,10 @@ fn hash(number: u8) -> [u8; 20] {
 }
 
 #[test]
-fn scrapes_count_for_their_client_and_for_no_program() {
+fn scrape_stats_count_client_not_software() {
     let node = Node::start(settings());
     let client = node.v4();
-    // Of two info hashes, the second one is where an announce has its peer id.
+    // The second info hash is at the offset of an announce's peer id.
     (0..200).for_each(|_| _ = client.scrape(&[HASH, hash(1)]));
     let context = node.get().context();
     let stats = context.udp.access.stats();
@@ -21,7 +22,7 @@ fn scrapes_count_for_their_client_and_for_no_program() {
 }
 
 #[test]
-fn trap_16_a_scrape_takes_whole_hashes_only() {
+fn trap_16_scrape_ignores_partial_hash() {
     let node = Node::start(settings());
     let client = node.v4();
     client.announce(&leecher(1));
@@ -35,7 +36,7 @@ fn trap_16_a_scrape_takes_whole_hashes_only() {
 }
 
 #[test]
-fn trap_17_a_scrape_is_positional_over_all_partitions() {
+fn trap_17_scrape_keeps_order_across_partitions() {
     let node = Node::start(settings());
     let client = node.v4();
     // Swarm n has n leechers.

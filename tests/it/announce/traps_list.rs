@@ -1,4 +1,4 @@
-//! `docs/traps.md` names a test for each trap, and those tests exist.
+//! Keeps `docs/reference/traps.md` in sync with the `trap_NN_` tests.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -22,7 +22,7 @@ fn every_trap_has_a_test() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut names = HashSet::new();
     ["src", "tests"].iter().for_each(|directory| functions(&root.join(directory), &mut names));
-    let list = std::fs::read_to_string(root.join("docs/traps.md")).unwrap();
+    let list = std::fs::read_to_string(root.join("docs/reference/traps.md")).unwrap();
     let mut numbers = Vec::new();
     let mut listed = HashSet::new();
     for row in list.lines().filter(|line| line.starts_with("| ") && line[2..].starts_with(|c: char| c.is_ascii_digit()))
@@ -40,5 +40,5 @@ fn every_trap_has_a_test() {
     }
     assert_eq!(numbers, (1..=38).collect::<Vec<_>>());
     let unlisted: Vec<_> = names.iter().filter(|name| name.starts_with("trap_") && !listed.contains(*name)).collect();
-    assert!(unlisted.is_empty(), "docs/traps.md does not name {unlisted:?}");
+    assert!(unlisted.is_empty(), "docs/reference/traps.md does not name {unlisted:?}");
 }

@@ -1,4 +1,4 @@
-//! The console in a real browser: Debian's chromium, without a window.
+//! The console in headless Chromium.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -9,106 +9,99 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 use tidings_common::clock::{Clock, SystemClock};
-use tidings_testkit::cluster::{Cluster, SIX};
+use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::namespace;
 use tidings_testkit::network::{Namespaces, Network, REGIONS};
-use tidings_testkit::skipped::{missing_program, skipped};
 use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::debugger::Page;
 
-/// What a view shows, besides its heading.
+/// Each view, with a string that it must contain.
 const VIEWS: [(&str, &str); 6] = [
     ("", "Nodes up"),
-    ("partitions", "answers for"),
+    ("partitions", "owned, "),
     ("network", "By region"),
     ("swarms", "Info hash"),
     ("events", "member_joined"),
     ("traces", "Failed"),
 ];
-/// The sizes of a phone and of a desktop screen, each dark (0) and light (1).
+/// Phone and desktop viewports, in the dark (0) and light (1) colour schemes.
 const SIZES: [(u32, u32, &str); 4] = [(390, 844, "0"), (390, 844, "1"), (1440, 900, "0"), (1440, 900, "1")];
-/// How `timeout` ends when it had to end the program.
+/// Exit code of `timeout` when it kills the command.
 const TIMED_OUT: i32 = 124;
 
 #[test]
-fn a_browser_shows_every_view_and_asks_no_other_host() {
-    if let Some(missing) = missing_program("chromium") {
-        return skipped("the console in a browser", &missing);
-    }
-    if let Some(missing) = namespace::missing() {
-        return skipped("the console in a browser", &missing);
-    }
+#[ignore = "needs root, ip, iptables, chromium"]
+fn renders_all_views_without_external_requests() {
     let network = Network::Namespaces(Namespaces::new(&REGIONS));
-    let mut cluster = Cluster::new(network, &["cluster.partitions=64", "cluster.stable_after=1"]);
-    let nodes = choose(&["eu-1", "eu-2", "us-1"][..], &SIX);
+    let mut cluster = Cluster::new(network, &["cluster.partitions=64", "cluster.rebalance_delay=1s"]);
+    let nodes = choose(&["eu-1", "eu-2", "us-1"][..], &SIX_NODES);
     nodes.iter().for_each(|node| cluster.start_node(node));
     cluster.wait_ready();
     let browser = Browser::new(&cluster);
     let shows_all = |view: &str, part: &str| {
-        let page = wait_for(&format!("{view:?} loads"), || browser.look(view));
+        let page = wait_for(&format!("{view:?} loads"), || browser.dump_dom(view));
         assert!(page.contains("<h1>") && page.contains(part), "{view}: {page}");
         let lists_nodes = !matches!(view, "swarms" | "traces");
         assert!(!lists_nodes || nodes.iter().all(|node| page.contains(node)), "{view}: {page}");
     };
     VIEWS.into_iter().for_each(|(view, part)| shows_all(view, part));
 
-    // Those were read as soon as they had loaded, when the script may not have updated them yet. This one stays open.
+    // The pages above were dumped right after loading. This one stays open to exercise live updates.
     let mut page = Page::open(browser.command("400", &["--remote-debugging-pipe"]), &browser.url(""));
     wait_until("the page follows the cluster", || page.has(r#"id="live">live<"#));
 
     let Network::Namespaces(namespaces) = &cluster.network else { unreachable!() };
-    namespaces.cut_off("eu");
+    namespaces.isolate("eu");
     let cut = SystemClock::start();
-    wait_until("the banner says what is wrong", || {
+    wait_until("the banner shows the failure", || {
         let page = cluster.get("us-1", "/console/").unwrap();
-        page.contains("eu-1 does not answer") || page.contains("eu-1 is down")
+        page.contains("eu-1 is not responding") || page.contains("eu-1 is down")
     });
     let mut figures = Figures::default();
-    figures.within("a region that is cut off is in the banner after", cut.now().uptime, Duration::from_secs(2));
-    wait_until("so does the browser", || page.has("eu-1 is down") || page.has("eu-1 does not answer"));
+    figures.within("time until the banner shows an isolated region", cut.now().uptime, Duration::from_secs(2));
+    wait_until("the open page shows the failure", || page.has("eu-1 is down") || page.has("eu-1 is not responding"));
     drop(page);
     browser.check("the open page");
     VIEWS.into_iter().for_each(|(view, part)| shows_all(view, part));
     for (width, height, scheme) in SIZES {
-        let picture = browser.picture(width, height, scheme);
-        assert_eq!(size(&picture), (width, height), "{}", picture.display());
+        let screenshot = browser.screenshot(width, height, scheme);
+        assert_eq!(size(&screenshot), (width, height), "{}", screenshot.display());
     }
-    figures.verdict();
+    figures.assert_passed();
 }
 
 struct Browser<'a> {
     cluster: &'a Cluster,
     site: String,
-    /// Its profile and logs.
+    /// Holds the browser profile and logs.
     dir: TempDir,
 }
 
 impl<'a> Browser<'a> {
-    /// For the console of us-1, in its region.
+    /// Creates a browser in region `us` for the console of us-1.
     fn new(cluster: &'a Cluster) -> Self {
-        let ops = SocketAddr::new(cluster.network.ip("us-1").into(), 7070);
-        Self { cluster, site: format!("http://{ops}"), dir: TempDir::new().unwrap() }
+        let admin = SocketAddr::new(cluster.network.ip("us-1").into(), 7070);
+        Self { cluster, site: format!("http://{admin}"), dir: TempDir::new().unwrap() }
     }
 
     fn url(&self, view: &str) -> String {
         format!("{}/console/{view}", self.site)
     }
 
-    /// The document of a view once it has loaded; `None` if the browser is not done within a minute.
-    fn look(&self, view: &str) -> Option<String> {
+    /// Returns the DOM of a loaded view, or `None` after a one-minute timeout.
+    fn dump_dom(&self, view: &str) -> Option<String> {
         self.run(view, &["--dump-dom"])
     }
 
-    /// A picture of the overview, which is kept for people to look at.
-    fn picture(&self, width: u32, height: u32, scheme: &str) -> PathBuf {
+    /// Takes a screenshot of the overview and keeps it for manual inspection.
+    fn screenshot(&self, width: u32, height: u32, scheme: &str) -> PathBuf {
         let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("console-{width}-{scheme}.png"));
         let _ = fs::remove_file(&file);
         let size = format!("--window-size={width},{height}");
         let scheme = format!("--blink-settings=preferredColorScheme={scheme}");
         let arguments = [&*format!("--screenshot={}", file.display()), &size, &scheme];
-        wait_for("the picture is there", || self.run("", &arguments));
+        wait_for("the screenshot is taken", || self.run("", &arguments));
         file
     }
 
@@ -122,7 +115,7 @@ impl<'a> Browser<'a> {
         Some(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// The browser, which is ended after so many seconds.
+    /// Builds a Chromium command with a timeout of `seconds`.
     fn command(&self, seconds: &str, arguments: &[&str]) -> Command {
         let mut command = self.cluster.network.command("us", Path::new("timeout"));
         command.env("HOME", self.dir.path()).stderr(File::create(self.dir.path().join("errors")).unwrap());
@@ -146,17 +139,17 @@ impl<'a> Browser<'a> {
         String::from_utf8_lossy(&fs::read(self.dir.path().join("errors")).unwrap()).into_owned()
     }
 
-    /// The browser that ended last must have no error in its console, and its page must have asked no other host.
+    /// Asserts that the last run logged no console errors and requested nothing outside the console.
     fn check(&self, view: &str) {
         let errors = self.errors();
-        let complaints: Vec<&str> = errors.lines().filter(|line| line.contains("CONSOLE")).collect();
-        assert!(complaints.is_empty(), "{view}: {complaints:?}");
+        let messages: Vec<&str> = errors.lines().filter(|line| line.contains("CONSOLE")).collect();
+        assert!(messages.is_empty(), "{view}: {messages:?}");
         let log: Value = serde_json::from_slice(&fs::read(self.dir.path().join("net.json")).unwrap()).unwrap();
-        let of_page = |event: &&Value| event["params"]["initiator"] == self.site.as_str();
-        let events = log["events"].as_array().unwrap().iter().filter(of_page);
-        let asked: Vec<&str> = events.filter_map(|event| event["params"]["url"].as_str()).collect();
-        assert!(asked.iter().any(|url| url.ends_with("/console.js")), "{view}: {asked:?}");
-        assert!(asked.iter().all(|url| url.starts_with(&self.url(""))), "{view}: {asked:?}");
+        let from_page = |event: &&Value| event["params"]["initiator"] == self.site.as_str();
+        let events = log["events"].as_array().unwrap().iter().filter(from_page);
+        let requested: Vec<&str> = events.filter_map(|event| event["params"]["url"].as_str()).collect();
+        assert!(requested.iter().any(|url| url.ends_with("/console.js")), "{view}: {requested:?}");
+        assert!(requested.iter().all(|url| url.starts_with(&self.url(""))), "{view}: {requested:?}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! What it costs a node when operators look at it. The quick form only checks that it works; `tests/acceptance console` measures.
+//! CPU cost of the console, `tidings top` and metrics scrapes.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
-use tidings_testkit::compared::{Compared, finish_load, move_to_core, spawn_load};
+use tidings_testkit::comparison::{MeasuredTracker, finish_load, pin_to_core, spawn_load};
 use tidings_testkit::figures::{Figures, choose, cores};
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
@@ -16,27 +16,26 @@ use tidings_testkit::wait::wait_until;
 
 use super::pages::open_stream;
 
-/// Makes the requests of a browser with the overview, and of `tidings top`.
-fn look(ops: SocketAddr, until: &AtomicBool) {
+/// Simulates an open overview page and a running `tidings top`.
+fn simulate_viewers(admin: SocketAddr, until: &AtomicBool) {
     scope(|threads| {
         threads.spawn(|| {
             let mut buffer = [0; 65_536];
             while !until.load(Relaxed) {
-                let mut stream = open_stream(ops, "");
-                // A stream ends after some seconds, and the browser then opens the next.
+                let mut stream = open_stream(admin, "");
+                // Reconnect when the stream ends, as a browser does.
                 while !until.load(Relaxed) && stream.read(&mut buffer).is_ok_and(|read| read > 0) {}
             }
         });
         while !until.load(Relaxed) {
-            assert_eq!(http::get(ops, "/api/v1/nodes").status, 200);
+            assert_eq!(http::get(admin, "/api/v1/nodes").status, 200);
             sleep(Duration::from_secs(1));
         }
     });
 }
 
-/// The share of a core that a node uses while nothing is announced. Under load, replies per CPU second would vary by a tenth
-/// between measurements, which would hide this cost.
-fn spent(tracker: &TrackerProcess, seconds: u64) -> f64 {
+/// Measures the fraction of a core that an idle node uses. Under load, 10 % of noise would hide the cost of viewers.
+fn cpu_usage(tracker: &TrackerProcess, seconds: u64) -> f64 {
     let cpu = || tracker.metrics().sum("process_cpu_seconds_total", &[]);
     let before = cpu();
     sleep(Duration::from_secs(seconds));
@@ -44,30 +43,31 @@ fn spent(tracker: &TrackerProcess, seconds: u64) -> f64 {
 }
 
 #[test]
-fn onlookers_cost_announces_nothing() {
+#[ignore = "acceptance"]
+fn console_and_top_use_little_cpu() {
     let (cores, seconds) = (cores(), choose(1, 15));
-    move_to_core(cores[1]);
+    pin_to_core(cores[1]);
     let population = choose("--swarms 100 --peers 2000", "--swarms 100000 --peers 500000");
     let tracker = TrackerProcess::start_with(cores[0], &["announce.threads=1".to_owned()], &[]);
-    let tracker = Compared::new(tracker, cores[1], population, seconds).tracker;
+    let tracker = MeasuredTracker::new(tracker, cores[1], population, seconds).tracker;
 
-    let spent = || spent(&tracker, seconds);
-    let alone = spent();
+    let cpu_usage = || cpu_usage(&tracker, seconds);
+    let alone = cpu_usage();
     let done = AtomicBool::new(false);
     let watched = scope(|threads| {
-        threads.spawn(|| look(tracker.ops, &done));
-        let spent = spent();
+        threads.spawn(|| simulate_viewers(tracker.admin, &done));
+        let cpu_usage = cpu_usage();
         done.store(true, Relaxed);
-        spent
+        cpu_usage
     });
     let share = (watched - alone).max(0.0);
     let mut figures = Figures::default();
     let value = format!("{:.2} % of a core ({:.2} % without them)", share * 100.0, alone * 100.0);
-    figures.timing("what the console and top cost a node", value, "≤ 2 %", share <= 0.02);
-    figures.verdict();
+    figures.timing("CPU cost of the console and top", value, "≤ 2 %", share <= 0.02);
+    figures.assert_passed();
 }
 
-/// Connections that stay open after one request, 1,000 from each address.
+/// Opens keep-alive connections, 1,000 per source address.
 fn connections(tracker: SocketAddr, count: usize) -> Vec<TcpStream> {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
@@ -83,12 +83,12 @@ fn connections(tracker: SocketAddr, count: usize) -> Vec<TcpStream> {
     (0..count).map(open).collect()
 }
 
-/// Scrapes a second while their cost is measured; a single one would be lost in the noise.
-const SCRAPES: u64 = 20;
+/// The cost of a single scrape per second would be lost in the noise.
+const SCRAPES_PER_SECOND: u64 = 20;
 
-/// Replies per CPU second with one scrape a second, divided by those without scrapes, calculated from [`SCRAPES`] a second. The
-/// tracker is under a constant load, and windows with and without scrapes alternate, because the cost of a reply varies from
-/// minute to minute.
+/// Returns the ratio of replies per CPU second with and without one scrape per second, extrapolated from
+/// [`SCRAPES_PER_SECOND`]. Windows with and without scrapes alternate under constant load, as the cost of a reply
+/// drifts.
 fn with_and_without_scrapes(tracker: &TrackerProcess, windows: u64, length: Duration) -> f64 {
     let counters = || {
         let metrics = tracker.metrics();
@@ -99,12 +99,12 @@ fn with_and_without_scrapes(tracker: &TrackerProcess, windows: u64, length: Dura
     let mut totals = [[0.0; 2]; 2];
     let mut before = counters();
     for window in 0..windows {
-        // With, without, without, with: so a slow drift affects both alike.
+        // ABBA order cancels a linear drift.
         let scraped = window % 4 == 0 || window % 4 == 3;
         if scraped {
-            for _ in 0..length.as_secs() * SCRAPES {
-                sleep(Duration::from_millis(1000 / SCRAPES));
-                assert_eq!(http::get(tracker.ops, "/metrics").status, 200);
+            for _ in 0..length.as_secs() * SCRAPES_PER_SECOND {
+                sleep(Duration::from_millis(1000 / SCRAPES_PER_SECOND));
+                assert_eq!(http::get(tracker.admin, "/metrics").status, 200);
             }
         } else {
             sleep(length);
@@ -116,39 +116,40 @@ fn with_and_without_scrapes(tracker: &TrackerProcess, windows: u64, length: Dura
         before = after;
     }
     let [without, with] = totals.map(|[replies, seconds]| replies / seconds.max(0.01));
-    println!("{:.3} with {SCRAPES} scrapes a second", with / without);
-    1.0 - (1.0 - with / without) / SCRAPES as f64
+    println!("{:.3} with {SCRAPES_PER_SECOND} scrapes a second", with / without);
+    1.0 - (1.0 - with / without) / SCRAPES_PER_SECOND as f64
 }
 
 #[test]
-fn the_metrics_of_a_full_node_come_at_once() {
+#[ignore = "acceptance"]
+fn scraping_a_full_node_is_cheap() {
     let (cores, count) = (cores(), choose(100, 16_384));
-    move_to_core(cores[1]);
+    pin_to_core(cores[1]);
     let (peers, swarms, needed) = choose((2000, 100, 1000.0), (16_000_000, 1_000_000, 1e7));
-    let settings = ["announce.threads=1", "limits.http_idle=3600", "limits.peers=20000000"];
+    let settings = ["announce.threads=1", "limits.http_idle_timeout=3600s", "limits.max_peers=20000000"];
     let tracker = TrackerProcess::start_with(cores[0], &settings.map(str::to_owned), &[]);
     let population = format!("--sources 512 --swarms {swarms} --peers {peers}");
-    let mut tracker = Compared::new(tracker, cores[1], &population, choose(1, 30));
-    let held = |tracker: &Compared| tracker.tracker.metrics().sum("tidings_peers", &[]);
+    let mut tracker = MeasuredTracker::new(tracker, cores[1], &population, choose(1, 30));
+    let held = |tracker: &MeasuredTracker| tracker.tracker.metrics().sum("tidings_peers", &[]);
     for _ in 0..40 {
         if held(&tracker) < needed {
             tracker.measure(cores[1], &population, choose(1, 15));
         }
     }
-    let (held, ops) = (held(&tracker), tracker.tracker.ops);
+    let (held, admin) = (held(&tracker), tracker.tracker.admin);
     let connections = connections(tracker.tracker.http[0], count);
     let open = || tracker.tracker.metrics().sum("tidings_http_connections", &[]);
     wait_until("all connections are accepted", || open() >= count as f64);
 
-    let mut took: Vec<Duration> = (0..choose(20, 500))
+    let mut elapsed: Vec<Duration> = (0..choose(20, 500))
         .map(|_| {
-            let began = Instant::now();
-            assert_eq!(http::get(ops, "/metrics").status, 200);
-            began.elapsed()
+            let start = Instant::now();
+            assert_eq!(http::get(admin, "/metrics").status, 200);
+            start.elapsed()
         })
         .collect();
-    took.sort_unstable();
-    let slow = took[took.len() * 99 / 100];
+    elapsed.sort_unstable();
+    let slow = elapsed[elapsed.len() * 99 / 100];
     let (windows, length) = choose((2, 1), (60, 2));
     let population = format!("{population} --duration {}s", windows * length + 2);
     let load = spawn_load(cores[1], &tracker.tracker, &population);
@@ -157,11 +158,11 @@ fn the_metrics_of_a_full_node_come_at_once() {
     drop(connections);
 
     let mut figures = Figures::default();
-    figures.row("peers that the node holds", held, format!("≥ {needed}"), held >= needed);
+    figures.check("stored peers", held, format!("≥ {needed}"), held >= needed);
     let value =
-        format!("{:.1} ms, median {:.1} ms", slow.as_secs_f64() * 1e3, took[took.len() / 2].as_secs_f64() * 1e3);
-    figures.timing("time for /metrics (99 %)", value, "≤ 20 ms", slow <= Duration::from_millis(20));
+        format!("{:.1} ms, median {:.1} ms", slow.as_secs_f64() * 1e3, elapsed[elapsed.len() / 2].as_secs_f64() * 1e3);
+    figures.timing("/metrics latency (p99)", value, "≤ 20 ms", slow <= Duration::from_millis(20));
     let name = "replies per CPU second with a scrape each second ÷ without";
     figures.timing(name, format!("{ratio:.3}"), "≥ 0.99", ratio >= 0.99);
-    figures.verdict();
+    figures.assert_passed();
 }

@@ -1,5 +1,4 @@
-//! What operators see of a cluster of real processes, at any of its nodes: all nodes and their links, the holders of partitions,
-//! events, and the console.
+//! The console and the cluster-wide API resources, on a cluster of real processes.
 
 mod browser;
 mod cost;
@@ -13,20 +12,20 @@ use tidings_testkit::cluster::Cluster;
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
 
 fn cluster() -> Cluster {
-    Cluster::start(&NODES, &["cluster.partitions=64", "cluster.stable_after=1"])
+    Cluster::start(&NODES, &["cluster.partitions=64", "cluster.rebalance_delay=1s"])
 }
 
 fn json(cluster: &Cluster, node: &str, path: &str) -> Value {
-    let body = cluster.get(node, path).unwrap_or_else(|| panic!("{node} does not answer: {}", cluster.log(node)));
+    let body = cluster.get(node, path).unwrap_or_else(|| panic!("{node} is not responding: {}", cluster.log(node)));
     serde_json::from_str(&body).unwrap_or_else(|error| panic!("{path}: {error}: {body}"))
 }
 
-/// The entry of a node in a list of nodes.
+/// Finds a node in a report's `nodes` array.
 fn entry<'a>(report: &'a Value, node: &str) -> &'a Value {
     report["nodes"].as_array().unwrap().iter().find(|entry| entry["id"] == node).unwrap()
 }
 
-fn warns(report: &Value, kind: &str, about: &str) -> bool {
+fn warns(report: &Value, kind: &str, subject: &str) -> bool {
     let warnings = report["warnings"].as_array().unwrap();
-    warnings.iter().any(|warning| warning["kind"] == kind && warning["about"] == about)
+    warnings.iter().any(|warning| warning["kind"] == kind && warning["subject"] == subject)
 }

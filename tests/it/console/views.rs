@@ -1,4 +1,4 @@
-//! The API of a cluster.
+//! Cluster-wide API resources, with healthy, hung and dead nodes.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -7,22 +7,23 @@ use rustix::process::Signal;
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_testkit::figures::Figures;
 use tidings_testkit::http;
-use tidings_testkit::openapi::mistakes;
+use tidings_testkit::openapi::violations;
 use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::{NODES, cluster, entry, json, warns};
 
 const HASH: [u8; 20] = *b"a swarm of two peers";
 
-/// A single test, as a cluster takes a while to start.
+/// Covers several scenarios to share the cluster's startup time.
 #[test]
+#[ignore = "slow"]
 fn every_node_shows_the_whole_cluster() {
     let mut cluster = cluster();
     for port in [1000, 1001] {
         assert_eq!(http::announce(cluster.announce("eu-1"), &HASH, port, "").status, 200);
     }
 
-    // ---- All is well ----
+    // Healthy cluster.
     wait_until("the load, the swarm and the round trips are shown", || {
         let report = json(&cluster, "us-1", "/api/v1/nodes");
         let summary = |node| &entry(&report, node)["report"];
@@ -39,15 +40,15 @@ fn every_node_shows_the_whole_cluster() {
         assert_eq!(report["node"], node);
         for other in NODES {
             let entry = entry(&report, other);
-            assert_eq!((&entry["state"], &entry["answer"]), (&"up".into(), &"reported".into()), "{report:#}");
+            assert_eq!((&entry["state"], &entry["report_status"]), (&"up".into(), &"reported".into()), "{report:#}");
             assert_eq!(entry["report"]["version"], env!("CARGO_PKG_VERSION"));
             assert_eq!(entry["report"]["held"], 64, "both nodes of a region hold all");
-            assert_eq!(entry["took_millis"].is_null(), node == other);
+            assert_eq!(entry["latency_millis"].is_null(), node == other);
         }
         let owned = |node| entry(&report, node)["report"]["owned"].as_u64().unwrap();
         assert_eq!((owned("eu-1") + owned("eu-2"), owned("us-1")), (64, 64));
     }
-    every_answer_is_as_described(&cluster);
+    assert_responses_match_schema(&cluster);
 
     let partitions = json(&cluster, "eu-2", "/api/v1/partitions");
     let count = |node: &str, of: &str| entry(&partitions, node)[of].as_array().unwrap().len();
@@ -61,12 +62,12 @@ fn every_node_shows_the_whole_cluster() {
         regions.len() == 2 && regions.iter().all(|region| region["counts"]["leechers"] == 2)
     });
 
-    // ---- A node hangs: it is in the list, and the others do not wait for it ----
+    // A hung node is still listed, and does not delay the reports.
     cluster.signal("eu-2", Signal::STOP);
-    wait_until("a node that hangs is shown as not answering", || {
+    wait_until("a node that hangs is shown as not responding", || {
         let report = json(&cluster, "us-1", "/api/v1/nodes");
         let entry = entry(&report, "eu-2");
-        entry["answer"] == "not_answering"
+        entry["report_status"] == "not_responding"
             && entry["report"].is_null()
             && report["warnings"].as_array().unwrap().len() == 1
     });
@@ -75,28 +76,30 @@ fn every_node_shows_the_whole_cluster() {
     });
     let mut figures = Figures::default();
     for view in ["", "partitions", "network", "swarms", "events", "traces"] {
-        // Long enough that the report for the last view is not reused.
+        // Let the cached report expire.
         sleep(Duration::from_millis(600));
-        let began = SystemClock::start();
+        let start = SystemClock::start();
         cluster.get("us-1", &format!("/console/{view}")).unwrap();
-        let took = began.now().uptime;
-        figures.within(&format!("page {view:?} while a node hangs"), took, Duration::from_millis(300));
+        let elapsed = start.now().uptime;
+        figures.within(&format!("page {view:?} while a node hangs"), elapsed, Duration::from_millis(300));
     }
-    figures.verdict();
+    figures.assert_passed();
     cluster.signal("eu-2", Signal::CONT);
-    wait_until("it answers again", || entry(&json(&cluster, "us-1", "/api/v1/nodes"), "eu-2")["answer"] == "reported");
+    wait_until("eu-2 responds again", || {
+        entry(&json(&cluster, "us-1", "/api/v1/nodes"), "eu-2")["report_status"] == "reported"
+    });
 
-    // ---- A node dies ----
+    // A dead node.
     cluster.signal("eu-2", Signal::KILL);
-    wait_until("its death is a warning and an event", || {
+    wait_until("the failure raises a warning and events", || {
         let events = json(&cluster, "us-1", "/api/v1/events");
-        let seen = |name: &str, node: &str, about: &str| {
+        let seen = |name: &str, node: &str, subject: &str| {
             let events = events["events"].as_array().unwrap();
-            events.iter().any(|it| it["name"] == name && it["node"] == node && it["fields"]["node"] == about)
+            events.iter().any(|it| it["name"] == name && it["node"] == node && it["fields"]["node"] == subject)
         };
         warns(&json(&cluster, "us-1", "/api/v1/nodes"), "node_down", "eu-2")
             && seen("member_down", "us-1", "eu-2")
-            && seen("partitions_taken_over", "eu-1", "eu-2")
+            && seen("partitions_failed_over", "eu-1", "eu-2")
     });
     cluster.signal("eu-1", Signal::HUP);
     wait_until("a reload is an event", || {
@@ -106,18 +109,18 @@ fn every_node_shows_the_whole_cluster() {
     });
 }
 
-fn every_answer_is_as_described(cluster: &tidings_testkit::cluster::Cluster) {
+fn assert_responses_match_schema(cluster: &tidings_testkit::cluster::Cluster) {
     let document = json(cluster, "us-1", "/api/v1/openapi.json");
     let paths = document["paths"].as_object().unwrap();
     let hash: String = HASH.iter().map(|byte| format!("{byte:02x}")).collect();
-    // Others need the id of a trace, or a token; tests/ops checks those.
-    let needs_token = |path: &str| path.starts_with("/api/v1/lists") || path == "/api/v1/plays";
+    // The `admin` tests cover the paths that need a trace id or a token.
+    let needs_token = |path: &str| path.starts_with("/api/v1/acl") || path == "/api/v1/plans";
     let skipped = |path: &str| path.ends_with(".json") || path.ends_with("{id}") || needs_token(path);
     let described = paths.iter().filter(|(path, item)| item.get("get").is_some() && !skipped(path));
     let described: Vec<&String> = described.map(|(path, _)| path).collect();
     assert!(described.len() >= 6, "{described:?}");
     for path in described {
-        let answer = json(cluster, "us-1", &path.replace("{hex}", &hash));
-        assert_eq!(mistakes(&document, path, &answer), Vec::<String>::new(), "{path}: {answer:#}");
+        let response = json(cluster, "us-1", &path.replace("{info_hash}", &hash));
+        assert_eq!(violations(&document, path, &response), Vec::<String>::new(), "{path}: {response:#}");
     }
 }

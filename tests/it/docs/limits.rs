@@ -1,4 +1,4 @@
-//! `docs/limits.md` against the constants and the defaults of the settings.
+//! Checks the documented limits against constants and setting defaults.
 
 use std::path::{Path, PathBuf};
 
@@ -6,21 +6,20 @@ use serde_json::Value;
 use syn::{BinOp, Expr, File, Item, Lit, Member};
 use tidings_common::config::Settings;
 
-use crate::docs::modules::file_of;
-use crate::docs::{code, files, read, root, table};
+use super::{code, files, read, root, table};
 
-/// Counts and bytes as they are, times in milliseconds.
+/// A count, a size in bytes, or a duration in milliseconds.
 type Number = f64;
 
 #[test]
-fn limits_are_those_of_the_code() {
+fn documented_limits_match_the_code() {
     let settings = serde_json::to_value(Settings::default()).unwrap();
 
-    let rows = table("docs/limits.md", "## Bounds");
+    let rows = table("docs/reference/limits.md", "## Bounds");
     let mut wrong = Vec::new();
     let mut checked = 0;
     for row in rows.iter().skip(1).filter(|row| !row[1].is_empty()) {
-        assert_eq!(row.len(), 4, "{row:?} has other columns than the table");
+        assert_eq!(row.len(), 4, "wrong number of columns in {row:?}");
         let stated = numbers(&row[1]);
         let sources = code(&row[2]);
         if sources.is_empty() {
@@ -28,35 +27,36 @@ fn limits_are_those_of_the_code() {
         }
         for (at, source) in sources.into_iter().enumerate() {
             let actual = actual(&settings, source);
-            // The bounds of a row are in the order of their sources.
-            if actual != stated.get(at).copied() {
-                wrong.push(format!("{}: {source} is {actual:?}, the page says {:?}", row[0], stated.get(at)));
+            // A row lists its values in the same order as its sources.
+            if actual.is_none() || actual != stated.get(at).copied() {
+                wrong.push(format!("{}: {source} is {actual:?}, documented as {:?}", row[0], stated.get(at)));
             }
             checked += 1;
         }
     }
 
-    assert!(wrong.is_empty(), "docs/limits.md is wrong:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "docs/reference/limits.md is wrong:\n{}", wrong.join("\n"));
     assert!(checked > 40, "only {checked} bounds were found");
 }
 
 #[test]
-fn no_bound_is_there_twice() {
-    let rows = table("docs/limits.md", "## Bounds");
+fn each_limit_is_documented_once() {
+    let rows = table("docs/reference/limits.md", "## Bounds");
     let mut sources: Vec<&str> = rows.iter().skip(1).flat_map(|row| code(&row[2])).collect();
     sources.sort_unstable();
     let twice: Vec<_> = sources.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect();
-    assert!(twice.is_empty(), "docs/limits.md has {twice:?} more than once");
+    assert!(twice.is_empty(), "docs/reference/limits.md has {twice:?} more than once");
 }
 
-/// The number that a source stands for: the default of `section.key`; the constant `a::b::CONST`, in that module or below it; the
-/// value of `a::b::Type.field` in the type's `Default`.
+/// Resolves a source to its value:
+/// - `section.key`: the default of a setting;
+/// - `a::b::CONST`: a constant in or below `src/a/b`;
+/// - `a::b::Type.field`: the field's value in the type's `Default`.
 fn actual(settings: &Value, source: &str) -> Option<Number> {
     let Some((module, name)) = source.rsplit_once("::") else {
         let (section, key) = source.split_once('.')?;
-        let value = settings.get(section)?.get(key)?.as_f64()?;
-        let unit = if SECONDS.contains(&source) { 1000.0 } else { 1.0 };
-        return Some(value * unit);
+        let value = settings.get(section)?.get(key)?;
+        return value.as_f64().or_else(|| quantity(value.as_str()?));
     };
     let path: Vec<String> = module.split("::").map(str::to_owned).collect();
     let value = |file: &Path| {
@@ -67,25 +67,31 @@ fn actual(settings: &Value, source: &str) -> Option<Number> {
         }
     };
 
-    let own = root().join("src").join(file_of(&path));
+    let own = root().join("src").join(path.join("/")).with_extension("rs");
     if let Some(found) = own.exists().then(|| value(&own)).flatten() {
         return Some(found);
     }
     let below = root().join("src").join(path.iter().collect::<PathBuf>());
     let sources = files(&below, "rs").into_iter().filter(|file| read(file).contains(name));
     let found: Vec<Number> = sources.filter_map(|file| value(&file)).collect();
-    // A name that occurs twice below a folder is ambiguous.
+    // A name that occurs twice below a directory is ambiguous.
     (found.len() == 1).then(|| found[0])
 }
 
-/// Settings in seconds. Other times are in milliseconds, and all other settings have no unit.
-const SECONDS: [&str; 3] = ["limits.http_idle", "cluster.leave_timeout", "node.start_timeout"];
+/// Parses a duration or size setting, such as `1m` or `64MiB`.
+fn quantity(text: &str) -> Option<Number> {
+    if let Ok(duration) = humantime::parse_duration(text) {
+        return Some(duration.as_millis() as Number);
+    }
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic)?);
+    numbers(&format!("{number} {unit}")).pop()
+}
 
 fn parse(file: &Path) -> File {
     syn::parse_file(&read(file)).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
 }
 
-/// A constant of a file, or of an `impl` in it.
+/// Evaluates a top-level or associated constant.
 fn constant(file: &File, name: &str) -> Option<Number> {
     let expression = file.items.iter().find_map(|item| match item {
         Item::Const(item) if item.ident == name => Some(&*item.expr),
@@ -98,7 +104,7 @@ fn constant(file: &File, name: &str) -> Option<Number> {
     evaluate(file, expression?)
 }
 
-/// The value of a field in the file's `Default` implementation.
+/// Evaluates a field in the file's `Default` implementation.
 fn default_of(file: &File, name: &str) -> Option<Number> {
     let defaults = file.items.iter().filter_map(|item| match item {
         Item::Impl(item) if item.trait_.as_ref().is_some_and(|(_, path, _)| path.is_ident("Default")) => Some(item),
@@ -123,6 +129,12 @@ fn evaluate(file: &File, expression: &Expr) -> Option<Number> {
             _ => None,
         },
         Expr::Paren(inner) => evaluate(file, &inner.expr),
+        // The production value of `if cfg!(test) { .. } else { .. }`.
+        Expr::If(choice) => evaluate(file, &choice.else_branch.as_ref()?.1),
+        Expr::Block(inner) => match inner.block.stmts.as_slice() {
+            [syn::Stmt::Expr(value, None)] => evaluate(file, value),
+            _ => None,
+        },
         Expr::Tuple(tuple) => evaluate(file, tuple.elems.last()?),
         Expr::Path(path) => constant(file, &path.path.get_ident()?.to_string()),
         Expr::Binary(binary) => {
@@ -148,7 +160,7 @@ fn evaluate(file: &File, expression: &Expr) -> Option<Number> {
     }
 }
 
-/// The numbers in a text with their units: `16,384`, `8 MiB`, `250 ms`, `5 s`, `10 min`.
+/// Parses the quantities in a text, such as `16,384`, `8 MiB`, `250 ms`, `5 s` or `10 min`.
 fn numbers(text: &str) -> Vec<Number> {
     let words: Vec<&str> =
         text.split(|c: char| c.is_whitespace() || c == ';').filter(|word| !word.is_empty()).collect();
@@ -160,6 +172,8 @@ fn numbers(text: &str) -> Vec<Number> {
             "MiB" => f64::from(1 << 20),
             "s" => 1000.0,
             "min" => 60_000.0,
+            "h" => 3_600_000.0,
+            "days" => 86_400_000.0,
             _ => 1.0,
         };
         found.push(number * unit);

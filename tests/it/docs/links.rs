@@ -1,35 +1,37 @@
-//! Links between pages.
+//! Checks that relative links point to existing files and headings.
 
-use crate::docs::{files, read, root};
+use super::{files, read, root};
 
 #[test]
-fn relative_links_lead_to_files_and_headings_that_exist() {
+fn relative_links_resolve() {
     let mut pages = files(&root().join("docs"), "md");
     pages.extend(["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md"].map(|page| root().join(page)));
-    pages.push(root().join("cluster-configs/README.md"));
+    pages.extend(["cluster-configs/README.md", "fuzz/README.md"].map(|page| root().join(page)));
 
-    let mut broken = Vec::new();
+    let (mut checked, mut broken) = (0, Vec::new());
     for page in &pages {
         for link in links(&read(page)) {
             let (file, anchor) = link.split_once('#').unwrap_or((&link, ""));
             let target = if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
             let found = target.exists() && (anchor.is_empty() || anchors(&read(&target)).contains(&anchor.to_owned()));
+            checked += 1;
             if !found {
                 broken.push(format!("{} -> {link}", page.display()));
             }
         }
     }
 
+    assert!(checked > 0, "no links found");
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }
 
-/// The targets of inline links, except for URLs.
+/// Returns the targets of inline links, except absolute URLs.
 fn links(text: &str) -> Vec<String> {
     let targets = text.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
     targets.map(|(target, _)| target.to_owned()).filter(|target| !target.contains("://")).collect()
 }
 
-/// Headings as GitHub turns them into anchors.
+/// Returns the anchors that GitHub generates for the headings.
 fn anchors(text: &str) -> Vec<String> {
     let headings =
         text.lines().filter_map(|line| line.strip_prefix('#').map(|rest| rest.trim_start_matches('#').trim()));

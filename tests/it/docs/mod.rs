@@ -1,14 +1,13 @@
-//! The rules and the documentation against the code: sizes, words, bounds, imports by layer, links.
+//! Checks the documentation against the code: layers, limits, links and generated reference pages.
 
-mod house;
-mod imports;
+mod layers;
 mod limits;
 mod links;
-mod modules;
+mod reference;
 
 use std::path::{Path, PathBuf};
 
-/// The root of the repository.
+/// Returns the repository root.
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -17,7 +16,7 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The cells of each row of the tables below a heading of a page, up to the next heading.
+/// Returns the cells of all table rows between `heading` and the next second-level heading.
 fn table(page: &str, heading: &str) -> Vec<Vec<String>> {
     let text = read(&root().join(page));
     let (_, section) =
@@ -29,12 +28,12 @@ fn table(page: &str, heading: &str) -> Vec<Vec<String>> {
     cells.filter(|cells: &Vec<String>| !cells[0].starts_with("---") && !cells[0].is_empty()).collect()
 }
 
-/// The parts of a text in backticks.
+/// Returns the inline code spans of a text.
 fn code(text: &str) -> Vec<&str> {
     text.split('`').skip(1).step_by(2).collect()
 }
 
-/// All files below a directory with an extension.
+/// Recursively lists the files with `extension`, in sorted order.
 fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).into_iter().flatten() {

@@ -1,4 +1,4 @@
-//! Broken requests, beside a well-behaved client.
+//! Malformed requests alongside a well-behaved client.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -35,11 +35,12 @@ fn broken(rng: &mut StdRng) -> Vec<u8> {
 }
 
 #[test]
-fn broken_requests_do_not_affect_others() {
+#[ignore = "slow"]
+fn malformed_requests_do_not_affect_others() {
     const BROKEN: u64 = 100_000;
     const ATTACKERS: u64 = 4;
     let mut options = options();
-    options.connections = 256;
+    options.max_connections = 256;
     let tracker = Tracker::with(context(options));
     let attack = |seed| {
         let mut rng = StdRng::seed_from_u64(seed);
@@ -48,7 +49,7 @@ fn broken_requests_do_not_affect_others() {
             stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
             let _ = stream.write_all(&broken(&mut rng));
             let _ = stream.shutdown(Shutdown::Write);
-            // The tracker has to answer or to close the connection.
+            // The tracker must respond or close the connection, not hang.
             if let Err(error) = stream.read_to_end(&mut Vec::new()) {
                 assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
             }
@@ -58,13 +59,13 @@ fn broken_requests_do_not_affect_others() {
     std::thread::scope(|scope| {
         let good = scope.spawn(|| {
             let mut client = tracker.connect();
-            let mut answers = 0_u32;
+            let mut replies = 0_u32;
             while !done.load(Relaxed) {
                 let reply = client.get(&format!("/announce?info_hash={HASH}&port=6881&left=0"));
                 assert!(reply.int("complete") >= 1);
-                answers += 1;
+                replies += 1;
             }
-            answers
+            replies
         });
         let attack = &attack;
         let attackers: Vec<_> = (0..ATTACKERS).map(|seed| scope.spawn(move || attack(seed))).collect();

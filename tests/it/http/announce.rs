@@ -1,7 +1,7 @@
 //! Announces and scrapes.
 
 use tidings_node::access::{FileLists, TorrentList};
-use tidings_node::frontend::http::{Action, Outcome};
+use tidings_node::frontend::http::{HttpAction, HttpOutcome};
 use tidings_protocol::bencode;
 use tidings_protocol::{Counts, InfoHash};
 
@@ -23,7 +23,7 @@ fn two_peers_find_each_other() {
     assert_eq!((second.int("incomplete"), second.int("complete")), (2, 0));
     assert_eq!((second.int("interval"), second.int("min interval")), (1800, 900));
     assert_eq!(second.bytes("external ip"), [127, 0, 0, 1], "BEP 24");
-    assert_eq!(tracker.context.metrics.requests(Action::Announce, Outcome::Ok), 2);
+    assert_eq!(tracker.context.metrics.requests(HttpAction::Announce, HttpOutcome::Ok), 2);
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn ipv6_peers_are_in_peers6() {
 }
 
 #[test]
-fn trap_09_the_ip_parameter_is_ignored() {
+fn trap_09_ignores_ip_parameter() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     announce(&mut client, "port=6881&ip=198.51.100.1");
@@ -51,7 +51,7 @@ fn forwarded(client: &mut Client, header: &str, port: u16) -> Reply {
 }
 
 #[test]
-fn trap_09_the_right_most_forwarded_address_is_the_client() {
+fn trap_09_honours_x_forwarded_for() {
     let mut options = options();
     options.proxies.trusted = vec!["127.0.0.0/8".parse().unwrap()];
     let tracker = Tracker::with(context(options));
@@ -63,7 +63,7 @@ fn trap_09_the_right_most_forwarded_address_is_the_client() {
 }
 
 #[test]
-fn trap_09_a_missing_or_garbled_forwarded_header_is_a_failure() {
+fn trap_09_bad_proxy_header_fails_announce() {
     let mut options = options();
     options.proxies.trusted = vec!["127.0.0.1/32".parse().unwrap()];
     let tracker = Tracker::with(context(options));
@@ -71,11 +71,11 @@ fn trap_09_a_missing_or_garbled_forwarded_header_is_a_failure() {
     for header in ["", "X-Forwarded-For:\r\n", "X-Forwarded-For: unknown\r\n", "Forwarded: for=198.51.100.1\r\n"] {
         assert!(forwarded(&mut client, header, 6881).failure().contains("proxy"), "{header}");
     }
-    assert_eq!(tracker.context.metrics.requests(Action::Announce, Outcome::BadProxy), 4);
+    assert_eq!(tracker.context.metrics.requests(HttpAction::Announce, HttpOutcome::BadProxy), 4);
 }
 
 #[test]
-fn trap_09_forwarded_elements_name_the_client() {
+fn trap_09_honours_forwarded_header() {
     let mut options = options();
     options.proxies.trusted = vec!["127.0.0.0/8".parse().unwrap()];
     options.proxies.header = "Forwarded".parse().unwrap();
@@ -92,14 +92,14 @@ fn trap_09_forwarded_elements_name_the_client() {
 }
 
 #[test]
-fn trap_09_a_stranger_cannot_forward() {
+fn trap_09_ignores_untrusted_proxy_header() {
     let tracker = Tracker::new();
     let reply = forwarded(&mut tracker.connect(), "X-Forwarded-For: 198.51.100.1\r\n", 6881);
     assert_eq!(reply.bytes("external ip"), [127, 0, 0, 1]);
 }
 
 #[test]
-fn trap_10_a_peer_beside_the_tracker_is_returned_with_the_external_address() {
+fn trap_10_local_peer_gets_external_address() {
     let mut options = options();
     options.external.ipv4 = Some([203, 0, 113, 7].into());
     let tracker = Tracker::with(context(options));
@@ -124,7 +124,7 @@ fn trap_14_numwant_is_exact_and_capped() {
 }
 
 #[test]
-fn a_client_that_stops_with_port_0_is_answered_and_leaves_nothing() {
+fn stopped_with_port_zero_adds_no_peer() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     announce(&mut client, "port=6881");
@@ -134,12 +134,12 @@ fn a_client_that_stops_with_port_0_is_answered_and_leaves_nothing() {
 }
 
 #[test]
-fn trap_26_paused_is_no_failure() {
+fn trap_26_accepts_paused_event() {
     assert_eq!(announce(&mut Tracker::new().connect(), "port=6881&event=paused").int("interval"), 1800);
 }
 
 #[test]
-fn trap_27_the_interval_varies_by_a_tenth() {
+fn trap_27_http_interval_jitter_is_bounded() {
     for (random, interval) in [((|| 0) as fn() -> u32, 1620), (|| u32::MAX, 1980), (|| 1 << 31, 1800)] {
         let mut context = context(options());
         context.random = random;
@@ -168,7 +168,7 @@ fn trap_28_failures_have_status_200_and_a_reason() {
 }
 
 #[test]
-fn trap_28_an_overloaded_tracker_says_when_to_come_back() {
+fn trap_28_overload_sets_retry_delay() {
     let tracker = Tracker::without_owners();
     let mut client = tracker.connect();
     let reply = announce(&mut client, "port=6881");
@@ -176,12 +176,12 @@ fn trap_28_an_overloaded_tracker_says_when_to_come_back() {
     assert_eq!(reply.int("retry in"), 5, "BEP 31, in minutes");
     assert_eq!(reply.int("interval"), 300, "for libtorrent, in seconds");
     client.get(&format!("/scrape?info_hash={HASH}")).failure();
-    assert_eq!(tracker.context.metrics.requests(Action::Announce, Outcome::Unavailable), 1);
-    assert_eq!(tracker.context.metrics.requests(Action::Scrape, Outcome::Unavailable), 1);
+    assert_eq!(tracker.context.metrics.requests(HttpAction::Announce, HttpOutcome::Unavailable), 1);
+    assert_eq!(tracker.context.metrics.requests(HttpAction::Scrape, HttpOutcome::Unavailable), 1);
 }
 
 #[test]
-fn trap_29_compact_unless_asked_otherwise() {
+fn trap_29_honours_compact_parameter() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     announce(&mut client, "port=6881");
@@ -191,14 +191,17 @@ fn trap_29_compact_unless_asked_otherwise() {
 }
 
 #[test]
-fn trap_30_info_hash_is_raw_bytes_in_any_encoding() {
+fn trap_30_accepts_any_info_hash_encoding() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     for (port, encoded) in (1..).zip(["%124Vx%9a%bc%de%f1%23Eg%89%ab%cd%ef%124Vx%9a", HASH]) {
         client.get(&format!("/announce?info_hash={encoded}&port={port}&left=0"));
     }
     // Unencoded, with bytes that no URI may contain.
-    client.send(b"GET /announce?info_hash=\x124Vx\x9a\xbc\xde\xf1#Eg\x89\xab\xcd\xef\x124Vx\x9a&port=3&left=0 HTTP/1.1\r\nhost: a\r\n\r\n");
+    client.send(
+        b"GET /announce?info_hash=\x124Vx\x9a\xbc\xde\xf1#Eg\x89\xab\xcd\xef\x124Vx\x9a&port=3&left=0 HTTP/1.1\r\n\
+          host: a\r\n\r\n",
+    );
     assert_eq!(client.reply().int("complete"), 3);
 }
 
@@ -217,7 +220,7 @@ fn scrapes_count_one_or_many_swarms() {
 }
 
 #[test]
-fn the_access_list_changes_without_a_restart() {
+fn acl_changes_apply_without_restart() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     announce(&mut client, "port=6881").int("interval");
@@ -227,11 +230,11 @@ fn the_access_list_changes_without_a_restart() {
     assert_eq!(client.get(&format!("/scrape?info_hash={HASH}")).body, b"d5:filesdee");
     tracker.context.access.replace(FileLists::default());
     announce(&mut client, "port=6881").int("interval");
-    assert_eq!(tracker.context.metrics.requests(Action::Announce, Outcome::Denied), 1);
+    assert_eq!(tracker.context.metrics.requests(HttpAction::Announce, HttpOutcome::Denied), 1);
 }
 
 #[test]
-fn a_full_scrape_is_streamed_if_it_is_on() {
+fn streams_full_scrape_when_enabled() {
     let mut context = context(options());
     context.full_scrape = Some(Box::new(|_family| {
         Box::pin(async {
@@ -260,7 +263,7 @@ fn a_full_scrape_is_streamed_if_it_is_on() {
 }
 
 #[test]
-fn a_full_scrape_that_breaks_off_does_not_look_whole() {
+fn aborted_full_scrape_is_visibly_truncated() {
     let mut context = context(options());
     context.full_scrape = Some(Box::new(|_family| {
         Box::pin(async {
@@ -277,5 +280,5 @@ fn a_full_scrape_that_breaks_off_does_not_look_whole() {
     client.send("GET /scrape HTTP/1.1\r\nhost: x\r\n\r\n");
     let raw = client.rest();
     assert!(raw.starts_with(b"HTTP/1.1 200"));
-    assert!(!raw.ends_with(b"0\r\n\r\n"), "the last chunk of a whole body");
+    assert!(!raw.ends_with(b"0\r\n\r\n"), "a truncated body must not end with the final chunk");
 }

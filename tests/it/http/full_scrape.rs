@@ -1,13 +1,13 @@
-//! Full scrapes, and clients that do not read theirs.
+//! Concurrency and memory limits of full scrapes.
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::try_join_all;
 use socket2::{Domain, Socket, Type};
-use tidings_node::frontend::http::{Action, HttpContext, HttpOptions, Outcome};
+use tidings_node::frontend::http::{HttpAction, HttpContext, HttpOptions, HttpOutcome};
 use tidings_node::router::{FullScrapeError, FullScrapes, Router};
 use tidings_protocol::bencode;
 use tidings_protocol::{Announce, Event, Family, InfoHash, PeerAddr};
@@ -25,8 +25,7 @@ async fn fill(router: &Router, count: u32) {
     };
     let numbers: Vec<u32> = (0..count).collect();
     for numbers in numbers.chunks(64) {
-        // On a busy machine an owner may be late.
-        while join_all(numbers.iter().copied().map(announce)).await.iter().any(Result::is_err) {}
+        try_join_all(numbers.iter().copied().map(announce)).await.unwrap();
     }
 }
 
@@ -40,7 +39,7 @@ fn with_full_scrapes(scrapes: &Arc<FullScrapes>, context: HttpContext) -> HttpCo
 }
 
 #[tokio::test(start_paused = true)]
-async fn unread_full_scrapes_share_a_list_and_are_few() {
+async fn unread_scrapes_share_bounded_lists() {
     let router = context(options()).router;
     start_owner(router.clone()).await;
     fill(&router, 5_000).await;
@@ -65,7 +64,7 @@ async fn unread_full_scrapes_share_a_list_and_are_few() {
         assert_eq!(scrapes.lists().await, lists);
     }
 
-    // A client that still does not read loses its place, and notices that its list is incomplete.
+    // A stalled reader eventually loses its slot, and its stream ends with an error.
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert_eq!(scrapes.lists().await, 0);
     let mut last = Ok(Vec::new());
@@ -84,8 +83,8 @@ async fn unread_full_scrapes_share_a_list_and_are_few() {
 }
 
 #[test]
-fn clients_that_do_not_read_their_full_scrape_are_few() {
-    let context = context(HttpOptions { connections: 1024, ..options() });
+fn limits_concurrent_stalled_readers() {
+    let context = context(HttpOptions { max_connections: 1024, ..options() });
     let scrapes = Arc::new(FullScrapes::new(context.router.clone()));
     let tracker = Tracker::with(with_full_scrapes(&scrapes, context));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -95,52 +94,46 @@ fn clients_that_do_not_read_their_full_scrape_are_few() {
 
     let metrics = &tracker.context.metrics;
     let outcomes = || {
-        [Outcome::Ok, Outcome::Limited, Outcome::Unavailable].map(|outcome| metrics.requests(Action::Scrape, outcome))
+        [HttpOutcome::Ok, HttpOutcome::Limited, HttpOutcome::Unavailable]
+            .map(|outcome| metrics.requests(HttpAction::Scrape, outcome))
     };
-    let mut unread = Vec::new();
-    // On a busy machine an owner may be late; then a scrape does not begin, or ends early.
-    wait_until("as many run as may", || {
-        unread.push(request_unread(tracker.addr));
-        outcomes()[0] >= 16
-    });
-    unread.extend((0..24).map(|_| request_unread(tracker.addr)));
-    wait_until("all are answered", || outcomes().iter().sum::<u64>() == unread.len() as u64);
-    // At least half of the later scrapes are refused: room for them comes only if a late owner ends an earlier one.
-    assert!(outcomes()[1..].iter().sum::<u64>() >= 12, "{:?}", outcomes());
+    let unread: Vec<_> = (0..40).map(|_| request_unread(tracker.addr)).collect();
+    wait_until("all scrapes are started or rejected", || outcomes().iter().sum::<u64>() == 40);
+    assert_eq!(outcomes(), [16, 24, 0]);
     assert!(runtime.block_on(scrapes.lists()) <= 2);
 
     // Other requests are still served, and so are full scrapes once the unread ones are gone.
     assert_eq!(tracker.get("/").status, 200);
     drop(unread);
-    wait_until("their places are free", || runtime.block_on(scrapes.lists()) == 0);
-    wait_until("all swarms are listed", || files(&mut tracker.connect()) == Some(20_000));
+    wait_until("the lists are released", || runtime.block_on(scrapes.lists()) == 0);
+    assert_eq!(files(&mut tracker.connect()), Some(20_000));
 }
 
 #[test]
-fn a_full_scrape_too_many_gets_a_reason_and_is_no_failure_of_the_tracker() {
+fn excess_full_scrape_counts_as_limited() {
     let mut context = context(options());
     context.full_scrape = Some(Box::new(|_| Box::pin(async { Err(FullScrapeError::Busy) })));
     assert_limited(&Tracker::with(context));
 }
 
 #[test]
-fn emergency_mode_refuses_full_scrapes_and_that_is_no_failure_of_the_tracker() {
+fn emergency_mode_limits_full_scrapes() {
     let context = context(options());
     let scrapes = Arc::new(FullScrapes::new(context.router.clone()));
     let tracker = Tracker::with(with_full_scrapes(&scrapes, context));
-    let HttpContext { access, answers, .. } = &*tracker.context;
-    let now = answers.clock().now();
+    let HttpContext { access, announce_metrics, .. } = &*tracker.context;
+    let now = announce_metrics.clock().now();
     access.emergency().set_end(now.wall_millis + 3_600_000, now);
     assert_limited(&tracker);
 }
 
-/// Asserts that a full scrape is refused, and counted as the client's fault.
+/// Asserts that a full scrape is rejected without counting against availability.
 fn assert_limited(tracker: &Tracker) {
-    let refused = tracker.get("/scrape");
-    assert!(refused.failure().contains("try again later"));
-    assert_eq!(refused.int("retry in"), 5, "BEP 31, in minutes");
-    let count = |outcome| tracker.context.metrics.requests(Action::Scrape, outcome);
-    assert_eq!([Outcome::Limited, Outcome::Unavailable].map(count), [1, 0]);
+    let rejected = tracker.get("/scrape");
+    assert!(rejected.failure().contains("try again later"));
+    assert_eq!(rejected.int("retry in"), 5, "BEP 31, in minutes");
+    let count = |outcome| tracker.context.metrics.requests(HttpAction::Scrape, outcome);
+    assert_eq!([HttpOutcome::Limited, HttpOutcome::Unavailable].map(count), [1, 0]);
 }
 
 /// Requests a full scrape on a connection with small buffers.
@@ -154,7 +147,7 @@ fn request_unread(tracker: SocketAddr) -> TcpStream {
     stream
 }
 
-/// How many swarms a full scrape lists, if it is complete.
+/// Number of swarms in a full scrape; `None` if it fails or is truncated.
 fn files(client: &mut Client) -> Option<usize> {
     client.send("GET /scrape HTTP/1.0\r\n\r\n");
     let raw = client.rest();

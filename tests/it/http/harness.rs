@@ -1,4 +1,4 @@
-//! An HTTP frontend behind a real socket, and a client that sees every byte.
+//! An HTTP frontend on a real socket, and a byte-level client.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,20 +10,20 @@ use tidings_common::clock::{Pauses, SystemClock};
 use tidings_common::config::Settings;
 use tidings_common::telemetry::trace::Traces;
 use tidings_node::access::{Access, Emergency, FileLists};
-use tidings_node::frontend::http::{HttpContext, HttpOptions, Listening, serve};
+use tidings_node::frontend::http::{HttpContext, HttpListener, HttpOptions, serve};
 use tidings_node::net::{bind, outbox::Outbox};
 use tidings_node::partition::OwnerThread;
 use tidings_node::router::Router;
 use tidings_node::server::{Core, frontends::http_context};
-use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 /// A percent-encoded info hash.
 pub const HASH: &str = "%124Vx%9A%BC%DE%F1%23Eg%89%AB%CD%EF%124Vx%9A";
 
-/// The default options, with few connections and a long idle time.
+/// Default options, with a low connection limit and a long idle timeout.
 pub fn options() -> HttpOptions {
     let options = HttpOptions::new(&Settings::default()).unwrap();
-    HttpOptions { connections: 64, idle: Duration::from_secs(120), ..options }
+    HttpOptions { max_connections: 64, idle_timeout: Duration::from_secs(120), ..options }
 }
 
 fn core() -> Core {
@@ -38,7 +38,7 @@ pub fn context(options: HttpOptions) -> HttpContext {
     HttpContext { random: || 1 << 31, ..http_context(options, &core(), access, None, false) }
 }
 
-/// Gives the router an owner that lives on the current runtime.
+/// Starts an owner for `router` on the current runtime.
 pub async fn start_owner(router: Router) {
     let core = Core { router, ..core() };
     let thread =
@@ -50,7 +50,7 @@ pub async fn start_owner(router: Router) {
 pub struct Tracker {
     pub addr: SocketAddr,
     pub context: Arc<HttpContext>,
-    shutdown: watch::Sender<bool>,
+    shutdown: CancellationToken,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
@@ -76,19 +76,23 @@ impl Tracker {
         let listener = bind::tcp(addr.parse().unwrap(), true).unwrap();
         let addr = listener.local_addr().unwrap();
         let context = Arc::new(context);
-        let (shutdown, is_shutdown) = watch::channel(false);
+        let shutdown = CancellationToken::new();
+        let stop = shutdown.clone();
         let shared = context.clone();
+        let (ready, is_ready) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
                 if with_owner {
                     start_owner(shared.router.clone()).await;
                 }
+                ready.send(()).unwrap();
                 let pauses = Arc::new(Pauses::default());
                 tokio::spawn(tick(pauses.clone(), shared.clone()));
-                serve(Listening::Tcp(listener), shared, pauses, is_shutdown).await.unwrap();
+                serve(HttpListener::Tcp(listener), shared, pauses, stop).await.unwrap();
             });
         });
+        is_ready.recv().expect("the frontend failed to start");
         Self { addr, context, shutdown, thread: Some(thread) }
     }
 
@@ -102,7 +106,7 @@ impl Tracker {
     }
 
     pub fn stop(&mut self) {
-        let _ = self.shutdown.send(true);
+        self.shutdown.cancel();
         if let Some(thread) = self.thread.take() {
             thread.join().unwrap();
         }
@@ -133,7 +137,7 @@ impl Client {
         Self::over(TcpStream::connect(addr).unwrap())
     }
 
-    /// A client with this address.
+    /// Connects from the source address `ip`.
     pub fn from(ip: [u8; 4], addr: SocketAddr) -> Self {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from((ip, 0)).into()).unwrap();
@@ -156,7 +160,7 @@ impl Client {
         self.reply()
     }
 
-    /// Reads one reply, and leaves what follows it for the next.
+    /// Reads one response and buffers any bytes after it.
     pub fn reply(&mut self) -> Reply {
         let end = self.read_until(|unread| unread.windows(4).position(|bytes| bytes == b"\r\n\r\n"));
         let head = String::from_utf8(self.unread.drain(..end + 4).collect()).unwrap().to_lowercase();
@@ -166,15 +170,15 @@ impl Client {
         Reply { status: head.split(' ').nth(1).unwrap().parse().unwrap(), head, body }
     }
 
-    /// Everything up to the end of the connection.
+    /// Reads until the connection closes.
     pub fn rest(&mut self) -> Vec<u8> {
         let mut rest = std::mem::take(&mut self.unread);
         self.stream.read_to_end(&mut rest).unwrap();
         rest
     }
 
-    /// Waits until the tracker has closed the connection, by a reset if there was something to read.
-    pub fn ends(&mut self) {
+    /// Waits until the tracker closes the connection. That causes a reset if it had unread data.
+    pub fn wait_closed(&mut self) {
         if let Err(error) = self.stream.read_to_end(&mut Vec::new()) {
             assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
         }
@@ -193,10 +197,10 @@ impl Client {
     }
 }
 
-/// Notices pauses of the process, as the threads of a node do in each tick.
+/// Feeds the pause detector, as a node's serving threads do on every tick.
 async fn tick(pauses: Arc<Pauses>, context: Arc<HttpContext>) {
     loop {
-        pauses.observe(context.answers.now());
+        pauses.observe(context.announce_metrics.now());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! HTTP as clients and proxies use it.
+//! HTTP framing, client quirks, timeouts and connection limits.
 
 use std::net::Shutdown;
 use std::sync::atomic::Ordering::Relaxed;
@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-
 use tidings_testkit::wait::wait_until;
 
 use super::harness::{Client, HASH, Tracker, context, options};
@@ -20,7 +19,7 @@ fn request(port: u16) -> String {
 }
 
 #[test]
-fn trap_32_a_stray_space_before_the_query() {
+fn trap_32_accepts_space_before_query() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     for path in ["announce", "scrape"] {
@@ -31,7 +30,7 @@ fn trap_32_a_stray_space_before_the_query() {
 }
 
 #[test]
-fn trap_31_a_question_mark_in_place_of_an_ampersand() {
+fn trap_31_accepts_question_mark_separator() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     // The URL in the torrent has a query, and the client appends another; its peer id has bytes that look like keys.
@@ -43,7 +42,7 @@ fn trap_31_a_question_mark_in_place_of_an_ampersand() {
 }
 
 #[test]
-fn trap_33_split_request() {
+fn trap_33_accepts_split_request() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     let request = request(6881);
@@ -55,7 +54,7 @@ fn trap_33_split_request() {
 }
 
 #[test]
-fn trap_33_pipelined() {
+fn trap_33_accepts_pipelined_requests() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     let requests: String = (1..=50).map(request).collect();
@@ -66,7 +65,7 @@ fn trap_33_pipelined() {
 }
 
 #[test]
-fn trap_33_keep_alive_only_if_asked() {
+fn trap_33_honours_connection_header() {
     let tracker = Tracker::new();
     let closes = |head: &str| {
         let mut client = tracker.connect();
@@ -87,11 +86,11 @@ fn trap_33_keep_alive_only_if_asked() {
 }
 
 #[test]
-fn trap_33_a_malformed_request_is_refused_at_once() {
+fn trap_33_rejects_malformed_request_immediately() {
     let tracker = Tracker::new();
     for garbage in ["\0\0\0\0", "GET\r\n\r\n", "GET /announce HTTP/3.0\r\n\r\n", "GET / HTTP/1.1\r\n: x\r\n\r\n"] {
         let mut client = tracker.connect();
-        // The connection may be idle for two minutes, so that this answer does not come from a timeout.
+        // The idle timeout exceeds the client's read timeout, so this response cannot result from it.
         client.send(garbage);
         let reply = client.reply();
         assert_eq!((reply.status, client.rest()), (400, Vec::new()), "{garbage:?}");
@@ -99,7 +98,7 @@ fn trap_33_a_malformed_request_is_refused_at_once() {
 }
 
 #[test]
-fn trap_33_a_hundred_headers_are_fine_and_a_huge_head_is_not() {
+fn trap_33_enforces_header_size_limit() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     let headers: String = (0..99).map(|n| format!("X-Cdn-{n}: {n}\r\n")).collect();
@@ -110,7 +109,7 @@ fn trap_33_a_hundred_headers_are_fine_and_a_huge_head_is_not() {
 }
 
 #[test]
-fn trap_33_a_scrape_of_74_hashes_fits() {
+fn trap_33_accepts_74_hash_scrape() {
     let tracker = Tracker::new();
     let hashes: String = (0..74).map(|n| format!("info_hash={}%{n:02X}&", "%FF".repeat(19))).collect();
     let reply = tracker.get(&format!("/scrape?{hashes}"));
@@ -136,7 +135,7 @@ fn trap_34_header_names_in_any_case() {
 }
 
 #[test]
-fn a_client_that_has_closed_its_side_still_gets_its_answer() {
+fn responds_after_half_close() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     client.send(request(1));
@@ -177,7 +176,7 @@ fn other_paths_and_methods() {
 fn health_checks_of_load_balancers_get_200() {
     let tracker = Tracker::new();
     for (request, stays_open) in [
-        // The default of HAProxy, and what others send.
+        // HAProxy's default check, then common variants.
         ("OPTIONS / HTTP/1.0\r\n\r\n", false),
         ("OPTIONS / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n", true),
         ("OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n", true),
@@ -205,7 +204,7 @@ fn health_checks_of_load_balancers_get_200() {
 }
 
 #[test]
-fn trap_32_a_request_without_a_path_gets_its_reason() {
+fn trap_32_missing_path_gets_failure_reason() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     for target in [format!("?info_hash={HASH}&port=1"), format!(" ?info_hash={HASH}&port=1")] {
@@ -214,7 +213,7 @@ fn trap_32_a_request_without_a_path_gets_its_reason() {
 }
 
 #[test]
-fn nothing_is_read_after_a_body() {
+fn closes_connection_after_request_body() {
     // A body is not a request, not even if it looks like one with a stray space.
     let tracker = Tracker::new();
     let mut client = tracker.connect();
@@ -229,7 +228,7 @@ fn nothing_is_read_after_a_body() {
 }
 
 #[test]
-fn http_2_with_prior_knowledge_and_many_streams() {
+fn serves_concurrent_h2c_streams() {
     let tracker = Tracker::new();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let addr = tracker.addr;
@@ -255,14 +254,13 @@ fn http_2_with_prior_knowledge_and_many_streams() {
 }
 
 #[test]
-fn an_idle_connection_is_closed_and_a_busy_one_is_not() {
+fn only_idle_connections_time_out() {
     let mut options = options();
-    // On a busy machine the busy connection may be idle for a moment, too.
-    options.idle = Duration::from_secs(10);
+    options.idle_timeout = Duration::from_secs(2);
     let tracker = Tracker::with(context(options));
     let mut busy = tracker.connect();
     busy.get(&target(1));
-    // One sends nothing, one never ends its request, one has been answered once.
+    // One sends nothing, one sends a partial request, and one completes a single request.
     let mut idle: Vec<Client> = (0..3).map(|_| tracker.connect()).collect();
     idle[1].send("GET /announce");
     idle[2].get(&target(2));
@@ -279,9 +277,9 @@ fn an_idle_connection_is_closed_and_a_busy_one_is_not() {
 }
 
 #[test]
-fn a_new_connection_above_the_limit_closes_the_one_idle_the_longest() {
+fn evicts_least_recently_used_connection() {
     let mut options = options();
-    options.connections = 3;
+    options.max_connections = 3;
     let tracker = Tracker::with(context(options));
     let metrics = &tracker.context.metrics;
     let mut used: Vec<Client> = (0..3).map(|_| tracker.connect()).collect();
@@ -294,17 +292,17 @@ fn a_new_connection_above_the_limit_closes_the_one_idle_the_longest() {
         assert_eq!(newcomer.get(&target(1)).status, 200);
         assert_eq!(used[closed].rest(), b"");
         assert_eq!(metrics.connections_evicted.load(Relaxed), newcomers);
-        assert_eq!(used[0].get(&target(1)).status, 200, "the busy one stays");
+        assert_eq!(used[0].get(&target(1)).status, 200, "the active connection must survive");
         used.push(newcomer);
     }
     wait_until("only three are open", || metrics.connections_open.load(Relaxed) == 3);
-    assert_eq!(metrics.connections_refused.load(Relaxed), 0);
+    assert_eq!(metrics.connections_rejected.load(Relaxed), 0);
 }
 
 #[test]
-fn one_address_cannot_take_all_connections() {
+fn enforces_per_address_connection_limit() {
     let mut options = options();
-    options.connections_per_address = 3;
+    options.max_connections_per_address = 3;
     options.proxies.trusted = vec!["127.0.0.3/32".parse().unwrap()];
     let tracker = Tracker::with(context(options));
     let metrics = &tracker.context.metrics;
@@ -313,7 +311,7 @@ fn one_address_cannot_take_all_connections() {
     wait_until("they are accepted", || metrics.connections_open.load(Relaxed) == 7);
     let mut hoard: Vec<Client> = (0..10).map(|_| tracker.connect()).collect();
     hoard.iter_mut().for_each(|client| client.send("GET /announce"));
-    hoard[..7].iter_mut().for_each(|client| client.ends());
+    hoard[..7].iter_mut().for_each(|client| client.wait_closed());
     wait_until("three are left", || metrics.connections_open.load(Relaxed) == 10);
     assert_eq!(metrics.connections_evicted.load(Relaxed), 7);
     for client in others.iter_mut().chain(&mut proxied) {
@@ -322,30 +320,29 @@ fn one_address_cannot_take_all_connections() {
 }
 
 #[test]
-fn the_first_request_has_less_time_than_the_next() {
+fn first_request_has_shorter_timeout() {
     let mut options = options();
-    // On a busy machine the first request of the others may take a moment, too.
-    options.first_request = Duration::from_secs(10);
+    options.first_request_timeout = Duration::from_secs(2);
     let tracker = Tracker::with(context(options));
     let mut used = tracker.connect();
     used.get(&target(1));
     let mut silent = [tracker.connect(), tracker.connect()];
     silent[1].send("GET /announce?info_hash=");
-    // Neither waits for the two minutes that a connection may be idle.
+    // Both are closed long before the two-minute idle timeout.
     silent.iter_mut().for_each(|client| assert_eq!(client.rest(), b""));
     assert_eq!(tracker.context.metrics.connections_timed_out.load(Relaxed), 2);
     assert_eq!(used.get(&target(1)).status, 200);
 }
 
 #[test]
-fn shutdown_ends_idle_connections() {
+fn shutdown_closes_idle_connections() {
     let mut tracker = Tracker::new();
     let mut client = tracker.connect();
     client.get(&target(1));
     let mut silent = tracker.connect();
     // The kernel would reset connections that have not been accepted yet.
     wait_until("both are accepted", || tracker.context.metrics.connections_open.load(Relaxed) == 2);
-    // They may be idle for far longer than a read may take here.
+    // The idle timeout exceeds the client's read timeout, so only the shutdown can close them.
     tracker.stop();
     assert_eq!((client.rest(), silent.rest()), (Vec::new(), Vec::new()));
 }

@@ -1,4 +1,4 @@
-//! The PROXY protocol, from trusted load balancers and from clients that try to use it.
+//! The PROXY protocol, from trusted and untrusted sources.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -15,26 +15,26 @@ fn tracker() -> Tracker {
     Tracker::with(context(options))
 }
 
-/// The address that the tracker sees after a connection has begun with these bytes.
-fn seen(client: &mut Client, begin: &[u8]) -> Vec<u8> {
-    client.send(begin);
+/// Sends `preface` and an announce, and returns the client address that the tracker reports.
+fn reported_ip(client: &mut Client, preface: &[u8]) -> Vec<u8> {
+    client.send(preface);
     client.get(&format!("/announce?info_hash={HASH}&port=6881")).bytes("external ip").to_vec()
 }
 
 #[test]
-fn a_trusted_proxy_names_the_client_of_a_connection() {
+fn trusted_header_sets_client_address() {
     let tracker = tracker();
     let mut client = Client::from(PROXY, tracker.addr);
-    assert_eq!(seen(&mut client, b"PROXY TCP4 198.51.100.7 192.0.2.1 56324 443\r\n"), [198, 51, 100, 7]);
-    // This address counts for all requests of the connection, whatever their headers say.
+    assert_eq!(reported_ip(&mut client, b"PROXY TCP4 198.51.100.7 192.0.2.1 56324 443\r\n"), [198, 51, 100, 7]);
+    // The PROXY address applies to the whole connection and overrides request headers.
     client.send(format!("GET /announce?info_hash={HASH}&port=1 HTTP/1.1\r\nx-forwarded-for: 192.0.2.9\r\n\r\n"));
     assert_eq!(client.reply().bytes("external ip"), [198, 51, 100, 7]);
     let header = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xcb\0\x71\x05\xc0\0\x02\x01\xdc\x04\x01\xbb";
-    assert_eq!(seen(&mut Client::from(PROXY, tracker.addr), header), [203, 0, 113, 5]);
+    assert_eq!(reported_ip(&mut Client::from(PROXY, tracker.addr), header), [203, 0, 113, 5]);
 }
 
 #[test]
-fn checks_of_the_proxy_itself_are_answered_but_cannot_announce() {
+fn health_checks_succeed_but_cannot_announce() {
     let tracker = tracker();
     let mut check = Client::from(PROXY, tracker.addr);
     check.send(b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0");
@@ -44,7 +44,7 @@ fn checks_of_the_proxy_itself_are_answered_but_cannot_announce() {
 }
 
 #[test]
-fn a_proxy_without_the_header_and_a_stranger_with_it_are_not_served() {
+fn rejects_missing_or_untrusted_header() {
     let tracker = tracker();
     for (from, bytes) in [
         (PROXY, &b"GET / HTTP/1.1\r\nhost: tracker\r\n\r\n"[..]),
@@ -52,7 +52,7 @@ fn a_proxy_without_the_header_and_a_stranger_with_it_are_not_served() {
     ] {
         let mut client = Client::from(from, tracker.addr);
         client.send(bytes);
-        client.ends();
+        client.wait_closed();
     }
     wait_until("both are counted", || tracker.context.metrics.connections_malformed.load(Relaxed) == 2);
     // Clients without a proxy are still served.

@@ -1,17 +1,18 @@
 //! TLS and plain HTTP on one port.
 
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use ipnet::IpNet;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
-use std::io::{Read, Write};
-use tidings_common::config::{Clients, Settings};
+use tidings_common::config::{RateLimit, Settings};
 use tidings_node::access::{Access, Emergency, FileLists};
-use tidings_node::frontend::http::{Action, HttpContext, Outcome, Tls};
+use tidings_node::frontend::http::{HttpAction, HttpContext, HttpOutcome, Tls};
 
 use super::harness::{Client, HASH, Tracker, context, options};
 
@@ -93,7 +94,7 @@ fn http_2_is_negotiated() {
 }
 
 #[test]
-fn a_new_certificate_is_served_without_a_restart() {
+fn reloads_certificate_without_restart() {
     let directory = tempfile::tempdir().unwrap();
     let old = certificate(directory.path());
     let tracker = tracker(directory.path());
@@ -110,7 +111,7 @@ fn a_new_certificate_is_served_without_a_restart() {
 }
 
 #[test]
-fn a_failed_handshake_is_counted_and_does_not_affect_others() {
+fn failed_handshake_is_isolated_and_counted() {
     let directory = tempfile::tempdir().unwrap();
     let root = certificate(directory.path());
     let tracker = tracker(directory.path());
@@ -122,29 +123,35 @@ fn a_failed_handshake_is_counted_and_does_not_affect_others() {
 }
 
 #[test]
-fn a_client_over_its_limit_gets_no_handshake_and_others_do() {
+fn rate_limits_handshakes_per_client() {
     let directory = tempfile::tempdir().unwrap();
     let root = certificate(directory.path());
     let mut options = options();
     options.proxies.trusted = vec!["127.0.7.4/32".parse().unwrap()];
-    let clients = Clients { connects: 1, burst: 1, exempt: Vec::new(), ..Clients::default() };
-    let settings = Settings { clients, ..Settings::default() };
+    let rate_limit = RateLimit {
+        connects_per_second: 1,
+        burst: Duration::from_secs(1),
+        exempt_networks: Vec::new(),
+        ..RateLimit::default()
+    };
+    let settings = Settings { rate_limit, ..Settings::default() };
     let blocked = ["127.0.7.3/32".parse::<IpNet>().unwrap()].into_iter().collect();
     let lists = FileLists { blocked, ..FileLists::default() };
     let mut context = context(options);
     context.access = Arc::new(Access::new(lists, &settings, 9, Arc::new(Emergency::new(&settings))));
     let tracker = tracker_with(context, directory.path());
-    let ask = |host: u8| announce_over(Client::from([127, 0, 7, host], tracker.addr).stream, &root);
+    let announce_from = |host: u8| announce_over(Client::from([127, 0, 7, host], tracker.addr).stream, &root);
 
-    // It gains another handshake each second.
-    let served = (0..100).take_while(|_| ask(1).is_ok()).count();
+    // The quota refills by one handshake per second.
+    let served = (0..100).take_while(|_| announce_from(1).is_ok()).count();
     assert!((1..100).contains(&served), "{served} handshakes in a row");
-    ask(2).unwrap();
-    ask(3).unwrap_err();
-    // The clients of a proxy are counted by their requests.
-    (0..5).for_each(|_| assert!(ask(4).unwrap().starts_with(b"HTTP/1.0 200")));
+    announce_from(2).unwrap();
+    announce_from(3).unwrap_err();
+    // Proxies are exempt: their clients are limited per request.
+    (0..5).for_each(|_| assert!(announce_from(4).unwrap().starts_with(b"HTTP/1.0 200")));
 
     let metrics = &tracker.context.metrics;
-    let refused = [Outcome::Limited, Outcome::Blocked].map(|outcome| metrics.requests(Action::Other, outcome));
-    assert_eq!((refused, metrics.tls_handshake_failures.load(Relaxed)), ([1, 1], 0));
+    let rejected =
+        [HttpOutcome::Limited, HttpOutcome::Blocked].map(|outcome| metrics.requests(HttpAction::Other, outcome));
+    assert_eq!((rejected, metrics.tls_handshake_failures.load(Relaxed)), ([1, 1], 0));
 }

@@ -18,18 +18,18 @@ fn send(socket: &Path, before: &str, header: &str, port: u16) -> String {
 }
 
 #[test]
-fn a_proxy_at_the_unix_socket_names_its_clients() {
+fn unix_socket_proxy_supplies_client_address() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("http.sock");
     let settings = |more: &str| [format!("announce.http_socket={}", socket.display()), more.to_owned()];
     let tracker = TrackerProcess::start(&settings("announce.proxy_protocol=false"));
     assert_eq!(socket.metadata().unwrap().permissions().mode() & 0o777, 0o660);
     assert!(send(&socket, "", "x-forwarded-for: 203.0.113.5\r\n", 6881).contains("8:interval"));
-    assert!(send(&socket, "", "", 6881).contains("failure reason"), "the proxy names no client");
+    assert!(send(&socket, "", "", 6881).contains("failure reason"), "accepted without a client address");
     let peers = http::compact_peers(&http::announce(tracker.http[0], &[7; 20], 6882, ""));
     assert_eq!(peers, ["203.0.113.5:6881".parse().unwrap()]);
 
-    // The socket that it leaves behind does not prevent the next start.
+    // A stale socket file must not prevent a restart.
     tracker.kill();
     let tracker = TrackerProcess::start(&settings("announce.proxy_protocol=true"));
     assert!(send(&socket, "PROXY TCP4 203.0.113.6 192.0.2.1 4711 80\r\n", "", 6881).contains("8:interval"));

@@ -1,57 +1,55 @@
-//! Responders whose answers are garbage, late, stale, or have wrong peers: the probe reports phase and reason of each.
+//! Faulty stub trackers: the probe must report the phase and reason of each fault.
 
 use std::time::Duration;
+
+use tidings_testkit::figures::Figures;
 
 use super::http_responder::{HttpResponder, response, response_with};
 use super::probe;
 use super::swarms::Received;
 use super::udp_responder::UdpResponder;
-use tidings_testkit::figures::Figures;
 
 const PHASES: [&str; 5] = ["connect", "announce", "re-announce", "scrape", "stopped"];
-/// Limits for tests with answers that never come, and with answers that come after [`LATE`]. No other answer takes so long, not
-/// even on a busy machine.
-const SILENT: &str = "--timeout 10s";
-const SLOW: &str = "--slow 10s";
-const LATE: Duration = Duration::from_secs(11);
+/// Probe limits for responses that are dropped, and for responses that are delayed by [`RESPONSE_DELAY`].
+const TIMEOUT_FLAG: &str = "--timeout 2s";
+const SLOW_FLAG: &str = "--slow 1s";
+const RESPONSE_DELAY: Duration = Duration::from_millis(1200);
 
-/// Changes the answers of one phase.
+/// Applies `change` to the responses of one phase.
 fn at(
     phase: &'static str,
     change: impl Fn(&Received, Vec<u8>) -> Option<Vec<u8>> + Send + 'static,
 ) -> impl FnMut(&Received, Vec<u8>) -> Option<Vec<u8>> + Send + 'static {
-    move |request, answer| if request.phase == phase { change(request, answer) } else { Some(answer) }
+    move |request, reply| if request.phase == phase { change(request, reply) } else { Some(reply) }
 }
 
-type Answer = Option<Vec<u8>>;
+type RawReply = Option<Vec<u8>>;
 
-/// A UDP responder with this fault fails the probe in this phase and for this reason.
-fn fails_udp(phase: &'static str, reason: &str, change: impl Fn(&Received, Vec<u8>) -> Answer + Send + 'static) {
+/// Asserts that a UDP fault in `phase` fails that phase with `reason`.
+fn fails_udp(phase: &'static str, reason: &str, change: impl Fn(&Received, Vec<u8>) -> RawReply + Send + 'static) {
     fails_udp_with("", phase, reason, change);
 }
 
-/// [`fails_udp`] with other limits.
 fn fails_udp_with(
     limits: &str,
     phase: &'static str,
     reason: &str,
-    change: impl Fn(&Received, Vec<u8>) -> Answer + Send + 'static,
+    change: impl Fn(&Received, Vec<u8>) -> RawReply + Send + 'static,
 ) {
     let responder = UdpResponder::start(at(phase, change));
     probe(&format!("--json {limits} --target {}", responder.url())).assert_failed(phase, reason);
 }
 
-/// An HTTP responder with this fault fails the probe likewise; `change` makes the whole response.
-fn fails_http(phase: &'static str, reason: &str, change: impl Fn(&Received, Vec<u8>) -> Answer + Send + 'static) {
+/// Asserts that an HTTP fault in `phase` fails that phase with `reason`. `change` maps a body to a full response.
+fn fails_http(phase: &'static str, reason: &str, change: impl Fn(&Received, Vec<u8>) -> RawReply + Send + 'static) {
     fails_http_with("", phase, reason, change);
 }
 
-/// [`fails_http`] with other limits.
 fn fails_http_with(
     limits: &str,
     phase: &'static str,
     reason: &str,
-    change: impl Fn(&Received, Vec<u8>) -> Answer + Send + 'static,
+    change: impl Fn(&Received, Vec<u8>) -> RawReply + Send + 'static,
 ) {
     let responder = HttpResponder::start(move |request, body| match request.phase == phase {
         true => change(request, body),
@@ -60,8 +58,8 @@ fn fails_http_with(
     probe(&format!("--json {limits} --target {}", responder.url())).assert_failed(phase, reason);
 }
 
-/// Tests all phases at the same time, as each takes long.
-fn at_once(phases: &[&'static str], test: impl Fn(&'static str) + Sync) {
+/// Runs the phases concurrently, because each waits for a timeout.
+fn concurrently(phases: &[&'static str], test: impl Fn(&'static str) + Sync) {
     let test = &test;
     std::thread::scope(|scope| {
         for &phase in phases {
@@ -70,98 +68,96 @@ fn at_once(phases: &[&'static str], test: impl Fn(&'static str) + Sync) {
     });
 }
 
-/// A row for `tests/acceptance`: the probe has found all of these faults.
-fn found(what: &str) {
-    Figures::default().row(&format!("responders: {what}"), "found", "phase and reason are named", true);
+/// Prints a result row for `tests/acceptance`.
+fn report_detected(fault: &str) {
+    Figures::default().check(&format!("responders: {fault}"), "detected", "phase and reason reported", true);
 }
 
 #[test]
-fn responders_without_a_fault_pass() {
+fn correct_responders_pass() {
     let (udp, http) = (UdpResponder::correct(), HttpResponder::correct());
     probe(&format!("--json --target {} --target {} --independent", udp.url(), http.url())).assert_success();
-    assert_eq!((udp.swarms.peers(), http.swarms.peers()), (0, 0), "all are stopped");
-    Figures::default().row("responders: without a fault", "passes", "passes", true);
+    assert_eq!((udp.swarms.peers(), http.swarms.peers()), (0, 0), "peers left behind");
+    Figures::default().check("responders: without a fault", "passes", "passes", true);
 }
 
 #[test]
-fn garbage_is_found_at_every_phase() {
+fn detects_garbage_in_every_phase() {
     for phase in PHASES {
-        fails_udp(phase, "malformed", |_, answer| Some(vec![0xff; answer.len()]));
+        fails_udp(phase, "malformed", |_, reply| Some(vec![0xff; reply.len()]));
     }
-    found("garbage at any phase");
+    report_detected("garbage at any phase");
 }
 
 #[test]
-fn a_wrong_transaction_id_is_found_at_every_phase() {
+fn detects_wrong_transaction_id() {
     for phase in PHASES {
-        fails_udp(phase, "transaction_id", |_, mut answer| {
-            answer[4] ^= 0x80;
-            Some(answer)
+        fails_udp(phase, "transaction_id", |_, mut reply| {
+            reply[4] ^= 0x80;
+            Some(reply)
         });
     }
-    found("a wrong transaction id at any phase");
+    report_detected("a wrong transaction id at any phase");
 }
 
 #[test]
-fn a_byte_too_few_or_too_many_is_found_at_every_phase() {
+fn detects_truncated_and_padded_responses() {
     for phase in PHASES {
-        fails_udp(phase, "malformed", |_, mut answer| answer.pop().map(|_| answer));
-        fails_udp(phase, "malformed", |_, answer| Some([&answer[..], b"!"].concat()));
+        fails_udp(phase, "malformed", |_, mut reply| reply.pop().map(|_| reply));
+        fails_udp(phase, "malformed", |_, reply| Some([&reply[..], b"!"].concat()));
     }
-    found("a byte too few or too many at any phase");
+    report_detected("a byte too few or too many at any phase");
 }
 
 #[test]
-fn a_late_answer_is_found_at_every_phase() {
-    at_once(&PHASES, |phase| {
-        fails_udp_with(SLOW, phase, "late", |_, answer| {
-            std::thread::sleep(LATE);
-            Some(answer)
+fn detects_late_responses() {
+    concurrently(&PHASES, |phase| {
+        fails_udp_with(SLOW_FLAG, phase, "late", |_, reply| {
+            std::thread::sleep(RESPONSE_DELAY);
+            Some(reply)
         });
     });
-    found("late answers at any phase");
+    report_detected("late responses at any phase");
 }
 
 #[test]
-fn no_answer_is_found_at_every_phase() {
-    at_once(&PHASES, |phase| fails_udp_with(SILENT, phase, "no_answer", |_, _| None));
-    found("no answer at any phase");
+fn detects_timeouts_in_every_phase() {
+    concurrently(&PHASES, |phase| fails_udp_with(TIMEOUT_FLAG, phase, "timeout", |_, _| None));
+    report_detected("timeouts at any phase");
 }
 
 #[test]
-fn another_kind_of_answer_and_a_refusal_are_distinguished() {
+fn distinguishes_errors_from_wrong_response_types() {
     for phase in PHASES {
-        fails_udp(phase, "refused", |_, answer| Some([&[0, 0, 0, 3][..], &answer[4..8], b"go away"].concat()));
+        fails_udp(phase, "refused", |_, reply| Some([&[0, 0, 0, 3][..], &reply[4..8], b"go away"].concat()));
     }
     for phase in ["announce", "re-announce", "scrape", "stopped"] {
-        fails_udp(phase, "wrong_kind", |_, answer| Some([&[0; 4][..], &answer[4..8], &[1; 8]].concat()));
+        fails_udp(phase, "wrong_kind", |_, reply| Some([&[0; 4][..], &reply[4..8], &[1; 8]].concat()));
     }
-    found("refusals and other kinds of answers");
+    report_detected("error responses and wrong response types");
 }
 
 #[test]
-fn wrong_peers_are_named() {
-    // After the 20 bytes of the head come the peers.
-    fails_udp("announce", "unexpected_peer", |_, answer| Some([&answer[..], &[10, 9, 8, 7, 1, 2]].concat()));
-    fails_udp("re-announce", "unexpected_peer", |_, answer| Some([&answer[..], &[10, 9, 8, 7, 1, 2]].concat()));
-    fails_udp("re-announce", "unexpected_peer", |_, answer| Some([&answer[..20], &[10, 9, 8, 7, 1, 2]].concat()));
-    fails_udp("re-announce", "own_address", |request, answer| Some([&answer[..20], &request.me].concat()));
-    fails_udp("re-announce", "own_address", |request, answer| Some([&answer[..], &request.me].concat()));
-    fails_udp("announce", "own_address", |request, answer| Some([&answer[..20], &request.me].concat()));
-    fails_udp("re-announce", "repeated_peer", |_, answer| Some([&answer[..], &answer[20..]].concat()));
-    fails_udp("re-announce", "missing_peer", |_, answer| Some(answer[..20].to_vec()));
-    fails_udp("re-announce", "wrong_address", |_, answer| {
-        Some([&answer[..20], &[127, 0, 0, 9], &answer[24..]].concat())
-    });
-    found("wrong, missing, repeated or own peers");
+fn detects_wrong_udp_peers() {
+    // Peers follow the 20-byte header.
+    fails_udp("announce", "unexpected_peer", |_, reply| Some([&reply[..], &[10, 9, 8, 7, 1, 2]].concat()));
+    fails_udp("re-announce", "unexpected_peer", |_, reply| Some([&reply[..], &[10, 9, 8, 7, 1, 2]].concat()));
+    fails_udp("re-announce", "unexpected_peer", |_, reply| Some([&reply[..20], &[10, 9, 8, 7, 1, 2]].concat()));
+    fails_udp("re-announce", "own_address", |request, reply| Some([&reply[..20], &request.me].concat()));
+    fails_udp("re-announce", "own_address", |request, reply| Some([&reply[..], &request.me].concat()));
+    fails_udp("announce", "own_address", |request, reply| Some([&reply[..20], &request.me].concat()));
+    fails_udp("re-announce", "repeated_peer", |_, reply| Some([&reply[..], &reply[20..]].concat()));
+    fails_udp("re-announce", "missing_peer", |_, reply| Some(reply[..20].to_vec()));
+    fails_udp("re-announce", "wrong_address", |_, reply| Some([&reply[..20], &[127, 0, 0, 9], &reply[24..]].concat()));
+    report_detected("wrong, missing, repeated or own peers");
 }
 
 #[test]
-fn wrong_numbers_are_found() {
+fn detects_wrong_counts_and_intervals() {
     let with = |at: usize, number: u32| {
-        move |_: &Received, mut answer: Vec<u8>| {
-            answer[at..at + 4].copy_from_slice(&number.to_be_bytes());
-            Some(answer)
+        move |_: &Received, mut reply: Vec<u8>| {
+            reply[at..at + 4].copy_from_slice(&number.to_be_bytes());
+            Some(reply)
         }
     };
     fails_udp("announce", "interval", with(8, 0));
@@ -171,12 +167,12 @@ fn wrong_numbers_are_found() {
     fails_udp("scrape", "counts", with(8, 0));
     fails_udp("scrape", "counts", with(12, 1));
     fails_udp("scrape", "counts", with(16, 2));
-    fails_udp("scrape", "malformed", |_, answer| Some([&answer[..], &[0; 12]].concat()));
-    found("wrong counts and intervals");
+    fails_udp("scrape", "malformed", |_, reply| Some([&reply[..], &[0; 12]].concat()));
+    report_detected("wrong counts and intervals");
 }
 
 #[test]
-fn http_answers_are_checked_to_the_last_byte() {
+fn detects_invalid_http_responses() {
     for phase in ["announce", "re-announce", "scrape", "stopped"] {
         fails_http(phase, "malformed", |_, _| Some(b"\xff\x00garbage\r\n\r\n".to_vec()));
         fails_http(phase, "malformed", |_, _| Some(response(b"<html>hello</html>")));
@@ -186,10 +182,10 @@ fn http_answers_are_checked_to_the_last_byte() {
         fails_http(phase, "malformed", |_, _| Some(b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n".to_vec()));
         fails_http(phase, "refused", |_, _| Some(response(b"d14:failure reason7:go awaye")));
     }
-    at_once(&PHASES[1..], |phase| {
-        fails_http_with(SILENT, phase, "no_answer", |_, _| None);
-        fails_http_with(SLOW, phase, "late", |_, body| {
-            std::thread::sleep(LATE);
+    concurrently(&PHASES[1..], |phase| {
+        fails_http_with(TIMEOUT_FLAG, phase, "timeout", |_, _| None);
+        fails_http_with(SLOW_FLAG, phase, "late", |_, body| {
+            std::thread::sleep(RESPONSE_DELAY);
             Some(response(&body))
         });
     });
@@ -197,11 +193,11 @@ fn http_answers_are_checked_to_the_last_byte() {
     fails_http("announce", "malformed", |_, _| {
         Some(response(b"d8:intervali1800e8:completei1e10:incompletei0e5:peers0:e"))
     });
-    found("broken HTTP and bencode");
+    report_detected("broken HTTP and bencode");
 }
 
 #[test]
-fn wrong_peers_are_found_by_http() {
+fn detects_wrong_http_peers() {
     let with = |peers: Vec<u8>| {
         let head = format!("d8:completei1e10:incompletei1e8:intervali1800e5:peers{}:", peers.len());
         Some(response(&[head.as_bytes(), &peers, b"e"].concat()))
@@ -211,13 +207,13 @@ fn wrong_peers_are_found_by_http() {
     fails_http("re-announce", "missing_peer", move |_, _| with(Vec::new()));
     fails_http("re-announce", "malformed", move |_, _| with(vec![0; 5]));
     fails_http("scrape", "counts", |_, _| Some(response(b"d5:filesdee")));
-    found("wrong, missing or own peers by HTTP");
+    report_detected("wrong, missing or own peers by HTTP");
 }
 
 #[test]
-fn a_stale_answer_fails_unless_it_is_allowed() {
+fn stale_response_fails_unless_allowed() {
     fn by_header(_: &Received, body: Vec<u8>) -> Option<Vec<u8>> {
-        Some(response_with("X-Tracker-Stale: true\r\n", &body))
+        Some(response_with("X-Tidings-Stale: true\r\n", &body))
     }
     fn by_key(_: &Received, mut body: Vec<u8>) -> Option<Vec<u8>> {
         body.pop();
@@ -233,17 +229,17 @@ fn a_stale_answer_fails_unless_it_is_allowed() {
         });
         let allowed = probe(&format!("--json --allow-stale --target {}", responder.url()));
         allowed.assert_success();
-        assert!(allowed.out.contains("may be out of date"), "it is reported nevertheless: {}", allowed.out);
+        assert!(allowed.out.contains("may be out of date"), "missing warning: {}", allowed.out);
     }
-    found("stale answers");
+    report_detected("stale responses");
 }
 
 #[test]
-fn an_address_without_a_tracker_is_unreachable() {
+fn detects_unreachable_targets() {
     let addr = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     probe(&format!("--json --target udp://{addr}")).assert_failed("connect", "unreachable");
     probe(&format!("--json --target http://{addr}")).assert_failed("connect", "unreachable");
     probe("--json --target udp://nowhere.invalid:1").assert_failed("resolve", "unreachable");
     probe("--json --target udp://127.0.0.1:1 -6").assert_failed("resolve", "unreachable");
-    found("no tracker there");
+    report_detected("unreachable targets");
 }

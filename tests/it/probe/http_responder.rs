@@ -1,4 +1,4 @@
-//! A handwritten HTTP tracker (BEP 3, 23, 48), whose answers a fault may change, delay or drop.
+//! Stub HTTP tracker (BEP 3, 23, 48) whose responses can be altered, delayed or dropped.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -9,19 +9,18 @@ use super::swarms::{Received, Swarms, compact};
 
 type Fault = dyn FnMut(&Received, Vec<u8>) -> Option<Vec<u8>> + Send;
 
-/// A running responder, which listens until this process ends.
+/// Listens until the test process exits.
 pub struct HttpResponder {
     pub addr: SocketAddr,
     pub swarms: Swarms,
 }
 
 impl HttpResponder {
-    /// One without a fault.
     pub fn correct() -> Self {
         Self::start(|_, body| Some(response(&body)))
     }
 
-    /// One whose correct bodies go through `fault`, which makes the whole response.
+    /// `fault` maps each correct body to a full HTTP response, or to `None` to drop it.
     pub fn start(fault: impl FnMut(&Received, Vec<u8>) -> Option<Vec<u8>> + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (addr, swarms) = (listener.local_addr().unwrap(), Swarms::default());
@@ -44,7 +43,7 @@ pub fn response(body: &[u8]) -> Vec<u8> {
     response_with("", body)
 }
 
-/// A response with more header lines.
+/// Builds a 200 response with extra header lines.
 pub fn response_with(lines: &str, body: &[u8]) -> Vec<u8> {
     let mut out = format!("HTTP/1.1 200 OK\r\n{lines}Content-Length: {}\r\n\r\n", body.len()).into_bytes();
     out.extend(body);
@@ -93,10 +92,10 @@ fn serve(stream: TcpStream, swarms: &Swarms, fault: &Mutex<Box<Fault>>) {
             body.push(b'e');
             (Received { phase, me, rest: head }, body)
         };
-        let answer = (fault.lock().unwrap())(&request, body);
-        match answer {
-            Some(answer) if writer.write_all(&answer).is_ok() => {}
-            // Silent, with the connection open.
+        let reply = (fault.lock().unwrap())(&request, body);
+        match reply {
+            Some(reply) if writer.write_all(&reply).is_ok() => {}
+            // Keep the connection open so that the probe times out.
             None => std::thread::sleep(Duration::from_secs(60)),
             Some(_) => return,
         }

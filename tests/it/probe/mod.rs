@@ -1,33 +1,33 @@
-//! `tidings probe` as a process: against trackers that work, and against responders that do not and share no code with the
-//! tracker.
+//! `tidings probe` against real nodes, and against faulty stubs that share no code with the tracker.
 
+mod checker;
+mod exporter;
 mod faults;
 mod http_responder;
 mod rounds;
-mod service;
 mod swarms;
+mod trackers;
 mod udp_responder;
-mod working;
 
 use std::process::{Command, Output};
 
 use serde_json::Value;
 use tidings_testkit::binary::binary;
 
-/// A finished run.
-struct Probed {
+/// Exit code and output of a probe process.
+struct ProbeOutput {
     code: Option<i32>,
     out: String,
     err: String,
 }
 
-impl Probed {
-    /// The object that `--json` prints.
+impl ProbeOutput {
+    /// Parses the output of `--json`.
     fn json(&self) -> Value {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {} {}", self.out, self.err))
     }
 
-    /// Asserts that a phase failed for a reason, and that standard error says so.
+    /// Asserts that both the JSON and stderr report `reason` for `phase`.
     fn assert_failed(&self, phase: &str, reason: &str) {
         let json = self.json();
         assert_eq!(self.code, Some(1), "{json:#}");
@@ -35,9 +35,9 @@ impl Probed {
         let phases = target["phases"].as_array().unwrap();
         let found = phases.iter().find(|it| it["phase"] == phase).unwrap_or_else(|| panic!("no {phase}: {json:#}"));
         assert_eq!((&found["ok"], &found["reason"]), (&false.into(), &reason.into()), "{json:#}");
-        let sentence =
+        let message =
             format!("{phase} at {}: {}", target["target"].as_str().unwrap(), found["error"].as_str().unwrap());
-        assert!(self.err.starts_with("error: ") && self.err.contains(&sentence), "{}", self.err);
+        assert!(self.err.starts_with("error: ") && self.err.contains(&message), "{}", self.err);
     }
 
     fn assert_success(&self) {
@@ -45,11 +45,11 @@ impl Probed {
     }
 }
 
-/// The command, without this test's environment.
+/// Builds the command with an empty environment.
 fn command(args: &str) -> Command {
     let mut command = Command::new(binary());
     command.arg("probe").args(args.split_whitespace()).env_clear();
-    // Limits that no machine exceeds, unless a test is about them.
+    // Time limits, and the retransmission that `--slow` triggers, apply only in tests that set them.
     for limit in ["--timeout", "--slow", "--replication"] {
         if !args.split_whitespace().any(|word| word == limit) && !args.is_empty() {
             command.args([limit, "60s"]);
@@ -58,12 +58,11 @@ fn command(args: &str) -> Command {
     command
 }
 
-/// Runs it to its end.
-fn probe(args: &str) -> Probed {
+fn probe(args: &str) -> ProbeOutput {
     finished(command(args).output().unwrap())
 }
 
-fn finished(output: Output) -> Probed {
+fn finished(output: Output) -> ProbeOutput {
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    Probed { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
+    ProbeOutput { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
 }

@@ -1,21 +1,22 @@
-//! What a run leaves behind, its output, and its exit code.
+//! Cleanup, output and exit codes of probe rounds.
 
+use std::collections::HashSet;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
+use tidings_testkit::wait::wait_until;
 
 use super::http_responder::{HttpResponder, response};
 use super::swarms::{Received, Swarms};
 use super::udp_responder::UdpResponder;
 use super::{command, finished, probe};
-use tidings_testkit::wait::wait_until;
 
 #[test]
 fn peers_are_stopped_after_a_failure() {
-    let responder = UdpResponder::start(|request, answer| match request.phase {
-        "re-announce" => Some(answer[..20].to_vec()),
-        _ => Some(answer),
+    let responder = UdpResponder::start(|request, reply| match request.phase {
+        "re-announce" => Some(reply[..20].to_vec()),
+        _ => Some(reply),
     });
     probe(&format!("--json --target {}", responder.url())).assert_failed("re-announce", "missing_peer");
     assert_eq!((responder.swarms.swarms(), responder.swarms.peers()), (1, 0));
@@ -24,8 +25,8 @@ fn peers_are_stopped_after_a_failure() {
 #[test]
 fn peers_are_stopped_after_a_signal() {
     for signal in ["-INT", "-TERM"] {
-        let responder = UdpResponder::start(|request, answer| (request.phase != "scrape").then_some(answer));
-        // The scrape is not answered, so that the signal comes in the middle of the run.
+        let responder = UdpResponder::start(|request, reply| (request.phase != "scrape").then_some(reply));
+        // The scrape is dropped, so the signal arrives in the middle of the round.
         let args = format!("--slow 20s --target {}", responder.url());
         let child = command(&args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         wait_until("two peers are announced", || responder.swarms.peers() == 2);
@@ -33,45 +34,42 @@ fn peers_are_stopped_after_a_signal() {
         assert!(kill.success());
         let ended = finished(child.wait_with_output().unwrap());
         assert_eq!(ended.code, Some(1), "{}", ended.err);
-        assert!(ended.err.contains("ended by a signal"), "{}", ended.err);
+        assert!(ended.err.contains("interrupted by a signal"), "{}", ended.err);
         assert_eq!(responder.swarms.peers(), 0);
     }
 }
 
 #[test]
-fn a_lost_datagram_is_no_failure() {
-    // The first connect and the first announce. Each is sent again after half of the limit.
-    let mut number = 0;
-    let responder = UdpResponder::start(move |_, answer| {
-        number += 1;
-        (number != 1 && number != 3).then_some(answer)
-    });
-    probe(&format!("--json --slow 20s --target {}", responder.url())).assert_success();
+fn retransmits_lost_datagrams() {
+    // Drop the first response of each of these phases.
+    let mut to_drop = HashSet::from(["connect", "announce"]);
+    let responder = UdpResponder::start(move |request, reply| (!to_drop.remove(request.phase)).then_some(reply));
+    probe(&format!("--json --slow 2s --target {}", responder.url())).assert_success();
 }
 
 #[test]
-fn rounds_go_on_after_a_failure_and_the_exit_code_reports_it() {
+fn continues_after_failed_round() {
     let mut scrapes = 0;
-    let responder = UdpResponder::start(move |request, answer| {
+    let responder = UdpResponder::start(move |request, reply| {
         scrapes += u32::from(request.phase == "scrape");
-        if request.phase == "scrape" && scrapes == 1 { Some(vec![0; 9]) } else { Some(answer) }
+        if request.phase == "scrape" && scrapes == 1 { Some(vec![0; 9]) } else { Some(reply) }
     });
-    let probed = probe(&format!("--json --every 1s --count 2 --target {}", responder.url()));
+    let probed = probe(&format!("--json --interval 1s --count 2 --target {}", responder.url()));
     let rounds: Vec<Value> = probed.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(rounds.iter().map(|round| &round["ok"]).collect::<Vec<_>>(), [false, true]);
     assert_eq!(probed.code, Some(1));
     assert!(probed.err.contains("1 of 2 rounds failed") && probed.err.contains("scrape at udp://"), "{}", probed.err);
     assert_eq!(responder.swarms.swarms(), 2, "each round has a swarm of its own");
 
-    let lines = probe(&format!("--every 1s --count 2 --target {}", responder.url()));
+    let lines = probe(&format!("--interval 1s --count 2 --target {}", responder.url()));
     lines.assert_success();
     assert_eq!(lines.out.lines().filter(|line| line.contains("Z ok ")).count(), 2, "{}", lines.out);
 }
 
 #[test]
-fn a_health_check_prints_nothing_unless_it_fails() {
-    let well = UdpResponder::correct();
-    let probed = probe(&format!("--quiet --target {}", well.url()));
+fn quiet_prints_only_failures() {
+    let healthy = UdpResponder::correct();
+    let probed = probe(&format!("--quiet --target {}", healthy.url()));
     probed.assert_success();
     assert_eq!(probed.out, "");
 
@@ -80,29 +78,29 @@ fn a_health_check_prints_nothing_unless_it_fails() {
     assert_eq!((probed.code, probed.out.as_str()), (Some(1), ""));
     assert_eq!(
         probed.err,
-        format!("error: connect at {}: no answer within 100 ms\n", silent.url()),
+        format!("error: connect at {}: timed out after 100 ms\n", silent.url()),
         "one line names phase and reason"
     );
 }
 
 #[test]
-fn without_json_it_prints_a_table_and_a_sentence() {
-    let well = UdpResponder::correct();
-    let probed = probe(&format!("--target {}", well.url()));
+fn prints_table_and_summary() {
+    let healthy = UdpResponder::correct();
+    let probed = probe(&format!("--target {}", healthy.url()));
     probed.assert_success();
     let lines: Vec<_> = probed.out.lines().collect();
     assert_eq!(lines.len(), 7, "{}", probed.out);
-    assert!(lines[0].starts_with(&format!("{} at {}, sees this host as 127.0.0.1", well.url(), well.addr)));
+    assert!(lines[0].starts_with(&format!("{} at {}, client address 127.0.0.1", healthy.url(), healthy.addr)));
     for (line, phase) in lines[1..].iter().zip(["connect", "announce", "re-announce", "scrape", "stopped"]) {
         assert!(line.starts_with(&format!("  {phase:<13}ok ")) && line.ends_with(" ms"), "{line}");
     }
-    assert!(lines[6].starts_with(&format!("{} passed in ", well.url())), "{}", lines[6]);
+    assert!(lines[6].starts_with(&format!("{} passed in ", healthy.url())), "{}", lines[6]);
 }
 
 #[test]
-fn each_target_has_to_return_the_peers_of_the_others() {
+fn checks_replication_between_targets() {
     let shared = Swarms::default();
-    let [a, b] = [0, 1].map(|_| UdpResponder::start_with(shared.clone(), |_, answer| Some(answer)));
+    let [a, b] = [0, 1].map(|_| UdpResponder::start_with(shared.clone(), |_, reply| Some(reply)));
     let probed = probe(&format!("--json --target {} --target {}", a.url(), b.url()));
     probed.assert_success();
     let json = probed.json();
@@ -111,36 +109,36 @@ fn each_target_has_to_return_the_peers_of_the_others() {
     assert!(pairs.iter().all(|pair| pair["ok"] == true && pair["millis"].is_f64()), "{json:#}");
     assert_eq!(shared.peers(), 0);
 
-    let strangers = UdpResponder::correct();
-    let args = format!("--json --replication 300ms --target {} --target {}", a.url(), strangers.url());
+    let isolated = UdpResponder::correct();
+    let args = format!("--json --replication 300ms --target {} --target {}", a.url(), isolated.url());
     let probed = probe(&args);
     let json = probed.json();
     assert_eq!(probed.code, Some(1));
     for pair in json["replication"].as_array().unwrap() {
         assert_eq!((&pair["ok"], &pair["reason"]), (&false.into(), &"not_replicated".into()), "{json:#}");
     }
-    let sentence = format!("replication from {} to {}: not replicated within 300 ms", a.url(), strangers.url());
-    assert!(probed.err.contains(&sentence), "{}", probed.err);
-    assert_eq!((shared.peers(), strangers.swarms.peers()), (0, 0));
+    let message = format!("replication from {} to {}: not replicated within 300 ms", a.url(), isolated.url());
+    assert!(probed.err.contains(&message), "{}", probed.err);
+    assert_eq!((shared.peers(), isolated.swarms.peers()), (0, 0));
     probe(&format!("{args} --independent")).assert_success();
 }
 
 #[test]
-fn a_failed_target_is_left_out_of_the_replication_check() {
-    let (well, silent) = (UdpResponder::correct(), UdpResponder::start(|_, _| None));
-    let args = format!("--json --timeout 10s --target {} --target {}", silent.url(), well.url());
+fn replication_check_skips_failed_target() {
+    let (healthy, silent) = (UdpResponder::correct(), UdpResponder::start(|_, _| None));
+    let args = format!("--json --timeout 2s --target {} --target {}", silent.url(), healthy.url());
     let probed = probe(&args);
-    probed.assert_failed("connect", "no_answer");
+    probed.assert_failed("connect", "timeout");
     let json = probed.json();
     assert_eq!(json["targets"][1]["ok"], true, "{json:#}");
     for pair in json["replication"].as_array().unwrap() {
         assert_eq!(pair["reason"], "not_tried", "{json:#}");
     }
-    assert!(!probed.err.contains("not tried"), "one failure is one line: {}", probed.err);
+    assert!(!probed.err.contains("not tried"), "failure reported twice: {}", probed.err);
 }
 
 #[test]
-fn a_trace_is_requested_and_named() {
+fn sends_traceparent_and_prints_id() {
     let seen = Arc::new(Mutex::new(Vec::<Vec<u8>>::new()));
     let note = |seen: &Arc<Mutex<Vec<Vec<u8>>>>| {
         let seen = seen.clone();
@@ -151,9 +149,9 @@ fn a_trace_is_requested_and_named() {
         }
     };
     let (by_udp, by_http) = (note(&seen), note(&seen));
-    let udp = UdpResponder::start(move |request, answer| {
+    let udp = UdpResponder::start(move |request, reply| {
         by_udp(request);
-        Some(answer)
+        Some(reply)
     });
     let http = HttpResponder::start(move |request, body| {
         by_http(request);
@@ -173,17 +171,17 @@ fn a_trace_is_requested_and_named() {
             assert_eq!(seen.len(), 2 + 0x4d);
         } else {
             assert!(seen.contains(&format!("\r\ntraceparent: {parent}")), "{seen}");
-            assert!(seen.contains("\r\nx-tracker-probe: 1\r\n"), "{seen}");
+            assert!(seen.contains("\r\nx-tidings-probe: 1\r\n"), "{seen}");
         }
         assert!(seen.trim_end().contains("-01"), "sampled: {seen}");
     }
     let plain = probe(&format!("--json --target {}", udp.url()));
     assert_eq!(plain.json()["trace_id"], Value::Null);
-    assert_eq!(seen.lock().unwrap().pop().unwrap(), b"", "without a trace there are no options, as clients send none");
+    assert_eq!(seen.lock().unwrap().pop().unwrap(), b"", "unexpected BEP 41 options without --trace");
 }
 
 #[test]
-fn wrong_usage_is_exit_code_2() {
+fn usage_errors_exit_with_2() {
     for args in ["", "--target nonsense", "--target udp://127.0.0.1:1 --count 3", "--target https://h --ca /none"] {
         let probed = probe(args);
         assert_eq!((probed.code, probed.out.as_str()), (Some(2), ""), "{args}: {}", probed.err);

@@ -1,10 +1,10 @@
-//! The state of the handwritten trackers: swarms, and the phase of a probe that a request belongs to.
+//! Swarm state of the stub trackers.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
-/// A request, as far as faults depend on it.
+/// Request details available to fault hooks.
 #[derive(Clone, Debug)]
 pub struct Received {
     /// `connect`, `announce`, `re-announce`, `scrape` or `stopped`.
@@ -32,7 +32,7 @@ struct Member {
 }
 
 impl Swarms {
-    /// Applies an announce. With one target, the first peer announces and all others re-announce.
+    /// Applies an announce and infers its probe phase: a swarm's first peer announces, later peers re-announce.
     pub fn announce(
         &self,
         hash: [u8; 20],

@@ -1,4 +1,4 @@
-//! A handwritten UDP tracker (BEP 15), whose answers a fault may change, delay or drop.
+//! Stub UDP tracker (BEP 15) whose responses can be altered, delayed or dropped.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -17,17 +17,16 @@ pub struct UdpResponder {
 }
 
 impl UdpResponder {
-    /// One without a fault.
     pub fn correct() -> Self {
-        Self::start(|_, answer| Some(answer))
+        Self::start(|_, reply| Some(reply))
     }
 
-    /// One whose correct answers go through `fault`.
+    /// `fault` rewrites each correct response, or returns `None` to drop it.
     pub fn start(fault: impl FnMut(&Received, Vec<u8>) -> Option<Vec<u8>> + Send + 'static) -> Self {
         Self::start_with(Swarms::default(), fault)
     }
 
-    /// [`Self::start`] with swarms that may be shared.
+    /// Starts a responder on shared swarms, to imitate replication.
     pub fn start_with(
         swarms: Swarms,
         mut fault: impl FnMut(&Received, Vec<u8>) -> Option<Vec<u8>> + Send + 'static,
@@ -40,10 +39,10 @@ impl UdpResponder {
             let mut buffer = [0; 2048];
             while !stopped.load(Relaxed) {
                 let Ok((len, from)) = socket.recv_from(&mut buffer) else { continue };
-                let (request, answer) = answer(&shared, &buffer[..len], from);
-                if let Some(answer) = fault(&request, answer) {
+                let (request, reply) = reply(&shared, &buffer[..len], from);
+                if let Some(reply) = fault(&request, reply) {
                     // The probe may have ended.
-                    let _ = socket.send_to(&answer, from);
+                    let _ = socket.send_to(&reply, from);
                 }
             }
         });
@@ -64,8 +63,8 @@ impl Drop for UdpResponder {
     }
 }
 
-/// The correct answer.
-fn answer(swarms: &Swarms, request: &[u8], from: SocketAddr) -> (Received, Vec<u8>) {
+/// Decodes a request and builds its correct response.
+fn reply(swarms: &Swarms, request: &[u8], from: SocketAddr) -> (Received, Vec<u8>) {
     let int = |at: usize| u32::from_be_bytes(request[at..at + 4].try_into().unwrap());
     let hash = || request[16..36].try_into().unwrap();
     let mut out = request[8..16].to_vec();

@@ -1,17 +1,11 @@
-//! The time series on which the rules are run: for each alert what makes it fire, what must not, and when it ends.
+//! Input series for the rule tests. Every alert has a case in which it is silent, fires and resolves.
 
-mod probes;
-mod sites;
-
-use probes::probes;
-use sites::sites;
-
-/// What happens to some time series, and which alerts fire when.
+/// A promtool scenario.
 pub struct Case {
     pub name: &'static str,
-    /// Each with its values every 30 seconds, in promtool's notation.
+    /// Series with their samples at 30-second intervals, in promtool's expanding notation.
     pub series: Vec<(String, String)>,
-    /// Minutes, and the alerts that fire then: severity, name and labels. No others may.
+    /// The exact set of alerts firing at each minute, as `severity Name{labels}`.
     pub expected: Vec<(u32, Vec<String>)>,
 }
 
@@ -20,7 +14,7 @@ impl Case {
         Self { name, series: Vec::new(), expected: Vec::new() }
     }
 
-    /// Adds a series, of the node us-1 unless its labels name an instance.
+    /// Adds a series. The instance defaults to us-1.
     fn with(mut self, series: &str, values: &str) -> Self {
         let labels = if series.contains("instance=") { "" } else { "instance=\"us-1\",job=\"tidings\"" };
         let (name, rest) = series.split_once('{').unwrap_or((series, "}"));
@@ -40,8 +34,8 @@ impl Case {
     }
 }
 
-/// A counter that grows in phases: by how much in each step of 30 seconds, and for how many steps.
-fn grows(phases: &[(u64, u64)]) -> String {
+/// Builds counter samples from `(increment, steps)` phases.
+fn counter(phases: &[(u64, u64)]) -> String {
     let (mut value, mut text) = (0, String::new());
     for (step, times) in phases {
         text += &format!("{}+{step}x{} ", value + step, times - 1);
@@ -52,9 +46,9 @@ fn grows(phases: &[(u64, u64)]) -> String {
 
 pub fn cases() -> Vec<Case> {
     let mut cases = objectives();
-    cases.extend([probes(), sites(), members(), copies(), load(), resources()].into_iter().flatten());
+    cases.extend([probes(), sites(), members(), replication(), load(), resources()].into_iter().flatten());
     for case in &mut cases {
-        // Every case has at least one node, as TidingsDown would fire otherwise.
+        // Every case has at least one node, as TidingsAllNodesDown would fire otherwise.
         if !case.series.iter().any(|(series, _)| series.starts_with("up{instance=\"us-1\"")) {
             case.series.push(("up{instance=\"us-1\",job=\"tidings\"}".into(), "1x1000".into()));
         }
@@ -66,7 +60,7 @@ pub fn cases() -> Vec<Case> {
 fn burn(name: &'static str, slo: &str, alert: &str, series: [(&str, [u64; 2]); 2]) -> Case {
     let mut case = Case::new(name);
     for (series, [normal, failing]) in series {
-        case = case.with(series, &grows(&[(normal, 120), (failing, 110), (normal, 740)]));
+        case = case.with(series, &counter(&[(normal, 120), (failing, 110), (normal, 740)]));
     }
     let fires = |severity: &str, window: &str| format!("{severity} {alert}{{slo=\"{slo}\",window=\"{window}\"}}");
     let [hour, six_hours, days] = [fires("page", "1h"), fires("page", "6h"), fires("ticket", "3d")];
@@ -76,41 +70,52 @@ fn burn(name: &'static str, slo: &str, alert: &str, series: [(&str, [u64; 2]); 2
 fn objectives() -> Vec<Case> {
     let ok = "tidings_requests_total{transport=\"udp\",family=\"ipv4\",action=\"announce\",outcome=\"ok\"}";
     let shed = "tidings_requests_total{transport=\"udp\",family=\"ipv4\",action=\"unknown\",outcome=\"shed\"}";
-    let stale = "tidings_stale_answers_total";
+    let stale = "tidings_stale_replies_total";
     let count = |source: &str| format!("tidings_announce_duration_seconds_count{{source=\"{source}\"}}");
     let bucket =
         |source: &str, le: &str| format!("tidings_announce_duration_seconds_bucket{{source=\"{source}\",le=\"{le}\"}}");
     let mut correctness =
-        burn("answers are stale", "correctness", "TidingsCorrectness", [(ok, [1000, 1000]), (stale, [0, 950])]);
+        burn("stale replies", "correctness", "TidingsCorrectnessBudgetBurn", [(ok, [1000, 1000]), (stale, [0, 950])]);
     for (minute, alerts) in &mut correctness.expected {
         if (113..120).contains(minute) {
-            alerts.push("page TidingsStaleAnswers{instance=\"us-1\"}".into());
+            alerts.push("page TidingsStaleReplies{instance=\"us-1\"}".into());
         }
     }
-    // At 122 minutes the last stale answers are still within the five minutes of their rate.
+    // At 122 minutes the last stale replies are still within the five minutes of their rate.
     correctness.expected.retain(|(minute, _)| *minute != 122);
     let latency = |name, slo, alert, source: &str, le| {
         burn(name, slo, alert, [(&count(source), [1000, 1000]), (&bucket(source, le), [1000, 50])])
     };
     vec![
-        burn("requests are shed", "availability", "TidingsAvailability", [(ok, [1000, 50]), (shed, [0, 950])])
-            .at(482, &[]),
+        burn(
+            "requests are shed",
+            "availability",
+            "TidingsAvailabilityBudgetBurn",
+            [(ok, [1000, 50]), (shed, [0, 950])],
+        )
+        .at(482, &[]),
         correctness,
-        latency("slow in the region", "latency_region", "TidingsLatencyRegion", "replica", "0.1"),
-        latency("slow across regions", "latency_cross_region", "TidingsLatencyCrossRegion", "remote_region", "0.25"),
+        latency("slow in the region", "latency_region", "TidingsRegionLatencyBudgetBurn", "replica", "0.1"),
+        latency(
+            "slow across regions",
+            "latency_cross_region",
+            "TidingsCrossRegionLatencyBudgetBurn",
+            "remote_region",
+            "0.25",
+        ),
         Case::new("less than the budget is spent")
-            .with(ok, &grows(&[(10_000, 960)]))
-            .with(shed, &grows(&[(4, 960)]))
+            .with(ok, &counter(&[(10_000, 960)]))
+            .with(shed, &counter(&[(4, 960)]))
             .at(65, &[])
             .at(150, &[]),
         Case::new("twice the budget is spent, all the time")
-            .with(ok, &grows(&[(10_000, 960)]))
-            .with(shed, &grows(&[(10, 960)]))
-            .at(150, &["ticket TidingsAvailability{slo=\"availability\",window=\"3d\"}"]),
-        Case::new("announces that other regions answer may take longer")
-            .with(&count("remote_region"), &grows(&[(1000, 240)]))
-            .with(&bucket("remote_region", "0.1"), &grows(&[(1, 240)]))
-            .with(&bucket("remote_region", "0.25"), &grows(&[(1000, 240)]))
+            .with(ok, &counter(&[(10_000, 960)]))
+            .with(shed, &counter(&[(10, 960)]))
+            .at(150, &["ticket TidingsAvailabilityBudgetBurn{slo=\"availability\",window=\"3d\"}"]),
+        Case::new("cross-region announces have a higher threshold")
+            .with(&count("remote_region"), &counter(&[(1000, 240)]))
+            .with(&bucket("remote_region", "0.1"), &counter(&[(1, 240)]))
+            .with(&bucket("remote_region", "0.25"), &counter(&[(1000, 240)]))
             .at(110, &[]),
     ]
 }
@@ -125,15 +130,15 @@ fn members() -> Vec<Case> {
     let split = "page TidingsGossipSplit{node=\"eu-1\"}";
     let link = "ticket TidingsLinkDown{instance=\"us-1\",job=\"tidings\",node=\"eu-1\"}";
     let expiry = "tidings_cluster_certificate_expiry_timestamp_seconds";
-    let own_expires = "ticket TidingsLinkCertificateExpiring{instance=\"us-1\",job=\"tidings\"}";
-    let not_scraped = "ticket TidingsNotScraped{instance=\"eu-1\",job=\"tidings\"}";
+    let own_expires = "ticket TidingsNodeCertificateExpiring{instance=\"us-1\",job=\"tidings\"}";
+    let not_scraped = "ticket TidingsScrapeFailing{instance=\"eu-1\",job=\"tidings\"}";
     let eu_1 = "tidings_node_info{instance=\"eu-1\",job=\"tidings\",node=\"eu-1\",region=\"eu\"}";
     let rejected = "tidings_gossip_datagrams_total{outcome=\"bad_key_or_cluster\"}";
     vec![
         Case::new("no node can be scraped")
             .with("up", "1x20 0x20 1x20")
             .with("up{instance=\"us-2\",job=\"tidings\"}", "1x20 0x20 1x20")
-            .fires(11, 13, 22, "page TidingsDown"),
+            .fires(11, 13, 22, "page TidingsAllNodesDown"),
         Case::new("a node is killed").with(alive, "1x20 0x60 1x20").fires(11, 14, 42, down),
         Case::new("a killed node is forgotten").with(alive, "1x20 0x30 _x60").at(50, &[down]),
         Case::new("a killed node, and the one that saw it last alive")
@@ -143,7 +148,7 @@ fn members() -> Vec<Case> {
             .with(us_2, "1x18 0x60")
             .with("tidings_cluster_members{state=\"down\"}", "0x18 1 2x60")
             .at(20, &[down, "page TidingsNodeDown{node=\"us-2\"}"]),
-        // Gossip forgets it after a quarter of an hour.
+        // Gossip forgets it after 15 minutes.
         Case::new("a node leaves, stays away for two hours and comes back")
             .with(alive, "1x20 0x29 _x210 1x20")
             .with(leaving, "0x18 1x31 _x210 0x20")
@@ -155,7 +160,7 @@ fn members() -> Vec<Case> {
             .at(60, &[])
             .at(125, &[])
             .at(135, &[]),
-        Case::new("a node leaves for good, but is still to be scraped")
+        Case::new("a decommissioned node remains a scrape target")
             .with(alive, "1x20 0x29")
             .with(leaving, "0x18 1x31")
             .with("up{instance=\"eu-1\",job=\"tidings\"}", "1x20 0x440")
@@ -182,17 +187,17 @@ fn members() -> Vec<Case> {
             .at(10, &[]),
         Case::new("a link breaks")
             .with(alive, "1x80")
-            .with("tidings_link_up{node=\"eu-1\"}", "1x20 0x30 1x20")
+            .with("tidings_rpc_link_up{node=\"eu-1\"}", "1x20 0x30 1x20")
             .fires(13, 18, 27, link),
         Case::new("the link to a dead node that left")
             .with(alive, "0x80")
             .with(leaving, "1x80")
-            .with("tidings_link_up{node=\"eu-1\"}", "0x80")
+            .with("tidings_rpc_link_up{node=\"eu-1\"}", "0x80")
             .at(30, &[]),
         Case::new("a clock is behind")
             .with("tidings_cluster_clock_skew_seconds{node=\"eu-1\"}", "-1x20 -15x30 -1x20")
             .fires(14, 18, 27, "ticket TidingsClockSkew{node=\"eu-1\"}"),
-        Case::new("foreign gossip").with(rejected, &grows(&[(0, 20), (5, 10), (0, 60)])).fires(
+        Case::new("foreign gossip").with(rejected, &counter(&[(0, 20), (5, 10), (0, 60)])).fires(
             9,
             15,
             35,
@@ -207,18 +212,18 @@ fn members() -> Vec<Case> {
             .at(20, &[own_expires])
             .at(30, &[&own_expires.replace("ticket", "page"), own_expires])
             .at(45, &[]),
-        Case::new("a node cannot be scraped, but lives")
+        Case::new("a live node cannot be scraped")
             .with("up{instance=\"eu-1\",job=\"tidings\"}", "1x20 0x60 1x20")
             .with("tidings_cluster_members{state=\"down\"}", "0x120")
             .fires(19, 25, 42, not_scraped),
     ]
 }
 
-fn copies() -> Vec<Case> {
+fn replication() -> Vec<Case> {
     let under = "tidings_cluster_under_replicated_partitions";
     let leaving = "tidings_cluster_node_leaving{node=\"eu-1\"}";
     let held = "tidings_cluster_partitions{role=\"held\"}";
-    let placed = "tidings_cluster_partitions{role=\"placed\"}";
+    let assigned = "tidings_cluster_partitions{role=\"assigned\"}";
     let repair = "tidings_cluster_pulls_total{purpose=\"repair\"}";
     let lag = "tidings_replication_lag_seconds{node=\"eu-1\"}";
     let alive = "tidings_cluster_node_alive{node=\"eu-1\"}";
@@ -226,39 +231,39 @@ fn copies() -> Vec<Case> {
     let dropped = "tidings_replication_dropped_records_total{node=\"eu-1\"}";
     let of_eu_1 = |name: &str| format!("ticket {name}{{instance=\"us-1\",job=\"tidings\",node=\"eu-1\"}}");
     vec![
-        Case::new("copies are missing").with(under, "0x10 3x60 0x20").fires(
+        Case::new("partitions are under-replicated").with(under, "0x10 3x60 0x20").fires(
             18,
             25,
             37,
             "ticket TidingsUnderReplicated",
         ),
-        Case::new("copies are missing while a node leaves")
+        Case::new("partitions are under-replicated while a node leaves")
             .with(under, "0x10 3x60 0x20")
             .with(leaving, "0x9 1x60 0x20")
             .at(25, &[])
             .at(34, &[]),
-        Case::new("a handoff does not end").with(placed, "100x120").with(held, "100x10 90x60 100x20").fires(
+        Case::new("a handoff is stuck").with(assigned, "100x120").with(held, "100x10 90x60 100x20").fires(
             18,
             25,
             37,
             "ticket TidingsHandoffStuck{instance=\"us-1\"}",
         ),
-        Case::new("comparisons find a difference each time")
-            .with("tidings_cluster_differences_total", &grows(&[(5, 120), (0, 120)]))
-            .with(repair, &grows(&[(6, 240)]))
+        Case::new("persistent digest mismatches")
+            .with("tidings_cluster_digest_mismatches_total", &counter(&[(5, 120), (0, 120)]))
+            .with(repair, &counter(&[(6, 240)]))
             .fires(25, 50, 110, "ticket TidingsRepairNotConverging{instance=\"us-1\",job=\"tidings\"}"),
-        Case::new("comparisons find a difference now and then")
-            .with("tidings_cluster_differences_total", &grows(&[(1, 240)]))
-            .with(repair, &grows(&[(6, 240)]))
+        Case::new("occasional digest mismatches")
+            .with("tidings_cluster_digest_mismatches_total", &counter(&[(1, 240)]))
+            .with(repair, &counter(&[(6, 240)]))
             .at(50, &[])
             .at(110, &[]),
-        Case::new("changes wait for a node").with(lag, "0x10 20x30 0x20").with(alive, "1x100").fires(
+        Case::new("replication lag to a node").with(lag, "0x10 20x30 0x20").with(alive, "1x100").fires(
             9,
             15,
             22,
             &of_eu_1("TidingsReplicationLag"),
         ),
-        Case::new("changes wait for a node that has left")
+        Case::new("replication lag to a node that has left")
             .with(lag, "0x10 0+30x60")
             .with(alive, "1x10 0x100")
             .with(leaving, "1x110")
@@ -268,29 +273,29 @@ fn copies() -> Vec<Case> {
             4,
             10,
             22,
-            &of_eu_1("TidingsHintsOverflowing"),
+            &of_eu_1("TidingsHintQueueOverflow"),
         ),
         Case::new("a queue was full")
             .with(queue, "10x100")
             .with(limit, "64x100")
-            .with(dropped, &grows(&[(0, 10), (7, 1), (0, 80)]))
-            .fires(4, 10, 22, &of_eu_1("TidingsHintsOverflowing")),
-        Case::new("replies leave without a replica")
-            .with("tidings_unreplicated_replies_total", &grows(&[(0, 20), (60, 60), (0, 40)]))
+            .with(dropped, &counter(&[(0, 10), (7, 1), (0, 80)]))
+            .fires(4, 10, 22, &of_eu_1("TidingsHintQueueOverflow")),
+        Case::new("sustained unreplicated replies")
+            .with("tidings_unreplicated_replies_total", &counter(&[(0, 20), (60, 60), (0, 40)]))
             .fires(20, 30, 44, "ticket TidingsUnreplicatedReplies{instance=\"us-1\"}"),
-        Case::new("replies leave without a replica that is away on purpose")
-            .with("tidings_unreplicated_replies_total", &grows(&[(0, 20), (60, 60), (0, 40)]))
+        Case::new("unreplicated replies after a graceful leave")
+            .with("tidings_unreplicated_replies_total", &counter(&[(0, 20), (60, 60), (0, 40)]))
             .with(leaving, "0x18 1x31 _x70")
             .at(30, &[])
             .at(40, &[]),
-        Case::new("a replica dies, and replies go on with the next")
-            .with("tidings_unreplicated_replies_total", &grows(&[(0, 20), (3000, 1), (0, 60)]))
+        Case::new("a burst of unreplicated replies during failover")
+            .with("tidings_unreplicated_replies_total", &counter(&[(0, 20), (3000, 1), (0, 60)]))
             .at(14, &[])
             .at(22, &[]),
         Case::new("a node reaches no holder")
-            .with("tidings_stale_answers_total", &grows(&[(0, 20), (1, 20), (0, 40)]))
-            .with("tidings_requests_total{action=\"announce\",outcome=\"ok\"}", &grows(&[(100_000, 100)]))
-            .fires(12, 18, 27, "page TidingsStaleAnswers{instance=\"us-1\"}"),
+            .with("tidings_stale_replies_total", &counter(&[(0, 20), (1, 20), (0, 40)]))
+            .with("tidings_requests_total{action=\"announce\",outcome=\"ok\"}", &counter(&[(100_000, 100)]))
+            .fires(12, 18, 27, "page TidingsStaleReplies{instance=\"us-1\"}"),
     ]
 }
 
@@ -301,27 +306,33 @@ fn load() -> Vec<Case> {
     let thread = "ticket TidingsEventLoopLag{instance=\"us-1\",thread=\"serve-0\"}";
     vec![
         Case::new("an owner is at its limit")
-            .with("tidings_requests_shed_total", &grows(&[(0, 20), (60, 30), (0, 40)]))
-            .fires(12, 20, 32, "ticket TidingsShedding{instance=\"us-1\"}"),
+            .with("tidings_requests_shed_total", &counter(&[(0, 20), (60, 30), (0, 40)]))
+            .fires(12, 20, 32, "ticket TidingsLoadShedding{instance=\"us-1\"}"),
         Case::new("the kernel drops a few of many datagrams")
-            .with(ok, &grows(&[(1_000_000, 100)]))
-            .with("tidings_udp_receive_dropped_total", &grows(&[(0, 20), (60, 30), (0, 40)]))
-            .with("tidings_udp_replies_dropped_total", &grows(&[(0, 100)]))
-            .fires(12, 20, 32, "ticket TidingsKernelDrops{instance=\"us-1\"}"),
-        Case::new("a thread is late")
-            .with(&lag("0.1"), &grows(&[(1500, 20), (1400, 40), (1500, 60)]))
-            .with(&lag("0.25"), &grows(&[(1500, 120)]))
-            .with(&lag("+Inf"), &grows(&[(1500, 120)]))
+            .with(ok, &counter(&[(1_000_000, 100)]))
+            .with("tidings_udp_receive_dropped_total", &counter(&[(0, 20), (60, 30), (0, 40)]))
+            .with("tidings_udp_replies_dropped_total", &counter(&[(0, 100)]))
+            .fires(12, 20, 32, "ticket TidingsUdpDrops{instance=\"us-1\"}"),
+        Case::new("event loop lag")
+            .with(&lag("0.1"), &counter(&[(1500, 20), (1400, 40), (1500, 60)]))
+            .with(&lag("0.25"), &counter(&[(1500, 120)]))
+            .with(&lag("+Inf"), &counter(&[(1500, 120)]))
             .fires(18, 27, 45, thread),
         Case::new("an owner panics").with("tidings_owner_restarts_total", "0x10 1x80").fires(
             4,
             10,
             25,
-            &of_us_1("TidingsCrashed"),
+            &of_us_1("TidingsTaskPanicked"),
         ),
-        Case::new("the collector of traces is gone")
-            .with("tidings_trace_spans_total{outcome=\"failed\"}", &grows(&[(0, 20), (9, 60), (0, 80)]))
-            .with("tidings_trace_spans_total{outcome=\"exported\"}", &grows(&[(9, 160)]))
+        Case::new("a worker fails").with("tidings_worker_failures_total{worker=\"udp\"}", "0x10 1x80").fires(
+            4,
+            10,
+            25,
+            "ticket TidingsTaskPanicked{instance=\"us-1\",job=\"tidings\",worker=\"udp\"}",
+        ),
+        Case::new("the trace collector is down")
+            .with("tidings_trace_spans_total{outcome=\"failed\"}", &counter(&[(0, 20), (9, 60), (0, 80)]))
+            .with("tidings_trace_spans_total{outcome=\"exported\"}", &counter(&[(9, 160)]))
             .fires(20, 35, 60, "ticket TidingsTracesDropped{instance=\"us-1\"}"),
     ]
 }
@@ -349,7 +360,7 @@ fn resources() -> Vec<Case> {
         Case::new("a node is full")
             .with("tidings_limit_reached{limit=\"peers\"}", "0x10 1x30 0x20")
             .with("tidings_limit_reached{limit=\"swarms\"}", "0x100")
-            .fires(9, 14, 22, "page TidingsFull{instance=\"us-1\",job=\"tidings\",limit=\"peers\"}"),
+            .fires(9, 14, 22, "page TidingsStoreFull{instance=\"us-1\",job=\"tidings\",limit=\"peers\"}"),
         Case::new("too many HTTP connections")
             .with("tidings_http_connections", "10x10 95x40 10x20")
             .with("tidings_http_connections_limit", "100x100")
@@ -357,6 +368,113 @@ fn resources() -> Vec<Case> {
         Case::new("too many descriptors")
             .with("process_open_fds", "10x10 95x40 10x20")
             .with("process_max_fds", "100x100")
-            .fires(14, 20, 27, &of_us_1("TidingsDescriptors")),
+            .fires(14, 20, 27, &of_us_1("TidingsFileDescriptorsNearLimit")),
+    ]
+}
+
+const PROBE: &str = "module=\"udp_announce\",target=\"udp://t:6969\"";
+
+fn success(vantage: &str) -> String {
+    format!("tidings_probe_success{{instance=\"{vantage}\",job=\"tidings-probe\",vantage=\"{vantage}\",{PROBE}}}")
+}
+
+fn probes() -> Vec<Case> {
+    let six = |name: &'static str, first: &str, others: &str| {
+        let case = Case::new(name).with(&success("v1"), first);
+        (2..=6).fold(case, |case, number| case.with(&success(&format!("v{number}")), others))
+    };
+    let failing = format!("page TidingsProbeFailing{{instance=\"v1\",job=\"tidings-probe\",vantage=\"v1\",{PROBE}}}");
+    let reason = |reason: &str| {
+        format!(
+            "tidings_probe_failure{{instance=\"v1\",job=\"tidings-probe\",vantage=\"v1\",{PROBE},reason=\"{reason}\"}}"
+        )
+    };
+    let wrong = format!("page TidingsProbeInvalidResponse{{vantage=\"v1\",{PROBE},reason=\"counts\"}}");
+    let info = format!(
+        "tidings_probe_node_info{{instance=\"v1\",job=\"tidings-probe\",vantage=\"v1\",{PROBE},\
+         node=\"eu-1\",region=\"eu\"}}"
+    );
+    let expiry = "tidings_probe_certificate_expiry_timestamp_seconds{module=\"https_announce\",target=\"https://t\"}";
+    let expires = "ticket TidingsHttpsCertificateExpiring{target=\"https://t\"}";
+    vec![
+        // Two failures of 186 probes are more than one percent, one is not.
+        six("two probes of 180 are lost", "1x40 0 1x9 0 1x80", "1x132")
+            .at(22, &[])
+            .at(28, &["page TidingsProbeLoss"])
+            .at(43, &[]),
+        six("no probe is lost", "1x132", "1x132").at(60, &[]),
+        // Far fewer than a hundred probes cannot show a loss of one percent.
+        Case::new("a target fails from one vantage point")
+            .with(&success("v1"), "1x40 0x20 1x60")
+            .fires(21, 23, 33, &failing),
+        Case::new("a target fails twice").with(&success("v1"), "1x40 0 0 1x60").at(21, &[]).at(22, &[]).at(30, &[]),
+        // The node is away for ten minutes; the probes of the fifteen minutes before its return do not count either.
+        six("a node leaves, and its address fails", "1x40 0x20 1x80", "1x40 0x20 1x80")
+            .with(&info, "1x40 _x20 1x80")
+            .with("tidings_cluster_node_leaving{node=\"eu-1\"}", "0x39 1x21 0x80")
+            .with("tidings_cluster_node_alive{node=\"eu-1\"}", "1x40 0x20 1x80")
+            .at(22, &[])
+            .at(30, &[])
+            .at(40, &[])
+            .at(60, &[]),
+        // Gossip forgets it after 15 minutes.
+        Case::new("a node leaves, and its address fails for 100 minutes")
+            .with(&success("v1"), "1x40 0x210")
+            .with(&info, "1x40")
+            .with("tidings_cluster_node_leaving{node=\"eu-1\"}", "0x39 1x31")
+            .with("tidings_cluster_node_alive{node=\"eu-1\"}", "1x40 0x30")
+            .at(22, &[])
+            .at(60, &[])
+            .at(122, &[]),
+        Case::new("invalid and slow probe responses")
+            .with(&reason("counts"), "_x40 1 _x4 1 _x80")
+            .with(&reason("late"), "1x120")
+            .fires(22, 25, 45, &wrong),
+        Case::new("a prober is gone").with("up{instance=\"v1\",job=\"tidings-probe\"}", "1x20 0x40 1x20").fires(
+            14,
+            20,
+            33,
+            "ticket TidingsProberDown{instance=\"v1\",job=\"tidings-probe\"}",
+        ),
+        Case::new("a certificate is renewed late")
+            .with(expiry, &format!("{}x80 {}x60", 14 * 86_400 + 600, 90 * 86_400))
+            .fires(20, 30, 45, expires),
+        Case::new("a certificate is renewed very late")
+            .with(expiry, &format!("{}x80 {}x60", 2 * 86_400 + 600, 90 * 86_400))
+            .at(10, &[])
+            .at(20, &[expires])
+            .at(30, &[&expires.replace("ticket", "page"), expires])
+            .at(45, &[]),
+    ]
+}
+
+fn sites() -> Vec<Case> {
+    let of = |metric: &str, site: &str| format!("{metric}{{instance=\"{site}\",job=\"tidings-edge\"}}");
+    let [preferred, drained] = ["preferred", "drained"].map(|name| format!("tidings_edge_{name}"));
+    let alert = |name: &str, site: &str| format!("ticket {name}{{instance=\"{site}\",job=\"tidings-edge\"}}");
+    vec![
+        Case::new("a site fails for ten minutes")
+            .with(&of(&preferred, "a"), "1x20 0x20 1x20")
+            .with(&of(&preferred, "b"), "1x60")
+            .with(&of(&drained, "a"), "0x60")
+            .fires(14, 17, 22, &alert("TidingsSiteDepreferenced", "a")),
+        Case::new("a site is drained")
+            .with(&of(&preferred, "a"), "1x20 0x20 1x20")
+            .with(&of(&preferred, "b"), "1x60")
+            .with(&of(&drained, "a"), "0x20 1x20 0x20")
+            .at(18, &[]),
+        Case::new("all sites fail for three minutes")
+            .with(&of(&preferred, "a"), "1x20 0x6 1x20")
+            .with(&of(&preferred, "b"), "1x20 0x6 1x20")
+            .fires(10, 12, 15, "page TidingsAllSitesDepreferenced"),
+        Case::new("BIRD is unresponsive for ten minutes")
+            .with(&of("tidings_edge_bird_errors_total", "a"), &counter(&[(0, 20), (30, 20), (0, 20)]))
+            .fires(14, 18, 26, &alert("TidingsBirdFailing", "a")),
+        Case::new("an agent is gone").with(&of("up", "a"), "1x20 0x40 1x20").fires(
+            14,
+            20,
+            33,
+            &alert("TidingsEdgeAgentDown", "a"),
+        ),
     ]
 }

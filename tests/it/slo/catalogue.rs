@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use tidings_common::slo;
+use tidings::slo;
 use tidings_common::telemetry::metrics::{self, Kind, Metric};
 use tidings_common::telemetry::{edge_metrics, probe_metrics};
 
 use crate::slo::{read, rules};
 
 /// Labels that Prometheus or the rules add.
-const ADDED: [&str; 7] = ["job", "instance", "slo", "window", "alertname", "alertstate", "severity"];
+const IMPLICIT_LABELS: [&str; 7] = ["job", "instance", "slo", "window", "alertname", "alertstate", "severity"];
 
 #[test]
 fn rules_and_dashboards_use_metrics_that_exist() {
@@ -24,10 +24,12 @@ fn rules_and_dashboards_use_metrics_that_exist() {
 }
 
 #[test]
-fn the_runbook_and_the_manual_name_metrics_that_exist() {
-    for page in ["docs/runbook.md", "docs/operations.md"] {
+fn guides_mention_only_existing_metrics() {
+    for page in ["docs/guide/runbook.md", "docs/guide/monitoring.md"] {
         let text = read(page);
-        let names = words(&text).filter(|word| word.starts_with("tidings_") && word.len() > 10 && !word.ends_with('_'));
+        // Words with `::` are log targets.
+        let names =
+            words(&text).filter(|word| word.starts_with("tidings_") && !word.ends_with('_') && !word.contains("::"));
         let wrong: BTreeSet<&str> =
             names.filter(|name| metric(name).is_none() && all().all(|metric| metric.name != *name)).collect();
         assert!(wrong.is_empty(), "{page}: {wrong:?}");
@@ -37,15 +39,15 @@ fn the_runbook_and_the_manual_name_metrics_that_exist() {
 #[test]
 fn unknown_metrics_and_labels_are_found() {
     let wrong = |expr: &str| unknown(expr, &rules());
-    assert_eq!(wrong("sum by (node) (tidings_link_up{node=\"a\",job=\"b\"} == 0)"), Vec::<String>::new());
+    assert_eq!(wrong("sum by (node) (tidings_rpc_link_up{node=\"a\",job=\"b\"} == 0)"), Vec::<String>::new());
     assert_eq!(wrong("rate(tidings_announce_duration_seconds_bucket{le=\"0.1\"}[5m])"), Vec::<String>::new());
-    assert_eq!(wrong("tidings_link_upp"), ["tidings_link_upp is no metric"]);
-    assert_eq!(wrong("tidings_link_up{nodes=\"a\"}"), ["tidings_link_up has no label nodes"]);
+    assert_eq!(wrong("tidings_rpc_link_upp"), ["tidings_rpc_link_upp is not a metric"]);
+    assert_eq!(wrong("tidings_rpc_link_up{nodes=\"a\"}"), ["tidings_rpc_link_up has no label nodes"]);
     assert_eq!(wrong("tidings:slo_good:rate5m"), ["tidings:slo_good:rate5m is not recorded"]);
-    assert_eq!(wrong("sum by (nodes) (tidings_link_up)"), ["no metric has a label nodes"]);
+    assert_eq!(wrong("sum by (nodes) (tidings_rpc_link_up)"), ["no metric has a label nodes"]);
 }
 
-/// The expressions of a file of rules.
+/// Extracts the expressions from a rule file.
 fn expressions(rules: &str) -> Vec<String> {
     let blocks = rules.split("expr: |-\n").skip(1);
     let lines =
@@ -61,7 +63,7 @@ fn all() -> impl Iterator<Item = &'static Metric> {
     metrics::ALL.iter().chain(probe_metrics::ALL).chain(edge_metrics::ALL).copied()
 }
 
-/// The metric of a series.
+/// Looks up the metric that a series name belongs to.
 fn metric(series: &str) -> Option<&'static Metric> {
     let of_histogram = |suffix: &str| {
         let name = series.strip_suffix(suffix)?;
@@ -71,7 +73,7 @@ fn metric(series: &str) -> Option<&'static Metric> {
     exact.or_else(|| ["_bucket", "_sum", "_count"].into_iter().find_map(of_histogram))
 }
 
-/// Metrics, labels and recorded series in an expression that do not exist.
+/// Reports the unknown metrics, labels and recording rules in an expression.
 fn unknown(expr: &str, rules: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut rest = expr;
@@ -90,19 +92,20 @@ fn unknown(expr: &str, rules: &str) -> Vec<String> {
             if !rules.contains(&format!("- record: {series}\n")) {
                 wrong.push(format!("{series} is not recorded"));
             }
-            ADDED.into_iter().chain(["target"]).collect()
+            IMPLICIT_LABELS.into_iter().chain(["target"]).collect()
         } else if let Some(metric) = metric(series) {
             let le = (metric.kind == Kind::Histogram).then_some("le");
-            metric.labels.iter().copied().chain(ADDED).chain(le).collect()
+            metric.labels.iter().copied().chain(IMPLICIT_LABELS).chain(le).collect()
         } else {
-            wrong.push(format!("{series} is no metric"));
+            wrong.push(format!("{series} is not a metric"));
             continue;
         };
         for name in matchers(labels).filter(|name| !known.contains(name)) {
             wrong.push(format!("{series} has no label {name}"));
         }
     }
-    let every: BTreeSet<&str> = all().flat_map(|metric| metric.labels).copied().chain(ADDED).chain(["le"]).collect();
+    let every: BTreeSet<&str> =
+        all().flat_map(|metric| metric.labels).copied().chain(IMPLICIT_LABELS).chain(["le"]).collect();
     for keyword in ["by (", "on (", "group_left (", "ignoring ("] {
         let lists = expr.split(keyword).skip(1).filter_map(|rest| rest.split_once(')'));
         let names = lists.flat_map(|(list, _)| list.split(',')).map(str::trim).filter(|name| !name.is_empty());
@@ -111,7 +114,7 @@ fn unknown(expr: &str, rules: &str) -> Vec<String> {
     wrong
 }
 
-/// The names of labels between braces.
+/// Extracts the label names from a list of matchers.
 fn matchers(labels: &str) -> impl Iterator<Item = &str> {
     // Values have no quotes within them.
     let outside = labels.split('"').step_by(2);

@@ -1,4 +1,4 @@
-//! Six real nodes in three regions with faults, and the alerts that are sent.
+//! Injects faults into a six-node cluster and checks which alerts are delivered.
 
 use std::fs;
 use std::path::PathBuf;
@@ -6,89 +6,84 @@ use std::process::Command;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tidings_common::slo;
+use tidings::slo;
 use tidings_testkit::binary::binary;
-use tidings_testkit::cluster::{Cluster, SIX};
+use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::http;
-use tidings_testkit::namespace;
 use tidings_testkit::network::{Namespaces, Network, REGIONS};
-use tidings_testkit::skipped::{missing_program, skipped};
 use tidings_testkit::wait::{wait_for, wait_until};
 
-use crate::slo::watch::{Alerts, Watch, shortened};
+use crate::slo::monitoring::{Alerts, Monitoring, shortened};
 use crate::slo::{rules, write_certificate};
 
 #[test]
-fn each_fault_pages_its_alert_alone_and_planned_work_pages_no_one() {
-    let program = ["prometheus", "prometheus-alertmanager", "mount"].into_iter().find_map(missing_program);
-    if let Some(missing) = program.or_else(namespace::missing) {
-        return skipped("each_fault_pages_its_alert_alone", &missing);
-    }
-    // Operators are in the region us.
-    Network::Namespaces(Namespaces::new(&REGIONS)).within("us", |network| Scene::start(network).play());
+#[ignore = "needs root, ip, mount, prometheus, prometheus-alertmanager"]
+fn faults_page_and_maintenance_does_not() {
+    // Monitoring runs in the us region.
+    Network::Namespaces(Namespaces::new(&REGIONS)).within("us", |network| Scenario::start(network).run());
 }
 
 /// A cluster and its monitoring.
-struct Scene {
-    watch: Watch,
+struct Scenario {
+    monitoring: Monitoring,
     cluster: Cluster,
-    // The disk is unmounted before the folder that it is in goes.
+    // Declared before `files`, so that it is unmounted before its directory is removed.
     disk: Disk,
     files: TempDir,
 }
 
-impl Scene {
+impl Scenario {
     fn start(network: Network) -> Self {
         let files = TempDir::new().unwrap();
         let disk = Disk::mount(files.path().join("ap-2"));
-        let settings = ["node.snapshot_interval=1", "telemetry.sample_ratio=1"];
+        let settings = ["node.snapshot_interval=1s", "telemetry.sample_ratio=1"];
         let cluster = Cluster::new(network, &settings);
         write_certificate(files.path(), &cluster.network.ip("ap-1").to_string(), 2100);
         let ca = files.path().join("cert.pem");
         let [ap, https] = ["udp", "https"].map(|scheme| format!("{scheme}://{}/announce", cluster.announce("ap-1")));
         let probes = [("udp_announce", ap.clone()), ("dns", ap), ("certificate", https)];
-        let watch = Watch::start(&cluster, &probes, &ca);
-        let mut scene = Self { watch, cluster, disk, files };
-        SIX.iter().for_each(|node| scene.start_node(node));
-        scene.cluster.wait_ready();
-        scene
+        let monitoring = Monitoring::start(&cluster, &probes, &ca);
+        let mut scenario = Self { monitoring, cluster, disk, files };
+        SIX_NODES.iter().for_each(|node| scenario.start_node(node));
+        scenario.cluster.wait_ready();
+        scenario
     }
 
     fn start_node(&mut self, node: &str) {
         let file = |key: &str, name: &str| format!("{key}=\"{}\"", self.files.path().join(name).display());
         let mut settings = vec![file("node.data_dir", node)];
         if node == "ap-1" {
-            settings.extend([file("tls.cert", "cert.pem"), file("tls.key", "key.pem")]);
+            settings.extend([file("tls.cert_file", "cert.pem"), file("tls.key_file", "key.pem")]);
         }
         self.cluster.start_node_with(node, &settings);
     }
 
-    fn play(mut self) {
-        self.watch.wait_value("sum(up)", 9.0);
-        for (at, node) in SIX.iter().enumerate() {
+    fn run(mut self) {
+        self.monitoring.wait_value("sum(up)", 9.0);
+        for (at, node) in SIX_NODES.iter().enumerate() {
             let tracker = self.cluster.announce(node);
             http::announce(tracker, &[at as u8; 20], 7000, "");
             http::scrape(tracker, &[[at as u8; 20]]);
         }
-        every_query_returns_data(&self.watch);
-        self.an_exemplar_leads_to_its_trace();
-        assert_eq!(self.watch.pages(), Alerts::new(), "of a healthy cluster");
+        every_query_returns_data(&self.monitoring);
+        self.check_exemplar();
+        assert_eq!(self.monitoring.pages(), Alerts::new(), "a healthy cluster must not page");
         self.rolling_restart();
 
         self.cluster.signal("eu-1", Signal::KILL);
         self.expect_pages(&[("TidingsNodeDown", "eu-1")]);
         self.start_node("eu-1");
-        self.expect_end();
+        self.expect_resolved();
 
         self.cluster.signal("us-1", Signal::STOP);
         self.expect_pages(&[("TidingsNodeDown", "us-1")]);
         self.cluster.signal("us-1", Signal::CONT);
-        self.expect_end();
+        self.expect_resolved();
 
-        self.namespaces().cut_off("eu");
+        self.namespaces().isolate("eu");
         self.expect_pages(&[("TidingsNodeDown", "eu-1"), ("TidingsNodeDown", "eu-2")]);
         self.namespaces().heal();
-        self.expect_end();
+        self.expect_resolved();
 
         // An expired certificate pages; a full disk is a ticket for the next working day.
         let host = self.cluster.network.ip("ap-1").to_string();
@@ -97,57 +92,57 @@ impl Scene {
         let target = format!("https://{}/announce", self.cluster.announce("ap-1"));
         self.expect_pages(&[("TidingsHttpsCertificateExpiring", &target), ("TidingsProbeFailing", &target)]);
         let full = ("TidingsDiskNearlyFull".to_owned(), format!("{}:7070", self.cluster.network.ip("ap-2")));
-        wait_until("a full disk is a ticket", || self.watch.tickets().contains(&full));
+        wait_until("a full disk is a ticket", || self.monitoring.tickets().contains(&full));
         write_certificate(self.files.path(), &host, 2100);
         self.disk.clear();
-        self.expect_end();
-        wait_until("the ticket ends", || !self.watch.tickets().contains(&full));
+        self.expect_resolved();
+        wait_until("the ticket ends", || !self.monitoring.tickets().contains(&full));
     }
 
     fn namespaces(&self) -> &Namespaces {
         match &self.cluster.network {
             Network::Namespaces(namespaces) => namespaces,
-            Network::Loopback(_) => unreachable!("regions can be cut off"),
+            Network::Loopback(_) => unreachable!("the scenario uses namespaces"),
         }
     }
 
-    /// Restarts a node as in a rolling restart, once all others have noticed that it is away.
+    /// Stops a node gracefully and restarts it once all other nodes see it as down.
     fn rolling_restart(&mut self) {
         self.cluster.signal("eu-2", Signal::TERM);
-        assert!(self.cluster.wait_end("eu-2").success());
-        self.watch.wait_value("max(tidings_cluster_node_alive{node=\"eu-2\"})", 0.0);
-        self.watch.wait_value("count(ALERTS_FOR_STATE{alertname=\"TidingsNodeDown\"}) or vector(0)", 0.0);
+        assert!(self.cluster.wait_for_exit("eu-2").success());
+        self.monitoring.wait_value("max(tidings_cluster_node_alive{node=\"eu-2\"})", 0.0);
+        self.monitoring.wait_value("count(ALERTS_FOR_STATE{alertname=\"TidingsNodeDown\"}) or vector(0)", 0.0);
         self.start_node("eu-2");
         self.cluster.wait_ready();
-        assert_eq!(self.watch.pages(), Alerts::new(), "of a rolling restart");
+        assert_eq!(self.monitoring.pages(), Alerts::new(), "a rolling restart must not page");
     }
 
-    /// Waits for these pages; there may be no others.
+    /// Waits for the expected pages and asserts that there are no others.
     fn expect_pages(&self, expected: &[(&str, &str)]) {
         let expected: Alerts = expected.iter().map(|(name, about)| ((*name).into(), (*about).into())).collect();
-        wait_until(&format!("pages: {expected:?}"), || self.watch.pages().is_superset(&expected));
-        assert_eq!(self.watch.pages(), expected);
+        wait_until(&format!("pages: {expected:?}"), || self.monitoring.pages().is_superset(&expected));
+        assert_eq!(self.monitoring.pages(), expected);
     }
 
-    fn expect_end(&self) {
-        wait_until("all pages end", || self.watch.pages().is_empty());
+    fn expect_resolved(&self) {
+        wait_until("all pages end", || self.monitoring.pages().is_empty());
         self.cluster.wait_ready();
     }
 
-    fn an_exemplar_leads_to_its_trace(&self) {
+    fn check_exemplar(&self) {
         let id = wait_for("an exemplar", || {
-            let series = self.watch.exemplars("tidings_announce_duration_seconds_bucket");
+            let series = self.monitoring.exemplars("tidings_announce_duration_seconds_bucket");
             series.first()?["exemplars"][0]["labels"]["trace_id"].as_str().map(str::to_owned)
         });
-        let ops = format!("{}:7070", self.cluster.network.ip("us-1"));
-        let output = Command::new(binary()).args(["trace", &id, "--ops", &ops]).output().unwrap();
+        let admin = format!("{}:7070", self.cluster.network.ip("us-1"));
+        let output = Command::new(binary()).args(["trace", &id, "--admin", &admin]).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && text.contains("\nannounce "), "{id}: {output:?}");
     }
 }
 
-/// Checks each query of the dashboards and each recording rule, except for those with a documented reason to be empty.
-fn every_query_returns_data(watch: &Watch) {
+/// Checks every dashboard query and recording rule that has no documented reason to be empty.
+fn every_query_returns_data(monitoring: &Monitoring) {
     let recorded = rules();
     let recorded = recorded.lines().filter_map(|line| line.trim_start().strip_prefix("- record: "));
     let mut queries: Vec<String> = recorded.filter(|name| !name.contains("ratio_rate")).map(str::to_owned).collect();
@@ -156,11 +151,11 @@ fn every_query_returns_data(watch: &Watch) {
         panels.flat_map(|panel| panel.queries).filter(|query| query.empty.is_none_or(|why| why.contains("prober")));
     queries.extend(needed.map(|query| shortened(&query.expr)));
     for query in queries {
-        wait_until(&format!("{query} returns data"), || !watch.query(&query).is_empty());
+        wait_until(&format!("{query} returns data"), || !monitoring.query(&query).is_empty());
     }
 }
 
-/// A small disk of its own.
+/// A small tmpfs, unmounted on drop.
 struct Disk(PathBuf);
 
 impl Disk {
@@ -182,7 +177,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // This fails only if the machine forbids it; then the folder is left behind.
+        // Best effort: a failure only leaves the directory behind.
         let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
     }
 }

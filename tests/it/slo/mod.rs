@@ -1,14 +1,14 @@
-//! Objectives, alerts, dashboards and runbook, checked with the tools of operators: promtool, amtool, Prometheus, Alertmanager.
+//! Checks the alert rules, dashboards and runbook with promtool, amtool, Prometheus and Alertmanager.
 
 mod cases;
 mod catalogue;
 mod commands;
 mod inhibition;
 mod live;
+mod monitoring;
 mod promtool;
 mod runbook;
 mod shipped;
-mod watch;
 
 use std::fs;
 use std::path::Path;
@@ -18,10 +18,10 @@ use tidings_common::slo;
 
 /// The rules with default settings.
 fn rules() -> String {
-    slo::rules(&Settings::default(), slo::RUNBOOK)
+    tidings::slo::rules(&Settings::default(), slo::RUNBOOK)
 }
 
-/// A file of this repository.
+/// Reads a file relative to the repository root.
 fn read(path: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
@@ -34,7 +34,7 @@ fn alert_names(rules: &str) -> Vec<&str> {
     names
 }
 
-/// Writes a certificate for a host that expires early in a year as `cert.pem`. Its key, `key.pem`, stays the same.
+/// Writes a `cert.pem` for `host` that expires in January of the year `until`, reusing `key.pem` if it exists.
 fn write_certificate(dir: &Path, host: &str, until: i32) {
     let file = dir.join("key.pem");
     if !file.exists() {

@@ -1,4 +1,4 @@
-//! promtool reads the rules, and runs them on time series.
+//! Unit tests for the Prometheus rules, run by promtool.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,7 +7,6 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tidings_testkit::skipped::{missing_program, skipped};
 
 use crate::slo::cases::{Case, cases};
 use crate::slo::{alert_names, rules};
@@ -19,12 +18,14 @@ fn promtool(arguments: &[&str], file: &Path) {
 }
 
 #[test]
-fn every_alert_fires_stays_silent_and_ends() {
+fn every_alert_has_a_test_case() {
+    assert_covered(&cases());
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn alerts_fire_and_resolve() {
     let cases = cases();
-    assert_covered(&cases);
-    if let Some(missing) = missing_program("promtool") {
-        return skipped("every_alert_fires_stays_silent_and_ends", &missing);
-    }
     let dir = TempDir::new().unwrap();
     fs::write(dir.path().join("rules.yml"), rules()).unwrap();
     promtool(&["check", "rules"], &dir.path().join("rules.yml"));
@@ -35,7 +36,7 @@ fn every_alert_fires_stays_silent_and_ends() {
     promtool(&["test", "rules"], &tests);
 }
 
-/// A case as promtool reads it: at each time exactly these alerts fire.
+/// Converts a case to a promtool test group.
 fn group(case: &Case) -> Value {
     let series = case.series.iter().map(|(series, values)| json!({"series": series, "values": values}));
     let tests = case.expected.iter().map(|(minute, alerts)| {
@@ -54,7 +55,7 @@ fn group(case: &Case) -> Value {
     })
 }
 
-/// `page TidingsFull{limit="peers"}` as the sample that Prometheus keeps of a firing alert.
+/// Converts `page TidingsStoreFull{limit="peers"}` to the corresponding `ALERTS` series.
 fn sample(alert: &str) -> String {
     let (severity, rest) = alert.split_once(' ').unwrap();
     let (name, labels) = rest.split_once('{').unwrap_or((rest, "}"));
@@ -62,8 +63,7 @@ fn sample(alert: &str) -> String {
     format!("ALERTS{{alertname=\"{name}\",alertstate=\"firing\",severity=\"{severity}\"{comma}{labels}")
 }
 
-/// Asserts that each alert of the rules fires in some case, but not at an earlier and a later time of it, and that its
-/// annotations use only labels that it has.
+/// Asserts that each alert fires and resolves in some case, and that its annotations only use labels that it has.
 fn assert_covered(cases: &[Case]) {
     let rules = rules();
     let mut covered = BTreeSet::new();
@@ -78,13 +78,16 @@ fn assert_covered(cases: &[Case]) {
                 }
                 let severity = alert.split(' ').next().unwrap();
                 for label in labels_of_annotations(&rules, name, severity) {
-                    assert!(alert.contains(&format!("{label}=\"")), "{alert} has no label {label}, but names it");
+                    assert!(
+                        alert.contains(&format!("{label}=\"")),
+                        "{alert} lacks the label {label} used by its annotations"
+                    );
                 }
             }
         }
     }
     let missing: Vec<&str> = alert_names(&rules).into_iter().filter(|name| !covered.contains(*name)).collect();
-    assert!(missing.is_empty(), "no case shows how these begin and end: {missing:?}");
+    assert!(missing.is_empty(), "alerts without a fire-and-resolve case: {missing:?}");
 }
 
 fn name_of(alert: &str) -> &str {
@@ -93,10 +96,10 @@ fn name_of(alert: &str) -> &str {
 
 /// The labels in the summary of an alert.
 fn labels_of_annotations<'a>(rules: &'a str, name: &str, severity: &str) -> Vec<&'a str> {
-    let of_it = rules
+    let matching = rules
         .split("  - alert: ")
         .skip(1)
         .filter(|text| text.lines().next() == Some(name) && text.contains(&format!("severity: {severity}\n")));
-    let labels = of_it.flat_map(|text| text.split("$labels.").skip(1));
+    let labels = matching.flat_map(|text| text.split("$labels.").skip(1));
     labels.map(|rest| rest.split([' ', '}']).next().unwrap()).collect()
 }

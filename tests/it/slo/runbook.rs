@@ -1,53 +1,56 @@
-//! docs/runbook.md has a section for each alert, and this version understands its commands and those of other pages.
+//! Checks that the runbook covers every alert and that documented commands parse.
 
 use std::collections::BTreeSet;
 
-
 use crate::slo::{alert_names, read, rules};
 
-/// The parts of each section, in this order.
-const PARTS: [&str; 6] =
-    ["**Users notice**", "**Confirm**", "**Mitigate**", "**Fail over**", "**Verify**", "**Afterwards**"];
+/// Required parts of each alert's section, in order.
+const PARTS: [&str; 6] = ["**Impact**", "**Diagnose**", "**Mitigate**", "**Failover**", "**Verify**", "**Follow-up**"];
 
-/// The sections of the runbook with a name of an alert, and their text.
+/// Returns each alert section's name, without the `Tidings` prefix, and its text.
 pub fn sections(runbook: &str) -> Vec<(&str, &str)> {
     let sections = runbook.split("\n### Tidings").skip(1).map(|section| section.split_once('\n').unwrap());
     sections.map(|(name, text)| (name, text.split("\n## ").next().unwrap())).collect()
 }
 
 #[test]
-fn every_alert_has_a_section_and_every_section_an_alert() {
-    let (runbook, rules) = (read("docs/runbook.md"), rules());
+fn sections_match_alerts() {
+    let (runbook, rules) = (read("docs/guide/runbook.md"), rules());
     let described: Vec<String> = sections(&runbook).iter().map(|(name, _)| format!("Tidings{name}")).collect();
     let unique: BTreeSet<&String> = described.iter().collect();
-    assert_eq!(unique.len(), described.len(), "a section is there twice");
+    assert_eq!(unique.len(), described.len(), "duplicate section");
     let alerts: BTreeSet<String> = alert_names(&rules).into_iter().map(str::to_owned).collect();
     let described: BTreeSet<String> = described.into_iter().collect();
     assert_eq!(alerts, described);
 }
 
 #[test]
-fn every_section_says_what_to_do() {
-    let runbook = read("docs/runbook.md");
+fn sections_have_all_parts() {
+    let runbook = read("docs/guide/runbook.md");
     for (name, text) in sections(&runbook) {
         let mut rest = text;
         for part in PARTS {
             let found = rest.split_once(part);
-            rest = found.unwrap_or_else(|| panic!("Tidings{name} lacks {part}, or has it in another place")).1;
+            rest = found.unwrap_or_else(|| panic!("Tidings{name} lacks {part}, or has it out of order")).1;
         }
     }
 }
 
 #[test]
-fn every_command_is_one_of_this_version() {
-    for (page, with_spans, least) in [
-        ("README.md", false, 5),
-        ("docs/cluster.md", false, 3),
-        ("docs/operations.md", false, 10),
-        ("docs/runbook.md", true, 20),
-    ] {
-        let commands = commands_in(&read(page), with_spans);
-        assert!(commands.len() >= least, "{page}: only these commands are found: {commands:#?}");
+fn documented_commands_parse() {
+    let guides = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guide")).unwrap();
+    let guides = guides.map(|entry| format!("docs/guide/{}", entry.unwrap().file_name().display()));
+    let mut total = 0;
+    for page in guides.filter(|page| page.ends_with(".md")).chain(["README.md".into()]) {
+        let (with_spans, min) = match page.as_str() {
+            "README.md" => (false, 5),
+            "docs/guide/cluster.md" => (false, 3),
+            "docs/guide/runbook.md" => (true, 20),
+            _ => (false, 0),
+        };
+        let commands = commands_in(&read(&page), with_spans);
+        assert!(commands.len() >= min, "{page}: too few commands: {commands:#?}");
+        total += if min == 0 { commands.len() } else { 0 };
         for command in commands {
             if let Err(error) = tidings::command().try_get_matches_from(words(&command))
                 && error.exit_code() != 0
@@ -56,9 +59,10 @@ fn every_command_is_one_of_this_version() {
             }
         }
     }
+    assert!(total >= 10, "only {total} commands in the other guides");
 }
 
-/// The commands in the lines of code blocks that begin with `$`, and in the spans of code that have arguments.
+/// Extracts commands from `$` lines and, optionally, from inline code with arguments.
 fn commands_in(text: &str, with_spans: bool) -> Vec<String> {
     let joined = text.replace("\\\n", " ");
     let blocks = joined.lines().filter_map(|line| line.trim().strip_prefix("$ ")).map(str::to_owned);
@@ -66,7 +70,7 @@ fn commands_in(text: &str, with_spans: bool) -> Vec<String> {
     blocks.chain(spans).flat_map(|line| own_commands(&line)).collect()
 }
 
-/// The commands of this program in a line for a shell, also those in loops and containers, and those that cargo runs.
+/// Extracts the `tidings` invocations from a shell line, including loops, `docker exec` and `cargo run`.
 fn own_commands(line: &str) -> Vec<String> {
     let own = |command: &str| {
         let command = command.split(" | ").next()?.split(" > ").next()?.trim();
@@ -82,16 +86,16 @@ fn own_commands(line: &str) -> Vec<String> {
     line.split("; ").filter_map(own).collect()
 }
 
-/// The spans of code outside of blocks, each on one line.
+/// Returns the inline code spans, with whitespace normalised.
 pub fn spans(text: &str) -> impl Iterator<Item = String> {
     let outside = text.split("```").step_by(2).flat_map(|text| text.split('`').skip(1).step_by(2));
     outside.map(|span| span.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// As a shell splits a line with single quotes.
+/// Splits a line into shell words, honouring quotes that are not nested.
 fn words(line: &str) -> Vec<String> {
     let mut words = Vec::new();
-    for (at, part) in line.split('\'').enumerate() {
+    for (at, part) in line.split(['\'', '"']).enumerate() {
         match at % 2 {
             0 => words.extend(part.split_whitespace().map(str::to_owned)),
             _ => words.push(part.to_owned()),

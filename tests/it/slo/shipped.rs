@@ -1,34 +1,32 @@
-//! The files in docker/observability are what this version generates, and the tools accept them.
+//! Checks that the files in docker/observability are current and valid.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 use tempfile::TempDir;
-use tidings_common::slo;
+use tidings::slo;
 use tidings_testkit::binary::command;
-use tidings_testkit::skipped::{missing_program, skipped};
+use tidings_testkit::golden::assert_golden;
 
-use crate::slo::{read, rules};
+use crate::slo::rules;
 
 const DIR: &str = "docker/observability";
 
 #[test]
 fn rules_and_dashboards_are_up_to_date() {
-    let hint = "run `cargo run -- slo rules > docker/observability/tidings.rules.yml` and \
-                `cargo run -- slo dashboards docker/observability/dashboards`";
-    assert!(read(&format!("{DIR}/tidings.rules.yml")) == rules(), "the rules are old: {hint}");
+    assert_golden(&format!("{DIR}/tidings.rules.yml"), &rules());
     let dashboards = slo::dashboards();
     for dashboard in &dashboards {
         let file = format!("{DIR}/dashboards/{}", dashboard.file_name());
-        assert!(read(&file) == dashboard.json(), "{file} is old: {hint}");
+        assert_golden(&file, &dashboard.json());
     }
     let shipped = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(DIR).join("dashboards")).unwrap();
     assert_eq!(shipped.count(), dashboards.len(), "a dashboard is shipped that is no longer generated");
 }
 
 #[test]
-fn the_commands_write_them() {
+fn cli_generates_rules_and_dashboards() {
     let run = |arguments: &[&str]| {
         let output = command(None).arg("slo").args(arguments).output().unwrap();
         (output.status.code(), String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap())
@@ -37,16 +35,16 @@ fn the_commands_write_them() {
 
     let dir = TempDir::new().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
-    fs::write(path("tidings.toml"), "[slo]\navailability = 0.99\nlatency_region = 50\n").unwrap();
+    fs::write(path("tidings.toml"), "[slo]\navailability = 0.99\nregion_latency_threshold = '50ms'\n").unwrap();
     let (code, own, _) = run(&["rules", "--config", &path("tidings.toml"), "--runbook", "https://wiki.example.org/r"]);
     assert_eq!(code, Some(0));
     assert!(own.contains("> 14.4 * 0.01\n") && own.contains("le=\"0.05\""), "{own}");
     assert!(own.contains("runbook_url: \"https://wiki.example.org/r#tidingsnodedown\"\n"));
 
-    fs::write(path("tidings.toml"), "[slo]\nlatency_region = 70\n").unwrap();
+    fs::write(path("tidings.toml"), "[slo]\nregion_latency_threshold = '70ms'\n").unwrap();
     let (code, _, error) = run(&["rules", "--config", &path("tidings.toml")]);
     assert_eq!(code, Some(2));
-    assert!(error.contains("slo.latency_region cannot be 70"), "{error}");
+    assert!(error.contains("slo.region_latency_threshold cannot be 70ms"), "{error}");
 
     let (code, listed, _) = run(&["dashboards", &path("new/dashboards")]);
     assert_eq!((code, listed.lines().count()), (Some(0), slo::dashboards().len()));
@@ -56,15 +54,12 @@ fn the_commands_write_them() {
 }
 
 #[test]
+#[ignore = "needs promtool, amtool"]
 fn prometheus_and_alertmanager_accept_their_files() {
     let path = |name: &str| Path::new(env!("CARGO_MANIFEST_DIR")).join(DIR).join(name);
     for (tool, arguments, file) in
         [("promtool", &["check", "config"][..], "prometheus.yml"), ("amtool", &["check-config"], "alertmanager.yml")]
     {
-        if let Some(missing) = missing_program(tool) {
-            skipped("prometheus_and_alertmanager_accept_their_files", &missing);
-            continue;
-        }
         let output = Command::new(tool).args(arguments).arg(path(file)).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{tool}: {text}");

@@ -1,29 +1,30 @@
-//! A collector that is absent, silent or killed slows neither clients nor the stop of a node.
+//! A failing collector must not delay announces or shutdown.
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use super::SOON;
-use super::receiver::Receiver;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Client, leecher};
 use tidings_testkit::wait::wait_for;
 
-/// An export that is not answered takes ten seconds; no announce and no stop may wait for one.
-const EXPORT: Duration = Duration::from_secs(10);
+use super::FAST_EXPORT;
+use super::receiver::Receiver;
+
+/// The OTLP exporter's default timeout.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn start(endpoint: &str) -> TrackerProcess {
     let settings = ["announce.threads=1".to_owned(), "telemetry.sample_ratio=1".into(), endpoint.to_owned()];
-    let variables = [SOON[0], ("OTEL_BSP_MAX_QUEUE_SIZE", "256"), ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "64")];
+    let variables = [FAST_EXPORT[0], ("OTEL_BSP_MAX_QUEUE_SIZE", "256"), ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "64")];
     TrackerProcess::start_with(None, &settings, &variables)
 }
 
-/// Announces this many peers. If each of them had to wait for an export, this would take far longer than the limit.
+/// Announces `count` peers and asserts that none of them waited for an export to time out.
 fn announce_all(client: &Client, count: u16) {
     let began = Instant::now();
     (1..=count).for_each(|port| _ = client.announce(&leecher(port)));
     let took = began.elapsed();
-    assert!(took < EXPORT * u32::from(count) / 10, "{count} announces took {took:?}");
+    assert!(took < EXPORT_TIMEOUT, "{count} announces took {took:?}");
 }
 
 fn dropped(tracker: &TrackerProcess) -> f64 {
@@ -32,7 +33,7 @@ fn dropped(tracker: &TrackerProcess) -> f64 {
 }
 
 #[test]
-fn an_absent_collector_slows_no_announce_and_dropped_spans_are_counted() {
+fn absent_collector_drops_spans_without_blocking() {
     let unused = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let tracker = start(&format!("telemetry.otlp_endpoint=\"http://{unused}\""));
     let client = Client::new(tracker.udp[0]);
@@ -43,7 +44,7 @@ fn an_absent_collector_slows_no_announce_and_dropped_spans_are_counted() {
 }
 
 #[test]
-fn a_silent_collector_slows_no_announce_and_does_not_prevent_the_stop() {
+fn hung_collector_blocks_neither_announces_nor_shutdown() {
     let receiver = Receiver::silent();
     let tracker = start(&receiver.setting());
     let client = Client::new(tracker.udp[0]);
@@ -56,7 +57,7 @@ fn a_silent_collector_slows_no_announce_and_does_not_prevent_the_stop() {
 }
 
 #[test]
-fn a_collector_that_is_killed_slows_no_announce() {
+fn killed_collector_does_not_block_announces() {
     let mut receiver = Receiver::start();
     let tracker = start(&receiver.setting());
     let client = Client::new(tracker.udp[0]);

@@ -1,17 +1,15 @@
-//! Traces as a collector gets them: the binary exports by OTLP over gRPC to a receiver in the test.
-//!
-//! `tests/acceptance traces` measures what tracing costs, with the release binary: see `cost.rs`.
+//! End-to-end tracing tests. Nodes export over OTLP/gRPC to an in-process collector.
 
+mod cli;
+mod cluster;
 mod collector;
 mod control;
-mod cost;
+mod overhead;
 mod probe;
 mod receiver;
 mod replica;
-mod shown;
 mod single;
-mod six;
 mod tree;
 
-/// Exports spans soon, so that tests need not wait.
-const SOON: [(&str, &str); 1] = [("OTEL_BSP_SCHEDULE_DELAY", "100")];
+/// Shortens the export delay.
+const FAST_EXPORT: [(&str, &str); 1] = [("OTEL_BSP_SCHEDULE_DELAY", "100")];

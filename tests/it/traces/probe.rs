@@ -13,24 +13,24 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// A random one.
+    /// Generates random IDs.
     pub fn new() -> Self {
         Self { trace: rand::random(), span: rand::random() }
     }
 
-    /// The header of W3C Trace Context.
+    /// Returns the W3C `traceparent` value.
     pub fn traceparent(&self) -> String {
         format!("00-{}-{}-01", hex::encode(self.trace), hex::encode(self.span))
     }
 }
 
-/// Announces by UDP with the trace context in the URL data (BEP 41), cut into pieces as a long URL is.
+/// Announces over UDP with the trace context split across several URL data options (BEP 41).
 pub fn udp(client: &Client, announce: &Announce, caller: &Caller) -> Reply {
     let mut bytes = announce.bytes(client.id, 0x0102_0304);
     let url = format!("/announce?traceparent={}", caller.traceparent());
-    for piece in url.as_bytes().chunks(40) {
-        bytes.extend([2, piece.len() as u8]);
-        bytes.extend(piece);
+    for chunk in url.as_bytes().chunks(40) {
+        bytes.extend([2, chunk.len() as u8]);
+        bytes.extend(chunk);
     }
     client.announce_bytes(&bytes)
 }

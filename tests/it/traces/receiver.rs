@@ -1,4 +1,4 @@
-//! A collector in this process, which receives traces by OTLP over gRPC and stores them.
+//! An in-process OTLP/gRPC collector.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -27,14 +27,14 @@ use tonic::{Request, Response, Status};
 
 /// A span and the node that has exported it.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct ExportedSpan {
     /// `service.instance.id`.
     pub node: String,
     pub resource: Resource,
     pub span: Span,
 }
 
-impl Seen {
+impl ExportedSpan {
     /// The text of an attribute.
     pub fn attribute(&self, key: &str) -> Option<String> {
         text(&self.span.attributes, key)
@@ -58,7 +58,7 @@ pub fn text(attributes: &[KeyValue], key: &str) -> Option<String> {
 
 #[derive(Clone, Default)]
 struct Stored {
-    spans: Arc<Mutex<Vec<Seen>>>,
+    spans: Arc<Mutex<Vec<ExportedSpan>>>,
     silent: Arc<AtomicBool>,
 }
 
@@ -76,7 +76,7 @@ impl Receiver {
         Self::serve(TraceServiceServer::new(stored.clone()), stored, || {})
     }
 
-    /// Accepts all spans without decoding them, at a lower priority than the load: decoding a span costs more than making
+    /// Accepts spans without decoding them, at a lower priority than the load: decoding a span costs more than making
     /// it, and the load needs the processor.
     pub fn discarding() -> Self {
         Self::serve(Discarding, Stored::default(), || rustix::process::setpriority_process(None, 5).unwrap())
@@ -99,27 +99,27 @@ impl Receiver {
         Self { addr, stored, runtime: Some(runtime) }
     }
 
-    /// Accepts requests and never answers.
+    /// Accepts requests and never responds.
     pub fn silent() -> Self {
         let it = Self::start();
         it.stored.silent.store(true, Relaxed);
         it
     }
 
-    /// The setting that makes a tracker export to it.
+    /// Returns the setting that points a node at this collector.
     pub fn setting(&self) -> String {
         format!("telemetry.otlp_endpoint=\"http://{}\"", self.addr)
     }
 
-    pub fn spans(&self) -> Vec<Seen> {
+    pub fn spans(&self) -> Vec<ExportedSpan> {
         self.stored.spans.lock().clone()
     }
 
-    pub fn trace(&self, id: &[u8]) -> Vec<Seen> {
+    pub fn trace(&self, id: &[u8]) -> Vec<ExportedSpan> {
         self.stored.spans.lock().iter().filter(|seen| seen.span.trace_id == id).cloned().collect()
     }
 
-    /// Ends it without finishing any request.
+    /// Stops the collector, aborting requests in flight.
     pub fn kill(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -133,7 +133,7 @@ impl Drop for Receiver {
     }
 }
 
-/// Answers every export with success.
+/// Acknowledges every export without decoding it.
 #[derive(Clone)]
 struct Discarding;
 
@@ -177,7 +177,7 @@ impl TraceService for Stored {
             let resource = of_resource.resource.unwrap_or_default();
             let node = text(&resource.attributes, "service.instance.id").unwrap_or_default();
             for span in of_resource.scope_spans.into_iter().flat_map(|scope| scope.spans) {
-                spans.push(Seen { node: node.clone(), resource: resource.clone(), span });
+                spans.push(ExportedSpan { node: node.clone(), resource: resource.clone(), span });
             }
         }
         Ok(Response::new(ExportTraceServiceResponse::default()))

@@ -1,17 +1,18 @@
-//! With `cluster.ack = "replica"` a trace shows how long the reply has waited for the replica.
+//! With `cluster.ack = "replica"`, traces include the wait for the replica.
 
-use super::probe::{self, Caller};
-use super::receiver::Receiver;
-use super::{SOON, tree};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::network::Network;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::wait_for;
 
-const CALL: &str = "tidings.Link/Announces";
+use super::probe::{self, Caller};
+use super::receiver::Receiver;
+use super::{FAST_EXPORT, tree};
+
+const CALL: &str = "tidings.Rpc/Announces";
 
 #[test]
-fn the_wait_for_a_replica_is_a_span_wherever_the_owner_is() {
+fn replica_acknowledgement_has_a_span() {
     let receiver = Receiver::start();
     let settings = [
         &receiver.setting(),
@@ -20,7 +21,7 @@ fn the_wait_for_a_replica_is_a_span_wherever_the_owner_is() {
         "cluster.ack=\"replica\"",
     ];
     let mut cluster = Cluster::new(Network::loopback(), &settings);
-    cluster.environment = SOON.to_vec();
+    cluster.environment = FAST_EXPORT.to_vec();
     ["eu-1", "eu-2"].iter().for_each(|node| cluster.start_node(node));
     cluster.wait_ready();
 

@@ -1,14 +1,17 @@
-//! One node: which clients may request a trace, and which announces are traced after the fact.
+//! Head sampling, tail sampling and trusted probes on a single node.
+
+use std::net::UdpSocket;
 
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind::Server;
 use rustix::process::Signal;
-
-use super::probe::{self, Caller};
-use super::receiver::{Receiver, Seen};
-use super::{SOON, tree};
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Client, leecher};
+use tidings_testkit::udp_proxy::{PROXY_IP, forwarder};
 use tidings_testkit::wait::wait_for;
+
+use super::probe::{self, Caller};
+use super::receiver::Receiver;
+use super::{FAST_EXPORT, tree};
 
 /// The spans of an announce, by name.
 const NAMES: [&str; 5] = ["admit", "announce", "partition.announce", "reply", "route"];
@@ -16,14 +19,14 @@ const NAMES: [&str; 5] = ["admit", "announce", "partition.announce", "reply", "r
 fn start(receiver: &Receiver, settings: &[&str]) -> TrackerProcess {
     let more = ["announce.threads=1".to_owned(), receiver.setting()];
     let settings: Vec<String> = settings.iter().map(|setting| (*setting).to_owned()).chain(more).collect();
-    TrackerProcess::start_with(None, &settings, &SOON)
+    TrackerProcess::start_with(None, &settings, &FAST_EXPORT)
 }
 
 #[test]
-fn only_trusted_probes_have_their_announces_traced() {
+fn only_trusted_probes_can_force_tracing() {
     let receiver = Receiver::start();
     let probes = "telemetry.trusted_probes=[\"::1/128\", \"192.0.2.0/24\"]";
-    let tracker = start(&receiver, &["telemetry.sample_ratio=0", probes]);
+    let tracker = start(&receiver, &["telemetry.sample_ratio=0", "telemetry.max_slow_traces_per_second=0", probes]);
     let (foreign, trusted) = (Client::new(tracker.udp[0]), Client::new(tracker.udp[1]));
     for _ in 0..20 {
         probe::udp(&foreign, &leecher(1), &Caller::new());
@@ -42,15 +45,12 @@ fn only_trusted_probes_have_their_announces_traced() {
         assert_eq!(tree::find(&spans, "announce", Server).attribute("network.type").unwrap(), "ipv6");
         assert!(tree::names(&spans) == NAMES, "{}", tree::waterfall(&spans));
     }
-    // On a busy machine, other announces may be slow, and are traced for that reason.
-    let requested =
-        |seen: &&Seen| seen.span.name == "announce" && seen.attribute("tracker.traced_afterwards").is_none();
-    assert_eq!(receiver.spans().iter().filter(requested).count(), 2, "only those of the probe");
+    assert_eq!(receiver.spans().iter().filter(|seen| seen.span.name == "announce").count(), 2);
     assert!(tracker.terminate().success());
 }
 
 #[test]
-fn every_announce_is_a_whole_trace_if_all_are_sampled() {
+fn full_sampling_traces_every_announce() {
     let receiver = Receiver::start();
     let tracker = start(&receiver, &["telemetry.sample_ratio=1"]);
     let clients = [Client::new(tracker.udp[0]), Client::new(tracker.udp[1])];
@@ -74,9 +74,9 @@ fn every_announce_is_a_whole_trace_if_all_are_sampled() {
 
 /// Datagrams that wait at a paused node arrive as one batch, which exceeds the owner's limit.
 #[test]
-fn announces_that_are_shed_are_traced_afterwards() {
+fn shed_announces_are_tail_sampled() {
     let receiver = Receiver::start();
-    let mut tracker = start(&receiver, &["telemetry.sample_ratio=0", "limits.in_flight=16"]);
+    let mut tracker = start(&receiver, &["telemetry.sample_ratio=0", "limits.max_in_flight=16"]);
     let client = Client::new(tracker.udp[0]);
     tracker.signal(Signal::STOP);
     for port in 1..=60 {
@@ -86,8 +86,36 @@ fn announces_that_are_shed_are_traced_afterwards() {
     let seen = wait_for("the trace of a failed announce", || {
         receiver.spans().into_iter().find(|seen| seen.span.name == "announce")
     });
-    assert_eq!(seen.attribute("tracker.traced_afterwards").unwrap(), "failed");
+    assert_eq!(seen.attribute("tidings.sampling.reason").unwrap(), "failed");
     assert_eq!(seen.attribute("error.type").unwrap(), "overloaded");
     assert!(tracker.is_alive());
+    assert!(tracker.terminate().success());
+}
+
+#[test]
+fn proxied_announces_are_traced() {
+    // No other test binds this IP address, so the port stays free.
+    let addr = UdpSocket::bind("127.0.41.1:0").unwrap().local_addr().unwrap();
+    let receiver = Receiver::start();
+    let listen = format!("announce.udp_proxy_listen=[\"{addr}\"]");
+    let proxies = format!("announce.trusted_proxies=[\"{PROXY_IP}/32\"]");
+    // Trusts the client's address but not the proxy's.
+    let probes = "telemetry.trusted_probes=[\"127.3.0.1/32\"]";
+    let tracker = start(&receiver, &[&listen, &proxies, probes, "telemetry.sample_ratio=1"]);
+    let client = Client::from_address(forwarder(addr), [127, 3, 0, 1]);
+
+    client.announce(&leecher(1));
+    let sampled = wait_for("a root span", || receiver.spans().into_iter().find(|seen| seen.span.name == "announce"));
+    let caller = Caller::new();
+    probe::udp(&client, &leecher(2), &caller);
+
+    for (trace, parent) in [(&sampled.span.trace_id[..], &[][..]), (&caller.trace[..], &caller.span[..])] {
+        let spans = wait_for("the whole trace", || {
+            Some(receiver.trace(trace)).filter(|spans| tree::names(spans).len() >= NAMES.len())
+        });
+        tree::check(&spans, parent);
+        assert_eq!(tree::names(&spans), NAMES);
+        assert_eq!(tree::find(&spans, "announce", Server).attribute("network.transport").unwrap(), "udp");
+    }
     assert!(tracker.terminate().success());
 }

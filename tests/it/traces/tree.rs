@@ -1,25 +1,24 @@
-//! Checks of whole traces.
+//! Assertions on complete traces.
 
 use std::time::Duration;
 
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 
-use super::receiver::Seen;
+use super::receiver::ExportedSpan;
 
-/// The most by which the clocks of two processes on one machine may differ: each reads the wall clock only now and then, and adds
-/// the time that has passed since. A busy machine may pause a process between reading the two clocks.
-const SKEW: Duration = Duration::from_millis(500);
+/// Tolerated offset between the span times of two processes, which anchor to the wall clock independently.
+const MAX_SKEW: Duration = Duration::from_millis(100);
 
-/// Checks that a trace is complete: it has one root, whose parent is `above` (empty if the trace begins there), it contains the
-/// parent of every other span, and every span lies within its parent.
-pub fn check(spans: &[Seen], above: &[u8]) {
+/// Asserts that a trace has one root, whose parent is `above` (empty for none), and that every other span nests within
+/// its parent.
+pub fn check(spans: &[ExportedSpan], above: &[u8]) {
     let tree = || spans.iter().map(line).collect::<Vec<_>>().join("\n");
     let roots = spans.iter().filter(|seen| seen.span.parent_span_id == above).count();
     assert_eq!(roots, 1, "roots of\n{}", tree());
     for seen in spans.iter().filter(|seen| seen.span.parent_span_id != above) {
         let parent = spans.iter().find(|other| other.span.span_id == seen.span.parent_span_id);
         let parent = parent.unwrap_or_else(|| panic!("{} is an orphan in\n{}", seen.span.name, tree()));
-        let skew = if parent.node == seen.node { Duration::ZERO } else { SKEW }.as_nanos() as u64;
+        let skew = if parent.node == seen.node { Duration::ZERO } else { MAX_SKEW }.as_nanos() as u64;
         let (inner, outer) = (&seen.span, &parent.span);
         assert!(
             inner.start_time_unix_nano + skew >= outer.start_time_unix_nano
@@ -35,11 +34,11 @@ pub fn check(spans: &[Seen], above: &[u8]) {
 }
 
 /// Checks that a span contains neither an address nor a whole info hash.
-pub fn check_private(seen: &Seen) {
+pub fn check_private(seen: &ExportedSpan) {
     check_private_text(&format!("{:?} {:?}", seen.resource, seen.span));
 }
 
-/// [`check_private`] for text.
+/// Checks that text contains neither an address nor a whole info hash.
 pub fn check_private_text(text: &str) {
     for word in text.split(|c: char| !c.is_ascii_alphanumeric() && c != '.' && c != ':') {
         let word = word.trim_matches(['.', ':']);
@@ -52,22 +51,22 @@ pub fn check_private_text(text: &str) {
 }
 
 /// The span with this name and kind.
-pub fn find<'a>(spans: &'a [Seen], name: &str, kind: SpanKind) -> &'a Seen {
+pub fn find<'a>(spans: &'a [ExportedSpan], name: &str, kind: SpanKind) -> &'a ExportedSpan {
     let found = spans.iter().find(|seen| seen.span.name == name && seen.span.kind == kind as i32);
     found.unwrap_or_else(|| panic!("no {name} among\n{}", spans.iter().map(line).collect::<Vec<_>>().join("\n")))
 }
 
 /// The names of all spans, in order.
-pub fn names(spans: &[Seen]) -> Vec<&str> {
+pub fn names(spans: &[ExportedSpan]) -> Vec<&str> {
     let mut names: Vec<&str> = spans.iter().map(|seen| seen.span.name.as_str()).collect();
-    // A span of this name is there only on a busy machine.
+    // The queue span is optional: it is omitted when the wait is negligible.
     names.retain(|name| *name != "queue");
     names.sort_unstable();
     names
 }
 
 /// A trace as indented lines.
-pub fn waterfall(spans: &[Seen]) -> String {
+pub fn waterfall(spans: &[ExportedSpan]) -> String {
     let mut out = String::new();
     let known = |id: &[u8]| spans.iter().any(|seen| seen.span.span_id == id);
     let start = spans.iter().map(|seen| seen.span.start_time_unix_nano).min().unwrap_or_default();
@@ -84,7 +83,7 @@ pub fn waterfall(spans: &[Seen]) -> String {
     out
 }
 
-fn line(seen: &Seen) -> String {
+fn line(seen: &ExportedSpan) -> String {
     format!(
         "{:<28} {:<6} {} below {} {}..{} {:?}",
         seen.span.name,

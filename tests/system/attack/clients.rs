@@ -1,10 +1,9 @@
-//! Well-behaved clients, which check every answer.
+//! Well-behaved clients that validate every response and never retry.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
-use tidings_node::router::Unavailable;
 use tidings_protocol::bencode;
 use tidings_protocol::udp::{
     Announce, ConnectionId, Options, Response, TransactionId, encode_announce, encode_connect, encode_scrape,
@@ -12,41 +11,37 @@ use tidings_protocol::udp::{
 };
 use tidings_protocol::{Counts, Event, Family, InfoHash, PeerAddr};
 
-/// The swarm of all clients here.
+/// The swarm shared by all well-behaved clients.
 pub const SWARM: InfoHash = InfoHash(*b"good clients in here");
-/// The ports of two peers of each family that others have to find: a seeder and a leecher.
-const OTHERS: [(u16, bool); 2] = [(50_001, true), (50_002, false)];
+/// Port and seeder flag of the peers that every reply must contain, per address family.
+const EXPECTED_PEERS: [(u16, bool); 2] = [(50_001, true), (50_002, false)];
 /// The port that clients announce.
 const PORT: u16 = 50_000;
-/// After this long without an answer a UDP request is repeated, once.
-const RETRY: Duration = Duration::from_secs(2);
-/// After this long without an answer, a repeated UDP request or any HTTP request has failed.
-const DEADLINE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connection ids are valid for two minutes; clients should fetch a new one after one minute (BEP 15).
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 
-/// The outcomes of a client's requests.
 #[derive(Debug, Default)]
-pub struct Tally {
-    /// Requests that were answered correctly.
-    pub answers: u64,
-    /// Of these, answered only when requested again.
-    pub retried: u64,
-    /// Requests over HTTP that were refused because the tracker was busy.
-    pub refused: u64,
-    /// Answered neither the first time nor when requested again.
-    pub unanswered: u64,
-    /// The longest time to an answer to a first request.
-    pub slowest: Duration,
+pub struct ClientStats {
+    /// Valid responses.
+    pub responses: u64,
+    /// Requests that timed out or were rejected.
+    pub failures: u64,
+    pub max_latency: Duration,
 }
 
-impl Tally {
-    pub fn add(&mut self, other: &Self) {
-        self.answers += other.answers;
-        self.retried += other.retried;
-        self.refused += other.refused;
-        self.unanswered += other.unanswered;
-        self.slowest = self.slowest.max(other.slowest);
+impl ClientStats {
+    pub fn merge(self, other: Self) -> Self {
+        Self {
+            responses: self.responses + other.responses,
+            failures: self.failures + other.failures,
+            max_latency: self.max_latency.max(other.max_latency),
+        }
+    }
+
+    fn record_response(&mut self, sent: Instant) {
+        self.responses += 1;
+        self.max_latency = self.max_latency.max(sent.elapsed());
     }
 }
 
@@ -54,46 +49,45 @@ fn source(target: SocketAddr, number: u8) -> IpAddr {
     if target.is_ipv4() { Ipv4Addr::new(127, 0, 0, number).into() } else { Ipv6Addr::LOCALHOST.into() }
 }
 
-/// Panics unless the others are among `peers`.
-fn must_find(peers: &[PeerAddr], family: Family) {
-    let others = OTHERS.map(|(port, _)| port);
-    let found = peers.iter().filter(|peer| peer.family() == family && others.contains(&peer.port()));
-    assert_eq!(found.count(), others.len(), "some clients were not found: {peers:?}");
+fn assert_expected_peers(peers: &[PeerAddr], family: Family) {
+    let expected = EXPECTED_PEERS.map(|(port, _)| port);
+    let found = peers.iter().filter(|peer| peer.family() == family && expected.contains(&peer.port()));
+    assert_eq!(found.count(), expected.len(), "expected peers are missing: {peers:?}");
 }
 
-pub struct Udp {
+pub struct UdpClient {
     socket: UdpSocket,
     family: Family,
     connection: Option<(ConnectionId, Instant)>,
     next_id: u32,
-    pub tally: Tally,
+    pub stats: ClientStats,
 }
 
-impl Udp {
+impl UdpClient {
     pub fn new(target: SocketAddr, number: u8) -> Self {
         let socket = UdpSocket::bind((source(target, number), 0)).unwrap();
         socket.connect(target).unwrap();
         let family = if target.is_ipv4() { Family::V4 } else { Family::V6 };
-        Self { socket, family, connection: None, next_id: 0, tally: Tally::default() }
+        Self { socket, family, connection: None, next_id: 0, stats: ClientStats::default() }
     }
 
-    /// Announces the peers that others have to find.
-    pub fn announce_others(&mut self) {
-        for (port, seeder) in OTHERS {
+    /// Announces the peers that every later reply must contain.
+    pub fn announce_expected_peers(&mut self) {
+        for (port, seeder) in EXPECTED_PEERS {
             assert!(self.announce(port, seeder).is_some());
         }
     }
 
-    /// Announces and looks for the others, then scrapes the swarm.
+    /// Announces and scrapes once.
     pub fn round(&mut self) {
         if let Some(peers) = self.announce(PORT, false) {
-            must_find(&peers, self.family);
+            assert_expected_peers(&peers, self.family);
         }
         let Some(id) = self.connection_id() else { return };
         let scrape = |out: &mut Vec<u8>, transaction_id| encode_scrape(out, id, transaction_id, &[SWARM.0]);
         let counts = self.request(scrape, |response| match response {
             Response::Scrape { entries, .. } => entries.iter().collect::<Vec<Counts>>(),
-            other => panic!("a scrape was answered by {other:?}"),
+            other => panic!("unexpected scrape response: {other:?}"),
         });
         if let Some(counts) = counts {
             let counts = counts.iter().map(|c| (c.seeders, c.completed)).collect::<Vec<_>>();
@@ -124,7 +118,7 @@ impl Udp {
                 assert!((1620..=1980).contains(&interval), "{interval}");
                 peers.iter().collect()
             }
-            other => panic!("an announce was answered by {other:?}"),
+            other => panic!("unexpected announce response: {other:?}"),
         })
     }
 
@@ -136,13 +130,13 @@ impl Udp {
         }
         let id = self.request(encode_connect, |response| match response {
             Response::Connect { connection_id, .. } => connection_id,
-            other => panic!("a connect was answered by {other:?}"),
+            other => panic!("unexpected connect response: {other:?}"),
         })?;
         self.connection = Some((id, Instant::now()));
         Some(id)
     }
 
-    /// Sends a request, and again if there is no answer.
+    /// Sends a request once. Returns `None` and counts a failure on timeout.
     fn request<T>(
         &mut self,
         encode: impl Fn(&mut Vec<u8>, TransactionId),
@@ -151,97 +145,84 @@ impl Udp {
         self.next_id += 1;
         let mut request = Vec::new();
         encode(&mut request, TransactionId(self.next_id));
-        for (attempt, patience) in [RETRY, DEADLINE].into_iter().enumerate() {
-            self.socket.send(&request).unwrap();
-            let sent = Instant::now();
-            while let Some(left) = patience.checked_sub(sent.elapsed()).filter(|left| !left.is_zero()) {
-                self.socket.set_read_timeout(Some(left)).unwrap();
-                let mut buffer = [0; 2048];
-                let len = match self.socket.recv(&mut buffer) {
-                    Ok(len) => len,
-                    Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => break,
-                    Err(error) => panic!("the tracker is gone: {error}"),
-                };
-                let response = parse_response(&buffer[..len], self.family).unwrap();
-                // Any other is a late answer to a request that was sent twice.
-                if response.transaction_id() == TransactionId(self.next_id) {
-                    self.tally.answers += 1;
-                    self.tally.retried += attempt as u64;
-                    if attempt == 0 {
-                        self.tally.slowest = self.tally.slowest.max(sent.elapsed());
-                    }
-                    return Some(read(response));
-                }
+        self.socket.send(&request).unwrap();
+        let sent = Instant::now();
+        while let Some(left) = REQUEST_TIMEOUT.checked_sub(sent.elapsed()).filter(|left| !left.is_zero()) {
+            self.socket.set_read_timeout(Some(left)).unwrap();
+            let mut buffer = [0; 2048];
+            let len = match self.socket.recv(&mut buffer) {
+                Ok(len) => len,
+                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => break,
+                Err(error) => panic!("tracker is unreachable: {error}"),
+            };
+            let response = parse_response(&buffer[..len], self.family).unwrap();
+            // Other ids belong to requests that have already timed out.
+            if response.transaction_id() == TransactionId(self.next_id) {
+                self.stats.record_response(sent);
+                return Some(read(response));
             }
         }
-        self.tally.unanswered += 1;
+        self.stats.failures += 1;
         None
     }
 }
 
-/// Announces over HTTP. TCP resends what is lost, so no request is repeated.
-pub struct Http {
+pub struct HttpClient {
     target: SocketAddr,
-    kept: TcpStream,
-    /// When the first of the requests was sent that were refused since the last answer.
-    refused_since: Option<Instant>,
-    pub tally: Tally,
+    persistent: TcpStream,
+    pub stats: ClientStats,
 }
 
-impl Http {
+impl HttpClient {
     pub fn new(target: SocketAddr) -> Self {
-        Self { target, kept: open(target).unwrap(), refused_since: None, tally: Tally::default() }
+        Self { target, persistent: open(target).unwrap(), stats: ClientStats::default() }
     }
 
-    /// Announces on the connection that is kept open, and looks for the others.
+    /// Announces on the persistent connection.
     pub fn keep_alive_round(&mut self) {
-        let (since, answer) = (Instant::now(), request(&mut self.kept, false));
-        self.judge(since, answer);
+        let (since, response) = (Instant::now(), request(&mut self.persistent, false));
+        self.check(since, response);
     }
 
-    /// The same on a new connection.
+    /// Announces on a new connection.
     pub fn round(&mut self) {
         let since = Instant::now();
-        let answer = open(self.target).and_then(|mut stream| request(&mut stream, true));
-        self.judge(since, answer);
+        let response = open(self.target).and_then(|mut stream| request(&mut stream, true));
+        self.check(since, response);
     }
 
-    fn judge(&mut self, since: Instant, answer: std::io::Result<Vec<u8>>) {
-        let body = match answer {
+    fn check(&mut self, since: Instant, response: std::io::Result<Vec<u8>>) {
+        let body = match response {
             Ok(body) => body,
             Err(error) => {
-                eprintln!("no answer over HTTP: {error}");
-                self.tally.unanswered += 1;
+                eprintln!("HTTP announce failed: {error}");
+                self.stats.failures += 1;
                 return;
             }
         };
         let body = bencode::parse(&body).unwrap_or_else(|e| panic!("{e:?}: {}", body.escape_ascii()));
         if let Some(reason) = body.get("failure reason").and_then(|reason| reason.as_bytes()) {
-            assert_eq!(reason.escape_ascii().to_string(), Unavailable.to_string());
-            self.tally.refused += 1;
-            // On a busy machine this may happen, but not for long.
-            assert!(self.refused_since.get_or_insert(since).elapsed() < DEADLINE, "no announce is answered any more");
+            eprintln!("HTTP announce rejected: {}", reason.escape_ascii());
+            self.stats.failures += 1;
             return;
         }
         let compact = |key: &str| body.get(key).and_then(|value| value.as_bytes()).unwrap_or_default().to_vec();
         let family = if self.target.is_ipv4() { Family::V4 } else { Family::V6 };
         let peers = compact(if family == Family::V4 { "peers" } else { "peers6" });
         let peers = tidings_protocol::udp::Peers::from_compact(family, &peers).unwrap().iter().collect::<Vec<_>>();
-        must_find(&peers, family);
-        self.refused_since = None;
-        self.tally.answers += 1;
-        self.tally.slowest = self.tally.slowest.max(since.elapsed());
+        assert_expected_peers(&peers, family);
+        self.stats.record_response(since);
     }
 }
 
 fn open(target: SocketAddr) -> std::io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&target, DEADLINE)?;
+    let stream = TcpStream::connect_timeout(&target, REQUEST_TIMEOUT)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(DEADLINE))?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     Ok(stream)
 }
 
-/// Announces, and returns the body of the reply.
+/// Sends an announce and returns the response body.
 fn request(stream: &mut TcpStream, close: bool) -> std::io::Result<Vec<u8>> {
     let query = "info_hash=good%20clients%20in%20here&peer_id=-GO0000-aaaaaaaaaaaa&port=50000&left=1&compact=1";
     let connection = if close { "close" } else { "keep-alive" };

@@ -1,4 +1,4 @@
-//! Datagrams that no well-behaved client sends.
+//! Generator of malformed and extreme datagrams.
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -7,10 +7,10 @@ use tidings_protocol::udp::{
 };
 use tidings_protocol::{Event, InfoHash};
 
-/// The largest datagram that an attacker sends: nearly the largest that UDP has.
-pub const OVERSIZED: usize = 65_000;
+/// Size of an oversized datagram, close to the UDP maximum.
+pub const OVERSIZED_BYTES: usize = 65_000;
 
-/// Makes datagrams, the same ones for the same seed.
+/// A deterministic, seeded generator.
 pub struct Forge {
     pub rng: SmallRng,
     noise: Vec<u8>,
@@ -33,11 +33,11 @@ impl Forge {
         out.extend_from_slice(&self.noise[start..start + len]);
     }
 
-    fn up_to(&mut self, most: usize) -> usize {
-        self.rng.random_range(0..=most)
+    fn up_to(&mut self, max: usize) -> usize {
+        self.rng.random_range(0..=max)
     }
 
-    /// Writes a datagram into `out`. Those that resemble requests contain `id`.
+    /// Writes a random datagram to `out`. Datagrams derived from requests carry `id`.
     pub fn datagram(&mut self, id: ConnectionId, out: &mut Vec<u8>) {
         out.clear();
         match self.rng.random_range(0..200) {
@@ -46,7 +46,7 @@ impl Forge {
                 self.add_noise(out, len);
             }
             30..34 => {}
-            34..36 => self.add_noise(out, OVERSIZED),
+            34..36 => self.add_noise(out, OVERSIZED_BYTES),
             36..40 => {
                 let len = self.rng.random_range(2000..2100);
                 self.request(id, out);
@@ -83,7 +83,7 @@ impl Forge {
         }
     }
 
-    /// Well-formed, but with any values.
+    /// Appends a well-formed request with arbitrary values.
     fn request(&mut self, id: ConnectionId, out: &mut Vec<u8>) {
         let transaction_id = TransactionId(self.rng.random());
         match self.rng.random_range(0..10) {
@@ -113,7 +113,7 @@ impl Forge {
         encode_announce(out, &announce, &self.rng.random());
     }
 
-    /// Broken options of BEP 41: wrong lengths, unknown kinds, endless padding.
+    /// Appends malformed BEP 41 options: wrong lengths, unknown types and long padding.
     fn options(&mut self, out: &mut Vec<u8>, len: usize) {
         let end = out.len() + len;
         while out.len() < end {
@@ -144,7 +144,7 @@ impl Forge {
     }
 }
 
-/// What else arrives at a UDP port: DHT, uTP, DNS, HTTP, SIP, QUIC.
+/// Stray traffic on public UDP ports: DHT, uTP, DNS, HTTP, SIP and QUIC.
 const OTHER_PROTOCOLS: [&[u8]; 6] = [
     b"d1:ad2:id20:abcdefghij0123456789e1:q4:ping1:t2:aa1:y1:qe",
     b"\x41\x00\x12\x34\x00\x00\x00\x01\x00\x00\x00\x00\x00\x10\x00\x00\x00\x01\x00\x00",

@@ -1,4 +1,4 @@
-//! Attackers over HTTP: broken requests, and connections that only take up room.
+//! HTTP attackers: malformed requests, idle connections and slow requests.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
@@ -8,24 +8,14 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use socket2::{Domain, SockRef, Socket, Type};
 
-use crate::attack::forge::Forge;
+use super::forge::Forge;
 
-/// Requests on one connection that are valid HTTP, but nonsense to a tracker.
+/// Number of invalid tracker requests pipelined on one connection.
 const PIPELINED: u64 = 8;
-/// The tracker may leave no connection open for this long after its client has sent everything.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Time within which the tracker must respond or close the connection.
+const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
-#[derive(Default)]
-pub struct Tally {
-    /// Requests sent, complete or not.
-    pub sent: AtomicU64,
-    /// Connections made for them.
-    pub connections: AtomicU64,
-    /// Valid HTTP requests that were answered with a failure reason.
-    pub refused: AtomicU64,
-}
-
-/// A connection from a random loopback address, because one address has too few ports.
+/// Connects from a random loopback address, because a single address would run out of ports.
 pub fn connect(target: SocketAddr, forge: &mut Forge) -> TcpStream {
     let source: IpAddr = match target {
         SocketAddr::V4(_) => {
@@ -36,43 +26,39 @@ pub fn connect(target: SocketAddr, forge: &mut Forge) -> TcpStream {
     };
     let socket = Socket::new(Domain::for_address(target), Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::new(source, 0).into()).unwrap();
-    socket.connect_timeout(&target.into(), PATIENCE).unwrap();
+    socket.connect_timeout(&target.into(), IO_TIMEOUT).unwrap();
     let stream = TcpStream::from(socket);
     stream.set_nodelay(true).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.set_write_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(IO_TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(IO_TIMEOUT)).unwrap();
     stream
 }
 
-/// Sends broken requests until `quota` is used up.
-pub fn attack(target: SocketAddr, seed: u64, quota: &AtomicU64, tally: &Tally) {
+/// Sends malformed and invalid requests until `quota` is exhausted.
+pub fn attack(target: SocketAddr, seed: u64, quota: &AtomicU64) {
     let mut forge = Forge::new(seed);
     while quota.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok() {
         let mut stream = connect(target, &mut forge);
-        tally.connections.fetch_add(1, Relaxed);
         let others = PIPELINED - 1;
         if forge.rng.random_range(0..4) == 0
             && quota.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(others)).is_ok()
         {
-            tally.sent.fetch_add(PIPELINED, Relaxed);
-            nonsense(&mut stream, &mut forge);
-            tally.refused.fetch_add(PIPELINED, Relaxed);
+            send_invalid(&mut stream, &mut forge);
         } else {
-            tally.sent.fetch_add(1, Relaxed);
-            broken(&mut stream, &mut forge);
+            send_malformed(&mut stream, &mut forge);
         }
-        // Most close with a reset, which leaves nothing in the kernel.
+        // Most connections are reset, which avoids TIME_WAIT.
         if forge.rng.random_range(0..50) != 0 {
             SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
         }
     }
 }
 
-/// Valid HTTP that no tracker can serve, pipelined on one connection: every request gets a failure of its own.
-fn nonsense(stream: &mut TcpStream, forge: &mut Forge) {
+/// Pipelines invalid tracker requests in valid HTTP, and asserts that each gets a failure reason.
+fn send_invalid(stream: &mut TcpStream, forge: &mut Forge) {
     let mut requests = Vec::new();
     for number in 0..PIPELINED {
-        let query = NONSENSE[forge.rng.random_range(0..NONSENSE.len())];
+        let query = INVALID_TARGETS[forge.rng.random_range(0..INVALID_TARGETS.len())];
         let end = if number + 1 == PIPELINED { "connection: close\r\n" } else { "" };
         requests.extend_from_slice(format!("GET {query} HTTP/1.1\r\nhost: a\r\n{end}\r\n").as_bytes());
     }
@@ -80,11 +66,11 @@ fn nonsense(stream: &mut TcpStream, forge: &mut Forge) {
     let mut reply = Vec::new();
     stream.read_to_end(&mut reply).unwrap();
     let reply = String::from_utf8_lossy(&reply);
-    let (good, failures) = (reply.matches("HTTP/1.1 200 OK").count(), reply.matches("d14:failure reason").count());
-    assert_eq!((good, failures), (PIPELINED as usize, PIPELINED as usize), "{}\n{reply}", requests.escape_ascii());
+    let (responses, failures) = (reply.matches("HTTP/1.1 200 OK").count(), reply.matches("d14:failure reason").count());
+    assert_eq!((responses, failures), (PIPELINED as usize, PIPELINED as usize), "{}\n{reply}", requests.escape_ascii());
 }
 
-const NONSENSE: [&str; 14] = [
+const INVALID_TARGETS: [&str; 14] = [
     "/announce",
     "/announce?",
     "/announce?info_hash=%zz&port=1",
@@ -101,10 +87,10 @@ const NONSENSE: [&str; 14] = [
     "/scrape",
 ];
 
-/// One request that is broken as HTTP: the tracker may refuse it or close the connection, but has to do one of them.
-fn broken(stream: &mut TcpStream, forge: &mut Forge) {
+/// Sends one malformed HTTP request. The tracker must respond or close the connection.
+fn send_malformed(stream: &mut TcpStream, forge: &mut Forge) {
     let request = request(forge);
-    // The tracker may have closed before it has read everything.
+    // The tracker may close the connection before reading the whole request.
     let sent = stream.write_all(&request);
     if forge.rng.random_range(0..4) == 0 {
         return;
@@ -113,12 +99,12 @@ fn broken(stream: &mut TcpStream, forge: &mut Forge) {
     let mut reply = Vec::new();
     match stream.read_to_end(&mut reply) {
         Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-            panic!("neither answered nor closed: {sent:?} {}", request[..request.len().min(500)].escape_ascii())
+            panic!("no response and no close: {sent:?} {}", request[..request.len().min(500)].escape_ascii())
         }
         _ => {}
     }
     let is_http_1 = reply.starts_with(b"HTTP/1.");
-    // Anything else has to be HTTP/2: a frame header of 9 bytes, with one of the types 0 to 9 (RFC 9113).
+    // An HTTP/2 frame has a 9-byte header with a type from 0 to 9 (RFC 9113).
     let is_http_2 = reply.len() >= 9 && reply[3] <= 9;
     assert!(reply.is_empty() || is_http_1 || is_http_2, "{}", reply.escape_ascii());
     if is_http_1 {
@@ -132,26 +118,26 @@ fn broken(stream: &mut TcpStream, forge: &mut Forge) {
     }
 }
 
-const GOOD: &[u8] =
+const VALID_HEAD: &[u8] =
     b"GET /announce?info_hash=aaaaaaaaaaaaaaaaaaaa&peer_id=aaaaaaaaaaaaaaaaaaaa&port=1&left=0 HTTP/1.1\r\nhost: a\r\n";
 const HTTP_2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 fn request(forge: &mut Forge) -> Vec<u8> {
     let len = forge.rng.random_range(0..2000);
     let noise = forge.noise(len).to_vec();
-    let kind = forge.rng.random_range(0..BROKEN.len() + 10);
+    let kind = forge.rng.random_range(0..MALFORMED_REQUESTS.len() + 10);
     match kind {
         0 => noise,
-        // Huge: a line, a header, many headers.
+        // An oversized request line, an oversized header, and too many headers.
         1 => [b"GET /announce?", &vec![b'a'; 100_000][..], b" HTTP/1.1\r\n\r\n"].concat(),
-        2 => [GOOD, b"x: ", &vec![b'b'; 100_000], b"\r\n\r\n"].concat(),
-        3 => [GOOD, &b"x: y\r\n".repeat(5_000)[..], b"\r\n"].concat(),
-        // A good start, then garbage.
-        4 => [GOOD, b"\r\n", &noise].concat(),
-        5 => [GOOD, b"transfer-encoding: chunked\r\n\r\n", &noise].concat(),
+        2 => [VALID_HEAD, b"x: ", &vec![b'b'; 100_000], b"\r\n\r\n"].concat(),
+        3 => [VALID_HEAD, &b"x: y\r\n".repeat(5_000)[..], b"\r\n"].concat(),
+        // A valid prefix followed by noise.
+        4 => [VALID_HEAD, b"\r\n", &noise].concat(),
+        5 => [VALID_HEAD, b"transfer-encoding: chunked\r\n\r\n", &noise].concat(),
         6 => [HTTP_2_PREFACE, &noise].concat(),
         7 => {
-            // Whole frames of any kind, after valid settings.
+            // Valid settings followed by random frames.
             let mut frames = [HTTP_2_PREFACE, &[0, 0, 0, 4, 0, 0, 0, 0, 0]].concat();
             for _ in 0..20 {
                 let len = forge.rng.random_range(0..64);
@@ -160,21 +146,21 @@ fn request(forge: &mut Forge) -> Vec<u8> {
             }
             frames
         }
-        // A valid request, cut off or with some bytes changed.
-        8 => [GOOD, b"\r\n"].concat()[..forge.rng.random_range(0..GOOD.len())].to_vec(),
+        // A valid request, truncated or mutated.
+        8 => [VALID_HEAD, b"\r\n"].concat()[..forge.rng.random_range(0..VALID_HEAD.len())].to_vec(),
         9 => {
-            let mut request = [GOOD, b"\r\n"].concat();
+            let mut request = [VALID_HEAD, b"\r\n"].concat();
             for _ in 0..forge.rng.random_range(1..4) {
                 let at = forge.rng.random_range(0..request.len());
                 request[at] = forge.rng.random();
             }
             request
         }
-        kind => BROKEN[kind - 10].to_vec(),
+        kind => MALFORMED_REQUESTS[kind - 10].to_vec(),
     }
 }
 
-const BROKEN: [&[u8]; 24] = [
+const MALFORMED_REQUESTS: [&[u8]; 24] = [
     b"\r\n\r\n\r\n",
     b"GET\r\n\r\n",
     b"GET /announce\r\n\r\n",
@@ -201,8 +187,8 @@ const BROKEN: [&[u8]; 24] = [
     b"\x80\x2e\x01\x00\x02\x00\x15\x00\x00\x00\x10",
 ];
 
-/// Keeps `count` silent connections open until `done`, and replaces and counts those that the tracker closes.
-pub fn hoard(target: SocketAddr, count: usize, done: &AtomicBool, closed: &AtomicU64) {
+/// Holds `count` idle connections until `done`. Connections that the tracker closes are counted and reopened.
+pub fn hold_idle(target: SocketAddr, count: usize, done: &AtomicBool, closed: &AtomicU64) {
     let mut forge = Forge::new(count as u64);
     let open = |forge: &mut Forge| {
         let stream = connect(target, forge);
@@ -221,9 +207,9 @@ pub fn hoard(target: SocketAddr, count: usize, done: &AtomicBool, closed: &Atomi
     }
 }
 
-/// Sends headers byte by byte on `count` connections until `done`, and counts those that the tracker closes. Returns the longest
-/// life of a connection.
-pub fn dribble(target: SocketAddr, count: usize, done: &AtomicBool, closed: &AtomicU64) -> Duration {
+/// Trickles header bytes on `count` connections until `done`, and returns the maximum connection lifetime.
+/// Connections that the tracker closes are counted and reopened.
+pub fn trickle(target: SocketAddr, count: usize, done: &AtomicBool, closed: &AtomicU64) -> Duration {
     let mut forge = Forge::new(count as u64);
     let open = |forge: &mut Forge| {
         let mut stream = connect(target, forge);
@@ -236,8 +222,8 @@ pub fn dribble(target: SocketAddr, count: usize, done: &AtomicBool, closed: &Ato
     while !done.load(Relaxed) {
         for (stream, since) in &mut streams {
             longest = longest.max(since.elapsed());
-            let gone = !matches!(stream.read(&mut [0]), Err(error) if error.kind() == ErrorKind::WouldBlock);
-            if gone || stream.write(b"y").is_err() {
+            let is_closed = !matches!(stream.read(&mut [0]), Err(error) if error.kind() == ErrorKind::WouldBlock);
+            if is_closed || stream.write(b"y").is_err() {
                 (*stream, *since) = open(&mut forge);
                 closed.fetch_add(1, Relaxed);
             }

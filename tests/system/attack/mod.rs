@@ -1,7 +1,4 @@
-//! Attackers at every port of a real tracker, beside well-behaved clients that must not notice.
-//!
-//! `ATTACK_DATAGRAMS` and `ATTACK_REQUESTS` set how much is sent; `tests/acceptance` sends ten million datagrams and a
-//! million requests.
+//! Attacks on a standalone tracker, whose well-behaved clients must see no failures.
 
 mod clients;
 mod flood;
@@ -13,34 +10,41 @@ mod udp;
 use std::io::{ErrorKind, Read};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::{scope, sleep};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use forge::Forge;
-use tidings_testkit::binary::number;
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::namespace::{self, Namespace};
+use tidings_testkit::namespace::Namespace;
 use tidings_testkit::tracker::TrackerProcess;
-use tidings_testkit::wait::wait_until;
+use tidings_testkit::wait::{assert_converges, wait_until};
 
-/// Attackers over UDP and over HTTP. The last of each uses IPv6.
-const ATTACKERS: (u64, u64) = (3, 4);
-/// `limits.http_connections`, and how many of them are silent and slow.
-const CONNECTIONS: (usize, usize, usize) = (1024, 700, 100);
-/// `limits.http_idle`, in seconds.
-const IDLE: u64 = 5;
-/// By how many bytes the tracker's memory may grow, mostly for the swarms and connections that the limits allow.
-const GROWTH: u64 = 64 << 20;
+use self::clients::{ClientStats, HttpClient, UdpClient};
+use self::forge::Forge;
 
-fn settings() -> Vec<String> {
-    // Attackers with a valid connection id may announce what they like, within limits.
-    ["limits.swarms=20000", "limits.peers=50000", "announce.threads=2"]
-        .map(String::from)
-        .into_iter()
-        .chain([format!("limits.http_connections={}", CONNECTIONS.0), format!("limits.http_idle={IDLE}")])
-        .collect()
+const UDP_ATTACKERS: u64 = 3;
+const HTTP_ATTACKERS: u64 = 4;
+const IDLE_CONNECTIONS: usize = 700;
+const SLOW_CONNECTIONS: usize = 100;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum memory growth in bytes, mostly for the swarms and connections that the limits allow.
+const MAX_MEMORY_GROWTH: u64 = 64 << 20;
+
+/// Starts a tracker and announces the peers that clients expect.
+fn start_tracker(max_connections: usize) -> TrackerProcess {
+    let tracker = TrackerProcess::start(&[
+        // Attackers with a valid connection id can create peers up to these limits.
+        "limits.max_swarms=20000".into(),
+        "limits.max_peers=50000".into(),
+        "announce.threads=2".into(),
+        format!("limits.max_http_connections={max_connections}"),
+        format!("limits.http_idle_timeout={IDLE_TIMEOUT:?}"),
+    ]);
+    for target in &tracker.udp {
+        UdpClient::new(*target, 1).announce_expected_peers();
+    }
+    tracker
 }
 
-/// Sets a flag when the scope ends, even by a panic: otherwise the other threads would go on forever.
+/// Sets a flag on drop, so that a panic stops the other threads.
 struct SetOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
@@ -49,208 +53,160 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// Calls `round` with pauses until `done`.
-fn repeat(pause: Duration, done: &AtomicBool, mut round: impl FnMut()) {
+/// Calls `round` every `interval` until `done`.
+fn repeat(interval: Duration, done: &AtomicBool, mut round: impl FnMut()) {
+    let _guard = SetOnDrop(done);
     while !done.load(Relaxed) {
         round();
-        sleep(pause);
+        sleep(interval);
     }
+}
+
+struct AttackReport {
+    udp_attackers: udp::AttackStats,
+    udp_clients: ClientStats,
+    http_clients: ClientStats,
+    max_slow_lifetime: Duration,
+}
+
+/// Runs all attackers and well-behaved clients until the given numbers of datagrams and HTTP requests are sent.
+fn run_attack(tracker: &TrackerProcess, datagrams: u64, requests: u64) -> AttackReport {
+    let done = &AtomicBool::new(false);
+    let [datagrams, requests, idle_closed, slow_closed] = &[datagrams, requests, 0, 0].map(AtomicU64::new);
+    scope(|scope| {
+        let _guard = SetOnDrop(done);
+        let udp_clients = [(0, 2), (0, 3), (0, 4), (1, 5)].map(|(family, host)| {
+            scope.spawn(move || {
+                let mut client = UdpClient::new(tracker.udp[family], host);
+                repeat(Duration::from_millis(5), done, || client.round());
+                client.stats
+            })
+        });
+        let http_clients = [(0, true), (1, true), (0, false), (1, false)].map(|(family, keep_alive)| {
+            scope.spawn(move || {
+                let mut client = HttpClient::new(tracker.http[family]);
+                let round = if keep_alive { HttpClient::keep_alive_round } else { HttpClient::round };
+                repeat(Duration::from_millis(10), done, || round(&mut client));
+                client.stats
+            })
+        });
+        scope.spawn(|| http::hold_idle(tracker.http[0], IDLE_CONNECTIONS, done, idle_closed));
+        let slow = scope.spawn(|| http::trickle(tracker.http[0], SLOW_CONNECTIONS, done, slow_closed));
+
+        let udp_attackers = udp::AttackStats::default();
+        // The last attacker of each transport uses IPv6.
+        std::thread::scope(|attackers| {
+            for seed in 0..UDP_ATTACKERS {
+                let (target, stats) = (tracker.udp[usize::from(seed + 1 == UDP_ATTACKERS)], &udp_attackers);
+                attackers.spawn(move || udp::attack(target, seed, datagrams, stats));
+            }
+            for seed in 0..HTTP_ATTACKERS {
+                let target = tracker.http[usize::from(seed + 1 == HTTP_ATTACKERS)];
+                attackers.spawn(move || http::attack(target, seed, requests));
+            }
+        });
+        wait_until("idle and slow connections time out", || {
+            assert!(!done.load(Relaxed), "a client panicked");
+            let timed_out = tracker.metrics().sum("tidings_http_connections_timed_out_total", &[]);
+            timed_out >= (IDLE_CONNECTIONS + SLOW_CONNECTIONS) as f64
+                && idle_closed.load(Relaxed) >= IDLE_CONNECTIONS as u64
+                && slow_closed.load(Relaxed) >= SLOW_CONNECTIONS as u64
+        });
+        done.store(true, Relaxed);
+        let [udp_clients, http_clients] = [udp_clients, http_clients].map(|threads| {
+            threads.into_iter().map(|thread| thread.join().unwrap()).fold(ClientStats::default(), ClientStats::merge)
+        });
+        AttackReport { udp_attackers, udp_clients, http_clients, max_slow_lifetime: slow.join().unwrap() }
+    })
 }
 
 #[test]
-fn clients_do_not_notice_an_attack() {
-    if namespace::missing().is_some() {
-        return attack();
-    }
-    // On a host with containers the kernel tracks connections, those of the loopback, too. Attackers fill its table, and it then
-    // drops new connections before they reach any tracker.
-    let host = Namespace::create();
-    host.ip(&["link", "set", "lo", "up"]);
-    host.enter(attack);
+#[ignore = "needs root, ip"]
+fn malformed_traffic_causes_no_client_failures() {
+    // Docker hosts track even loopback connections. Outside a namespace, the attack would fill the conntrack table, and
+    // the kernel would drop client traffic before it reaches the tracker.
+    let namespace = Namespace::create();
+    namespace.ip(&["link", "set", "lo", "up"]);
+    namespace.enter(check_malformed_traffic);
 }
 
-fn attack() {
-    let (datagrams, requests) = (number("ATTACK_DATAGRAMS", 200_000), number("ATTACK_REQUESTS", 20_000));
-    let mut tracker = TrackerProcess::start(&settings());
-    for target in &tracker.udp {
-        clients::Udp::new(*target, 1).announce_others();
-    }
-    // A connect and two announces for each address; they are counted after they are answered.
-    let counted = || tracker.metrics().sum("tidings_requests_total", &["transport=\"udp\""]);
-    wait_until("what was asked before is counted", || counted() >= 3.0 * tracker.udp.len() as f64);
-    let (before, metrics_before) = (tracker.memory().0, tracker.metrics());
+fn check_malformed_traffic() {
+    const UDP: &str = "transport=\"udp\"";
+    let (datagrams, requests) = choose((200_000, 20_000), (10_000_000, 1_000_000));
+    let tracker = start_tracker(1024);
+    let (baseline, _) = tracker.memory();
+    let report = run_attack(&tracker, datagrams, requests);
+    println!("sent {datagrams} datagrams and {requests} HTTP requests; {:?}", report.udp_attackers);
 
-    let done = AtomicBool::new(false);
-    let quotas = (AtomicU64::new(datagrams), AtomicU64::new(requests));
-    let (udp_tally, http_tally) = (udp::Tally::default(), http::Tally::default());
-    let start = Instant::now();
-    let (mut over_udp, mut over_http) = (clients::Tally::default(), clients::Tally::default());
-    // Silent and slow connections that the tracker has closed.
-    let (hoarded, dribbled, mut longest) = (AtomicU64::new(0), AtomicU64::new(0), Duration::ZERO);
-    let tracker_ref = &tracker;
-    let mut took = (Duration::ZERO, Duration::ZERO);
-    scope(|scope| {
-        let (done, quotas) = (&done, &quotas);
-        let _finally = SetOnDrop(done);
-        let good_udp: Vec<_> = [0, 0, 0, 1]
-            .into_iter()
-            .zip(2..)
-            .map(|(family, number)| {
-                let target = tracker_ref.udp[family];
-                scope.spawn(move || {
-                    let _finally = SetOnDrop(done);
-                    let mut client = clients::Udp::new(target, number);
-                    repeat(Duration::from_millis(5), done, || client.round());
-                    client.tally
-                })
-            })
-            .collect();
-        let good_http: Vec<_> = (0..4)
-            .map(|number| {
-                let target = tracker_ref.http[number % 2];
-                scope.spawn(move || {
-                    let _finally = SetOnDrop(done);
-                    let mut client = clients::Http::new(target);
-                    repeat(Duration::from_millis(10), done, || match number {
-                        0 | 1 => client.keep_alive_round(),
-                        _ => client.round(),
-                    });
-                    client.tally
-                })
-            })
-            .collect();
-        scope.spawn(|| http::hoard(tracker_ref.http[0], CONNECTIONS.1, done, &hoarded));
-        let dribbler = scope.spawn(|| http::dribble(tracker_ref.http[0], CONNECTIONS.2, done, &dribbled));
-        let udp_attackers: Vec<_> = (0..ATTACKERS.0)
-            .map(|number| {
-                let target = tracker_ref.udp[usize::from(number + 1 == ATTACKERS.0)];
-                let (quota, tally) = (&quotas.0, &udp_tally);
-                scope.spawn(move || udp::attack(target, number, quota, tally))
-            })
-            .collect();
-        let http_attackers: Vec<_> = (0..ATTACKERS.1)
-            .map(|number| {
-                let target = tracker_ref.http[usize::from(number + 1 == ATTACKERS.1)];
-                let (quota, tally) = (&quotas.1, &http_tally);
-                scope.spawn(move || http::attack(target, number, quota, tally))
-            })
-            .collect();
-        udp_attackers.into_iter().for_each(|thread| thread.join().unwrap());
-        took.0 = start.elapsed();
-        http_attackers.into_iter().for_each(|thread| thread.join().unwrap());
-        took.1 = start.elapsed();
-        // Silent and slow connections reach their deadline.
-        let timed_out = || tracker_ref.metrics().sum("tidings_http_connections_timed_out_total", &[]);
-        let idle = (CONNECTIONS.1 + CONNECTIONS.2) as f64;
-        wait_until("silent and slow connections are closed", || timed_out() >= idle);
-        wait_until("the clients that hold them notice it", || {
-            hoarded.load(Relaxed) >= CONNECTIONS.1 as u64 && dribbled.load(Relaxed) >= CONNECTIONS.2 as u64
-        });
-        done.store(true, Relaxed);
-        good_udp.into_iter().for_each(|thread| over_udp.add(&thread.join().unwrap()));
-        good_http.into_iter().for_each(|thread| over_http.add(&thread.join().unwrap()));
-        longest = dribbler.join().unwrap();
-    });
-
-    let metrics = tracker.metrics();
-    let grown = |name: &str, labels: &[&str]| (metrics.sum(name, labels) - metrics_before.sum(name, labels)) as u64;
-    let outcome = |outcome: &str| grown("tidings_requests_total", &["transport=\"udp\"", outcome]);
-    let http = |name: &str| grown(&format!("tidings_http_connections_{name}_total"), &[]);
-    let (after, peak) = tracker.memory();
-    let mb = |bytes: u64| format!("{:.1} MB", bytes as f64 / 1e6);
-    let growth = peak.saturating_sub(before);
-    let sent = udp_tally.sent.load(Relaxed);
-    println!("{sent} datagrams in {:.1} s, replies to them {}", took.0.as_secs_f64(), udp_tally.replies.load(Relaxed));
-    println!("  of these to unproven addresses, none longer than its request: {}", udp_tally.to_unproven.load(Relaxed));
-    println!(
-        "{} HTTP requests over {} connections in {:.1} s",
-        http_tally.sent.load(Relaxed),
-        http_tally.connections.load(Relaxed),
-        took.1.as_secs_f64()
-    );
-    println!("  {} well-formed ones each got a failure reason", http_tally.refused.load(Relaxed));
-    println!("clients over UDP: {over_udp:?}");
-    println!("clients over HTTP: {over_http:?}");
-    let [silent, slow] = [hoarded, dribbled].map(AtomicU64::into_inner);
-    println!("silent connections closed: {silent}, slow ones: {slow}, the slowest after {longest:?}");
-    println!("memory: {} before, {} after, {} peak", mb(before), mb(after), mb(peak));
-    for name in ["malformed", "bad_connection_id", "unanswerable", "shed"] {
-        println!("datagrams counted as {name}: {}", outcome(&format!("outcome=\"{name}\"")));
-    }
-
-    let counted = grown("tidings_requests_total", &["transport=\"udp\""]);
-    let all_sent = sent + over_udp.answers + over_udp.retried;
-    let unanswered = over_udp.unanswered + over_http.unanswered;
-    let answers = over_udp.answers + over_http.answers;
-    let panics = tracker.log().matches("panicked").count() as u64
-        + metrics.sum("tidings_http_connection_panics_total", &[]) as u64
-        + metrics.sum("tidings_owner_restarts_total", &[]) as u64;
     let mut figures = Figures::default();
-    let (sent_http, least) = (http_tally.sent.load(Relaxed), datagrams / 32 * 32);
-    figures.row("broken datagrams", sent, format!("≥ {least}"), sent >= least);
-    figures.row("broken HTTP requests", sent_http, format!("≥ {requests}"), sent_http >= requests);
-    figures.row("clients' answers", answers, "≥ 100", over_udp.answers.min(over_http.answers) >= 100);
-    figures.none("  unanswered even when requested again", unanswered);
-    let retried = over_udp.retried;
-    figures.timing("  requested again (UDP)", retried, "≤ 0.1 %", retried * 1000 <= over_udp.answers);
-    figures.timing("  refused (HTTP)", over_http.refused, 0, over_http.refused == 0);
-    figures.row("peak memory above the start", mb(growth), format!("≤ {}", mb(GROWTH)), growth <= GROWTH);
-    figures.none("panics", panics);
-    figures.within("longest life of a slow connection", longest, Duration::from_secs(3 * IDLE));
-    figures.verdict();
-    assert!(tracker.is_alive());
-    assert!(counted <= all_sent, "{counted} counted of {all_sent}");
-    let least = choose(50, 99);
-    assert!(counted * 100 >= all_sent * least, "the kernel dropped too many: {counted} counted of {all_sent}");
-    for name in ["malformed", "bad_connection_id", "unanswerable"] {
-        assert!(outcome(&format!("outcome=\"{name}\"")) * 1000 >= datagrams, "{name}");
+    for (transport, stats) in [("UDP", &report.udp_clients), ("HTTP", &report.http_clients)] {
+        println!("{transport} clients: {stats:?}");
+        figures.check(&format!("{transport} client responses"), stats.responses, "≥ 100", stats.responses >= 100);
+        figures.zero(&format!("{transport} client failures"), stats.failures);
     }
-    assert!(grown("tidings_requests_total", &["transport=\"http\"", "outcome=\"invalid\""]) > 0);
-    assert!(http("malformed") > 0);
+    let checked = report.udp_attackers.unverified_replies.load(Relaxed);
+    figures.check("replies checked for amplification", checked, "> 0", checked > 0);
+    let growth = tracker.memory().1.saturating_sub(baseline);
+    let (value, bound) = (format!("{} MiB", growth >> 20), format!("≤ {} MiB", MAX_MEMORY_GROWTH >> 20));
+    figures.check("peak memory growth", value, bound, growth <= MAX_MEMORY_GROWTH);
+    let count = |name: &str, labels: &[&str]| tracker.metrics().sum(name, labels) as u64;
+    let panics = tracker.log().matches("panicked").count() as u64
+        + count("tidings_http_connection_panics_total", &[])
+        + count("tidings_owner_restarts_total", &[])
+        + count("tidings_worker_failures_total", &[]);
+    figures.zero("panics", panics);
+    figures.zero("datagrams dropped by the kernel", count("tidings_udp_receive_dropped_total", &[]));
+    figures.within("max lifetime of a slow connection", report.max_slow_lifetime, 3 * IDLE_TIMEOUT);
+    figures.assert_passed();
+
+    // `start_tracker` sends a connect and two announces per address.
+    let sent = 3 * tracker.udp.len() as u64 + report.udp_attackers.sent.load(Relaxed) + report.udp_clients.responses;
+    assert_converges("datagrams counted by the tracker", sent, || count("tidings_requests_total", &[UDP]));
+    for outcome in ["malformed", "bad_connection_id", "discarded"] {
+        let counted = count("tidings_requests_total", &[UDP, &format!("outcome=\"{outcome}\"")]);
+        assert!(counted * 1000 >= datagrams, "the attack produced only {counted} {outcome} datagrams");
+    }
+    assert!(count("tidings_requests_total", &["transport=\"http\"", "outcome=\"invalid\""]) > 0);
+    assert!(count("tidings_http_connections_malformed_total", &[]) > 0);
     let status = tracker.terminate();
     assert!(status.success(), "{status}");
 }
 
 #[test]
-fn open_connections_are_served_while_all_are_taken() {
+#[ignore = "slow"]
+fn connection_limit_evicts_only_idle_connections() {
     const LIMIT: usize = 200;
-    // On a busy machine, it takes a while to open so many.
-    let settings = [format!("limits.http_connections={LIMIT}"), format!("limits.http_idle={}", 3 * IDLE)];
-    let tracker = TrackerProcess::start(&settings);
+    let tracker = start_tracker(LIMIT);
     let mut forge = Forge::new(1);
-    for target in &tracker.udp {
-        clients::Udp::new(*target, 1).announce_others();
-    }
-    let (mut udp, mut http) = (clients::Udp::new(tracker.udp[0], 2), clients::Http::new(tracker.http[0]));
+    let (mut udp, mut http) = (UdpClient::new(tracker.udp[0], 2), HttpClient::new(tracker.http[0]));
     http.keep_alive_round();
-    // With the client above, these are 50 connections too many.
-    let mut silent = Vec::new();
-    while silent.len() < LIMIT + 49 {
-        silent.push(http::connect(tracker.http[0], &mut forge));
-        // Used connections must outlive unused ones.
-        if silent.len() % 20 == 0 {
+    // Together with the client above, these exceed the limit by 50.
+    let mut idle = Vec::new();
+    while idle.len() < LIMIT + 49 {
+        idle.push(http::connect(tracker.http[0], &mut forge));
+        // The active connection must outlive the idle ones.
+        if idle.len() % 20 == 0 {
             http.keep_alive_round();
         }
     }
-    silent.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
-    let mut refused = || {
+    idle.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+    let mut count_closed = || {
         let is_open =
             |result: std::io::Result<usize>| matches!(result, Err(error) if error.kind() == ErrorKind::WouldBlock);
-        silent.retain_mut(|stream| is_open(stream.read(&mut [0])));
-        LIMIT + 49 - silent.len()
+        idle.retain_mut(|stream| is_open(stream.read(&mut [0])));
+        LIMIT + 49 - idle.len()
     };
-    wait_until("as many silent connections are closed as there are too many", || {
+    wait_until("the excess connections are evicted", || {
         http.keep_alive_round();
-        refused() >= 50
+        count_closed() >= 50
     });
-    // Until the silent ones have been idle for too long.
-    wait_until("all silent connections are closed", || {
+    wait_until("the remaining idle connections time out", || {
         udp.round();
         http.keep_alive_round();
-        refused() == LIMIT + 49
+        count_closed() == LIMIT + 49
     });
     assert_eq!(tracker.metrics().sum("tidings_http_connections_evicted_total", &[]), 50.0);
-    // There is room for new ones.
+    // New connections are accepted too.
     http.round();
-    assert_eq!((udp.tally.unanswered, http.tally.unanswered), (0, 0));
+    assert_eq!((udp.stats.failures, http.stats.failures), (0, 0));
 }

@@ -1,39 +1,36 @@
-//! `tidings load` on a cluster.
+//! Runs `tidings load` against a cluster.
 
 use std::process::{Child, Stdio};
 
 use tidings_common::clock::{Clock, SystemClock};
-
-use tidings_testkit::binary::binary;
+use tidings_testkit::binary::{binary, command};
 use tidings_testkit::cluster::Cluster;
-use tidings_testkit::figures::is_full;
-use tidings_testkit::load_report::{PATIENCE, end_after_scenario};
-pub use tidings_testkit::load_report::{Recall, Report};
+use tidings_testkit::figures::{choose, is_full_scale};
+pub use tidings_testkit::load_report::Report;
+use tidings_testkit::load_report::end_after_scenario;
 
-/// The time, in milliseconds since the Unix epoch.
+/// Returns the Unix time in milliseconds.
 pub fn now_millis() -> u64 {
     SystemClock::start().now().wall_millis
 }
 
-/// Time between the end of a load and the check of its peers.
-const VERIFY_AFTER: &str = "5s";
-/// How much longer the quick form waits for a busy machine to replicate them. A test that loses a peer waits all of it.
-const VERIFY_WITHIN: &str = "20s";
+/// Additional time for replicas to converge in the quick form. It ends as soon as all counts match.
+const VERIFY_WITHIN: &str = "10s";
 
 /// A running load.
 pub struct Load(Child);
 
 impl Load {
-    /// Starts one in a region, which announces to the nodes `at` by UDP and verifies the peers at others afterwards.
+    /// Starts a UDP load in `region` that announces to the nodes `at`, then verifies its peers at `verify_at`.
     pub fn start(cluster: &Cluster, region: &str, at: &[&str], verify_at: &[&str], args: &str) -> Self {
         let mut command = cluster.network.command(region, &binary());
-        // The test itself judges how many peers are known.
+        // The test checks the recall itself.
         command.args(["load", "--json", "--min-known", "0"]).args(args.split_whitespace());
         if !args.contains("--verify-after") {
-            command.args(["--verify-after", VERIFY_AFTER]);
+            command.args(["--verify-after", choose("1s", "5s")]);
         }
-        if !is_full() {
-            command.args(PATIENCE).args(["--verify-within", VERIFY_WITHIN]);
+        if !is_full_scale() {
+            command.args(["--verify-within", VERIFY_WITHIN]);
         }
         for (flag, nodes) in [("--target", at), ("--verify-at", verify_at)] {
             nodes.iter().for_each(|node| _ = command.args([flag, &url(cluster, node)]));
@@ -41,25 +38,36 @@ impl Load {
         Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
     }
 
-    /// Like [`Self::finish`], for a load that has to outlast its scenario, which is over now.
+    /// Starts a light load of well-behaved clients in region eu.
+    pub fn background(cluster: &Cluster, nodes: &[&str], seconds: u64) -> Self {
+        let args = format!(
+            "--mode open --rate 300 --duration {seconds}s --peers 2000 --swarms 100 --sources 20 \
+             --distribution uniform --stops 0"
+        );
+        Self::start(cluster, "eu", nodes, nodes, &args)
+    }
+
+    /// Asserts that the load has outlasted its scenario, ends it, and returns its report.
     pub fn end(mut self) -> Report {
         end_after_scenario(&mut self.0);
         self.finish()
     }
 
-    /// Waits for the end of a load that only verifies.
-    pub fn finish_verify(self) -> Recall {
-        self.finish().recall()
-    }
-
-    /// Waits for its end. Every step of a load has a deadline.
+    /// Waits for the report. Every phase of a load has its own timeout.
     pub fn finish(self) -> Report {
         let output = self.0.wait_with_output().unwrap();
         Report::read(&output.stdout, &output.stderr)
     }
 }
 
-/// The URL of a node for UDP clients.
-pub fn url(cluster: &Cluster, node: &str) -> String {
+/// Announces `peers` peers to a node, one per swarm. The swarms are disjoint from other loads.
+pub fn fill(cluster: &Cluster, node: &str, peers: u32) {
+    let target = url(cluster, node);
+    let args = format!("load --target {target} --fill --duration 0s --seed 99 --swarms {peers} --peers {peers}");
+    let output = command(None).args(args.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+fn url(cluster: &Cluster, node: &str) -> String {
     format!("udp://{}", cluster.announce(node))
 }

@@ -1,27 +1,26 @@
-//! A whole cluster of real processes, with the configurations of `cluster-configs/` and with keys: what clients see while
-//! operators, failures and attackers act on it.
+//! Clusters of tracker processes under failures, attacks and operator actions.
 //!
-//! The quick form, which `tests/run` runs, checks answers, errors and copies at a scale that two cores can carry for two
-//! clusters. `tests/acceptance cluster-…` also measures: with the release binary, at full scale, and one cluster at a time.
+//! The quick form (`tests/run`) is sized for two concurrent clusters on two cores. `tests/acceptance cluster` runs the
+//! same tests at full scale against the release binary, with tighter latency bounds.
 
+mod acl;
 mod admission;
-mod agreement;
-mod attacks;
 mod backlog;
-mod beside;
-mod borders;
+mod certificate_renewal;
 mod chaos;
-mod cut;
-mod death;
-mod edge;
+mod data_residency;
 mod emergency;
-mod eviction;
-mod joining;
-mod late;
-mod lists;
+mod failover;
+mod gateway;
+mod internal_ports;
+mod late_requests;
 mod load;
-mod newcomers;
+mod misconfigured_nodes;
+mod network_partition;
 mod placement_key;
+mod propagation;
+mod readiness;
+mod rebalancing;
 mod regions;
-mod renewal;
-mod standing;
+mod revocation;
+mod under_attack;

@@ -1,12 +1,11 @@
-//! An operator replaces the key that assigns torrents to partitions.
+//! Rotation of the placement key, which maps torrents to partitions.
 
 use rustix::process::Signal;
-
 use tidings_testkit::binary::command;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
-use tidings_testkit::wait::wait_until;
+use tidings_testkit::wait::assert_converges;
 
 const NODES: [&str; 2] = ["eu-1", "eu-2"];
 
@@ -19,31 +18,33 @@ fn start_all(cluster: &mut Cluster) {
 }
 
 #[test]
-fn peers_outlive_a_new_placement_key() {
-    let mut cluster = Cluster::new(Network::loopback(), &["cluster.leave_timeout=0"]);
+#[ignore = "slow"]
+fn peers_survive_placement_key_rotation() {
+    let mut cluster = Cluster::new(Network::loopback(), &["cluster.leave_timeout=0s"]);
     start_all(&mut cluster);
     let swarms: Vec<[u8; 20]> = (1..=20).map(|swarm| [swarm; 20]).collect();
     for swarm in &swarms {
-        wait_until("an answer", || http::announce(cluster.announce("eu-1"), swarm, 1, "").contains(b"5:peers"));
+        assert!(http::announce(cluster.announce("eu-1"), swarm, 1, "").contains(b"5:peers"));
     }
     for node in NODES {
-        wait_until("each node has all peers", || cluster.metric(node, "tidings_peers", &[]) == swarms.len() as f64);
+        assert_converges(&format!("peers on {node}"), swarms.len() as f64, || {
+            cluster.metric(node, "tidings_peers", &[])
+        });
     }
 
     let keys = cluster.dir.path().join("keys");
     let rotated = command(None).args(["keys", "rotate"]).arg(keys).arg("placement").output().unwrap();
     assert!(rotated.status.success(), "{}", String::from_utf8_lossy(&rotated.stderr));
-    let (_, log) = cluster.run_to_end("eu-3", &[]);
-    assert!(log.contains("cluster.secret_file"), "a node with the new key does not join those with the old: {log}");
+    let (_, log) = cluster.run_until_exit("eu-3", &[]);
+    assert!(log.contains("cluster.secret_file"), "the new key must conflict with the old key: {log}");
 
     for node in NODES {
         cluster.signal(node, Signal::TERM);
-        assert!(cluster.wait_end(node).success(), "{}", cluster.log(node));
+        assert!(cluster.wait_for_exit(node).success(), "{}", cluster.log(node));
     }
     start_all(&mut cluster);
     for node in NODES {
-        wait_until("each swarm has its leecher", || {
-            http::scrape(cluster.announce(node), &swarms).iter().all(|counts| *counts == [0, 0, 1])
-        });
+        let scrape = || http::scrape(cluster.announce(node), &swarms);
+        assert_converges(&format!("counts at {node}"), vec![[0, 0, 1]; swarms.len()], scrape);
     }
 }

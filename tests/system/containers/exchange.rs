@@ -1,42 +1,34 @@
-//! Real clients in two regions: one seeds a file, the other downloads it, and only the cluster can introduce them.
+//! A file transfer between real clients in two regions, which can find each other only through the cluster.
 //!
-//! They run in containers of the image under test, with this machine's programs mounted. Docker forwards nothing from one
-//! network to another, so an extra network is the Internet between the regions: each client has a route through it to the
-//! other's address.
+//! The clients are host programs mounted into containers of the image under test. Docker does not route between
+//! networks, so an extra network stands in for the Internet and carries a route from each client to the other.
 
 use std::path::Path;
 
 use tempfile::TempDir;
-
-use super::cluster::Cluster;
-use super::engine::docker;
-use super::stage::Stage;
-use tidings_testkit::figures::Figures;
 use tidings_testkit::http;
-use tidings_testkit::skipped::{missing_program, skipped};
 use tidings_testkit::torrent::{self, Torrent};
 use tidings_testkit::torrent_clients::{aria2_options, transmission_settings};
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::wait_until;
 
-/// Paths that this machine's programs need.
-const HOST: [&str; 8] =
+use super::cluster::Cluster;
+use super::engine::docker;
+
+/// Host paths that the clients need.
+const HOST_PATHS: [&str; 8] =
     ["/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc/ld.so.cache", "/etc/nsswitch.conf", "/etc/ssl"];
-/// The number of the network that is the Internet.
+/// Index of the network that stands in for the Internet.
 const INTERNET: u8 = 9;
 
-/// The numbers of a client's network and host.
+// Network and host octets of the clients.
 const SEEDER: (u8, u8) = (1, 101);
 const LEECHER: (u8, u8) = (2, 102);
 
-pub fn clients_of_two_regions_exchange_a_file(stage: &Stage) {
-    if let Some(missing) = ["transmission-daemon", "aria2c", "ip"].into_iter().find_map(missing_program) {
-        return skipped("exchange", &missing);
-    }
-    stage.with(exchange);
-}
-
-fn exchange(cluster: &mut Cluster) {
+#[test]
+#[ignore = "needs root, docker, transmission-daemon, aria2c, ip"]
+fn clients_exchange_a_file_across_regions() {
+    let cluster = &Cluster::start();
     let directory = TempDir::new().unwrap();
     let [seeds, downloads, config] = ["seeds", "downloads", "config"].map(|name| directory.path().join(name));
     let watched = config.join("watched");
@@ -52,48 +44,44 @@ fn exchange(cluster: &mut Cluster) {
     let internet = cluster.network("internet");
     docker(&["network", "create", "--label", &cluster.label(), "--subnet", &subnet, &internet]);
 
-    // Asks a node in the third region.
+    // Observed from the third region.
     let counts = || http::scrape(cluster.published("ap-1"), &[torrent.info_hash])[0];
     let transmission = format!("transmission-daemon --foreground --config-dir {}", config.display());
     let seeder = start(cluster, "transmission", ["eu", &internet], SEEDER, LEECHER, directory.path(), &transmission);
-    wait_until("the seeder is there", || counts() == [1, 0, 0]);
+    wait_until("the seeder announces", || counts() == [1, 0, 0]);
     let aria2 = aria2_options(directory.path(), &downloads, 6882).join(" ");
     let aria2 = format!("aria2c {aria2} {}", directory.path().join("us.torrent").display());
-    let getter = start(cluster, "aria2", ["us", &internet], LEECHER, SEEDER, directory.path(), &aria2);
+    let downloader = start(cluster, "aria2", ["us", &internet], LEECHER, SEEDER, directory.path(), &aria2);
     let file = downloads.join(torrent::NAME);
-    let has_all = || std::fs::read(&file).is_ok_and(|found| found == torrent.content);
-    wait_until("the file is there", has_all);
-    let mut figures = Figures::default();
-    figures.row("bytes from transmission in eu to aria2 in us", torrent.content.len(), "all", has_all());
+    wait_until("the download completes", || std::fs::read(&file).is_ok_and(|found| found == torrent.content));
     wait_until("the leecher has become a seeder", || counts() == [2, 1, 0]);
 
-    // The tracker returns the clients' own addresses. It would see clients on this machine at the address of Docker's bridge.
+    // The tracker must see the clients' own addresses, not that of Docker's bridge.
     let client = Client::new(cluster.published("ap-2"));
     let peers = client.announce(&Announce { info_hash: torrent.info_hash, ..leecher(7) }).peers;
     let addresses = [SEEDER, LEECHER].map(|(network, host)| cluster.ip(network, host));
     assert!(addresses.iter().all(|ip| peers.iter().any(|peer| peer.ip() == *ip)), "{peers:?} are not {addresses:?}");
-    for container in [seeder, getter] {
+    for container in [seeder, downloader] {
         docker(&["rm", "--force", &container]);
     }
     docker(&["network", "rm", &internet]);
-    figures.verdict();
 }
 
-/// Starts a program in a container, first in the network of its region.
+/// Starts a client container whose primary network is its region, and returns its name.
 fn start(
     cluster: &Cluster,
     name: &str,
     [region, internet]: [&str; 2],
-    place: (u8, u8),
+    own: (u8, u8),
     other: (u8, u8),
     directory: &Path,
     program: &str,
 ) -> String {
     let name = format!("{}-{name}", cluster.name);
-    let [ip, public] = [place.0, INTERNET].map(|network| cluster.ip(network, place.1).to_string());
+    let [ip, public] = [own.0, INTERNET].map(|network| cluster.ip(network, own.1).to_string());
     let [other_ip, other_public] = [other.0, INTERNET].map(|network| cluster.ip(network, other.1));
     let mut mounts: Vec<String> =
-        HOST.iter().filter(|path| Path::new(path).exists()).map(|path| format!("{path}:{path}:ro")).collect();
+        HOST_PATHS.iter().filter(|path| Path::new(path).exists()).map(|path| format!("{path}:{path}:ro")).collect();
     mounts.push(format!("{0}:{0}", directory.display()));
     let mounts: Vec<&str> = mounts.iter().flat_map(|mount| ["--volume", mount.as_str()]).collect();
     let (label, network) = (cluster.label(), cluster.network(region));

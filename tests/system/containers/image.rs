@@ -1,14 +1,13 @@
-//! The image, the start of a cluster, and its removal.
+//! Image contents and the Compose lifecycle.
 
 use std::time::Duration;
 
+use tidings_testkit::figures::{Figures, choose};
+
 use super::cluster::{Cluster, NODES};
 use super::engine::{self, Compose, docker};
-use super::stage::Stage;
-use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::skipped::skipped;
 
-/// All that the image contains. Docker adds the rest to every container.
+/// Complete contents of the image.
 const FILES: [&str; 12] = [
     "all-keys/",
     "all-keys/ap-1/",
@@ -23,18 +22,21 @@ const FILES: [&str; 12] = [
     "usr/bin/",
     "usr/bin/tidings",
 ];
-const DOCKERS: [&str; 4] = ["dev/", "etc/", "proc/", "sys/"];
+/// Directories that Docker adds to every container.
+const RUNTIME_DIRS: [&str; 4] = ["dev/", "etc/", "proc/", "sys/"];
 
-pub fn is_small_and_holds_a_static_binary_alone(stage: &Stage) {
-    let (image, _) = stage.image();
+#[test]
+#[ignore = "needs docker"]
+fn contains_only_a_static_binary() {
+    let image = engine::image();
     let mut figures = Figures::default();
     let size: f64 = docker(&["image", "inspect", "--format", "{{.Size}}", &image]).parse().unwrap();
-    // It is larger without optimisation and with the features of tests.
+    // The quick form uses a debug build.
     let bound = choose(80.0, 30.0);
-    figures.row("size of the image", format!("{:.1} MB", size / 1e6), format!("< {bound} MB"), size / 1e6 < bound);
+    figures.check("image size", format!("{:.1} MB", size / 1e6), format!("< {bound} MB"), size / 1e6 < bound);
     let user = docker(&["image", "inspect", "--format", "{{.Config.User}}", &image]);
-    figures.row("its user", &user, "65532:65532", user == "65532:65532");
-    // It runs without any library, so it is static.
+    figures.check("image user", &user, "65532:65532", user == "65532:65532");
+    // The image has no libraries, so a binary that runs is static.
     let version = docker(&["run", "--rm", "--network", "none", "--no-healthcheck", &image, "--version"]);
     assert_eq!(version, format!("tidings {}", env!("CARGO_PKG_VERSION")));
 
@@ -43,54 +45,42 @@ pub fn is_small_and_holds_a_static_binary_alone(stage: &Stage) {
     let mut list = engine::command(60, "sh");
     let files = engine::output(list.args(["-c", &format!("docker export {container} | tar --list")]));
     docker(&["rm", "--force", &container]);
-    let dockers = |file: &&str| file.starts_with(".dockerenv") || DOCKERS.iter().any(|name| file.starts_with(name));
-    let mut files: Vec<&str> = files.lines().filter(|file| !dockers(file)).collect();
+    let is_runtime_file =
+        |file: &&str| file.starts_with(".dockerenv") || RUNTIME_DIRS.iter().any(|name| file.starts_with(name));
+    let mut files: Vec<&str> = files.lines().filter(|file| !is_runtime_file(file)).collect();
     files.sort_unstable();
     assert_eq!(files, FILES);
-    figures.verdict();
+    figures.assert_passed();
 }
 
-pub fn starts_six_healthy_nodes(stage: &Stage) {
-    stage.with(|cluster| {
-        let mut figures = Figures::default();
-        starts(cluster, &mut figures);
-        // As an operator would run it: the address of the operations endpoint comes from the container's settings.
-        let status = docker(&["exec", &cluster.container("us-2"), "/usr/bin/tidings", "status"]);
-        assert!(NODES.iter().all(|node| status.contains(node)), "{status}");
-        figures.verdict();
-    });
+#[test]
+#[ignore = "needs docker"]
+fn compose_starts_and_removes_cluster() {
+    lifecycle(&Cluster::start());
 }
 
-pub fn gives_each_node_only_its_own_keys(stage: &Stage) {
-    stage.with(|cluster| separates_keys(cluster));
+#[test]
+#[ignore = "needs docker, compose-v2"]
+fn compose_v2_starts_and_removes_cluster() {
+    lifecycle(&Cluster::start_with(Compose::v2().expect("Compose v2 is not installed"), &[]));
 }
 
-pub fn leaves_nothing_behind(stage: &Stage) {
-    stage.with(|cluster| {
-        let mut figures = Figures::default();
-        leaves_nothing(cluster, &mut figures);
-        figures.verdict();
-    });
+/// Checks startup, key isolation, replication and teardown.
+fn lifecycle(cluster: &Cluster) {
+    let mut figures = Figures::default();
+    check_startup(cluster, &mut figures);
+    let exec = |args: &[&str]| docker(&[&["exec", &cluster.container("us-2"), "/usr/bin/tidings"], args].concat());
+    // Without flags: the admin address comes from the container's settings.
+    let status = exec(&["status"]);
+    assert!(NODES.iter().all(|node| status.contains(node)), "{status}");
+    check_key_isolation(cluster);
+    exec(&["probe", "--target", "udp://eu-1:6969", "--target", "udp://ap-2:6969"]);
+    check_teardown(cluster, &mut figures);
+    figures.assert_passed();
 }
 
-pub fn is_the_same_for_compose_v2(stage: &Stage) {
-    let Some(second) = Compose::second() else {
-        return skipped("fresh::compose_v2_starts_the_same_cluster", "Compose v2 is not installed: see tests/setup");
-    };
-    stage.with_another(second, |cluster| {
-        let mut figures = Figures::default();
-        starts(cluster, &mut figures);
-        separates_keys(cluster);
-        // A node returns the peer of a client in another region.
-        let probe = ["probe", "--target", "udp://eu-1:6969", "--target", "udp://ap-2:6969"];
-        docker(&[&["exec", &cluster.container("us-2"), "/usr/bin/tidings"], &probe[..]].concat());
-        leaves_nothing(cluster, &mut figures);
-        figures.verdict();
-    });
-}
-
-fn starts(cluster: &Cluster, figures: &mut Figures) {
-    let name = format!("Compose {}, up -d to six healthy nodes", cluster.compose.version());
+fn check_startup(cluster: &Cluster, figures: &mut Figures) {
+    let name = format!("Compose {}: time until all nodes are healthy", cluster.compose.version());
     figures.within(&name, cluster.healthy_after, Duration::from_secs(60));
     // A second `up` changes nothing: the containers and the keys stay the same.
     let ids =
@@ -99,11 +89,11 @@ fn starts(cluster: &Cluster, figures: &mut Figures) {
     cluster.compose(&["up", "-d"]);
     assert_eq!(ids(), before);
     let keys = docker(&["logs", "--tail", "1", &cluster.container("keys")]);
-    assert!(keys.contains("stay as they are"), "{keys}");
+    assert!(keys.contains("nothing changed"), "{keys}");
 }
 
-/// No node sees the authority's key or the keys of another node, and each gets what the service `keys` changes.
-fn separates_keys(cluster: &Cluster) {
+/// Checks that a node mounts only its own keys, not the CA key, and sees renewals by the `keys` service.
+fn check_key_isolation(cluster: &Cluster) {
     let archived = |node: &str, path: &str, tar: &str| {
         let line = format!("docker cp {}:{path} - | tar {tar}", cluster.container(node));
         engine::output(engine::command(60, "sh").args(["-c", &line]))
@@ -123,12 +113,12 @@ fn separates_keys(cluster: &Cluster) {
     let before = certificates();
     cluster.compose(&["run", "--rm", "-T", "keys", "keys", "renew", "/all-keys", "--node", "ap-2"]);
     let after = certificates();
-    assert!(after[0] == before[0] && after[1] != before[1], "only the certificate of ap-2 is new");
+    assert!(after[0] == before[0] && after[1] != before[1], "only the certificate of ap-2 must change");
 }
 
-fn leaves_nothing(cluster: &Cluster, figures: &mut Figures) {
+fn check_teardown(cluster: &Cluster, figures: &mut Figures) {
     cluster.down();
-    let left = engine::leftovers(&cluster.name);
-    let name = format!("Compose {}, left after down -v", cluster.compose.version());
-    figures.none(&name, left.iter().map(Vec::len).sum::<usize>() as u64);
+    let left = engine::resources(&cluster.name);
+    let name = format!("Compose {}: resources left after down -v", cluster.compose.version());
+    figures.zero(&name, left.iter().map(Vec::len).sum::<usize>() as u64);
 }

@@ -1,39 +1,41 @@
-//! All nodes are restarted one after the other, under load.
+//! A rolling restart under load. `docker stop` triggers a graceful handoff.
 
-use std::time::Instant;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-use super::cluster::NODES;
-use super::engine::docker;
-use super::load::{self, Loads, Plan, RATE};
-use super::stage::Stage;
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::load_report::UNTIL_ENDED;
+use tidings_testkit::load_report::MAX_LOAD_SECS;
 
-/// `docker stop`, which hands everything over, and `docker start`, container by container.
-pub fn a_rolling_restart_loses_nothing(stage: &Stage) {
-    stage.with(|cluster| {
-        let plan = Plan {
-            rate: choose(RATE[0], RATE[1]),
-            seconds: choose(UNTIL_ENDED, 150),
-            at: &NODES,
-            verify_at: &NODES,
-            verify_after: choose(30, 2),
-            failover: true,
-        };
-        let mut loads = Loads::start(cluster, &plan);
-        let mut figures = Figures::default();
-        for node in choose(&NODES[..2], &NODES[..]) {
-            let (container, began) = (cluster.container(node), Instant::now());
-            docker(&["stop", "--time", "60", &container]);
-            let code = docker(&["inspect", "--format", "{{.State.ExitCode}}", &container]);
-            assert_eq!(code, "0", "{node} ends with exit code 0");
-            let stopped = began.elapsed();
-            docker(&["start", &container]);
-            cluster.wait_ready();
-            println!("{node} stopped in {stopped:.1?} and is back after {:.1?}", began.elapsed());
-        }
-        loads.end();
-        load::judge(&mut figures, "rolling restart", &loads.finish(), 0, None);
-        figures.verdict();
-    });
+use super::cluster::{Cluster, NODES};
+use super::engine::docker;
+use super::load::{self, LoadSpec, Loads};
+
+#[test]
+#[ignore = "needs docker"]
+fn rolling_restart_loses_no_peers() {
+    let cluster = &Cluster::start();
+    let spec = LoadSpec {
+        seconds: choose(MAX_LOAD_SECS, 150),
+        at: &NODES,
+        verify_at: &NODES,
+        verify_after: choose(30, 2),
+        failover: true,
+    };
+    let mut loads = Loads::start(cluster, &spec);
+    // The first node must have peers to hand off.
+    sleep(Duration::from_secs(2));
+    let mut figures = Figures::default();
+    for node in choose(&NODES[..2], &NODES[..]) {
+        let (container, start) = (cluster.container(node), Instant::now());
+        docker(&["stop", "--time", "60", &container]);
+        let code = docker(&["inspect", "--format", "{{.State.ExitCode}}", &container]);
+        assert_eq!(code, "0", "exit code of {node}");
+        let stopped = start.elapsed();
+        docker(&["start", &container]);
+        cluster.wait_ready();
+        println!("{node} stopped in {stopped:.1?} and was ready after {:.1?}", start.elapsed());
+    }
+    loads.end();
+    load::check(&mut figures, "rolling restart", &loads.finish(), 0, None);
+    figures.assert_passed();
 }

@@ -1,4 +1,4 @@
-//! A certificate from a real authority (Pebble), for all nodes of a cluster, whichever agent dies meanwhile.
+//! ACME renewal, agent failover and key rotation against the Pebble test CA.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -14,21 +14,19 @@ use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
-
 use tidings_testkit::binary::command;
-use tidings_testkit::cluster::{Cluster, SIX};
-use tidings_testkit::figures::{Figures, choose, is_full};
+use tidings_testkit::cluster::{Cluster, SIX_NODES};
+use tidings_testkit::figures::{Figures, choose, is_full_scale};
 use tidings_testkit::network::Network;
-use tidings_testkit::skipped::{missing_program, skipped};
 use tidings_testkit::wait::{wait_for, wait_until};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::name_servers::{PROGRAMS, SECRET, Server, settings};
+use super::name_servers::{SECRET, Server, settings};
 use super::sites::Process;
 
 const NAME: &str = "announce.tracker.test";
-/// How long certificates are valid that renew themselves, in seconds. That happens when a third of it is left.
-const VALID: u64 = 30;
+/// Certificate lifetime in the renewal test. Renewal starts after two thirds of it.
+const VALIDITY_SECS: u64 = 30;
 
 fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
@@ -37,13 +35,13 @@ fn free_port() -> u16 {
 struct Authority {
     _process: Process,
     directory: String,
-    /// The root certificate of its own HTTPS.
+    /// Certificate of Pebble's own HTTPS listener.
     roots: PathBuf,
     management: u16,
 }
 
 impl Authority {
-    /// Starts one that asks this name server, and whose certificates are valid for so many seconds.
+    /// Starts a CA that validates challenges at `dns` and issues certificates for `valid` seconds.
     fn start(dir: &Path, number: usize, dns: SocketAddr, valid: u64) -> Self {
         let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let dir = dir.join(format!("pebble{number}"));
@@ -54,7 +52,8 @@ impl Authority {
         let [port, management] = [free_port(), free_port()];
         let config = serde_json::json!({ "pebble": {
             "listenAddress": format!("127.0.0.1:{port}"), "managementListenAddress": format!("127.0.0.1:{management}"),
-            "certificate": roots, "privateKey": key, "httpPort": 5002, "tlsPort": 5001, "certificateValidityPeriod": valid,
+            "certificate": roots, "privateKey": key, "httpPort": 5002, "tlsPort": 5001,
+            "certificateValidityPeriod": valid,
         }});
         fs::write(dir.join("pebble.json"), config.to_string()).unwrap();
         let mut command = Command::new("setpriv");
@@ -65,20 +64,19 @@ impl Authority {
         Self { _process: process, directory: format!("https://localhost:{port}/dir"), roots, management }
     }
 
-    /// The root of the certificates that it issues.
+    /// Fetches the root of the issued certificates.
     fn issuer(&self) -> Vec<u8> {
-        self.ask("roots/0")
+        self.query("roots/0")
     }
 
-    /// Whether it has revoked a certificate that it has issued.
     fn has_revoked(&self, certificate: &CertificateDer<'_>) -> bool {
         let (_, parsed) = X509Certificate::from_der(certificate).unwrap();
-        let answer = self.ask(&format!("cert-status-by-serial/{}", hex::encode(parsed.raw_serial())));
-        let answer: serde_json::Value = serde_json::from_slice(&answer).unwrap();
-        answer["Status"] == "Revoked"
+        let response = self.query(&format!("cert-status-by-serial/{}", hex::encode(parsed.raw_serial())));
+        let response: serde_json::Value = serde_json::from_slice(&response).unwrap();
+        response["Status"] == "Revoked"
     }
 
-    fn ask(&self, path: &str) -> Vec<u8> {
+    fn query(&self, path: &str) -> Vec<u8> {
         let url = format!("https://localhost:{}/{path}", self.management);
         let output = Command::new("curl").args(["-sf", "--cacert"]).arg(&self.roots).arg(url).output().unwrap();
         assert!(output.status.success());
@@ -86,14 +84,14 @@ impl Authority {
     }
 }
 
-/// The certificate that a node serves; `None` if a client that trusts these roots refuses it.
+/// Returns the certificate that a node serves, or `None` if it fails verification against `roots`.
 fn served_certificate(cluster: &Cluster, node: &str, roots: &Path) -> Option<CertificateDer<'static>> {
     let mut connection = connect(cluster, node, roots);
     connection.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").ok()?;
     Some(connection.conn.peer_certificates()?.first()?.clone().into_owned())
 }
 
-/// When the certificate that a node serves expires, in seconds since the Unix epoch.
+/// Returns the expiry of the served certificate, in Unix seconds.
 fn served_until(cluster: &Cluster, node: &str, roots: &Path) -> Option<i64> {
     let certificate = served_certificate(cluster, node, roots)?;
     let (_, parsed) = X509Certificate::from_der(&certificate).ok()?;
@@ -107,7 +105,6 @@ fn public_key(certificate: &CertificateDer<'_>) -> Vec<u8> {
 
 type Connection = StreamOwned<ClientConnection, TcpStream>;
 
-/// A connection over TLS.
 fn connect(cluster: &Cluster, node: &str, roots: &Path) -> Connection {
     let mut store = RootCertStore::empty();
     CertificateDer::pem_file_iter(roots).unwrap().for_each(|root| store.add(root.unwrap()).unwrap());
@@ -118,20 +115,16 @@ fn connect(cluster: &Cluster, node: &str, roots: &Path) -> Connection {
     StreamOwned::new(session, TcpStream::connect(cluster.announce(node)).unwrap())
 }
 
-/// A request that leaves the connection open.
-fn ask(connection: &mut Connection) {
+/// Completes one request on a keep-alive connection.
+fn query(connection: &mut Connection) {
     connection.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"torrent.\n") {
+    let mut response = Vec::new();
+    while !response.ends_with(b".\n") {
         let mut buffer = [0; 1024];
         let length = connection.read(&mut buffer).unwrap();
-        assert!(length > 0, "closed after {}", String::from_utf8_lossy(&answer));
-        answer.extend(&buffer[..length]);
+        assert!(length > 0, "closed after {}", String::from_utf8_lossy(&response));
+        response.extend(&buffer[..length]);
     }
-}
-
-fn missing() -> Option<String> {
-    PROGRAMS.into_iter().chain(["pebble", "curl"]).find_map(missing_program)
 }
 
 fn data_dir(dir: &Path, node: &str) -> PathBuf {
@@ -149,52 +142,49 @@ fn start(nodes: &[&str]) -> Cluster {
     cluster
 }
 
-/// Settings for `tidings edge certificate` beside a node. An order may take so many seconds.
+/// Writes agent settings for a node. `timeout` is the order timeout in seconds.
 fn agent_settings(cluster: &Cluster, node: &str, servers: &[Server], authority: &Authority, timeout: u32) -> PathBuf {
     let dir = cluster.dir.path();
     let path = settings(dir, node, servers, &["192.0.2.1"], SECRET, "us");
     let section = format!(
-        "[certificate]\nnames = [{NAME:?}]\ndirectories = [{:?}]\ncontact = []\naccounts = {:?}\nroots = {:?}\n\
-         ops = \"{}:7070\"\ntoken_file = {:?}\ntimeout = {timeout}\n",
+        "[certificate]\nnames = [{NAME:?}]\ndirectories = [{:?}]\ncontact = []\nstate_dir = {:?}\nca_file = {:?}\n\
+         admin = \"{}:7070\"\ntoken_file = {:?}\ntimeout = \"{timeout}s\"\n",
         authority.directory,
         accounts(dir, node),
         authority.roots,
         cluster.announce(node).ip(),
-        data_dir(dir, node).join("ops-token"),
+        data_dir(dir, node).join("admin-token"),
     );
     fs::write(&path, fs::read_to_string(&path).unwrap() + &section).unwrap();
     path
 }
 
-/// Where an agent keeps its accounts.
 fn accounts(dir: &Path, node: &str) -> PathBuf {
     dir.join(format!("accounts-{node}"))
 }
 
-/// An agent that looks every second.
 fn start_agent(settings: &Path, log: &Path) -> Process {
     let mut command = command(None);
-    command.args(["edge", "certificate", "--every", "1s", "--config"]).arg(settings).env("TIDINGS_LOG", "debug");
+    command.args(["edge", "certificate", "run", "--interval", "1s", "--config"]).arg(settings);
+    command.env("TIDINGS_LOG", "debug");
     Process::spawn(command, log)
 }
 
 #[test]
-fn all_nodes_serve_a_certificate_that_renews_itself() {
-    if let Some(missing) = missing() {
-        return skipped("all_nodes_serve_a_certificate_that_renews_itself", &missing);
-    }
-    let nodes = choose(&SIX[1..4], &SIX[..]);
+#[ignore = "needs root, knotd, named, pdns_server, pdnsutil, python3, setpriv, pebble, curl"]
+fn renewal_survives_agent_crashes() {
+    let nodes = choose(&SIX_NODES[1..4], &SIX_NODES[..]);
     let cluster = start(nodes);
     let dir = cluster.dir.path();
     let servers: Vec<Server> = (0..3).map(|number| Server::new(dir, number)).collect();
-    // One authority asks Knot, the other asks BIND.
-    let authorities = [0, 1].map(|number| Authority::start(dir, number, servers[number].addr, VALID));
+    // One CA validates against Knot, the other against BIND.
+    let authorities = [0, 1].map(|number| Authority::start(dir, number, servers[number].addr, VALIDITY_SECS));
     let roots = dir.join("roots.pem");
     fs::write(&roots, authorities.each_ref().map(Authority::issuer).concat()).unwrap();
     let served = |node: &str| served_until(&cluster, node, &roots);
     assert_eq!(served(nodes[0]), None);
 
-    // An agent for each of two nodes, with an authority of its own.
+    // Two agents, each with its own node and CA.
     let agent = |at: usize| {
         let settings = agent_settings(&cluster, nodes[at], &servers, &authorities[at], 10);
         start_agent(&settings, &dir.join(format!("agent-{}.log", nodes[at])))
@@ -203,82 +193,71 @@ fn all_nodes_serve_a_certificate_that_renews_itself() {
     let validity = || {
         let report: serde_json::Value =
             serde_json::from_str(&cluster.get(nodes[2], "/api/v1/certificate").unwrap()).unwrap();
-        report["not_after"].as_i64().unwrap()
+        report["not_after_unix_seconds"].as_i64().unwrap()
     };
     let mut figures = Figures::default();
     let mut agents = [agent(0), agent(1)];
 
-    // At each step of an order, the agent that orders is killed, and the other one finishes.
+    // Kill the ordering agent at each step. The other agent must complete the renewal.
     for step in choose(&["published"][..], &["account", "published", "ready", "finalized"]) {
         let text = format!("step=\"{step}\"");
-        // An order may be complete before the signal arrives; then this interrupts the next one.
-        let took = wait_for(&format!("an order is interrupted at the step {step}: {}{}", log(0), log(1)), || {
+        // If the order completes before the signal arrives, interrupt the next one.
+        let elapsed = wait_for(&format!("an order is interrupted at the step {step}: {}{}", log(0), log(1)), || {
             let before = validity();
             let counts = [0, 1].map(|at| log(at).matches(&text).count());
-            let at = soon(|| (0..2).find(|at| log(*at).matches(&text).count() > counts[*at]));
+            let at = poll_fast(|| (0..2).find(|at| log(*at).matches(&text).count() > counts[*at]));
             agents[at].signal(Signal::KILL);
             let (killed, is_done) = (Instant::now(), validity() > before);
             wait_until(&format!("the other agent finishes: {}", log(1 - at)), || validity() > before);
-            let took = killed.elapsed();
+            let elapsed = killed.elapsed();
             agents[at] = agent(at);
-            (!is_done).then_some(took)
+            (!is_done).then_some(elapsed)
         });
-        figures.within(
-            &format!(
-                "until another agent has finished after a death at the step {step}, of which 20 s belong to the first"
-            ),
-            took,
-            Duration::from_secs(30),
-        );
+        let name = format!("renewal after a crash at step {step}, including the 20 s lease");
+        figures.within(&name, elapsed, Duration::from_secs(30));
     }
 
-    // Open connections outlive the certificate with which they began.
+    // Open connections survive a renewal.
     let mut open = connect(&cluster, nodes[0], &roots);
-    ask(&mut open);
+    query(&mut open);
     let mut before = validity();
     for _ in 0..choose(1, 5) {
         wait_until("the certificate is renewed", || validity() > before);
         let changed = Instant::now();
         before = validity();
         wait_until("all nodes serve the new one", || nodes.iter().all(|node| served(node) >= Some(before)));
-        figures.within("until all nodes serve a renewed certificate", changed.elapsed(), Duration::from_secs(10));
-        ask(&mut open);
+        figures.within("propagation of a renewed certificate", changed.elapsed(), Duration::from_secs(10));
+        query(&mut open);
     }
 
-    if is_full() {
-        // Without agents the certificate expires, which clients notice, and the next agent repairs that.
+    if is_full_scale() {
+        // Without agents the certificate expires. A restarted agent must recover from that.
         agents.iter_mut().for_each(|agent| agent.signal(Signal::KILL));
         wait_until("clients refuse the certificate", || served(nodes[0]).is_none());
-        let (began, _agent) = (Instant::now(), agent(0));
+        let (started, _agent) = (Instant::now(), agent(0));
         wait_until("all nodes serve a new one", || nodes.iter().all(|node| served(node).is_some()));
-        figures.within(
-            "until all nodes serve a certificate after the old one has ended",
-            began.elapsed(),
-            Duration::from_secs(30),
-        );
+        figures.within("recovery from an expired certificate", started.elapsed(), Duration::from_secs(30));
     }
 
     let [first, second] = [0, 1].map(|at| orders(&log(at)));
     let overlap = |(begin, end): &&(String, String)| second.iter().any(|(other, until)| other < end && begin < until);
     println!("orders: {first:?}, {second:?}");
     assert!(first.len() + second.len() > 1);
-    figures.none("orders at the same time as another one", first.iter().filter(overlap).count() as u64);
-    figures.verdict();
+    figures.zero("concurrent orders", first.iter().filter(overlap).count() as u64);
+    figures.assert_passed();
 }
 
 #[test]
-fn a_certificate_whose_key_was_stolen_is_replaced_and_revoked() {
-    if let Some(missing) = missing() {
-        return skipped("a_certificate_whose_key_was_stolen_is_replaced_and_revoked", &missing);
-    }
-    let nodes = &SIX[1..4];
+#[ignore = "needs root, knotd, named, pdns_server, pdnsutil, python3, setpriv, pebble, curl"]
+fn rotation_replaces_key_and_optionally_revokes() {
+    let nodes = &SIX_NODES[1..4];
     let cluster = start(nodes);
     let dir = cluster.dir.path();
     let servers: Vec<Server> = (0..3).map(|number| Server::new(dir, number)).collect();
     let authorities = [0, 1].map(|number| Authority::start(dir, number, servers[number].addr, 86_400));
     let roots = dir.join("roots.pem");
     fs::write(&roots, authorities.each_ref().map(Authority::issuer).concat()).unwrap();
-    // The certificate that all nodes serve, once its key is not this one.
+    // Waits until all nodes serve one certificate whose key differs from the key of `old`.
     let served = |old: Option<&CertificateDer<'_>>| {
         wait_for("all nodes serve the same new certificate", || {
             let mut all = nodes.iter().map(|node| served_certificate(&cluster, node, &roots));
@@ -289,47 +268,47 @@ fn a_certificate_whose_key_was_stolen_is_replaced_and_revoked() {
     };
     let settings = [0, 1].map(|at| agent_settings(&cluster, nodes[at], &servers, &authorities[at], 60));
     let run = |at: usize, arguments: &[&str]| {
-        // Exit code 1 means that another attempt may succeed.
-        wait_for(&format!("{arguments:?} ends"), || {
-            let mut command = command(None);
-            let output = command.args(["edge", "certificate", "--config"]).arg(&settings[at]).args(arguments).output();
-            let output = output.unwrap();
-            println!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-            output.status.code().filter(|code| *code != 1)
-        })
+        let mut command = command(None);
+        command.args(["edge", "certificate", "--config"]).arg(&settings[at]).args(arguments);
+        let output = command.output().unwrap();
+        println!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        output.status.code().unwrap()
     };
 
-    assert_eq!(run(0, &["--renew"]), 2, "there is none to replace");
-    // It goes on while others replace its certificates.
+    assert_eq!(run(0, &["rotate", "--revoke"]), 2, "no certificate to rotate yet");
+    // The agent keeps running during the rotations.
     let _agent = start_agent(&settings[0], &dir.join("agent.log"));
-    let first = served(None);
+    let initial = served(None);
+    assert_eq!(run(0, &["rotate"]), 0);
+    let first = served(Some(&initial));
     assert!(!authorities[0].has_revoked(&first));
-    assert_eq!(run(0, &["--renew"]), 0);
+    assert_eq!(run(0, &["rotate", "--revoke"]), 0);
     let second = served(Some(&first));
     assert!(authorities[0].has_revoked(&first) && !authorities[0].has_revoked(&second));
+    assert!(!authorities[0].has_revoked(&initial), "revoked without --revoke");
 
-    // Another site cannot have it revoked, as it knows only another authority.
-    assert_eq!(run(1, &["--renew"]), 3);
-    assert_eq!(run(1, &["--renew"]), 3, "it remembers what is not revoked");
+    // The second site uses a different CA, so it can rotate this certificate but not revoke it.
+    assert_eq!(run(1, &["rotate", "--revoke"]), 3);
+    assert_eq!(run(1, &["rotate", "--revoke"]), 3, "the failed revocation must stay queued");
     served(Some(&second));
     assert!(!authorities[0].has_revoked(&second));
     let kept = fs::read_dir(accounts(dir, nodes[1])).unwrap().map(|entry| entry.unwrap().path());
     let kept: Vec<_> = kept.filter(|path| path.extension().is_some_and(|extension| extension == "pem")).collect();
     assert_eq!(kept.len(), 1, "{kept:?}");
-    assert_eq!(run(0, &["--revoke", kept[0].to_str().unwrap()]), 0);
+    assert_eq!(run(0, &["revoke", kept[0].to_str().unwrap()]), 0);
     assert!(authorities[0].has_revoked(&second));
 }
 
-/// Looks a thousand times a second, for up to two minutes.
-fn soon<T>(mut look: impl FnMut() -> Option<T>) -> T {
+/// Polls every millisecond for up to two minutes, to catch a short-lived order step.
+fn poll_fast<T>(mut poll: impl FnMut() -> Option<T>) -> T {
     let found = (0..120_000).find_map(|_| {
         sleep(Duration::from_millis(1));
-        look()
+        poll()
     });
     found.expect("no agent orders a certificate")
 }
 
-/// The first and the last time in the log of each order of an agent.
+/// Extracts the first and last timestamp of each order from an agent's log.
 fn orders(log: &str) -> Vec<(String, String)> {
     let mut orders: Vec<(String, String)> = Vec::new();
     for line in log.lines() {

@@ -1,4 +1,4 @@
-//! A client that announces 500 times a second to one address, whichever site answers.
+//! UDP client that announces 500 times per second, without retries, to measure gaps and loss.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -8,21 +8,20 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use socket2::SockRef;
-
-use tidings_testkit::figures::choose;
 use tidings_testkit::udp_client::{ANNOUNCE, CONNECT, CONNECT_MAGIC, be32, head, leecher};
-use tidings_testkit::wait::DEADLINE;
 
-const EVERY: Duration = Duration::from_millis(2);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(2);
+/// An announce without a response after this long counts as lost.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Clients may use a connection id for a minute (BEP 15).
-const CONNECTION: Duration = Duration::from_secs(40);
+const CONNECTION_ID_LIFETIME: Duration = Duration::from_secs(40);
 
-/// When each announce was sent and answered, since the start.
+/// Send and response time of each announce, relative to the client's start.
 type Announces = Vec<(Duration, Option<Duration>)>;
 
 pub struct Client {
     announces: Arc<Mutex<Announces>>,
-    began: Instant,
+    started: Instant,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -30,24 +29,24 @@ pub struct Client {
 impl Client {
     /// Starts with a socket that is connected to the service.
     pub fn start(socket: UdpSocket) -> Self {
-        let (announces, stop, began) =
+        let (announces, stop, started) =
             (Arc::<Mutex<Announces>>::default(), Arc::<AtomicBool>::default(), Instant::now());
         let (log, stopped) = (announces.clone(), stop.clone());
-        let thread = spawn(move || announce(&socket, began, &log, &stopped));
-        Self { announces, began, stop, thread: Some(thread) }
+        let thread = spawn(move || announce(&socket, started, &log, &stopped));
+        Self { announces, started, stop, thread: Some(thread) }
     }
 
     pub fn now(&self) -> Duration {
-        self.began.elapsed()
+        self.started.elapsed()
     }
 
-    /// Whether an announce that was sent since then is answered.
+    /// Whether any announce sent at or after `then` got a response.
     pub fn is_served_since(&self, then: Duration) -> bool {
         let announces = self.announces.lock();
         announces.iter().rev().take_while(|(sent, _)| *sent >= then).any(|(_, answered)| answered.is_some())
     }
 
-    /// The longest time without an answer since then.
+    /// Longest interval without a response since `then`.
     pub fn gap_since(&self, then: Duration) -> Duration {
         let now = self.now();
         let announces = self.announces.lock();
@@ -63,15 +62,15 @@ impl Client {
         gap
     }
 
-    /// How many announces since then have no answer. Those in flight are not lost: on a busy machine answers may take long.
+    /// Counts the announces lost since `then`, after waiting for any still in flight.
     pub fn lost_since(&self, then: Duration) -> usize {
         let now = self.now();
+        assert!(self.announces.lock().iter().any(|(sent, _)| (then..now).contains(sent)), "no announces were sent");
         let unanswered = || {
             let announces = self.announces.lock();
             announces.iter().filter(|(sent, answered)| (then..now).contains(sent) && answered.is_none()).count()
         };
-        let patience = choose(DEADLINE, Duration::from_millis(250));
-        while unanswered() > 0 && self.now() < now + patience {
+        while unanswered() > 0 && self.now() < now + RESPONSE_TIMEOUT {
             sleep(Duration::from_millis(20));
         }
         unanswered()
@@ -85,45 +84,45 @@ impl Drop for Client {
     }
 }
 
-/// Keeps announcing through failures of the network, and records which announces are answered.
-fn announce(socket: &UdpSocket, began: Instant, log: &Mutex<Announces>, stopped: &AtomicBool) {
+/// Announces at a fixed rate, ignoring network errors, and records the responses.
+fn announce(socket: &UdpSocket, started: Instant, log: &Mutex<Announces>, stopped: &AtomicBool) {
     socket.set_nonblocking(true).unwrap();
-    let (mut id, mut connected, mut asked) = (None, Instant::now(), None::<Instant>);
+    let (mut id, mut connected, mut connect_sent) = (None, Instant::now(), None::<Instant>);
     let mut buffer = [0; 2048];
     let mut next = Instant::now();
     while !stopped.load(Relaxed) {
         while let Ok(length) = socket.recv(&mut buffer) {
             match be32(&buffer) {
                 CONNECT if length == 16 => {
-                    (id, connected, asked) =
+                    (id, connected, connect_sent) =
                         (Some(u64::from_be_bytes(buffer[8..16].try_into().unwrap())), Instant::now(), None);
                 }
-                ANNOUNCE => log.lock()[be32(&buffer[4..]) as usize].1 = Some(began.elapsed()),
+                ANNOUNCE => log.lock()[be32(&buffer[4..]) as usize].1 = Some(started.elapsed()),
                 _ => {}
             }
         }
-        let is_old = id.is_none() || connected.elapsed() > CONNECTION;
-        if is_old && asked.is_none_or(|asked| asked.elapsed() > Duration::from_millis(100)) {
+        let is_old = id.is_none() || connected.elapsed() > CONNECTION_ID_LIFETIME;
+        if is_old && connect_sent.is_none_or(|connect_sent| connect_sent.elapsed() > Duration::from_millis(100)) {
             let _ = socket.send(&head(CONNECT_MAGIC, CONNECT, 1));
-            asked = Some(Instant::now());
+            connect_sent = Some(Instant::now());
         }
         if let Some(id) = id {
             let number = {
                 let mut log = log.lock();
-                log.push((began.elapsed(), None));
+                log.push((started.elapsed(), None));
                 log.len() - 1
             };
             let _ = socket.send(&leecher(7000).bytes(id, number as u32));
         }
-        next += EVERY;
+        next += ANNOUNCE_INTERVAL;
         sleep(next.saturating_duration_since(Instant::now()));
     }
 }
 
-/// A socket from one of this host's addresses to the service.
+/// Binds `own` and connects to `service`.
 pub fn socket(own: SocketAddr, service: SocketAddr) -> UdpSocket {
     let socket = UdpSocket::bind(own).unwrap();
-    // Room for all replies that come while this thread waits for its turn.
+    // A receive buffer overflow would be miscounted as loss during failover.
     SockRef::from(&socket).set_recv_buffer_size(4 << 20).unwrap();
     socket.connect(service).unwrap();
     socket

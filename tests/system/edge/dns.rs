@@ -1,4 +1,4 @@
-//! Four name servers of three makes: whatever happens while their records change, they never answer without an address.
+//! DNS updates against Knot, BIND and PowerDNS, with concurrent writers and server crashes.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -8,15 +8,13 @@ use std::thread::{scope, sleep};
 use std::time::Duration;
 
 use tempfile::TempDir;
-
-use tidings_edge::dns::{DnsError, DnsServer, DnsSettings, Plan};
-use tidings_edge::plays::{self, Known, SiteChange, State};
+use tidings_edge::dns::{ChangeSet, DnsError, DnsServer, DnsSettings};
+use tidings_edge::plans::{DesiredState, Plan, SavedState, SiteChange};
 use tidings_testkit::binary::command;
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::skipped::{missing_program, skipped};
 use tidings_testkit::wait::wait_until;
 
-use super::name_servers::{A, AAAA, PROGRAMS, SECRET, Server, settings};
+use super::name_servers::{A, AAAA, SECRET, Server, settings};
 
 fn dns(settings: &Path, arguments: &[&str]) -> Output {
     let mut command = command(None);
@@ -24,16 +22,14 @@ fn dns(settings: &Path, arguments: &[&str]) -> Output {
     command.output().unwrap()
 }
 
-/// The exit code, and all that was printed.
-pub fn said(output: &Output) -> (Option<i32>, String) {
+/// Returns the exit code and the combined stdout and stderr.
+pub fn summarize(output: &Output) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned())
 }
 
 #[test]
-fn no_name_server_lacks_an_address_while_records_change() {
-    if let Some(missing) = PROGRAMS.into_iter().find_map(missing_program) {
-        return skipped("no_name_server_lacks_an_address_while_records_change", &missing);
-    }
+#[ignore = "needs root, knotd, named, pdns_server, pdnsutil, python3, setpriv"]
+fn updates_never_leave_name_without_address() {
     let temporary = TempDir::new().unwrap();
     let dir = temporary.path();
     File::create(dir.join("empty")).unwrap();
@@ -43,20 +39,20 @@ fn no_name_server_lacks_an_address_while_records_change() {
         |name: &str, four: &[&str], six: &[&str]| settings(dir, name, &servers, &[four, six].concat(), SECRET, "us");
     let (all, three) = (make("all", &four, &six), make("three", &four[1..], &six));
 
-    let (code, text) = said(&dns(&all, &["plan"]));
+    let (code, text) = summarize(&dns(&all, &["plan"]));
     assert!(code == Some(0) && text.contains("+ 192.0.2.1") && servers[0].addresses() == Some(0), "{text}");
-    let (code, text) = said(&dns(&all, &["apply"]));
-    assert_eq!((code, text.matches("has changed").count()), (Some(0), 4), "{text}");
+    let (code, text) = summarize(&dns(&all, &["apply"]));
+    assert_eq!((code, text.matches(" updated:").count()), (Some(0), 4), "{text}");
     assert!(servers.iter().all(|server| (server.count(A), server.count(AAAA)) == (Some(4), Some(2))));
-    assert_eq!(said(&dns(&all, &["apply"])).1.matches("has the records").count(), 4);
+    assert_eq!(summarize(&dns(&all, &["apply"])).1.matches("is up to date").count(), 4);
 
     let mut figures = Figures::default();
-    let (stop, empty, asked) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let (stop, empty, queried) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     let watch = |server: &Server| {
         while !stop.load(Relaxed) {
-            // Servers that are down do not count, because resolvers then ask another.
+            // A server that is down is skipped, as a resolver would skip it.
             for count in [A, AAAA].into_iter().filter_map(|kind| server.count(kind)) {
-                asked.fetch_add(1, Relaxed);
+                queried.fetch_add(1, Relaxed);
                 empty.fetch_add(u64::from(count == 0), Relaxed);
             }
             sleep(Duration::from_millis(5));
@@ -68,41 +64,41 @@ fn no_name_server_lacks_an_address_while_records_change() {
         servers.iter().for_each(|server| _ = threads.spawn(|| watch(server)));
         // Two operators apply different records at the same time.
         for round in 0..rounds {
-            let outputs = [&all, &three].map(|settings| threads.spawn(|| said(&dns(settings, &["apply"]))));
+            let outputs = [&all, &three].map(|settings| threads.spawn(|| summarize(&dns(settings, &["apply"]))));
             for output in outputs {
                 let (code, text) = output.join().unwrap();
                 assert_eq!(code, Some(0), "round {round}: {text}");
             }
         }
-        assert_eq!(said(&dns(&all, &["apply"])).0, Some(0));
-        refusals(dir, &servers, &all);
-        stale_plans(&three, &all);
+        assert_eq!(summarize(&dns(&all, &["apply"])).0, Some(0));
+        assert_rejections(dir, &servers, &all);
+        assert_stale_changes_conflict(&three, &all);
 
         // Each server is killed while its records change, and is repaired afterwards.
         for (at, server) in servers.iter().enumerate() {
             let other = if at % 2 == 0 { &three } else { &all };
-            let change = threads.spawn(|| said(&dns(other, &["apply"])));
+            let change = threads.spawn(|| summarize(&dns(other, &["apply"])));
             sleep(Duration::from_millis(10 + 10 * at as u64));
             server.kill();
             let (code, text) = change.join().unwrap();
             println!("{} was killed: {code:?} {text}", server.addr);
             server.start();
-            // A server listens before it has read its zone.
-            wait_until("it is repaired", || {
-                let (code, text) = said(&dns(other, &["apply"]));
+            // A server accepts connections before it has loaded its zone.
+            wait_until("the restarted server is updated", || {
+                let (code, text) = summarize(&dns(other, &["apply"]));
                 print!("{text}");
                 code == Some(0)
             });
             assert!(same_records(other), "{at}");
         }
     });
-    println!("{} answers", asked.load(Relaxed));
-    assert!(asked.load(Relaxed) > rounds * choose(1, 40));
-    figures.none("answers without an address", empty.load(Relaxed));
-    figures.verdict();
+    println!("{} responses", queried.load(Relaxed));
+    assert!(queried.load(Relaxed) > rounds * 40);
+    figures.zero("responses without an address", empty.load(Relaxed));
+    figures.assert_passed();
 }
 
-/// Ends the watching threads, even if a check fails.
+/// Stops the query threads even if an assertion fails.
 struct SetOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
@@ -111,52 +107,55 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// Changes that must be refused, with the reason.
-fn refusals(dir: &Path, servers: &[Server], all: &Path) {
+/// Unsafe and unauthorized changes must be rejected with a specific reason.
+fn assert_rejections(dir: &Path, servers: &[Server], all: &Path) {
     let make = |name: &str, addresses: &[&str]| settings(dir, name, servers, addresses, SECRET, "us");
     let (four, six) = (["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4"], ["2001:db8::1", "2001:db8::2"]);
     for (name, addresses, reason) in [
         ("half", [&four[..2], &six].concat(), "would remove 2 of 4 addresses"),
-        ("none", vec![], "there must be a region with an address"),
+        ("none", vec![], "at least one region address"),
         ("family", six.to_vec(), "without any A record"),
     ] {
-        let (found, text) = said(&dns(&make(name, &addresses), &["apply"]));
+        let (found, text) = summarize(&dns(&make(name, &addresses), &["apply"]));
         assert!(found == Some(2) && text.contains(reason), "{name}: {found:?} {text}");
     }
     let wrong = settings(dir, "wrong", servers, &four[1..], "d3Jvbmc=", "us");
-    let (code, text) = said(&dns(&wrong, &["apply", "--most-removed", "100"]));
-    let refused = (text.matches("refuses the update").count(), text.matches("its API answers 401").count());
+    let (code, text) = summarize(&dns(&wrong, &["apply", "--max-remove", "100"]));
+    let refused = (text.matches("update rejected").count(), text.matches("API returned 401").count());
     assert!(code == Some(1) && refused == (3, 1), "{text}");
     let foreign = settings(dir, "foreign", servers, &four[1..], SECRET, "them");
-    let (code, text) = said(&dns(&foreign, &["apply"]));
-    assert!(code == Some(2) && text.contains("belong to us") && text.contains("--adopt"), "{text}");
+    let (code, text) = summarize(&dns(&foreign, &["apply"]));
+    assert!(code == Some(2) && text.contains("managed by us") && text.contains("--adopt"), "{text}");
 
     // 4 of 13 addresses are 31 %.
     let many: Vec<String> = (1..=13).map(|number| format!("192.0.2.{number}")).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
-    let apply = |name: &str, addresses: &[&str]| said(&dns(&make(name, &[addresses, &six].concat()), &["apply"]));
+    let apply = |name: &str, addresses: &[&str]| summarize(&dns(&make(name, &[addresses, &six].concat()), &["apply"]));
     assert_eq!(apply("thirteen", &many).0, Some(0));
     let (code, text) = apply("nine", &many[4..]);
     assert!(code == Some(2) && text.contains("would remove 4 of 13 addresses"), "{text}");
     assert_eq!(apply("ten", &many[3..]).0, Some(0));
-    assert_eq!(said(&dns(all, &["apply", "--most-removed", "90"])).0, Some(0));
+    assert_eq!(summarize(&dns(all, &["apply", "--max-remove", "90"])).0, Some(0));
 }
 
-/// Calls a function with the servers of a settings file, as the agents see them.
+/// Calls `call` with clients for the servers in a settings file.
 fn with_servers<T>(file: &Path, call: impl AsyncFnOnce(&DnsSettings, &[Box<dyn DnsServer>]) -> T) -> T {
     let settings = DnsSettings::load(file).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async { call(&settings, &settings.servers().unwrap()).await })
 }
 
-/// A plan is refused if the records have changed since it was made.
-fn stale_plans(from: &Path, to: &Path) {
-    assert_eq!(said(&dns(from, &["apply"])).0, Some(0));
+/// A change set must conflict once the records that it was computed from have changed.
+fn assert_stale_changes_conflict(from: &Path, to: &Path) {
+    assert_eq!(summarize(&dns(from, &["apply"])).0, Some(0));
     with_servers(to, async |settings, servers| {
         let addresses: Vec<_> = settings.addresses().collect();
         for server in servers {
             let current = server.read(&settings.names()).await.unwrap();
-            let plan = Plan::new(&current, &settings.records(&addresses, &State::default(), server.has_weights()));
+            let plan = ChangeSet::new(
+                &current,
+                &settings.records(&addresses, &DesiredState::default(), server.supports_weights()),
+            );
             assert!(!plan.is_empty());
             server.update(&plan, server.serial().await.unwrap() + 1).await.unwrap();
             let again = server.update(&plan, server.serial().await.unwrap() + 1).await;
@@ -178,55 +177,54 @@ fn same_records(file: &Path) -> bool {
 }
 
 #[test]
-fn a_region_gets_its_share_of_clients() {
-    const TEST: &str = "a_region_gets_its_share_of_clients";
-    if let Some(missing) = PROGRAMS.into_iter().find_map(missing_program) {
-        return skipped(TEST, &missing);
-    }
+#[ignore = "needs root, pdns_server, pdnsutil, python3, setpriv"]
+fn powerdns_splits_traffic_by_weight() {
     let temporary = TempDir::new().unwrap();
     let dir = temporary.path();
     let server = Server::new(dir, 3);
     fs::write(dir.join("key"), SECRET).unwrap();
     let settings = two_regions(dir, &format!("powerdns = \"http://{}\"", server.api));
     let apply = || {
-        let (code, text) = said(&dns(&settings, &["apply"]));
+        let (code, text) = summarize(&dns(&settings, &["apply"]));
         assert_eq!(code, Some(0), "{text}");
         text
     };
     apply();
-    assert_eq!(server.addresses(), Some(2), "both, as long as they have the same weight");
+    assert_eq!(server.addresses(), Some(2), "equal weights must return both addresses");
 
-    want(dir, [90, 10]);
+    set_weights(dir, [90, 10]);
     assert!(apply().contains("+ 192.0.2.1 (weight 90)"));
-    let answers = (0..300).map(|_| server.ask(A).unwrap());
+    let answers = (0..300).map(|_| server.query(A).unwrap());
     let of_eu = answers.filter(|answer| answer.ends_with(&[192, 0, 2, 1])).count();
     assert!((240..=294).contains(&of_eu), "{of_eu} of 300 clients go to a region with 90 % of the weight");
-    assert!(apply().contains("has the records"));
-    want(dir, [50, 50]);
+    assert!(apply().contains("is up to date"));
+    set_weights(dir, [50, 50]);
     apply();
     assert_eq!(server.addresses(), Some(2));
 }
 
-/// Settings for one server, whose key is in a file.
+/// Writes settings for two regions and one server, whose secret is in `dir/key`.
 pub fn two_regions(dir: &Path, server: &str) -> PathBuf {
     let settings = dir.join("dns.toml");
     let text = format!(
-        "zone = \"tracker.test\"\nname = \"announce.tracker.test\"\nttl = 30\nowner = \"us\"\nservices = [\"UDP:6969\"]\nplays = {:?}\n\
-         [[region]]\nname = \"eu\"\naddresses = [\"192.0.2.1\"]\n[[region]]\nname = \"us\"\naddresses = [\"192.0.2.2\"]\n\
+        "zone = \"tracker.test\"\nname = \"announce.tracker.test\"\nttl = \"30s\"\nmanaged_by = \"us\"\n\
+         services = [\"UDP:6969\"]\nstate_file = {:?}\n\
+         [[region]]\nname = \"eu\"\naddresses = [\"192.0.2.1\"]\n\
+         [[region]]\nname = \"us\"\naddresses = [\"192.0.2.2\"]\n\
          [[server]]\n{server}\nsecret_file = {:?}\n",
-        dir.join("plays.json"),
+        dir.join("state.json"),
         dir.join("key")
     );
     fs::write(&settings, text).unwrap();
     settings
 }
 
-/// Writes what `tidings edge run` does after a play with these weights for eu and us.
-pub fn want(dir: &Path, weights: [u8; 2]) {
-    let mut state = State::default();
+/// Writes the state file that results from a plan with these weights for eu and us.
+pub fn set_weights(dir: &Path, weights: [u8; 2]) {
+    let mut state = DesiredState::default();
     let sites = ["eu", "us"].map(str::to_owned);
     let change = |weight| SiteChange { routes: None, weight: Some(weight) };
-    let plan = plays::Plan {
+    let plan = Plan {
         author: "ann".into(),
         reason: "a test".into(),
         changes: sites.clone().into_iter().zip(weights.map(change)).collect(),
@@ -239,5 +237,6 @@ pub fn want(dir: &Path, weights: [u8; 2]) {
         expires: 1,
     };
     state.execute(&plan.text(), 0, &["ann", "bob"].map(str::to_owned).into()).unwrap();
-    fs::write(dir.join("plays.json"), serde_json::to_vec(&Known { state, ..Known::default() }).unwrap()).unwrap();
+    fs::write(dir.join("state.json"), serde_json::to_vec(&SavedState { state, ..SavedState::default() }).unwrap())
+        .unwrap();
 }

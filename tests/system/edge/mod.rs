@@ -1,4 +1,4 @@
-//! Sites that share an address: real BIRDs in network namespaces, real trackers, and a client that notices every gap.
+//! Edge agents with real trackers, BIRD, name servers and an ACME CA.
 
 mod anycast;
 mod certificate;
@@ -6,7 +6,7 @@ mod client;
 mod dns;
 mod name_servers;
 mod outage;
-mod plays;
+mod plans;
 #[cfg(feature = "route53")]
 mod route53;
 mod schedule;

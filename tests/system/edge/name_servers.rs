@@ -1,4 +1,4 @@
-//! Name servers of three makes.
+//! Knot, BIND and PowerDNS fixtures.
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::process::Signal;
-
-use tidings_testkit::skipped::directory_of;
+use tidings_testkit::binary::directory_of;
 use tidings_testkit::wait::wait_until;
 
 use super::sites::Process;
@@ -19,47 +18,46 @@ const ZONE: &str =
 pub const SECRET: &str = "c2VjcmV0IG9mIDMyIGJ5dGVzIGZvciB0aGlzIHRlc3Q=";
 
 #[derive(Clone, Copy)]
-enum Make {
+enum Implementation {
     Knot,
     Bind,
     PowerDns,
 }
 
-/// Types of records.
+/// Record type codes (RFC 1035, RFC 3596).
 pub const A: u8 = 1;
 pub const AAAA: u8 = 28;
 
-/// The programs and files that they need.
-pub const PROGRAMS: [&str; 5] = ["knotd", "named", "pdns_server", "schema.sqlite3.sql", "setpriv"];
-
-/// A server with a zone that takes updates.
+/// A name server with a writable test zone.
 pub struct Server {
     dir: PathBuf,
     pub addr: SocketAddr,
-    /// Where PowerDNS has its API, with [`SECRET`] as its key.
+    /// PowerDNS API address. The API key is [`SECRET`].
     pub api: SocketAddr,
-    make: Make,
-    /// Whether its records are changed through its API, not by DNS updates.
+    implementation: Implementation,
+    /// Whether to use the HTTP API instead of RFC 2136.
     by_api: bool,
     process: Mutex<Option<Process>>,
 }
 
 impl Server {
-    /// Starts number 0 to 3: Knot, BIND, PowerDNS, or PowerDNS by its API.
+    /// Starts Knot (0), BIND (1), PowerDNS with RFC 2136 (2) or PowerDNS with its HTTP API (3).
     pub fn new(dir: &Path, number: u16) -> Self {
-        let make = [Make::Knot, Make::Bind, Make::PowerDns, Make::PowerDns][usize::from(number)];
+        let implementation =
+            [Implementation::Knot, Implementation::Bind, Implementation::PowerDns, Implementation::PowerDns]
+                [usize::from(number)];
         let dir = dir.join(format!("server{number}"));
         fs::create_dir(&dir).unwrap();
-        // BIND listens only at addresses of an interface, so all servers share one, and each needs a free port.
+        // BIND binds only configured interface addresses, so all servers share 127.0.0.1.
         let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let [addr, api] = free.map(|listener| listener.local_addr().unwrap());
         fs::write(dir.join("zone"), ZONE).unwrap();
-        match make {
-            Make::Knot => knot_conf(&dir, addr),
-            Make::Bind => bind_conf(&dir, addr),
-            Make::PowerDns => make_powerdns(&dir, addr, api),
+        match implementation {
+            Implementation::Knot => knot_conf(&dir, addr),
+            Implementation::Bind => bind_conf(&dir, addr),
+            Implementation::PowerDns => make_powerdns(&dir, addr, api),
         }
-        let server = Self { dir, addr, api, make, by_api: number == 3, process: Mutex::default() };
+        let server = Self { dir, addr, api, implementation, by_api: number == 3, process: Mutex::default() };
         server.start();
         server
     }
@@ -68,17 +66,17 @@ impl Server {
         let _ = fs::remove_file(self.dir.join("knot.pid"));
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]);
-        match self.make {
-            Make::Knot => command.args(["knotd", "-c"]).arg(self.dir.join("conf")),
-            Make::Bind => command.args(["named", "-f", "-u", "root", "-c"]).arg(self.dir.join("conf")),
-            Make::PowerDns => {
+        match self.implementation {
+            Implementation::Knot => command.args(["knotd", "-c"]).arg(self.dir.join("conf")),
+            Implementation::Bind => command.args(["named", "-f", "-u", "root", "-c"]).arg(self.dir.join("conf")),
+            Implementation::PowerDns => {
                 command.args(["pdns_server", "--daemon=no", "--guardian=no"]);
                 command.arg(format!("--config-dir={}", self.dir.display()))
             }
         };
         *self.process.lock() = Some(Process::spawn(command, &self.dir.join("log")));
         let listens = |addr: SocketAddr| TcpStream::connect(addr).is_ok();
-        let has_api = matches!(self.make, Make::PowerDns);
+        let has_api = matches!(self.implementation, Implementation::PowerDns);
         wait_until(&format!("{} listens", self.addr), || listens(self.addr) && (!has_api || listens(self.api)));
     }
 
@@ -86,42 +84,44 @@ impl Server {
         self.process.lock().take().unwrap().signal(Signal::KILL);
     }
 
-    /// The number of IPv4 addresses in an answer; `None` if there is no answer.
+    /// Counts the A records, or returns `None` if the server does not respond.
     pub fn addresses(&self) -> Option<u16> {
         self.count(A)
     }
 
-    /// The number of records of this type (RFC 1035) in an answer.
+    /// Counts the records of one type, or returns `None` if the server does not respond.
     pub fn count(&self, kind: u8) -> Option<u16> {
-        let answer = self.ask(kind)?;
+        let response = self.query(kind)?;
         // An error, such as an unknown name, counts as no address.
-        let is_good = answer[3] & 15 == 0;
-        Some(if is_good { u16::from_be_bytes([answer[6], answer[7]]) } else { 0 })
+        let is_good = response[3] & 15 == 0;
+        Some(if is_good { u16::from_be_bytes([response[6], response[7]]) } else { 0 })
     }
 
-    /// The answer to a question for the addresses of the tracker.
-    pub fn ask(&self, kind: u8) -> Option<Vec<u8>> {
+    /// Queries the tracker's name and returns the raw response.
+    pub fn query(&self, kind: u8) -> Option<Vec<u8>> {
         let socket = UdpSocket::bind((self.addr.ip(), 0)).unwrap();
-        // So that a server that is down is noticed at once.
+        // A connected socket fails immediately if the server is down.
         socket.connect(self.addr).unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
         let question = b"\x12\x34\0\0\0\x01\0\0\0\0\0\0\x08announce\x07tracker\x04test\0";
         socket.send(&[&question[..], &[0, kind, 0, 1]].concat()).ok()?;
-        let mut answer = vec![0; 1500];
-        let length = socket.recv(&mut answer).ok()?;
-        answer.truncate(length);
-        assert!(length >= 12 && answer[..2] == question[..2]);
-        Some(answer)
+        let mut response = vec![0; 1500];
+        let length = socket.recv(&mut response).ok()?;
+        response.truncate(length);
+        assert!(length >= 12 && response[..2] == question[..2]);
+        Some(response)
     }
 }
 
 fn knot_conf(dir: &Path, addr: SocketAddr) {
     let (ip, port, path) = (addr.ip(), addr.port(), dir.display());
     let conf = format!(
-        "server:\n    rundir: {path}\n    listen: {ip}@{port}\ndatabase:\n    storage: {path}\nkey:\n  - id: ddns\n    algorithm: \
-         hmac-sha256\n    secret: {SECRET}\nacl:\n  - id: update\n    key: ddns\n    action: [update]\nzone:\n  - domain: \
-         tracker.test\n    storage: {path}\n    file: zone\n    acl: update\n    zonefile-sync: -1\n    zonefile-load: \
-         difference\n    journal-content: all\n"
+        "server:\n    rundir: {path}\n    listen: {ip}@{port}\n\
+         database:\n    storage: {path}\n\
+         key:\n  - id: ddns\n    algorithm: hmac-sha256\n    secret: {SECRET}\n\
+         acl:\n  - id: update\n    key: ddns\n    action: [update]\n\
+         zone:\n  - domain: tracker.test\n    storage: {path}\n    file: zone\n    acl: update\n    \
+         zonefile-sync: -1\n    zonefile-load: difference\n    journal-content: all\n"
     );
     fs::write(dir.join("conf"), conf).unwrap();
 }
@@ -129,22 +129,25 @@ fn knot_conf(dir: &Path, addr: SocketAddr) {
 fn bind_conf(dir: &Path, addr: SocketAddr) {
     let (ip, port, path) = (addr.ip(), addr.port(), dir.display());
     let conf = format!(
-        "key ddns {{ algorithm hmac-sha256; secret \"{SECRET}\"; }};\noptions {{ directory \"{path}\"; pid-file \"{path}/pid\"; \
-         session-keyfile \"{path}/session\"; listen-on port {port} {{ {ip}; }}; listen-on-v6 {{ none; }}; recursion no; notify no; \
-         dnssec-validation no; managed-keys-directory \"{path}\"; }};\ncontrols {{ }};\nzone \"tracker.test\" {{ type primary; file \
-         \"{path}/zone\"; update-policy {{ grant ddns zonesub ANY; }}; }};\n"
+        "key ddns {{ algorithm hmac-sha256; secret \"{SECRET}\"; }};\n\
+         options {{ directory \"{path}\"; pid-file \"{path}/pid\"; session-keyfile \"{path}/session\"; \
+         listen-on port {port} {{ {ip}; }}; listen-on-v6 {{ none; }}; recursion no; notify no; \
+         dnssec-validation no; managed-keys-directory \"{path}\"; }};\n\
+         controls {{ }};\n\
+         zone \"tracker.test\" {{ type primary; file \"{path}/zone\"; \
+         update-policy {{ grant ddns zonesub ANY; }}; }};\n"
     );
     fs::write(dir.join("conf"), conf).unwrap();
 }
 
-/// PowerDNS has its zones in a database. `tests/setup` puts the module and the schema for it beside the program.
+/// Creates the SQLite zone database. `tests/setup` installs the backend module and schema next to `pdns_server`.
 fn make_powerdns(dir: &Path, addr: SocketAddr, api: SocketAddr) {
     let (ip, port, path) = (addr.ip(), addr.port(), dir.display());
     let program = directory_of("pdns_server").unwrap();
     let conf = format!(
-        "launch=gsqlite3\nmodule-dir={}\ngsqlite3-database={path}/db\nlocal-address={ip}\nlocal-port={port}\ndnsupdate=yes\n\
-         allow-dnsupdate-from=127.0.0.0/8\nsocket-dir={path}\nsetuid=\nsetgid=\nenable-lua-records=yes\nwebserver=yes\n\
-         webserver-port={}\napi=yes\napi-key={SECRET}\n",
+        "launch=gsqlite3\nmodule-dir={}\ngsqlite3-database={path}/db\nlocal-address={ip}\nlocal-port={port}\n\
+         dnsupdate=yes\nallow-dnsupdate-from=127.0.0.0/8\nsocket-dir={path}\nsetuid=\nsetgid=\n\
+         enable-lua-records=yes\nwebserver=yes\nwebserver-port={}\napi=yes\napi-key={SECRET}\n",
         program.display(),
         api.port()
     );
@@ -165,8 +168,15 @@ fn make_powerdns(dir: &Path, addr: SocketAddr, api: SocketAddr) {
     }
 }
 
-/// A settings file for these servers and addresses.
-pub fn settings(dir: &Path, name: &str, servers: &[Server], addresses: &[&str], secret: &str, owner: &str) -> PathBuf {
+/// Writes a DNS settings file with one region.
+pub fn settings(
+    dir: &Path,
+    name: &str,
+    servers: &[Server],
+    addresses: &[&str],
+    secret: &str,
+    managed_by: &str,
+) -> PathBuf {
     fs::write(dir.join(format!("{name}.key")), secret).unwrap();
     let server = |server: &Server| {
         let file = dir.join(format!("{name}.key"));
@@ -179,8 +189,8 @@ pub fn settings(dir: &Path, name: &str, servers: &[Server], addresses: &[&str], 
         )
     };
     let text = format!(
-        "zone = \"tracker.test\"\nname = \"announce.tracker.test\"\nttl = 30\nowner = \"{owner}\"\nservices = [\"UDP:6969\"]\n[[region]]\n\
-         name = \"eu\"\naddresses = {addresses:?}\n{}",
+        "zone = \"tracker.test\"\nname = \"announce.tracker.test\"\nttl = \"30s\"\nmanaged_by = \"{managed_by}\"\n\
+         services = [\"UDP:6969\"]\n[[region]]\nname = \"eu\"\naddresses = {addresses:?}\n{}",
         servers.iter().map(server).collect::<String>()
     );
     let path = dir.join(format!("{name}.toml"));

@@ -1,5 +1,4 @@
-//! The outage of a region from beginning to end: three regions that are one cluster and share an address, three name servers, and
-//! clients that announce all the time.
+//! End-to-end regional outage under load, with a three-region anycast cluster and three name servers.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -8,74 +7,69 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-
 use tidings_testkit::binary::{binary, command};
-use tidings_testkit::figures::{Figures, choose, is_full};
-use tidings_testkit::load_report::{PATIENCE, Report, UNTIL_ENDED, end_after_scenario};
+use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::load_report::{MAX_LOAD_SECS, Report, end_after_scenario};
 use tidings_testkit::namespace;
-use tidings_testkit::skipped::{missing_program, skipped};
 use tidings_testkit::wait::wait_until;
 
 use super::client::{Client, socket};
-use super::name_servers::{A, PROGRAMS, SECRET, Server, settings};
-use super::plays::People;
-use super::sites::{Process, SITES, Sites, turn};
+use super::name_servers::{A, SECRET, Server, settings};
+use super::plans::Approvers;
+use super::sites::{Process, SITES, Sites, exclusive};
 
 const SERVICE: &str = "198.51.100.1";
-/// How long clients announce during the outage at full scale, in seconds.
-const STORY: u64 = 45;
+/// Duration of the load at full scale.
+const SCENARIO_SECS: u64 = 45;
 
-/// What happened when.
-struct TimeLine(Instant);
+/// Prints events with their elapsed time.
+struct Timeline(Instant);
 
-impl TimeLine {
-    fn add(&self, what: &str) {
-        println!("{:6.2} s  {what}", self.0.elapsed().as_secs_f64());
+impl Timeline {
+    fn add(&self, event: &str) {
+        println!("{:6.2} s  {event}", self.0.elapsed().as_secs_f64());
     }
 }
 
 #[test]
-fn clients_get_through_the_outage_of_a_region() {
-    let missing = ["bird", "birdc", "ssh-keygen"].into_iter().chain(PROGRAMS).find_map(missing_program);
-    if let Some(missing) = namespace::missing().or(missing) {
-        return skipped("clients_get_through_the_outage_of_a_region", &missing);
-    }
-    let _turn = turn();
+#[ignore = "needs root, ip, bird, birdc, ssh-keygen, knotd, named, pdns_server, pdnsutil, python3, setpriv"]
+fn clients_survive_regional_outage() {
+    let _guard = exclusive();
     let mut sites = Sites::start_cluster();
     let router: File = sites.router.file();
-    namespace::enter(&router, || story(&mut sites));
+    namespace::enter(&router, || run_scenario(&mut sites));
 }
 
-/// Settings for the records of all regions, whose weights follow the plays at site 2.
+/// Writes DNS settings for all regions, with weights from the desired state of site 2.
 fn dns_settings(dir: &Path, servers: &[Server]) -> PathBuf {
     let path = settings(dir, "dns", servers, &["10.98.1.1"], SECRET, "us");
     let regions = (1..=SITES).map(|at| format!("[[region]]\nname = \"site-{at}\"\naddresses = [\"10.98.{at}.1\"]\n"));
-    let plays = format!("plays = {:?}\n{}", dir.join("site2.plays/plays.json"), regions.collect::<String>());
+    let plans = format!("state_file = {:?}\n{}", dir.join("site2.plans/state.json"), regions.collect::<String>());
     let text = fs::read_to_string(&path).unwrap();
-    let changed = text.replace("[[region]]\nname = \"eu\"\naddresses = [\"10.98.1.1\"]\n", &plays);
+    let changed = text.replace("[[region]]\nname = \"eu\"\naddresses = [\"10.98.1.1\"]\n", &plans);
     assert_ne!(changed, text);
     fs::write(&path, changed).unwrap();
     path
 }
 
-fn story(sites: &mut Sites) {
+fn run_scenario(sites: &mut Sites) {
     let dir = sites.dir().to_owned();
     let servers = [0, 1, 3].map(|number| Server::new(&dir, number));
-    let people = People::new(&dir);
-    wait_until("the nodes are one cluster", || sites.sites.iter().all(|site| site.is_whole()));
+    let approvers = Approvers::new(&dir);
+    wait_until("the nodes are one cluster", || sites.sites.iter().all(|site| site.is_cluster_healthy()));
     let mut agent = command(None);
-    agent.args(["edge", "dns", "run", "--every", "1s", "--config"]).arg(dns_settings(&dir, &servers));
+    agent.args(["edge", "dns", "run", "--interval", "1s", "--config"]).arg(dns_settings(&dir, &servers));
     let mut agent = Process::spawn(agent, &dir.join("dns.agent.log"));
     let have = |count: u16| servers.iter().all(|server| server.addresses() == Some(count));
     wait_until("the name servers have the addresses", || have(3));
     sites.wait_preferred();
     sites.wait_chosen(SERVICE, 1);
 
-    // Started like this, it does not outlive a test that fails.
+    // A namespace command is killed with the test, even on failure.
     let mut load = sites.router.command(&binary());
     load.args(["load", "--json", "--i-own-the-target", "--target", &format!("udp://{SERVICE}:6969"), "--mode", "open"]);
-    load.args(["--rate", "500"]).args(choose(PATIENCE, ["--deadline", "500ms", "--tries", "3"]));
-    load.args(["--spread", "uniform", "--swarms", "500"]);
+    load.args(["--rate", "500"]).args(["--timeout", "500ms", "--attempts", "3"]);
+    load.args(["--distribution", "uniform", "--swarms", "500"]);
     load.args([
         "--peers",
         "5000",
@@ -86,21 +80,18 @@ fn story(sites: &mut Sites) {
         "--verify-after",
         "1s",
         "--duration",
-        &format!("{}s", choose(UNTIL_ENDED, STORY)),
+        &format!("{}s", choose(MAX_LOAD_SECS, SCENARIO_SECS)),
     ]);
     (1..=SITES).for_each(|at| _ = load.args(["--verify-at", &format!("udp://10.98.{at}.1:6969")]));
-    load.args(["--verify-within", choose("30s", "0s")]);
+    load.args(["--verify-within", "0s"]);
     let mut load = load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let client = Client::start(socket("10.98.250.1:0".parse().unwrap(), format!("{SERVICE}:6969").parse().unwrap()));
-    let line = TimeLine(Instant::now());
-    line.add("clients of region 1 announce to its site");
+    let timeline = Timeline(Instant::now());
+    timeline.add("site 1 serves the clients");
     sleep(Duration::from_secs(2));
     let node = || {
         let mut probe = command(None);
         probe.args(["probe", "--json", "--target", &format!("udp://{SERVICE}:6969")]);
-        if !is_full() {
-            probe.args(["--timeout", "60s", "--slow", "30s"]);
-        }
         let output = probe.output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         assert!(output.status.success(), "{text}");
@@ -109,45 +100,43 @@ fn story(sites: &mut Sites) {
     assert_eq!(node(), Some(1));
 
     let mut figures = Figures::default();
-    line.add("the BGP session of the site fails");
+    timeline.add("site 1 loses its BGP sessions");
     ["upstream", "upstream6"].iter().for_each(|session| sites.sites[0].birdc(&["disable", session]));
     sites.wait_chosen(SERVICE, 2);
-    line.add("its clients are served by region 2");
-    wait_until("probes see it", || node() == Some(2));
-    line.add("probes see that another region answers");
-    people.carry_out(&sites.sites[1], &["promote", "site-2", "site-3"]);
-    line.add("two people have approved that the others take its clients: the site is avoided");
-    wait_until("the name servers leave its address out", || {
-        have(2) || servers[..2].iter().all(|it| it.addresses() == Some(2))
-    });
-    // This server has weights, and keeps all addresses.
-    let sends_there = || servers[2].ask(A).unwrap().ends_with(&[10, 98, 1, 1]);
+    timeline.add("clients failed over to site 2");
+    assert_eq!(node(), Some(2));
+    timeline.add("probe confirms site 2");
+    approvers.approve_and_execute(&sites.sites[1], &["promote", "site-2", "site-3"]);
+    timeline.add("change plan executed: site 1 depreferenced");
+    wait_until("site 1 is removed from DNS", || servers[..2].iter().all(|server| server.addresses() == Some(2)));
+    // A weighted server may return one address per query, so sample it.
+    let sends_there = || servers[2].query(A).unwrap().ends_with(&[10, 98, 1, 1]);
     wait_until("a site with weight 0 gets no clients", || (0..50).all(|_| !sends_there()));
-    line.add("no name server sends clients there any more");
-    line.add("region 1 is cut off from everything");
+    timeline.add("site 1 removed from all name servers");
+    timeline.add("region 1 isolated");
     sites.router.ip(&["link", "set", "s1", "down"]);
-    wait_until("the others notice", || !sites.sites[1].is_whole());
+    wait_until("the partition is detected", || !sites.sites[1].is_cluster_healthy());
     sleep(Duration::from_secs(3));
     let gap = client.gap_since(Duration::from_secs(1));
-    figures.within("longest time without an answer in the outage", gap, Duration::from_secs(1));
+    figures.within("longest gap during the outage", gap, Duration::from_secs(1));
 
     sites.router.ip(&["link", "set", "s1", "up"]);
     ["upstream", "upstream6"].iter().for_each(|session| sites.sites[0].birdc(&["enable", session]));
-    line.add("the region can be reached again");
-    wait_until("all copies are whole", || sites.sites.iter().all(|site| site.is_whole()));
-    line.add("all copies are where they belong");
-    people.carry_out(&sites.sites[1], &["promote", "site-1", "site-2", "site-3"]);
+    timeline.add("region 1 reconnected");
+    wait_until("the cluster is healthy", || sites.sites.iter().all(|site| site.is_cluster_healthy()));
+    timeline.add("all replicas restored");
+    approvers.approve_and_execute(&sites.sites[1], &["promote", "site-1", "site-2", "site-3"]);
     sites.wait_chosen(SERVICE, 1);
-    line.add("two people have approved that its clients come back, and they do");
+    timeline.add("change plan executed: clients failed back to site 1");
     wait_until("the name servers have all addresses", || have(3));
-    line.add("all name servers have its address again");
-    let lasted = line.0.elapsed() < Duration::from_secs(choose(UNTIL_ENDED, STORY));
-    assert!(lasted, "the clients have stopped before the end of the story");
+    timeline.add("site 1 restored on all name servers");
+    let lasted = timeline.0.elapsed() < Duration::from_secs(choose(MAX_LOAD_SECS, SCENARIO_SECS));
+    assert!(lasted, "the load ended before the scenario");
     end_after_scenario(&mut load);
     let output = load.wait_with_output().unwrap();
-    Report::read(&output.stdout, &output.stderr).judge(&mut figures, 0);
+    Report::read(&output.stdout, &output.stderr).check(&mut figures, 0);
 
-    // Clients are served without agents, name servers and control sockets.
+    // A control plane outage must not affect clients.
     sites.sites.iter_mut().for_each(|site| site.agent.signal(Signal::KILL));
     (1..=sites.sites.len()).for_each(|number| fs::remove_file(dir.join(format!("site{number}.ctl"))).unwrap());
     agent.signal(Signal::KILL);
@@ -164,10 +153,10 @@ fn story(sites: &mut Sites) {
         "--window",
         "4096",
     ]);
-    load.args(["--spread", "uniform", "--peers", "50000"]);
-    let output = load.args(choose(PATIENCE, ["--deadline", "2s", "--tries", "1"])).output().unwrap();
+    load.args(["--distribution", "uniform", "--peers", "50000"]);
+    let output = load.args(["--timeout", "2s", "--attempts", "1"]).output().unwrap();
     let report = Report::read(&output.stdout, &output.stderr);
-    println!("{} answers without agents, name servers and control sockets", report.answers());
-    figures.none("errors without anything that steers", report.errors());
-    figures.verdict();
+    println!("{} responses during a control plane outage", report.responses());
+    figures.zero("errors during a control plane outage", report.errors());
+    figures.assert_passed();
 }

@@ -1,5 +1,4 @@
-//! Whatever happens to trackers and agents, the shared address keeps a route: thousands of random histories on a model of the
-//! sites, and one on real sites.
+//! Random fault schedules, on a model and on real sites: the anycast address must always have a route.
 
 use std::fs;
 use std::thread::sleep;
@@ -8,17 +7,14 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
-
-use tidings_edge::plays::Routes;
-use tidings_edge::{Health, Rules, Steering};
-use tidings_testkit::binary::number;
+use tidings_edge::plans::Routes;
+use tidings_edge::site::{Health, HealthPolicy, Steering};
+use tidings_testkit::binary::env_number;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http;
 use tidings_testkit::metrics::Metrics;
-use tidings_testkit::namespace;
-use tidings_testkit::skipped::{missing_program, skipped};
 
-use super::sites::{SHIPPED_TIMEOUT, SITES, Site, Sites, turn};
+use super::sites::{SITES, Site, Sites, exclusive};
 
 const SERVICE: &str = "198.51.100.1";
 
@@ -35,8 +31,8 @@ enum Event {
     KillAllTrackers,
 }
 
-/// This many random events, each with its site and the time until the next one.
-fn history(seed: u64, events: usize) -> Vec<(usize, Event, Duration)> {
+/// Generates events, each with a site index and the delay until the next event.
+fn fault_schedule(seed: u64, events: usize) -> Vec<(usize, Event, Duration)> {
     let mut random = SmallRng::seed_from_u64(seed);
     let mut step = || {
         let event = match random.random_range(0..12) {
@@ -55,14 +51,14 @@ fn history(seed: u64, events: usize) -> Vec<(usize, Event, Duration)> {
     (0..events).map(|_| step()).collect()
 }
 
-/// A site as its agent and BIRD see it.
+/// Model of a site's tracker, agent and BIRD state.
 struct ModelSite {
     works: bool,
     drained: bool,
-    /// The agent, and when it checks next.
+    /// Health state and next check time, while the agent is running.
     agent: Option<(Health, Duration)>,
     preferred: bool,
-    floor: bool,
+    fallback: bool,
     /// The time of the last event.
     changed: Duration,
 }
@@ -70,10 +66,10 @@ struct ModelSite {
 impl ModelSite {
     fn new() -> Self {
         let agent = Some(agent(Duration::ZERO));
-        Self { works: true, drained: false, agent, preferred: false, floor: true, changed: Duration::ZERO }
+        Self { works: true, drained: false, agent, preferred: false, fallback: true, changed: Duration::ZERO }
     }
 
-    fn happen(&mut self, event: Event, now: Duration) {
+    fn inject(&mut self, event: Event, now: Duration) {
         self.changed = now;
         match event {
             Event::KillTracker | Event::HangTracker | Event::KillAllTrackers => self.works = false,
@@ -81,7 +77,7 @@ impl ModelSite {
             Event::KillAgent => self.agent = None,
             Event::RestartAgent => self.agent = Some(agent(now)),
             // The initial state in cluster-configs/bird.conf.
-            Event::Reconfigure => (self.preferred, self.floor) = (false, true),
+            Event::Reconfigure => (self.preferred, self.fallback) = (false, true),
             Event::Drain => self.drained = true,
             Event::Resume => self.drained = false,
         }
@@ -91,9 +87,9 @@ impl ModelSite {
     fn advance(&mut self, until: Duration) {
         while let Some((health, next)) = self.agent.as_mut().filter(|(_, next)| *next <= until) {
             health.observe(self.works, *next);
-            let Steering { preferred, floor, .. } = Steering::new(health.verdict(), self.drained, Routes::Preferred);
+            let Steering { preferred, fallback, .. } = Steering::new(health.verdict(), self.drained, Routes::Preferred);
             self.preferred = preferred.unwrap_or(self.preferred);
-            self.floor = floor;
+            self.fallback = fallback;
             *next += health.next_check(*next);
         }
     }
@@ -101,28 +97,29 @@ impl ModelSite {
 
 fn agent(now: Duration) -> (Health, Duration) {
     let [interval, fast_interval] = [1000, 200].map(Duration::from_millis);
-    (Health::new(Rules { rise: 3, fall: 3, interval, fast_interval }), now)
+    (Health::new(HealthPolicy { rise: 3, fall: 3, interval, fast_interval }), now)
 }
 
 #[test]
-fn no_history_takes_the_address_away() {
+#[ignore = "slow"]
+fn model_always_keeps_fallback_route() {
     for seed in 0..choose(2_000, 100_000) {
         let (mut sites, mut now) = ([(); SITES].map(|()| ModelSite::new()), Duration::ZERO);
-        for (at, event, pause) in history(seed, 100) {
+        for (at, event, pause) in fault_schedule(seed, 100) {
             match event {
-                Event::KillAllTrackers => sites.iter_mut().for_each(|site| site.happen(event, now)),
-                _ => sites[at].happen(event, now),
+                Event::KillAllTrackers => sites.iter_mut().for_each(|site| site.inject(event, now)),
+                _ => sites[at].inject(event, now),
             }
             now += pause;
             for site in &mut sites {
                 site.advance(now);
-                assert!(site.floor, "seed {seed}: automation has taken a last route away at {now:?}");
+                assert!(site.fallback, "seed {seed}: fallback route withdrawn at {now:?}");
                 let is_good = site.works && !site.drained;
                 let had_time = site.agent.is_some() && now - site.changed > Duration::from_secs(3);
-                assert!(is_good || !had_time || !site.preferred, "seed {seed}: traffic goes to a bad site at {now:?}");
+                assert!(is_good || !had_time || !site.preferred, "seed {seed}: unhealthy site preferred at {now:?}");
             }
         }
-        // Once all trackers work and nothing else happens, all sites get traffic again.
+        // Once the faults stop, every site must become preferred again.
         sites.iter_mut().for_each(|site| {
             (site.works, site.drained) = (true, false);
             site.agent.get_or_insert_with(|| agent(now));
@@ -132,7 +129,7 @@ fn no_history_takes_the_address_away() {
     }
 }
 
-fn happen(event: Event, sites: &mut [Site], at: usize) {
+fn inject(event: Event, sites: &mut [Site], at: usize) {
     let site = &mut sites[at];
     match event {
         Event::KillTracker => site.tracker.signal(Signal::KILL),
@@ -154,51 +151,45 @@ fn happen(event: Event, sites: &mut [Site], at: usize) {
 }
 
 #[test]
-fn no_history_takes_the_address_of_real_sites_away() {
-    let missing = namespace::missing().or_else(|| ["bird", "birdc"].into_iter().find_map(missing_program));
-    if let Some(missing) = missing {
-        return skipped("no_history_takes_the_address_of_real_sites_away", &missing);
-    }
-    let seed = number("SEED", rand::random_range(0..1_000_000));
+#[ignore = "needs root, ip, bird, birdc"]
+fn random_faults_never_remove_last_route() {
+    let seed = env_number("SEED", rand::random_range(0..1_000_000));
     println!("SEED={seed}");
-    let _turn = turn();
-    let mut sites = Sites::start_with(SHIPPED_TIMEOUT);
+    let _guard = exclusive();
+    let mut sites = Sites::start();
     ["198.51.100.1", "2001:db8:5::1"].iter().for_each(|service| sites.wait_chosen(service, 1));
     // The router logs each route that it adds to its kernel or removes from it.
     let log = || fs::read_to_string(sites.dir().join("router.bird.log")).unwrap();
     let removed = |log: &str| log.lines().filter(|line| line.contains("kernel") && line.contains("removed")).count();
     assert!(log().matches("added").count() >= 2, "{}", log());
     let before = removed(&log());
-    for (at, event, pause) in history(seed, choose(15, 300)) {
+    for (at, event, pause) in fault_schedule(seed, choose(15, 300)) {
         println!("site {}: {event:?}", at + 1);
-        happen(event, &mut sites.sites, at);
+        inject(event, &mut sites.sites, at);
         sleep(pause);
     }
     let mut figures = Figures::default();
     let log = fs::read_to_string(sites.dir().join("router.bird.log")).unwrap();
-    println!("the router has changed its routes {} times", log.matches("replaced").count());
-    figures.none("times that the router had no route to the address", (removed(&log) - before) as u64);
-    figures.verdict();
+    println!("{} route changes", log.matches("replaced").count());
+    figures.zero("removals of the last route", (removed(&log) - before) as u64);
+    figures.assert_passed();
 }
 
 #[test]
-fn a_tracker_that_comes_and_goes_changes_few_routes() {
-    let missing = namespace::missing().or_else(|| missing_program("bird"));
-    if let Some(missing) = missing {
-        return skipped("a_tracker_that_comes_and_goes_changes_few_routes", &missing);
-    }
-    let _turn = turn();
-    let mut sites = Sites::start_with(SHIPPED_TIMEOUT);
-    // A site that is chosen only as a last resort has no route to change.
+#[ignore = "needs root, ip, bird"]
+fn flapping_tracker_is_damped() {
+    let _guard = exclusive();
+    let mut sites = Sites::start();
+    // A site chosen through its fallback route has no preferred route to flap yet.
     sites.wait_preferred();
     sites.wait_chosen(SERVICE, 1);
     let changes = |site: &Site| {
         let metrics = site.enter(|| http::get("127.0.0.1:7081".parse().unwrap(), "/metrics").text());
-        Metrics::parse(&metrics).sum("tidings_edge_changes_total", &[])
+        Metrics::parse(&metrics).sum("tidings_edge_route_changes_total", &[])
     };
-    let (began, site) = (Instant::now(), &mut sites.sites[0]);
+    let (started, site) = (Instant::now(), &mut sites.sites[0]);
     // Long enough for three checks to fail, and for three to pass.
-    while began.elapsed() < Duration::from_secs(choose(12, 600)) {
+    while started.elapsed() < Duration::from_secs(choose(12, 600)) {
         site.tracker.signal(Signal::STOP);
         sleep(Duration::from_secs(2));
         site.tracker.signal(Signal::CONT);
@@ -207,6 +198,6 @@ fn a_tracker_that_comes_and_goes_changes_few_routes() {
     let mut figures = Figures::default();
     let changes = changes(site);
     assert!(changes > 0.0);
-    figures.row("changes of routes while a tracker comes and goes for ten minutes", changes, "≤ 6", changes <= 6.0);
-    figures.verdict();
+    figures.check("route changes with a flapping tracker", changes, "≤ 6", changes <= 6.0);
+    figures.assert_passed();
 }

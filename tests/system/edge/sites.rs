@@ -1,4 +1,4 @@
-//! Three sites and the router between them and their clients, each in a namespace.
+//! Three anycast sites and their upstream router, each in a network namespace, with the shipped configuration.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -7,16 +7,14 @@ use std::process::{Child, Command, Stdio};
 use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-
 use tidings_edge::EXAMPLE;
 use tidings_testkit::binary::binary;
-use tidings_testkit::figures::choose;
 use tidings_testkit::http;
 use tidings_testkit::namespace::Namespace;
 use tidings_testkit::wait::wait_until;
 
 pub const SITES: usize = 3;
-const SHIPPED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster-configs/bird.conf");
+const BIRD_CONF: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster-configs/bird.conf");
 
 /// A process, killed when dropped.
 pub struct Process(Child);
@@ -39,16 +37,16 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Only one test has sites at a time: their checks fail when the machine is too busy to answer them.
-pub fn turn() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock()
+/// Serializes the tests that run sites, because they measure sub-second failover times.
+pub fn exclusive() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock()
 }
 
 pub struct Site {
@@ -67,24 +65,12 @@ pub struct Sites {
     dir: TempDir,
 }
 
-/// For tests whose trackers hang only briefly, and which do not mind a check that fails because the machine is busy.
-pub const SHIPPED_TIMEOUT: &str = "timeout_ms = 300 ";
-
-fn check_timeout() -> &'static str {
-    choose("timeout_ms = 2000 ", SHIPPED_TIMEOUT)
-}
-
 impl Sites {
     /// Starts sites with a single node each.
     pub fn start() -> Self {
-        Self::start_with(check_timeout())
-    }
-
-    /// Like [`Self::start`], with this line in the settings of the agents instead of [`SHIPPED_TIMEOUT`].
-    pub fn start_with(timeout: &str) -> Self {
         let dir = TempDir::new().unwrap();
         fs::write(dir.path().join("secret"), "5a".repeat(32)).unwrap();
-        Self::start_in(dir, timeout)
+        Self::start_in(dir)
     }
 
     /// Starts sites whose nodes are one cluster.
@@ -94,14 +80,14 @@ impl Sites {
         command.args(["keys", "init"]).arg(dir.path().join("keys")).arg("--node");
         let output = command.args((1..=SITES).map(|number| format!("site-{number}"))).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        Self::start_in(dir, check_timeout())
+        Self::start_in(dir)
     }
 
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    fn start_in(dir: TempDir, timeout: &str) -> Self {
+    fn start_in(dir: TempDir) -> Self {
         let router = Namespace::create();
         for arguments in [
             &["link", "set", "lo", "up"][..],
@@ -117,12 +103,12 @@ impl Sites {
         let conf = dir.path().join("router.conf");
         fs::write(&conf, router_conf()).unwrap();
         let bird = bird(&router, &conf);
-        let start = |(number, namespace)| Site::start(number, namespace, dir.path(), timeout);
+        let start = |(number, namespace)| Site::start(number, namespace, dir.path());
         let sites = (1..).zip(namespaces).map(start).collect();
         Self { sites, router, _bird: bird, dir }
     }
 
-    /// The site that the router sends a client of the service to, by the routes in its kernel; `None` if there is no route.
+    /// Returns the site that the router's kernel forwards `service` to, or `None` if there is no route.
     pub fn chosen(&self, service: &str) -> Option<usize> {
         let output = Command::new("ip").args(["-n", self.router.name(), "route", "get", service]).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -134,7 +120,7 @@ impl Sites {
         wait_until(&format!("clients of {service} go to site {site}"), || self.chosen(service) == Some(site));
     }
 
-    /// Waits until the checks of all sites have passed. Before that, a site may have been chosen by its route of last resort.
+    /// Waits until all sites are preferred. Until then, the router may be using a fallback route.
     pub fn wait_preferred(&self) {
         let is_preferred = |site: &Site| {
             let metrics = site.enter(|| http::send("127.0.0.1:7081".parse().unwrap(), "GET /metrics", ""));
@@ -143,7 +129,7 @@ impl Sites {
         wait_until("the checks of all sites have passed", || self.sites.iter().all(is_preferred));
     }
 
-    /// The end of all logs.
+    /// Returns the last lines of every log.
     pub fn logs(&self) -> String {
         let logs = fs::read_dir(self.dir.path()).unwrap().map(|entry| entry.unwrap().path());
         let logs = logs.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
@@ -181,21 +167,21 @@ fn site_namespace(router: &Namespace, number: usize) -> Namespace {
 /// Gives routes with the GRACEFUL_SHUTDOWN community the lowest preference, as RFC 8326 recommends.
 fn router_conf() -> String {
     let session = |number| {
+        let options = "bfd on; debug { events }; connect delay time 1; connect retry time 3; error wait time 1, 5;";
         format!(
-            "protocol bgp site{number} {{ local 10.98.{number}.2 as 64500; neighbor 10.98.{number}.1 as 64512; bfd on; debug {{ events }}; \
-             connect delay time 1; connect retry time 3; error wait time 1, 5; ipv4 {{ import filter polite; export none; }}; }}\n\
-             protocol bgp six{number} {{ local fd98:{number}::2 as 64500; neighbor fd98:{number}::1 as 64512; bfd on; debug {{ events }}; \
-             connect delay time 1; connect retry time 3; error wait time 1, 5; ipv6 {{ import filter polite; export none; }}; }}\n"
+            "protocol bgp site{number} {{ local 10.98.{number}.2 as 64500; neighbor 10.98.{number}.1 as 64512; \
+             {options} ipv4 {{ import filter honor_gshut; export none; }}; }}\n\
+             protocol bgp six{number} {{ local fd98:{number}::2 as 64500; neighbor fd98:{number}::1 as 64512; \
+             {options} ipv6 {{ import filter honor_gshut; export none; }}; }}\n"
         )
     };
     let sessions: String = (1..=SITES).map(session).collect();
-    // A site that is silent for three of them is given up, and on a busy machine BIRD may have to wait that long for a core.
-    let interval = choose("1 s", "100 ms");
     format!(
         "router id 10.98.250.1;\nlog stderr all;\nprotocol device {{ }}\n\
-         protocol kernel {{ debug {{ routes }}; ipv4 {{ import none; export all; }}; }}\nprotocol kernel {{ debug {{ routes }}; ipv6 {{ import none; export all; }}; }}\n\
-         protocol bfd {{ interface \"*\" {{ min rx interval {interval}; min tx interval {interval}; multiplier 3; }}; }}\n\
-         filter polite {{ if (65535, 0) ~ bgp_community then bgp_local_pref = 0; accept; }}\n{sessions}"
+         protocol kernel {{ debug {{ routes }}; ipv4 {{ import none; export all; }}; }}\n\
+         protocol kernel {{ debug {{ routes }}; ipv6 {{ import none; export all; }}; }}\n\
+         protocol bfd {{ interface \"*\" {{ min rx interval 100 ms; min tx interval 100 ms; multiplier 3; }}; }}\n\
+         filter honor_gshut {{ if (65535, 0) ~ bgp_community then bgp_local_pref = 0; accept; }}\n{sessions}"
     )
 }
 
@@ -206,26 +192,24 @@ fn bird(namespace: &Namespace, conf: &Path) -> Process {
 }
 
 impl Site {
-    fn start(number: usize, namespace: Namespace, dir: &Path, timeout: &str) -> Self {
-        let shipped = fs::read_to_string(SHIPPED).unwrap();
+    fn start(number: usize, namespace: Namespace, dir: &Path) -> Self {
+        let shipped = fs::read_to_string(BIRD_CONF).unwrap();
         let conf =
             shipped.replace("10.98.1.", &format!("10.98.{number}.")).replace("fd98:1::", &format!("fd98:{number}::"));
         fs::write(dir.join(format!("site{number}.conf")), conf).unwrap();
         let path = |name: &str| dir.join(format!("site{number}{name}")).display().to_string();
-        assert!(EXAMPLE.contains(SHIPPED_TIMEOUT));
         let settings = EXAMPLE
-            .replace(SHIPPED_TIMEOUT, timeout)
             .replace("eu-1", &format!("site-{number}"))
             .replace("/var/lib/tidings-edge/drained", &path(".drained"))
             .replace("/run/bird/bird.ctl", &path(".ctl"));
-        let token = keys(dir, number).join("ops-token");
-        let plays = format!(
-            "[plays]\nsites = {:?}\nsigners = {:?}\ndir = {:?}\ntoken_file = {token:?}\n",
+        let token = keys(dir, number).join("admin-token");
+        let plans = format!(
+            "[plans]\nsites = {:?}\nsigners_file = {:?}\nstate_dir = {:?}\ntoken_file = {token:?}\n",
             (1..=SITES).map(|number| format!("site-{number}")).collect::<Vec<_>>(),
             dir.join("signers"),
-            path(".plays"),
+            path(".plans"),
         );
-        let settings = if keys(dir, number).exists() { settings + &plays } else { settings };
+        let settings = if keys(dir, number).exists() { settings + &plans } else { settings };
         fs::write(dir.join(format!("site{number}.toml")), settings).unwrap();
         let tracker = start_tracker(number, &namespace, dir);
         let bird = bird(&namespace, &dir.join(format!("site{number}.conf")));
@@ -233,8 +217,8 @@ impl Site {
         Self { number, namespace, dir: dir.to_owned(), tracker, bird, agent }
     }
 
-    /// Whether its node sees all others up and all copies where they belong.
-    pub fn is_whole(&self) -> bool {
+    /// Whether `tidings status` reports all members up and all replicas in place.
+    pub fn is_cluster_healthy(&self) -> bool {
         let mut command = self.namespace.command(&binary());
         command.arg("status").output().unwrap().status.success()
     }
@@ -247,22 +231,21 @@ impl Site {
         self.bird = bird(&self.namespace, &self.dir.join(format!("site{}.conf", self.number)));
     }
 
-    /// Has BIRD load its configuration again, which makes it forget what the agent has set.
+    /// Reloads BIRD, which resets the protocols that the agent has enabled.
     pub fn reconfigure_bird(&self) {
         self.birdc(&["configure"]);
     }
 
-    /// Gives a command to BIRD, as an operator does.
     pub fn birdc(&self, arguments: &[&str]) {
         let mut command = Command::new("birdc");
         command.arg("-s").arg(self.dir.join(format!("site{}.ctl", self.number))).args(arguments);
         assert!(command.output().unwrap().status.success());
     }
 
-    /// As `tidings edge drain` and `resume` do, without waiting for clients.
+    /// Creates or removes the drain file without waiting for traffic to move.
     pub fn set_drained(&self, drained: bool) {
         let file = self.dir.join(format!("site{}.drained", self.number));
-        // It may be so already.
+        // Removal fails if the site is not drained.
         let _ = if drained { fs::write(file, "") } else { fs::remove_file(file) };
     }
 
@@ -270,7 +253,7 @@ impl Site {
         self.agent = start_agent(self.number, &self.namespace, &self.dir);
     }
 
-    /// Runs `tidings edge` with the site's settings, which has to succeed.
+    /// Runs a `tidings edge` subcommand with the site's settings and asserts success.
     pub fn edge(&self, action: &str) {
         let output = self.edge_command(&[action]).output().unwrap();
         assert!(output.status.success(), "{action}: {}", String::from_utf8_lossy(&output.stderr));
@@ -284,13 +267,13 @@ impl Site {
         command
     }
 
-    /// Calls a function on a thread of this site.
+    /// Runs `call` in the site's network namespace.
     pub fn enter<T: Send>(&self, call: impl FnOnce() -> T + Send) -> T {
         self.namespace.enter(call)
     }
 }
 
-/// Where a node of a cluster has its keys.
+/// Key directory of a clustered node.
 fn keys(dir: &Path, number: usize) -> PathBuf {
     dir.join("keys").join(format!("site-{number}"))
 }
@@ -302,10 +285,10 @@ fn start_tracker(number: usize, namespace: &Namespace, dir: &Path) -> Process {
     let cluster = if keys.exists() {
         vec![
             format!("node.region=region-{number}"),
-            format!("cluster.gossip=10.98.{number}.1:7071"),
-            format!("cluster.link=10.98.{number}.1:7072"),
+            format!("cluster.gossip_listen=10.98.{number}.1:7071"),
+            format!("cluster.rpc_listen=10.98.{number}.1:7072"),
             "cluster.seeds=[\"10.98.1.1:7071\", \"10.98.2.1:7071\"]".into(),
-            format!("cluster.keys={}", keys.display()),
+            format!("cluster.keys_dir={}", keys.display()),
         ]
     } else {
         vec![format!("cluster.secret_file={}", dir.join("secret").display())]

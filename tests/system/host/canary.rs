@@ -1,4 +1,4 @@
-//! A client's address and peer id leave traces only where docs/privacy.md says.
+//! Privacy: a client's address and peer ID appear in no output other than snapshots.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -13,8 +13,7 @@ use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 use tidings_testkit::canary::Canary;
 use tidings_testkit::http;
-use tidings_testkit::namespace::{self, Namespace};
-use tidings_testkit::skipped::skipped;
+use tidings_testkit::namespace::Namespace;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::{wait_for, wait_until};
@@ -30,7 +29,7 @@ const CLIENTS: [Canary; 2] = [
 const HASH: [u8; 20] = *b"a swarm of a canary.";
 
 fn found(bytes: &[u8]) -> Vec<&'static str> {
-    CLIENTS.iter().flat_map(|client| client.found(bytes)).collect()
+    CLIENTS.iter().flat_map(|client| client.find_in(bytes)).collect()
 }
 
 fn files(dir: &Path) -> Vec<PathBuf> {
@@ -38,7 +37,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
-/// Accepts and stores all that is sent to it, in place of a collector of traces.
+/// Starts a fake trace collector that records all bytes it receives.
 fn collector() -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let (listener, seen) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<Vec<u8>>>::default());
     let (addr, all) = (listener.local_addr().unwrap(), seen.clone());
@@ -73,10 +72,8 @@ fn announce_by_http(tracker: SocketAddr, client: &Canary) {
 }
 
 #[test]
-fn a_client_is_found_only_in_snapshots_and_not_there_after_its_time() {
-    if let Some(missing) = namespace::missing() {
-        return skipped("a_client_is_found_only_in_snapshots_and_not_there_after_its_time", &missing);
-    }
+#[ignore = "needs root, ip"]
+fn client_data_only_in_snapshots_until_expiry() {
     let namespace = Namespace::create();
     namespace.ip(&["link", "set", "lo", "up"]);
     namespace.ip(&["addr", "add", &format!("{}/128", CLIENTS[1].address), "dev", "lo", "nodad"]);
@@ -91,15 +88,15 @@ fn canaries() {
     let settings = [
         &data,
         &endpoint,
-        "node.snapshot_interval=1",
-        "announce.interval=8",
-        "announce.min_interval=1",
-        "announce.peer_ttl=12",
-        "announce.statistics=true",
+        "node.snapshot_interval=1s",
+        "announce.interval=8s",
+        "announce.min_interval=1s",
+        "announce.peer_ttl=12s",
+        "announce.public_stats=true",
         "telemetry.sample_ratio=1.0",
-        "clients.exempt=[]",
-        "clients.announces=5",
-        "clients.burst=1",
+        "rate_limit.exempt_networks=[]",
+        "rate_limit.announces_per_second=5",
+        "rate_limit.burst=1s",
     ];
     let settings = settings.map(str::to_owned);
     let tracker = TrackerProcess::start_with(None, &settings, &[("TIDINGS_LOG", "debug")]);
@@ -114,7 +111,7 @@ fn canaries() {
         udp.socket.send(&announce.bytes(1, 7)).unwrap();
     }
 
-    let token = fs::read_to_string(dir.path().join("ops-token")).unwrap();
+    let token = fs::read_to_string(dir.path().join("admin-token")).unwrap();
     let authorization = format!("authorization: Bearer {}\r\n", token.trim());
     let outputs = || {
         let (hex, mut outputs) = (hex::encode(HASH), Vec::new());
@@ -126,10 +123,11 @@ fn canaries() {
             "/api/v1/cluster",
             "/api/v1/clients",
             "/api/v1/events",
-            "/api/v1/lists",
+            "/api/v1/acl",
             "/api/v1/partitions",
             "/api/v1/swarms",
             "/api/v1/traces",
+            "/api/v1/workers",
             "/console/",
             "/console/swarms",
             "/console/events",
@@ -137,20 +135,21 @@ fn canaries() {
         ];
         for path in paths.iter().map(ToString::to_string).chain([format!("/api/v1/swarms/{hex}")]) {
             let reply = wait_for(&path, || {
-                let reply = http::get_with(tracker.ops, &path, &authorization);
+                let reply = http::get_with(tracker.admin, &path, &authorization);
                 // The swarm is removed with its last peer.
                 let is_good = reply.status == 200 || path.ends_with(&hex) && reply.status == 404;
                 is_good.then_some(reply)
             });
             outputs.push((path, reply.body));
         }
-        let traces = http::get_with(tracker.ops, "/api/v1/traces", &authorization);
+        let traces = http::get_with(tracker.admin, "/api/v1/traces", &authorization);
         let traces: serde_json::Value = serde_json::from_slice(&traces.body).unwrap();
+        assert!(!traces["traces"].as_array().unwrap().is_empty(), "no traces to inspect");
         for trace in traces["traces"].as_array().unwrap() {
             let path = format!("/api/v1/traces/{}", trace["id"].as_str().unwrap());
-            outputs.push((path.clone(), http::get_with(tracker.ops, &path, &authorization).body));
+            outputs.push((path.clone(), http::get_with(tracker.admin, &path, &authorization).body));
         }
-        outputs.push(("what a collector of traces gets".into(), exported.lock().clone()));
+        outputs.push(("exported traces".into(), exported.lock().clone()));
         for path in ["/stats", "/stats.json"] {
             outputs.push((path.into(), http::get(tracker.http[0], path).body));
         }
@@ -159,7 +158,7 @@ fn canaries() {
     };
     let stored = || {
         let found_in = |path: PathBuf| {
-            // A file may have been removed meanwhile.
+            // The file may have been removed in the meantime.
             let bytes = fs::read(&path).ok()?;
             Some((path, found(&bytes))).filter(|(_, found)| !found.is_empty())
         };
@@ -180,7 +179,7 @@ fn canaries() {
     }
     wait_until("no file has the peer any more", || stored().is_empty());
     std::thread::sleep(Duration::from_secs(2));
-    assert_eq!(stored(), [], "it has come back");
+    assert_eq!(stored(), [], "an expired peer reappeared");
     for (name, bytes) in outputs() {
         assert_eq!(found(&bytes), [""; 0], "in {name}");
     }

@@ -1,4 +1,4 @@
-//! Files: a full disk, simulated by a limit on the size of files, and secrets that others can read.
+//! Full disks, simulated with a file size limit, and secret file permissions.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -8,10 +8,10 @@ use tempfile::TempDir;
 use tidings_testkit::binary::command;
 use tidings_testkit::tracker::TrackerProcess;
 
-use super::{FREE, after, ended, set};
+use super::{EPHEMERAL_PORTS, code_and_stderr, set, shell_command};
 
 /// Files can be created, but nothing can be written to them.
-const FULL: &str = "trap '' XFSZ; ulimit -f 0";
+const FULL_DISK: &str = "trap '' XFSZ; ulimit -f 0";
 
 fn names(dir: &Path) -> Vec<String> {
     let mut names: Vec<_> =
@@ -21,11 +21,14 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_first_start_on_a_full_disk_can_be_repeated() {
+#[ignore = "slow"]
+fn first_start_recovers_from_full_disk() {
     let dir = TempDir::new().unwrap();
     let data = format!("node.data_dir={}", dir.path().display());
-    let mut full = after(FULL);
-    let (code, errors) = ended(&set(set(full.arg("serve"), &FREE), &[&data, "node.start_timeout=0"]).output().unwrap());
+    let mut full = shell_command(FULL_DISK);
+    let (code, errors) = code_and_stderr(
+        &set(set(full.arg("serve"), &EPHEMERAL_PORTS), &[&data, "node.startup_timeout=0s"]).output().unwrap(),
+    );
     assert!(code == Some(1) && errors.contains("cannot write a new secret"), "{code:?}: {errors}");
     assert!(!names(dir.path()).iter().any(|name| name.starts_with("secret")), "{:?}", names(dir.path()));
 
@@ -35,13 +38,14 @@ fn a_first_start_on_a_full_disk_can_be_repeated() {
 }
 
 #[test]
-fn keys_on_a_full_disk_can_be_made_again_and_rotated_again() {
+#[ignore = "slow"]
+fn key_commands_recover_from_full_disk() {
     let dir = TempDir::new().unwrap();
     let path = dir.path().to_str().unwrap();
     let init = ["keys", "init", "--if-missing", path, "--node", "a", "b"];
     let rotate = ["keys", "rotate", path, "gossip"];
 
-    let (code, errors) = ended(&after(FULL).args(init).output().unwrap());
+    let (code, errors) = code_and_stderr(&shell_command(FULL_DISK).args(init).output().unwrap());
     assert!(code == Some(1) && errors.starts_with("error: cannot write"), "{code:?}: {errors}");
     assert_eq!(names(dir.path()), [""; 0]);
     assert!(command(None).args(init).output().unwrap().status.success());
@@ -50,7 +54,7 @@ fn keys_on_a_full_disk_can_be_made_again_and_rotated_again() {
 
     let keys = || ["a", "b"].map(|node| fs::read_to_string(dir.path().join(node).join("gossip.keys")).unwrap());
     let before = keys();
-    let (code, errors) = ended(&after(FULL).args(rotate).output().unwrap());
+    let (code, errors) = code_and_stderr(&shell_command(FULL_DISK).args(rotate).output().unwrap());
     assert!(code == Some(1) && errors.starts_with("error: cannot write"), "{code:?}: {errors}");
     assert_eq!(keys(), before);
     assert!(command(None).args(rotate).output().unwrap().status.success());
@@ -60,7 +64,8 @@ fn keys_on_a_full_disk_can_be_made_again_and_rotated_again() {
 }
 
 #[test]
-fn secrets_that_all_users_can_read_or_change_get_a_warning() {
+#[ignore = "slow"]
+fn warns_about_world_accessible_secrets() {
     let dir = TempDir::new().unwrap();
     let path = |name: &str| dir.path().join(name);
     let pair = rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
@@ -68,7 +73,8 @@ fn secrets_that_all_users_can_read_or_change_get_a_warning() {
     fs::write(path("key.pem"), pair.signing_key.serialize_pem()).unwrap();
     fs::write(path("secret"), "5a".repeat(32)).unwrap();
     let of = |key: &str, name: &str| format!("{key}={}", path(name).display());
-    let settings = [of("tls.cert", "cert.pem"), of("tls.key", "key.pem"), of("cluster.secret_file", "secret")];
+    let settings =
+        [of("tls.cert_file", "cert.pem"), of("tls.key_file", "key.pem"), of("cluster.secret_file", "secret")];
     for (mode, warnings) in [(0o640, 0), (0o644, 2), (0o602, 2)] {
         for name in ["key.pem", "secret"] {
             fs::set_permissions(path(name), Permissions::from_mode(mode)).unwrap();

@@ -1,19 +1,18 @@
-//! Hosts that have only IPv4 or only IPv6, each in a network namespace.
+//! IPv4-only and IPv6-only hosts, simulated with network namespaces.
 
 use std::fs;
 use std::net::SocketAddr;
 
 use tidings_testkit::http;
-use tidings_testkit::namespace::{self, Namespace};
-use tidings_testkit::skipped::skipped;
+use tidings_testkit::namespace::Namespace;
 use tidings_testkit::udp_client::{Client, leecher};
 use tidings_testkit::wait::wait_until;
 
-use super::Started;
+use super::Process;
 
-/// Starts a tracker with the default settings, and checks that it is ready and answers at this loopback address.
+/// Asserts that a tracker with default settings serves on `ip` and logs `line` exactly once.
 fn serves(namespace: &Namespace, ip: &str, line: &str) {
-    let tracker = Started::in_namespace(namespace, &[]);
+    let tracker = Process::in_namespace(namespace, &[]);
     let addr = |port: u16| -> SocketAddr { format!("{ip}:{port}").parse().unwrap() };
     wait_until("the tracker is ready", || {
         assert!(tracker.is_alive(), "{}", tracker.log());
@@ -30,10 +29,8 @@ fn serves(namespace: &Namespace, ip: &str, line: &str) {
 }
 
 #[test]
-fn the_default_settings_serve_a_host_without_ipv6() {
-    if let Some(missing) = namespace::missing() {
-        return skipped("the_default_settings_serve_a_host_without_ipv6", &missing);
-    }
+#[ignore = "needs root, ip"]
+fn defaults_work_without_ipv6() {
     let host = Namespace::create();
     host.enter(|| fs::write("/proc/sys/net/ipv6/conf/all/disable_ipv6", "1").unwrap());
     host.ip(&["link", "set", "lo", "up"]);
@@ -41,10 +38,8 @@ fn the_default_settings_serve_a_host_without_ipv6() {
 }
 
 #[test]
-fn the_default_settings_serve_a_host_without_ipv4() {
-    if let Some(missing) = namespace::missing() {
-        return skipped("the_default_settings_serve_a_host_without_ipv4", &missing);
-    }
+#[ignore = "needs root, ip"]
+fn defaults_work_without_ipv4() {
     let host = Namespace::create();
     host.ip(&["link", "set", "lo", "up"]);
     host.ip(&["addr", "del", "127.0.0.1/8", "dev", "lo"]);

@@ -1,17 +1,17 @@
-//! Hosts that lack something: room on the disk, file descriptors, an address family, or something that only comes later.
+//! Interaction with the operating system: resource limits, networking, signals and systemd.
 
 mod canary;
 mod descriptors;
 mod disk;
 mod doctor;
 mod families;
-mod greed;
 mod mtu;
 mod output;
+mod per_host_limits;
+mod resource_exhaustion;
 mod restart;
-mod scarce;
-mod service_manager;
-mod waiting;
+mod startup_retry;
+mod systemd;
 
 use std::cell::RefCell;
 use std::fs::{self, File};
@@ -27,11 +27,12 @@ use tidings_testkit::namespace::Namespace;
 use tidings_testkit::udp_client::CONNECT_MAGIC;
 use tidings_testkit::wait::wait_for;
 
-/// The settings that let several trackers run at a time.
-const FREE: [&str; 3] = ["announce.udp=[\"127.0.0.1:0\"]", "announce.http=[\"127.0.0.1:0\"]", "ops.listen=off"];
+/// Settings that avoid port conflicts between concurrent trackers.
+const EPHEMERAL_PORTS: [&str; 3] =
+    ["announce.udp_listen=[\"127.0.0.1:0\"]", "announce.http_listen=[\"127.0.0.1:0\"]", "admin.listen=off"];
 
-/// The binary without this test's environment, started by a shell after it has done `first`.
-fn after(first: &str) -> Command {
+/// Runs the binary in a clean environment, after the shell command `first`.
+fn shell_command(first: &str) -> Command {
     let mut command = Command::new("sh");
     command.arg("-c").arg(format!("{first}; exec \"$0\" \"$@\"")).arg(binary());
     without_environment(&mut command);
@@ -42,23 +43,22 @@ fn without_environment(command: &mut Command) {
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).stdin(Stdio::null());
 }
 
-/// Adds a flag for each setting.
+/// Adds a `--set` flag for each setting.
 fn set<'c>(command: &'c mut Command, settings: &[&str]) -> &'c mut Command {
     settings.iter().fold(command, |command, setting| command.args(["--set", setting]))
 }
 
-/// The exit code and standard error of a run that ends by itself.
-fn ended(output: &Output) -> (Option<i32>, String) {
+fn code_and_stderr(output: &Output) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-/// An address that nothing else uses, for trackers that cannot report where they listen.
-fn own_address(port: u16) -> SocketAddr {
+/// Returns a loopback address unique to this process, for trackers that cannot report an ephemeral port.
+fn unique_address(port: u16) -> SocketAddr {
     let [.., a, b] = std::process::id().to_be_bytes();
     (Ipv4Addr::new(127, 87, a, b), port).into()
 }
 
-/// A socket that is connected to a tracker, from whichever address this host uses for it.
+/// Connects a UDP socket, letting the kernel choose the source address.
 fn connected(tracker: SocketAddr) -> io::Result<UdpSocket> {
     let everywhere: IpAddr =
         if tracker.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -67,8 +67,8 @@ fn connected(tracker: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// Whether a tracker at this address answers a connect.
-fn answers(tracker: SocketAddr) -> bool {
+/// Whether the tracker responds to a UDP connect request.
+fn responds(tracker: SocketAddr) -> bool {
     let connect = || {
         let socket = connected(tracker)?;
         socket.set_read_timeout(Some(Duration::from_millis(200)))?;
@@ -78,25 +78,24 @@ fn answers(tracker: SocketAddr) -> bool {
     connect().is_ok()
 }
 
-/// A process that may end before it reports where it listens; killed when dropped.
-struct Started {
+/// A child process that, unlike `TrackerProcess`, need not start successfully. Killed on drop.
+struct Process {
     child: RefCell<Child>,
-    /// Contains its standard error.
+    /// Holds the standard error log.
     dir: TempDir,
 }
 
-impl Started {
+impl Process {
     fn spawn(mut command: Command) -> Self {
         let dir = TempDir::new().unwrap();
         let log = File::create(dir.path().join("log")).unwrap();
-        Self::watch(command.stdout(Stdio::null()).stderr(log).spawn().unwrap(), dir)
+        Self::from_child(command.stdout(Stdio::null()).stderr(log).spawn().unwrap(), dir)
     }
 
-    fn watch(child: Child, dir: TempDir) -> Self {
+    fn from_child(child: Child, dir: TempDir) -> Self {
         Self { child: RefCell::new(child), dir }
     }
 
-    /// A tracker in a namespace.
     fn in_namespace(namespace: &Namespace, settings: &[&str]) -> Self {
         let mut command = namespace.command(&binary());
         without_environment(&mut command);
@@ -121,9 +120,9 @@ impl Started {
     }
 }
 
-impl Drop for Started {
+impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.child.get_mut().kill();
         let _ = self.child.get_mut().wait();
     }

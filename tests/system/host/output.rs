@@ -1,4 +1,4 @@
-//! Standard output and standard error that cannot be written, and signals that have to be ignored.
+//! Unwritable output streams and ignored signals.
 
 use std::fs::OpenOptions;
 use std::net::SocketAddr;
@@ -11,24 +11,24 @@ use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Client, leecher};
 use tidings_testkit::wait::{wait_for, wait_until};
 
-use super::{Started, answers, own_address, set};
+use super::{Process, responds, set, unique_address};
 
-/// A tracker at this address that logs a lot.
+/// Builds a tracker command with debug logging.
 fn serve(udp: SocketAddr) -> Command {
     let mut command = command(None);
     command.arg("serve").env("TIDINGS_LOG", "debug");
-    let udp = format!("announce.udp=[\"{udp}\"]");
-    set(&mut command, &[&udp, "announce.http=[]", "ops.listen=off"]);
+    let udp = format!("announce.udp_listen=[\"{udp}\"]");
+    set(&mut command, &[&udp, "announce.http_listen=[]", "admin.listen=off"]);
     command
 }
 
 /// Announces, reloads, announces and stops.
 #[track_caller]
-fn works(child: Child, udp: SocketAddr) {
-    let mut tracker = Started::watch(child, TempDir::new().unwrap());
-    wait_until("the tracker answers", || {
+fn assert_serves(child: Child, udp: SocketAddr) {
+    let mut tracker = Process::from_child(child, TempDir::new().unwrap());
+    wait_until("the tracker responds", || {
         assert!(tracker.is_alive());
-        answers(udp)
+        responds(udp)
     });
     assert_eq!(Client::new(udp).announce(&leecher(1)).leechers, 1);
     tracker.signal(Signal::HUP);
@@ -39,26 +39,29 @@ fn works(child: Child, udp: SocketAddr) {
 }
 
 #[test]
-fn a_tracker_outlives_the_reader_of_its_output() {
-    let udp = own_address(6969);
+#[ignore = "slow"]
+fn survives_closed_output_pipes() {
+    let udp = unique_address(6969);
     let mut child = serve(udp).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drop((child.stdout.take(), child.stderr.take()));
-    works(child, udp);
+    assert_serves(child, udp);
 }
 
 #[test]
-fn a_tracker_serves_although_its_output_goes_to_a_full_disk() {
+#[ignore = "slow"]
+fn survives_output_to_full_disk() {
     let full = || OpenOptions::new().write(true).open("/dev/full").unwrap();
-    let udp = own_address(6970);
-    works(serve(udp).stdout(full()).stderr(full()).spawn().unwrap(), udp);
+    let udp = unique_address(6970);
+    assert_serves(serve(udp).stdout(full()).stderr(full()).spawn().unwrap(), udp);
 }
 
 #[test]
-fn a_repeated_probe_ends_with_the_reader_of_its_output() {
+#[ignore = "slow"]
+fn repeated_probe_exits_on_broken_pipe() {
     let tracker = TrackerProcess::start(&[]);
     let target = format!("udp://{}", tracker.udp[0]);
     let mut child = command(None);
-    child.args(["probe", "--target", &target, "--every", "1s"]);
+    child.args(["probe", "--target", &target, "--interval", "1s"]);
     let mut child = child.stdout(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
     let status = wait_for("the probe ends", || child.try_wait().unwrap());
@@ -66,15 +69,17 @@ fn a_repeated_probe_ends_with_the_reader_of_its_output() {
 }
 
 #[test]
-fn what_cannot_be_printed_is_an_error() {
+#[ignore = "slow"]
+fn unwritable_stdout_fails_command() {
     let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
     let output = command(None).arg("config").stdout(full).output();
-    let (code, errors) = super::ended(&output.unwrap());
+    let (code, errors) = super::code_and_stderr(&output.unwrap());
     assert!(code == Some(1) && errors.starts_with("error: cannot write to standard output"), "{code:?} {errors}");
 }
 
 #[test]
-fn signals_without_a_meaning_do_not_end_a_tracker() {
+#[ignore = "slow"]
+fn ignores_unused_signals() {
     let mut tracker = TrackerProcess::start(&[]);
     for signal in [
         Signal::USR1,

@@ -2,14 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::process::Command;
-
-use super::process::Process;
-use tidings_testkit::namespace::Namespace;
-use tidings_testkit::skipped::missing_program;
-use tidings_testkit::torrent_clients::{aria2_options, rpc_port, transmission_settings};
 
 use rustix::process::Signal;
+use tidings_testkit::namespace::Namespace;
+use tidings_testkit::torrent_clients::{aria2_options, rpc_port, transmission_settings};
+
+use super::process::Process;
 
 /// Debian's Python, which finds Debian's libtorrent.
 const PYTHON: &str = "/usr/bin/python3";
@@ -18,38 +16,25 @@ const PYTHON: &str = "/usr/bin/python3";
 pub enum Client {
     Transmission,
     Aria2,
-    /// The library of qBittorrent and Deluge, run by a script.
+    /// The library behind qBittorrent and Deluge, driven by a script.
     Libtorrent,
 }
 
 impl Client {
-    /// A message if it is not installed.
-    pub fn missing(self) -> Option<String> {
-        match self {
-            Self::Transmission => missing_program("transmission-daemon"),
-            Self::Aria2 => missing_program("aria2c"),
-            Self::Libtorrent => {
-                let found = Command::new(PYTHON).args(["-c", "import libtorrent"]).output();
-                let found = found.is_ok_and(|output| output.status.success());
-                (!found).then(|| "python3-libtorrent is not installed: run tests/run".into())
-            }
-        }
-    }
-
-    /// Makes it leave the swarm as its user would. The process may take a while to notify the tracker.
+    /// Makes the client leave the swarm gracefully. Its `stopped` announce may arrive after this returns.
     pub fn stop(self, host: &Namespace, process: &mut Process, port: u16) {
         if self == Self::Transmission {
-            // On a signal it may end before it has sent its last announce.
+            // On a signal, Transmission may exit before sending its `stopped` announce.
             let mut remote = host.command(Path::new("transmission-remote"));
             remote.arg(rpc_port(port).to_string()).args(["--torrent", "all", "--stop"]);
             assert!(remote.output().unwrap().status.success());
             return;
         }
-        // On SIGTERM, aria2 ends without a last announce.
+        // On SIGTERM, aria2 exits without a `stopped` announce.
         process.stop(if self == Self::Aria2 { Signal::INT } else { Signal::TERM });
     }
 
-    /// Starts it at this address with the torrent in `directory`: it seeds the file in `content`, or downloads it to there.
+    /// Starts the client on `address` with the torrent in `directory`. It seeds from or downloads to `content`.
     pub fn start(self, host: &Namespace, directory: &Path, content: &Path, address: (IpAddr, u16)) -> Process {
         let (ip, port) = address;
         let torrent = directory.join("it.torrent");

@@ -23,7 +23,7 @@ handle = session.add_torrent({"ti": lt.torrent_info(torrent), "save_path": direc
 
 
 def alerts():
-    """Prints what has happened since, and returns it."""
+    """Prints and returns the pending alerts."""
     happened = session.pop_alerts()
     for alert in happened:
         print(alert.message(), flush=True)
@@ -33,8 +33,8 @@ def alerts():
 while not stopped:
     alerts()
     time.sleep(0.1)
-# Announces that it has stopped. A reply to an earlier announce may still come first, so it stays a little longer than the
-# first reply after that announce. An auto-managed torrent would be resumed meanwhile.
+# Pausing sends the "stopped" announce; an auto-managed torrent would be resumed. The next reply may belong to an
+# earlier announce, so linger for a second after it.
 handle.unset_flags(lt.torrent_flags.auto_managed)
 handle.pause()
 announced = False

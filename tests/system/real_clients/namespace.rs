@@ -1,4 +1,4 @@
-//! The network of one test: one host with ordinary addresses, in a network namespace.
+//! A single host with non-loopback addresses, in a network namespace.
 
 use std::ops::Deref;
 
@@ -6,7 +6,7 @@ use tidings_testkit::namespace::Namespace;
 
 /// The host's IPv4 address and its name.
 pub const IPV4: (&str, &str) = ("10.77.0.1", "tracker4.test");
-/// The host's IPv6 address and its name. The address has the documentation prefix because Transmission announces only from global
+/// The host's IPv6 address and its name. Uses the documentation prefix, because Transmission announces only from global
 /// addresses.
 pub const IPV6: (&str, &str) = ("2001:db8:77::1", "tracker6.test");
 /// Transmission uses IPv6 only if it has a route to this host. Nothing is sent there.
@@ -22,7 +22,7 @@ impl Host {
         namespace.ip(&["addr", "add", IPV4.0, "dev", "lo"]);
         namespace.ip(&["addr", "add", IPV6.0, "dev", "lo", "nodad"]);
         namespace.ip(&["route", "add", PROBED_BY_TRANSMISSION, "dev", "lo"]);
-        namespace.name_hosts(&[IPV4, IPV6]);
+        namespace.set_hosts(&[IPV4, IPV6]);
         Self(namespace)
     }
 }

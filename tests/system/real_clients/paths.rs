@@ -1,34 +1,32 @@
-//! Reverse proxies between clients and tracker, and a path that takes only small packets.
+//! Real clients behind reverse proxies and on a path with a small MTU.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+
+use tidings_testkit::http;
+use tidings_testkit::routed_path::RoutedPath;
+use tidings_testkit::torrent::Torrent;
+use tidings_testkit::udp_client::{self, Announce, STARTED};
 
 use super::client::Client::{self, Aria2, Libtorrent, Transmission};
 use super::exchange;
 use super::namespace::{Host, IPV4};
 use super::process::{Process, wait_until};
 use super::tracker::{Scheme, Tracker};
-use tidings_testkit::figures::choose;
-use tidings_testkit::http;
-use tidings_testkit::namespace::missing;
-use tidings_testkit::routed_path::RoutedPath;
-use tidings_testkit::skipped::{missing_program, skipped};
-use tidings_testkit::torrent::Torrent;
-use tidings_testkit::udp_client::{self, Announce, STARTED};
 
 /// The address from which proxies connect to the tracker.
 const PROXY: &str = "10.77.0.9";
 /// The port of the proxies.
 const PORT: u16 = 8080;
 
-/// A proxy in front of the tracker at [`IPV4`], and the header in which it names its clients.
+/// A reverse proxy on [`IPV4`], and its way of passing on the client address.
 #[derive(Clone, Copy, Debug)]
 enum Proxy {
     /// With HAProxy's default HTTP check, `OPTIONS /`.
     Haproxy {
         forwarded: bool,
     },
-    /// Forwards TCP connections. This parameter of `server` chooses the header with which they and HAProxy's checks begin.
+    /// TCP mode. `send` is the `server` option that selects the PROXY protocol version, also for health checks.
     HaproxyTcp {
         send: &'static str,
     },
@@ -56,8 +54,6 @@ impl Proxy {
         let (tracker, directory_text) = (Scheme::Http4.address(), directory.display());
         let config = directory.join("proxy.conf");
         let mut command = host.command(Path::new(self.program()));
-        // Without this, HAProxy gives a check only as long as the time between two of them.
-        let patience = choose("timeout check 60s\n ", "");
         let text = match self {
             Self::Haproxy { forwarded } => {
                 let header =
@@ -66,7 +62,7 @@ impl Proxy {
                 format!(
                     "defaults\n mode http\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n\
                      listen tracker\n bind {}:{PORT}\n {header}\n option httpchk\n source {PROXY}\n \
-                     {patience}server it {tracker} check inter 200ms fall 1\n",
+                     server it {tracker} check inter 200ms fall 1\n",
                     IPV4.0
                 )
             }
@@ -75,7 +71,7 @@ impl Proxy {
                 format!(
                     "defaults\n mode tcp\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n\
                      listen tracker\n bind {}:{PORT}\n source {PROXY}\n \
-                     {patience}server it {tracker} {send} check inter 200ms fall 1\n",
+                     server it {tracker} {send} check inter 200ms fall 1\n",
                     IPV4.0
                 )
             }
@@ -103,11 +99,7 @@ impl Proxy {
     }
 }
 
-fn through(proxy: Proxy, seeder: Client, leecher: Client) {
-    let programs = [missing(), missing_program(proxy.program()), seeder.missing(), leecher.missing()];
-    if let Some(missing) = programs.into_iter().flatten().next() {
-        return skipped(&format!("{seeder:?} to {leecher:?} through {proxy:?}"), &missing);
-    }
+fn transfer_via_proxy(proxy: Proxy, seeder: Client, leecher: Client) {
     let (directory, host) = (tempfile::tempdir().unwrap(), Host::new());
     host.ip(&["addr", "add", PROXY, "dev", "lo"]);
     let settings = [
@@ -118,55 +110,58 @@ fn through(proxy: Proxy, seeder: Client, leecher: Client) {
     let tracker = Tracker::start_with(&host, Scheme::Http4.address(), &settings, directory.path());
     let running = proxy.start(&host, directory.path());
     let front: SocketAddr = format!("{}:{PORT}", IPV4.0).parse().unwrap();
-    let answers = || host.enter(|| http::send(front, "GET /scrape?info_hash=aaaaaaaaaaaaaaaaaaaa", ""));
-    wait_until("the proxy passes requests on", || answers().is_ok_and(|reply| reply.status == 200), &[&running]);
+    let scrape = || host.enter(|| http::send(front, "GET /scrape?info_hash=aaaaaaaaaaaaaaaaaaaa", ""));
+    wait_until("the proxy forwards requests", || scrape().is_ok_and(|reply| reply.status == 200), &[&running]);
 
     let torrent = Torrent::new(&format!("http://{}:{PORT}/announce", IPV4.1), true);
     let ip: IpAddr = IPV4.0.parse().unwrap();
     exchange(&host, &tracker, &torrent, directory.path(), ip, [seeder, leecher], 0, |tracker| {
         let mut peers = tracker.peers(&torrent);
         peers.sort_unstable();
-        // Not the proxy's.
+        // The clients' own addresses, not the proxy's.
         assert_eq!(peers, [SocketAddr::new(ip, 6881), SocketAddr::new(ip, 6882)]);
     });
 }
 
 #[test]
+#[ignore = "needs root, ip, haproxy, transmission-daemon, transmission-remote, aria2c"]
 fn haproxy_x_forwarded_for_transmission_to_aria2() {
-    through(Proxy::Haproxy { forwarded: false }, Transmission, Aria2);
+    transfer_via_proxy(Proxy::Haproxy { forwarded: false }, Transmission, Aria2);
 }
 
 #[test]
+#[ignore = "needs root, ip, haproxy, transmission-daemon, transmission-remote, libtorrent"]
 fn haproxy_forwarded_libtorrent_to_transmission() {
-    through(Proxy::Haproxy { forwarded: true }, Libtorrent, Transmission);
+    transfer_via_proxy(Proxy::Haproxy { forwarded: true }, Libtorrent, Transmission);
 }
 
 #[test]
+#[ignore = "needs root, ip, haproxy, transmission-daemon, transmission-remote, aria2c"]
 fn haproxy_proxy_protocol_1_aria2_to_transmission() {
-    through(Proxy::HaproxyTcp { send: "send-proxy" }, Aria2, Transmission);
+    transfer_via_proxy(Proxy::HaproxyTcp { send: "send-proxy" }, Aria2, Transmission);
 }
 
 #[test]
+#[ignore = "needs root, ip, haproxy, transmission-daemon, transmission-remote, libtorrent"]
 fn haproxy_proxy_protocol_2_transmission_to_libtorrent() {
-    through(Proxy::HaproxyTcp { send: "send-proxy-v2" }, Transmission, Libtorrent);
+    transfer_via_proxy(Proxy::HaproxyTcp { send: "send-proxy-v2" }, Transmission, Libtorrent);
 }
 
 #[test]
+#[ignore = "needs root, ip, nginx, aria2c, libtorrent"]
 fn nginx_x_forwarded_for_aria2_to_libtorrent() {
-    through(Proxy::Nginx { forwarded: false }, Aria2, Libtorrent);
+    transfer_via_proxy(Proxy::Nginx { forwarded: false }, Aria2, Libtorrent);
 }
 
 #[test]
+#[ignore = "needs root, ip, nginx, transmission-daemon, transmission-remote, libtorrent"]
 fn nginx_forwarded_transmission_to_libtorrent() {
-    through(Proxy::Nginx { forwarded: true }, Transmission, Libtorrent);
+    transfer_via_proxy(Proxy::Nginx { forwarded: true }, Transmission, Libtorrent);
 }
 
-/// Over UDP, with replies of 200 peers, which are too large for the path.
-fn over_a_tunnel(seeder: Client, leecher: Client) {
+/// Transfers a file with a UDP tracker whose 200-peer replies exceed the path MTU.
+fn transfer_over_small_mtu(seeder: Client, leecher: Client) {
     const OTHERS: u16 = 200;
-    if let Some(missing) = [missing(), seeder.missing(), leecher.missing()].into_iter().flatten().next() {
-        return skipped(&format!("{seeder:?} to {leecher:?} over a path with an MTU of 1,200"), &missing);
-    }
     let (directory, path) = (tempfile::tempdir().unwrap(), RoutedPath::new("1200"));
     let [client, tracker_addr] = ["10.9.1.2:0", "10.9.2.2:6969"].map(|addr| addr.parse::<SocketAddr>().unwrap());
     let tracker = Tracker::start_with(&path.tracker, tracker_addr, &[], directory.path());
@@ -178,7 +173,7 @@ fn over_a_tunnel(seeder: Client, leecher: Client) {
         let mut others = udp_client::Client { socket, id: 0 };
         others.connect();
         for port in 1..=OTHERS {
-            // Seeders at ports that nothing listens at: a client that tries one is refused at once.
+            // These ports are closed, so connection attempts fail immediately.
             let (info_hash, peer_id) = (torrent.info_hash, [b'x'; 20]);
             let announce = Announce { info_hash, peer_id, left: 0, event: STARTED, num_want: 0, port };
             others.announce(&announce);
@@ -188,11 +183,13 @@ fn over_a_tunnel(seeder: Client, leecher: Client) {
 }
 
 #[test]
-fn an_mtu_of_1200_transmission_to_libtorrent() {
-    over_a_tunnel(Transmission, Libtorrent);
+#[ignore = "needs root, ip, transmission-daemon, transmission-remote, libtorrent"]
+fn mtu_1200_transmission_to_libtorrent() {
+    transfer_over_small_mtu(Transmission, Libtorrent);
 }
 
 #[test]
-fn an_mtu_of_1200_libtorrent_to_aria2() {
-    over_a_tunnel(Libtorrent, Aria2);
+#[ignore = "needs root, ip, aria2c, libtorrent"]
+fn mtu_1200_libtorrent_to_aria2() {
+    transfer_over_small_mtu(Libtorrent, Aria2);
 }

@@ -1,14 +1,13 @@
-//! Child processes that end with their values, and their output.
+//! Child processes with captured output.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-
 use tidings_testkit::wait;
 
-/// A running program.
+/// A child process, killed on drop.
 pub struct Process {
     name: String,
     child: Child,
@@ -16,7 +15,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts it with its output in a file in `directory`.
+    /// Spawns `command` and logs its output to a file in `directory`.
     pub fn start(name: &str, mut command: Command, directory: &Path) -> Self {
         let log = directory.join(format!("{name}.log"));
         let output = File::create(&log).unwrap();
@@ -24,7 +23,7 @@ impl Process {
         Self { name: name.into(), child: command.spawn().unwrap(), log }
     }
 
-    /// Sends a signal and waits for the end.
+    /// Sends a signal and waits for the process to exit.
     pub fn stop(&mut self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
         wait::wait_for(&format!("{} stops", self.name), || self.child.try_wait().unwrap());
@@ -41,14 +40,14 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Waits until `holds` returns true. If that fails, prints the last lines of these processes.
-pub fn wait_until(what: &str, holds: impl FnMut() -> bool, processes: &[&Process]) {
+/// Waits until `condition` is true. On timeout, prints the log tails of `processes`.
+pub fn wait_until(what: &str, condition: impl FnMut() -> bool, processes: &[&Process]) {
     struct PrintOnPanic<'a>(&'a [&'a Process]);
 
     impl Drop for PrintOnPanic<'_> {
@@ -60,5 +59,5 @@ pub fn wait_until(what: &str, holds: impl FnMut() -> bool, processes: &[&Process
     }
 
     let _print = PrintOnPanic(processes);
-    wait::wait_until(what, holds);
+    wait::wait_until(what, condition);
 }

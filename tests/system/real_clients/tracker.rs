@@ -4,17 +4,17 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
-
-use super::namespace::{IPV4, IPV6};
-use super::process::{Process, wait_until};
 use tidings_testkit::binary::binary;
 use tidings_testkit::http;
 use tidings_testkit::namespace::Namespace;
 use tidings_testkit::torrent::Torrent;
 
+use super::namespace::{IPV4, IPV6};
+use super::process::{Process, wait_until};
+
 const PORT: u16 = 6969;
 
-/// How clients reach the tracker.
+/// Transport and address family of the announce URL.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Scheme {
     Udp4,
@@ -37,7 +37,7 @@ impl Scheme {
         format!("{scheme}://{host}:{PORT}/announce")
     }
 
-    /// The address whose scrapes count the clients.
+    /// The tracker's address in the clients' address family.
     pub fn address(self) -> SocketAddr {
         let ip = match self {
             Self::Udp4 | Self::Http4 | Self::Https4 => IPV4.0,
@@ -54,19 +54,19 @@ pub struct Tracker<'a> {
 }
 
 impl<'a> Tracker<'a> {
-    /// Starts one with all frontends, and waits until it listens. The certificate of its authority is in `ca.pem`.
+    /// Starts a tracker with TLS enabled and waits until it listens. Writes the CA certificate to `ca.pem`.
     pub fn start(host: &'a Namespace, scheme: Scheme, directory: &Path) -> Self {
-        certify(directory);
+        issue_certificate(directory);
         let file = |key: &str, name: &str| format!("{key}={}", directory.join(name).display());
-        let settings = [file("tls.cert", "cert.pem"), file("tls.key", "key.pem")];
+        let settings = [file("tls.cert_file", "cert.pem"), file("tls.key_file", "key.pem")];
         Self::start_with(host, scheme.address(), &settings, directory)
     }
 
-    /// Starts one with these settings, and waits until it listens at this address.
+    /// Starts a tracker with `settings` and waits until it listens on `address`.
     pub fn start_with(host: &'a Namespace, address: SocketAddr, settings: &[String], directory: &Path) -> Self {
         let mut command = host.command(&binary());
-        command.env("TIDINGS_OPS__LISTEN", "off");
-        command.args(["--set", "announce.interval=5", "--set", "announce.min_interval=2"]);
+        command.env("TIDINGS_ADMIN__LISTEN", "off");
+        command.args(["--set", "announce.interval=5s", "--set", "announce.min_interval=2s"]);
         settings.iter().for_each(|setting| _ = command.args(["--set", setting]));
         let process = Process::start("tracker", command, directory);
         let tracker = Self { host, address, process };
@@ -87,7 +87,7 @@ impl<'a> Tracker<'a> {
         Some((seeders, leechers))
     }
 
-    /// The peers that it returns to one more leecher.
+    /// Lists the swarm's peers by briefly joining it as a leecher.
     pub fn peers(&self, torrent: &Torrent) -> Vec<SocketAddr> {
         let peers = http::compact_peers(&self.host.enter(|| http::announce(self.address, &torrent.info_hash, 9, "")));
         self.host.enter(|| http::announce(self.address, &torrent.info_hash, 9, "&event=stopped"));
@@ -99,12 +99,12 @@ impl<'a> Tracker<'a> {
     }
 }
 
-/// Creates a certificate authority, and a certificate of it for the tracker.
-fn certify(directory: &Path) {
+/// Creates a CA and issues the tracker's certificate.
+fn issue_certificate(directory: &Path) {
     let mut authority = CertificateParams::new([]).unwrap();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     // By default both have the same name, so that the certificate looks self-signed.
-    authority.distinguished_name.push(DnType::CommonName, "Authority of a test");
+    authority.distinguished_name.push(DnType::CommonName, "Test CA");
     let key = KeyPair::generate().unwrap();
     std::fs::write(directory.join("ca.pem"), authority.self_signed(&key).unwrap().pem()).unwrap();
     let authority = Issuer::new(authority, key);

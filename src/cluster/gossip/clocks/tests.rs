@@ -6,7 +6,7 @@ fn now(seconds: u64) -> Now {
     Now { uptime: Duration::from_secs(seconds), wall_millis: WALL + seconds * 1000 }
 }
 
-/// A datagram of "b", whose clock is `ahead` seconds ahead, sealed at this uptime of ours.
+/// A header from node "b", whose clock is `ahead` seconds fast, sent at local uptime `at`.
 fn sealed(session: u64, counter: u64, ahead: i64, at: u64) -> SealHeader {
     let wall = now(at).wall_millis.saturating_add_signed(ahead * 1000);
     SealHeader { session, counter, wall, node: "b".into(), established: false }
@@ -17,31 +17,31 @@ fn seconds(clocks: &Clocks, at: u64) -> Option<i64> {
 }
 
 #[test]
-fn the_fastest_datagram_of_the_last_seconds_counts() {
+fn least_delayed_recent_datagram_wins() {
     let clocks = Clocks::default();
-    // Sealed two seconds before it was opened, then at once, then with delay again.
+    // Delayed by 2 s, undelayed, then delayed by 5 s.
     clocks.measure(&sealed(1, 0, 5, 0), now(2));
     assert_eq!(seconds(&clocks, 2), Some(3));
     clocks.measure(&sealed(1, 1, 5, 3), now(3));
     assert_eq!(seconds(&clocks, 3), Some(5));
     clocks.measure(&sealed(1, 2, 5, 1), now(6));
     assert_eq!(seconds(&clocks, 6), Some(5));
-    // The clock was set.
+    // The sender's clock is stepped.
     clocks.measure(&sealed(1, 3, -70, 14), now(14));
     assert_eq!(seconds(&clocks, 14), Some(-70));
-    assert!(clocks.readings(Duration::from_secs(14))[0].is_far());
-    assert_eq!(seconds(&clocks, 75), None, "it was not heard for a minute");
+    assert!(clocks.readings(Duration::from_secs(14))[0].exceeds_max_skew());
+    assert_eq!(seconds(&clocks, 75), None, "the reading expires after a minute");
 }
 
 #[test]
-fn repeated_datagrams_do_not_make_a_clock_wrong() {
+fn replays_do_not_override_valid_reading() {
     let clocks = Clocks::default();
     clocks.measure(&sealed(2, 9, 0, 1000), now(1000));
-    // Of this start, and of an earlier one.
+    // Replays from the current and from an earlier session.
     clocks.measure(&sealed(2, 3, 0, 500), now(1001));
     clocks.measure(&sealed(1, 99, 0, 100), now(1001));
     assert_eq!(seconds(&clocks, 1001), Some(0));
-    // Of a node that is silent now: once, not again and again, and not after the node is back.
+    // A replay from a silent node is measured only once, and not at all after the node returns.
     let silent = 2000;
     clocks.measure(&sealed(2, 10, 0, 900), now(silent));
     assert_eq!(seconds(&clocks, silent), Some(-1100));
@@ -53,7 +53,7 @@ fn repeated_datagrams_do_not_make_a_clock_wrong() {
 }
 
 #[test]
-fn what_is_remembered_is_bounded() {
+fn tracked_nodes_are_bounded() {
     let clocks = Clocks::default();
     let node = |at: usize| SealHeader { node: format!("n{at}").as_str().into(), ..sealed(at as u64, 0, 0, 0) };
     (0..MAX_NODES + 9).for_each(|at| clocks.measure(&node(at), now(0)));
@@ -63,21 +63,21 @@ fn what_is_remembered_is_bounded() {
 }
 
 #[test]
-fn one_warning_beyond_half_of_the_bound_and_one_beyond_it() {
+fn warns_once_per_skew_level() {
     let clocks = Clocks::default();
     let warned = || clocks.known.lock()[&NodeId::from("b")].warned;
     let steps = [
-        (29, Level::Fine),
-        (31, Level::Half),
-        (29, Level::Half),
-        (61, Level::Far),
-        (45, Level::Far),
-        (14, Level::Fine),
-        (-31, Level::Half),
-        (-61, Level::Far),
+        (29, SkewLevel::Normal),
+        (31, SkewLevel::High),
+        (29, SkewLevel::High),
+        (61, SkewLevel::Excessive),
+        (45, SkewLevel::Excessive),
+        (14, SkewLevel::Normal),
+        (-31, SkewLevel::High),
+        (-61, SkewLevel::Excessive),
     ];
     for (counter, (ahead, level)) in (0..).zip(steps) {
-        // Far enough apart that each is the best of its time.
+        // Spaced so that each reading replaces the previous one.
         let at = 1000 + counter * 10;
         clocks.measure(&sealed(1, counter, ahead, at), now(at));
         assert_eq!(warned(), level, "{ahead}");

@@ -1,15 +1,14 @@
 use std::collections::HashSet;
 
 use proptest::prelude::*;
-
-use super::*;
 use tidings_common::clock::Now;
 
-/// A clock that shows the time it was set to.
-#[derive(Default)]
-struct Hands(Mutex<Now>);
+use super::*;
 
-impl Clock for Hands {
+#[derive(Default)]
+struct ManualClock(Mutex<Now>);
+
+impl Clock for ManualClock {
     fn now(&self) -> Now {
         *self.0.lock()
     }
@@ -17,8 +16,8 @@ impl Clock for Hands {
 
 const WALL: u64 = 1_700_000_000_000;
 
-fn at(wall_millis: u64) -> Arc<Hands> {
-    Arc::new(Hands(Mutex::new(Now { uptime: Duration::ZERO, wall_millis })))
+fn at(wall_millis: u64) -> Arc<ManualClock> {
+    Arc::new(ManualClock(Mutex::new(Now { uptime: Duration::ZERO, wall_millis })))
 }
 
 fn ring(keys: &[u8]) -> KeyRing {
@@ -35,7 +34,7 @@ fn from() -> SocketAddr {
 }
 
 #[test]
-fn what_one_node_seals_another_opens_once() {
+fn sealed_datagram_opens_once() {
     let (ours, theirs) = (seal("c", &[1]), seal("c", &[1]));
     let datagram = ours.seal(b"hello").unwrap();
     assert_eq!(theirs.open(&datagram, from()).unwrap(), b"hello");
@@ -49,18 +48,19 @@ fn what_one_node_seals_another_opens_once() {
 }
 
 #[test]
-fn the_layout_of_version_2_stays() {
+fn wire_format_is_stable() {
     let keys = Arc::new(ArcSwap::from_pointee(ring(&[7])));
     let sender = Seal::with_session("tidings", "eu-1".into(), keys, at(WALL), 0x0102_0304_0506_0708);
     let golden = "02090909090909090909090909090909090909090909090909\
-                  bf70e18e79ac7e6af412083c687307eb2af3b6118f84f5e1a6897d29fe173434f15929ab3d88fed7b416f881e9549f1178d992dd";
-    assert_eq!(hex::encode(sender.seal_with_nonce(b"gossip", [9; NONCE]).unwrap()), golden);
+                  bf70e18e79ac7e6af412083c687307eb2af3b6118f84f5e1a6897d29fe17\
+                  3434f15929ab3d88fed7b416f881e9549f1178d992dd";
+    assert_eq!(hex::encode(sender.seal_with_nonce(b"gossip", [9; NONCE_LEN]).unwrap()), golden);
     let receiver = seal("tidings", &[7]);
     assert_eq!(receiver.open(&hex::decode(golden).unwrap(), from()).unwrap(), b"gossip");
 }
 
 #[test]
-fn strangers_are_refused() {
+fn rejects_wrong_key_or_cluster() {
     let ours = seal("c", &[1, 2]);
     for (cluster, keys) in [("c", &[3][..]), ("d", &[1]), ("", &[1]), ("c", &[3, 1])] {
         let datagram = seal(cluster, keys).seal(b"x").unwrap();
@@ -70,7 +70,7 @@ fn strangers_are_refused() {
 }
 
 #[test]
-fn names_with_control_characters_are_refused() {
+fn rejects_control_characters_in_node_id() {
     let keys = Arc::new(ArcSwap::from_pointee(ring(&[1])));
     for (name, expected) in [("a\nb", Err(OpenError::Malformed)), ("a-b", Ok(b"x".to_vec()))] {
         let datagram = Seal::new("c", name.into(), keys.clone(), at(WALL)).seal(b"x").unwrap();
@@ -79,7 +79,7 @@ fn names_with_control_characters_are_refused() {
 }
 
 #[test]
-fn each_changed_bit_and_each_cut_is_noticed() {
+fn detects_bit_flips_and_truncation() {
     let (ours, theirs) = (seal("c", &[1]), seal("c", &[1]));
     let datagram = theirs.seal(b"hello").unwrap();
     for bit in 0..datagram.len() * 8 {
@@ -90,29 +90,29 @@ fn each_changed_bit_and_each_cut_is_noticed() {
     for end in 0..datagram.len() {
         assert!(ours.open(&datagram[..end], from()).is_err(), "cut to {end}");
     }
-    assert!(ours.open(&datagram, from()).is_ok(), "none of these used it up");
+    assert!(ours.open(&datagram, from()).is_ok(), "tampered copies must not consume the counter");
 }
 
 #[test]
-fn what_was_sealed_at_another_time_is_refused() {
+fn rejects_timestamps_beyond_max_skew() {
     let keys = Arc::new(ArcSwap::from_pointee(ring(&[1])));
-    for (wall, taken) in
+    for (wall, accepted) in
         [(WALL, true), (WALL - 60_000, true), (WALL + 60_000, true), (WALL - 61_000, false), (0, false)]
     {
         let datagram = Seal::new("c", "b".into(), keys.clone(), at(wall)).seal(b"x").unwrap();
         let opened = seal("c", &[1]).open(&datagram, from());
-        assert_eq!(opened.is_ok(), taken, "{wall}");
-        assert!(taken || matches!(opened, Err(OpenError::TooOld { .. })), "{wall}");
+        assert_eq!(opened.is_ok(), accepted, "{wall}");
+        assert!(accepted || matches!(opened, Err(OpenError::TooOld { .. })), "{wall}");
     }
-    // Far in the future, and after a restart that forgot the senders.
+    // A timestamp far in the future, sent to a node with an empty replay table.
     let datagram = Seal::new("c", "b".into(), keys, at(u64::MAX)).seal(b"x").unwrap();
     let ours = seal("c", &[1]);
     assert!(matches!(ours.open(&datagram, from()), Err(OpenError::TooOld { .. })));
-    assert!(ours.clocks().readings(Duration::ZERO)[0].is_far(), "its clock was measured all the same");
+    assert!(ours.clocks().readings(Duration::ZERO)[0].exceeds_max_skew(), "the offset is still measured");
 }
 
 #[test]
-fn keys_rotate_without_a_gap() {
+fn key_rotation_loses_no_datagram() {
     let keys = [(); 2].map(|()| Arc::new(ArcSwap::from_pointee(ring(&[1]))));
     let nodes = keys.clone().map(|keys| Seal::new("c", "b".into(), keys, at(WALL)));
     let talk = |when: &str| {
@@ -121,7 +121,7 @@ fn keys_rotate_without_a_gap() {
             assert!(nodes[receiver].open(&datagram, from()).is_ok(), "{when}, {sender} to {receiver}");
         }
     };
-    // Each step reaches the nodes one after the other.
+    // Nodes apply each rotation step at different times.
     for step in [&[1, 2][..], &[2, 1], &[2]] {
         for node in &keys {
             node.store(Arc::new(ring(step)));
@@ -133,7 +133,7 @@ fn keys_rotate_without_a_gap() {
 }
 
 #[test]
-fn one_log_line_a_minute_for_each_reason() {
+fn rate_limits_logs_per_reason() {
     let clock = at(WALL);
     let ours = Seal::new("c", "b".into(), Arc::new(ArcSwap::from_pointee(ring(&[1]))), clock.clone());
     let lines = Lines::default();
@@ -143,10 +143,10 @@ fn one_log_line_a_minute_for_each_reason() {
             let _ = ours.open(&[VERSION; 100], from());
         }
         assert_eq!(lines.count(), 2);
-        clock.0.lock().uptime = LOG_EVERY - Duration::from_millis(1);
+        clock.0.lock().uptime = LOG_INTERVAL - Duration::from_millis(1);
         let _ = ours.open(b"junk", from());
         assert_eq!(lines.count(), 2);
-        clock.0.lock().uptime = LOG_EVERY;
+        clock.0.lock().uptime = LOG_INTERVAL;
         let _ = ours.open(b"junk", from());
         assert_eq!(lines.count(), 3);
     });
@@ -184,7 +184,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn no_datagram_panics(mut datagram in prop::collection::vec(any::<u8>(), 0..200), versioned: bool) {
+    fn rejects_random_datagrams(mut datagram in prop::collection::vec(any::<u8>(), 0..200), versioned: bool) {
         if let (true, Some(first)) = (versioned, datagram.first_mut()) {
             *first = VERSION;
         }
@@ -192,7 +192,7 @@ proptest! {
     }
 
     #[test]
-    fn datagrams_in_any_order_are_each_taken_once(order in prop::collection::vec(0usize..50, 1..200)) {
+    fn reordered_datagrams_open_once(order in prop::collection::vec(0usize..50, 1..200)) {
         let (ours, theirs) = (seal("c", &[1]), seal("c", &[1]));
         let datagrams: Vec<_> = (0..50u8).map(|at| theirs.seal(&[at]).unwrap()).collect();
         let mut seen = HashSet::new();

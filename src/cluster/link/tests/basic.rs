@@ -3,13 +3,19 @@
 use super::*;
 
 #[tokio::test]
-async fn a_request_is_answered_over_both_classes() {
+async fn both_classes_carry_requests() {
     let (a, b) = (Node::start(config("a")).await, Node::start(config("b")).await);
     let link = up(&a.links, b.target("b")).await;
     for class in [Class::Request, Class::Bulk] {
-        assert_eq!(link.call(class, &announces(b"who"), LONG).await, Ok(Reply::Announces(ByteBuf::from("a"))));
+        assert_eq!(
+            link.call(class, &announces(b"who"), TEST_TIMEOUT).await,
+            Ok(TrackerReply::Announces(ByteBuf::from("a")))
+        );
         let long = vec![7; 700_000];
-        assert_eq!(link.call(class, &announces(&long), LONG).await, Ok(Reply::Announces(ByteBuf::from(long))));
+        assert_eq!(
+            link.call(class, &announces(&long), TEST_TIMEOUT).await,
+            Ok(TrackerReply::Announces(ByteBuf::from(long)))
+        );
     }
     assert_eq!(link.version(), 1);
     assert_eq!(b.links.inbound().connections, 2);
@@ -19,42 +25,48 @@ async fn a_request_is_answered_over_both_classes() {
 }
 
 #[tokio::test]
-async fn replies_come_in_parts_and_in_any_order() {
+async fn delivers_partial_and_reordered_replies() {
     let (a, b) = (Node::start(config("a")).await, Node::start(config("b")).await);
     let link = up(&a.links, b.target("b")).await;
     let recorder: [Recorder; 3] = Default::default();
     for recorder in &recorder {
-        link.send(Class::Request, &announces(b"keep"), LONG, Box::new(recorder.clone()));
+        link.send(Class::Request, &announces(b"keep"), TEST_TIMEOUT, Box::new(recorder.clone()));
     }
-    until("all requests have come", || b.echo.kept.lock().len() == 3).await;
+    until("all requests arrive", || b.echo.kept.lock().len() == 3).await;
     let kept = std::mem::take(&mut *b.echo.kept.lock());
-    kept[2].send(&Reply::Counts(vec![]), false);
-    kept[1].send(&Reply::Done, true);
-    kept[1].send(&Reply::Done, true);
-    kept[2].send(&Reply::Digest(vec![1]), true);
-    kept[2].send(&Reply::Done, false);
-    until("there are the replies", || recorder[2].count() == 2 && recorder[1].count() == 1).await;
-    assert_eq!(*recorder[2].0.lock(), [Ok((Reply::Counts(vec![]), false)), Ok((Reply::Digest(vec![1]), true))]);
-    assert_eq!(*recorder[1].0.lock(), [Ok((Reply::Done, true))]);
+    kept[2].send(&TrackerReply::Counts(vec![]), false);
+    kept[1].send(&TrackerReply::Counts(vec![[0; 4]]), true);
+    kept[1].send(&TrackerReply::Counts(vec![[0; 4]]), true);
+    kept[2].send(&TrackerReply::Counts(vec![[1; 4]]), true);
+    kept[2].send(&TrackerReply::Counts(vec![[0; 4]]), false);
+    until("the replies arrive", || recorder[2].count() == 2 && recorder[1].count() == 1).await;
+    assert_eq!(
+        *recorder[2].0.lock(),
+        [Ok((TrackerReply::Counts(vec![]), false)), Ok((TrackerReply::Counts(vec![[1; 4]]), true))]
+    );
+    assert_eq!(*recorder[1].0.lock(), [Ok((TrackerReply::Counts(vec![[0; 4]]), true))]);
     assert_eq!(recorder[0].count(), 0);
-    // The last clone is gone.
+    // Dropping the last handle rejects the request.
     drop(kept);
-    until("it is refused", || recorder[0].count() == 1).await;
-    assert_eq!(*recorder[0].0.lock(), [Err(LinkError::Refused(Refusal::Overloaded))]);
-    assert_eq!(link.call(Class::Request, &announces(b"drop"), LONG).await, Err(Refusal::Overloaded.into()));
+    until("the rejection arrives", || recorder[0].count() == 1).await;
+    assert_eq!(*recorder[0].0.lock(), [Err(LinkError::Rejected(RejectReason::Overloaded))]);
+    assert_eq!(
+        link.call(Class::Request, &announces(b"drop"), TEST_TIMEOUT).await,
+        Err(RejectReason::Overloaded.into())
+    );
 }
 
 #[tokio::test]
-async fn links_follow_the_wanted_peers() {
+async fn links_follow_remote_node_set() {
     let (a, b, c) = (Node::start(config("a")).await, Node::start(config("b")).await, Node::start(config("c")).await);
     let link = up(&a.links, b.target("b")).await;
-    a.links.set_peers(&[a.target("a"), b.target("b"), c.target("c")]);
-    assert!(Arc::ptr_eq(&link, &a.links.link(&"b".into()).unwrap()), "what is there stays");
-    assert!(a.links.link(&"a".into()).is_none(), "no link to oneself");
+    a.links.set_remote_nodes(&[a.target("a"), b.target("b"), c.target("c")]);
+    assert!(Arc::ptr_eq(&link, &a.links.link(&"b".into()).unwrap()), "existing links are kept");
+    assert!(a.links.link(&"a".into()).is_none(), "no link to the local node");
     let recorder = Recorder::default();
-    link.send(Class::Request, &announces(b"keep"), LONG, Box::new(recorder.clone()));
-    a.links.set_peers(&[c.target("c")]);
-    until("what was on its way fails", || recorder.count() == 1).await;
+    link.send(Class::Request, &announces(b"keep"), TEST_TIMEOUT, Box::new(recorder.clone()));
+    a.links.set_remote_nodes(&[c.target("c")]);
+    until("the in-flight request fails", || recorder.count() == 1).await;
     assert_eq!(*recorder.0.lock(), [Err(LinkError::Broken)]);
     assert!(!link.is_routable());
     assert_eq!(link.call(Class::Request, &announces(b""), SECOND).await, Err(LinkError::NotConnected));
@@ -62,6 +74,53 @@ async fn links_follow_the_wanted_peers() {
     until("the connections are closed", || b.links.inbound().connections == 0).await;
     a.links.stop().await;
     until("the connections are closed", || c.links.inbound().connections == 0).await;
-    a.links.set_peers(&[c.target("c")]);
+    a.links.set_remote_nodes(&[c.target("c")]);
     assert!(a.links.status().is_empty());
+}
+
+/// Sends a new request from within each reply callback, until none remain.
+#[derive(Clone)]
+struct Resend {
+    link: Arc<Link>,
+    remaining: usize,
+    recorder: Recorder,
+}
+
+impl Resend {
+    fn send(&self) {
+        if let Some(remaining) = self.remaining.checked_sub(1) {
+            let next = Box::new(Self { remaining, ..self.clone() });
+            self.link.send(Class::Request, &announces(&[2; 900]), TEST_TIMEOUT, next);
+        }
+    }
+}
+
+impl Completion for Resend {
+    type Reply = TrackerReply;
+
+    fn reply(&mut self, reply: TrackerReply, last: bool) {
+        self.recorder.reply(reply, last);
+        self.send();
+    }
+
+    fn failed(self: Box<Self>, error: LinkError) {
+        Box::new(self.recorder).failed(error);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn completions_can_send_further_requests() {
+    const ROUNDS: usize = 8;
+    let expected = Ok((TrackerReply::Announces(ByteBuf::from([2; 900])), true));
+    for [a, b] in [[config("a"), config("b")], tls::pair()] {
+        let (a, b) = (Node::start(a).await, Node::start(b).await);
+        let link = up(&a.links, b.target("b")).await;
+        for in_flight in [1, 16, 256] {
+            let chain = Resend { link: link.clone(), remaining: ROUNDS, recorder: Recorder::default() };
+            (0..in_flight).for_each(|_| chain.send());
+            until("all requests complete", || chain.recorder.count() == in_flight * ROUNDS).await;
+            assert!(chain.recorder.0.lock().iter().all(|call| *call == expected));
+            assert_eq!(a.links.status()[0].request.in_flight, 0);
+        }
+    }
 }

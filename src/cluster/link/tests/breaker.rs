@@ -1,4 +1,4 @@
-//! Peers that stop answering.
+//! Timeouts, the circuit breaker and backpressure.
 
 use std::pin::pin;
 
@@ -8,22 +8,21 @@ use tokio::time::Instant;
 
 use super::raw::Raw;
 use super::*;
-use crate::link::channel::{Channel, ConnectedGuard};
-use crate::link::client_side::ClientSide;
-use crate::link::connection::{Connection, End, Input};
+use crate::link::client_side::{Channel, ClientSide, ConnectedGuard};
+use crate::link::connection::{CloseReason, Connection, ReadBuffer};
 use crate::rpc::{self, Frame};
 
-/// A node with a link to a peer that does nothing by itself, and the peer's ends of both connections: requests, then bulk.
-async fn stopped(config: LinkConfig) -> (Node, Arc<Link>, Raw, Raw) {
+/// Links a node to an unresponsive remote node. Also returns the remote ends of the request and bulk connections.
+async fn unresponsive(config: LinkConfig) -> (Node, Arc<Link>, Raw, Raw) {
     let node = Node::start(config).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    node.links.set_peers(&[target("b", listener.local_addr().unwrap())]);
+    node.links.set_remote_nodes(&[target("b", listener.local_addr().unwrap())]);
     let link = node.links.link(&"b".into()).unwrap();
     let (one, other) = tokio::join!(Raw::accept(&listener, "b"), Raw::accept(&listener, "b"));
-    until("it is up", || link.is_routable() && link.is_connected(Class::Bulk)).await;
-    // The connection on which a request arrives is the one for requests.
+    until("the link is up", || link.is_routable() && link.is_connected(Class::Bulk)).await;
+    // Send a request to tell the two connections apart.
     let recorder = Recorder::default();
-    link.send(Class::Request, &announces(b"first"), LONG, Box::new(recorder.clone()));
+    link.send(Class::Request, &announces(b"first"), TEST_TIMEOUT, Box::new(recorder.clone()));
     let (mut request, bulk) = {
         let (mut one, mut other) = (one, other);
         let first = tokio::select! {
@@ -34,8 +33,8 @@ async fn stopped(config: LinkConfig) -> (Node, Arc<Link>, Raw, Raw) {
         answer(&mut request, first.1).await;
         (request, bulk)
     };
-    until("it is answered", || recorder.count() == 1).await;
-    wake(&mut request, &link).await;
+    until("the reply arrives", || recorder.count() == 1).await;
+    close_breaker(&mut request, &link).await;
     (node, link, request, bulk)
 }
 
@@ -50,7 +49,7 @@ async fn first_request(raw: &mut Raw) -> u64 {
 
 async fn answer(raw: &mut Raw, id: u64) {
     let mut bytes = Vec::new();
-    rpc::write_reply(&mut bytes, id, true, &Reply::Done, 4096).unwrap();
+    rpc::write_reply(&mut bytes, id, true, &TrackerReply::Counts(vec![[0; 4]]), 4096).unwrap();
     raw.send(&bytes).await;
 }
 
@@ -61,7 +60,7 @@ async fn pong(raw: &mut Raw, id: u64) {
 }
 
 /// Answers pings until the breaker is closed.
-async fn wake(raw: &mut Raw, link: &Link) {
+async fn close_breaker(raw: &mut Raw, link: &Link) {
     while !link.is_routable() {
         let ping = raw.frame(|frame| if let Frame::Ping(id) = frame { Some(id) } else { None }).await;
         if let Some(id) = ping {
@@ -71,79 +70,77 @@ async fn wake(raw: &mut Raw, link: &Link) {
 }
 
 #[tokio::test]
-async fn a_stopped_peer_costs_one_deadline_in_all() {
-    let (node, link, mut request, _bulk) = stopped(config("a")).await;
+async fn first_timeout_fails_all_pending_requests() {
+    let (node, link, mut request, _bulk) = unresponsive(config("a")).await;
     let bulk = Recorder::default();
-    link.send(Class::Bulk, &announces(b"x"), LONG, Box::new(bulk.clone()));
+    link.send(Class::Bulk, &announces(b"x"), TEST_TIMEOUT, Box::new(bulk.clone()));
     let start = Instant::now();
     let recorder: Vec<Recorder> = (0..100).map(|_| Recorder::default()).collect();
     for (at, recorder) in recorder.iter().enumerate() {
-        let deadline = if at == 0 { SECOND / 5 } else { LONG };
+        let deadline = if at == 0 { SECOND / 5 } else { TEST_TIMEOUT };
         link.send(Class::Request, &announces(b"x"), deadline, Box::new(recorder.clone()));
     }
     assert_eq!(node.links.status()[0].request.in_flight, 100);
-    // Long before the deadlines of all but the first.
+    // Only the first request can reach its own timeout within this wait.
     until("all have failed", || recorder.iter().all(|recorder| recorder.count() == 1)).await;
     assert!(start.elapsed() >= SECOND / 5, "{:?}", start.elapsed());
     assert!(recorder.iter().all(|recorder| *recorder.0.lock() == [Err(LinkError::Timeout)]));
     assert!(!link.is_routable() && link.is_connected(Class::Request));
     let status = &node.links.status()[0];
-    assert_eq!((status.state, status.request.timeouts, status.breaker_opened), (LinkState::Open, 100, 1));
+    assert_eq!((status.state, status.request.timeouts, status.breaker_opened), (LinkState::BreakerOpen, 100, 1));
     assert_eq!(link.call(Class::Request, &announces(b"x"), SECOND).await, Err(LinkError::NotConnected));
-    assert_eq!(bulk.count(), 0, "the other class goes on");
+    assert_eq!(bulk.count(), 0, "bulk requests are unaffected");
 
-    // It wakes up: replies that come too late do no harm, and the ping's answer closes the breaker.
-    wake(&mut request, &link).await;
+    // A pong closes the breaker, and late replies are ignored.
+    close_breaker(&mut request, &link).await;
     assert_eq!(node.links.status()[0].state, LinkState::Up);
     let after = Recorder::default();
-    link.send(Class::Request, &announces(b"y"), LONG, Box::new(after.clone()));
+    link.send(Class::Request, &announces(b"y"), TEST_TIMEOUT, Box::new(after.clone()));
     let id = first_request(&mut request).await;
     answer(&mut request, 0).await;
     answer(&mut request, id).await;
-    until("it is answered", || after.count() == 1).await;
-    assert_eq!(*after.0.lock(), [Ok((Reply::Done, true))]);
+    until("the reply arrives", || after.count() == 1).await;
+    assert_eq!(*after.0.lock(), [Ok((TrackerReply::Counts(vec![[0; 4]]), true))]);
 }
 
 #[tokio::test]
-async fn a_pong_to_an_earlier_ping_leaves_the_breaker_open() {
-    let (_node, link, mut request, _bulk) = stopped(config("a")).await;
+async fn stale_pong_leaves_breaker_open() {
+    let (_node, link, mut request, _bulk) = unresponsive(config("a")).await;
     link.send(Class::Request, &announces(b"x"), SECOND / 100, Box::new(Recorder::default()));
-    until("it is open", || !link.is_routable()).await;
+    until("the breaker opens", || !link.is_routable()).await;
     pong(&mut request, 0).await;
     pong(&mut request, u64::MAX).await;
     tokio::time::sleep(SECOND / 10).await;
     assert!(!link.is_routable());
-    wake(&mut request, &link).await;
+    close_breaker(&mut request, &link).await;
 }
 
 #[tokio::test]
-async fn an_overdue_ping_opens_the_breaker_and_silence_closes_the_connection() {
+async fn unanswered_pings_open_breaker_then_disconnect() {
     let mut config = config("a");
-    (config.limits.ping_overdue, config.limits.silence) = (SECOND / 2, 4 * SECOND);
-    let (node, link, mut request, _bulk) = stopped(config).await;
-    // On a busy machine it may have been open before.
-    let opened = node.links.status()[0].breaker_opened;
+    (config.limits.ping_timeout, config.limits.idle_timeout) = (SECOND / 2, 4 * SECOND);
+    let (node, link, mut request, _bulk) = unresponsive(config).await;
     let start = Instant::now();
-    // The last sign of life.
+    // Restarts the idle timer.
     pong(&mut request, 0).await;
     let recorder = Recorder::default();
-    link.send(Class::Request, &announces(b"x"), LONG, Box::new(recorder.clone()));
-    until("it failed", || recorder.count() == 1).await;
-    // Neither its own deadline nor the end of the connection, which would be another error.
+    link.send(Class::Request, &announces(b"x"), TEST_TIMEOUT, Box::new(recorder.clone()));
+    until("the request fails", || recorder.count() == 1).await;
+    // The request's own timeout is far off, and a disconnect would yield `Broken`.
     assert_eq!(*recorder.0.lock(), [Err(LinkError::Timeout)]);
-    assert_eq!(node.links.status()[0].breaker_opened, opened + 1);
+    assert_eq!(node.links.status()[0].breaker_opened, 1);
     until("the connection is closed", || !link.is_connected(Class::Request)).await;
     assert!(start.elapsed() > 3 * SECOND, "{:?}", start.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_is_not_silent_while_a_long_reply_arrives_before_the_pongs() {
+async fn slow_reply_defers_idle_timeout() {
     let channel = Channel::new(Class::Bulk, &LinkLimits::default());
     let _connected = ConnectedGuard::new(&channel);
     let (near, mut far) = tokio::io::duplex(1 << 20);
     let connection = Connection {
         stream: Box::new(near),
-        input: Input::default(),
+        input: ReadBuffer::default(),
         limit: channel.frame,
         outgoing: &channel.outgoing,
         traffic: &channel.traffic,
@@ -151,11 +148,11 @@ async fn a_connection_is_not_silent_while_a_long_reply_arrives_before_the_pongs(
     };
     let mut ended = pin!(connection.run());
     let mut reply = Vec::new();
-    rpc::write_reply(&mut reply, 0, true, &Reply::Announces(ByteBuf::from(vec![1; 40_000])), 1 << 20).unwrap();
+    rpc::write_reply(&mut reply, 0, true, &TrackerReply::Announces(ByteBuf::from(vec![1; 40_000])), 1 << 20).unwrap();
     let slowly = async {
-        for piece in reply.chunks(1000) {
+        for chunk in reply.chunks(1000) {
             tokio::time::sleep(SECOND / 10).await;
-            far.write_all(piece).await.unwrap();
+            far.write_all(chunk).await.unwrap();
         }
     };
     tokio::select! {
@@ -163,32 +160,35 @@ async fn a_connection_is_not_silent_while_a_long_reply_arrives_before_the_pongs(
         () = slowly => {}
     }
     let quiet = Instant::now();
-    assert!(matches!(ended.await, End::Silent));
+    assert!(matches!(ended.await, CloseReason::IdleTimeout));
     assert!(quiet.elapsed() >= 3 * SECOND && quiet.elapsed() < 4 * SECOND, "{:?}", quiet.elapsed());
 }
 
 #[tokio::test]
-async fn what_is_too_much_is_not_taken() {
+async fn rejects_requests_over_limits() {
     let mut small = config("a");
-    small.limits.outstanding = 3;
+    small.limits.max_in_flight = 3;
     small.limits.request_queue = 1000;
     let (a, b) = (Node::start(small).await, Node::start(config("b")).await);
     let link = up(&a.links, b.target("b")).await;
     let recorder: Vec<Recorder> = (0..5).map(|_| Recorder::default()).collect();
     for recorder in &recorder[..4] {
-        link.send(Class::Request, &announces(b"keep"), LONG, Box::new(recorder.clone()));
+        link.send(Class::Request, &announces(b"keep"), TEST_TIMEOUT, Box::new(recorder.clone()));
     }
     assert_eq!(*recorder[3].0.lock(), [Err(LinkError::Overloaded)]);
-    until("they have come", || b.echo.kept.lock().len() == 3).await;
+    until("the requests arrive", || b.echo.kept.lock().len() == 3).await;
     b.echo.kept.lock().clear();
-    until("they are answered", || recorder[..3].iter().all(|recorder| recorder.count() == 1)).await;
-    // As long as nothing is written, the second one finds the queue full.
-    link.send(Class::Request, &announces(&[1; 5000]), LONG, Box::new(recorder[3].clone()));
-    link.send(Class::Request, &announces(b"x"), LONG, Box::new(recorder[4].clone()));
+    until("the replies arrive", || recorder[..3].iter().all(|recorder| recorder.count() == 1)).await;
+    // The connection's task cannot run between these sends, so the second finds the queue full.
+    link.send(Class::Request, &announces(&[1; 5000]), TEST_TIMEOUT, Box::new(recorder[3].clone()));
+    link.send(Class::Request, &announces(b"x"), TEST_TIMEOUT, Box::new(recorder[4].clone()));
     assert_eq!(*recorder[4].0.lock(), [Err(LinkError::Overloaded)]);
     until("the first is answered", || recorder[3].count() == 2).await;
     let long = vec![1; 2 << 20];
-    assert_eq!(link.call(Class::Request, &announces(&long), LONG).await, Err(Refusal::Malformed.into()));
-    assert_eq!(link.call(Class::Bulk, &announces(&long), LONG).await, Ok(Reply::Announces(ByteBuf::from(long))));
-    assert_eq!(a.links.status()[0].request.not_taken, 3);
+    assert_eq!(link.call(Class::Request, &announces(&long), TEST_TIMEOUT).await, Err(RejectReason::Malformed.into()));
+    assert_eq!(
+        link.call(Class::Bulk, &announces(&long), TEST_TIMEOUT).await,
+        Ok(TrackerReply::Announces(ByteBuf::from(long)))
+    );
+    assert_eq!(a.links.status()[0].request.rejected, 3);
 }

@@ -1,16 +1,15 @@
-//! Peers that break the protocol, on either side.
+//! Protocol violations and resource limits, on both sides of a connection.
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
-use tokio::time::Instant;
 
 use super::raw::{Raw, opening, request};
 use super::*;
 
 #[tokio::test]
-async fn strangers_are_cut_short() {
+async fn malformed_handshake_closes_connection() {
     let mut config = config("b");
-    config.limits.handshake = SECOND / 2;
+    config.limits.handshake_timeout = SECOND / 2;
     let node = Node::start(config).await;
     let too_long = [&5000u32.to_be_bytes()[..], &[1; 10]].concat();
     let no_hello = [0, 0, 0, 10, 6, 0, 0, 0, 0, 0, 0, 0, 0, 1].to_vec();
@@ -33,99 +32,95 @@ async fn strangers_are_cut_short() {
 }
 
 #[tokio::test]
-async fn an_address_has_few_strangers_at_a_time() {
+async fn limits_pending_handshakes_per_address() {
     let mut config = config("b");
-    config.limits.handshake = 60 * SECOND;
+    config.limits.handshake_timeout = 60 * SECOND;
     let node = Node::start(config).await;
-    let (began, mut strangers) = (Instant::now(), Vec::new());
+    let mut idle = Vec::new();
     for _ in 0..8 {
-        strangers.push(Raw::connect(node.links.local_addr()).await);
+        idle.push(Raw::connect(node.links.local_addr()).await);
     }
-    until("they are there", || node.links.inbound().connections == 8).await;
+    until("all connections are accepted", || node.links.inbound().connections == 8).await;
     let mut ninth = Raw::connect(node.links.local_addr()).await;
-    tokio::select! {
-        () = ninth.closed() => {}
-        // On a busy machine the oldest may have had its second by then.
-        () = strangers[0].closed() => assert!(began.elapsed() >= SECOND, "it had to go after {:?}", began.elapsed()),
-    }
+    ninth.closed().await;
     tokio::time::sleep(SECOND).await;
-    // Now the next one takes the place of the oldest, and a node that has something to say comes through.
+    // After the grace period, a new connection evicts the oldest and completes its handshake.
     let mut next = Raw::connect(node.links.local_addr()).await;
-    strangers[0].closed().await;
+    idle[0].closed().await;
     next.send(&opening(&hello("a"), "b")).await;
     next.frame(|_| ()).await;
-    assert_eq!(node.links.inbound().too_many, 2);
+    assert_eq!(node.links.inbound().over_limit, 2);
 }
 
 #[tokio::test]
-async fn strangers_have_a_deadline() {
+async fn idle_handshake_times_out() {
     let mut config = config("b");
-    config.limits.handshake = SECOND / 5;
+    config.limits.handshake_timeout = SECOND / 5;
     let node = Node::start(config).await;
-    let mut stranger = Raw::connect(node.links.local_addr()).await;
-    stranger.closed().await;
-    until("it is gone", || node.links.inbound().connections == 0).await;
+    let mut idle = Raw::connect(node.links.local_addr()).await;
+    idle.closed().await;
+    until("the connection is closed", || node.links.inbound().connections == 0).await;
 }
 
-/// Strangers with many addresses, as many connections from each as it gets, all of them silent.
-async fn crowd(to: SocketAddr) -> Vec<tokio::net::TcpStream> {
-    let mut crowd = Vec::new();
+/// Opens the per-address maximum of idle connections from each of ten addresses.
+async fn flood(to: SocketAddr) -> Vec<tokio::net::TcpStream> {
+    let mut flood = Vec::new();
     for address in 2..=11 {
         for _ in 0..8 {
             let socket = tokio::net::TcpSocket::new_v4().unwrap();
             socket.bind(([127, 0, 1, address], 0).into()).unwrap();
-            crowd.push(socket.connect(to).await.unwrap());
+            flood.push(socket.connect(to).await.unwrap());
         }
     }
-    crowd
+    flood
 }
 
 #[tokio::test]
-async fn a_crowd_of_strangers_keeps_no_node_out() {
+async fn handshake_flood_does_not_block_nodes() {
     let mut config = config("b");
-    config.limits.handshake = 60 * SECOND;
-    config.limits.inbound = 64;
+    config.limits.handshake_timeout = 60 * SECOND;
+    config.limits.max_inbound = 64;
     let node = Node::start(config).await;
-    let mut before = Raw::greeted(node.links.local_addr(), "a", "b").await;
-    let _crowd = crowd(node.links.local_addr()).await;
-    until("most of them had to go", || {
+    let mut before = Raw::established(node.links.local_addr(), "a", "b").await;
+    let _crowd = flood(node.links.local_addr()).await;
+    until("excess handshakes are evicted", || {
         let inbound = node.links.inbound();
-        inbound.connections == 65 && inbound.too_many == 10 * 8 - 64
+        inbound.connections == 65 && inbound.over_limit == 10 * 8 - 64
     })
     .await;
     before.send(&request(1, 1, &announces(b"x"))).await;
-    before.reply().await;
-    // A node that has just started and has no connections yet.
-    Raw::greeted(node.links.local_addr(), "c", "b").await;
+    before.reply().await.1.unwrap();
+    // A newly started node can still connect.
+    Raw::established(node.links.local_addr(), "c", "b").await;
 }
 
 #[tokio::test]
-async fn members_get_in_when_others_have_taken_all_connections() {
+async fn member_evicts_non_member_at_limit() {
     let mut config = config("b");
-    config.limits.inbound = 2;
+    config.limits.max_inbound = 2;
     let node = Node::start(config).await;
     let mut kept = Vec::new();
     for name in ["x", "y"] {
-        kept.push(Raw::greeted(node.links.local_addr(), name, "b").await);
+        kept.push(Raw::established(node.links.local_addr(), name, "b").await);
     }
     let mut third = Raw::connect(node.links.local_addr()).await;
     third.send(&opening(&hello("z"), "b")).await;
-    let refused = "there are too many connections of nodes that are no members";
+    let refused = "too many connections from non-members";
     third.frame(|frame| assert_eq!(frame, crate::rpc::Frame::Refuse(refused))).await;
-    node.links.set_peers(&[target("a", ([127, 0, 0, 1], 1).into())]);
-    Raw::greeted(node.links.local_addr(), "a", "b").await;
-    until("one of the others had to go", || node.links.inbound().connections == 2).await;
+    node.links.set_remote_nodes(&[target("a", ([127, 0, 0, 1], 1).into())]);
+    Raw::established(node.links.local_addr(), "a", "b").await;
+    until("a non-member is evicted", || node.links.inbound().connections == 2).await;
 }
 
 #[tokio::test]
-async fn what_is_no_frame_ends_the_connection() {
+async fn invalid_frame_closes_connection() {
     let node = Node::start(config("b")).await;
     let reply = [0, 0, 0, 11, 5, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0xc0].to_vec();
     let unknown = [0, 0, 0, 10, 9, 0, 0, 0, 0, 0, 0, 0, 0, 1].to_vec();
     let too_long = ((1u32 << 20) + 1).to_be_bytes().to_vec();
     let no_incarnation = [0, 0, 0, 11, 4, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1].to_vec();
     for bytes in [reply, unknown, too_long, no_incarnation, vec![0, 0, 0, 9]] {
-        let mut raw = Raw::greeted(node.links.local_addr(), "a", "b").await;
+        let mut raw = Raw::established(node.links.local_addr(), "a", "b").await;
         raw.send(&bytes).await;
         raw.closed().await;
     }
@@ -133,45 +128,45 @@ async fn what_is_no_frame_ends_the_connection() {
 }
 
 #[tokio::test]
-async fn requests_that_cannot_be_read_or_are_for_another_start_are_refused() {
+async fn rejects_unknown_request_and_wrong_incarnation() {
     let node = Node::start(config("b")).await;
-    let mut raw = Raw::greeted(node.links.local_addr(), "a", "b").await;
+    let mut raw = Raw::established(node.links.local_addr(), "a", "b").await;
     raw.send(&request(7, 2, &announces(b"x"))).await;
-    assert_eq!(raw.reply().await, (7, Reply::Refused(Refusal::Incarnation)));
-    // A request of a later version.
+    assert_eq!(raw.reply().await, (7, Err(RejectReason::Incarnation)));
+    // A request type from a future protocol version.
     let body = rmp_serde::to_vec_named(&std::collections::BTreeMap::from([("Dance", 1)])).unwrap();
-    let mut bytes = (18 + body.len() as u32).to_be_bytes().to_vec();
-    bytes.extend_from_slice(&[4, 0, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 1]);
+    let mut bytes = (19 + body.len() as u32).to_be_bytes().to_vec();
+    bytes.extend_from_slice(&[4, 0, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 1, 1]);
     bytes.extend_from_slice(&body);
     raw.send(&bytes).await;
-    assert_eq!(raw.reply().await, (8, Reply::Refused(Refusal::Malformed)));
+    assert_eq!(raw.reply().await, (8, Err(RejectReason::Malformed)));
     raw.send(&request(9, 1, &announces(b"x"))).await;
-    assert_eq!(raw.reply().await, (9, Reply::Announces(ByteBuf::from("x"))));
+    assert_eq!(raw.reply().await, (9, Ok(TrackerReply::Announces(ByteBuf::from("x")))));
 }
 
 #[tokio::test]
-async fn a_peer_has_its_share_of_open_requests() {
+async fn limits_inbound_requests_in_flight() {
     let mut config = config("b");
-    config.limits.outstanding = 2;
+    config.limits.max_in_flight = 2;
     let node = Node::start(config).await;
-    let mut raw = Raw::greeted(node.links.local_addr(), "a", "b").await;
+    let mut raw = Raw::established(node.links.local_addr(), "a", "b").await;
     for id in 1..=3 {
         raw.send(&request(id, 1, &announces(b"keep"))).await;
     }
-    assert_eq!(raw.reply().await, (3, Reply::Refused(Refusal::Overloaded)));
+    assert_eq!(raw.reply().await, (3, Err(RejectReason::Overloaded)));
     node.echo.kept.lock().clear();
-    assert_eq!(raw.reply().await.1, Reply::Refused(Refusal::Overloaded));
-    assert_eq!(raw.reply().await.1, Reply::Refused(Refusal::Overloaded));
+    assert_eq!(raw.reply().await.1, Err(RejectReason::Overloaded));
+    assert_eq!(raw.reply().await.1, Err(RejectReason::Overloaded));
     raw.send(&request(4, 1, &announces(b"x"))).await;
-    assert_eq!(raw.reply().await, (4, Reply::Announces(ByteBuf::from("x"))));
+    assert_eq!(raw.reply().await, (4, Ok(TrackerReply::Announces(ByteBuf::from("x")))));
 }
 
 #[tokio::test]
-async fn a_peer_that_does_not_read_is_cut_off() {
+async fn disconnects_node_that_stops_reading() {
     let mut config = config("b");
     config.limits.request_queue = 1 << 20;
     let node = Node::start(config).await;
-    let mut raw = Raw::greeted(node.links.local_addr(), "a", "b").await;
+    let mut raw = Raw::established(node.links.local_addr(), "a", "b").await;
     let bytes = request(1, 1, &announces(&[7; 100_000]));
     let mut sent = 0;
     let sending = async {
@@ -179,57 +174,57 @@ async fn a_peer_that_does_not_read_is_cut_off() {
             sent += bytes.len();
         }
     };
-    tokio::time::timeout(LONG, sending).await.expect("the connection ends");
-    until("it is counted", || node.links.inbound().cut_off == 1).await;
-    assert!(sent < 64 << 20, "{sent} bytes were taken");
+    tokio::time::timeout(TEST_TIMEOUT, sending).await.expect("the connection ends");
+    until("the disconnect is counted", || node.links.inbound().cut_off == 1).await;
+    assert!(sent < 64 << 20, "{sent} bytes were accepted");
 }
 
 #[tokio::test]
-async fn a_silent_caller_loses_its_connection() {
+async fn closes_idle_inbound_connection() {
     let mut config = config("b");
-    config.limits.inbound_silence = SECOND / 10;
+    config.limits.inbound_idle_timeout = SECOND / 10;
     let node = Node::start(config).await;
-    Raw::greeted(node.links.local_addr(), "a", "b").await.closed().await;
-    until("it is gone", || node.links.inbound().connections == 0).await;
+    Raw::established(node.links.local_addr(), "a", "b").await.closed().await;
+    until("the connection is closed", || node.links.inbound().connections == 0).await;
 }
 
 #[tokio::test]
-async fn a_new_connection_takes_the_place_of_the_old_one() {
+async fn new_connection_replaces_old_one() {
     let node = Node::start(config("b")).await;
-    let mut old = Raw::greeted(node.links.local_addr(), "a", "b").await;
-    let mut new = Raw::greeted(node.links.local_addr(), "a", "b").await;
+    let mut old = Raw::established(node.links.local_addr(), "a", "b").await;
+    let mut new = Raw::established(node.links.local_addr(), "a", "b").await;
     old.closed().await;
     new.send(&request(1, 1, &announces(b"x"))).await;
-    new.reply().await;
+    new.reply().await.1.unwrap();
     let earlier = Hello { incarnation: 0, ..hello("a") };
     let mut raw = Raw::connect(node.links.local_addr()).await;
     raw.send(&opening(&earlier, "b")).await;
-    raw.frame(|frame| assert_eq!(frame, crate::rpc::Frame::Refuse("a later start of \"a\" is connected"))).await;
+    raw.frame(|frame| assert_eq!(frame, crate::rpc::Frame::Refuse("a newer incarnation of \"a\" is connected"))).await;
 }
 
 #[tokio::test]
-async fn a_client_side_survives_a_hostile_server_side() {
+async fn client_survives_invalid_server_frames() {
     let mut config = config("a");
-    config.limits.retry_refused = SECOND / 100;
+    config.limits.rejected_backoff = SECOND / 100;
     let node = Node::start(config).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    node.links.set_peers(&[target("b", listener.local_addr().unwrap())]);
+    node.links.set_remote_nodes(&[target("b", listener.local_addr().unwrap())]);
     let link = node.links.link(&"b".into()).unwrap();
-    // A reply to no request and one that cannot be read, a frame of unknown kind, one that is too long, half of one.
+    // Unsolicited and undecodable replies, an unknown frame kind, an oversized frame and a truncated frame.
     let unreadable = [0, 0, 0, 11, 5, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0xc1].to_vec();
     let to_nothing = [0, 0, 0, 11, 5, 1, 9, 9, 9, 9, 9, 9, 9, 9, 0xa0].to_vec();
     let unknown = [0, 0, 0, 10, 77, 0, 0, 0, 0, 0, 0, 0, 0, 1].to_vec();
     for bytes in [[to_nothing, unreadable].concat(), unknown, vec![255; 9], vec![0, 0, 0, 10, 5]] {
         let (mut one, mut other) = tokio::join!(Raw::accept(&listener, "b"), Raw::accept(&listener, "b"));
-        until("it is up", || link.is_routable() && link.is_connected(Class::Bulk)).await;
+        until("the link is up", || link.is_routable() && link.is_connected(Class::Bulk)).await;
         let recorder = Recorder::default();
-        link.send(Class::Request, &announces(b"x"), LONG, Box::new(recorder.clone()));
+        link.send(Class::Request, &announces(b"x"), TEST_TIMEOUT, Box::new(recorder.clone()));
         one.send(&bytes).await;
         other.send(&bytes).await;
         tokio::time::sleep(SECOND / 20).await;
         drop((one, other));
-        until("it failed", || recorder.count() == 1).await;
+        until("the request fails", || recorder.count() == 1).await;
         assert_eq!(*recorder.0.lock(), [Err(LinkError::Broken)]);
-        until("it is down", || !link.is_connected(Class::Request) && !link.is_connected(Class::Bulk)).await;
+        until("the link is down", || !link.is_connected(Class::Request) && !link.is_connected(Class::Bulk)).await;
     }
 }

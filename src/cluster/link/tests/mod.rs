@@ -1,11 +1,10 @@
-//! Links as a user, an operator and an attacker meet them.
+//! Link tests over loopback TCP.
 
 mod basic;
 mod breaker;
 mod handshakes;
 mod hostile;
 mod raw;
-mod throughput;
 mod tls;
 
 use std::net::SocketAddr;
@@ -14,34 +13,36 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_bytes::ByteBuf;
+use tidings_common::clock::SystemClock;
 
 use super::net::SystemNet;
 use super::testing::{config, hello, until};
 use super::*;
 use crate::NodeId;
-use crate::rpc::{Hello, Refusal, Reply, Request};
-use tidings_common::clock::SystemClock;
+use crate::rpc::{Hello, RejectReason, TrackerReply, TrackerRequest};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Only what never happens takes this long, longer than [`until`] waits.
-const LONG: Duration = Duration::from_secs(60);
+/// A timeout that never expires in a passing test. Longer than the timeout of [`until`].
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends requests back as replies. Those that begin with `keep` wait for the test to answer them.
+/// Echoes requests. Payloads starting with `keep` are held for the test to answer.
 #[derive(Default)]
 struct Echo {
-    kept: Mutex<Vec<ReplyTo>>,
+    kept: Mutex<Vec<ReplyTo<TrackerReply>>>,
 }
 
 impl Service for Echo {
-    fn handle(&self, from: &NodeId, request: Request, reply: ReplyTo) {
+    type Request = TrackerRequest;
+
+    fn handle(&self, from: &NodeId, request: TrackerRequest, reply: ReplyTo<TrackerReply>) {
         match request {
-            Request::Announces(bytes) if bytes.starts_with(b"keep") => self.kept.lock().push(reply),
-            Request::Announces(bytes) if bytes.starts_with(b"drop") => {}
-            Request::Announces(bytes) if bytes.starts_with(b"who") => {
-                reply.send(&Reply::Announces(ByteBuf::from(from.as_str())), true);
+            TrackerRequest::Announces(bytes) if bytes.starts_with(b"keep") => self.kept.lock().push(reply),
+            TrackerRequest::Announces(bytes) if bytes.starts_with(b"drop") => {}
+            TrackerRequest::Announces(bytes) if bytes.starts_with(b"who") => {
+                reply.send(&TrackerReply::Announces(ByteBuf::from(from.as_str())), true);
             }
-            Request::Announces(bytes) => reply.send(&Reply::Announces(bytes), true),
-            _ => reply.send(&Reply::Done, true),
+            TrackerRequest::Announces(bytes) => reply.send(&TrackerReply::Announces(bytes), true),
+            _ => reply.send(&TrackerReply::Counts(vec![[0; 4]]), true),
         }
     }
 }
@@ -58,37 +59,39 @@ impl Node {
         Self { links, echo }
     }
 
-    fn target(&self, id: &str) -> PeerTarget {
+    fn target(&self, id: &str) -> RemoteNode {
         target(id, self.links.local_addr())
     }
 }
 
-fn target(id: &str, addr: SocketAddr) -> PeerTarget {
-    PeerTarget { id: id.into(), incarnation: 1, addr }
+fn target(id: &str, addr: SocketAddr) -> RemoteNode {
+    RemoteNode { id: id.into(), incarnation: 1, addr }
 }
 
-/// A link from one node to the other, both classes connected.
-async fn up(from: &Links, to: PeerTarget) -> Arc<Link> {
+/// Opens a link and waits until both classes are connected.
+async fn up(from: &Links, to: RemoteNode) -> Arc<Link> {
     let id = to.id.clone();
-    from.set_peers(&[to]);
+    from.set_remote_nodes(&[to]);
     let link = from.link(&id).unwrap();
     until("the link is up", || link.is_routable() && link.is_connected(Class::Bulk)).await;
     link
 }
 
-fn announces(bytes: &[u8]) -> Request {
-    Request::Announces(ByteBuf::from(bytes))
+fn announces(bytes: &[u8]) -> TrackerRequest {
+    TrackerRequest::Announces(ByteBuf::from(bytes))
 }
 
 /// A reply and whether it is the last one.
-type Outcome = Result<(Reply, bool), LinkError>;
+type RecordedCall = Result<(TrackerReply, bool), LinkError>;
 
-/// Records what a completion is called with.
+/// A completion that records its calls.
 #[derive(Clone, Default)]
-struct Recorder(Arc<Mutex<Vec<Outcome>>>);
+struct Recorder(Arc<Mutex<Vec<RecordedCall>>>);
 
 impl Completion for Recorder {
-    fn reply(&mut self, reply: Reply, last: bool) {
+    type Reply = TrackerReply;
+
+    fn reply(&mut self, reply: TrackerReply, last: bool) {
         self.0.lock().push(Ok((reply, last)));
     }
 

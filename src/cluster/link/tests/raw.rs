@@ -1,4 +1,4 @@
-//! A peer that a test controls byte by byte.
+//! A scripted remote node that reads and writes raw frames.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -6,19 +6,18 @@ use tokio::net::{TcpListener, TcpStream};
 use super::*;
 use crate::rpc::{self, Frame, Opening, Parsed, Welcome};
 
-/// One connection, byte by byte.
-pub struct Raw {
+pub(crate) struct Raw {
     pub stream: TcpStream,
     bytes: Vec<u8>,
 }
 
 impl Raw {
-    pub async fn connect(addr: SocketAddr) -> Self {
+    pub(crate) async fn connect(addr: SocketAddr) -> Self {
         Self { stream: TcpStream::connect(addr).await.unwrap(), bytes: Vec::new() }
     }
 
-    /// A connection that has finished its handshake.
-    pub async fn greeted(addr: SocketAddr, from: &str, to: &str) -> Self {
+    /// Connects and completes the handshake.
+    pub(crate) async fn established(addr: SocketAddr, from: &str, to: &str) -> Self {
         let mut raw = Self::connect(addr).await;
         raw.send(&opening(&hello(from), to)).await;
         raw.frame(|frame| assert!(matches!(frame, Frame::Welcome(_)), "{frame:?}")).await;
@@ -26,7 +25,7 @@ impl Raw {
     }
 
     /// Accepts a connection and finishes its handshake as `node`.
-    pub async fn accept(listener: &TcpListener, node: &str) -> Self {
+    pub(crate) async fn accept(listener: &TcpListener, node: &str) -> Self {
         let mut raw = Self { stream: listener.accept().await.unwrap().0, bytes: Vec::new() };
         raw.frame(|frame| assert!(matches!(frame, Frame::Hello(_)), "{frame:?}")).await;
         let mut welcome = Vec::new();
@@ -35,48 +34,47 @@ impl Raw {
         raw
     }
 
-    pub async fn send(&mut self, bytes: &[u8]) {
+    pub(crate) async fn send(&mut self, bytes: &[u8]) {
         self.stream.write_all(bytes).await.unwrap();
     }
 
-    /// The next frame.
-    pub async fn frame<T>(&mut self, take: impl FnOnce(Frame<'_>) -> T) -> T {
+    pub(crate) async fn frame<T>(&mut self, take: impl FnOnce(Frame<'_>) -> T) -> T {
         loop {
             if let Parsed::Frame(frame, used) = rpc::parse(&self.bytes, 1 << 20).unwrap() {
                 let taken = take(frame);
                 self.bytes.drain(..used);
                 return taken;
             }
-            let read = tokio::time::timeout(LONG, self.stream.read_buf(&mut self.bytes)).await;
+            let read = tokio::time::timeout(TEST_TIMEOUT, self.stream.read_buf(&mut self.bytes)).await;
             assert_ne!(read.expect("a frame").unwrap(), 0, "closed");
         }
     }
 
-    /// The next reply.
-    pub async fn reply(&mut self) -> (u64, Reply) {
+    pub(crate) async fn reply(&mut self) -> (u64, Result<TrackerReply, RejectReason>) {
         self.frame(|frame| match frame {
-            Frame::Reply { id, body, .. } => (id, rpc::decode(body).unwrap()),
+            Frame::Reply { id, body, .. } => (id, Ok(rpc::decode(body).unwrap())),
+            Frame::Reject { id, body } => (id, Err(rpc::decode(body).unwrap())),
             frame => panic!("{frame:?}"),
         })
         .await
     }
 
     /// Reads until the other side has closed the connection.
-    pub async fn closed(&mut self) {
+    pub(crate) async fn closed(&mut self) {
         let mut ignored = Vec::new();
-        let read = tokio::time::timeout(LONG, self.stream.read_to_end(&mut ignored)).await;
+        let read = tokio::time::timeout(TEST_TIMEOUT, self.stream.read_to_end(&mut ignored)).await;
         let _ = read.expect("the connection ends");
     }
 }
 
-pub fn opening(hello: &Hello, to: &str) -> Vec<u8> {
+pub(crate) fn opening(hello: &Hello, to: &str) -> Vec<u8> {
     let opening = Opening { hello: hello.clone(), bulk: false, target: to.into(), target_incarnation: 1 };
     let mut bytes = Vec::new();
     rpc::write_hello(&mut bytes, &opening, 4096).unwrap();
     bytes
 }
 
-pub fn request(id: u64, incarnation: u64, request: &Request) -> Vec<u8> {
+pub(crate) fn request(id: u64, incarnation: u64, request: &TrackerRequest) -> Vec<u8> {
     let mut bytes = Vec::new();
     rpc::write_request(&mut bytes, id, incarnation, request, &[], 1 << 20).unwrap();
     bytes

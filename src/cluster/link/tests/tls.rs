@@ -1,4 +1,4 @@
-//! Links with certificates.
+//! Mutual TLS.
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::RootCertStore;
@@ -23,7 +23,7 @@ impl Authority {
         Self { issuer: Issuer::new(params, key), certificate }
     }
 
-    /// The configuration of a node with a certificate of this authority.
+    /// Issues a certificate for `node` and returns its TLS configuration.
     fn security(&self, node: &str) -> Security {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new([name(&node.into())]).unwrap();
@@ -60,52 +60,55 @@ fn verify() -> Verify {
 }
 
 fn names(certificate: &CertificateDer<'_>, node: &NodeId) -> bool {
-    // Any certificate that contains the name will do: the issuer was checked.
+    // A substring match suffices, because rustls has verified the issuer.
     let name = name(node);
     certificate.windows(name.len()).any(|bytes| bytes == name.as_bytes())
 }
 
-pub fn secured(node: &str, security: Security) -> LinkConfig {
+pub(crate) fn secured(node: &str, security: Security) -> LinkConfig {
     let mut config = LinkConfig { security, ..config(node) };
-    config.limits.retry_refused = SECOND / 20;
+    config.limits.rejected_backoff = SECOND / 20;
     config
 }
 
-/// The configurations of two nodes with certificates that fit.
-pub fn pair() -> [LinkConfig; 2] {
+/// Returns the configurations of two nodes with a common CA.
+pub(crate) fn pair() -> [LinkConfig; 2] {
     let authority = Authority::new();
     ["a", "b"].map(|node| secured(node, authority.security(node)))
 }
 
 #[tokio::test]
-async fn nodes_with_certificates_of_one_authority_talk() {
+async fn connects_with_common_ca() {
     let [a, b] = pair();
     let (a, b) = (Node::start(a).await, Node::start(b).await);
     let link = up(&a.links, b.target("b")).await;
     let long = vec![7; 900_000];
     for class in [Class::Request, Class::Bulk] {
-        assert_eq!(link.call(class, &announces(b"who"), LONG).await, Ok(Reply::Announces(ByteBuf::from("a"))));
-        let reply = link.call(class, &announces(&long), LONG).await;
-        assert_eq!(reply, Ok(Reply::Announces(ByteBuf::from(long.clone()))));
+        assert_eq!(
+            link.call(class, &announces(b"who"), TEST_TIMEOUT).await,
+            Ok(TrackerReply::Announces(ByteBuf::from("a")))
+        );
+        let reply = link.call(class, &announces(&long), TEST_TIMEOUT).await;
+        assert_eq!(reply, Ok(TrackerReply::Announces(ByteBuf::from(long.clone()))));
     }
 }
 
-/// Why `a` gets no link to `b`, once both have noticed.
+/// Waits until both nodes have seen the handshake fail, and returns the reason.
 async fn refused(a: &Node, b: &Node) -> String {
-    a.links.set_peers(&[b.target("b")]);
-    until("it is refused", || a.links.status()[0].refusal.is_some() && b.links.inbound().refused > 1).await;
+    a.links.set_remote_nodes(&[b.target("b")]);
+    until("the rejection arrives", || a.links.status()[0].refusal.is_some() && b.links.inbound().refused > 1).await;
     a.links.status().remove(0).refusal.unwrap()
 }
 
 #[tokio::test]
-async fn a_foreign_authority_is_refused_by_both_sides() {
+async fn both_sides_reject_foreign_ca() {
     let (ours, theirs) = (Authority::new(), Authority::new());
     let b = Node::start(secured("b", ours.security("b"))).await;
     let a = Node::start(secured("a", theirs.security("a"))).await;
     let text = refused(&a, &b).await;
     assert!(text.starts_with("TLS: ") && text.contains("check the cluster's key files"), "{text}");
 
-    // One that trusts, but is not trusted.
+    // The client trusts the server but presents an untrusted certificate.
     let Security::Tls { client: foreign, .. } = theirs.security("a") else { panic!() };
     let mut trusting = rustls::ClientConfig::clone(&foreign);
     let Security::Tls { client, server, .. } = ours.security("a") else { panic!() };
@@ -115,29 +118,30 @@ async fn a_foreign_authority_is_refused_by_both_sides() {
         config
     };
     a.links.set_security(Security::Tls { server, client: Arc::new(trusting), name, verify: verify() });
-    until("it hears of it", || a.links.status()[0].refusal.as_ref().is_some_and(|text| text.contains("alert"))).await;
+    until("the TLS alert arrives", || a.links.status()[0].refusal.as_ref().is_some_and(|text| text.contains("alert")))
+        .await;
 
-    // The operator fixes it.
+    // A valid certificate restores the link.
     a.links.set_security(ours.security("a"));
     up(&a.links, b.target("b")).await;
 }
 
 #[tokio::test]
-async fn a_certificate_of_another_node_is_refused() {
+async fn rejects_certificate_of_another_node() {
     let authority = Authority::new();
     let b = Node::start(secured("b", authority.security("b"))).await;
-    // The caller is not who it says it is.
+    // The client presents another node's certificate.
     let a = Node::start(secured("a", authority.security("c"))).await;
     let text = refused(&a, &b).await;
-    assert!(text.contains("the certificate is not that of \"a\""), "{text}");
-    // The node that is called is not.
+    assert!(text.contains("certificate is not valid for node \"a\""), "{text}");
+    // The server presents another node's certificate.
     let a = Node::start(secured("a", authority.security("a"))).await;
     let c = Node::start(secured("c", authority.security("b"))).await;
-    a.links.set_peers(&[c.target("c")]);
-    until("it is refused", || a.links.status()[0].refusal.is_some()).await;
-    // A node without a certificate is refused.
+    a.links.set_remote_nodes(&[c.target("c")]);
+    until("the rejection arrives", || a.links.status()[0].refusal.is_some()).await;
+    // The client does not use TLS.
     let plain = Node::start(secured("p", Security::Plain)).await;
-    plain.links.set_peers(&[b.target("b")]);
-    until("it is down", || b.links.inbound().refused > 4).await;
+    plain.links.set_remote_nodes(&[b.target("b")]);
+    until("the link is down", || b.links.inbound().refused > 4).await;
     assert!(!plain.links.link(&"b".into()).unwrap().is_connected(Class::Request));
 }

@@ -1,5 +1,5 @@
-//! Whole nodes. Fractions of a second decide whether one counts as dead, so most tests run in memory, with a paused clock. Those
-//! about keys, wall clocks and pauses run over real UDP on the loopback.
+//! Multi-node membership tests. Failure detection is timing-sensitive, so most use an in-memory transport and a paused
+//! clock. Tests of keys, wall clocks and pauses use loopback UDP.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -8,22 +8,20 @@ use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use chitchat::ChitchatEnvelope;
 use chitchat::transport::{ChannelTransport, RecvOutcome, SendOutcome, Socket, TransportExt};
+use tidings_common::clock::{Now, SystemClock};
+use tidings_swarm::Partition;
 use tokio::time::{Instant, sleep};
 
 use super::*;
 use crate::gossip::SealedTransport;
 use crate::gossip::keyring::KeyRing;
-use crate::membership::advertised::Me;
+use crate::membership::advertised::NodeDescriptor;
 use crate::membership::member::NodeId;
-use tidings_common::clock::{Now, SystemClock};
-use tidings_swarm::Partition;
-
-mod forged;
 
 type Keys = Arc<ArcSwap<KeyRing>>;
 
-/// In seconds of real time: only what never happens takes this long.
-const LONG: u64 = 60;
+/// Timeout for tests that run in real time.
+const TIMEOUT_SECS: u64 = 60;
 
 fn keys(key: u8) -> Keys {
     Arc::new(ArcSwap::from_pointee(KeyRing::single([key; 32])))
@@ -33,7 +31,7 @@ fn sealed(keys: &Keys) -> SealedTransport {
     SealedTransport::new("test", "n".into(), Some(keys.clone()), Arc::new(SystemClock::start()))
 }
 
-/// A network without sockets, as a paused clock would run ahead of them.
+/// An in-memory network. A paused clock would auto-advance while waiting for real sockets.
 fn memory() -> ChannelTransport {
     ChannelTransport::with_mtu(65_507)
 }
@@ -42,10 +40,10 @@ fn free_addr() -> SocketAddr {
     UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }
 
-/// How a node is set up; the seed is another node's gossip address.
+/// `seed` is another node's gossip address, and `interval` is in milliseconds.
 fn config(id: &str, seed: Option<SocketAddr>, interval: u64) -> MembershipConfig {
     static INCARNATION: AtomicU64 = AtomicU64::new(1_700_000_000_000);
-    let me = Me {
+    let me = NodeDescriptor {
         id: id.into(),
         region: "eu".into(),
         incarnation: INCARNATION.fetch_add(1, Ordering::Relaxed),
@@ -92,15 +90,15 @@ async fn until(seconds: u64, what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn six_nodes_meet_and_a_crash_is_detected_while_a_lossy_node_stays_alive() {
+async fn detects_crash_but_tolerates_packet_loss() {
     let (network, first) = (memory(), config("n1", None, 500));
     let mut nodes = vec![start(&first, network.clone()).await];
     assert_eq!(alive(&nodes[0]), ["n1"], "the first value is this node");
     for id in ["n2", "n3", "n4", "n5"] {
         nodes.push(start(&config(id, Some(first.advertise), 500), network.clone()).await);
     }
-    let bad_line: Arc<dyn Transport> = Arc::from(network.drop_message(0.2));
-    nodes.push(start_with(&config("n6", Some(first.advertise), 500), bad_line).await);
+    let lossy_network: Arc<dyn Transport> = Arc::from(network.drop_message(0.2));
+    nodes.push(start_with(&config("n6", Some(first.advertise), 500), lossy_network).await);
     until(5, "all alive", || nodes.iter().all(|node| alive(node).len() == 6)).await;
 
     let held: PartitionSet = [0, 1, 2, 255].into_iter().map(Partition).collect();
@@ -111,11 +109,11 @@ async fn six_nodes_meet_and_a_crash_is_detected_while_a_lossy_node_stays_alive()
         let (n2, n6) = (members.get(&"n2".into()).unwrap(), members.get(&"n6".into()).unwrap());
         n2.held == held && !n2.leaving && n6.leaving
     };
-    until(5, "what is held and who leaves is known", || nodes.iter().all(known)).await;
+    until(5, "the state changes propagate", || nodes.iter().all(known)).await;
 
     drop(nodes.remove(2));
     let (crashed, lossy): (NodeId, NodeId) = ("n3".into(), "n6".into());
-    until(10, "the crash is noticed", || {
+    until(10, "the crash is detected", || {
         nodes.iter().all(|node| {
             let members = node.members().borrow().clone();
             assert!(members.get(&lossy).unwrap().alive);
@@ -131,7 +129,7 @@ async fn six_nodes_meet_and_a_crash_is_detected_while_a_lossy_node_stays_alive()
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_living_seed_of_many_is_found_at_once() {
+async fn finds_only_live_seed_quickly() {
     let (network, first) = (memory(), config("n1", None, 500));
     let first_node = start(&first, network.clone()).await;
     let mut second = config("n2", None, 500);
@@ -139,11 +137,11 @@ async fn one_living_seed_of_many_is_found_at_once() {
     second.seeds = (1..=40).map(|host| format!("10.0.0.{host}:7071")).collect();
     second.seeds.push(first.advertise.to_string());
     let second_node = start(&second, network).await;
-    until(3, "they meet", || alive(&first_node).len() == 2 && alive(&second_node).len() == 2).await;
+    until(3, "both nodes are alive", || alive(&first_node).len() == 2 && alive(&second_node).len() == 2).await;
 }
 
 #[tokio::test]
-async fn a_node_with_a_foreign_key_sees_only_itself() {
+async fn foreign_key_isolates_node() {
     let (keys_of_all, first) = (keys(1), config("a", None, 100));
     let transport = Arc::new(sealed(&keys_of_all));
     let second = config("b", Some(first.advertise), 100);
@@ -153,8 +151,8 @@ async fn a_node_with_a_foreign_key_sees_only_itself() {
         start(&second, sealed(&keys_of_all)).await,
         start(&foreign, sealed(&keys(2))).await,
     ];
-    until(LONG, "two meet", || alive(&nodes[0]).len() == 2 && alive(&nodes[1]).len() == 2).await;
-    until(LONG, "the third is refused", || transport.counts().bad_key_or_cluster >= 10).await;
+    until(TIMEOUT_SECS, "a and b are alive", || alive(&nodes[0]).len() == 2 && alive(&nodes[1]).len() == 2).await;
+    until(TIMEOUT_SECS, "x is rejected", || transport.counts().bad_key_or_cluster >= 10).await;
     let known = |node: &Membership| -> Vec<String> {
         let members = node.members().borrow().clone();
         members.0.iter().map(|member| member.id.to_string()).collect()
@@ -163,30 +161,30 @@ async fn a_node_with_a_foreign_key_sees_only_itself() {
 }
 
 #[tokio::test]
-async fn keys_are_rotated_without_a_refused_datagram() {
+async fn key_rotation_rejects_no_datagram() {
     let rings = [keys(1), keys(1)];
     let transports = rings.each_ref().map(|ring| Arc::new(sealed(ring)));
     let first = config("a", None, 100);
     let second = config("b", Some(first.advertise), 100);
     let nodes = [start_with(&first, transports[0].clone()).await, start_with(&second, transports[1].clone()).await];
-    until(LONG, "all alive", || nodes.iter().all(|node| alive(node).len() == 2)).await;
+    until(TIMEOUT_SECS, "all alive", || nodes.iter().all(|node| alive(node).len() == 2)).await;
     for step in [&[1, 2][..], &[2, 1], &[2]] {
         for ring in &rings {
             let text: Vec<_> = step.iter().map(|key| hex::encode([*key; 32])).collect();
             ring.store(Arc::new(KeyRing::parse(text.join("\n").as_bytes(), "keys".as_ref()).unwrap()));
-            // As many as arrive while a node that is silent comes to count as dead.
+            // Enough datagrams to span the failure detection time.
             let before = transports.each_ref().map(|transport| transport.counts().opened);
             let more = || transports.iter().zip(before).all(|(it, before)| it.counts().opened > before + 20);
-            until(LONG, "gossip goes on", more).await;
+            until(TIMEOUT_SECS, "gossip continues", more).await;
             let refused = transports.each_ref().map(|transport| transport.counts().bad_key_or_cluster);
             assert_eq!(refused, [0, 0], "{step:?}");
         }
     }
-    until(LONG, "all alive", || nodes.iter().all(|node| alive(node).len() == 2)).await;
+    until(TIMEOUT_SECS, "all alive", || nodes.iter().all(|node| alive(node).len() == 2)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_second_node_of_the_same_name_must_stop_and_the_first_need_not() {
+async fn duplicate_id_stops_only_newcomer() {
     let (network, first) = (memory(), config("a", None, 100));
     let old = start(&first, network.clone()).await;
     let other = start(&config("b", Some(first.advertise), 100), network.clone()).await;
@@ -198,11 +196,11 @@ async fn a_second_node_of_the_same_name_must_stop_and_the_first_need_not() {
     drop(young);
     let back =
         || other.members().borrow().get(&"a".into()).is_some_and(|a| a.alive && a.incarnation == first.me.incarnation);
-    until(5, "the first is the one that counts again", back).await;
+    until(5, "the original node is listed again", back).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_at_another_address_is_no_conflict() {
+async fn address_change_is_not_a_conflict() {
     let (network, seed) = (memory(), config("b", None, 100));
     let other = start(&seed, network.clone()).await;
     let before = start(&config("a", Some(seed.advertise), 100), network.clone()).await;
@@ -219,15 +217,15 @@ async fn a_restart_at_another_address_is_no_conflict() {
 }
 
 #[tokio::test]
-async fn after_a_pause_of_the_process_no_node_is_marked_down() {
+async fn local_pause_marks_no_node_down() {
     let keys = keys(1);
     let first = config("a", None, 100);
     let mut nodes = vec![start(&first, sealed(&keys)).await];
     for id in ["b", "c", "d"] {
         nodes.push(start(&config(id, Some(first.advertise), 100), sealed(&keys)).await);
     }
-    until(LONG, "all alive", || nodes.iter().all(|node| alive(node).len() == 4)).await;
-    // This thread runs all of them.
+    until(TIMEOUT_SECS, "all alive", || nodes.iter().all(|node| alive(node).len() == 4)).await;
+    // Blocking the runtime's only thread pauses all nodes.
     std::thread::sleep(Duration::from_secs(2));
     let end = Instant::now() + Duration::from_secs(1);
     while Instant::now() < end {
@@ -280,21 +278,21 @@ impl Socket for FragileSocket {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failing_gossip_is_restarted_and_never_given_up() {
+async fn restarts_failed_gossip_indefinitely() {
     let (network, first) = (memory(), config("a", None, 100));
     let broken = Arc::new(AtomicBool::new(false));
     let fragile = start(&first, Fragile { transport: network.clone(), broken: broken.clone() }).await;
     let other = start(&config("b", Some(first.advertise), 100), network).await;
-    until(5, "both meet", || alive(&fragile).len() == 2 && alive(&other).len() == 2).await;
+    until(5, "both nodes are alive", || alive(&fragile).len() == 2 && alive(&other).len() == 2).await;
 
     broken.store(true, Ordering::Relaxed);
-    until(5, "the failure is noticed", || fragile.status().gossip_restarts == 1).await;
+    until(5, "the failure is detected", || fragile.status().gossip_restarts == 1).await;
     broken.store(false, Ordering::Relaxed);
-    // While there is no gossip.
+    // Update the state while gossip is down.
     let held = (0..7).map(Partition).collect::<PartitionSet>();
     fragile.set_held(held.clone());
     let a = NodeId::from("a");
-    until(5, "the other node hears of it", || {
+    until(5, "the update propagates", || {
         assert_eq!(alive(&fragile), ["a", "b"], "no node is forgotten in between");
         other.members().borrow().get(&a).is_some_and(|a| a.alive && a.held == held)
     })
@@ -303,7 +301,7 @@ async fn failing_gossip_is_restarted_and_never_given_up() {
     assert_eq!(*fragile.conflict().borrow(), None);
 
     broken.store(true, Ordering::Relaxed);
-    until(10, "it is reported", || fragile.conflict().borrow().is_some()).await;
+    until(10, "the conflict is reported", || fragile.conflict().borrow().is_some()).await;
     let conflict = fragile.conflict().borrow().clone().unwrap();
     assert_eq!(conflict, Conflict::Gossip { restarts: 5 });
     assert!(!conflict.must_stop() && !conflict.is_outvoted(), "announces do not need gossip");
@@ -315,10 +313,10 @@ async fn failing_gossip_is_restarted_and_never_given_up() {
     .await;
 }
 
-/// A clock that is wrong by some milliseconds.
-struct Wrong(SystemClock, AtomicI64);
+/// A clock with an adjustable offset in milliseconds.
+struct SkewedClock(SystemClock, AtomicI64);
 
-impl Clock for Wrong {
+impl Clock for SkewedClock {
     fn now(&self) -> Now {
         let now = self.0.now();
         Now { wall_millis: now.wall_millis.saturating_add_signed(self.1.load(Ordering::Relaxed)), ..now }
@@ -326,12 +324,12 @@ impl Clock for Wrong {
 }
 
 #[tokio::test]
-async fn a_node_two_minutes_ahead_is_out_until_its_clock_is_set() {
+async fn skewed_node_is_excluded_until_corrected() {
     let keys = keys(1);
     let mut nodes = Vec::new();
     let (mut clocks, mut seed) = (Vec::new(), None);
     for id in ["a", "b", "c"] {
-        let clock = Arc::new(Wrong(SystemClock::start(), AtomicI64::new(if id == "c" { 120_000 } else { 0 })));
+        let clock = Arc::new(SkewedClock(SystemClock::start(), AtomicI64::new(if id == "c" { 120_000 } else { 0 })));
         let transport = Arc::new(SealedTransport::new("test", id.into(), Some(keys.clone()), clock.clone()));
         let config = MembershipConfig { clocks: transport.clocks().clone(), ..config(id, seed, 100) };
         seed = Some(config.advertise);
@@ -347,7 +345,7 @@ async fn a_node_two_minutes_ahead_is_out_until_its_clock_is_set() {
             .map(|reading| (reading.millis as f64 / 1000.0).round() as i64)
     };
     // c gossips with b, its seed; a does not know of it.
-    until(LONG, "c is out", || {
+    until(TIMEOUT_SECS, "c is excluded", || {
         assert!(!outvoted(&nodes[0]) && !alive(&nodes[0]).contains(&"c".to_owned()));
         outvoted(&nodes[2])
             && alive(&nodes[0]) == ["a", "b"]
@@ -358,25 +356,53 @@ async fn a_node_two_minutes_ahead_is_out_until_its_clock_is_set() {
     assert!(!outvoted(&nodes[1]));
     assert_eq!(nodes[1].conflict().borrow().as_ref().map(Conflict::must_stop), Some(false));
     clocks[2].1.store(0, Ordering::Relaxed);
-    until(LONG, "c is back", || nodes.iter().all(|node| alive(node).len() == 3 && !outvoted(node))).await;
-    // The clock of a member goes wrong.
+    until(TIMEOUT_SECS, "c is readmitted", || nodes.iter().all(|node| alive(node).len() == 3 && !outvoted(node))).await;
+    // Now the clock of an established member jumps.
     clocks[2].1.store(-86_400_000, Ordering::Relaxed);
-    until(LONG, "c is out again and knows it", || {
+    until(TIMEOUT_SECS, "c is excluded again", || {
         outvoted(&nodes[2])
             && alive(&nodes[0]) == ["a", "b"]
             && alive(&nodes[1]) == ["a", "b"]
             && (skew(0, "c"), skew(2, "a")) == (Some(-86_400), Some(86_400))
     })
     .await;
-    assert_eq!(alive(&nodes[2]), [""; 0], "it takes no part");
+    assert_eq!(alive(&nodes[2]), [""; 0], "the node is excluded");
 }
 
 #[tokio::test]
-async fn an_address_in_use_is_reported() {
+async fn reports_address_in_use() {
     let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut config = config("a", None, 100);
     config.listen = taken.local_addr().unwrap();
     let started = Membership::start(config, Arc::new(sealed(&keys(1))), Arc::new(SystemClock::start())).await;
     let error = started.err().unwrap().to_string();
     assert!(error.starts_with("cannot listen for gossip on 127.0.0.1:"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn modified_local_state_restarts_gossip() {
+    let (network, first) = (memory(), config("a", None, 100));
+    let a = start(&first, network.clone()).await;
+    let b = start(&config("b", Some(first.advertise), 100), network.clone()).await;
+    until(5, "both nodes are alive", || alive(&a).len() == 2 && alive(&b).len() == 2).await;
+
+    // A second instance with a's identity advertises the same state plus one ordinary key.
+    let forger = MembershipConfig { listen: free_addr(), ..first.clone() };
+    let mut state = a.shared.own.lock().to_keys();
+    state.push(("note".into(), "hello".into()));
+    let forger = gossiper::start(&forger, first.me.incarnation, &[], state, &network).await.unwrap();
+    forger.handle.gossip(first.advertise).unwrap();
+    until(5, "a restarts gossip", || a.status().gossip_restarts == 1).await;
+
+    // Update the state while gossip is down.
+    let held: PartitionSet = [3, 5].into_iter().map(Partition).collect();
+    a.set_held(held.clone());
+    a.set_leaving();
+    until(5, "b sees the genuine state of a", || {
+        assert_eq!(alive(&a), ["a", "b"]);
+        let members = b.members().borrow().clone();
+        members.get(&"a".into()).is_some_and(|a| a.alive && a.leaving && a.held == held)
+    })
+    .await;
+    assert_eq!((a.status().gossip_restarts, a.conflict().borrow().clone()), (1, None));
 }

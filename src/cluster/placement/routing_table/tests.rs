@@ -1,8 +1,8 @@
 use proptest::prelude::*;
+use tidings_swarm::{Partition, PartitionCount};
 
 use super::*;
 use crate::{NodeIndex, PartitionSet, StableMember, StableMembers};
-use tidings_swarm::{Partition, PartitionCount};
 
 const PARTITIONS: PartitionCount = PartitionCount::new(16);
 
@@ -11,11 +11,11 @@ fn member(id: &str, region: &str, held: &[u16]) -> Member {
 }
 
 fn placement(members: &Members, replicas: u8) -> Placement {
-    let ring: StableMembers = members.0.iter().filter(|member| !member.leaving).map(ring_member).collect();
-    Placement::compute(&ring, PARTITIONS, replicas)
+    let stable: StableMembers = members.0.iter().filter(|member| !member.leaving).map(stable_member).collect();
+    Placement::compute(&stable, PARTITIONS, replicas)
 }
 
-fn ring_member(member: &Member) -> StableMember {
+fn stable_member(member: &Member) -> StableMember {
     StableMember { region: member.region.clone(), id: member.id.clone(), weight: member.weight }
 }
 
@@ -30,7 +30,7 @@ fn nine() -> Members {
     Members(ids.into_iter().map(|id| member(id, &id[..1], &all)).collect())
 }
 
-/// The placed ones of partition 0 in a region, then the third.
+/// The two nodes of a region that are assigned partition 0, followed by the third node.
 fn order(placement: &Placement, region: &str) -> Vec<String> {
     let mut order: Vec<String> = placement.list(&region.into(), Partition(0)).map(|id| id.to_string()).collect();
     let third = (1..=3).map(|number| format!("{region}{number}")).find(|id| !order.contains(id));
@@ -39,14 +39,14 @@ fn order(placement: &Placement, region: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_own_region_comes_first_and_then_the_next_ones_by_name() {
+fn candidates_start_with_local_region() {
     let members = nine();
     let placement = placement(&members, 2);
     let table = RoutingTable::build(&"b1".into(), &members, &placement, PARTITIONS);
     let expected: Vec<String> = ["b", "c", "a"].iter().flat_map(|region| order(&placement, region)).collect();
     assert_eq!(names(&table, table.candidates(Partition(0))), expected);
     assert_eq!(names(&table, table.in_region(Partition(0))), expected[..3]);
-    assert_eq!(names(&table, table.placed(Partition(0))), expected[..2]);
+    assert_eq!(names(&table, table.assigned(Partition(0))), expected[..2]);
     assert_eq!(names(&table, table.first_in_other_regions(Partition(0))), [&*expected[3], &*expected[6]]);
     assert_eq!(table.fingerprint(), placement.fingerprint());
     assert!(table.is_held_here(Partition(0)) && !table.is_alone());
@@ -54,7 +54,7 @@ fn the_own_region_comes_first_and_then_the_next_ones_by_name() {
 }
 
 #[test]
-fn a_first_node_that_is_dead_or_holds_nothing_is_skipped_but_gets_deltas() {
+fn unavailable_owner_only_receives_deltas() {
     let members = nine();
     let placement = placement(&members, 2);
     let [first, second, third] = order(&placement, "a").try_into().unwrap();
@@ -69,14 +69,14 @@ fn a_first_node_that_is_dead_or_holds_nothing_is_skipped_but_gets_deltas() {
         }
         let table = RoutingTable::build(&me, &members, &placement, PARTITIONS);
         assert_eq!(names(&table, table.in_region(Partition(0))), [&*second, &*third]);
-        assert_eq!(names(&table, table.placed(Partition(0))), [&*first, &*second]);
+        assert_eq!(names(&table, table.assigned(Partition(0))), [&*first, &*second]);
         assert_eq!(names(&table, table.replicas(Partition(0))), [&*first, &*second]);
-        assert!(!table.is_placed_here(Partition(0)) && table.is_held_here(Partition(0)));
+        assert!(!table.is_assigned_here(Partition(0)) && table.is_held_here(Partition(0)));
     }
 }
 
 #[test]
-fn a_leaving_holder_is_last_of_its_region_even_where_it_is_still_placed() {
+fn leaving_holder_ranks_last_in_region() {
     let mut members = nine();
     let stale = placement(&members, 2);
     let [first, second, third] = order(&stale, "a").try_into().unwrap();
@@ -88,7 +88,7 @@ fn a_leaving_holder_is_last_of_its_region_even_where_it_is_still_placed() {
 }
 
 #[test]
-fn regions_without_holders_get_deltas_for_one_that_is_alive() {
+fn cross_region_deltas_prefer_live_nodes() {
     let mut members = nine();
     let placement = placement(&members, 2);
     let [first, second, _] = order(&placement, "a").try_into().unwrap();
@@ -107,65 +107,74 @@ fn regions_without_holders_get_deltas_for_one_that_is_alive() {
 }
 
 #[test]
-fn alone_means_that_no_other_node_is_known() {
+fn alone_requires_no_other_member() {
     let mut members = Members(vec![member("a", "eu", &[])]);
     let table = RoutingTable::build(&"a".into(), &members, &placement(&members, 2), PARTITIONS);
-    assert!(table.is_alone() && table.is_placed_here(Partition(3)));
+    assert!(table.is_alone() && table.is_assigned_here(Partition(3)));
     assert_eq!(
         (table.candidates(Partition(3)), table.replicas(Partition(3)), table.first_in_other_regions(Partition(3))),
         (&[][..], &[][..], &[][..])
     );
-    assert_eq!(table.placed(Partition(3)), [NodeIndex(0)]);
-    assert!(table.placed(Partition(PARTITIONS.get())).is_empty() && table.candidates(Partition(u16::MAX)).is_empty());
+    assert_eq!(table.assigned(Partition(3)), [NodeIndex(0)]);
+    assert!(table.assigned(Partition(PARTITIONS.get())).is_empty() && table.candidates(Partition(u16::MAX)).is_empty());
     members.0.push(member("b", "us", &[]));
     members.0[1].alive = false;
     assert!(!RoutingTable::build(&"a".into(), &members, &placement(&members, 2), PARTITIONS).is_alone());
 }
 
 #[test]
-fn an_edge_node_is_never_alone() {
-    let edge = Members(vec![Member { weight: 0, ..member("a", "eu", &[]) }]);
-    assert!(!RoutingTable::build(&"a".into(), &edge, &placement(&edge, 2), PARTITIONS).is_alone());
+fn gateway_node_is_never_alone() {
+    let gateway = Members(vec![Member { weight: 0, ..member("a", "eu", &[]) }]);
+    assert!(!RoutingTable::build(&"a".into(), &gateway, &placement(&gateway, 2), PARTITIONS).is_alone());
 }
 
 #[test]
-fn a_node_that_is_no_member_can_build_a_table() {
+fn non_member_can_build_table() {
     let members = nine();
     let table = RoutingTable::build(&"x".into(), &members, &placement(&members, 2), PARTITIONS);
     assert_eq!(
-        (table.in_region(Partition(0)), table.placed(Partition(0)), table.candidates(Partition(0)).len()),
+        (table.in_region(Partition(0)), table.assigned(Partition(0)), table.candidates(Partition(0)).len()),
         (&[][..], &[][..], 9)
     );
     assert!(table.nodes().get(table.me().index()).is_none());
-    assert!(!table.is_placed_here(Partition(0)) && !table.is_held_here(Partition(0)));
+    assert!(!table.is_assigned_here(Partition(0)) && !table.is_held_here(Partition(0)));
 }
 
 prop_compose! {
-    fn any_member()(region in 0..3u8, leaving in prop::bool::weighted(0.2), alive in prop::bool::weighted(0.7),
-            held in prop::collection::vec(0..PARTITIONS.get(), 0..24), placed in prop::bool::weighted(0.8)) -> (Member, bool) {
+    fn any_member()(
+        region in 0..3u8,
+        leaving in prop::bool::weighted(0.2),
+        alive in prop::bool::weighted(0.7),
+        held in prop::collection::vec(0..PARTITIONS.get(), 0..24),
+        assigned in prop::bool::weighted(0.8),
+    ) -> (Member, bool) {
         let mut member = member("", ["eu", "sa", "us"][usize::from(region)], &held);
         (member.leaving, member.alive) = (leaving, alive);
-        (member, placed)
+        (member, assigned)
     }
 }
 
 proptest! {
     #[test]
-    fn laws_of_routing(any in prop::collection::vec(any_member(), 1..12), me in any::<prop::sample::Index>(), r in 1..4u8) {
+    fn routing_invariants_hold(
+        any in prop::collection::vec(any_member(), 1..12), me in any::<prop::sample::Index>(), r in 1..4u8,
+    ) {
         let mut members = Members::default();
-        let mut ring = Vec::new();
-        for (number, (mut member, placed)) in any.into_iter().enumerate() {
+        let mut stable = Vec::new();
+        for (number, (mut member, assigned)) in any.into_iter().enumerate() {
             member.id = format!("n{number:02}").as_str().into();
-            if placed {
-                ring.push(ring_member(&member));
+            if assigned {
+                stable.push(stable_member(&member));
             }
             members.0.push(member);
         }
         let me = me.get(&members.0);
-        let placement = Placement::compute(&ring.into_iter().collect(), PARTITIONS, r);
+        let placement = Placement::compute(&stable.into_iter().collect(), PARTITIONS, r);
         let table = RoutingTable::build(&me.id, &members, &placement, PARTITIONS);
         let at = |node: &NodeIndex| &members.0[node.index()];
-        let place = |node: &NodeIndex, partition| placement.list(&at(node).region, partition).position(|id| *id == at(node).id);
+        let place = |node: &NodeIndex, partition| {
+            placement.list(&at(node).region, partition).position(|id| *id == at(node).id)
+        };
 
         for partition in PARTITIONS.iter() {
             let holders = members.0.iter().filter(|member| member.alive && member.held.contains(partition));
@@ -180,14 +189,14 @@ proptest! {
             let home = candidates.iter().filter(|node| at(node).region == me.region).count();
             prop_assert_eq!(table.in_region(partition), &candidates[..home]);
 
-            let placed: Vec<&NodeId> = table.placed(partition).iter().map(|node| &at(node).id).collect();
-            prop_assert_eq!(&placed, &placement.list(&me.region, partition).collect::<Vec<_>>());
-            prop_assert_eq!(table.is_placed_here(partition), placed.contains(&&me.id));
+            let assigned: Vec<&NodeId> = table.assigned(partition).iter().map(|node| &at(node).id).collect();
+            prop_assert_eq!(&assigned, &placement.list(&me.region, partition).collect::<Vec<_>>());
+            prop_assert_eq!(table.is_assigned_here(partition), assigned.contains(&&me.id));
             prop_assert_eq!(table.is_held_here(partition), me.held.contains(partition));
 
             let mut replicas = table.replicas(partition).to_vec();
             replicas.sort();
-            let mut expected = [table.placed(partition), table.in_region(partition)].concat();
+            let mut expected = [table.assigned(partition), table.in_region(partition)].concat();
             expected.retain(|node| *node != table.me());
             expected.sort();
             expected.dedup();
@@ -195,12 +204,13 @@ proptest! {
 
             let cross_region = table.first_in_other_regions(partition);
             prop_assert!(cross_region.iter().all(|node| at(node).region != me.region));
-            prop_assert!(cross_region.windows(2).all(|two| distance(&at(&two[0]).region) < distance(&at(&two[1]).region)));
+            prop_assert!(cross_region.is_sorted_by(|a, b| distance(&at(a).region) < distance(&at(b).region)));
             for region in ["eu", "sa", "us"].map(Region::from).into_iter().filter(|region| *region != me.region) {
                 let first = candidates.iter().find(|node| at(node).region == region);
                 let chosen = cross_region.iter().find(|node| at(node).region == region);
                 prop_assert!(first.is_none() || first == chosen);
-                prop_assert_eq!(chosen.is_some(), first.is_some() || placement.list(&region, partition).next().is_some());
+                let has_assigned = placement.list(&region, partition).next().is_some();
+                prop_assert_eq!(chosen.is_some(), first.is_some() || has_assigned);
             }
         }
     }

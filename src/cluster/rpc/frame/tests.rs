@@ -1,11 +1,11 @@
-//! Frames as bytes.
+//! Frame encoding tests.
 
 use proptest::prelude::*;
 use serde_bytes::ByteBuf;
+use tidings_swarm::Partition;
 
 use super::*;
-use crate::rpc::Refusal;
-use tidings_swarm::Partition;
+use crate::rpc::{ReplicationReply, ReplicationRequest, TrackerReply, TrackerRequest};
 
 const LIMIT: usize = 1 << 20;
 
@@ -23,9 +23,9 @@ fn hello() -> Hello {
     }
 }
 
-/// These bytes are what every version has to understand.
+/// Version negotiation depends on this encoding never changing.
 #[test]
-fn the_hello_has_its_golden_bytes() {
+fn hello_matches_golden_bytes() {
     let opening = Opening { hello: hello(), bulk: true, target: "b".into(), target_incarnation: 7 };
     let mut bytes = Vec::new();
     write_hello(&mut bytes, &opening, LIMIT).unwrap();
@@ -44,63 +44,64 @@ fn the_hello_has_its_golden_bytes() {
 }
 
 #[test]
-fn pings_and_requests_have_their_golden_bytes() {
+fn frames_match_golden_bytes() {
     let mut bytes = Vec::new();
     write_ping(&mut bytes, 0x0102);
     write_pong(&mut bytes, 3);
-    write_request(&mut bytes, 4, 5, &Request::Announces(ByteBuf::from("xy")), &[], LIMIT).unwrap();
-    write_reply(&mut bytes, 6, true, &Reply::Done, LIMIT).unwrap();
+    write_request(&mut bytes, 4, 5, &TrackerRequest::Announces(ByteBuf::from("xy")), &[], LIMIT).unwrap();
+    write_reply(&mut bytes, 6, true, &ReplicationReply::Done, LIMIT).unwrap();
+    write_reject(&mut bytes, 7, RejectReason::NotHeld);
     let golden = [
         b"\0\0\0\x0a\x06\0\0\0\0\0\0\0\x01\x02".as_slice(),
         b"\0\0\0\x0a\x07\0\0\0\0\0\0\0\0\x03",
-        b"\0\0\0\x21\x04\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\x81\xa9Announces\xc4\x02xy",
+        b"\0\0\0\x22\x04\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\x01\x81\xa9Announces\xc4\x02xy",
         b"\0\0\0\x0f\x05\x01\0\0\0\0\0\0\0\x06\xa4Done",
+        b"\0\0\0\x12\x08\0\0\0\0\0\0\0\0\x07\xa7NotHeld",
     ]
     .concat();
     assert_eq!(bytes, golden, "{}", bytes.escape_ascii());
 }
 
-/// A node that does not know traces reads the same request: it ignores the flag and what follows the MessagePack.
 #[test]
-fn traces_follow_a_request_and_readers_that_do_not_know_them_ignore_them() {
+fn trace_contexts_are_an_optional_trailer() {
     let contexts: Vec<_> = [b"0123456789abcdef01234567\x01", b"fedcba987654321076543210\x01"]
         .into_iter()
         .map(|bytes| TraceContext::from_bytes(bytes).unwrap())
         .collect();
     let traces = [(0, contexts[0]), (0x0102, contexts[1])];
-    let request = Request::Announces(ByteBuf::from("xy"));
+    let request = TrackerRequest::Announces(ByteBuf::from("xy"));
     let mut bytes = Vec::new();
     write_request(&mut bytes, 4, 5, &request, &traces, LIMIT).unwrap();
     let golden = [
-        b"\0\0\0\x59\x04\x02\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\x81\xa9Announces\xc4\x02xy".as_slice(),
+        b"\0\0\0\x5a\x04\x02\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\x01\x81\xa9Announces\xc4\x02xy".as_slice(),
         b"\0\x000123456789abcdef01234567\x01\x01\x02fedcba987654321076543210\x01\0\x02",
     ]
     .concat();
     assert_eq!(bytes, golden, "{}", bytes.escape_ascii());
     let Ok(Parsed::Frame(Frame::Request { body, traces: read, .. }, _)) = parse(&bytes, LIMIT) else { panic!() };
-    assert_eq!((decode::<Request>(body), super::traces(read)), (Ok(request.clone()), traces.to_vec()));
+    assert_eq!((decode::<TrackerRequest>(body), super::traces(read)), (Ok(request.clone()), traces.to_vec()));
 
-    // Read like this by nodes that do not know the flag.
+    // A reader that ignores the flag decodes the same request.
     bytes[5] = 0;
     let Ok(Parsed::Frame(Frame::Request { body, traces: [], .. }, _)) = parse(&bytes, LIMIT) else { panic!() };
     assert!(body.ends_with(b"\0\x02"));
-    assert_eq!(decode::<Request>(body), Ok(request));
+    assert_eq!(decode::<TrackerRequest>(body), Ok(request));
 }
 
 #[test]
-fn traces_that_are_none_do_no_harm() {
-    let request = Request::Compare;
+fn rejects_malformed_trace_contexts() {
+    let request = ReplicationRequest::Compare;
     let mut bytes = Vec::new();
     write_request(&mut bytes, 4, 5, &request, &[], LIMIT).unwrap();
     bytes[5] = 2;
-    // The last two bytes of the request, read as the number of traces, are more than would fit.
+    // The last two bytes of the message, read as a count, exceed the frame.
     assert_eq!(parse(&bytes, LIMIT), Err(FrameError::Body));
-    assert_eq!(super::traces(&[0; 27 * 3 + 5]), vec![], "none is sampled");
+    assert_eq!(super::traces(&[0; 27 * 3 + 5]), vec![], "all-zero contexts are invalid");
 }
 
 /// A later version may add fields to the opening and to all other messages.
 #[test]
-fn fields_that_are_not_known_are_skipped() {
+fn skips_unknown_fields() {
     #[derive(Serialize)]
     struct Later {
         colour: &'static str,
@@ -117,42 +118,47 @@ fn fields_that_are_not_known_are_skipped() {
 }
 
 #[test]
-fn what_is_too_long_is_neither_written_nor_read() {
+fn enforces_size_and_depth_limits() {
     let mut bytes = vec![1, 2, 3];
-    let request = Request::Announces(ByteBuf::from(vec![0; 100]));
+    let request = TrackerRequest::Announces(ByteBuf::from(vec![0; 100]));
     assert_eq!(write_request(&mut bytes, 1, 1, &request, &[], 100), Err(FrameError::TooLong(100)));
     assert_eq!(bytes, [1, 2, 3]);
-    // The length alone shows it.
+    // The length prefix is enough to reject a frame.
     assert_eq!(parse(&[0xff; 4], LIMIT), Err(FrameError::TooLong(LIMIT)));
     assert_eq!(parse(&[0, 0, 0, 9], LIMIT), Err(FrameError::TooShort));
     assert_eq!(parse(&[0, 0, 0], LIMIT), Ok(Parsed::Need(4)));
     assert_eq!(parse(&[0, 0, 1, 0], LIMIT), Ok(Parsed::Need(260)));
-    // A list that claims to be longer than the frame, and endlessly nested arrays.
-    assert_eq!(decode::<Reply>(b"\x81\xa6Counts\xdd\xff\xff\xff\xff"), Err(FrameError::Body));
-    assert_eq!(decode::<Request>(b"\x81\xa9Announces\xc6\xff\xff\xff\xff"), Err(FrameError::Body));
-    let deep = [b"\x84\xa4deep".as_slice(), &vec![0x91; 500_000]].concat();
-    assert_eq!(decode::<Opening>(&deep), Err(FrameError::Body));
+    // Declared lengths that exceed the input.
+    assert_eq!(decode::<TrackerReply>(b"\x81\xa6Counts\xdc\x01\x00"), Err(FrameError::Body));
+    assert_eq!(decode::<TrackerRequest>(b"\x81\xa9Announces\xc5\x01\x00"), Err(FrameError::Body));
+    let nested = |depth| decode::<serde::de::IgnoredAny>(&[vec![0x91; depth], vec![0]].concat()).map(drop);
+    assert_eq!([nested(MAX_DEPTH / 2), nested(MAX_DEPTH * 2)], [Ok(()), Err(FrameError::Body)]);
 }
 
 fn bytes() -> impl Strategy<Value = ByteBuf> {
     prop::collection::vec(any::<u8>(), 0..300).prop_map(ByteBuf::from)
 }
 
-fn request() -> impl Strategy<Value = Request> {
+fn tracker_request() -> impl Strategy<Value = TrackerRequest> {
     prop_oneof![
-        bytes().prop_map(Request::Announces),
-        (any::<bool>(), bytes()).prop_map(|(v6, info_hashes)| Request::Scrape { v6, info_hashes }),
-        (any::<bool>(), any::<u32>(), bytes()).prop_map(|(forward, waited, pieces)| Request::Deltas {
+        bytes().prop_map(TrackerRequest::Announces),
+        (any::<bool>(), bytes()).prop_map(|(v6, info_hashes)| TrackerRequest::Scrape { v6, info_hashes }),
+    ]
+}
+
+fn replication_request() -> impl Strategy<Value = ReplicationRequest> {
+    prop_oneof![
+        (any::<bool>(), any::<u32>(), bytes()).prop_map(|(forward, waited, records)| ReplicationRequest::Deltas {
             forward,
             waited,
-            pieces
+            records
         }),
-        (any::<u16>(), any::<u64>(), any::<u64>()).prop_map(|(partition, from, to)| Request::Digest {
+        (any::<u16>(), any::<u64>(), any::<u64>()).prop_map(|(partition, from, to)| ReplicationRequest::Digest {
             partition: Partition(partition),
             from,
             to
         }),
-        (any::<u16>(), any::<u64>(), bytes()).prop_map(|(partition, buckets, cursor)| Request::Fetch {
+        (any::<u16>(), any::<u64>(), bytes()).prop_map(|(partition, buckets, cursor)| ReplicationRequest::Fetch {
             partition: Partition(partition),
             buckets,
             cursor
@@ -160,44 +166,61 @@ fn request() -> impl Strategy<Value = Request> {
     ]
 }
 
-fn reply() -> impl Strategy<Value = Reply> {
-    let refusals = [Refusal::Incarnation, Refusal::NotHeld, Refusal::Overloaded, Refusal::Malformed];
+fn tracker_reply() -> impl Strategy<Value = TrackerReply> {
     prop_oneof![
-        bytes().prop_map(Reply::Announces),
-        prop::collection::vec(any::<[u32; 4]>(), 0..9).prop_map(Reply::Counts),
-        Just(Reply::Done),
-        prop::collection::vec(any::<u64>(), 0..70).prop_map(Reply::Digest),
-        (bytes(), bytes()).prop_map(|(pieces, next)| Reply::Chunk { pieces, next }),
-        prop::sample::select(refusals.to_vec()).prop_map(Reply::Refused),
+        bytes().prop_map(TrackerReply::Announces),
+        prop::collection::vec(any::<[u32; 4]>(), 0..9).prop_map(TrackerReply::Counts),
     ]
+}
+
+fn replication_reply() -> impl Strategy<Value = ReplicationReply> {
+    prop_oneof![
+        Just(ReplicationReply::Done),
+        prop::collection::vec(any::<u64>(), 0..70).prop_map(ReplicationReply::Digest),
+        (bytes(), bytes()).prop_map(|(records, next)| ReplicationReply::Chunk { records, next }),
+    ]
+}
+
+fn assert_round_trip<R>(request: R, reply: R::Reply, (id, incarnation, last): (u64, u64, bool))
+where
+    R: crate::rpc::Request<Reply: std::fmt::Debug + PartialEq> + std::fmt::Debug + PartialEq,
+{
+    let mut bytes = Vec::new();
+    write_request(&mut bytes, id, incarnation, &request, &[], LIMIT).unwrap();
+    write_reply(&mut bytes, id, last, &reply, LIMIT).unwrap();
+    let Ok(Parsed::Frame(frame @ Frame::Request { body, .. }, used)) = parse(&bytes, LIMIT) else { panic!() };
+    assert_eq!(frame, Frame::Request { id, incarnation, service: R::SERVICE, body, traces: &[] });
+    assert_eq!(decode(body), Ok(request));
+    let Ok(Parsed::Frame(frame @ Frame::Reply { body, .. }, rest)) = parse(&bytes[used..], LIMIT) else { panic!() };
+    assert_eq!((frame, decode(body), used + rest), (Frame::Reply { id, last, body }, Ok(reply), bytes.len()));
+    for cut in 0..used {
+        let Ok(Parsed::Need(need)) = parse(&bytes[..cut], LIMIT) else { panic!("a prefix must be incomplete") };
+        assert!(need > cut && need <= used);
+    }
 }
 
 proptest! {
     #[test]
-    fn messages_survive_their_frames(request in request(), reply in reply(), id: u64, incarnation: u64, last: bool) {
-        let mut bytes = Vec::new();
-        write_request(&mut bytes, id, incarnation, &request, &[], LIMIT).unwrap();
-        write_reply(&mut bytes, id, last, &reply, LIMIT).unwrap();
-        let Ok(Parsed::Frame(first, used)) = parse(&bytes, LIMIT) else { panic!() };
-        let Frame::Request { id: read, incarnation: meant, body, traces: [] } = first else { panic!() };
-        prop_assert_eq!((read, meant, decode(body)), (id, incarnation, Ok(request)));
-        let Ok(Parsed::Frame(Frame::Reply { id: read, last: end, body }, rest)) = parse(&bytes[used..], LIMIT) else {
-            panic!()
-        };
-        prop_assert_eq!((read, end, decode(body), used + rest), (id, last, Ok(reply), bytes.len()));
-        // Cut anywhere, it is the beginning of a frame.
-        for cut in 0..used {
-            let Ok(Parsed::Need(need)) = parse(&bytes[..cut], LIMIT) else { panic!() };
-            prop_assert!(need > cut && need <= used);
-        }
+    fn tracker_messages_round_trip(request in tracker_request(), reply in tracker_reply(), header: (u64, u64, bool)) {
+        assert_round_trip(request, reply, header);
     }
 
     #[test]
-    fn no_bytes_are_too_much(input in prop::collection::vec(any::<u8>(), 0..200), kind in 0u8..9) {
+    fn replication_messages_round_trip(
+        request in replication_request(),
+        reply in replication_reply(),
+        header: (u64, u64, bool),
+    ) {
+        assert_round_trip(request, reply, header);
+    }
+
+    #[test]
+    fn arbitrary_bytes_do_not_panic(input in prop::collection::vec(any::<u8>(), 0..200), kind in 0u8..10) {
         let _ = parse(&input, LIMIT);
-        let framed = [&(input.len() as u32 + 10).to_be_bytes()[..], &[kind, 1, 0, 0, 0, 0, 0, 0, 0, 1], &input].concat();
-        let _ = parse(&framed, LIMIT);
-        let _ = (decode::<Opening>(&input), decode::<Welcome>(&input));
-        let _ = (decode::<Request>(&input), decode::<Reply>(&input));
+        let length = (input.len() as u32 + 10).to_be_bytes();
+        let _ = parse(&[&length[..], &[kind, 1, 0, 0, 0, 0, 0, 0, 0, 1], &input].concat(), LIMIT);
+        let _ = (decode::<Opening>(&input), decode::<Welcome>(&input), decode::<RejectReason>(&input));
+        let _ = (decode::<TrackerRequest>(&input), decode::<TrackerReply>(&input));
+        let _ = (decode::<ReplicationRequest>(&input), decode::<ReplicationReply>(&input));
     }
 }

@@ -11,41 +11,41 @@ use super::inner::Inner;
 use super::names::{RPC_SYSTEM_VALUE, key, span};
 use super::span::{OpenSpan, Steps};
 
-/// How many attributes most announces have.
+/// Initial attribute capacity, enough for a typical announce.
 const ATTRIBUTES: usize = 12;
 
-/// How an announce arrived.
+/// The transport of a client request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
-    /// By BEP 15.
+    /// UDP (BEP 15).
     Udp,
-    /// By BEP 3.
+    /// HTTP or HTTPS (BEP 3).
     Http,
 }
 
-/// What a trace shows of an announce.
+/// The announce fields recorded as span attributes.
 #[derive(Clone, Copy, Debug)]
 pub struct AnnounceSummary<'a> {
-    /// The swarm; only a prefix of it is exported.
+    /// Only the first four bytes are exported.
     pub info_hash: &'a [u8; 20],
     pub event: &'static str,
-    /// Peers that the client wants.
+    /// Number of peers requested.
     pub num_want: u16,
     pub partition: u16,
 }
 
-/// Where the answer to an announce came from: the attribute `tracker.source`.
+/// The source of a reply, recorded as `tidings.source`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AnsweredFrom {
-    /// An owner of this node.
+pub enum ReplySource {
+    /// A partition owner on this node.
     Local,
     /// Another node.
     Remote,
-    /// The last answers of other nodes, as none of them could be reached.
+    /// The stale cache, because no holder was reachable.
     Cache,
 }
 
-impl AnsweredFrom {
+impl ReplySource {
     const fn label(self) -> &'static str {
         match self {
             Self::Local => "local",
@@ -55,35 +55,35 @@ impl AnsweredFrom {
     }
 }
 
-/// Why an announce is traced although it was not sampled.
+/// The reason for tail-sampling an announce that head sampling skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unsampled {
     Slow,
     Failed(ErrorType),
 }
 
-/// The uptimes that are kept of a batch of announces, for those that turn out slow or fail.
+/// Timestamps (uptimes) of an announce batch, from which tail-sampled spans are reconstructed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchTimes {
     pub received: Duration,
-    /// When it was sent to its owners or to other nodes.
-    pub handed: Duration,
-    /// When its owner began to work on it; zero if that is not known.
+    /// Dispatch to the local owners or remote nodes.
+    pub dispatched: Duration,
+    /// Start of processing by the owner; zero if unknown.
     pub began: Duration,
 }
 
-/// The trace of one request: its root span, and what happens below it, one step after the other.
+/// The trace of one request: a root span and its sequential child spans.
 #[derive(Debug)]
 pub struct RequestTrace {
-    /// The request to another node that is in flight.
+    /// The RPC in flight.
     call: Option<OpenSpan>,
-    /// Queued before their parent, so that none is exported after it.
+    /// Declared before `root` so that children are dropped, and thus exported, before their parent.
     steps: Steps,
     root: OpenSpan,
 }
 
 impl RequestTrace {
-    /// Begins at the frontend.
+    /// Starts the trace of a client announce.
     pub(super) fn at_frontend(
         inner: &std::sync::Arc<Inner>,
         parent: Option<TraceContext>,
@@ -106,13 +106,13 @@ impl RequestTrace {
         if transport == Transport::Http {
             root.set(key::HTTP_METHOD, "GET");
             root.set(key::HTTP_ROUTE, "/announce");
-            // Failures have this status, too; see the frontend.
+            // Tracker failures are also sent with status 200 (BEP 3).
             root.set(key::HTTP_STATUS, 200i64);
         }
         Self::of(root)
     }
 
-    /// Below a request of another node.
+    /// Starts the server side of an RPC.
     pub(super) fn at_server(inner: &std::sync::Arc<Inner>, method: &'static str, caller: TraceContext) -> Self {
         let mut root = OpenSpan::begin(inner, method, SpanKind::Server, Some((caller, true)), inner.now());
         root.set(key::RPC_SYSTEM, RPC_SYSTEM_VALUE);
@@ -120,9 +120,8 @@ impl RequestTrace {
         Self::of(root)
     }
 
-    /// A trace with calls to another node below it.
     pub(super) fn of(root: OpenSpan) -> Self {
-        Self { call: None, steps: Steps::below(&root), root }
+        Self { call: None, steps: Steps::children_of(&root), root }
     }
 
     pub fn context(&self) -> TraceContext {
@@ -133,34 +132,34 @@ impl RequestTrace {
         &mut self.root
     }
 
-    /// What happens below it.
+    /// Returns the recorder for child spans.
     pub fn steps(&mut self) -> &mut Steps {
         &mut self.steps
     }
 
-    /// Steps below the same span for another thread; the first begins now.
-    pub fn lend(&mut self) -> Box<Steps> {
+    /// Returns a child span recorder for use on another thread. Its first step starts now.
+    pub fn fork_steps(&mut self) -> Box<Steps> {
         self.steps.restart();
-        Box::new(self.steps.beside())
+        Box::new(self.steps.fork())
     }
 
-    /// Adds what was announced.
+    /// Records the announce's attributes on the root span.
     pub fn describe(&mut self, summary: &AnnounceSummary<'_>) {
         describe(&mut self.root, summary);
     }
 
-    /// Adds how many peers are returned, and from where.
-    pub fn answered(&mut self, peers: usize, from: AnsweredFrom) {
+    /// Records the peer count and source of the reply.
+    pub fn answered(&mut self, peers: usize, from: ReplySource) {
         self.root.set(key::PEERS, peers as i64);
         self.root.set(key::SOURCE, from.label());
-        if from == AnsweredFrom::Cache {
+        if from == ReplySource::Cache {
             self.root.set(key::STALE, true);
         }
     }
 
-    /// Begins a request to another node. Returns the context that the other node continues.
+    /// Starts an RPC client span and returns the context to propagate.
     pub fn begin_call(&mut self, method: &'static str, node: String) -> TraceContext {
-        let mut call = self.root.below(method, SpanKind::Client, self.steps.now());
+        let mut call = self.root.child(method, SpanKind::Client, self.steps.now());
         call.set(key::RPC_SYSTEM, RPC_SYSTEM_VALUE);
         call.set(key::RPC_METHOD, method);
         call.set(key::SERVER, node);
@@ -169,7 +168,7 @@ impl RequestTrace {
         context
     }
 
-    /// Ends the request to the other node, with what went wrong.
+    /// Ends the current RPC client span, if any.
     pub fn end_call(&mut self, error: Option<ErrorType>) {
         if let Some(mut call) = self.call.take() {
             call.set(key::RPC_STATUS, error.map_or("OK", ErrorType::label));
@@ -181,25 +180,25 @@ impl RequestTrace {
         }
     }
 
-    /// Marks the request as failed. It lasts until it is dropped or finished.
+    /// Marks the request as failed without ending the trace.
     pub fn fail(&mut self, error: ErrorType) {
         self.root.fail(error);
     }
 
-    /// The request is answered: ends everything now.
+    /// Ends all open spans now.
     pub fn finish(mut self) {
         self.end_call(None);
         let now = self.steps.now();
         self.finish_at(now);
     }
 
-    /// Ends the request, which was answered at this uptime.
+    /// Ends the trace at uptime `end`.
     pub fn finish_at(self, end: Duration) {
         drop(self.steps);
         self.root.end_at(end);
     }
 
-    /// The request is answered: ends its last step, and then everything else.
+    /// Records a final step and ends the trace.
     pub fn finish_with(mut self, step: &'static str) {
         let now = self.steps.now();
         self.steps.step_at(step, now);
@@ -215,11 +214,11 @@ fn describe(root: &mut OpenSpan, summary: &AnnounceSummary<'_>) {
 }
 
 impl RequestTrace {
-    /// See [`Traces::record_unsampled`](super::Traces::record_unsampled).
+    /// Reconstructs a finished trace from batch timestamps.
     pub(super) fn record_unsampled(
         inner: &std::sync::Arc<Inner>,
         record: BatchTimes,
-        why: Unsampled,
+        reason: Unsampled,
         transport: Transport,
         client: Option<IpAddr>,
         summary: Option<&AnnounceSummary<'_>>,
@@ -227,28 +226,28 @@ impl RequestTrace {
     ) -> TraceContext {
         let now = inner.now();
         let mut trace = Self::at_frontend(inner, None, record.received, transport, client);
-        match why {
-            Unsampled::Slow => trace.root.set(key::AFTERWARDS, "slow"),
+        match reason {
+            Unsampled::Slow => trace.root.set(key::SAMPLING_REASON, "slow"),
             Unsampled::Failed(error) => {
-                trace.root.set(key::AFTERWARDS, "failed");
+                trace.root.set(key::SAMPLING_REASON, "failed");
                 trace.root.fail(error);
             }
         }
         if let Some(summary) = summary {
             trace.describe(summary);
         }
-        trace.steps.step_at(span::ADMIT, record.handed);
-        if record.began > record.handed {
+        trace.steps.step_at(span::ADMIT, record.dispatched);
+        if record.began > record.dispatched {
             trace.steps.step_at(span::QUEUE, record.began);
         }
         match node {
-            None => _ = trace.steps.step_at(span::ANSWER, now),
+            None => _ = trace.steps.step_at(span::PROCESS, now),
             Some(node) => {
-                let mut call = trace.root.below(span::CALL_ANNOUNCES, SpanKind::Client, record.handed);
+                let mut call = trace.root.child(span::CALL_ANNOUNCES, SpanKind::Client, record.dispatched);
                 call.set(key::RPC_SYSTEM, RPC_SYSTEM_VALUE);
                 call.set(key::RPC_METHOD, span::CALL_ANNOUNCES);
                 call.set(key::SERVER, node);
-                if let Unsampled::Failed(error) = why {
+                if let Unsampled::Failed(error) = reason {
                     call.fail(error);
                 }
                 call.end_at(now);

@@ -1,26 +1,26 @@
-//! Which span another one belongs to: W3C trace context, as text and between nodes.
+//! W3C Trace Context propagation, as text from clients and in binary between nodes.
 
 use opentelemetry::propagation::{Extractor, TextMapPropagator};
 use opentelemetry::trace::{SpanContext, SpanId, TraceContextExt, TraceFlags, TraceId, TraceState};
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 
-/// The header of W3C trace context, and the name that it has in the URL data of a UDP announce.
+/// Name of the W3C Trace Context header, and of the equivalent URL parameter in UDP announces.
 pub const TRACEPARENT: &str = "traceparent";
-/// The flag of W3C trace context that says that the trace is sampled.
+/// The W3C `sampled` trace flag.
 const SAMPLED: u8 = 1;
 
-/// A span of a sampled trace, wherever it is.
+/// Identifies a local or remote span of a sampled trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceContext {
     pub trace: TraceId,
     pub span: SpanId,
 }
 
-/// The span that a client names as the parent of its announce.
+/// A parsed `traceparent` from a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parent {
     pub context: TraceContext,
-    /// Whether the client wants the trace to be recorded.
+    /// Whether the `sampled` flag is set.
     pub sampled: bool,
 }
 
@@ -44,13 +44,13 @@ impl TraceContext {
         (valid && flags[0] & SAMPLED != 0).then_some(it)
     }
 
-    pub(super) fn of_sdk(self, remote: bool) -> SpanContext {
+    pub(super) fn to_sdk(self, remote: bool) -> SpanContext {
         SpanContext::new(self.trace, self.span, TraceFlags::SAMPLED, remote, TraceState::NONE)
     }
 }
 
 impl Parent {
-    /// Reads a `traceparent`.
+    /// Parses a `traceparent` value. Returns `None` if it is malformed.
     pub fn parse(text: &str) -> Option<Self> {
         let context =
             TraceContextPropagator::new().extract_with_context(&opentelemetry::Context::new(), &Carrier(text));
@@ -60,9 +60,9 @@ impl Parent {
         span.is_valid().then_some(Self { context: it, sampled: span.is_sampled() })
     }
 
-    /// Reads the `traceparent` from the query of the URL that a UDP announce carries in pieces (BEP 41).
-    pub fn in_url<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
-        let url: Vec<u8> = pieces.flatten().copied().collect();
+    /// Extracts the `traceparent` query parameter from the URL data chunks of a UDP announce (BEP 41).
+    pub fn in_url<'a>(chunks: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
+        let url: Vec<u8> = chunks.flatten().copied().collect();
         let query = url.split(|byte| *byte == b'?').nth(1)?;
         let value = query
             .split(|byte| *byte == b'&')
@@ -71,7 +71,7 @@ impl Parent {
     }
 }
 
-/// The only header there is.
+/// Presents a single `traceparent` value to the SDK's propagator.
 struct Carrier<'a>(&'a str);
 
 impl Extractor for Carrier<'_> {
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn the_binary_form_has_its_golden_bytes() {
+    fn binary_form_matches_golden_bytes() {
         let golden =
             b"\x0a\xf7\x65\x19\x16\xcd\x43\xdd\x84\x48\xeb\x21\x1c\x80\x31\x9c\xb7\xad\x6b\x71\x69\x20\x33\x31\x01";
         assert_eq!(&some().to_bytes(), golden);
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_traceparent_is_read_and_nonsense_is_not() {
+    fn parses_only_valid_traceparents() {
         assert_eq!(Parent::parse(TEXT), Some(Parent { context: some(), sampled: true }));
         assert_eq!(Parent::parse(&TEXT.replace("-01", "-00")), Some(Parent { context: some(), sampled: false }));
         for text in ["", "00", "00-0-0-01", &TEXT.replace("0af7651916cd43dd8448eb211c80319c", &"0".repeat(32))] {
@@ -119,17 +119,17 @@ mod tests {
     }
 
     #[test]
-    fn url_data_brings_one_along() {
-        let pieces = |url: &str| {
+    fn extracts_traceparent_from_url_data() {
+        let chunks = |url: &str| {
             let url = url.to_owned();
             Parent::in_url(url.as_bytes().chunks(20))
         };
         let parent = Some(Parent { context: some(), sampled: true });
-        assert_eq!(pieces(&format!("/announce?traceparent={TEXT}")), parent);
-        assert_eq!(pieces(&format!("/announce?key=7&traceparent={TEXT}&x")), parent);
+        assert_eq!(chunks(&format!("/announce?traceparent={TEXT}")), parent);
+        assert_eq!(chunks(&format!("/announce?key=7&traceparent={TEXT}&x")), parent);
         for url in ["/announce", "/announce?traceparent", "/announce?traceparent=", "?xtraceparent=1", "traceparent=1"]
         {
-            assert_eq!(pieces(url), None, "{url}");
+            assert_eq!(chunks(url), None, "{url}");
         }
     }
 }

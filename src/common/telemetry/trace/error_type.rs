@@ -1,36 +1,36 @@
-//! Why a span failed, as its attribute `error.type` says it.
+//! Span failure classes.
 
 /// The values of `error.type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorType {
-    /// The access list refuses the torrent.
+    /// The ACL rejected the torrent.
     Forbidden,
-    /// The owner was at its limit.
+    /// The partition owner reached its in-flight limit.
     Overloaded,
-    /// The request had waited for longer than its answer is worth.
+    /// The request expired while queued.
     Late,
-    /// The node that was asked does not hold the partition.
+    /// The remote node does not hold the partition.
     NotHeld,
     /// No node that holds the partition could be reached.
     NoHolder,
-    /// The other node replied, but not to this announce.
-    NotAnswered,
-    /// The other node replied with something other than what was asked for.
+    /// The remote node's response had no reply for this announce.
+    MissingReply,
+    /// The remote node sent the wrong reply type.
     UnexpectedReply,
     /// Changes were dropped because the queue for the other node was full.
     QueueFull,
-    /// Changes of another node could not be merged.
-    NotMerged,
-    /// No answer came in time, and the client was asked to try again.
+    /// Replicated changes could not be merged.
+    MergeFailed,
+    /// The request timed out and the client received a retry response.
     Unavailable,
-    /// The request was dropped on its way: the span was never ended.
+    /// The request was dropped before its span ended.
     Lost,
-    /// The link to the other node failed; the value is the link's.
+    /// An RPC failed. Holds the label of the RPC error.
     Link(&'static str),
 }
 
 impl ErrorType {
-    /// The value.
+    /// Returns the value of the `error.type` attribute.
     pub const fn label(self) -> &'static str {
         match self {
             Self::Forbidden => "forbidden",
@@ -38,10 +38,10 @@ impl ErrorType {
             Self::Late => "late",
             Self::NotHeld => "not_held",
             Self::NoHolder => "no_holder",
-            Self::NotAnswered => "not_answered",
+            Self::MissingReply => "missing_reply",
             Self::UnexpectedReply => "unexpected_reply",
             Self::QueueFull => "queue_full",
-            Self::NotMerged => "not_merged",
+            Self::MergeFailed => "merge_failed",
             Self::Unavailable => "unavailable",
             Self::Lost => "lost",
             Self::Link(kind) => kind,

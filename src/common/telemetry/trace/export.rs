@@ -1,4 +1,4 @@
-//! Takes spans from the queue to the collector and to the ring of the last traces, on a thread of its own.
+//! The export thread, which drains the span queue to the collector and the trace buffer.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
@@ -18,20 +18,19 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::filter::{FilterFn, LevelFilter};
 use tracing_subscriber::registry::LookupSpan;
 
+use super::buffer::TraceBuffer;
 use super::names::{SCOPE, TARGET, key};
 use super::options::{TraceError, TraceOptions};
 use super::queue::{Queue, Record};
-use super::ring::Ring;
 
-/// How long the last spans may take when the node stops.
-const FLUSH: Duration = Duration::from_millis(1500);
-/// The nice value of the threads that export, so that they give way to those that answer announces: they get a tenth of a
-/// core that both want (`sched(7)`), which is several times what they need for one announce in a hundred.
+/// Timeout for the final export on shutdown.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Nice value of the export thread. It gets about 10% of a contended core (`sched(7)`), several times the cost of
+/// task 1% of announces.
 const NICE: i32 = 10;
-/// The variable with the name of the service.
 const SERVICE_NAME_VARIABLE: &str = "OTEL_SERVICE_NAME";
 
-/// The queue as the provider of a tracer wants it.
+/// Adapts the queue to the SDK's [`SpanProcessor`].
 #[derive(Debug)]
 struct Processor(Arc<Queue>);
 
@@ -46,40 +45,39 @@ impl SpanProcessor for Processor {
         Ok(())
     }
 
-    /// What waits is sent by [`TraceExport::stop`].
+    /// Pending spans are flushed by [`TraceExport::stop`].
     fn shutdown_with_timeout(&self, _: Duration) -> OTelSdkResult {
         Ok(())
     }
 }
 
-/// The far end of the queue.
-pub(super) struct Exporting<E> {
+/// The consumer of the span queue.
+pub(super) struct ExportTask<E> {
     queue: Arc<Queue>,
-    /// Without one, spans are only kept.
+    /// If `None`, spans only go to the trace buffer.
     exporter: Option<E>,
 }
 
-impl<E: SpanExporter> Exporting<E> {
-    /// Takes what is in the queue to the exporter, if there is one.
+impl<E: SpanExporter> ExportTask<E> {
     pub(super) fn new(queue: &Arc<Queue>, exporter: impl Into<Option<E>>) -> Self {
         Self { queue: queue.clone(), exporter: exporter.into() }
     }
 
-    /// Exports whenever there are enough spans or `delay` has passed, until `stop` resolves; then exports the rest.
+    /// Exports on every full batch and every `delay`. Flushes and returns when `stop` resolves.
     async fn run(mut self, delay: Duration, mut stop: oneshot::Receiver<()>) {
         let mut pause = tokio::time::interval(delay);
         pause.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 _ = &mut stop => break,
-                () = self.queue.enough() => self.round(false).await,
+                () = self.queue.batch_ready() => self.round(false).await,
                 _ = pause.tick() => self.round(true).await,
             }
         }
         self.round(true).await;
     }
 
-    /// Exports what waits in full batches, and with `all` also the last, incomplete one.
+    /// Exports all full batches and, if `all` is set, the final partial one.
     pub(super) async fn round(&mut self, all: bool) {
         self.queue.convert();
         while let Some(spans) = self.queue.take(all) {
@@ -91,27 +89,25 @@ impl<E: SpanExporter> Exporting<E> {
         let Some(exporter) = &mut self.exporter else { return };
         let (count, counts) = (spans.len() as u64, self.queue.counts());
         let exported = exporter.export(spans).await;
-        let became = if exported.is_ok() { &counts.exported } else { &counts.failed };
-        let before = became.fetch_add(count, Relaxed);
+        let counter = if exported.is_ok() { &counts.exported } else { &counts.failed };
+        let before = counter.fetch_add(count, Relaxed);
         if let (Err(error), 0) = (&exported, before) {
-            tracing::warn!(
-                "the collector does not take traces, which are dropped (tidings_trace_spans_total): {error}"
-            );
+            tracing::warn!("trace export failed; dropped spans are counted in tidings_trace_spans_total: {error}");
         }
     }
 }
 
-/// What becomes of this process' traces: they are exported, kept in memory, or both.
+/// The process-wide span pipeline: OTLP export, the in-memory trace buffer, or both.
 #[derive(Debug)]
 pub struct TraceExport {
     pub(super) options: TraceOptions,
     pub(super) queue: Arc<Queue>,
     provider: SdkTracerProvider,
-    /// Its one thread does all of it.
+    /// Runs the export thread. Taken on drop.
     runtime: Option<Runtime>,
-    /// Makes it send what waits, and end.
+    /// Signals the export task to flush and exit.
     stop: Option<oneshot::Sender<()>>,
-    /// Disconnected once it has ended.
+    /// Disconnects when the export task has exited.
     stopped: mpsc::Receiver<()>,
 }
 
@@ -119,11 +115,11 @@ impl TraceExport {
     /// Starts the export. The collector need not be running yet.
     ///
     /// # Errors
-    /// See [`TraceError`].
+    /// Fails if the endpoint is invalid or the thread cannot be spawned.
     pub fn start(options: TraceOptions) -> Result<Self, TraceError> {
         // Threads inherit the nice value from the one that starts them.
         let start = || {
-            // The export works without it, too.
+            // Best effort.
             let _ = rustix::process::setpriority_process(None, NICE);
             Self::start_here(options)
         };
@@ -135,7 +131,7 @@ impl TraceExport {
     }
 
     fn start_here(options: TraceOptions) -> Result<Self, TraceError> {
-        // Apart from the node's own threads, so that it takes nothing from them but processor time.
+        // A separate runtime keeps exports from blocking the node's event loops.
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("traces").enable_all().build();
         let runtime = runtime.map_err(|error| TraceError::System(error.to_string()))?;
         let resource = resource(&options);
@@ -154,14 +150,14 @@ impl TraceExport {
         if let Some(exporter) = &mut exporter {
             exporter.set_resource(&resource);
         }
-        let ring = (options.recent_bytes > 0).then(|| Ring::new(options.recent_bytes, options.slow));
-        let queue = Arc::new(Queue::new(options.queue, options.batch, ring, exporter.is_some()));
+        let buffer = (options.buffer_size > 0).then(|| TraceBuffer::new(options.buffer_size, options.slow));
+        let queue = Arc::new(Queue::new(options.queue, options.batch, buffer, exporter.is_some()));
         let (stop, stop_requested) = oneshot::channel();
         let (running, stopped) = mpsc::channel();
-        let (exporting, delay) = (Exporting::<OtlpExporter>::new(&queue, exporter), options.delay);
+        let (task, delay) = (ExportTask::<OtlpExporter>::new(&queue, exporter), options.delay);
         runtime.spawn(async move {
             let _running = running;
-            exporting.run(delay, stop_requested).await;
+            task.run(delay, stop_requested).await;
         });
         let provider = SdkTracerProvider::builder()
             .with_span_processor(Processor(queue.clone()))
@@ -171,7 +167,7 @@ impl TraceExport {
         Ok(Self { options, queue, provider, runtime: Some(runtime), stop: Some(stop), stopped })
     }
 
-    /// Exports the spans that the macros of `tracing` make under [`TARGET`].
+    /// Returns a layer that exports `tracing` spans with the target [`TARGET`].
     pub fn layer<S>(&self) -> impl Layer<S> + Send + Sync + use<S>
     where
         S: tracing::Subscriber + for<'a> LookupSpan<'a> + Send + Sync,
@@ -186,20 +182,20 @@ impl TraceExport {
             .with_filter(ours)
     }
 
-    /// What operators should know: one sentence each.
+    /// Returns warnings about ignored `OTEL_*` variables.
     pub fn advice(&self) -> &[String] {
         &self.options.advice
     }
 
-    /// Sends what waits, and ends. A collector that does not answer delays that by no more than a second and a half.
+    /// Flushes pending spans and shuts down. Blocks for at most 1.5 seconds.
     pub fn stop(mut self) {
         self.end();
-        // What could not be sent in time is lost.
-        let _ = self.stopped.recv_timeout(FLUSH);
+        // Spans still pending after the timeout are lost.
+        let _ = self.stopped.recv_timeout(FLUSH_TIMEOUT);
     }
 
     fn end(&mut self) {
-        // Spans that end from now on come too late.
+        // Spans that end after this point are discarded.
         let _ = self.provider.shutdown_with_timeout(Duration::ZERO);
         if let Some(stop) = self.stop.take() {
             let _ = stop.send(());
@@ -217,7 +213,7 @@ impl Drop for TraceExport {
     }
 }
 
-/// What all spans of this process have in common. The environment has the last word.
+/// Builds the OpenTelemetry resource. The environment overrides the defaults.
 fn resource(options: &TraceOptions) -> Resource {
     let named = Resource::builder_empty()
         .with_attributes([

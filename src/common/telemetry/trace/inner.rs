@@ -1,8 +1,9 @@
-//! What all spans of a node share: its clock, its ids, and the queue that they go to.
+//! Tracer state shared by all spans of a node.
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
 use opentelemetry::trace::{SpanId, TraceId};
@@ -13,16 +14,16 @@ use super::sample::Limiter;
 use crate::clock::Clock;
 use crate::telemetry::pseudonyms::Pseudonyms;
 
-/// How often the wall clock is read again. In between, times advance with the uptime.
-const ANCHOR: Duration = Duration::from_secs(60);
+/// Interval between wall clock readings. In between, span times follow the monotonic clock.
+const ANCHOR_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Inner {
     pub(super) queue: Arc<Queue>,
     pub(super) options: TraceOptions,
     pub(super) clock: Arc<dyn Clock>,
-    /// Microseconds since the Unix epoch when the uptime was zero, by the last look at the wall clock.
+    /// Unix time at uptime zero in microseconds, as of the last wall clock reading.
     pub(super) anchor: AtomicU64,
-    /// The uptime of that look, in seconds.
+    /// Uptime of the last wall clock reading, in seconds.
     pub(super) anchored: AtomicU64,
     pub(super) limiter: Limiter,
     pub(super) clients: Pseudonyms,
@@ -34,7 +35,7 @@ impl Inner {
         self.clock.uptime()
     }
 
-    /// When the uptime was zero, since the Unix epoch.
+    /// Returns the Unix time at uptime zero.
     pub(super) fn anchor(&self) -> Duration {
         Duration::from_micros(self.anchor.load(Relaxed))
     }
@@ -46,14 +47,14 @@ impl Inner {
     }
 
     pub(super) fn refresh_anchor(&self, uptime: Duration) {
-        if uptime.as_secs().saturating_sub(self.anchored.load(Relaxed)) >= ANCHOR.as_secs() {
+        if uptime.as_secs().saturating_sub(self.anchored.load(Relaxed)) >= ANCHOR_INTERVAL.as_secs() {
             self.anchor_at(uptime);
         }
     }
 
     pub(super) fn new_trace(&self) -> TraceId {
         let (high, low) = ((self.random)(), (self.random)());
-        // Zero is no id.
+        // An all-zero ID is invalid.
         TraceId::from(u128::from(high) << 64 | u128::from(low.max(1)))
     }
 

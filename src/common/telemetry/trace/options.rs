@@ -1,4 +1,4 @@
-//! What is traced and where it goes: the standard environment variables take precedence over `[telemetry]`.
+//! Tracing options, resolved from the `OTEL_*` variables and, with lower precedence, `[telemetry]`.
 
 use std::time::Duration;
 
@@ -6,75 +6,71 @@ use ipnet::IpNet;
 
 use crate::config::Settings;
 
-/// Switches tracing off.
 const DISABLED: &str = "OTEL_SDK_DISABLED";
 /// `otlp` or `none`.
 const EXPORTER: &str = "OTEL_TRACES_EXPORTER";
-/// Where traces go, the first that is set; then `telemetry.otlp_endpoint`.
+/// In order of precedence, ahead of `telemetry.otlp_endpoint`.
 const ENDPOINTS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
-/// How: only `grpc` is possible.
+/// Only `grpc` is supported.
 const PROTOCOLS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"];
 const SAMPLER: &str = "OTEL_TRACES_SAMPLER";
 const SAMPLER_ARG: &str = "OTEL_TRACES_SAMPLER_ARG";
-/// The most spans that wait. The SDK's own default would be filled by a second of a busy node that samples one in a
-/// hundred.
+/// Queue capacity in spans. A busy node sampling 1% would fill the SDK's default in a second.
 const QUEUE: (&str, usize) = ("OTEL_BSP_MAX_QUEUE_SIZE", 8192);
-/// How long spans wait for enough others, in milliseconds.
+/// Maximum delay before a partial batch is exported, in milliseconds.
 const DELAY: (&str, usize) = ("OTEL_BSP_SCHEDULE_DELAY", 5000);
-/// The most spans of one export.
+/// Maximum number of spans per export.
 const BATCH: (&str, usize) = ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 512);
 
-/// Why traces cannot be exported as the settings say.
+/// An error configuring or starting the trace exporter.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TraceError {
-    #[error(
-        "{variable}: {value:?} is not spoken here: set it to grpc, and the endpoint to the collector's port for gRPC"
-    )]
+    #[error("{variable}: unsupported protocol {value:?}: set it to grpc and use the collector's gRPC port")]
     Protocol { variable: &'static str, value: String },
-    #[error("{EXPORTER}: there is no exporter {0:?}: set it to otlp or none")]
+    #[error("{EXPORTER}: unsupported exporter {0:?}: set it to otlp or none")]
     Exporter(String),
-    #[error("cannot export traces to {endpoint}: {reason}; write a URL such as http://127.0.0.1:4317")]
+    #[error("cannot export traces to {endpoint}: {reason}; expected a URL such as http://127.0.0.1:4317")]
     Endpoint { endpoint: String, reason: String },
-    #[error("cannot start the export of traces: {0}")]
+    #[error("cannot start the trace exporter: {0}")]
     System(String),
 }
 
-/// How to trace.
+/// The effective tracing configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TraceOptions {
     /// The collector's URL; without one, traces are only kept in memory.
     pub endpoint: Option<String>,
-    /// Memory for the last traces of this node, in bytes; 0 keeps none.
-    pub recent_bytes: usize,
-    /// The share of announces that are traced from their beginning.
+    /// Capacity of the trace buffer in bytes; 0 disables it.
+    pub buffer_size: usize,
+    /// Head sampling ratio, from 0 to 1.
     pub ratio: f64,
-    /// Whether a trusted probe decides whether its announce is traced.
+    /// Whether a trusted probe's `sampled` flag overrides head sampling.
     pub follow_parent: bool,
-    /// An announce that takes this long is slow.
+    /// Latency threshold for tail sampling.
     pub slow: Duration,
-    /// The most slow and failed announces that are traced in a second.
+    /// Maximum number of tail-sampled announces per second.
     pub slow_per_second: u32,
-    /// Whose traceparent is honoured.
+    /// Networks whose `traceparent` is honoured.
     pub probes: Vec<IpNet>,
-    /// The most spans that wait for the collector.
+    /// Maximum number of spans pending export.
     pub queue: usize,
-    /// The most spans of one export.
+    /// Maximum number of spans per export.
     pub batch: usize,
-    /// How long spans wait for enough others.
+    /// Maximum delay before a partial batch is exported.
     pub delay: Duration,
     pub node: String,
     pub region: String,
-    /// What operators should know: one sentence each.
+    /// Warnings about ignored environment variables.
     pub advice: Vec<String>,
 }
 
 impl TraceOptions {
-    /// As the settings and the environment say; `None` if nothing is to be traced.
+    /// Resolves the options, reading the environment through `variable`. Returns `None` if tracing is disabled.
     ///
     /// # Errors
-    /// See [`TraceError`].
+    /// Fails if the environment selects an unsupported exporter or protocol.
     pub fn new(settings: &Settings, variable: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, TraceError> {
-        // An empty one counts as not set, as the specification of OpenTelemetry has it.
+        // The OpenTelemetry specification treats an empty variable as unset.
         let variable =
             |name: &str| variable(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty());
         let telemetry = &settings.telemetry;
@@ -88,24 +84,24 @@ impl TraceOptions {
             Some(other) if endpoint.is_some() => return Err(TraceError::Exporter(other.into())),
             Some(_) => None,
         };
-        let recent_bytes = telemetry.recent_bytes;
-        if endpoint.is_none() && recent_bytes == 0 {
+        let buffer_size = telemetry.trace_buffer_size;
+        if endpoint.is_none() && buffer_size == 0 {
             return Ok(None);
         }
         let protocol = PROTOCOLS.into_iter().find_map(|name| Some((name, variable(name)?)));
         if let Some((variable, value)) = protocol.filter(|(_, value)| endpoint.is_some() && value != "grpc") {
             return Err(TraceError::Protocol { variable, value });
         }
-        let size = |(name, usual): (&str, usize)| {
-            variable(name).and_then(|size| size.parse().ok()).filter(|size| *size > 0).unwrap_or(usual)
+        let size = |(name, default): (&str, usize)| {
+            variable(name).and_then(|size| size.parse().ok()).filter(|size| *size > 0).unwrap_or(default)
         };
         let mut options = Self {
             endpoint,
-            recent_bytes,
+            buffer_size,
             ratio: telemetry.sample_ratio,
             follow_parent: true,
-            slow: Duration::from_millis(telemetry.slow.into()),
-            slow_per_second: telemetry.slow_per_second,
+            slow: telemetry.slow_threshold,
+            slow_per_second: telemetry.max_slow_traces_per_second,
             probes: telemetry.trusted_probes.clone(),
             queue: size(QUEUE),
             batch: size(BATCH),
@@ -133,18 +129,18 @@ impl TraceOptions {
             "always_off" => 0.0,
             "traceidratio" => match argument.and_then(|text| text.parse::<f64>().ok()) {
                 Some(ratio) if (0.0..=1.0).contains(&ratio) => ratio,
-                // The SDK would trace everything, which is the last thing that a tracker wants to do by mistake.
+                // The SDK would fall back to sampling everything, which could overload a tracker.
                 _ => {
                     let kept = self.ratio;
                     return self.advice.push(format!(
-                        "{SAMPLER_ARG} is not a share from 0 to 1: telemetry.sample_ratio ({kept}) holds"
+                        "{SAMPLER_ARG} is not a ratio from 0 to 1; using telemetry.sample_ratio ({kept})"
                     ));
                 }
             },
             _ => {
                 let kept = self.ratio;
                 return self.advice.push(format!(
-                    "{SAMPLER}: there is no sampler {sampler:?} here: telemetry.sample_ratio ({kept}) holds"
+                    "{SAMPLER}: unsupported sampler {sampler:?}; using telemetry.sample_ratio ({kept})"
                 ));
             }
         };
@@ -164,10 +160,10 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_exported_without_an_endpoint_and_nothing_traced_when_switched_off() {
+    fn environment_can_disable_export_or_tracing() {
         for none in [&[][..], &[("OTEL_EXPORTER_OTLP_ENDPOINT", " ")], &[ENDPOINT, (EXPORTER, "none")]] {
             let it = options(none).unwrap().unwrap();
-            assert_eq!((it.endpoint, it.recent_bytes), (None, 8 << 20), "{none:?}");
+            assert_eq!((it.endpoint, it.buffer_size), (None, 8 << 20), "{none:?}");
         }
         for off in [(DISABLED, "TRUE"), (SAMPLER, "always_off")] {
             assert_eq!(options(&[ENDPOINT, off]), Ok(None), "{off:?}");
@@ -176,16 +172,16 @@ mod tests {
     }
 
     #[test]
-    fn without_an_endpoint_and_without_memory_for_traces_nothing_is_traced() {
+    fn disabled_without_endpoint_or_buffer() {
         let mut settings = Settings::default();
-        settings.telemetry.recent_bytes = 0;
+        settings.telemetry.trace_buffer_size = 0;
         assert_eq!(TraceOptions::new(&settings, |_| None), Ok(None));
         settings.telemetry.otlp_endpoint = Some("http://file:4317".into());
         assert!(TraceOptions::new(&settings, |_| None).unwrap().is_some());
     }
 
     #[test]
-    fn the_environment_goes_before_the_settings() {
+    fn environment_overrides_settings() {
         let mut settings = Settings::default();
         settings.telemetry.otlp_endpoint = Some("http://file:4317".into());
         settings.telemetry.sample_ratio = 0.5;
@@ -196,12 +192,12 @@ mod tests {
         assert_eq!(options(&both).unwrap().unwrap().endpoint.unwrap(), "http://traces:4317");
         assert_eq!(options(&[ENDPOINT, (QUEUE.0, "77")]).unwrap().unwrap().queue, 77);
         assert_eq!(options(&[ENDPOINT, (BATCH.0, "64")]).unwrap().unwrap().batch, 64);
-        let usual = options(&[ENDPOINT]).unwrap().unwrap();
-        assert_eq!((usual.queue, usual.batch), (8192, 512));
+        let default = options(&[ENDPOINT]).unwrap().unwrap();
+        assert_eq!((default.queue, default.batch), (8192, 512));
     }
 
     #[test]
-    fn samplers_are_those_of_the_sdk() {
+    fn supports_standard_samplers() {
         for (sampler, argument, ratio, follow_parent) in [
             ("always_on", "", 1.0, false),
             ("traceidratio", "0.25", 0.25, false),
@@ -219,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_done_is_said() {
+    fn rejects_unsupported_protocol_and_exporter() {
         let protocol = options(&[ENDPOINT, ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")]).unwrap_err();
         assert!(protocol.to_string().contains("set it to grpc"), "{protocol}");
         assert_eq!(options(&[ENDPOINT, (EXPORTER, "zipkin")]), Err(TraceError::Exporter("zipkin".into())));

@@ -1,9 +1,12 @@
-//! Spans that have ended and wait for their export. The threads that answer announces never wait here and only store small
-//! records; the exporting thread makes the SDK's spans from them, keeps a copy of the last ones, and exports them.
+//! Bounded queue of finished spans.
+//!
+//! Serving threads push compact records and never wait for an export. The export thread converts the records to SDK
+//! spans, copies them to the trace buffer and exports them.
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::{Duration, SystemTime};
 
 use opentelemetry::trace::{Link, SpanId, SpanKind, Status};
@@ -12,35 +15,34 @@ use opentelemetry_sdk::trace::{SpanData, SpanEvents, SpanLinks};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::buffer::TraceBuffer;
 use super::context::TraceContext;
 use super::names::SCOPE;
-use super::ring::Ring;
 
 /// One or more spans that have ended.
 pub(super) enum Record {
     /// A span with attributes and links.
     Span(Box<EndedSpan>),
-    /// Spans that follow each other below one parent.
+    /// Consecutive children of one parent span.
     Steps {
-        /// See [`EndedSpan::anchor`].
+        /// Unix time at uptime zero.
         anchor: Duration,
-        /// The span that they are below.
         parent: TraceContext,
         steps: Vec<Step>,
     },
-    /// A span made by the macros of `tracing`.
+    /// A span created through `tracing`.
     Sdk(Box<SpanData>),
 }
 
 pub(super) struct EndedSpan {
     pub context: TraceContext,
-    /// The span that it is below, and whether that is on another node.
+    /// The parent span and whether it is remote.
     pub parent: Option<(SpanId, bool)>,
     pub name: &'static str,
     pub kind: SpanKind,
-    /// When the uptime was zero, since the Unix epoch: the same for all spans of a trace on this node, so that they nest.
+    /// Unix time at uptime zero. Shared by all local spans of a trace so that they nest.
     pub anchor: Duration,
-    /// Uptimes.
+    /// Start and end are uptimes.
     pub start: Duration,
     pub end: Duration,
     pub attributes: Vec<KeyValue>,
@@ -48,12 +50,12 @@ pub(super) struct EndedSpan {
     pub error: Option<&'static str>,
 }
 
-/// A span that has only a name and two times.
+/// A span without attributes or links.
 #[derive(Clone, Copy)]
 pub(super) struct Step {
     pub name: &'static str,
     pub span: SpanId,
-    /// Uptimes.
+    /// Start and end are uptimes.
     pub start: Duration,
     pub end: Duration,
 }
@@ -66,7 +68,6 @@ impl Record {
         }
     }
 
-    /// Converts to spans of the SDK.
     fn into_sdk(self, scope: &InstrumentationScope, out: &mut VecDeque<SpanData>) {
         match self {
             Self::Sdk(span) => out.push_back(*span),
@@ -82,7 +83,7 @@ impl Record {
 impl EndedSpan {
     fn into_sdk(self, scope: &InstrumentationScope) -> SpanData {
         let mut links = SpanLinks::default();
-        links.links = self.links.into_iter().map(|to| Link::with_context(to.of_sdk(true))).collect();
+        links.links = self.links.into_iter().map(|to| Link::with_context(to.to_sdk(true))).collect();
         SpanData {
             span_kind: self.kind,
             attributes: self.attributes,
@@ -103,7 +104,7 @@ fn span(
 ) -> SpanData {
     let at = |uptime| SystemTime::UNIX_EPOCH + anchor + uptime;
     SpanData {
-        span_context: context.of_sdk(false),
+        span_context: context.to_sdk(false),
         parent_span_id: parent.map_or(SpanId::INVALID, |(span, _)| span),
         parent_span_is_remote: parent.is_some_and(|(_, remote)| remote),
         span_kind: SpanKind::Internal,
@@ -124,57 +125,55 @@ fn scope() -> InstrumentationScope {
     InstrumentationScope::builder(SCOPE).with_version(env!("CARGO_PKG_VERSION")).build()
 }
 
-/// Spans by outcome, since the start.
+/// Span export counters.
 #[derive(Debug, Default)]
 pub struct SpanCounts {
-    /// The collector has them.
+    /// Spans accepted by the collector.
     pub exported: AtomicU64,
-    /// Dropped, as the queue was full.
+    /// Spans dropped because the queue was full.
     pub queue_full: AtomicU64,
-    /// Dropped, as the collector did not take them.
+    /// Spans dropped because the export failed.
     pub failed: AtomicU64,
-    /// In the queue now.
+    /// Spans currently queued.
     pub waiting: AtomicUsize,
 }
 
-/// The queue of spans, which has a bound.
 pub(super) struct Queue {
     records: Mutex<Vec<Record>>,
     converted: Mutex<Converted>,
     counts: SpanCounts,
     limit: usize,
     pub(super) batch: usize,
-    enough: Notify,
-    /// Whether spans are exported; if not, they go no further than to the ring.
+    batch_ready: Notify,
+    /// If false, spans only go to the trace buffer.
     exported: bool,
 }
 
-/// Spans that have left the list of records.
+/// Consumer-side state, under a lock that serving threads never take.
 struct Converted {
     scope: InstrumentationScope,
-    /// Empty between two calls.
+    /// Spare buffer, empty between conversions.
     records: Vec<Record>,
-    /// Those that wait for their export.
+    /// Spans pending export.
     spans: VecDeque<SpanData>,
-    /// The last ones, if they are kept.
-    ring: Option<Ring>,
+    buffer: Option<TraceBuffer>,
 }
 
 impl Queue {
-    /// A queue for up to `limit` spans, which are exported `batch` at a time (at most half of `limit`, as others arrive
-    /// meanwhile). The last spans stay in the ring.
-    pub(super) fn new(limit: usize, batch: usize, ring: Option<Ring>, exported: bool) -> Self {
-        let (records, counts, enough) = Default::default();
+    /// Creates a queue for `limit` spans. `batch` is capped at half of `limit`, leaving room for spans that arrive
+    /// during an export.
+    pub(super) fn new(limit: usize, batch: usize, buffer: Option<TraceBuffer>, exported: bool) -> Self {
+        let (records, counts, batch_ready) = Default::default();
         let batch = batch.min(limit.div_ceil(2));
-        let converted = Converted { scope: scope(), records: Vec::new(), spans: VecDeque::new(), ring };
-        Self { records, converted: Mutex::new(converted), counts, limit, batch, enough, exported }
+        let converted = Converted { scope: scope(), records: Vec::new(), spans: VecDeque::new(), buffer };
+        Self { records, converted: Mutex::new(converted), counts, limit, batch, batch_ready, exported }
     }
 
     /// Adds spans; if there is no room, drops and counts them.
     pub(super) fn push(&self, record: Record) {
         let spans = record.spans();
         let mut records = self.records.lock();
-        // Only this function adds to it, under the lock.
+        // Not racy: the count only grows here, under the lock.
         let before = self.counts.waiting.load(Relaxed);
         if before + spans > self.limit {
             self.counts.queue_full.fetch_add(spans as u64, Relaxed);
@@ -184,39 +183,39 @@ impl Queue {
         records.push(record);
         drop(records);
         if before < self.batch && before + spans >= self.batch {
-            self.enough.notify_one();
+            self.batch_ready.notify_one();
         }
     }
 
-    /// Makes spans of all records.
+    /// Converts all pending records to SDK spans.
     pub(super) fn convert(&self) {
         self.converted(|_| ());
     }
 
-    /// Makes spans of all records, and looks at the result.
-    fn converted<T>(&self, look: impl FnOnce(&mut Converted) -> T) -> T {
+    /// Converts all pending records and calls `inspect` on the result.
+    fn converted<T>(&self, inspect: impl FnOnce(&mut Converted) -> T) -> T {
         let mut converted = self.converted.lock();
-        let Converted { scope, records, spans, ring } = &mut *converted;
-        // The two lists take turns, so that neither has to grow again.
+        let Converted { scope, records, spans, buffer } = &mut *converted;
+        // Double buffering avoids reallocation.
         std::mem::swap(&mut *self.records.lock(), records);
         let before = spans.len();
         records.drain(..).for_each(|record| record.into_sdk(scope, spans));
         if self.exported {
-            if let Some(ring) = ring {
-                spans.range(before..).cloned().for_each(|span| ring.add(span));
+            if let Some(buffer) = buffer {
+                spans.range(before..).cloned().for_each(|span| buffer.add(span));
             }
         } else {
             self.counts.waiting.fetch_sub(spans.len(), Relaxed);
             let spans = spans.drain(..);
-            match ring {
-                Some(ring) => spans.for_each(|span| ring.add(span)),
+            match buffer {
+                Some(buffer) => spans.for_each(|span| buffer.add(span)),
                 None => drop(spans),
             }
         }
-        look(&mut converted)
+        inspect(&mut converted)
     }
 
-    /// Takes a batch of spans for an export; an incomplete one only with `all`.
+    /// Takes the next export batch. A partial batch is returned only if `all` is set.
     pub(super) fn take(&self, all: bool) -> Option<Vec<SpanData>> {
         let spans = &mut self.converted.lock().spans;
         let count = spans.len().min(self.batch);
@@ -227,15 +226,15 @@ impl Queue {
         Some(spans.drain(..count).collect())
     }
 
-    /// Looks at the last traces, up to the span that ended last; `None` if none are kept.
-    pub(super) fn recent<T>(&self, look: impl FnOnce(&Ring) -> T) -> Option<T> {
-        self.converted(|converted| converted.ring.as_ref().map(look))
+    /// Brings the trace buffer up to date and calls `inspect` on it. Returns `None` if the buffer is disabled.
+    pub(super) fn recent<T>(&self, inspect: impl FnOnce(&TraceBuffer) -> T) -> Option<T> {
+        self.converted(|converted| converted.buffer.as_ref().map(inspect))
     }
 
-    /// Resolves when there is enough for an export.
-    pub(super) async fn enough(&self) {
+    /// Waits until a full batch is queued.
+    pub(super) async fn batch_ready(&self) {
         while self.counts.waiting.load(Relaxed) < self.batch {
-            self.enough.notified().await;
+            self.batch_ready.notified().await;
         }
     }
 

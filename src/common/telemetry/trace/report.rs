@@ -1,4 +1,4 @@
-//! Kept traces as others see them: in `/api/v1/traces`, and in what `tidings trace` prints.
+//! Serializable trace types for `/api/v1/traces` and `tidings trace`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -8,17 +8,17 @@ use opentelemetry::trace::{SpanId, Status, TraceId};
 use opentelemetry_sdk::trace::SpanData;
 use serde::{Deserialize, Serialize};
 
-/// Why a trace is kept. If there are several reasons, the last in this list counts.
+/// The reason a trace was recorded. If several apply, the last one listed is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Why {
-    /// Membership, placement, transfers, snapshots and batches of changes are always traced.
+pub enum TraceReason {
+    /// A membership change, placement change, partition transfer, snapshot or replication batch.
     Cluster,
-    /// Part of an announce that another node traces.
+    /// Part of a trace started by another node.
     Part,
-    /// The announce was chosen by chance.
+    /// Selected by head sampling.
     Sampled,
-    /// A trusted probe asked for it.
+    /// Requested by a trusted probe.
     Probe,
     /// The announce was slow.
     Slow,
@@ -26,13 +26,12 @@ pub enum Why {
     Failed,
 }
 
-impl Why {
-    /// Whether it is slow or failed.
-    pub fn is_remarkable(self) -> bool {
+impl TraceReason {
+    pub(crate) fn is_slow_or_failed(self) -> bool {
         self >= Self::Slow
     }
 
-    /// As in JSON.
+    /// Returns the serialized name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Cluster => "cluster",
@@ -45,103 +44,98 @@ impl Why {
     }
 }
 
-/// Which traces to list.
+/// Selects traces to list. With neither `slow` nor `failed` set, all traces match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceFilter {
-    /// Slow ones; with `failed`, both.
+    /// Include slow traces.
     pub slow: bool,
-    /// Failed ones.
+    /// Include failed traces.
     pub failed: bool,
-    /// The most that are listed.
+    /// Maximum number of results.
     pub limit: usize,
 }
 
 impl TraceFilter {
-    pub(super) fn selects(&self, why: Why) -> bool {
+    pub(super) fn selects(&self, reason: TraceReason) -> bool {
         let any = !self.slow && !self.failed;
-        any || (self.slow && why == Why::Slow) || (self.failed && why == Why::Failed)
+        any || (self.slow && reason == TraceReason::Slow) || (self.failed && reason == TraceReason::Failed)
     }
 }
 
-/// A kept trace, as far as its spans are on one node.
+/// A summary of one node's spans of a trace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct TraceSummary {
-    /// 32 hexadecimal digits.
+    /// Trace ID, as 32 hex digits.
     pub id: String,
-    /// The name of the outermost span of this node.
+    /// Name of the local root span.
     pub root: String,
-    /// When that span began.
+    /// Start of the root span, in nanoseconds since the Unix epoch.
     pub start_unix_nanos: u64,
-    /// How long it took.
+    /// Duration of the root span, in nanoseconds.
     pub duration_nanos: u64,
-    /// `ok`, or the error.
+    /// `ok` or the error type.
     pub status: String,
-    /// Why it is kept.
-    pub why: Why,
-    /// How many spans there are.
+    pub reason: TraceReason,
+    /// Number of spans on this node.
     pub spans: usize,
 }
 
-/// What one node has of a trace.
+/// One node's spans of a trace.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct TraceParts {
-    /// In the order of their starts.
+    /// Spans ordered by start time.
     pub spans: Vec<SpanRecord>,
-    /// Spans that there was no room for.
+    /// Number of spans dropped because of the per-trace limit.
     #[serde(default)]
-    pub left_out: usize,
-    /// Traces of this node with links to this one, such as the batches that replicate its change.
+    pub dropped_spans: usize,
+    /// IDs of local traces that link to this one, such as replication batches.
     #[serde(default)]
     pub linked: Vec<String>,
 }
 
-/// A span.
+/// A finished span.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SpanRecord {
-    /// The trace, as 32 hexadecimal digits.
+    /// Trace ID, as 32 hex digits.
     pub trace: String,
-    /// The span, as 16 hexadecimal digits.
+    /// Span ID, as 16 hex digits.
     pub span: String,
-    /// Its parent.
+    /// Parent span ID; absent for a root span.
     pub parent: Option<String>,
-    /// Its name.
     pub name: String,
-    /// What it does.
     pub kind: SpanRole,
-    /// When it began.
+    /// Start time, in nanoseconds since the Unix epoch.
     pub start_unix_nanos: u64,
-    /// How long it took.
     pub duration_nanos: u64,
-    /// Why it failed.
+    /// The error type, if the span failed.
     pub error: Option<String>,
-    /// Attributes by their names.
     pub attributes: BTreeMap<String, serde_json::Value>,
-    /// Spans of other traces.
+    /// Links to spans in other traces.
     pub links: Vec<SpanLink>,
 }
 
-/// A span of another trace.
+/// A link to a span in another trace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SpanLink {
-    /// The trace.
+    /// Trace ID, as 32 hex digits.
     pub trace: String,
-    /// The span.
+    /// Span ID, as 16 hex digits.
     pub span: String,
 }
 
-/// The kind of a span.
+/// The OpenTelemetry span kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum SpanRole {
     /// Work within a node.
     Internal,
-    /// Answers a request.
+    /// Handling of an incoming request.
     Server,
-    /// Makes a request.
+    /// An outgoing request.
     Client,
 }
 
-/// A span of the SDK as others see it.
+/// Converts an SDK span to its serializable form.
 pub(super) fn record(span: &SpanData) -> SpanRecord {
     use opentelemetry::trace::SpanKind;
     SpanRecord {
@@ -190,7 +184,7 @@ pub(super) fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Reads a trace id of 32 hexadecimal digits, not all of them 0.
+/// Parses a non-zero trace ID of exactly 32 hex digits.
 pub fn parse_trace_id(text: &str) -> Option<TraceId> {
     let plain = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     TraceId::from_hex(text).ok().filter(|id| plain && *id != TraceId::INVALID)

@@ -1,31 +1,32 @@
-//! Which announces are traced from their beginning, and how many afterwards.
+//! The head sampler and the rate limiter for tail sampling.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Chooses a share of requests by counting down to the next one; each of the others costs one subtraction.
+/// Samples requests by counting down a random gap, so an unsampled request costs one subtraction.
 #[derive(Debug)]
 pub struct Countdown {
-    /// Requests before the next that is chosen.
+    /// Requests to skip before the next sample.
     left: u64,
     ratio: f64,
     random: fn() -> u64,
 }
 
 impl Countdown {
-    /// Chooses nothing, and asks for no random number.
+    /// Returns a sampler that never samples.
     pub fn never() -> Self {
         Self { left: u64::MAX, ratio: 0.0, random: || 0 }
     }
 
-    /// Chooses this share, each request as likely as any other. `random` is uniform over all of `u64`.
+    /// Samples each request with probability `ratio`. `random` must be uniform over `u64`.
     pub fn new(ratio: f64, random: fn() -> u64) -> Self {
         let mut it = Self { left: 0, ratio, random };
         it.left = it.skip();
         it
     }
 
-    /// Whether this request is chosen.
+    /// Counts a request and returns whether it is sampled.
     #[inline]
     pub fn hit(&mut self) -> bool {
         if self.left > 0 {
@@ -36,7 +37,7 @@ impl Countdown {
         self.ratio > 0.0
     }
 
-    /// How many are passed over before one is chosen: distributed geometrically.
+    /// Draws the next gap from a geometric distribution.
     fn skip(&self) -> u64 {
         if self.ratio <= 0.0 {
             return u64::MAX;
@@ -44,28 +45,27 @@ impl Countdown {
         if self.ratio >= 1.0 {
             return 0;
         }
-        // Above 0 and at most 1.
+        // Uniform in (0, 1].
         let uniform = (((self.random)() >> 11) + 1) as f64 / (1u64 << 53) as f64;
         (uniform.ln() / (-self.ratio).ln_1p()) as u64
     }
 }
 
-/// Allows a number per second.
+/// A fixed-window rate limiter.
 #[derive(Debug)]
-pub struct Limiter {
+pub(crate) struct Limiter {
     per_second: u32,
-    /// The current second in the upper half, and how many have passed in it in the lower.
+    /// The current second in the upper 32 bits, and the permits used in the lower 32.
     now: AtomicU64,
 }
 
 impl Limiter {
-    /// Lets this many through in a second.
-    pub fn new(per_second: u32) -> Self {
+    pub(crate) fn new(per_second: u32) -> Self {
         Self { per_second, now: AtomicU64::new(0) }
     }
 
-    /// Whether one more may pass at this uptime.
-    pub fn allow(&self, uptime: Duration) -> bool {
+    /// Takes a permit, if one is left in the current second.
+    pub(crate) fn allow(&self, uptime: Duration) -> bool {
         let second = (uptime.as_secs() & u64::from(u32::MAX)) << 32;
         let next = |now: u64| {
             let had = if now & !u64::from(u32::MAX) == second { now & u64::from(u32::MAX) } else { 0 };
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_share_is_met() {
+    fn samples_at_the_configured_ratio() {
         for ratio in [1e-3, 0.01, 0.5] {
             let mut countdown = Countdown::new(ratio, rand::random);
             let requests = (2_000.0 / ratio) as usize;
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_extremes_of_chance_are_sound() {
+    fn handles_extreme_random_values() {
         let mut soon = Countdown::new(0.01, || u64::MAX);
         assert!(soon.hit());
         let mut late = Countdown::new(0.01, || 0);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_pass_in_a_second() {
+    fn limiter_resets_each_second() {
         let limiter = Limiter::new(3);
         let passed = |at| (0..10).filter(|_| limiter.allow(Duration::from_millis(at))).count();
         assert_eq!([passed(900), passed(999), passed(1000), passed(5500)], [3, 0, 3, 3]);

@@ -1,6 +1,6 @@
-//! Spans whose times come from the node's own clock and whose place in a trace is known before they end.
+//! Lightweight spans timed by the node's clock.
 //!
-//! They are not made by the SDK's builder, which no longer takes an id: other nodes need the id of a span while it lasts.
+//! The SDK's span builder does not accept a preassigned ID, which is needed to propagate a span before it is built.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,17 +15,17 @@ use super::inner::Inner;
 use super::names::key;
 use super::queue::{EndedSpan, Record, Step};
 
-/// How many steps most announces have.
+/// Initial step capacity, enough for a typical announce.
 const STEPS: usize = 4;
 
-/// A span that has not ended. Dropping it ends it as failed, so that no other span is left without its parent.
+/// A span in progress. Dropping it ends it as failed, so its children are never orphaned.
 pub struct OpenSpan {
     inner: Arc<Inner>,
     context: TraceContext,
     parent: Option<(SpanId, bool)>,
     name: &'static str,
     kind: SpanKind,
-    /// See [`EndedSpan::anchor`].
+    /// Unix time at uptime zero.
     anchor: Duration,
     start: Duration,
     attributes: Vec<KeyValue>,
@@ -35,7 +35,7 @@ pub struct OpenSpan {
 }
 
 impl OpenSpan {
-    /// Begins a span at an uptime: of its own trace, or below another span, which may be on another node.
+    /// Starts a span at uptime `start`. `parent` holds the parent's context and whether it is remote.
     pub(super) fn begin(
         inner: &Arc<Inner>,
         name: &'static str,
@@ -59,11 +59,11 @@ impl OpenSpan {
         }
     }
 
-    /// Begins a span below this one, on the same node.
-    pub(super) fn below(&self, name: &'static str, kind: SpanKind, start: Duration) -> Self {
-        let mut below = Self::begin(&self.inner, name, kind, Some((self.context, false)), start);
-        below.anchor = self.anchor;
-        below
+    /// Starts a local child span.
+    pub(super) fn child(&self, name: &'static str, kind: SpanKind, start: Duration) -> Self {
+        let mut child = Self::begin(&self.inner, name, kind, Some((self.context, false)), start);
+        child.anchor = self.anchor;
+        child
     }
 
     /// Reserves room for more attributes.
@@ -71,7 +71,7 @@ impl OpenSpan {
         self.attributes.reserve(attributes);
     }
 
-    /// What spans below it, here or on other nodes, refer to.
+    /// Returns the context that local and remote children use as their parent.
     pub fn context(&self) -> TraceContext {
         self.context
     }
@@ -86,13 +86,13 @@ impl OpenSpan {
         self.links.push(to);
     }
 
-    /// Marks it as failed. The first reason stays.
+    /// Marks the span as failed. Only the first error is recorded.
     pub fn fail(&mut self, error: ErrorType) {
         self.error.get_or_insert(error);
     }
 
-    /// Ends it at an uptime.
-    pub fn end_at(mut self, end: Duration) {
+    /// Ends the span at uptime `end`.
+    pub(crate) fn end_at(mut self, end: Duration) {
         self.export(end);
     }
 
@@ -132,7 +132,7 @@ impl fmt::Debug for OpenSpan {
     }
 }
 
-/// Spans that follow each other below one parent: each begins where the one before ended.
+/// Records consecutive child spans of one parent. Each step starts where the previous one ended.
 pub struct Steps {
     inner: Arc<Inner>,
     parent: TraceContext,
@@ -142,13 +142,13 @@ pub struct Steps {
 }
 
 impl Steps {
-    pub(super) fn below(span: &OpenSpan) -> Self {
+    pub(super) fn children_of(span: &OpenSpan) -> Self {
         let (inner, parent, anchor, mark) = (span.inner.clone(), span.context, span.anchor, span.start);
         Self { inner, parent, anchor, mark, ended: Vec::new() }
     }
 
-    /// Steps below the same parent for another thread.
-    pub fn beside(&self) -> Self {
+    /// Returns a recorder with the same parent, for use on another thread.
+    pub fn fork(&self) -> Self {
         let Self { inner, parent, anchor, mark, .. } = self;
         Self { inner: inner.clone(), parent: *parent, anchor: *anchor, mark: *mark, ended: Vec::new() }
     }
@@ -159,17 +159,17 @@ impl Steps {
         self.step_at(name, now)
     }
 
-    /// Ends a step now, but only records it if it has lasted this long.
-    pub fn step_if(&mut self, name: &'static str, lasted: Duration) {
+    /// Ends a step now, discarding it if it is shorter than `min_duration`.
+    pub fn step_if(&mut self, name: &'static str, min_duration: Duration) {
         let now = self.inner.now();
-        if now.saturating_sub(self.mark) >= lasted {
+        if now.saturating_sub(self.mark) >= min_duration {
             self.step_at(name, now);
         }
         self.mark = now;
     }
 
-    /// Ends a step at an uptime.
-    pub fn step_at(&mut self, name: &'static str, end: Duration) -> TraceContext {
+    /// Ends a step at uptime `end` and returns its context.
+    pub(crate) fn step_at(&mut self, name: &'static str, end: Duration) -> TraceContext {
         let context = TraceContext { trace: self.parent.trace, span: self.inner.new_span() };
         if self.ended.capacity() == 0 {
             self.ended.reserve_exact(STEPS);
@@ -179,13 +179,13 @@ impl Steps {
         context
     }
 
-    /// The next step begins now. Returns the uptime.
+    /// Starts the next step now, and returns the uptime.
     pub fn restart(&mut self) -> Duration {
         self.mark = self.inner.now();
         self.mark
     }
 
-    /// Reads the clock.
+    /// Returns the current uptime.
     pub fn now(&self) -> Duration {
         self.inner.now()
     }

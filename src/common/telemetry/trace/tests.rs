@@ -1,4 +1,4 @@
-//! Whole traces, as they reach an exporter.
+//! Checks complete traces at the exporter.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
 use opentelemetry_sdk::trace::{InMemorySpanExporter, SpanData, SpanExporter};
 use parking_lot::Mutex;
 
-use super::export::Exporting;
+use super::export::ExportTask;
 use super::names::{key, span};
 use super::queue::Queue;
 use super::*;
@@ -18,13 +18,13 @@ use crate::clock::{Clock, Now};
 use crate::config::Settings;
 
 const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(203, 0, 113, 77));
-const SAID: AnnounceSummary<'static> =
+const SUMMARY: AnnounceSummary<'static> =
     AnnounceSummary { info_hash: &[0xab; 20], event: "started", num_want: 50, partition: 7 };
 
 /// A clock that advances by a millisecond with each reading.
-struct Steady(Mutex<u64>);
+struct TickingClock(Mutex<u64>);
 
-impl Clock for Steady {
+impl Clock for TickingClock {
     fn now(&self) -> Now {
         let mut millis = self.0.lock();
         *millis += 1;
@@ -35,7 +35,7 @@ impl Clock for Steady {
 fn options(ratio: f64) -> TraceOptions {
     let mut settings = Settings::default();
     settings.telemetry.sample_ratio = ratio;
-    settings.telemetry.slow_per_second = 2;
+    settings.telemetry.max_slow_traces_per_second = 2;
     settings.telemetry.trusted_probes = vec!["203.0.113.0/24".parse().unwrap()];
     TraceOptions::new(&settings, |name| (name == "OTEL_EXPORTER_OTLP_ENDPOINT").then(|| "http://x".into()))
         .unwrap()
@@ -43,7 +43,7 @@ fn options(ratio: f64) -> TraceOptions {
 }
 
 fn traces_to(queue: &Arc<Queue>, ratio: f64) -> Traces {
-    Traces::to(queue.clone(), options(ratio), Arc::new(Steady(Mutex::new(0))), rand::random)
+    Traces::to(queue.clone(), options(ratio), Arc::new(TickingClock(Mutex::new(0))), rand::random)
 }
 
 fn traces(ratio: f64) -> (Traces, Arc<Queue>) {
@@ -51,15 +51,15 @@ fn traces(ratio: f64) -> (Traces, Arc<Queue>) {
     (traces_to(&queue, ratio), queue)
 }
 
-/// One round of the export.
-fn export<E: SpanExporter>(exporting: &mut Exporting<E>, all: bool) {
-    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(exporting.round(all));
+/// Runs one export round.
+fn export<E: SpanExporter>(task: &mut ExportTask<E>, all: bool) {
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(task.round(all));
 }
 
-/// Exports all that waits, and returns it.
+/// Flushes the queue and returns the exported spans.
 fn exported(queue: &Arc<Queue>) -> Vec<SpanData> {
     let exporter = InMemorySpanExporter::default();
-    export(&mut Exporting::new(queue, exporter.clone()), true);
+    export(&mut ExportTask::new(queue, exporter.clone()), true);
     exporter.get_finished_spans().unwrap()
 }
 
@@ -71,7 +71,7 @@ fn named<'a>(spans: &'a [SpanData], name: &str) -> &'a SpanData {
     spans.iter().find(|span| span.name == name).unwrap_or_else(|| panic!("no {name} among {spans:?}"))
 }
 
-/// Every span but `root` has its parent among the others and lies within it.
+/// Asserts that spans nest within their parents and contain no client address.
 fn check_tree(spans: &[SpanData], root: &str) {
     for span in spans.iter().filter(|span| span.name != root) {
         let parent = spans.iter().find(|other| other.span_context.span_id() == span.parent_span_id);
@@ -87,13 +87,13 @@ fn check_tree(spans: &[SpanData], root: &str) {
 fn announce(traces: &Traces, chosen: bool, parent: Option<Parent>) -> Option<Box<RequestTrace>> {
     let received = traces.now();
     let mut trace = traces.start_announce(chosen, parent, received, Transport::Udp, CLIENT)?;
-    trace.describe(&SAID);
+    trace.describe(&SUMMARY);
     trace.steps().step(span::ADMIT);
     Some(trace)
 }
 
 #[test]
-fn an_announce_that_another_node_answers_is_one_trace() {
+fn forwarded_announce_is_one_trace() {
     let (here, queue) = traces(1.0);
     let there = traces_to(&queue, 0.0);
     let mut trace = announce(&here, true, None).unwrap();
@@ -101,10 +101,10 @@ fn an_announce_that_another_node_answers_is_one_trace() {
     let received = TraceContext::from_bytes(&caller.to_bytes()).unwrap();
     let mut served = there.start_server(span::CALL_ANNOUNCES, received).unwrap();
     served.steps().step(span::PARTITION);
-    // The clocks of the two differ, which does not matter here.
+    // The two nodes have separate clocks, so nesting is only checked locally.
     served.finish();
     trace.end_call(None);
-    trace.answered(3, AnsweredFrom::Remote);
+    trace.answered(3, ReplySource::Remote);
     trace.finish_with(span::REPLY);
 
     let spans = exported(&queue);
@@ -128,7 +128,7 @@ fn an_announce_that_another_node_answers_is_one_trace() {
 }
 
 #[test]
-fn whatever_becomes_of_a_request_its_spans_have_their_parents() {
+fn dropped_request_leaves_no_orphan_spans() {
     let (traces, queue) = traces(1.0);
     let mut trace = announce(&traces, true, None).unwrap();
     trace.begin_call(span::CALL_ANNOUNCES, "eu-2".into());
@@ -142,7 +142,7 @@ fn whatever_becomes_of_a_request_its_spans_have_their_parents() {
 }
 
 #[test]
-fn a_probe_has_its_way_and_others_are_left_to_chance() {
+fn traceparent_overrides_sampling() {
     let (traces, queue) = traces(0.0);
     assert!(announce(&traces, false, None).is_none());
     let text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-0";
@@ -157,17 +157,17 @@ fn a_probe_has_its_way_and_others_are_left_to_chance() {
 }
 
 #[test]
-fn slow_and_failed_announces_are_traced_afterwards_but_not_too_many() {
+fn tail_sampling_is_rate_limited() {
     let (traces, queue) = traces(0.0);
     let millis = Duration::from_millis;
     assert!(traces.is_slow(millis(100), millis(350)) && !traces.is_slow(millis(100), millis(349)));
     let may: Vec<bool> = (0..4).map(|_| traces.allows_unsampled(millis(10))).collect();
     assert_eq!(may, [true, true, false, false]);
-    let record = BatchTimes { received: millis(1), handed: millis(2), began: millis(3) };
-    traces.record_unsampled(record, Unsampled::Slow, Transport::Udp, Some(CLIENT), Some(&SAID), None);
+    let record = BatchTimes { received: millis(1), dispatched: millis(2), began: millis(3) };
+    traces.record_unsampled(record, Unsampled::Slow, Transport::Udp, Some(CLIENT), Some(&SUMMARY), None);
     let spans = exported(&queue);
     check_tree(&spans, span::ANNOUNCE);
-    assert_eq!(attribute(named(&spans, span::ANNOUNCE), key::AFTERWARDS).unwrap(), "slow");
+    assert_eq!(attribute(named(&spans, span::ANNOUNCE), key::SAMPLING_REASON).unwrap(), "slow");
     let waited = named(&spans, span::QUEUE);
     assert_eq!(waited.end_time.duration_since(waited.start_time).unwrap(), millis(1));
     traces.record_unsampled(
@@ -185,7 +185,7 @@ fn slow_and_failed_announces_are_traced_afterwards_but_not_too_many() {
 }
 
 #[test]
-fn a_batch_links_to_what_it_is_made_of() {
+fn batch_links_to_its_announces() {
     let (traces, queue) = traces(0.0);
     assert!(traces.start_batch(Duration::ZERO, &[]).is_none());
     let cause = Parent::parse("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01").unwrap().context;
@@ -208,7 +208,7 @@ fn a_batch_links_to_what_it_is_made_of() {
 }
 
 #[test]
-fn a_client_has_a_name_instead_of_an_address() {
+fn client_address_is_pseudonymised() {
     let traces = traces_to(&Arc::new(Queue::new(8, 8, None, true)), 0.0);
     let name = || traces.0.as_ref().unwrap().client(CLIENT);
     assert_eq!(name(), name());
@@ -216,7 +216,7 @@ fn a_client_has_a_name_instead_of_an_address() {
 }
 
 #[test]
-fn nothing_is_asked_for_while_tracing_is_off() {
+fn disabled_tracing_is_inert() {
     let off = Traces::off();
     assert_eq!((off.now(), off.is_on(), off.sample(), off.has_probes()), (Duration::ZERO, false, false, false));
     assert!(
@@ -225,11 +225,11 @@ fn nothing_is_asked_for_while_tracing_is_off() {
     assert!(announce(&off, true, None).is_none());
 }
 
-/// A collector that refuses.
+/// An exporter that always fails.
 #[derive(Debug)]
-struct Refusing;
+struct FailingExporter;
 
-impl SpanExporter for Refusing {
+impl SpanExporter for FailingExporter {
     async fn export(&self, _: Vec<SpanData>) -> OTelSdkResult {
         Err(OTelSdkError::InternalFailure("refused".into()))
     }
@@ -243,10 +243,10 @@ fn outcomes(traces: &Traces) -> [u64; 4] {
 }
 
 #[test]
-fn what_is_dropped_is_counted() {
+fn counts_dropped_spans() {
     let (traces, queue) = traces(1.0);
     announce(&traces, true, None).unwrap().finish();
-    export(&mut Exporting::new(&queue, Refusing), true);
+    export(&mut ExportTask::new(&queue, FailingExporter), true);
     assert_eq!(outcomes(&traces), [0, 0, 2, 0]);
 
     let traces = traces_to(&Arc::new(Queue::new(3, 3, None, true)), 1.0);
@@ -259,18 +259,18 @@ fn what_is_dropped_is_counted() {
 }
 
 #[test]
-fn exports_are_as_large_as_they_may_be() {
+fn exports_full_batches() {
     let (traces, queue) = traces(1.0);
     let exporter = InMemorySpanExporter::default();
-    let mut exporting = Exporting::new(&queue, exporter.clone());
+    let mut task = ExportTask::new(&queue, exporter.clone());
     let mut round = |all, spans: u64, waiting| {
-        export(&mut exporting, all);
+        export(&mut task, all);
         assert_eq!(outcomes(&traces), [spans, 0, 0, waiting]);
         assert_eq!(exporter.get_finished_spans().unwrap().len() as u64, spans);
     };
     round(true, 0, 0);
     (0..4).for_each(|_| announce(&traces, true, None).unwrap().finish());
-    // Three at a time; an incomplete batch waits for more spans unless all are to go.
+    // The batch size is three; a partial batch is only exported on a flush.
     round(false, 6, 2);
     round(false, 6, 2);
     announce(&traces, true, None).unwrap().finish();
@@ -279,7 +279,7 @@ fn exports_are_as_large_as_they_may_be() {
 }
 
 #[test]
-fn a_batch_that_the_queue_has_no_room_for_is_smaller() {
+fn batch_size_is_capped_by_queue() {
     assert_eq!(
         [(8192, 512), (256, 512), (3, 3), (1, 1)].map(|(limit, batch)| Queue::new(limit, batch, None, true).batch),
         [512, 128, 2, 1]
@@ -287,12 +287,12 @@ fn a_batch_that_the_queue_has_no_room_for_is_smaller() {
 }
 
 #[test]
-fn a_record_of_more_spans_than_an_export_leaves_none_behind() {
+fn oversized_record_spans_several_batches() {
     let queue = Arc::new(Queue::new(64, 2, None, true));
     let traces = traces_to(&queue, 1.0);
     let mut trace = announce(&traces, true, None).unwrap();
     (0..4).for_each(|_| _ = trace.steps().step(span::ROUTE));
     trace.finish();
-    export(&mut Exporting::new(&queue, InMemorySpanExporter::default()), false);
+    export(&mut ExportTask::new(&queue, InMemorySpanExporter::default()), false);
     assert_eq!(outcomes(&traces), [6, 0, 0, 0]);
 }

@@ -1,4 +1,4 @@
-//! Decides what is traced, and starts its traces.
+//! Sampling decisions and trace creation.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use opentelemetry::trace::{SpanKind, TraceId};
 
 use super::announce::{AnnounceSummary, BatchTimes, RequestTrace, Transport, Unsampled};
+use super::buffer::TraceBuffer;
 use super::context::{Parent, TraceContext};
 use super::export::TraceExport;
 use super::inner::Inner;
@@ -16,23 +17,22 @@ use super::names::span;
 use super::options::TraceOptions;
 use super::queue::{Queue, SpanCounts};
 use super::report::{TraceFilter, TraceParts, TraceSummary};
-use super::ring::Ring;
 use super::sample::{Countdown, Limiter};
 use super::span::OpenSpan;
 use crate::clock::Clock;
 use crate::telemetry::pseudonyms::Pseudonyms;
 
-/// Makes traces; cheap to clone. One that is off makes none, and reads neither the clock nor the random source.
+/// A node's tracer. Cheap to clone. When disabled, it reads neither the clock nor the random source.
 #[derive(Clone, Default)]
 pub struct Traces(pub(super) Option<Arc<Inner>>);
 
 impl Traces {
-    /// Traces nothing.
+    /// Returns a disabled tracer.
     pub fn off() -> Self {
         Self(None)
     }
 
-    /// Traces of a node that go to this export. `random` is uniform over all of `u64`, and unpredictable.
+    /// Creates a tracer that feeds `export`. `random` must be a cryptographically secure, uniform source.
     pub fn new(export: &TraceExport, clock: Arc<dyn Clock>, random: fn() -> u64) -> Self {
         Self::to(export.queue.clone(), export.options.clone(), clock, random)
     }
@@ -52,20 +52,20 @@ impl Traces {
         Self(Some(Arc::new(inner)))
     }
 
-    /// Overwrites the key for the names of clients if its day is over.
+    /// Erases the client pseudonym key if it has expired.
     pub fn forget_clients(&self) {
         if let Some(inner) = &self.0 {
             inner.clients.forget(inner.clock.now());
         }
     }
 
-    /// Whether anything is traced.
+    /// Returns whether tracing is enabled.
     #[inline]
     pub fn is_on(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Samples the configured share of announces, at the cost of one subtraction each.
+    /// Returns a head sampler for the configured ratio, which costs one subtraction per announce.
     pub fn countdown(&self) -> Countdown {
         match &self.0 {
             None => Countdown::never(),
@@ -73,7 +73,7 @@ impl Traces {
         }
     }
 
-    /// Samples the same share where there is no state for a countdown.
+    /// Makes a stateless head sampling decision, for callers that cannot keep a [`Countdown`].
     pub fn sample(&self) -> bool {
         self.0.as_ref().is_some_and(|inner| {
             let ratio = inner.options.ratio;
@@ -81,19 +81,19 @@ impl Traces {
         })
     }
 
-    /// Whether there is any client whose traceparent is honoured.
+    /// Returns whether `telemetry.trusted_probes` lists any network.
     #[inline]
     pub fn has_probes(&self) -> bool {
         self.0.as_ref().is_some_and(|inner| !inner.options.probes.is_empty())
     }
 
-    /// Whether the traceparent of this client, with its canonical address, is honoured.
+    /// Returns whether the `traceparent` of `client`, a canonical address, is honoured.
     pub fn trusts(&self, client: IpAddr) -> bool {
         self.0.as_ref().is_some_and(|inner| inner.options.probes.iter().any(|probes| probes.contains(&client)))
     }
 
-    /// Starts the trace of an announce that was received at this uptime, if it is sampled: by this node (`chosen`), or by a
-    /// trusted probe that says so in `parent`.
+    /// Starts the trace of an announce received at uptime `received`, if this node (`chosen`) or a trusted probe
+    /// (`parent`) sampled it.
     pub fn start_announce(
         &self,
         chosen: bool,
@@ -115,13 +115,13 @@ impl Traces {
         Some(Box::new(RequestTrace::at_frontend(inner, parent, received, transport, Some(client))))
     }
 
-    /// Starts the server span of a request that another node traces.
+    /// Starts the server span of a traced RPC.
     pub fn start_server(&self, method: &'static str, caller: TraceContext) -> Option<Box<RequestTrace>> {
         let inner = self.0.as_ref()?;
         Some(Box::new(RequestTrace::at_server(inner, method, caller)))
     }
 
-    /// Starts the trace of a batch of changes made at this uptime, with links to the spans that made them.
+    /// Starts the trace of a replication batch created at uptime `made`, linked to the spans that caused its changes.
     pub fn start_batch(&self, made: Duration, of: &[TraceContext]) -> Option<Box<RequestTrace>> {
         let inner = self.0.as_ref().filter(|_| !of.is_empty())?;
         let mut root = OpenSpan::begin(inner, span::REPLICATE, SpanKind::Internal, None, made);
@@ -129,13 +129,13 @@ impl Traces {
         Some(Box::new(RequestTrace::of(root)))
     }
 
-    /// Whether something that was received at one uptime and answered at another is slow.
+    /// Returns whether the time between two uptimes reaches `telemetry.slow_threshold`.
     #[inline]
     pub fn is_slow(&self, received: Duration, answered: Duration) -> bool {
         self.0.as_ref().is_some_and(|inner| answered.saturating_sub(received) >= inner.options.slow)
     }
 
-    /// Whether the rate limit allows one more unsampled announce to be traced, at this uptime.
+    /// Takes a permit from the tail sampling rate limit. Returns `false` if none is left.
     pub fn allows_unsampled(&self, now: Duration) -> bool {
         self.0.as_ref().is_some_and(|inner| inner.limiter.allow(now))
     }
@@ -146,45 +146,43 @@ impl Traces {
         self.0.as_ref().map_or(Duration::ZERO, |inner| inner.now())
     }
 
-    /// Counts of spans by outcome, and how many may wait; `None` if nothing is traced.
+    /// Returns the span counters and the queue capacity, or `None` if tracing is disabled.
     pub fn counts(&self) -> Option<(&SpanCounts, usize)> {
         self.0.as_ref().map(|inner| (inner.queue.counts(), inner.queue.limit()))
     }
 
-    /// The last traces of this node that a filter selects, the newest first; `None` if none are kept. May wait for a thread
-    /// of low priority.
+    /// Lists matching traces, newest first, or returns `None` if the trace buffer is disabled.
+    ///
+    /// May block on the low-priority export thread.
     pub fn recent(&self, filter: &TraceFilter) -> Option<Vec<TraceSummary>> {
-        self.look(|ring| ring.list(filter))
+        self.inspect(|buffer| buffer.list(filter))
     }
 
-    /// What this node has of a trace; `None` if no traces are kept. May wait for a thread of low priority.
+    /// Returns this node's spans of a trace, or `None` if the trace buffer is disabled.
+    ///
+    /// May block on the low-priority export thread.
     pub fn parts(&self, trace: TraceId) -> Option<TraceParts> {
-        self.look(|ring| ring.parts(trace))
+        self.inspect(|buffer| buffer.parts(trace))
     }
 
-    /// How many traces are kept, and the bytes that they take; `None` if none are kept. May wait as above.
-    pub fn recent_size(&self) -> Option<(usize, usize)> {
-        self.look(Ring::size)
+    fn inspect<T>(&self, inspect: impl FnOnce(&TraceBuffer) -> T) -> Option<T> {
+        self.0.as_ref()?.queue.recent(inspect)
     }
 
-    fn look<T>(&self, look: impl FnOnce(&Ring) -> T) -> Option<T> {
-        self.0.as_ref()?.queue.recent(look)
-    }
-
-    /// Makes the spans of an announce that was not sampled but turned out slow or failed, from the times of its batch. The
-    /// caller has asked [`Traces::allows_unsampled`]. `client` and `summary` are `None` where they are no longer known.
-    /// Returns the context of the root span.
+    /// Tail-samples a slow or failed announce from its batch timestamps and returns the root span's context.
+    ///
+    /// Check [`Traces::allows_unsampled`] first. `client` and `summary` may be `None` if no longer available.
     pub fn record_unsampled(
         &self,
         record: BatchTimes,
-        why: Unsampled,
+        reason: Unsampled,
         transport: Transport,
         client: Option<IpAddr>,
         summary: Option<&AnnounceSummary<'_>>,
         node: Option<String>,
     ) -> Option<TraceContext> {
         let inner = self.0.as_ref()?;
-        Some(RequestTrace::record_unsampled(inner, record, why, transport, client, summary, node))
+        Some(RequestTrace::record_unsampled(inner, record, reason, transport, client, summary, node))
     }
 }
 

@@ -1,11 +1,12 @@
-//! When a connection was last used.
+//! Idle tracking for connections.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// When a connection was last used. Idle, stuck and slow clients all look the same: no complete request in time.
+/// Time of a connection's last use. Only complete requests count, so slow and stuck clients time out like idle ones.
 #[derive(Debug)]
 pub(super) struct Activity {
     opened: Instant,
@@ -18,7 +19,7 @@ impl Activity {
         Self { opened: Instant::now(), last: AtomicU64::new(0) }
     }
 
-    /// Notes that a request was received or a piece of a reply was sent.
+    /// Records that a request was received or a response chunk was sent.
     pub(super) fn touch(&self) {
         self.last.store((self.opened.elapsed().as_millis() as u64).max(1), Relaxed);
     }
@@ -27,9 +28,9 @@ impl Activity {
         self.opened + Duration::from_millis(self.last.load(Relaxed))
     }
 
-    /// When the next request must have arrived: within `first` for the first one, within `idle` for all others.
+    /// Deadline for the next request. The timeout is `first` before the first request and `idle` after it.
     pub(super) fn deadline(&self, first: Duration, idle: Duration) -> Instant {
-        let patience = if self.last.load(Relaxed) == 0 { first } else { idle };
-        self.last() + patience
+        let timeout = if self.last.load(Relaxed) == 0 { first } else { idle };
+        self.last() + timeout
     }
 }

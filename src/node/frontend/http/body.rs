@@ -1,4 +1,4 @@
-//! The body of a reply: nearly always one buffer.
+//! Response bodies.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -8,16 +8,14 @@ use hyper::body::{Body, Frame, SizeHint};
 
 use crate::router::Unavailable;
 
-/// Makes the next piece of a body; `None` ends it, and an error ends the connection, so that half a body is not taken for
-/// a whole one.
-type NextPiece = dyn FnMut(&mut Context<'_>) -> Poll<Option<Result<Bytes, Unavailable>>> + Send;
+/// Polls the next chunk; `None` ends the body. An error aborts the connection, so that clients notice the truncation.
+type PollChunk = dyn FnMut(&mut Context<'_>) -> Poll<Option<Result<Bytes, Unavailable>>> + Send;
 
-/// What a reply holds.
 pub(super) enum ReplyBody {
-    /// All of it; empty once sent.
-    Whole(Bytes),
-    /// Piece by piece, as fast as the client takes it.
-    Streamed(Box<NextPiece>),
+    /// A single buffer; empty once sent.
+    Full(Bytes),
+    /// Chunks that are produced as the client reads.
+    Streamed(Box<PollChunk>),
 }
 
 impl Body for ReplyBody {
@@ -26,19 +24,19 @@ impl Body for ReplyBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Unavailable>>> {
         match &mut *self {
-            Self::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
-            Self::Whole(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
-            Self::Streamed(next) => next(cx).map(|piece| piece.map(|bytes| bytes.map(Frame::data))),
+            Self::Full(bytes) if bytes.is_empty() => Poll::Ready(None),
+            Self::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
+            Self::Streamed(next) => next(cx).map(|chunk| chunk.map(|bytes| bytes.map(Frame::data))),
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(self, Self::Whole(bytes) if bytes.is_empty())
+        matches!(self, Self::Full(bytes) if bytes.is_empty())
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::Streamed(_) => SizeHint::default(),
         }
     }

@@ -1,51 +1,50 @@
-//! Which client sent a request: the connection's peer, or the one that a trusted proxy names.
+//! Client address resolution behind trusted proxies.
 
 use std::net::IpAddr;
 
 use hyper::header::{FORWARDED, HeaderMap, HeaderName};
 use ipnet::IpNet;
 
-use super::forwarded::{ProxyHeaderError, address, elements, for_of};
+use super::forwarded::{ProxyHeaderError, address, elements, parse_for};
 
-/// Which proxies are believed, and where they name their clients. What a client itself claims in `&ip=` never counts:
-/// it could name a victim.
+/// Trusted proxies, and the way they pass on client addresses. The `ip` query parameter is never trusted, because it
+/// would let a client direct peers at a victim.
 #[derive(Clone, Debug)]
 pub struct ProxyRules {
-    /// The networks of the proxies whose `header` is believed.
     pub trusted: Vec<IpNet>,
-    /// The header in which they name the client: `forwarded` (RFC 7239), or one like `x-forwarded-for`, which is a list of
-    /// addresses.
+    /// The header with the client address: `forwarded` (RFC 7239), or an address list such as `x-forwarded-for`.
     pub header: HeaderName,
-    /// Whether they begin each connection with a header of the PROXY protocol, which names the client instead.
+    /// Proxies start each connection with a PROXY protocol header, which takes precedence over `header`.
     pub proxy_protocol: bool,
 }
 
 impl ProxyRules {
-    /// Whether `peer` is a trusted proxy. The answer holds for all of a connection.
-    pub fn is_proxy(&self, peer: IpAddr) -> bool {
-        let peer = peer.to_canonical();
-        self.trusted.iter().any(|network| network.contains(&peer))
+    /// Whether `remote` is in a trusted proxy network.
+    pub(crate) fn is_proxy(&self, remote: IpAddr) -> bool {
+        let remote = remote.to_canonical();
+        self.trusted.iter().any(|network| network.contains(&remote))
     }
 
-    /// What this host has to begin a connection to its address `own` with. Where it counts as a trusted proxy, that is a header
-    /// of the PROXY protocol, which names no client here.
+    /// Bytes that this host must send first when it connects to its own address `own`: a PROXY header without a client
+    /// if that address is trusted, otherwise nothing.
     pub fn preface(&self, own: IpAddr) -> &'static [u8] {
         if self.proxy_protocol && self.is_proxy(own) { b"PROXY UNKNOWN\r\n" } else { b"" }
     }
 
-    /// The canonical address of the client that a trusted proxy names in `headers`: the right-most that is not a trusted proxy
-    /// itself, as anything further left may be forged. An element without an address on the way there is an error, for the same
-    /// reason. If all are trusted proxies, the left-most of them is the client. Empty elements do not count (RFC 9110 §5.6.1).
+    /// Returns the canonical client address from a trusted proxy's request headers.
+    ///
+    /// The client is the rightmost address that is not a trusted proxy, because anything further left may be forged. If
+    /// all are trusted, it is the leftmost. Empty elements are skipped (RFC 9110 §5.6.1).
     ///
     /// # Errors
-    /// See [`ProxyHeaderError`].
-    pub fn proxied(&self, headers: &HeaderMap) -> Result<IpAddr, ProxyHeaderError> {
+    /// Fails if the header is missing, or if the search reaches an element without a valid address.
+    pub fn client_ip(&self, headers: &HeaderMap) -> Result<IpAddr, ProxyHeaderError> {
         let mut client = Err(ProxyHeaderError::Missing);
         for line in headers.get_all(&self.header).iter().rev() {
             let found = if self.header == FORWARDED {
-                self.right_most(elements(line.as_bytes()).into_iter().rev(), for_of)?
+                self.rightmost_untrusted(elements(line.as_bytes()).into_iter().rev(), parse_for)?
             } else {
-                self.right_most(line.as_bytes().rsplit(|byte| *byte == b','), address)?
+                self.rightmost_untrusted(line.as_bytes().rsplit(|byte| *byte == b','), address)?
             };
             match found {
                 Some(address) if !self.is_proxy(address) => return Ok(address),
@@ -56,15 +55,15 @@ impl ProxyRules {
         client
     }
 
-    /// The first address that is not a trusted proxy's, or else the last; `None` if there is none at all.
-    fn right_most<'a>(
+    /// Returns the first untrusted address, or else the last address; `None` if there are no elements.
+    fn rightmost_untrusted<'a>(
         &self,
-        from_the_right: impl Iterator<Item = &'a [u8]>,
-        address_of: fn(&[u8]) -> Result<IpAddr, ProxyHeaderError>,
+        elements_rev: impl Iterator<Item = &'a [u8]>,
+        parse: fn(&[u8]) -> Result<IpAddr, ProxyHeaderError>,
     ) -> Result<Option<IpAddr>, ProxyHeaderError> {
         let mut last = None;
-        for element in from_the_right.map(<[u8]>::trim_ascii).filter(|element| !element.is_empty()) {
-            let address = address_of(element)?;
+        for element in elements_rev.map(<[u8]>::trim_ascii).filter(|element| !element.is_empty()) {
+            let address = parse(element)?;
             last = Some(address);
             if !self.is_proxy(address) {
                 break;
@@ -73,7 +72,7 @@ impl ProxyRules {
         Ok(last)
     }
 
-    /// The value by which a proxy would name this client in `header`.
+    /// Formats `client` as a proxy would in `header`.
     pub fn value(header: &str, client: IpAddr) -> String {
         match client {
             IpAddr::V4(ip) if header.eq_ignore_ascii_case("forwarded") => format!("for={ip}"),
@@ -102,7 +101,7 @@ mod tests {
         for line in lines {
             headers.append(header, HeaderValue::from_bytes(line).unwrap());
         }
-        rules(header).proxied(&headers)
+        rules(header).client_ip(&headers)
     }
 
     fn proxied(lines: &[&[u8]]) -> Result<IpAddr, ProxyHeaderError> {
@@ -114,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_09_the_right_most_foreign_address_is_the_client() {
+    fn trap_09_picks_rightmost_untrusted_address() {
         let client = Ok("198.51.100.1".parse().unwrap());
         assert_eq!(proxied(&[b"198.51.100.1"]), client);
         assert_eq!(proxied(&[b"1.1.1.1, 198.51.100.1"]), client);
@@ -126,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_09_addresses_in_every_form_that_proxies_write() {
+    fn trap_09_parses_all_address_forms() {
         for (line, client) in [
             ("198.51.100.1:5678", "198.51.100.1"),
             ("198.51.100.1,", "198.51.100.1"),
@@ -143,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_09_a_missing_or_garbled_header_is_an_error() {
+    fn trap_09_rejects_missing_or_malformed_header() {
         for missing in [&[][..], &[&b""[..]], &[&b" , ,"[..]]] {
             assert_eq!(proxied(missing), Err(ProxyHeaderError::Missing));
         }
@@ -161,13 +160,13 @@ mod tests {
             b"unix:",
             b"198.51.100.1, x, 10.0.0.1",
         ] {
-            assert_eq!(proxied(&[garbage]), Err(ProxyHeaderError::Garbled), "{}", garbage.escape_ascii());
+            assert_eq!(proxied(&[garbage]), Err(ProxyHeaderError::Malformed), "{}", garbage.escape_ascii());
         }
         assert_eq!(proxied(&[b"198.51.100.1, unknown"]), Err(ProxyHeaderError::Hidden));
     }
 
     #[test]
-    fn trap_09_forwarded_names_the_right_most_foreign_client() {
+    fn trap_09_picks_rightmost_untrusted_forwarded_element() {
         for (lines, client) in [
             (&["for=198.51.100.1"][..], "198.51.100.1"),
             (&["For=\"198.51.100.1:4711\";proto=https;by=10.0.0.1"], "198.51.100.1"),
@@ -183,28 +182,28 @@ mod tests {
     }
 
     #[test]
-    fn trap_09_nothing_left_of_an_element_without_an_address_is_believed() {
+    fn trap_09_stops_at_element_without_address() {
         for (line, error) in [
             ("", ProxyHeaderError::Missing),
             ("for=1.1.1.1, proto=https", ProxyHeaderError::Missing),
             ("for=1.1.1.1, for=unknown", ProxyHeaderError::Hidden),
             ("for=1.1.1.1, for=\"_gateway:80\"", ProxyHeaderError::Hidden),
             ("for=1.1.1.1, for=_gateway, for=10.0.0.1", ProxyHeaderError::Hidden),
-            ("for=1.1.1.1, 198.51.100.1", ProxyHeaderError::Garbled),
-            ("for=1.1.1.1, for=", ProxyHeaderError::Garbled),
-            ("for=1.1.1.1, for=198.51.100.1;for=198.51.100.2", ProxyHeaderError::Garbled),
-            ("for=1.1.1.1, for=\"198.51.100.1\"x", ProxyHeaderError::Garbled),
-            // A quote that the client has opened must not swallow what the proxy appends.
-            ("for=1.1.1.1;x=\", for=198.51.100.1", ProxyHeaderError::Garbled),
-            ("for=1.1.1.1;x=\", for=\"198.51.100.1\"", ProxyHeaderError::Garbled),
-            ("for=1.1.1.1;x=\"\\, for=\"198.51.100.1\";host=\"a\"", ProxyHeaderError::Garbled),
+            ("for=1.1.1.1, 198.51.100.1", ProxyHeaderError::Malformed),
+            ("for=1.1.1.1, for=", ProxyHeaderError::Malformed),
+            ("for=1.1.1.1, for=198.51.100.1;for=198.51.100.2", ProxyHeaderError::Malformed),
+            ("for=1.1.1.1, for=\"198.51.100.1\"x", ProxyHeaderError::Malformed),
+            // A client's unterminated quote must not hide the element that the proxy appends.
+            ("for=1.1.1.1;x=\", for=198.51.100.1", ProxyHeaderError::Malformed),
+            ("for=1.1.1.1;x=\", for=\"198.51.100.1\"", ProxyHeaderError::Malformed),
+            ("for=1.1.1.1;x=\"\\, for=\"198.51.100.1\";host=\"a\"", ProxyHeaderError::Malformed),
         ] {
             assert_eq!(forwarded(&[line]), Err(error), "{line}");
         }
     }
 
     #[test]
-    fn the_value_for_a_client_is_understood() {
+    fn header_value_round_trips() {
         for (header, client) in
             [("forwarded", "2001:db8::1"), ("forwarded", "198.51.100.1"), ("x-forwarded-for", "2001:db8::1")]
         {
@@ -214,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mapped_peer_is_matched_by_its_ipv4_address() {
+    fn mapped_proxy_address_matches_ipv4_network() {
         assert!(rules("forwarded").is_proxy("::ffff:10.9.8.7".parse().unwrap()));
         assert!(!rules("forwarded").is_proxy("11.0.0.1".parse().unwrap()));
     }

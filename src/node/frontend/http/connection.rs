@@ -1,4 +1,4 @@
-//! One connection, from its first byte to its end.
+//! Connection lifecycle: PROXY header, protocol detection, TLS handshake and idle timeout.
 
 use std::io;
 use std::net::IpAddr;
@@ -11,90 +11,91 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulConnection;
+use tidings_common::clock::Pauses;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::watch;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
 
 use super::activity::Activity;
 use super::context::HttpContext;
 use super::failure::Failure;
 use super::listener::Stream;
-use super::metrics::Action;
+use super::metrics::HttpAction;
 use super::paced::Paced;
 use super::proxy_protocol::read_client;
 use super::request_line::RepairedStream;
 use super::service::Session;
-use crate::access::RequestKind;
-use tidings_common::clock::Pauses;
+use crate::access::{Admission, ClientRequest, Operation};
 
-/// The first byte of every TLS connection: a record that holds a handshake (RFC 8446 §5.1).
+/// First byte of a TLS connection: the handshake record type (RFC 8446 §5.1).
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The first byte of an HTTP/2 connection, which begins with `PRI * HTTP/2.0` (RFC 9113 §3.4).
 const HTTP_2_PREFACE: u8 = b'P';
-/// HTTP/2 streams that one client may have open: as many as clients assume before they receive our settings (RFC 9113 §6.5.2).
-const STREAMS: u32 = 100;
+/// Maximum concurrent HTTP/2 streams. Clients assume this value until they receive SETTINGS (RFC 9113 §6.5.2).
+const MAX_STREAMS: u32 = 100;
 
-/// The protocols, configured once for each listener.
+/// HTTP and TLS configuration, built once per listener.
 pub(super) struct Protocols {
     context: Arc<HttpContext>,
     pauses: Arc<Pauses>,
     http1: http1::Builder,
-    /// Detects the version; for the few connections that may be HTTP/2.
-    either: auto::Builder<TokioExecutor>,
+    /// Detects the HTTP version. Used only for connections that may be HTTP/2.
+    auto_detect: auto::Builder<TokioExecutor>,
     tls: Option<TlsAcceptor>,
 }
 
 impl Protocols {
     pub(super) fn new(context: Arc<HttpContext>, pauses: Arc<Pauses>) -> Self {
-        let head = context.options.request_bytes;
-        // hyper accepts no smaller buffer than 8 KiB; the bound on the head holds all the same.
+        let head = context.options.max_header_bytes;
+        // hyper requires a buffer of at least 8 KiB; `max_header_size` still enforces a smaller limit.
         let buffer = head.max(8192);
         let mut http1 = http1::Builder::new();
-        // The deadline of `drive` takes the place of hyper's timer, which would be set again for each request.
+        // The deadline in `drive` replaces hyper's timer, which would be reset for every request.
         http1.header_read_timeout(None).max_header_size(head).max_buf_size(buffer).half_close(true);
         // Head and body are a few hundred bytes: copying them together costs less than `writev`.
         http1.writev(false);
-        let mut either = auto::Builder::new(TokioExecutor::new());
-        either.http1().header_read_timeout(None).max_buf_size(buffer).half_close(true);
-        either
+        let mut auto_detect = auto::Builder::new(TokioExecutor::new());
+        auto_detect.http1().header_read_timeout(None).max_buf_size(buffer).half_close(true);
+        auto_detect
             .http2()
             .timer(TokioTimer::new())
-            .max_concurrent_streams(STREAMS)
+            .max_concurrent_streams(MAX_STREAMS)
             .max_header_list_size(head.try_into().unwrap_or(u32::MAX))
             .max_send_buf_size(64 * 1024)
             .initial_stream_window_size(16 * 1024)
             .initial_connection_window_size(64 * 1024)
             .keep_alive_interval(None);
         let tls = context.tls.as_ref().map(|tls| TlsAcceptor::from(tls.config()));
-        Self { context, pauses, http1, either, tls }
+        Self { context, pauses, http1, auto_detect, tls }
     }
 
-    /// Serves `stream` until it ends, times out or the node stops. `peer` is `None` for a proxy at a Unix socket.
+    /// Serves `stream` until it closes, times out or the node stops. `remote` is `None` on a Unix socket.
     pub(super) async fn run(
         &self,
         mut stream: impl Stream,
-        peer: Option<IpAddr>,
+        remote: Option<IpAddr>,
         activity: Arc<Activity>,
-        mut shutdown: watch::Receiver<bool>,
+        shutdown: CancellationToken,
     ) {
         let proxies = &self.context.options.proxies;
-        let mut named = None;
-        if proxies.proxy_protocol && peer.is_none_or(|peer| proxies.is_proxy(peer)) {
-            named = tokio::select! {
-                read = timeout(self.context.options.idle, read_client(&mut stream)) => match self.counted(read) {
+        let mut proxied_client = None;
+        if proxies.proxy_protocol && remote.is_none_or(|remote| proxies.is_proxy(remote)) {
+            proxied_client = tokio::select! {
+                read = timeout(self.context.options.idle_timeout, read_client(&mut stream)) => match self.check_proxy_header(read) {
                     Some(client) => client,
                     None => return,
                 },
-                _ = shutdown.wait_for(|stop| *stop) => return,
+                () = shutdown.cancelled() => return,
             };
         }
-        let session = Arc::new(Session::new(self.context.clone(), peer, named, activity, self.pauses.clone()));
+        let session =
+            Arc::new(Session::new(self.context.clone(), remote, proxied_client, activity, self.pauses.clone()));
         let deadline = self.deadline(&session);
         let first = tokio::select! {
             first = timeout_at(deadline, stream.first_byte()) => first,
-            _ = shutdown.wait_for(|stop| *stop) => return,
+            () = shutdown.cancelled() => return,
         };
         let first = match first {
             Ok(Ok(Some(first))) => first,
@@ -111,49 +112,48 @@ impl Protocols {
         match (first, &self.tls) {
             (TLS_HANDSHAKE, Some(tls)) => match timeout_at(deadline, tls.accept(stream)).await {
                 Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
-                    self.either(stream, session, shutdown).await;
+                    self.auto_detect(stream, session, shutdown).await;
                 }
                 Ok(Ok(stream)) => self.http1(stream, session, shutdown).await,
                 Ok(Err(_)) | Err(_) => {
                     self.context.metrics.tls_handshake_failures.fetch_add(1, Relaxed);
                 }
             },
-            (HTTP_2_PREFACE, _) => self.either(stream, session, shutdown).await,
+            (HTTP_2_PREFACE, _) => self.auto_detect(stream, session, shutdown).await,
             _ => self.http1(stream, session, shutdown).await,
         }
     }
 
-    /// Whether a client may begin a TLS handshake, which keeps the thread busy for longer than any request. A proxy that has
-    /// yet to name its client always may. Refusals are counted.
+    /// Runs admission before a TLS handshake, which costs more CPU time than any request, and counts rejections.
+    /// Proxies always pass, because their client is not known yet.
     fn admits_handshake(&self, session: &Session) -> bool {
         if session.behind_proxy {
             return true;
         }
-        let access = &self.context.access;
-        let admitted = access.admit(&access.lists(), RequestKind::Handshake, session.peer, self.context.answers.now());
-        if let Err(refusal) = admitted {
-            session.count(Action::Other, Failure::from(refusal).outcome());
+        let request = ClientRequest { ip: session.remote, operation: Operation::TlsHandshake };
+        let admitted = Admission::new(&self.context.access, self.context.announce_metrics.now()).check(&request);
+        if let Err(rejection) = admitted {
+            session.count(HttpAction::Other, Failure::from(rejection).outcome());
         }
         admitted.is_ok()
     }
 
-    /// The client that a proxy has named, if any. `None` if the connection cannot be used; malformed headers and
-    /// timeouts are counted.
-    fn counted(&self, read: Result<io::Result<Option<IpAddr>>, Elapsed>) -> Option<Option<IpAddr>> {
+    /// Counts malformed PROXY headers and timeouts. The outer `None` means that the connection must be closed.
+    fn check_proxy_header(&self, read: Result<io::Result<Option<IpAddr>>, Elapsed>) -> Option<Option<IpAddr>> {
         let metrics = &self.context.metrics;
         match read {
             Ok(Ok(client)) => return Some(client),
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
                 metrics.connections_malformed.fetch_add(1, Relaxed);
             }
-            // Closed before it was used, as port checks do.
+            // Closed without data, as by a TCP health check.
             Ok(Err(_)) => {}
             Err(_) => _ = metrics.connections_timed_out.fetch_add(1, Relaxed),
         }
         None
     }
 
-    async fn http1<S>(&self, stream: S, session: Arc<Session>, shutdown: watch::Receiver<bool>)
+    async fn http1<S>(&self, stream: S, session: Arc<Session>, shutdown: CancellationToken)
     where
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
@@ -166,35 +166,39 @@ impl Protocols {
         }
     }
 
-    async fn either<S>(&self, stream: S, session: Arc<Session>, shutdown: watch::Receiver<bool>)
+    async fn auto_detect<S>(&self, stream: S, session: Arc<Session>, shutdown: CancellationToken)
     where
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
         let handler = session.clone();
         let service = service_fn(move |request| handler.clone().handle(request));
-        let connection = self.either.serve_connection(TokioIo::new(stream), service);
+        let connection = self.auto_detect.serve_connection(TokioIo::new(stream), service);
         if self.drive(connection, &session, shutdown).await.is_some() {
             self.context.metrics.connections_malformed.fetch_add(1, Relaxed);
         }
     }
 
-    /// When the next request must have arrived. Proxies open connections before they need them.
+    /// Deadline for the next request. Proxies pre-open connections, so they always get the idle timeout.
     fn deadline(&self, session: &Session) -> Instant {
         let options = &self.context.options;
-        let first = if session.behind_proxy { options.idle } else { options.first_request.min(options.idle) };
-        session.activity.deadline(first, options.idle)
+        let first = if session.behind_proxy {
+            options.idle_timeout
+        } else {
+            options.first_request_timeout.min(options.idle_timeout)
+        };
+        session.activity.deadline(first, options.idle_timeout)
     }
 
-    /// Drives `connection` to its end; returns the error that ended it, if any.
+    /// Drives `connection` to completion and returns its error, if any.
     async fn drive<C: GracefulConnection>(
         &self,
         connection: C,
         session: &Session,
-        mut shutdown: watch::Receiver<bool>,
+        shutdown: CancellationToken,
     ) -> Option<C::Error> {
         let mut connection = pin!(connection);
         let mut deadline = pin!(sleep_until(self.deadline(session)));
-        let mut stop = pin!(shutdown.wait_for(|stop| *stop));
+        let mut stop = pin!(shutdown.cancelled());
         let mut stopping = false;
         loop {
             tokio::select! {
@@ -205,7 +209,7 @@ impl Protocols {
                     connection.as_mut().graceful_shutdown();
                 }
                 () = deadline.as_mut() => {
-                    // Set once per idle time, not once per request: usually the connection has been used since.
+                    // Reset lazily, once per idle timeout instead of once per request.
                     let next = self.deadline(session);
                     if next <= Instant::now() {
                         self.context.metrics.connections_timed_out.fetch_add(1, Relaxed);

@@ -1,5 +1,4 @@
-//! The open connections of a node: how many there may be, per client and in total, and which one is closed if there
-//! would be more. Used when a connection opens or closes, never for a request.
+//! Total and per-client connection limits with LRU eviction. The lock is taken on open and close, never per request.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -14,38 +13,38 @@ use tokio::time::Instant;
 use super::activity::Activity;
 use super::metrics::HttpMetrics;
 
-/// The bits of an IPv6 address that are one client's: a site has at least a /64 (RFC 6177).
-const CLIENT_BITS: u8 = 64;
+/// An IPv6 client is a /64, the smallest allocation to a site (RFC 6177).
+const IPV6_PREFIX_LEN: u8 = 64;
 
 /// The open connections of all listeners.
 #[derive(Debug)]
 pub struct Connections {
-    most: usize,
-    most_of_address: usize,
-    open: Mutex<Open>,
+    max: usize,
+    max_per_client: usize,
+    open: Mutex<Registry>,
 }
 
 #[derive(Debug, Default)]
-struct Open {
-    /// How many there were, ever.
+struct Registry {
+    /// Number of connections ever inserted; the source of ids.
     count: u64,
-    /// By the last use that was seen, then by number. The real last use was then or later.
+    /// Ordered by last observed use, then id. Keys are updated lazily, so the real last use may be later.
     by_use: BTreeMap<(Instant, u64), Arc<Connection>>,
-    /// Without those of trusted proxies.
-    of_address: HashMap<IpNet, Vec<Arc<Connection>>>,
+    /// Excludes trusted proxies.
+    by_client: HashMap<IpNet, Vec<Arc<Connection>>>,
 }
 
 #[derive(Debug)]
 struct Connection {
-    number: u64,
+    id: u64,
     address: Option<IpNet>,
     activity: Arc<Activity>,
-    /// Its key in `by_use`. Both change together.
+    /// The time in this connection's `by_use` key; always updated together with it.
     seen: Mutex<Instant>,
     task: OnceLock<AbortHandle>,
 }
 
-/// The place of a connection, which becomes free when this is dropped.
+/// A connection's share of the limits, released on drop.
 pub(super) struct Slot {
     connections: Arc<Connections>,
     connection: Arc<Connection>,
@@ -53,29 +52,29 @@ pub(super) struct Slot {
 }
 
 impl Connections {
-    /// No connection is open yet. There may be `most` in all, and `most_of_address` of one client.
-    pub fn new(most: usize, most_of_address: usize) -> Self {
-        Self { most, most_of_address, open: Mutex::default() }
+    /// Allows `max` connections in total and `max_per_client` per IPv4 address or IPv6 /64.
+    pub fn new(max: usize, max_per_client: usize) -> Self {
+        Self { max, max_per_client, open: Mutex::default() }
     }
 
-    /// Finds a place for a connection of a client, or of a trusted proxy. If there is none, the least recently used
-    /// connection is closed: of this client if it is at its limit, otherwise of all.
+    /// Acquires a slot; `client` is `None` for a trusted proxy. At a limit, evicts the least recently used connection:
+    /// the client's own if the per-client limit is reached, otherwise any.
     pub(super) fn admit(self: &Arc<Self>, client: Option<IpAddr>, metrics: &Arc<HttpMetrics>) -> Option<Slot> {
         let address = client.map(network);
         let mut open = self.open.lock();
-        let own = address.and_then(|address| open.of_address.get(&address));
-        if let Some(own) = own.filter(|own| own.len() >= self.most_of_address) {
-            let oldest = own.iter().min_by_key(|connection| (connection.activity.last(), connection.number)).cloned();
+        let own = address.and_then(|address| open.by_client.get(&address));
+        if let Some(own) = own.filter(|own| own.len() >= self.max_per_client) {
+            let oldest = own.iter().min_by_key(|connection| (connection.activity.last(), connection.id)).cloned();
             open.evict(&*oldest?, metrics)?;
         }
-        if open.by_use.len() >= self.most {
+        if open.by_use.len() >= self.max {
             let oldest = open.oldest();
             open.evict(&*oldest?, metrics)?;
         }
         let activity = Arc::new(Activity::new());
         open.count += 1;
-        let (number, seen) = (open.count, Mutex::new(activity.last()));
-        let connection = Arc::new(Connection { number, address, activity, seen, task: OnceLock::new() });
+        let (id, seen) = (open.count, Mutex::new(activity.last()));
+        let connection = Arc::new(Connection { id, address, activity, seen, task: OnceLock::new() });
         open.insert(connection.clone());
         metrics.connections_open.fetch_add(1, Relaxed);
         metrics.connections_accepted.fetch_add(1, Relaxed);
@@ -83,16 +82,16 @@ impl Connections {
     }
 }
 
-impl Open {
+impl Registry {
     fn insert(&mut self, connection: Arc<Connection>) {
         if let Some(address) = connection.address {
-            self.of_address.entry(address).or_default().push(connection.clone());
+            self.by_client.entry(address).or_default().push(connection.clone());
         }
         let seen = *connection.seen.lock();
-        self.by_use.insert((seen, connection.number), connection);
+        self.by_use.insert((seen, connection.id), connection);
     }
 
-    /// The least recently used connection. Those that were used since they were last looked at move back.
+    /// Returns the least recently used connection, refreshing outdated keys on the way.
     fn oldest(&mut self) -> Option<Arc<Connection>> {
         loop {
             let first = self.by_use.first_entry()?;
@@ -102,11 +101,11 @@ impl Open {
             }
             let connection = first.remove();
             *connection.seen.lock() = last;
-            self.by_use.insert((last, connection.number), connection);
+            self.by_use.insert((last, connection.id), connection);
         }
     }
 
-    /// Ends a connection; `None` if it was only just accepted.
+    /// Aborts a connection. Returns `None` if its task has not been registered yet.
     fn evict(&mut self, connection: &Connection, metrics: &HttpMetrics) -> Option<()> {
         connection.task.get()?.abort();
         self.remove(connection);
@@ -115,14 +114,14 @@ impl Open {
     }
 
     fn remove(&mut self, connection: &Connection) {
-        self.by_use.remove(&(*connection.seen.lock(), connection.number));
+        self.by_use.remove(&(*connection.seen.lock(), connection.id));
         let Some(address) = connection.address else { return };
-        let Some(own) = self.of_address.get_mut(&address) else { return };
-        if let Some(at) = own.iter().position(|other| other.number == connection.number) {
+        let Some(own) = self.by_client.get_mut(&address) else { return };
+        if let Some(at) = own.iter().position(|other| other.id == connection.id) {
             own.swap_remove(at);
         }
         if own.is_empty() {
-            self.of_address.remove(&address);
+            self.by_client.remove(&address);
         }
     }
 }
@@ -132,18 +131,17 @@ impl Slot {
         self.connection.activity.clone()
     }
 
-    /// Takes the task that serves the connection, so that it can be aborted.
-    pub(super) fn ending(&self) -> Ending {
-        Ending(self.connection.clone())
+    pub(super) fn registration(&self) -> TaskRegistration {
+        TaskRegistration(self.connection.clone())
     }
 }
 
-/// Sets the task that is aborted to end a connection.
-pub(super) struct Ending(Arc<Connection>);
+/// Registers a connection's task for eviction, after its `Slot` has moved into that task.
+pub(super) struct TaskRegistration(Arc<Connection>);
 
-impl Ending {
+impl TaskRegistration {
     pub(super) fn set(self, task: AbortHandle) {
-        // It was not set before.
+        // Cannot fail: each connection registers once.
         let _ = self.0.task.set(task);
     }
 }
@@ -155,11 +153,11 @@ impl Drop for Slot {
     }
 }
 
-/// The network of all addresses of one client.
+/// The network that counts as one client.
 fn network(client: IpAddr) -> IpNet {
     match client.to_canonical() {
         IpAddr::V4(ip) => IpNet::from(IpAddr::V4(ip)),
-        IpAddr::V6(ip) => Ipv6Net::new_assert(ip, CLIENT_BITS).trunc().into(),
+        IpAddr::V6(ip) => Ipv6Net::new_assert(ip, IPV6_PREFIX_LEN).trunc().into(),
     }
 }
 
@@ -168,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ipv6_client_has_its_whole_network() {
+    fn groups_ipv6_clients_by_prefix() {
         let network = |text: &str| network(text.parse().unwrap());
         assert_eq!(network("2001:db8::1"), network("2001:db8::ffff:0:0:1"));
         assert_ne!(network("2001:db8::1"), network("2001:db8:0:1::1"));

@@ -1,4 +1,4 @@
-//! What all listeners of the frontend share, settings included.
+//! Settings and shared state of the HTTP listeners.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -6,6 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::header::{HeaderName, HeaderValue, InvalidHeaderName};
+use tidings_common::config::Settings;
+use tidings_common::telemetry::trace::Traces;
+use tidings_protocol::Family;
 use tokio::sync::mpsc;
 
 use super::client_addr::ProxyRules;
@@ -13,113 +16,101 @@ use super::connections::Connections;
 use super::metrics::HttpMetrics;
 use super::tls::Tls;
 use crate::access::Access;
-use crate::frontend::external::External;
-use crate::partition::Answers;
+use crate::frontend::external::ExternalAddrs;
+use crate::partition::AnnounceMetrics;
 use crate::router::{self, FullScrapeError, Router};
-use tidings_common::config::Settings;
-use tidings_common::telemetry::trace::Traces;
-use tidings_protocol::Family;
 
 /// A running full scrape: batches of swarms, in the order of their info hashes.
-type Batches = mpsc::Receiver<router::Batch>;
+type Batches = mpsc::Receiver<router::FullScrapeBatch>;
 
-/// Starts a full scrape of a family, if there is room for one.
-pub type FullScrape = dyn Fn(Family) -> BoxFuture<'static, Result<Batches, FullScrapeError>> + Send + Sync;
+/// Starts a full scrape of one address family, subject to a concurrency limit.
+pub(crate) type FullScrape = dyn Fn(Family) -> BoxFuture<'static, Result<Batches, FullScrapeError>> + Send + Sync;
 
-/// How long a client may take from connecting to the end of its first request, with the TLS handshake.
-const FIRST_REQUEST: Duration = Duration::from_secs(10);
+/// Timeout from accept to the end of the first request, including the TLS handshake.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings of the frontend.
 #[derive(Clone, Debug)]
 pub struct HttpOptions {
-    /// Seconds that a client has to leave between announces.
+    /// Minimum announce interval, in seconds.
     pub min_interval: u32,
-    /// The most peers in a reply.
+    /// Maximum peers per reply.
     pub max_peers: u16,
-    /// The peers in a reply to a client that asks for no number.
+    /// Peers per reply if the client does not specify a number.
     pub default_peers: u16,
-    /// The most info hashes in a scrape.
-    pub scrape_hashes: usize,
-    /// The most connections open at a time, over all listeners.
-    pub connections: usize,
-    /// The most of them from one IPv4 address or from one IPv6 network of 64 bits, other than a trusted proxy's.
-    pub connections_per_address: usize,
-    /// How long a new connection may go without a complete request, if that is shorter than `idle`.
-    pub first_request: Duration,
-    /// How long a connection may go without a complete request.
-    pub idle: Duration,
-    /// The largest head of a request, in bytes.
-    pub request_bytes: usize,
-    /// Which proxies may name the client.
+    /// Maximum info hashes per scrape.
+    pub max_scrape_hashes: usize,
+    /// Maximum open connections across all listeners.
+    pub max_connections: usize,
+    /// Maximum open connections per IPv4 address or IPv6 /64. Trusted proxies are exempt.
+    pub max_connections_per_address: usize,
+    /// Timeout for a connection's first complete request; capped by the idle timeout.
+    pub first_request_timeout: Duration,
+    /// Timeout between complete requests.
+    pub idle_timeout: Duration,
+    /// Maximum size of the request line and headers, in bytes.
+    pub max_header_bytes: usize,
     pub proxies: ProxyRules,
-    /// Addresses for peers that announce from near this host.
-    pub external: External,
-    /// The node and its region, for clients that ask which one answers.
+    pub external: ExternalAddrs,
+    /// Node id and region, reported on request.
     pub answered_by: [HeaderValue; 2],
 }
 
 impl HttpOptions {
-    /// The options of these settings.
-    ///
     /// # Errors
-    /// When `announce.proxy_header` cannot be the name of a header.
+    /// Fails if `announce.proxy_header` is not a valid header name.
     pub fn new(settings: &Settings) -> Result<Self, InvalidHeaderName> {
         let Settings { announce, limits, node, .. } = settings;
-        // Names are made of letters, digits and marks, all of which a header may hold.
+        // Validated node and region names are always legal header values.
         let name = |name: &str| HeaderValue::from_str(name).unwrap_or_else(|_| HeaderValue::from_static("-"));
         Ok(Self {
-            min_interval: announce.min_interval,
-            max_peers: announce.max_peers,
-            default_peers: announce.default_peers,
-            scrape_hashes: limits.scrape_hashes,
-            connections: limits.http_connections,
-            connections_per_address: limits.http_connections_per_address,
-            first_request: FIRST_REQUEST,
-            idle: Duration::from_secs(limits.http_idle.into()),
-            request_bytes: limits.http_request_bytes,
+            min_interval: announce.min_interval_secs(),
+            max_peers: announce.max_numwant,
+            default_peers: announce.default_numwant,
+            max_scrape_hashes: limits.max_scrape_hashes,
+            max_connections: limits.max_http_connections,
+            max_connections_per_address: limits.max_http_connections_per_host,
+            first_request_timeout: FIRST_REQUEST_TIMEOUT,
+            idle_timeout: limits.http_idle_timeout,
+            max_header_bytes: limits.max_http_header_size,
             proxies: ProxyRules {
                 trusted: announce.trusted_proxies.clone(),
                 header: HeaderName::from_bytes(announce.proxy_header.as_bytes())?,
                 proxy_protocol: announce.proxy_protocol,
             },
-            external: External { ipv4: announce.external_ipv4, ipv6: announce.external_ipv6 },
+            external: ExternalAddrs { ipv4: announce.external_ipv4, ipv6: announce.external_ipv6 },
             answered_by: [name(&node.id), name(&node.region)],
         })
     }
 }
 
-/// The public statistics in both formats.
+/// Rendered bodies of `/stats.json` and `/stats`.
 #[derive(Debug, Default)]
 pub struct StatisticsPages {
     pub json: Bytes,
     pub html: Bytes,
 }
 
-/// Makes the public statistics.
-pub type StatisticsSource = dyn Fn() -> BoxFuture<'static, Arc<StatisticsPages>> + Send + Sync;
+/// Renders the public statistics.
+pub(crate) type StatisticsSource = dyn Fn() -> BoxFuture<'static, Arc<StatisticsPages>> + Send + Sync;
 
-/// What all listeners of the frontend share.
+/// State shared by all HTTP listeners.
 pub struct HttpContext {
-    /// Settings that hold until a restart.
+    /// Not reloadable.
     pub options: HttpOptions,
-    /// Answers announces and scrapes.
     pub router: Router,
-    /// Who is served.
     pub access: Arc<Access>,
-    /// With it, every listener takes TLS as well as plain connections.
+    /// If set, every listener accepts TLS as well as plain connections.
     pub tls: Option<Arc<Tls>>,
-    /// With it, a scrape without an info hash is answered with every swarm.
+    /// If set, a scrape without an info hash lists every swarm.
     pub full_scrape: Option<Box<FullScrape>>,
-    /// With it, anyone may read `/stats` and `/stats.json`. Set by the node, as they cover more than the frontend.
+    /// If set, `/stats` and `/stats.json` are public. Set late, because the pages depend on the rest of the node.
     pub statistics: OnceLock<Box<StatisticsSource>>,
-    /// The randomness for jitter: uniform over all of `u32`.
+    /// Random source for jitter and sampling; uniform over all of `u32`.
     pub random: fn() -> u32,
-    /// Traces of announces.
     pub traces: Traces,
-    /// Counts how announces are answered.
-    pub answers: Arc<Answers>,
-    /// The open connections.
+    /// Announce latency metrics.
+    pub announce_metrics: Arc<AnnounceMetrics>,
     pub connections: Arc<Connections>,
-    /// Counts of what happened.
     pub metrics: Arc<HttpMetrics>,
 }

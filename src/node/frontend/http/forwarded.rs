@@ -1,43 +1,42 @@
-//! The elements of `Forwarded` (RFC 7239) and `X-Forwarded-For`, and the addresses in them.
+//! Parsers for the `Forwarded` (RFC 7239) and `X-Forwarded-For` headers.
 
 use std::net::IpAddr;
 
-/// Why a request of a trusted proxy has no client address.
+/// A trusted proxy's request has no usable client address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProxyHeaderError {
-    /// The header is not there, or names no client.
+    /// The header is absent or empty, or an element has no `for` parameter.
     #[error("the proxy in front of this tracker does not send the client's address")]
     Missing,
-    /// The client is `unknown`, or has a name in place of its address.
+    /// The client is `unknown` or obfuscated (RFC 7239 §6).
     #[error("the proxy in front of this tracker hides the client's address")]
     Hidden,
-    /// The client's address is malformed.
     #[error("the proxy in front of this tracker sends a malformed client address")]
-    Garbled,
+    Malformed,
 }
 
-/// The elements of a `Forwarded` line, separated by commas outside of quotes. If a quote is not closed, everything after it
-/// belongs to the last element, which is then invalid. So a client cannot hide what proxies append to its line.
+/// Splits a `Forwarded` line at unquoted commas. An unterminated quote makes the rest of the line one invalid element,
+/// so a client cannot use one to hide the elements that proxies append.
 pub(super) fn elements(line: &[u8]) -> Vec<&[u8]> {
     split(line, b',').collect()
 }
 
-/// The client in one element of `Forwarded`: its `for`. Parameter names are case-insensitive; other parameters do not matter.
-pub(super) fn for_of(element: &[u8]) -> Result<IpAddr, ProxyHeaderError> {
+/// Parses the case-insensitive `for` parameter of a `Forwarded` element. Other parameters are ignored.
+pub(super) fn parse_for(element: &[u8]) -> Result<IpAddr, ProxyHeaderError> {
     let mut node = None;
     for pair in split(element, b';').map(<[u8]>::trim_ascii).filter(|pair| !pair.is_empty()) {
-        let equals = pair.iter().position(|byte| *byte == b'=').ok_or(ProxyHeaderError::Garbled)?;
-        let value = unquoted(&pair[equals + 1..]).ok_or(ProxyHeaderError::Garbled)?;
+        let equals = pair.iter().position(|byte| *byte == b'=').ok_or(ProxyHeaderError::Malformed)?;
+        let value = unquoted(&pair[equals + 1..]).ok_or(ProxyHeaderError::Malformed)?;
         if pair[..equals].eq_ignore_ascii_case(b"for") && node.replace(value).is_some() {
-            return Err(ProxyHeaderError::Garbled);
+            return Err(ProxyHeaderError::Malformed);
         }
     }
     address(&node.ok_or(ProxyHeaderError::Missing)?)
 }
 
-/// An address as proxies write it: bare, or in brackets, with or without a zone and a port.
+/// Parses an IP address with optional brackets, zone and port.
 pub(super) fn address(text: &[u8]) -> Result<IpAddr, ProxyHeaderError> {
-    let text = std::str::from_utf8(text).map_err(|_| ProxyHeaderError::Garbled)?.trim();
+    let text = std::str::from_utf8(text).map_err(|_| ProxyHeaderError::Malformed)?.trim();
     let parts = match text.strip_prefix('[') {
         Some(rest) => rest.split_once(']').and_then(|(host, port)| match port {
             "" => Some((host, None)),
@@ -48,23 +47,23 @@ pub(super) fn address(text: &[u8]) -> Result<IpAddr, ProxyHeaderError> {
             _ => Some((text, None)),
         },
     };
-    let (host, port) = parts.ok_or(ProxyHeaderError::Garbled)?;
-    // A port may be hidden as well (RFC 7239 §6).
+    let (host, port) = parts.ok_or(ProxyHeaderError::Malformed)?;
+    // Ports may be obfuscated too (RFC 7239 §6).
     if port.is_some_and(|port| !port.starts_with('_') && port.parse::<u16>().is_err()) {
-        return Err(ProxyHeaderError::Garbled);
+        return Err(ProxyHeaderError::Malformed);
     }
     if host.starts_with('_') || host.eq_ignore_ascii_case("unknown") {
         return Err(ProxyHeaderError::Hidden);
     }
-    // A zone names an interface of the proxy's host (RFC 4007 §11).
+    // A zone is meaningful only on the proxy's host (RFC 4007 §11).
     let (ip, zone) = host.split_once('%').map_or((host, None), |(ip, zone)| (ip, Some(zone)));
     match ip.parse::<IpAddr>() {
         Ok(ip) if zone.is_none_or(|zone| ip.is_ipv6() && !zone.is_empty()) => Ok(ip.to_canonical()),
-        _ => Err(ProxyHeaderError::Garbled),
+        _ => Err(ProxyHeaderError::Malformed),
     }
 }
 
-/// The parts of `text` between separators that are not within quotes.
+/// Splits `text` at unquoted separators.
 fn split(text: &[u8], separator: u8) -> impl Iterator<Item = &[u8]> {
     let (mut quoted, mut escaped) = (false, false);
     text.split(move |&byte| {
@@ -78,7 +77,7 @@ fn split(text: &[u8], separator: u8) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// The content of a quoted string, or a text without quotes as it is; `None` for half a quoted string.
+/// Unescapes a quoted string, or copies a token. Returns `None` if the quotes are unbalanced.
 fn unquoted(value: &[u8]) -> Option<Vec<u8>> {
     let Some(rest) = value.strip_prefix(b"\"") else { return (!value.contains(&b'"')).then(|| value.to_vec()) };
     let (mut text, mut bytes) = (Vec::new(), rest.iter());

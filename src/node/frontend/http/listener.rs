@@ -1,4 +1,4 @@
-//! Where connections come from: TCP, or a Unix socket for proxies on this host.
+//! Abstraction over TCP and Unix listeners.
 
 use std::io;
 use std::net::IpAddr;
@@ -9,12 +9,12 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 pub(super) trait Listener: Send {
     type Stream: Stream;
 
-    /// The next connection, and the address that it comes from; `None` for a proxy at a Unix socket.
+    /// Accepts a connection. The remote address is `None` on a Unix socket.
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Option<IpAddr>)>> + Send;
 }
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
-    /// Waits for the first byte without taking it; `None` if the client has closed the connection.
+    /// Peeks at the first byte; `None` if the client has closed the connection.
     fn first_byte(&self) -> impl Future<Output = io::Result<Option<u8>>> + Send;
 }
 
@@ -22,10 +22,10 @@ impl Listener for TcpListener {
     type Stream = TcpStream;
 
     async fn accept(&self) -> io::Result<(TcpStream, Option<IpAddr>)> {
-        let (stream, peer) = Self::accept(self).await?;
-        // Replies are small and sent whole: waiting for more to send would only delay them.
+        let (stream, remote) = Self::accept(self).await?;
+        // Responses are small and written at once, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
-        Ok((stream, Some(peer.ip())))
+        Ok((stream, Some(remote.ip())))
     }
 }
 
@@ -45,7 +45,7 @@ impl Listener for UnixListener {
 }
 
 impl Stream for UnixStream {
-    /// Always a `G`: only proxies connect here, and they speak plain HTTP/1.
+    /// Always `G`, as in `GET`: only proxies connect here, and they use plain HTTP/1.
     async fn first_byte(&self) -> io::Result<Option<u8>> {
         self.readable().await?;
         Ok(Some(b'G'))

@@ -1,21 +1,22 @@
-//! What the HTTP frontend counts.
+//! Counters of the HTTP frontend.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_protocol::Family;
 
-/// What a request asked for.
+/// The type of an HTTP request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum HttpAction {
     /// An announce (BEP 3).
     Announce,
     /// A scrape (BEP 48).
     Scrape,
-    /// Anything else.
+    /// Any other request, or a rejected TLS handshake.
     Other,
 }
 
-impl Action {
+impl HttpAction {
     /// Every action, in the order of declaration.
     pub const ALL: [Self; 3] = [Self::Announce, Self::Scrape, Self::Other];
 
@@ -29,28 +30,27 @@ impl Action {
     }
 }
 
-/// How a request ended.
+/// Result of handling an HTTP request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// It was answered.
+pub enum HttpOutcome {
     Ok,
-    /// The request made no sense.
+    /// Malformed query, unknown path or unsupported method.
     Invalid,
-    /// The access lists forbid the info hash or the client's program, or the full scrape is off.
+    /// Rejected by the torrent or client list, or a full scrape while that is disabled.
     Denied,
-    /// Its client's network is blocked.
+    /// The client's network is blocked.
     Blocked,
-    /// Beyond the rate of its client or its torrent, or one full scrape too many.
+    /// Over the client's or the torrent's rate limit, or the limit on full scrapes.
     Limited,
     /// A trusted proxy did not send the client's address.
     BadProxy,
-    /// No owner could answer in time, or emergency mode refused the request.
+    /// The owner timed out, or the emergency rate limit was exceeded.
     Unavailable,
-    /// The request waited while its thread was paused: its connection was closed.
+    /// The request was queued while its thread was paused, so its connection was closed.
     Late,
 }
 
-impl Outcome {
+impl HttpOutcome {
     /// Every outcome, in the order of declaration.
     pub const ALL: [Self; 8] = [
         Self::Ok,
@@ -70,7 +70,7 @@ impl Outcome {
             Self::Invalid => "invalid",
             Self::Denied => "denied",
             Self::Blocked => "blocked",
-            Self::Limited => "limited",
+            Self::Limited => "rate_limited",
             Self::BadProxy => "bad_proxy",
             Self::Unavailable => "unavailable",
             Self::Late => "late",
@@ -78,45 +78,41 @@ impl Outcome {
     }
 }
 
-/// Counters of one HTTP frontend. All but `connections_open` only grow.
+/// Metrics of the HTTP frontend. `connections_open` is a gauge; the rest are counters.
 #[derive(Debug, Default)]
 pub struct HttpMetrics {
     /// By family, action and outcome.
-    requests: [[[AtomicU64; Outcome::ALL.len()]; Action::ALL.len()]; 2],
-    /// Connections that are open now.
+    requests: [[[AtomicU64; HttpOutcome::ALL.len()]; HttpAction::ALL.len()]; 2],
     pub connections_open: AtomicU64,
-    /// Connections that were accepted and served.
     pub connections_accepted: AtomicU64,
-    /// Connections that were closed for newer ones, as there were too many.
+    /// Connections closed to make room for newer ones.
     pub connections_evicted: AtomicU64,
-    /// Connections that were closed at once, as there were too many and none could be closed for them, or as they had
-    /// waited during a restart.
-    pub connections_refused: AtomicU64,
-    /// Connections that were closed because the next request did not arrive in time.
+    /// Connections closed on accept: at a limit with nothing to evict, or queued during a restart.
+    pub connections_rejected: AtomicU64,
+    /// Connections closed by the idle or first-request timeout.
     pub connections_timed_out: AtomicU64,
-    /// Connections that ended because of something that is not HTTP.
+    /// Connections closed after a protocol error.
     pub connections_malformed: AtomicU64,
     /// Connections that ended with a panic, which is always a bug.
     pub connection_panics: AtomicU64,
-    /// Times that the system could not accept a connection, most often for lack of file descriptors.
+    /// Failed `accept` calls, usually because file descriptors are exhausted.
     pub accept_errors: AtomicU64,
-    /// TLS handshakes that failed.
     pub tls_handshake_failures: AtomicU64,
 }
 
 impl HttpMetrics {
-    /// Counts one request, by a connection of this family.
-    pub fn count(&self, family: Family, action: Action, outcome: Outcome) {
+    /// Counts one request. `family` is the address family of the connection.
+    pub fn count(&self, family: Family, action: HttpAction, outcome: HttpOutcome) {
         self.requests[family as usize][action as usize][outcome as usize].fetch_add(1, Relaxed);
     }
 
-    /// How many requests for `action` ended with `outcome`, in both families.
-    pub fn requests(&self, action: Action, outcome: Outcome) -> u64 {
+    /// Number of requests with this action and outcome, summed over both address families.
+    pub fn requests(&self, action: HttpAction, outcome: HttpOutcome) -> u64 {
         [Family::V4, Family::V6].map(|family| self.requests_by(family, action, outcome)).iter().sum()
     }
 
-    /// How many requests for `action` by connections of `family` ended with `outcome`.
-    pub fn requests_by(&self, family: Family, action: Action, outcome: Outcome) -> u64 {
+    /// Number of requests with this address family, action and outcome.
+    pub(crate) fn requests_by(&self, family: Family, action: HttpAction, outcome: HttpOutcome) -> u64 {
         self.requests[family as usize][action as usize][outcome as usize].load(Relaxed)
     }
 }

@@ -18,50 +18,49 @@ mod shared_certificate;
 mod tls;
 
 use std::io;
-use std::net::TcpListener;
+use std::net::{IpAddr, TcpListener};
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-
 pub use client_addr::ProxyRules;
-pub use connections::Connections;
-pub use context::{FullScrape, HttpContext, HttpOptions, StatisticsPages};
-pub use forwarded::ProxyHeaderError;
-pub use metrics::{Action, HttpMetrics, Outcome};
-pub use proxy_protocol::read_client;
-pub use shared_certificate::{CertificateInfo, ShareError, SharedCertificate};
-pub use tls::{LoadedCertificate, Tls, TlsError};
-
 use connection::Protocols;
+pub(crate) use connections::Connections;
+pub(crate) use context::{FullScrape, StatisticsPages};
+pub use context::{HttpContext, HttpOptions};
 use listener::Listener;
+pub(crate) use metrics::HttpMetrics;
+pub use metrics::{HttpAction, HttpOutcome};
+pub use proxy_protocol::read_client;
+pub(crate) use shared_certificate::{CertificateInfo, ShareError, SharedCertificate};
+use tidings_common::clock::Pauses;
+use tidings_common::http::accept_with_backoff;
+pub use tls::Tls;
+pub(crate) use tls::{LoadedCertificate, TlsError};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 use crate::net::bind::TCP_BACKLOG;
 use crate::net::yield_once;
-use tidings_common::clock::Pauses;
 
-/// How long open connections may take to finish their requests once the listener stops.
-const DRAIN: Duration = Duration::from_secs(5);
-/// How long to leave the listener alone when it cannot accept, most often for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Grace period for in-flight requests at shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the frontend listens on.
-pub enum Listening {
+/// A bound listening socket.
+pub enum HttpListener {
     Tcp(TcpListener),
-    /// For proxies on this host, which name the client of each request or connection.
+    /// For local proxies, which must supply the client address per request or per connection.
     Unix(UnixListener),
 }
 
-impl Listening {
-    /// Closes the connections that wait to be accepted, and returns how many there were.
+impl HttpListener {
+    /// Closes the connections in the accept queue and returns their number.
     ///
     /// # Errors
-    /// When the listener cannot be made non-blocking.
-    pub fn close_waiting(&self) -> io::Result<usize> {
-        // Unix sockets are made again at each start.
+    /// Fails if the listener cannot be made non-blocking.
+    pub(crate) fn close_pending(&self) -> io::Result<usize> {
+        // Unix sockets are never inherited.
         let Self::Tcp(listener) = self else { return Ok(0) };
         listener.set_nonblocking(true)?;
         // Linux queues one more than the backlog.
@@ -69,66 +68,59 @@ impl Listening {
     }
 }
 
-/// Serves the connections of `listener` on the current runtime, until `shutdown` turns true (or its sender is gone); then
-/// takes no more connections and lets those that are open finish their requests. `pauses` watches the current thread.
+/// Serves `listener` on the current runtime until shutdown, then drains the open connections. `pauses` must monitor the
+/// current thread.
 ///
 /// # Errors
-/// When the listener cannot be polled.
+/// Fails if the listener cannot be registered with the runtime.
 pub async fn serve(
-    listener: Listening,
+    listener: HttpListener,
     context: Arc<HttpContext>,
     pauses: Arc<Pauses>,
-    shutdown: watch::Receiver<bool>,
+    shutdown: CancellationToken,
 ) -> io::Result<()> {
     match listener {
-        Listening::Tcp(listener) => {
+        HttpListener::Tcp(listener) => {
             listener.set_nonblocking(true)?;
-            accept_from(tokio::net::TcpListener::from_std(listener)?, context, pauses, shutdown).await;
+            accept_loop(tokio::net::TcpListener::from_std(listener)?, context, pauses, shutdown).await;
         }
-        Listening::Unix(listener) => {
+        HttpListener::Unix(listener) => {
             listener.set_nonblocking(true)?;
-            accept_from(tokio::net::UnixListener::from_std(listener)?, context, pauses, shutdown).await;
+            accept_loop(tokio::net::UnixListener::from_std(listener)?, context, pauses, shutdown).await;
         }
     }
     Ok(())
 }
 
-async fn accept_from(
+async fn accept_loop(
     listener: impl Listener,
     context: Arc<HttpContext>,
     pauses: Arc<Pauses>,
-    mut shutdown: watch::Receiver<bool>,
+    shutdown: CancellationToken,
 ) {
+    // Every poll of a connection locks its token, so threads must not share one.
+    let shutdown = shutdown.child_token();
     let protocols = Arc::new(Protocols::new(context.clone(), pauses));
-    let stop = shutdown.clone();
     let mut connections = JoinSet::new();
     loop {
-        let (stream, peer) = tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok(accepted) => accepted,
-                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
-                Err(_) => {
-                    context.metrics.accept_errors.fetch_add(1, Relaxed);
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                    continue;
-                }
-            },
+        let (stream, remote) = tokio::select! {
+            accepted = accept_with_backoff(|| accept(&listener, &context.metrics)) => accepted,
             Some(ended) = connections.join_next() => {
                 report_panic(&context.metrics, ended);
                 continue;
             }
-            () = stopped(&mut shutdown) => break,
+            () = shutdown.cancelled() => break,
         };
-        let client = peer.filter(|peer| !context.options.proxies.is_proxy(*peer));
+        let client = remote.filter(|remote| !context.options.proxies.is_proxy(*remote));
         let Some(slot) = context.connections.admit(client, &context.metrics) else {
-            context.metrics.connections_refused.fetch_add(1, Relaxed);
+            context.metrics.connections_rejected.fetch_add(1, Relaxed);
             continue;
         };
-        let (protocols, stop, ending) = (protocols.clone(), stop.clone(), slot.ending());
+        let (protocols, stop, registration) = (protocols.clone(), shutdown.clone(), slot.registration());
         let task = connections.spawn(async move {
-            protocols.run(stream, peer, slot.activity(), stop).await;
+            protocols.run(stream, remote, slot.activity(), stop).await;
         });
-        ending.set(task);
+        registration.set(task);
         // Lets an evicted connection close its descriptor before another one is accepted.
         yield_once().await;
     }
@@ -138,12 +130,17 @@ async fn accept_from(
             report_panic(&context.metrics, ended);
         }
     };
-    let _ = tokio::time::timeout(DRAIN, drained).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
 }
 
-async fn stopped(shutdown: &mut watch::Receiver<bool>) {
-    // An error means that the sender is gone, which means to stop as well.
-    let _ = shutdown.wait_for(|stop| *stop).await;
+/// Accepts a connection and counts errors. Aborted connections are skipped, so that clients cannot trigger the backoff.
+async fn accept<L: Listener>(listener: &L, metrics: &HttpMetrics) -> io::Result<(L::Stream, Option<IpAddr>)> {
+    loop {
+        match listener.accept().await {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+            result => return result.inspect_err(|_| _ = metrics.accept_errors.fetch_add(1, Relaxed)),
+        }
+    }
 }
 
 fn report_panic(metrics: &HttpMetrics, ended: Result<(), tokio::task::JoinError>) {
@@ -151,6 +148,6 @@ fn report_panic(metrics: &HttpMetrics, ended: Result<(), tokio::task::JoinError>
         && error.is_panic()
     {
         metrics.connection_panics.fetch_add(1, Relaxed);
-        tracing::error!("an HTTP connection ended with a panic, please report it: {error}");
+        tracing::error!("HTTP connection task panicked; please report this bug: {error}");
     }
 }

@@ -1,4 +1,4 @@
-//! Reads ever less often from a client that sends many small pieces.
+//! Backs off reads from clients that trickle data.
 
 use std::future::Future;
 use std::io;
@@ -9,25 +9,24 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// Reads in a row, with nothing sent in between, before the first pause. A request usually takes one.
-const UNPACED: u32 = 4;
-/// The pause after the next read. Each further pause is twice as long, so that a slow client waits at most as long
-/// again as its request took to arrive.
-const FIRST_PAUSE: Duration = Duration::from_millis(2);
-/// The longest pause is the first one doubled this often: 1,024 ms.
-const DOUBLINGS: u32 = 9;
+/// Consecutive reads without a write before backoff starts. A request usually takes one.
+const MAX_UNPACED_READS: u32 = 4;
+/// The delay doubles with each read, so it at most doubles the time that a slow request takes to arrive.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(2);
+/// Caps the delay at 1,024 ms.
+const MAX_DOUBLINGS: u32 = 9;
 
-/// A connection whose client cannot keep its thread busy by sending single bytes: they collect in the kernel during the
-/// pauses. With hundreds of such clients, datagrams would wait behind them.
-pub struct Paced<S> {
+/// A stream that lets trickled bytes accumulate in the kernel. Otherwise hundreds of clients sending single bytes could
+/// keep the thread busy and delay UDP traffic.
+pub(crate) struct Paced<S> {
     inner: S,
-    /// Reads since something was last sent.
+    /// Reads since the last write.
     reads: u32,
     pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> Paced<S> {
-    pub fn new(inner: S) -> Self {
+    pub(crate) fn new(inner: S) -> Self {
         Self { inner, reads: 0, pause: None }
     }
 }
@@ -40,8 +39,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for Paced<S> {
         }
         ready!(Pin::new(&mut self.inner).poll_read(cx, buf))?;
         self.reads += 1;
-        if let Some(paced) = self.reads.checked_sub(UNPACED + 1) {
-            self.pause = Some(Box::pin(sleep(FIRST_PAUSE * (1 << paced.min(DOUBLINGS)))));
+        if let Some(paced) = self.reads.checked_sub(MAX_UNPACED_READS + 1) {
+            self.pause = Some(Box::pin(sleep(INITIAL_BACKOFF * (1 << paced.min(MAX_DOUBLINGS)))));
         }
         Poll::Ready(Ok(()))
     }
@@ -83,7 +82,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn single_bytes_are_read_ever_less_often_until_something_is_sent() {
+    async fn backs_off_until_next_write() {
         let (mut client, server) = duplex(4096);
         let mut server = Paced::new(server);
         let sender = tokio::spawn(async move {
@@ -93,24 +92,24 @@ mod tests {
             }
             client
         });
-        let (began, mut buffer, mut read, mut reads) = (Instant::now(), [0; 4096], 0, 0);
+        let (start, mut buffer, mut read, mut reads) = (Instant::now(), [0; 4096], 0, 0);
         while read < 1_000 {
             read += server.read(&mut buffer).await.unwrap();
             reads += 1;
         }
         assert!(reads < 25, "{reads} reads");
-        assert!(began.elapsed() < Duration::from_millis(11_100), "{:?}", began.elapsed());
+        assert!(start.elapsed() < Duration::from_millis(11_100), "{:?}", start.elapsed());
 
         let mut client = sender.await.unwrap();
         server.write_all(b"reply").await.unwrap();
-        // The pause that has begun still passes.
+        // A write does not cancel the delay that is already running.
         client.write_all(b"b").await.unwrap();
         server.read_exact(&mut buffer[..1]).await.unwrap();
-        let began = Instant::now();
-        for _ in 1..=UNPACED {
+        let start = Instant::now();
+        for _ in 1..=MAX_UNPACED_READS {
             client.write_all(b"b").await.unwrap();
             server.read_exact(&mut buffer[..1]).await.unwrap();
         }
-        assert_eq!(began.elapsed(), Duration::ZERO);
+        assert_eq!(start.elapsed(), Duration::ZERO);
     }
 }

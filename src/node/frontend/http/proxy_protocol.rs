@@ -1,4 +1,4 @@
-//! The PROXY protocol, versions 1 and 2: a load balancer names its client ahead of the connection's first byte
+//! PROXY protocol v1 and v2, with which a load balancer prepends the client address to a connection
 //! ([specification](https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt)).
 
 use std::io;
@@ -7,34 +7,34 @@ use std::net::IpAddr;
 use ppp::{v1, v2};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// The longest line of version 1, in bytes (§2.1).
-const LONGEST_LINE: usize = 107;
-/// The bytes of a header of version 2 up to and including the length of the rest (§2.2).
-const FIXED: usize = 16;
-/// The most bytes that may follow the fixed part of a header of version 2. Addresses take at most 216.
-const LONGEST_REST: usize = 4096;
+/// Maximum size of a v1 header, in bytes (§2.1).
+const MAX_V1_LEN: usize = 107;
+/// Size of the fixed part of a v2 header, which ends with the payload length (§2.2).
+const V2_FIXED_LEN: usize = 16;
+/// Maximum size of a v2 payload, in bytes. Addresses take at most 216.
+const MAX_V2_PAYLOAD_LEN: usize = 4096;
 
-/// Reads the header, and nothing that follows it. Returns the client that it names; none if the connection is the proxy's own,
-/// as for a health check, or its client has no address.
+/// Consumes exactly the PROXY header and returns the client address. Returns `None` for the proxy's own connections,
+/// such as health checks, and for clients without an IP address.
 ///
 /// # Errors
-/// [`io::ErrorKind::InvalidData`] if the connection begins with something else.
+/// Returns [`io::ErrorKind::InvalidData`] if the stream does not start with a valid header.
 pub async fn read_client(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<IpAddr>> {
     let mut header = vec![0; v2::PROTOCOL_PREFIX.len()];
     stream.read_exact(&mut header).await?;
-    if header == v2::PROTOCOL_PREFIX { read_binary(stream, header).await } else { read_line(stream, header).await }
+    if header == v2::PROTOCOL_PREFIX { read_v2(stream, header).await } else { read_v1(stream, header).await }
 }
 
-async fn read_binary(stream: &mut (impl AsyncRead + Unpin), mut header: Vec<u8>) -> io::Result<Option<IpAddr>> {
-    let begun = header.len();
-    header.resize(FIXED, 0);
-    stream.read_exact(&mut header[begun..]).await?;
+async fn read_v2(stream: &mut (impl AsyncRead + Unpin), mut header: Vec<u8>) -> io::Result<Option<IpAddr>> {
+    let prefix_len = header.len();
+    header.resize(V2_FIXED_LEN, 0);
+    stream.read_exact(&mut header[prefix_len..]).await?;
     let rest = usize::from(u16::from_be_bytes([header[14], header[15]]));
-    if rest > LONGEST_REST {
+    if rest > MAX_V2_PAYLOAD_LEN {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    header.resize(FIXED + rest, 0);
-    stream.read_exact(&mut header[FIXED..]).await?;
+    header.resize(V2_FIXED_LEN + rest, 0);
+    stream.read_exact(&mut header[V2_FIXED_LEN..]).await?;
     let header = v2::Header::try_from(header.as_slice()).map_err(invalid)?;
     Ok(match (header.command, header.addresses) {
         (v2::Command::Proxy, v2::Addresses::IPv4(addresses)) => Some(addresses.source_address.into()),
@@ -43,10 +43,10 @@ async fn read_binary(stream: &mut (impl AsyncRead + Unpin), mut header: Vec<u8>)
     })
 }
 
-async fn read_line(stream: &mut (impl AsyncRead + Unpin), mut header: Vec<u8>) -> io::Result<Option<IpAddr>> {
-    // A byte at a time, as the request that follows is read elsewhere.
+async fn read_v1(stream: &mut (impl AsyncRead + Unpin), mut header: Vec<u8>) -> io::Result<Option<IpAddr>> {
+    // Read byte by byte to avoid consuming the request that follows.
     while !header.ends_with(b"\r\n") {
-        if header.len() == LONGEST_LINE {
+        if header.len() == MAX_V1_LEN {
             return Err(io::ErrorKind::InvalidData.into());
         }
         header.push(stream.read_u8().await?);
@@ -69,14 +69,14 @@ mod tests {
 
     use super::*;
 
-    /// What the header says, and what is left for the next reader.
+    /// Returns the parsed client and the unconsumed input.
     fn read(mut bytes: &[u8]) -> (Result<Option<String>, io::ErrorKind>, &[u8]) {
-        let client = read_client(&mut bytes).now_or_never().expect("all bytes are there");
+        let client = read_client(&mut bytes).now_or_never().expect("reading a slice never blocks");
         (client.map(|client| client.map(|ip| ip.to_string())).map_err(|error| error.kind()), bytes)
     }
 
     #[test]
-    fn the_client_is_read_and_the_request_is_left() {
+    fn consumes_only_the_header() {
         for (header, client) in [
             (&b"PROXY TCP4 198.51.100.7 192.0.2.1 56324 443\r\n"[..], Some("198.51.100.7")),
             (b"PROXY TCP6 2001:db8::7 2001:db8::1 4124 443\r\n", Some("2001:db8::7")),
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_an_error() {
+    fn rejects_invalid_headers() {
         for bytes in [
             &b"GET /announce HTTP/1.1\r\nhost: tracker\r\n\r\n"[..],
             b"PROXY TCP4 198.51.100.7\r\n",
@@ -113,7 +113,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_panic(start in 0usize..3, bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_input_never_panics(start in 0usize..3, bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let _ = read(&[[&b""[..], b"PROXY TCP4 ", b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0"][start], &bytes].concat());
         }
     }

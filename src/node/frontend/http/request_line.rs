@@ -1,10 +1,9 @@
-//! Repairs the request lines of clients that do not escape what they send.
+//! Repairs request lines that contain unescaped bytes.
 //!
-//! An HTTP parser rightly refuses `GET /announce ?info_hash=…` and raw bytes in an info hash, yet clients send both,
-//! and ask again for ever if all they get is a 400. So this sits between the socket and the parser: in the target of a
-//! GET, HEAD or OPTIONS, a space before `?` is dropped, and every other byte that a URI must not hold is
-//! percent-encoded. A target that begins with `?` gets a path. A line feed cannot be distinguished from the end of the
-//! line, and is not repaired.
+//! hyper rejects `GET /announce ?info_hash=…` and raw bytes in an info hash, but real clients send both and retry
+//! forever on a 400. This adapter sits between the socket and the parser, and rewrites the target of GET, HEAD and
+//! OPTIONS requests: it drops a space before `?`, percent-encodes other bytes that are illegal in a URI, and adds `/`
+//! before a leading `?`. A raw line feed is indistinguishable from the end of the line and is not repaired.
 //!
 //! Bodies are not parsed, and might be mistaken for request lines; the service therefore closes every connection after
 //! a request with a body.
@@ -18,16 +17,16 @@ use memchr::memchr;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A stream whose incoming HTTP/1 request lines are repaired.
-pub struct RepairedStream<S> {
+pub(crate) struct RepairedStream<S> {
     inner: S,
     repair: Repair,
-    /// Repaired bytes that the reader has not taken yet: at most three times what it last asked for.
+    /// Repaired bytes not yet read; at most three times the size of the last read.
     pending: Bytes,
 }
 
 impl<S> RepairedStream<S> {
     /// Wraps `inner` before the first byte of the first request.
-    pub fn new(inner: S) -> Self {
+    pub(crate) fn new(inner: S) -> Self {
         Self { inner, repair: Repair::default(), pending: Bytes::new() }
     }
 }
@@ -50,7 +49,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for RepairedStream<S> {
             if clean > 0 {
                 return Poll::Ready(Ok(()));
             }
-            // All of it was one held-back space: an empty read would mean the end of the stream.
+            // The chunk was a single withheld space. Read again, because an empty read would signal EOF.
         }
         let length = this.pending.len().min(buf.remaining());
         buf.put_slice(&this.pending[..length]);
@@ -85,19 +84,17 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RepairedStream<S> {
     }
 }
 
-/// Where in a request the next byte is.
+/// Position of the next byte within a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum At {
+enum Position {
     /// Before the first byte of a request.
     #[default]
     Start,
-    /// In the method.
     Method,
     /// Before the first byte of the target.
     Path,
-    /// In the target.
     Target,
-    /// After a space in the target, which is held back until the next byte shows what it is.
+    /// After a space in the target, which is withheld until the next byte shows whether it ends the target.
     Space,
     /// After the target.
     Version,
@@ -109,78 +106,78 @@ enum At {
 
 #[derive(Default)]
 struct Repair {
-    at: At,
+    position: Position,
 }
 
 impl Repair {
-    /// How many bytes of `chunk` need no repair. They count as passed on; the rest has to be [pushed](Self::push).
+    /// Consumes the prefix of `chunk` that needs no repair and returns its length. Pass the rest to [`Self::push`].
     fn clean_prefix(&mut self, chunk: &[u8]) -> usize {
         let mut index = 0;
         while let Some(&byte) = chunk.get(index) {
-            match self.at {
-                At::Off => return chunk.len(),
-                At::Target => {
+            match self.position {
+                Position::Off => return chunk.len(),
+                Position::Target => {
                     index += uri_prefix(&chunk[index..]);
                     match chunk[index..] {
                         [] => {}
                         [b' ', b'H', ..] => {
                             index += 2;
-                            self.at = At::Version;
+                            self.position = Position::Version;
                         }
-                        [b'\r' | b'\n', ..] => self.at = At::Version,
+                        [b'\r' | b'\n', ..] => self.position = Position::Version,
                         _ => return index,
                     }
                     continue;
                 }
-                At::Version | At::Headers(_) => {
-                    // Line by line, as nothing but an empty line matters here.
+                Position::Version | Position::Headers(_) => {
+                    // Only an empty line changes the state, so skip whole lines.
                     let rest = &chunk[index..];
                     let line = memchr(b'\n', rest);
-                    let empty = self.at == At::Headers(true)
+                    let empty = self.position == Position::Headers(true)
                         && rest[..line.unwrap_or(rest.len())].iter().all(|byte| *byte == b'\r');
-                    self.at = match (line, empty) {
-                        (Some(_), true) => At::Start,
-                        (Some(_), false) => At::Headers(true),
-                        (None, _) if self.at == At::Version => At::Version,
-                        (None, empty) => At::Headers(empty),
+                    self.position = match (line, empty) {
+                        (Some(_), true) => Position::Start,
+                        (Some(_), false) => Position::Headers(true),
+                        (None, _) if self.position == Position::Version => Position::Version,
+                        (None, empty) => Position::Headers(empty),
                     };
                     index += line.map_or(rest.len(), |line| line + 1);
                     continue;
                 }
-                At::Path if matches!(byte, b'?' | b' ') => return index,
-                At::Path => {
-                    self.at = At::Target;
+                Position::Path if matches!(byte, b'?' | b' ') => return index,
+                Position::Path => {
+                    self.position = Position::Target;
                     continue;
                 }
-                At::Space => return index,
-                At::Start | At::Method => self.step(byte),
+                Position::Space => return index,
+                Position::Start | Position::Method => self.step(byte),
             }
             index += 1;
         }
         index
     }
 
-    /// Passes `byte` on to `out`, repaired.
+    /// Appends the repaired form of `byte` to `out`.
     fn push(&mut self, byte: u8, out: &mut Vec<u8>) {
-        if self.at == At::Space {
+        if self.position == Position::Space {
             match byte {
                 b'?' => {}
                 b'H' | b'\r' | b'\n' => out.push(b' '),
                 _ => out.extend_from_slice(b"%20"),
             }
-            self.at = if byte == b'H' { At::Version } else { At::Target };
+            self.position = if byte == b'H' { Position::Version } else { Position::Target };
         }
-        if self.at == At::Path && byte != b' ' {
+        if self.position == Position::Path && byte != b' ' {
             if byte == b'?' {
                 out.push(b'/');
             }
-            self.at = At::Target;
+            self.position = Position::Target;
         }
-        match (self.at, byte) {
-            // One more space between method and target.
-            (At::Path, b' ') => {}
-            (At::Target, b' ') => self.at = At::Space,
-            (At::Target, byte) if !matches!(byte, b'\r' | b'\n') && !URI_BYTES[usize::from(byte)] => {
+        match (self.position, byte) {
+            // Extra space between method and target.
+            (Position::Path, b' ') => {}
+            (Position::Target, b' ') => self.position = Position::Space,
+            (Position::Target, byte) if !matches!(byte, b'\r' | b'\n') && !URI_BYTES[usize::from(byte)] => {
                 const HEX: [u8; 16] = *b"0123456789ABCDEF";
                 out.extend_from_slice(&[b'%', HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
             }
@@ -193,25 +190,25 @@ impl Repair {
 
     /// Advances the state by one byte that is passed on unchanged.
     fn step(&mut self, byte: u8) {
-        self.at = match (self.at, byte) {
-            (At::Start, b'\r' | b'\n') => At::Start,
-            (At::Start, b'G' | b'H' | b'O') => At::Method,
-            (At::Start, _) => At::Off,
-            (At::Method, b' ') => At::Path,
-            (At::Method, b'A'..=b'Z') => At::Method,
-            (At::Method, _) => At::Off,
-            (At::Target, b'\r') => At::Version,
-            (At::Target | At::Version, b'\n') => At::Headers(true),
-            (At::Headers(true), b'\n') => At::Start,
-            (At::Headers(_), b'\n') => At::Headers(true),
-            (At::Headers(true), b'\r') => At::Headers(true),
-            (At::Headers(_), _) => At::Headers(false),
+        self.position = match (self.position, byte) {
+            (Position::Start, b'\r' | b'\n') => Position::Start,
+            (Position::Start, b'G' | b'H' | b'O') => Position::Method,
+            (Position::Start, _) => Position::Off,
+            (Position::Method, b' ') => Position::Path,
+            (Position::Method, b'A'..=b'Z') => Position::Method,
+            (Position::Method, _) => Position::Off,
+            (Position::Target, b'\r') => Position::Version,
+            (Position::Target | Position::Version, b'\n') => Position::Headers(true),
+            (Position::Headers(true), b'\n') => Position::Start,
+            (Position::Headers(_), b'\n') => Position::Headers(true),
+            (Position::Headers(true), b'\r') => Position::Headers(true),
+            (Position::Headers(_), _) => Position::Headers(false),
             (at, _) => at,
         };
     }
 }
 
-/// How many bytes at the start of `text` are [`URI_BYTES`].
+/// Length of the prefix of `text` that consists of [`URI_BYTES`].
 fn uri_prefix(text: &[u8]) -> usize {
     const BLOCK: usize = 8;
     let is_allowed = |byte: &u8| URI_BYTES[usize::from(*byte)];
@@ -221,7 +218,7 @@ fn uri_prefix(text: &[u8]) -> usize {
     clean + text[clean..].iter().take_while(|byte| is_allowed(byte)).count()
 }
 
-/// The bytes that a target may hold as they are (RFC 3986). `#` is not among them: a fragment is never sent.
+/// Bytes that need no escaping in a target (RFC 3986). Excludes `#`, because fragments are never sent.
 const URI_BYTES: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0;
@@ -248,17 +245,17 @@ mod tests {
     /// Reads `input` through a [`RepairedStream`], `step` bytes at a time.
     async fn repaired(input: &[u8], step: usize) -> Vec<u8> {
         let mut output = Vec::new();
-        let input = Steps { input: input.to_vec(), step };
+        let input = ChunkedReader { input: input.to_vec(), step };
         RepairedStream::new(input).read_to_end(&mut output).await.unwrap();
         output
     }
 
-    struct Steps {
+    struct ChunkedReader {
         input: Vec<u8>,
         step: usize,
     }
 
-    impl AsyncRead for Steps {
+    impl AsyncRead for ChunkedReader {
         fn poll_read(mut self: Pin<&mut Self>, _: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
             let length = self.step.min(self.input.len()).min(buf.remaining());
             buf.put_slice(&self.input.drain(..length).collect::<Vec<_>>());
@@ -267,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_clients_do_wrong_is_repaired_however_it_is_cut() {
+    async fn repairs_targets_at_any_chunk_size() {
         let cases: [(&[u8], &[u8]); 9] = [
             (b"GET /announce ?a=b HTTP/1.1\r\n\r\n", b"GET /announce?a=b HTTP/1.1\r\n\r\n"),
             (b"GET /a?b=\xff\x00\"# |c HTTP/1.0\r\n\r\n", b"GET /a?b=%FF%00%22%23%20%7Cc HTTP/1.0\r\n\r\n"),
@@ -298,7 +295,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_cut_never_matters(input in "(GET|HEAD|PUT|OPTIONS) [ -~\\x80-\\xff]{0,40} HTTP/1.1\r?\n([a-z]{0,3}:[ -~]{0,9}\r?\n){0,3}\r?\n([ -~\r\n]{0,40})", step in 1_usize..60) {
+        fn repair_is_independent_of_chunking(
+            input in concat!(
+                "(GET|HEAD|PUT|OPTIONS) [ -~\\x80-\\xff]{0,40} HTTP/1.1\r?\n",
+                "([a-z]{0,3}:[ -~]{0,9}\r?\n){0,3}\r?\n([ -~\r\n]{0,40})",
+            ),
+            step in 1_usize..60,
+        ) {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             let whole = runtime.block_on(repaired(input.as_bytes(), input.len()));
             let cut = runtime.block_on(repaired(input.as_bytes(), step));
@@ -306,10 +309,13 @@ mod tests {
         }
 
         #[test]
-        fn a_proper_request_passes_unchanged(query in "[a-zA-Z0-9%&=._~-]{0,80}", name in "[a-zA-Z-]{1,10}", value in "[ -~]{0,20}") {
+        fn valid_requests_pass_unchanged(
+            query in "[a-zA-Z0-9%&=._~-]{0,80}", name in "[a-zA-Z-]{1,10}", value in "[ -~]{0,20}",
+        ) {
             let request = format!("GET /announce?{query} HTTP/1.1\r\nhost: a\r\n{name}: {value}\r\n\r\n");
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-            prop_assert_eq!(runtime.block_on(repaired(request.repeat(2).as_bytes(), 50)), request.repeat(2).into_bytes());
+            let requests = request.repeat(2).into_bytes();
+            prop_assert_eq!(runtime.block_on(repaired(&requests, 50)), requests);
         }
     }
 }

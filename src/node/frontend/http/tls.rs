@@ -1,4 +1,4 @@
-//! The TLS side of the listener, with certificates that can be replaced while it serves.
+//! TLS server configuration with hot certificate reloading.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -13,47 +13,37 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use tokio::sync::watch;
 
-/// How often [`Tls::watch`] looks at the files.
-const POLL: Duration = Duration::from_secs(10);
+/// Interval between checks for changed certificate files.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Why a certificate cannot be used.
+/// A certificate or private key is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read, or is not PEM.
     #[error("cannot read {what} from {}: {error}; check {setting}", path.display())]
     Read {
-        /// What the file should hold.
+        /// The expected content, such as "a private key".
         what: &'static str,
-        /// The file.
         path: PathBuf,
-        /// Which setting names it.
+        /// The setting that specifies `path`.
         setting: &'static str,
-        /// What is wrong with it.
         error: pem::Error,
     },
-    /// The certificate and the key do not belong together, or are of a kind that we cannot use.
+    /// The key does not match the certificate, or has an unsupported type.
     #[error("cannot serve TLS with {} and {}: {error}", cert.display(), key.display())]
-    Pair {
-        /// The file with the certificate chain.
-        cert: PathBuf,
-        /// The file with its private key.
-        key: PathBuf,
-        /// What is wrong with them.
-        error: rustls::Error,
-    },
-    /// The same for a pair that did not come from files.
+    Pair { cert: PathBuf, key: PathBuf, error: rustls::Error },
+    /// The cluster-wide certificate or its key is malformed, mismatched or unsupported.
     #[error("the certificate and its key cannot be used: {0}")]
     Shared(String),
 }
 
-/// A TLS configuration whose certificate can be replaced: open connections keep theirs.
+/// A TLS configuration with a replaceable certificate. Open connections are not affected by a replacement.
 #[derive(Debug)]
 pub struct Tls {
     config: Arc<ServerConfig>,
-    current: Arc<Current>,
-    /// `None` for a certificate that the nodes share.
+    current: Arc<CurrentCertificate>,
+    /// `None` if the certificate is distributed through the cluster.
     files: Option<Files>,
 }
 
@@ -61,24 +51,24 @@ pub struct Tls {
 struct Files {
     cert: PathBuf,
     key: PathBuf,
-    /// The stamp of the files that were last read, valid or not.
-    tried: Mutex<Stamp>,
+    /// Change times of the files when they were last read, whether valid or not.
+    last_read: Mutex<ChangeTimes>,
 }
 
-/// A certificate that was read again but is not served yet.
+/// A certificate that has been reloaded but not installed yet.
 #[derive(Debug)]
 pub struct LoadedCertificate {
     key: CertifiedKey,
-    stamp: Stamp,
+    change_times: ChangeTimes,
 }
 
-/// When certificate and key, or their permissions, last changed; `None` for a file that cannot be looked at.
-type Stamp = [Option<(i64, i64)>; 2];
+/// The `ctime` of the certificate and key files, which also covers permission changes; `None` if `stat` fails.
+type ChangeTimes = [Option<(i64, i64)>; 2];
 
 #[derive(Debug)]
-struct Current(ArcSwapOption<CertifiedKey>);
+struct CurrentCertificate(ArcSwapOption<CertifiedKey>);
 
-impl ResolvesServerCert for Current {
+impl ResolvesServerCert for CurrentCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.0.load_full()
     }
@@ -88,25 +78,25 @@ impl Tls {
     /// Reads the certificate chain in `cert` and its private key in `key`, both PEM.
     ///
     /// # Errors
-    /// See [`TlsError`].
+    /// Fails if a file is unreadable or not PEM, or if the key does not match the certificate.
     pub fn load(cert: &Path, key: &Path) -> Result<Self, TlsError> {
-        let tried = stamp(cert, key).into();
+        let last_read = change_times(cert, key).into();
         let served = read(cert, key)?;
-        let files = Files { cert: cert.to_owned(), key: key.to_owned(), tried };
+        let files = Files { cert: cert.to_owned(), key: key.to_owned(), last_read };
         let pair_error = |error| TlsError::Pair { cert: cert.to_owned(), key: key.to_owned(), error };
         Self::new(Some(served.into()), Some(files)).map_err(pair_error)
     }
 
-    /// Without a certificate: connections fail until one is [served](Self::serve).
+    /// Creates a configuration without a certificate. Handshakes fail until [`Self::serve`] provides one.
     ///
     /// # Errors
-    /// See [`TlsError`].
+    /// Fails if the crypto provider cannot be initialised.
     pub fn shared() -> Result<Self, TlsError> {
         Self::new(None, None).map_err(|error| TlsError::Shared(error.to_string()))
     }
 
     fn new(served: Option<Arc<CertifiedKey>>, files: Option<Files>) -> Result<Self, rustls::Error> {
-        let current = Arc::new(Current(served.into()));
+        let current = Arc::new(CurrentCertificate(served.into()));
         let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
@@ -116,112 +106,104 @@ impl Tls {
         Ok(Self { config: Arc::new(config), current, files })
     }
 
-    /// What an acceptor needs.
     pub fn config(&self) -> Arc<ServerConfig> {
         self.config.clone()
     }
 
-    /// Serves this certificate from now on.
+    /// Uses `certificate` for all subsequent handshakes.
     pub fn serve(&self, certificate: CertifiedKey) {
         self.current.0.store(Some(Arc::new(certificate)));
     }
 
-    /// Reads the files again, if there are any. Nothing changes until the result is installed.
+    /// Rereads the certificate files, if there are any. Has no effect until the result is passed to [`Self::install`].
     ///
     /// # Errors
-    /// See [`TlsError`].
-    pub fn load_again(&self) -> Result<Option<LoadedCertificate>, TlsError> {
+    /// Fails if a file is unreadable or the pair is invalid.
+    pub(crate) fn load_again(&self) -> Result<Option<LoadedCertificate>, TlsError> {
         let Some(files) = &self.files else { return Ok(None) };
-        let stamp = stamp(&files.cert, &files.key);
+        let change_times = change_times(&files.cert, &files.key);
         match read(&files.cert, &files.key) {
-            Ok(key) => Ok(Some(LoadedCertificate { key, stamp })),
+            Ok(key) => Ok(Some(LoadedCertificate { key, change_times })),
             Err(error) => {
-                // What could not be read is tried again: the cause may be gone without a change of the files.
+                // I/O errors are retried, because they can clear without the files changing.
                 if !matches!(error, TlsError::Read { error: pem::Error::Io(_), .. }) {
-                    *files.tried.lock() = stamp;
+                    *files.last_read.lock() = change_times;
                 }
                 Err(error)
             }
         }
     }
 
-    /// Serves a certificate that was read again.
+    /// Uses a reloaded certificate for all subsequent handshakes.
     pub fn install(&self, certificate: LoadedCertificate) {
         if let Some(files) = &self.files {
-            *files.tried.lock() = certificate.stamp;
+            *files.last_read.lock() = certificate.change_times;
         }
         self.serve(certificate.key);
     }
 
-    /// Reads the files again and serves what they contain.
+    /// Rereads and installs the certificate files.
     ///
     /// # Errors
-    /// See [`TlsError`]; the certificate stays what it was.
+    /// Fails, keeping the current certificate, if a file is unreadable or the pair is invalid.
     pub fn reload(&self) -> Result<(), TlsError> {
         self.load_again()?.into_iter().for_each(|loaded| self.install(loaded));
         Ok(())
     }
 
-    /// Reloads if a file has changed since it was last read. Returns whether there was something new.
+    /// Reloads the certificate if a file has changed since it was last read, and returns whether it did.
     ///
     /// # Errors
-    /// Those of [`reload`](Self::reload).
-    pub fn reload_if_changed(&self) -> Result<bool, TlsError> {
-        let has_changed = |files: &Files| stamp(&files.cert, &files.key) != *files.tried.lock();
+    /// Fails, keeping the current certificate, if a file is unreadable or the pair is invalid.
+    pub(crate) fn reload_if_changed(&self) -> Result<bool, TlsError> {
+        let has_changed = |files: &Files| change_times(&files.cert, &files.key) != *files.last_read.lock();
         if !self.files.as_ref().is_some_and(has_changed) || tidings_common::faults::IGNORE_CHANGED_FILES.is_on() {
             return Ok(false);
         }
         self.reload().map(|()| true)
     }
 
-    /// The worker `tls-reload`: loads changed files within ten seconds, until `shutdown` turns true.
-    pub async fn watch(self: Arc<Self>, mut shutdown: watch::Receiver<bool>) {
-        let mut trouble = None;
+    /// The `tls-reload` worker: checks for changed files every ten seconds.
+    pub async fn watch(self: Arc<Self>) {
+        let mut last_error = None;
         loop {
-            tokio::select! {
-                _ = shutdown.wait_for(|stop| *stop) => return,
-                () = tokio::time::sleep(POLL) => {}
-            }
+            tokio::time::sleep(POLL_INTERVAL).await;
             let tls = self.clone();
             match tokio::task::spawn_blocking(move || tls.reload_if_changed()).await {
                 Ok(Ok(false)) => {}
                 Ok(Ok(true)) => {
-                    trouble = None;
-                    tracing::info!(
-                        event = "certificate_reloaded",
-                        worker = "tls-reload",
-                        "serving the new certificate"
-                    );
+                    last_error = None;
+                    tracing::info!(event = "certificate_reloaded", worker = "tls-reload", "TLS certificate reloaded");
                 }
-                // What cannot be read is tried each time.
-                Ok(Err(error)) if trouble.as_ref() == Some(&error.to_string()) => {}
+                // I/O errors recur on every check; log them once.
+                Ok(Err(error)) if last_error.as_ref() == Some(&error.to_string()) => {}
                 Ok(Err(error)) => {
                     tracing::warn!(
                         event = "certificate_reload_failed",
                         worker = "tls-reload",
-                        "keeping the old certificate: {error}"
+                        "TLS reload failed, keeping the current certificate: {error}"
                     );
-                    trouble = Some(error.to_string());
+                    last_error = Some(error.to_string());
                 }
                 Err(error) => tracing::error!(
                     event = "certificate_reload_failed",
                     worker = "tls-reload",
-                    "a reload failed: {error}"
+                    "TLS reload task failed: {error}"
                 ),
             }
         }
     }
 }
 
-fn stamp(cert: &Path, key: &Path) -> Stamp {
+fn change_times(cert: &Path, key: &Path) -> ChangeTimes {
     [cert, key].map(|path| std::fs::metadata(path).map(|metadata| (metadata.ctime(), metadata.ctime_nsec())).ok())
 }
 
-/// The certificate chain and the private key in two PEM texts.
+/// Parses a PEM certificate chain and private key.
 ///
 /// # Errors
-/// See [`TlsError`].
-pub fn parse_pair(chain: &str, key: &str) -> Result<CertifiedKey, TlsError> {
+/// Fails if either is malformed or they do not match.
+pub(crate) fn parse_pair(chain: &str, key: &str) -> Result<CertifiedKey, TlsError> {
     let shared = |error: &dyn std::fmt::Display| TlsError::Shared(error.to_string());
     let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>();
     let chain = chain.map_err(|error| shared(&error))?;
@@ -237,8 +219,8 @@ fn read(cert: &Path, key: &Path) -> Result<CertifiedKey, TlsError> {
     let chain = CertificateDer::pem_file_iter(cert)
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
         .and_then(|chain| if chain.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(chain) })
-        .map_err(read_error("a certificate", cert, "tls.cert"))?;
-    let private = PrivateKeyDer::from_pem_file(key).map_err(read_error("a private key", key, "tls.key"))?;
+        .map_err(read_error("a certificate", cert, "tls.cert_file"))?;
+    let private = PrivateKeyDer::from_pem_file(key).map_err(read_error("a private key", key, "tls.key_file"))?;
     CertifiedKey::from_der(chain, private, &ring::default_provider()).map_err(|error| TlsError::Pair {
         cert: cert.to_owned(),
         key: key.to_owned(),
@@ -250,7 +232,7 @@ fn read(cert: &Path, key: &Path) -> Result<CertifiedKey, TlsError> {
 mod tests {
     use super::*;
 
-    /// A fresh self-signed certificate in `directory`; the files that hold it and its key.
+    /// Writes a new self-signed certificate and its key to `directory`, and returns their paths.
     fn write_pair(directory: &Path) -> (PathBuf, PathBuf) {
         let pair = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let (cert, key) = (directory.join("cert.pem"), directory.join("key.pem"));
@@ -264,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn new_files_are_taken_up_and_broken_ones_are_not() {
+    fn reloads_only_valid_files() {
         let directory = tempfile::tempdir().unwrap();
         let (cert, key) = write_pair(directory.path());
         let tls = Tls::load(&cert, &key).unwrap();
@@ -278,21 +260,21 @@ mod tests {
 
         std::fs::write(&cert, "no certificate").unwrap();
         let error = tls.reload().unwrap_err().to_string();
-        assert!(error.contains("cert.pem") && error.contains("tls.cert"), "{error}");
+        assert!(error.contains("cert.pem") && error.contains("tls.cert_file"), "{error}");
         assert_eq!(served(&tls), second);
-        assert!(!tls.reload_if_changed().unwrap(), "a broken file is tried once, not every ten seconds");
+        assert!(!tls.reload_if_changed().unwrap(), "a broken file is read once, not every ten seconds");
     }
 
     #[test]
-    fn changed_permissions_are_noticed() {
+    fn permission_change_triggers_reload() {
         use std::os::unix::fs::PermissionsExt;
 
         let directory = tempfile::tempdir().unwrap();
         let (cert, key) = write_pair(directory.path());
         let tls = Tls::load(&cert, &key).unwrap();
-        let before = stamp(&cert, &key);
+        let before = change_times(&cert, &key);
         // The clock of a file system may advance only every few milliseconds.
-        while stamp(&cert, &key) == before {
+        while change_times(&cert, &key) == before {
             std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o640)).unwrap();
         }
         assert!(tls.reload_if_changed().unwrap());
@@ -300,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_read_is_tried_again() {
+    fn retries_after_io_error() {
         let directory = tempfile::tempdir().unwrap();
         let (cert, key) = write_pair(directory.path());
         let tls = Tls::load(&cert, &key).unwrap();
@@ -311,11 +293,14 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_another_certificate_is_refused() {
+    fn rejects_mismatched_or_missing_key() {
         let (ours, theirs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (cert, _) = write_pair(ours.path());
         let (_, key) = write_pair(theirs.path());
         assert!(matches!(Tls::load(&cert, &key), Err(TlsError::Pair { .. })));
-        assert!(matches!(Tls::load(&cert, Path::new("/nonexistent")), Err(TlsError::Read { setting: "tls.key", .. })));
+        assert!(matches!(
+            Tls::load(&cert, Path::new("/nonexistent")),
+            Err(TlsError::Read { setting: "tls.key_file", .. })
+        ));
     }
 }

@@ -1,49 +1,46 @@
-//! Connection ids (BEP 15): proof that a client receives at the address it sends from.
+//! Connection ids (BEP 15), which prove that a client's source address is not spoofed.
 
 use std::net::IpAddr;
 
 use siphasher::sip::SipHasher24;
-
 use tidings_protocol::udp::ConnectionId;
 
-/// How long an id is accepted, in seconds. BEP 15 asks for two minutes; the third is for clients that send at the last
-/// moment, and for nodes whose clocks differ.
+/// Lifetime of an id, in seconds: the two minutes of BEP 15, plus one for late requests and clock skew.
 const MAX_AGE: u32 = 180;
-/// How far an id may come from the future, in seconds: from a node whose clock is ahead.
-const MAX_AHEAD: u32 = 60;
+/// Maximum time by which the issuing node's clock may be ahead, in seconds.
+const MAX_CLOCK_SKEW: u32 = 60;
 
-/// Makes and checks connection ids without remembering any.
+/// Stateless issuer and verifier of connection ids.
 ///
-/// An id is 32 bits of wall-clock seconds, then 32 bits of SipHash-2-4 over these and the client's IPv4 address or IPv6 /64, under
-/// a secret key. Clients with several addresses in a /64 use one id for all of them. So every node that has the key accepts the ids of all others, at once after a takeover. The port is not
-/// in it, because NAT may change that between two packets. An attacker who cannot receive at an address has to
-/// guess 32 bits for every announce; ids of an attacker's own address reveal nothing about the key.
+/// An id is 32 bits of Unix time, then 32 bits of keyed SipHash-2-4 over that time and the client's IPv4 address or
+/// IPv6 /64 (clients reuse one id for all their addresses in a /64). The port is excluded because NAT may change it
+/// between packets. Nodes that share the key accept each other's ids, so ids survive a failover.
+///
+/// An off-path attacker has to guess 32 bits per announce. Valid ids reveal nothing about the key.
 #[derive(Clone)]
 pub struct ConnectionIds {
-    /// The first key makes ids, all are tried to check them.
     keys: Vec<SipHasher24>,
 }
 
 impl ConnectionIds {
-    /// Ids under these keys: the first makes new ones, the others are still accepted.
+    /// The first key issues ids; all keys are accepted, which allows rotation.
     pub fn new(keys: &[[u8; 16]]) -> Self {
         Self { keys: keys.iter().map(SipHasher24::new_with_key).collect() }
     }
 
-    /// An id for a client with the canonical address `ip`, at `now` seconds since the Unix epoch.
-    pub fn make(&self, ip: IpAddr, now: u32) -> ConnectionId {
+    /// Issues an id for the canonical address `ip`. `now` is in seconds since the Unix epoch.
+    pub fn issue(&self, ip: IpAddr, now: u32) -> ConnectionId {
         let tag = self.keys.first().map_or(0, |key| tag(key, ip, now));
         ConnectionId(u64::from(now) << 32 | u64::from(tag))
     }
 
-    /// Whether `id` was made for `ip`, not too long before `now`.
+    /// Whether `id` was issued for `ip` and has not expired.
     pub fn check(&self, id: ConnectionId, ip: IpAddr, now: u32) -> bool {
-        let (made, claimed) = ((id.0 >> 32) as u32, id.0 as u32);
-        let age = now.wrapping_sub(made);
-        let in_time = age <= MAX_AGE || age.wrapping_neg() <= MAX_AHEAD;
-        // A plain comparison: the timing of 32 bits cannot be measured over a network, and an id lives for three
-        // minutes.
-        in_time && self.keys.iter().any(|key| tag(key, ip, made) == claimed)
+        let (issued, claimed) = ((id.0 >> 32) as u32, id.0 as u32);
+        let age = now.wrapping_sub(issued);
+        let is_current = age <= MAX_AGE || age.wrapping_neg() <= MAX_CLOCK_SKEW;
+        // No constant-time comparison: a 32-bit compare cannot be timed remotely within the three-minute lifetime.
+        is_current && self.keys.iter().any(|key| tag(key, ip, issued) == claimed)
     }
 }
 
@@ -73,25 +70,25 @@ mod tests {
 
     proptest! {
         #[test]
-        fn trap_01_an_id_is_accepted_for_two_minutes_and_refused_when_old(ip: IpAddr, made: u32, age in 0u32..2_000_000) {
+        fn trap_01_id_expires_after_max_age(ip: IpAddr, issued: u32, age in 0u32..2_000_000) {
             let ids = ConnectionIds::new(&KEYS);
-            let id = ids.make(ip, made);
-            prop_assert_eq!(ids.check(id, ip, made.wrapping_add(age)), age <= MAX_AGE);
+            let id = ids.issue(ip, issued);
+            prop_assert_eq!(ids.check(id, ip, issued.wrapping_add(age)), age <= MAX_AGE);
             prop_assert!(MAX_AGE >= 120);
         }
 
         #[test]
-        fn an_id_is_for_one_client(ip: IpAddr, other: IpAddr, made: u32) {
+        fn id_is_bound_to_address(ip: IpAddr, other: IpAddr, issued: u32) {
             prop_assume!(network(ip) != network(other));
             let ids = ConnectionIds::new(&KEYS);
-            prop_assert!(!ids.check(ids.make(ip, made), other, made));
+            prop_assert!(!ids.check(ids.issue(ip, issued), other, issued));
         }
 
         #[test]
-        fn a_changed_id_is_refused(ip: IpAddr, made in 1_000u32.., bit in 0u32..64) {
+        fn rejects_modified_id(ip: IpAddr, issued in 1_000u32.., bit in 0u32..64) {
             let ids = ConnectionIds::new(&KEYS);
-            let id = ConnectionId(ids.make(ip, made).0 ^ 1 << bit);
-            prop_assert!(!ids.check(id, ip, made));
+            let id = ConnectionId(ids.issue(ip, issued).0 ^ 1 << bit);
+            prop_assert!(!ids.check(id, ip, issued));
         }
     }
 
@@ -101,27 +98,27 @@ mod tests {
     }
 
     #[test]
-    fn trap_02_all_addresses_of_an_ipv6_network_share_an_id() {
-        let [made, same, other] = ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"].map(|ip| ip.parse().unwrap());
+    fn trap_02_id_covers_ipv6_prefix() {
+        let [issued, same, other] = ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"].map(|ip| ip.parse().unwrap());
         let ids = ConnectionIds::new(&KEYS);
-        let id = ids.make(made, 1);
+        let id = ids.issue(issued, 1);
         assert!(ids.check(id, same, 1) && !ids.check(id, other, 1));
     }
 
     #[test]
-    fn trap_03_nodes_with_the_key_accept_each_others_ids_even_with_clocks_apart() {
+    fn trap_03_tolerates_key_rotation_and_clock_skew() {
         let ip = IpAddr::from([192, 0, 2, 1]);
-        let id = ConnectionIds::new(&KEYS).make(ip, 1_000);
+        let id = ConnectionIds::new(&KEYS).issue(ip, 1_000);
         let rotated = ConnectionIds::new(&[[9; 16], KEYS[0]]);
-        assert!(rotated.check(id, ip, 1_000 - MAX_AHEAD), "made by a node that is ahead");
-        assert!(!rotated.check(id, ip, 1_000 - MAX_AHEAD - 1));
-        assert!(!ConnectionIds::new(&[[9; 16]]).check(id, ip, 1_000), "another cluster's");
+        assert!(rotated.check(id, ip, 1_000 - MAX_CLOCK_SKEW), "issued by a node that is ahead");
+        assert!(!rotated.check(id, ip, 1_000 - MAX_CLOCK_SKEW - 1));
+        assert!(!ConnectionIds::new(&[[9; 16]]).check(id, ip, 1_000), "issued by another cluster");
     }
 
     #[test]
-    fn trap_04_the_id_changes_with_time() {
+    fn trap_04_id_changes_over_time() {
         let (ids, ip) = (ConnectionIds::new(&KEYS), IpAddr::from([192, 0, 2, 1]));
-        assert_ne!(ids.make(ip, 1), ids.make(ip, 2));
-        assert_ne!(ids.make(ip, 1).0 as u32, ids.make(ip, 2).0 as u32);
+        assert_ne!(ids.issue(ip, 1), ids.issue(ip, 2));
+        assert_ne!(ids.issue(ip, 1).0 as u32, ids.issue(ip, 2).0 as u32);
     }
 }

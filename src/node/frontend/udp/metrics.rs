@@ -1,43 +1,43 @@
-//! What the UDP frontends count.
+//! Counters of the UDP frontends.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
-use crate::access::{Refusal, RequestKind};
+use crate::access::Rejection;
 
-/// What became of a datagram. Each is counted once.
+/// Result of handling a datagram. Every datagram is counted exactly once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
-pub enum Outcome {
-    /// A connect request, answered.
+pub enum UdpOutcome {
+    /// A connect request that received a connection id.
     Connect,
-    /// An announce, handed to its owner.
+    /// An announce that was dispatched to its owner.
     Announce,
-    /// A scrape, answered.
+    /// An admitted scrape.
     Scrape,
-    /// Announce or scrape with a connection id that is old, foreign or made up; answered with an error.
+    /// An announce or scrape with an expired or invalid connection id; gets an error reply.
     BadConnectionId,
-    /// Malformed; answered with an error if its connection id is valid, and else dropped.
+    /// A malformed request; gets an error reply only if its connection id is valid.
     Malformed,
-    /// Refused by the access list; answered with an error.
+    /// An announce rejected by the torrent or client list; gets an error reply.
     Forbidden,
-    /// From a blocked network, dropped.
+    /// Dropped: the source network is blocked.
     Blocked,
-    /// A connect beyond its client's rate, dropped.
+    /// Dropped: a connect over the client's rate limit.
     LimitedConnect,
-    /// An announce beyond the rate of its client or its torrent, dropped.
+    /// Dropped: an announce over the client's or the torrent's rate limit.
     LimitedAnnounce,
-    /// A scrape beyond its client's rate, dropped.
+    /// Dropped: a scrape over the client's rate limit.
     LimitedScrape,
-    /// An announce that waited while its thread was paused, dropped.
+    /// Dropped: an announce that was queued while the thread was paused.
     Late,
-    /// Dropped at a limit: of its owner's queue, of scrapes in flight, or of requests in emergency mode.
+    /// Dropped: owner queue full, too many pending scrapes, or over the emergency rate limit.
     Shed,
-    /// Dropped because it cannot be answered: its source port is 0, it is longer than any request, or it lacks the
-    /// header of a trusted proxy.
+    /// Dropped: source port 0, oversized, or without a header from a trusted proxy.
     Unanswerable,
 }
 
-impl Outcome {
+impl UdpOutcome {
     /// Every outcome, with the values of its metric labels `action` and `outcome`.
     pub const ALL: [(Self, &'static str, &'static str); 13] = [
         (Self::Connect, "connect", "ok"),
@@ -47,44 +47,41 @@ impl Outcome {
         (Self::Malformed, "unknown", "malformed"),
         (Self::Forbidden, "announce", "forbidden"),
         (Self::Blocked, "unknown", "blocked"),
-        (Self::LimitedConnect, "connect", "limited"),
-        (Self::LimitedAnnounce, "announce", "limited"),
-        (Self::LimitedScrape, "scrape", "limited"),
+        (Self::LimitedConnect, "connect", "rate_limited"),
+        (Self::LimitedAnnounce, "announce", "rate_limited"),
+        (Self::LimitedScrape, "scrape", "rate_limited"),
         (Self::Late, "announce", "late"),
         (Self::Shed, "unknown", "shed"),
-        (Self::Unanswerable, "unknown", "unanswerable"),
+        (Self::Unanswerable, "unknown", "discarded"),
     ];
 
-    /// What becomes of a request whose client is not served.
-    pub const fn refused(refusal: Refusal, request: RequestKind) -> Self {
-        match (refusal, request) {
-            (Refusal::Blocked, _) => Self::Blocked,
-            (Refusal::Emergency, _) => Self::Shed,
-            // There are no handshakes over UDP.
-            (Refusal::TooMany, RequestKind::Connect | RequestKind::Handshake) => Self::LimitedConnect,
-            (Refusal::TooMany, RequestKind::Announce) => Self::LimitedAnnounce,
-            (Refusal::TooMany, RequestKind::Scrape) => Self::LimitedScrape,
+    /// Maps a rejection to its outcome. `limited` is the rate limit outcome for the type of request.
+    pub(super) const fn rejected(rejection: Rejection, limited: Self) -> Self {
+        match rejection {
+            Rejection::BlockedNetwork => Self::Blocked,
+            Rejection::ClientRateLimit | Rejection::TorrentRateLimit => limited,
+            Rejection::EmergencyRateLimit => Self::Shed,
+            Rejection::BlockedClient | Rejection::DeniedTorrent => Self::Forbidden,
         }
     }
 }
 
-/// Counts of one family's datagrams by outcome, since the start.
+/// Datagram counters of one address family, by outcome.
 #[derive(Debug, Default)]
 pub struct UdpMetrics {
-    counts: [AtomicU64; Outcome::ALL.len()],
+    counts: [AtomicU64; UdpOutcome::ALL.len()],
 }
 
-/// Counts of one batch, to be added to [`UdpMetrics`] at once.
+/// Non-atomic counters for one batch, added to [`UdpMetrics`] when the batch ends.
 #[derive(Debug, Default)]
-pub struct BatchCounts([u64; Outcome::ALL.len()]);
+pub struct BatchCounts([u64; UdpOutcome::ALL.len()]);
 
 impl UdpMetrics {
-    /// Datagrams with this outcome.
-    pub fn get(&self, outcome: Outcome) -> u64 {
+    /// Number of datagrams with this outcome since startup.
+    pub fn get(&self, outcome: UdpOutcome) -> u64 {
         self.counts[outcome as usize].load(Relaxed)
     }
 
-    /// Adds a batch.
     pub fn add(&self, batch: &BatchCounts) {
         for (count, more) in self.counts.iter().zip(batch.0) {
             if more > 0 {
@@ -95,14 +92,13 @@ impl UdpMetrics {
 }
 
 impl BatchCounts {
-    /// Counts `more` datagrams.
-    pub fn count(&mut self, outcome: Outcome, more: usize) {
+    pub fn count(&mut self, outcome: UdpOutcome, more: usize) {
         self.0[outcome as usize] += more as u64;
     }
 
-    /// Corrects the outcome of announces of this batch that their owner could not take.
+    /// Reclassifies announces that did not fit in their owner's queue.
     pub fn shed(&mut self, announces: usize) {
-        self.0[Outcome::Announce as usize] -= announces as u64;
-        self.0[Outcome::Shed as usize] += announces as u64;
+        self.0[UdpOutcome::Announce as usize] -= announces as u64;
+        self.0[UdpOutcome::Shed as usize] += announces as u64;
     }
 }

@@ -1,4 +1,4 @@
-//! Datagrams and options on real sockets.
+//! Batched I/O on real sockets.
 
 use std::net::UdpSocket;
 use std::os::fd::AsFd;
@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use super::*;
 
-/// Sends some datagrams of different sizes to a batch socket at `listen` by way of `ask`, echoes them, and checks
-/// that they come back from the address that was asked.
-fn echo(listen: &str, ask: &str) {
+/// Echoes datagrams of different sizes through a socket bound to `listen`, and checks that the replies come from
+/// `destination`.
+fn echo(listen: &str, destination: &str) {
     let server = UdpSocket::bind(listen).unwrap();
-    let ask = SocketAddr::new(ask.parse().unwrap(), server.local_addr().unwrap().port());
-    enable_packet_info(server.as_fd(), ask.is_ipv6()).unwrap();
-    let client = UdpSocket::bind((ask.ip(), 0)).unwrap();
+    let destination = SocketAddr::new(destination.parse().unwrap(), server.local_addr().unwrap().port());
+    enable_packet_info(server.as_fd(), destination.is_ipv6()).unwrap();
+    let client = UdpSocket::bind((destination.ip(), 0)).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    client.connect(ask).unwrap();
+    client.connect(destination).unwrap();
     let sent: Vec<Vec<u8>> = (1u8..=9).map(|n| vec![n; usize::from(n) * 10]).collect();
     sent.iter().for_each(|data| assert_eq!(client.send(data).unwrap(), data.len()));
 
@@ -30,7 +30,7 @@ fn echo(listen: &str, ask: &str) {
     assert_eq!(sender.send(server.as_fd(), replies).unwrap(), 8);
     let mut buffer = [0; 100];
     for sent in &sent[..8] {
-        // A connected socket takes answers only from the address that it asked.
+        // A connected socket discards datagrams from any other address.
         let len = client.recv(&mut buffer).unwrap();
         assert_eq!(buffer[..len], **sent);
     }
@@ -38,14 +38,14 @@ fn echo(listen: &str, ask: &str) {
 }
 
 #[test]
-fn trap_11_a_wildcard_socket_answers_from_the_address_that_was_asked() {
+fn trap_11_replies_from_destination_address() {
     echo("0.0.0.0:0", "127.0.0.1");
     echo("0.0.0.0:0", "127.9.8.7");
     echo("[::]:0", "::1");
 }
 
 #[test]
-fn a_dual_stack_socket_shows_canonical_addresses() {
+fn endpoint_canonicalises_mapped_addresses() {
     let endpoint = Endpoint::from("[::ffff:1.2.3.4]:5".parse::<SocketAddr>().unwrap());
     assert_eq!(endpoint.remote(), Some("1.2.3.4:5".parse().unwrap()));
     let endpoint = Endpoint::from("1.2.3.4:5".parse::<SocketAddr>().unwrap());
@@ -53,7 +53,7 @@ fn a_dual_stack_socket_shows_canonical_addresses() {
 }
 
 #[test]
-fn an_impossible_destination_is_an_error() {
+fn send_to_port_zero_fails() {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let to = Endpoint::from("127.0.0.1:0".parse::<SocketAddr>().unwrap());
     let mut sender = Sender::new(4);

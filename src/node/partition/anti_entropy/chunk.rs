@@ -1,35 +1,37 @@
-//! Receiver side: the chunks in which a node sends its copy of a partition to the node that pulls it.
+//! Encodes a partition as a sequence of chunks for a pulling node.
+
+use tidings_common::clock::Now;
+use tidings_swarm::{AddressFamily, Record, Second};
 
 use crate::partition::Partitions;
 use crate::partition::anti_entropy::scan::{ScanCursor, ScanScope, ScannedSwarm, Visitor};
 use crate::partition::record_codec::RecordBatch;
-use tidings_common::clock::Now;
-use tidings_swarm::{AddressFamily, Record, Second};
 
-/// The most records of a chunk, where a swarm without records counts as one: at most 256 KiB.
+/// Maximum records per chunk, which keeps a chunk below 256 KiB. An empty swarm counts as one record.
 pub const MAX_CHUNK: usize = 4_096;
 
-/// A part of a partition on its way to another node.
+/// One page of a partition transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chunk {
-    /// Records, see [`crate::partition::record_codec`].
+    /// Records in the [`record_codec`](crate::partition::record_codec) format.
     pub batch: Vec<u8>,
     /// The cursor of the next chunk; empty at the end.
     pub next: Vec<u8>,
 }
 
-/// A cursor that does not come from any chunk.
+/// Error for a cursor that cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a cursor")]
-pub struct BadCursor;
+#[error("malformed scan cursor")]
+pub struct InvalidCursor;
 
-/// The chunk of a partition that begins at `cursor`, which is empty for the first chunk, with up to [`MAX_CHUNK`]
-/// records. A chunk without records need not be the last.
+/// Encodes up to [`MAX_CHUNK`] records starting at `cursor`, which is empty for the first chunk.
+///
+/// An empty chunk is not necessarily the last one.
 ///
 /// # Errors
-/// When the cursor is malformed.
-pub fn chunk(partitions: &Partitions, now: Now, cursor: &[u8], scope: ScanScope) -> Result<Chunk, BadCursor> {
-    let cursor = ScanCursor::from_bytes(cursor).ok_or(BadCursor)?;
+/// Fails if the cursor is malformed.
+pub fn chunk(partitions: &Partitions, now: Now, cursor: &[u8], scope: ScanScope) -> Result<Chunk, InvalidCursor> {
+    let cursor = ScanCursor::from_bytes(cursor).ok_or(InvalidCursor)?;
     let scope = ScanScope { budget: scope.budget.min(MAX_CHUNK), ..scope };
     let now = Second::new(now.uptime.as_secs());
     let mut writer = ChunkWriter { batch: RecordBatch::default(), now, ttl: partitions.v4.ttl() };
@@ -48,8 +50,8 @@ impl Visitor for ChunkWriter {
         let expired = |record: &Record<F>| record.expired(self.now, self.ttl);
         let completed = completed.unwrap_or(0);
         if records.iter().any(expired) {
-            let living: Vec<_> = records.iter().filter(|record| !expired(record)).copied().collect();
-            self.batch.push(&info_hash, completed, &living, self.now);
+            let live: Vec<_> = records.iter().filter(|record| !expired(record)).copied().collect();
+            self.batch.push(&info_hash, completed, &live, self.now);
         } else if !records.is_empty() || completed > 0 {
             self.batch.push(&info_hash, completed, records, self.now);
         }

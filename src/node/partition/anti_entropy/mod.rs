@@ -1,11 +1,10 @@
-//! Anti-entropy: how two copies of a partition find out where they differ, and how one fetches from the other what it lacks.
+//! Anti-entropy: detects and repairs differences between two copies of a partition.
 //!
-//! * `digest` summarises a copy, so that two nodes can compare theirs.
-//! * `scan` reads a copy in steps, in an order that both nodes share.
-//! * `pull` is the driver side, on the node that may lack something; `chunk` is what the receiver side sends it.
+//! * [`scan`] reads a copy incrementally, in an order shared by all nodes.
+//! * [`digest`] summarises a copy for comparison.
+//! * [`pull`] runs on the node being repaired, and fetches differing buckets as a series of [`chunk`]s.
 //!
-//! The manager decides what is compared when ([`crate::partition::manager`]), and [`crate::partition::serving`] answers
-//! what the driver requests.
+//! The partition manager schedules comparisons, and the `serving` module handles their requests on the source node.
 
 pub mod chunk;
 pub mod digest;

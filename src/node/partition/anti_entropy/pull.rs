@@ -1,44 +1,43 @@
-//! Driver side: a node brings its copy of a partition up to date with that of another node. It compares digests, then
-//! fetches the buckets that differ. That is how a node joins, catches up after a restart, and repairs what deltas have
-//! missed.
+//! Synchronises the local copy of a partition from a remote copy: compares digests, then fetches differing buckets.
+//! Used for joins, catch-up after a restart, and repair of missed deltas.
 //!
-//! A pull goes one way: the other copy gets what it lacks when it pulls in turn. The other copy may keep changing: a
-//! bucket is in sync once it was equal in any comparison, as later changes arrive as deltas.
+//! A pull is one-way; the remote copy is repaired by its own pulls. The source may keep changing: a bucket is in sync
+//! once any comparison finds it equal, because later changes arrive as deltas.
 
 use std::time::Duration;
 
 use futures_util::future::join;
+use tidings_cluster::rpc::RejectReason;
+use tidings_common::clock::Now;
+use tidings_common::faults;
+use tidings_common::telemetry::trace::names;
+use tidings_swarm::Partition;
 use tracing::{Instrument, Span, field};
 
 use crate::partition::anti_entropy::chunk::Chunk;
 use crate::partition::anti_entropy::digest::{Digest, Window};
 use crate::partition::merge::MergeCounts;
-use tidings_cluster::rpc::Refusal;
-use tidings_common::clock::Now;
-use tidings_common::faults;
-use tidings_common::telemetry::trace::names;
-use tidings_swarm::Partition;
 
-/// The most chunks of a pull, far more than any partition has.
+/// Maximum chunks per fetch round; far more than any partition needs.
 const MAX_CHUNKS: u64 = 1 << 20;
 
-/// Why a pull has failed.
+/// Error returned by [`pull`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PullError {
-    #[error("the other node does not answer: {0}")]
+    #[error("remote node is unreachable: {0}")]
     Unreachable(String),
-    #[error("the other node refuses: {0}")]
-    Refused(#[from] Refusal),
-    #[error("the other node sent a malformed answer")]
+    #[error("remote node rejected the request: {0}")]
+    Refused(#[from] RejectReason),
+    #[error("malformed reply from remote node")]
     Malformed,
-    #[error("an owner of this node is overloaded")]
+    #[error("local partition owner is overloaded")]
     Overloaded,
-    #[error("the pull took too long")]
+    #[error("pull timed out")]
     TimedOut,
 }
 
 impl PullError {
-    /// For the attribute `error.type`.
+    /// Returns the value for the `error.type` span attribute.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Unreachable(_) => "unreachable",
@@ -50,11 +49,11 @@ impl PullError {
     }
 }
 
-/// The copy that is pulled from, on another node. Every call has a deadline.
+/// The source of a pull. Implementations must apply a timeout to every call.
 pub trait RemoteCopy: Sync {
     fn digest(&self, partition: Partition, window: Window) -> impl Future<Output = Result<Vec<u64>, PullError>> + Send;
 
-    /// See [`chunk`](crate::partition::anti_entropy::chunk::chunk).
+    /// Fetches the chunk at `cursor` (empty for the first), restricted to the `buckets` bitmask.
     fn fetch(
         &self,
         partition: Partition,
@@ -63,11 +62,11 @@ pub trait RemoteCopy: Sync {
     ) -> impl Future<Output = Result<Chunk, PullError>> + Send;
 }
 
-/// The copy that is made equal, on this node. Every call has a deadline.
+/// The destination of a pull. Implementations must apply a timeout to every call.
 pub trait LocalCopy: Sync {
     fn digest(&self, partition: Partition, window: Window) -> impl Future<Output = Result<Vec<u64>, PullError>> + Send;
 
-    /// Merges a chunk that was made `waited` seconds ago ([`crate::partition::merge::merge_chunk`]).
+    /// Merges a chunk that was encoded `waited` seconds ago.
     fn merge(&self, batch: Vec<u8>, waited: u32) -> impl Future<Output = Result<MergeCounts, PullError>> + Send;
 
     fn now(&self) -> Now;
@@ -77,32 +76,32 @@ pub trait LocalCopy: Sync {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PullOptions {
-    /// Lifetime of a peer, in seconds.
+    /// Peer TTL in seconds.
     pub peer_ttl: u16,
-    /// See [`Window::at`].
+    /// Records younger than this are excluded from digests, as they may still be in flight.
     pub lag: Duration,
-    /// See [`Window::at`].
+    /// Records within this time of expiry are excluded from digests.
     pub margin: Duration,
-    /// The pause between two chunks, which bounds the rate.
+    /// Delay between chunks, which limits the transfer rate.
     pub pause: Duration,
-    /// The pause before buckets that differ are compared once more and then fetched.
-    pub settle: Duration,
-    /// How many times buckets are fetched at most.
+    /// Delay before differing buckets are compared again to confirm the mismatch.
+    pub settle_delay: Duration,
+    /// Maximum number of fetch rounds.
     pub rounds: u32,
-    /// This node does not hold the partition yet: the first comparison includes even the youngest records, which it may
-    /// not have received as deltas.
+    /// Set if this node does not hold the partition yet. The first comparison then includes the newest records, whose
+    /// deltas this node may have missed.
     pub handoff: bool,
 }
 
 impl PullOptions {
-    /// The defaults, for a comparison.
+    /// Returns the default options for a comparison.
     pub fn new(peer_ttl: u16) -> Self {
         Self {
             peer_ttl,
             lag: Duration::from_secs(3),
             margin: Duration::from_secs(60).min(Duration::from_secs(peer_ttl.into()) / 10),
             pause: Duration::from_millis(5),
-            settle: Duration::from_millis(500),
+            settle_delay: Duration::from_millis(500),
             rounds: 3,
             handoff: false,
         }
@@ -111,34 +110,34 @@ impl PullOptions {
 
 /// The result of a pull.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Pulled {
-    /// This copy has everything that the other one had: every bucket was equal in some comparison, or came whole and
-    /// contained nothing new.
+pub struct PullReport {
+    /// The local copy contains the remote copy: every bucket either compared equal, or was fetched in full without
+    /// yielding new records.
     pub in_sync: bool,
     /// Buckets that were fetched in the first round.
     pub buckets_differed: u32,
-    /// Buckets that were never equal. If `in_sync`, this copy has more in them, and the other node has to pull.
+    /// Buckets that never compared equal. If `in_sync`, the local copy is ahead and the remote node has to pull.
     pub buckets_left: u32,
-    /// The outcome of the records that were fetched.
+    /// Merge results of the fetched records.
     pub merged: MergeCounts,
-    /// Bytes of the chunks.
+    /// Total bytes fetched.
     pub bytes: u64,
     pub chunks: u64,
-    /// How often buckets were fetched.
+    /// Number of fetch rounds.
     pub rounds: u32,
 }
 
-/// Fetches what the remote copy of a partition has and the local one lacks.
+/// Fetches and merges the records that the local copy of a partition is missing.
 ///
 /// # Errors
-/// The first error of either copy. What was merged before stays.
+/// Returns the first error from either copy. Records that were already merged are kept.
 pub async fn pull(
     remote: &impl RemoteCopy,
     local: &impl LocalCopy,
     partition: Partition,
     options: PullOptions,
-) -> Result<Pulled, PullError> {
-    Pull { remote, local, partition, options, pulled: Pulled::default() }.run().await
+) -> Result<PullReport, PullError> {
+    Pull { remote, local, partition, options, pulled: PullReport::default() }.run().await
 }
 
 /// A pull in progress.
@@ -147,18 +146,18 @@ struct Pull<'a, R, L> {
     local: &'a L,
     partition: Partition,
     options: PullOptions,
-    pulled: Pulled,
+    pulled: PullReport,
 }
 
 impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
-    async fn run(mut self) -> Result<Pulled, PullError> {
+    async fn run(mut self) -> Result<PullReport, PullError> {
         // Buckets that have not been equal yet.
         let mut open = u64::MAX;
         loop {
             open = self.compare(open).await?;
             self.pulled.buckets_left = open.count_ones();
             if open == 0 || self.pulled.rounds == self.options.rounds {
-                return Ok(Pulled { in_sync: open == 0, ..self.pulled });
+                return Ok(PullReport { in_sync: open == 0, ..self.pulled });
             }
             if self.pulled.rounds == 0 {
                 self.pulled.buckets_differed = open.count_ones();
@@ -169,22 +168,22 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
             let span = self.repair_span(open);
             let fetched = self.fetch(open).instrument(span.clone()).await;
             let merged = self.pulled.merged;
-            span.record("records", merged.kept - before.kept);
+            span.record("tidings.records", merged.kept - before.kept);
             if let Err(error) = &fetched {
                 span.record("error.type", error.kind());
             }
 
-            // Only this node has what still differs. If it died before it had sent its last announces, it must not have
-            // to wait for the other nodes to receive them.
+            // Any remaining difference consists of records that only this node has. A node that crashed before
+            // replicating its last announces must not wait for the other nodes to fetch them.
             let complete = fetched?;
-            let nothing_new = merged.changed == before.changed && merged.refused == before.refused;
+            let nothing_new = merged.changed == before.changed && merged.rejected == before.rejected;
             if nothing_new || !complete {
-                return Ok(Pulled { in_sync: true, ..self.pulled });
+                return Ok(PullReport { in_sync: true, ..self.pulled });
             }
         }
     }
 
-    /// Those of the `open` buckets that still differ.
+    /// Returns the subset of the `open` bucket mask that still differs.
     async fn compare(&self, open: u64) -> Result<u64, PullError> {
         if self.options.handoff && self.pulled.rounds == 0 {
             let window = Window { to: u64::MAX, ..self.window() };
@@ -194,9 +193,9 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
         if open == 0 {
             return Ok(0);
         }
-        // A record that changes between the two digests makes them differ. The second comparison rules that out: by
-        // then it is another bucket.
-        self.local.pause(self.options.settle).await;
+        // A record that changes between the two digests causes a spurious mismatch. A second comparison filters
+        // these out, since the next change is unlikely to hit the same bucket.
+        self.local.pause(self.options.settle_delay).await;
         Ok(open & self.differing(self.window()).await?)
     }
 
@@ -205,7 +204,7 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
         Window::at(self.local.now().wall_millis, peer_ttl, lag, margin)
     }
 
-    /// A bit for each bucket that differs now.
+    /// Returns the bitmask of buckets that currently differ.
     async fn differing(&self, window: Window) -> Result<u64, PullError> {
         let digests = join(self.remote.digest(self.partition, window), self.local.digest(self.partition, window));
         let (theirs, ours) = digests.await;
@@ -222,14 +221,14 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
         tracing::info_span!(
             target: names::TARGET,
             names::span::REPAIR,
-            partition = self.partition.0,
-            buckets = buckets.count_ones(),
-            records = field::Empty,
+            tidings.partition = self.partition.0,
+            tidings.buckets = buckets.count_ones(),
+            tidings.records = field::Empty,
             "error.type" = field::Empty,
         )
     }
 
-    /// Fetches some buckets, one chunk after the other. False if a chunk was lost on purpose ([`faults::LOSE_CHUNK`]).
+    /// Fetches and merges `buckets` chunk by chunk. Returns false if [`faults::LOSE_CHUNK`] dropped a chunk.
     async fn fetch(&mut self, buckets: u64) -> Result<bool, PullError> {
         let mut cursor = Vec::new();
         let mut complete = true;

@@ -1,24 +1,24 @@
-//! A scan of one partition in the [order](scan_order) of its keyed hashes. Digests are made and copies are sent by such
-//! scans.
+//! Resumable scan of a partition in keyed-hash [order](scan_order), used for digests and chunks.
 //!
-//! The position of a swarm in that order depends only on its info hash, and that of a peer within it only on the peer's
-//! key. So a scan sees everything that exists throughout it exactly once, whatever comes and goes between its steps. Its
-//! only state is its position: a cursor, which the other node keeps.
+//! A swarm's position depends only on its info hash, and a peer's position within the swarm only on its key. A scan
+//! therefore visits every record that exists throughout it exactly once, regardless of concurrent changes. Its only
+//! state is a cursor, which the pulling node keeps.
 
 use std::ops::RangeInclusive;
 
-use crate::partition::Partitions;
-use crate::partition::merge::StoredFamily;
 use tidings_cluster::rpc::BUCKETS;
 use tidings_protocol::{Family, InfoHash};
 use tidings_swarm::{AddressFamily, Partition, Record, Store, V4, V6, scan_order};
+
+use crate::partition::Partitions;
+use crate::partition::merge::StoredFamily;
 
 /// Quarters of the scan order. A bucket is one stripe of one quarter.
 const QUARTERS: u32 = BUCKETS as u32 / 16;
 /// Bits of the order below the quarter.
 const QUARTER_SHIFT: u32 = 32 - QUARTERS.ilog2();
-/// Swarms that are looked up in one go.
-const STRETCH: u64 = 256;
+/// Target number of swarms per store lookup.
+const SWARMS_PER_LOOKUP: u64 = 256;
 
 /// The bucket of the swarm with this keyed hash.
 pub fn bucket(hash: u64) -> usize {
@@ -37,8 +37,8 @@ enum Position {
     Start,
     /// This swarm and all before it are done.
     After(InfoHash),
-    /// All swarms before this one are done, and so are its peers whose keys have a hash below `from`. `completed` is
-    /// the count from when the swarm was begun: a later one might include peers that were read before they completed.
+    /// Earlier swarms are done, as are this swarm's peers with a key hash below `from`. `completed` is captured when
+    /// the scan enters the swarm, because a later count could include peers that were read before they completed.
     Inside {
         info_hash: InfoHash,
         from: u32,
@@ -46,27 +46,27 @@ enum Position {
     },
 }
 
-/// What a step of a scan covers.
+/// Filter and budget for one scan step.
 #[derive(Clone, Copy, Debug)]
 pub struct ScanScope {
     pub partition: Partition,
-    /// A bit for each bucket that is scanned.
+    /// Bitmask of the buckets to scan.
     pub buckets: u64,
-    /// The most records that this step reads, where a swarm without records counts as one.
+    /// Maximum records to read. An empty swarm counts as one record.
     pub budget: usize,
-    /// Only what may cross a border between regions.
-    pub across_border: bool,
+    /// Excludes records that data residency confines to their region.
+    pub shareable_only: bool,
 }
 
-/// A swarm, or some peers of a large one.
+/// A whole swarm, or one slice of a large swarm.
 #[derive(Debug)]
 pub struct ScannedSwarm<'a, F: AddressFamily> {
     /// The keyed hash of the info hash.
     pub hash: u64,
     pub info_hash: InfoHash,
-    /// Its completed count; `None` if more of its peers follow.
+    /// The swarm's completed count; `None` if more slices follow.
     pub completed: Option<u32>,
-    /// Includes expired ones.
+    /// Records of this slice, including expired records.
     pub records: &'a [Record<F>],
 }
 
@@ -75,12 +75,12 @@ pub trait Visitor {
     fn visit<F: AddressFamily>(&mut self, slice: ScannedSwarm<'_, F>);
 }
 
-/// Passes on to another visitor only what may cross a border between regions.
-struct AcrossBorder<'a, V>(&'a mut V);
+/// Visitor adapter that filters out records confined to their region.
+struct ResidencyFilter<'a, V>(&'a mut V);
 
-impl<V: Visitor> Visitor for AcrossBorder<'_, V> {
+impl<V: Visitor> Visitor for ResidencyFilter<'_, V> {
     fn visit<F: AddressFamily>(&mut self, slice: ScannedSwarm<'_, F>) {
-        let records: Vec<_> = slice.records.iter().filter(|record| !record.stamp.stays()).copied().collect();
+        let records: Vec<_> = slice.records.iter().filter(|record| !record.stamp.is_region_local()).copied().collect();
         // The count includes peers that stay in their region.
         let completed = slice.completed.map(|_| 0);
         self.0.visit(ScannedSwarm { records: &records, completed, ..slice });
@@ -90,30 +90,30 @@ impl<V: Visitor> Visitor for AcrossBorder<'_, V> {
 impl ScanCursor {
     pub const START: Self = Self { family: Family::V4, at: Position::Start };
 
-    /// Scans from here on, as much as the scope allows. Returns where it stopped; `None` at the end.
+    /// Scans until the budget is exhausted. Returns the cursor to resume from, or `None` at the end.
     pub fn scan(self, partitions: &Partitions, scope: ScanScope, visitor: &mut impl Visitor) -> Option<Self> {
-        if scope.across_border {
-            return self.scan_all(partitions, scope, &mut AcrossBorder(visitor));
+        if scope.shareable_only {
+            return self.scan_all(partitions, scope, &mut ResidencyFilter(visitor));
         }
         self.scan_all(partitions, scope, visitor)
     }
 
     fn scan_all(self, partitions: &Partitions, scope: ScanScope, visitor: &mut impl Visitor) -> Option<Self> {
         let ScanScope { partition, buckets, budget, .. } = scope;
-        let (whole, mut left) = (budget.max(1), budget.max(1));
+        let (budget_total, mut left) = (budget.max(1), budget.max(1));
         let mut at = self.at;
         if self.family == Family::V4 {
-            let mut pass = Pass { store: V4::store(partitions), partition, buckets, whole, left };
+            let mut pass = Pass { store: V4::store(partitions), partition, buckets, budget_total, left };
             if let Some(at) = pass.scan(at, visitor) {
                 return Some(Self { family: Family::V4, at });
             }
             (left, at) = (pass.left, Position::Start);
         }
-        let mut pass = Pass { store: V6::store(partitions), partition, buckets, whole, left };
+        let mut pass = Pass { store: V6::store(partitions), partition, buckets, budget_total, left };
         pass.scan(at, visitor).map(|at| Self { family: Family::V6, at })
     }
 
-    /// The cursor as bytes, never empty.
+    /// Encodes the cursor. The result is never empty.
     pub fn to_bytes(self) -> Vec<u8> {
         let family = self.family.stride() as u8;
         match self.at {
@@ -125,7 +125,7 @@ impl ScanCursor {
         }
     }
 
-    /// The inverse of [`ScanCursor::to_bytes`]. No bytes are the start; `None` if they are not a cursor.
+    /// Decodes a cursor; `None` if malformed. Empty input decodes to [`ScanCursor::START`].
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let Some((&family, rest)) = bytes.split_first() else { return Some(Self::START) };
         let family = [Family::V4, Family::V6].into_iter().find(|it| it.stride() == usize::from(family))?;
@@ -147,8 +147,8 @@ struct Pass<'a, F: AddressFamily> {
     partition: Partition,
     buckets: u64,
     /// The budget of the step.
-    whole: usize,
-    /// What is left of the budget.
+    budget_total: usize,
+    /// Remaining budget.
     left: usize,
 }
 
@@ -165,18 +165,18 @@ impl<F: AddressFamily> Pass<'_, F> {
             }
         }
         .map(|info_hash| (scan_order(self.store.hash(&info_hash)), info_hash));
-        let width = (STRETCH << 32) / (self.store.partition_len(self.partition) as u64).max(1);
+        let width = (SWARMS_PER_LOOKUP << 32) / (self.store.partition_len(self.partition) as u64).max(1);
         let mut next = Some(after.map_or(0, |(order, _)| order));
         while let Some(from) = next
-            && let Some((stretch, stripes)) = stretch(self.buckets, from, width)
+            && let Some((range, stripes)) = next_range(self.buckets, from, width)
         {
-            for (hash, info_hash) in self.store.swarms_between(self.partition, &stretch, stripes) {
+            for (hash, info_hash) in self.store.swarms_between(self.partition, &range, stripes) {
                 if after.is_some_and(|after| (scan_order(hash), info_hash) <= after) {
                     continue;
                 }
                 let Some((completed, records)) = self.store.swarm_of(hash, &info_hash) else { continue };
-                // A swarm that no longer fits begins the next step, and is visited whole there if possible.
-                if records.len().max(1) > self.left && self.left < self.whole {
+                // Defer a swarm that does not fit to the next step, which may be able to visit it whole.
+                if records.len().max(1) > self.left && self.left < self.budget_total {
                     return Some(after.map_or(Position::Start, |(_, info_hash)| Position::After(info_hash)));
                 }
                 if records.len() > self.left {
@@ -189,7 +189,7 @@ impl<F: AddressFamily> Pass<'_, F> {
                 }
                 after = Some((scan_order(hash), info_hash));
             }
-            next = stretch.end().checked_add(1);
+            next = range.end().checked_add(1);
         }
         None
     }
@@ -204,9 +204,9 @@ impl<F: AddressFamily> Pass<'_, F> {
     ) -> Option<Position> {
         let hash = self.store.hash(&info_hash);
         let (now_completed, records) = self.store.swarm_of(hash, &info_hash)?;
-        // The swarm may have vanished and come back.
+        // The swarm may have been removed and recreated.
         let completed = completed.min(now_completed);
-        // Three quarters of the room, as a slice may by chance have more than its share.
+        // Aim for three quarters of the budget, since key hashes are not perfectly uniform.
         let share = ((self.left.min(1 << 28) as u64) << 32) / 4 * 3;
         let mut width = (share / (records.len() as u64).max(1)).clamp(1, 1 << 32);
         loop {
@@ -224,9 +224,10 @@ impl<F: AddressFamily> Pass<'_, F> {
     }
 }
 
-/// The next stretch of the order from `from` on, and a bit for each of its stripes whose bucket is wanted. The fewer
-/// stripes are wanted, the wider it is, so that it has as many swarms as a stretch of `width` with all stripes.
-fn stretch(buckets: u64, from: u32, width: u64) -> Option<(RangeInclusive<u32>, u16)> {
+/// Returns the next range of the scan order at or after `from`, and a bitmask of its selected stripes.
+///
+/// The range widens as fewer stripes are selected, to cover as many swarms as `width` does with all stripes.
+fn next_range(buckets: u64, from: u32, width: u64) -> Option<(RangeInclusive<u32>, u16)> {
     let stripes = |quarter: u32| {
         let bucket = |stripe: u32| buckets >> (stripe * QUARTERS + quarter) & 1 == 1;
         (0..16).filter(|stripe| bucket(*stripe)).fold(0u16, |bits, stripe| bits | 1 << stripe)
@@ -241,4 +242,43 @@ fn stretch(buckets: u64, from: u32, width: u64) -> Option<(RangeInclusive<u32>, 
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn info_hash() -> impl Strategy<Value = InfoHash> {
+        any::<[u8; 20]>().prop_map(InfoHash)
+    }
+
+    proptest! {
+        #[test]
+        fn cursor_round_trips(v6: bool, info_hash in info_hash(), from: u32, completed: u32) {
+            let family = if v6 { Family::V6 } else { Family::V4 };
+            for at in [Position::Start, Position::After(info_hash), Position::Inside { info_hash, from, completed }] {
+                let cursor = ScanCursor { family, at };
+                prop_assert_eq!(ScanCursor::from_bytes(&cursor.to_bytes()), Some(cursor));
+            }
+        }
+
+        #[test]
+        fn cursor_decoding_is_canonical(
+            bytes in prop::collection::vec(prop_oneof![Just(6u8), Just(18), any::<u8>()], 0..40),
+        ) {
+            if let Some(cursor) = ScanCursor::from_bytes(&bytes) {
+                prop_assert!(bytes.is_empty() || cursor.to_bytes() == bytes);
+            }
+        }
+
+        #[test]
+        fn ranges_cover_exactly_selected_buckets(buckets: u64, width in 1u64 << 22..1 << 34, hash: u64) {
+            let (mut next, mut found) = (Some(0), 0);
+            while let Some(from) = next && let Some((range, stripes)) = next_range(buckets, from, width) {
+                prop_assert!(*range.start() >= from && !range.is_empty());
+                found += u32::from(range.contains(&scan_order(hash)) && stripes >> (hash >> 60) & 1 == 1);
+                next = range.end().checked_add(1);
+            }
+            prop_assert_eq!(found, u32::from(buckets >> bucket(hash) & 1 == 1));
+        }
+    }
+}

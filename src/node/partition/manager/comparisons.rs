@@ -1,69 +1,70 @@
-//! The schedule of anti-entropy: which copies are compared when, and with which node.
+//! Anti-entropy scheduling.
 //!
-//! Regular comparisons take turns over all held partitions; urgent ones follow an event that may have made copies differ.
+//! Regular comparisons cycle through all held partitions. Urgent comparisons follow events that may cause divergence.
 //!
 //! Invariants:
 //! * At most one comparison of a partition runs at a time.
-//! * An urgent comparison of a partition with a node is made, or dropped only because the node is dead (its return makes it
-//!   urgent again) or because one of the two does not hold the partition any more. While a live node does not answer, it waits:
-//!   the return of a node that was away for less than a second makes nothing urgent.
-//! * Regular comparisons are spread over [`PERIOD`], so that there is never much to do at once.
+//! * An urgent comparison is cancelled only if the remote node is dead (its return schedules a new one) or either node
+//!   no longer holds the partition. It stays pending while a live node is unreachable, because reconnecting within a
+//!   second schedules nothing.
+//! * Regular comparisons are spread over [`COMPARISON_INTERVAL`] to avoid load spikes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::partition::anti_entropy::pull::Pulled;
-use crate::partition::replication::Routes;
 use tidings_cluster::link::Link;
 use tidings_cluster::{NodeId, NodeIndex, PartitionSet, RoutingTable};
 use tidings_swarm::Partition;
 
-/// Every partition is compared with one other copy in this time. The holders in its region take turns and, if this node
-/// is the leader there, so do the leaders of the other regions.
-const PERIOD: Duration = Duration::from_secs(45);
-/// The most comparisons at the same time.
+use crate::partition::anti_entropy::pull::PullReport;
+use crate::partition::replication::Routes;
+
+/// Interval at which each partition is compared with one other copy. Partners rotate over the holders in this region
+/// and, if this node is the region's leader, the leaders of other regions.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(45);
+/// Maximum concurrent comparisons.
 const MAX_RUNNING: usize = 4;
-/// The same while some are urgent. They spend nearly all of their time waiting for changes to settle.
+/// Concurrency limit for urgent comparisons, which spend nearly all their time waiting for changes to settle.
 const MAX_RUNNING_URGENT: usize = 64;
-/// The delay after a node can be reached again: what waited in queues comes first.
-const AFTER_RECONNECT: Duration = Duration::from_secs(1);
-/// The delay after a comparison that failed.
-const AFTER_FAILURE: Duration = Duration::from_millis(500);
-/// The delay after a death: until then other nodes may not have noticed it.
-const AFTER_DEATH: Duration = Duration::from_secs(3);
-/// The delay after changes were dropped, or a node can be reached again: digests leave out what is younger than three seconds
-/// ([`PullOptions::lag`](crate::partition::anti_entropy::pull::PullOptions)), and so what was dropped or accepted just now.
-const AFTER_GAP: Duration = Duration::from_secs(4);
+/// Delay after a reconnect, so that queued hints are delivered first.
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+/// Delay before a failed comparison is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Delay after a node dies, so that other nodes detect the failure first.
+const FAILOVER_DELAY: Duration = Duration::from_secs(3);
+/// Delay after dropped deltas or a reconnect. Exceeds the digest lag of three seconds, so that the most recently
+/// dropped or accepted records are compared too.
+const GAP_DELAY: Duration = Duration::from_secs(4);
 
 #[derive(Default)]
-pub struct Comparisons {
+pub(crate) struct Comparisons {
     running: BTreeSet<Partition>,
-    /// Nodes to compare everything with.
+    /// Nodes scheduled for a comparison of all partitions.
     nodes: BTreeMap<NodeId, NodeSchedule>,
-    /// Those of them that have dropped changes for this node.
+    /// Subset of `nodes` that dropped deltas for this node.
     dropped: BTreeSet<NodeId>,
-    /// Partitions that become urgent later, with the node to compare with, and when.
+    /// Comparisons that become urgent at the given uptime.
     postponed: BTreeMap<(Partition, NodeId), Duration>,
     /// Partitions to be compared with a node as soon as possible.
     urgent: BTreeSet<(Partition, NodeId)>,
-    /// The same for live nodes that cannot be reached at the moment.
+    /// Urgent comparisons blocked on a live but unreachable node.
     unreachable: BTreeSet<(Partition, NodeId)>,
-    /// Urgent comparisons that run, and with which node.
+    /// Running urgent comparisons and their partners.
     running_urgent: BTreeMap<Partition, NodeId>,
-    /// Regular comparisons that run with another region.
+    /// Running regular comparisons with another region.
     running_cross_region: BTreeSet<Partition>,
-    /// Some comparisons fetched what another region had, which the other nodes of this region may still lack.
+    /// A comparison may have fetched records from another region that the rest of this region is missing.
     compared_cross_region: bool,
-    /// In some comparison this node had records that the other one lacked.
-    has_more: bool,
-    /// When the other nodes were last asked to compare with this one because of that.
+    /// A comparison found records that its partner is missing.
+    is_ahead: bool,
+    /// Uptime at which `is_ahead` last triggered comparison requests.
     requested: Option<Duration>,
-    regular: RegularTurn,
+    regular: RoundRobin,
 }
 
-/// When everything is compared with a node: the next time, and the last. So another event neither delays the next
-/// comparison nor goes without one of its own.
+/// Earliest and latest due times of a full comparison with a node. Tracking both ensures that a later event gets its
+/// own comparison without delaying the pending one.
 #[derive(Clone, Copy)]
 struct NodeSchedule {
     next: Duration,
@@ -71,32 +72,33 @@ struct NodeSchedule {
 }
 
 #[derive(Default)]
-struct RegularTurn {
-    /// The partition whose turn is next.
+struct RoundRobin {
+    /// Next partition to compare.
     partition: Partition,
     due: Duration,
-    /// How often all partitions had their turn.
+    /// Completed cycles over all held partitions.
     rounds: usize,
 }
 
 impl Comparisons {
-    /// Schedules a comparison of everything after a node has dropped changes for this one. That node may have accepted
-    /// announces for partitions that it does not hold, while it could not reach their holders. Those partitions are compared
-    /// with another holder, which was sent the same changes.
-    pub fn changes_dropped(&mut self, node: NodeId, now: Duration) {
+    /// Schedules a full comparison after `node` dropped deltas for this node.
+    ///
+    /// `node` may have accepted announces for partitions it does not hold while their holders were unreachable. Such
+    /// partitions are compared with another holder, which was sent the same deltas.
+    pub(crate) fn changes_dropped(&mut self, node: NodeId, now: Duration) {
         self.dropped.insert(node.clone());
-        self.schedule_node(node, now + AFTER_GAP);
+        self.schedule_node(node, now + GAP_DELAY);
     }
 
-    /// Schedules a comparison of everything with a node that can be reached again.
-    pub fn node_reconnected(&mut self, node: NodeId, now: Duration) {
-        // At once for clients, and again for what was accepted just now.
-        self.schedule_node(node.clone(), now + AFTER_RECONNECT);
-        self.schedule_node(node, now + AFTER_GAP);
+    /// Schedules a full comparison with a reconnected node.
+    pub(crate) fn node_reconnected(&mut self, node: NodeId, now: Duration) {
+        // The first comparison repairs quickly; the second covers records still within the digest lag.
+        self.schedule_node(node.clone(), now + RECONNECT_DELAY);
+        self.schedule_node(node, now + GAP_DELAY);
     }
 
-    /// The nodes with which urgent comparisons are due or run.
-    pub fn partners(&self) -> BTreeSet<&NodeId> {
+    /// Returns the nodes with pending or running urgent comparisons.
+    pub(crate) fn partners(&self) -> BTreeSet<&NodeId> {
         let pairs = self.urgent.iter().chain(&self.unreachable).chain(self.postponed.keys()).map(|(_, node)| node);
         pairs.chain(self.nodes.keys()).chain(self.running_urgent.values()).collect()
     }
@@ -108,49 +110,54 @@ impl Comparisons {
     }
 
     /// Schedules a comparison with `node` of a partition whose leader in some region has died.
-    pub fn leader_died(&mut self, partition: Partition, node: NodeId, now: Duration) {
-        self.postponed.insert((partition, node), now + AFTER_DEATH);
+    pub(crate) fn leader_died(&mut self, partition: Partition, node: NodeId, now: Duration) {
+        self.postponed.insert((partition, node), now + FAILOVER_DELAY);
     }
 
-    /// Notes that a comparison has ended. `pulled` is `None` if it failed, for example because an owner was overloaded; an
-    /// urgent one is then repeated.
-    pub fn finished(&mut self, partition: Partition, pulled: Option<&Pulled>, now: Duration) {
-        // A handoff is no comparison.
+    /// Records the end of a comparison. `pulled` is `None` on failure, in which case an urgent comparison is retried.
+    pub(crate) fn finished(&mut self, partition: Partition, pulled: Option<&PullReport>, now: Duration) {
+        // Also called for handoffs, which are not in `running`.
         let compared = self.running.remove(&partition);
-        self.has_more |= compared && pulled.is_some_and(|pulled| pulled.in_sync && pulled.buckets_left > 0);
+        self.is_ahead |= compared && pulled.is_some_and(|pulled| pulled.in_sync && pulled.buckets_left > 0);
         let found = pulled.is_some_and(|pulled| pulled.buckets_differed > 0);
         self.compared_cross_region |= self.running_cross_region.remove(&partition) && found;
         if let Some(node) = self.running_urgent.remove(&partition)
             && pulled.is_none()
         {
-            self.postponed.insert((partition, node), now + AFTER_FAILURE);
+            self.postponed.insert((partition, node), now + RETRY_DELAY);
         }
     }
 
-    /// Whether the other nodes of this region should now compare with this one: no urgent comparison is left, and some with
-    /// other regions may have brought something new. True once for each batch of them.
-    pub fn take_cross_region_done(&mut self) -> bool {
+    /// Returns true once after each series of cross-region comparisons, when no urgent comparison remains. The other
+    /// nodes of this region should then compare with this node.
+    pub(crate) fn take_cross_region_done(&mut self) -> bool {
         let done = self.urgent.is_empty() && self.running_urgent.is_empty() && self.postponed.is_empty();
         done && std::mem::take(&mut self.compared_cross_region)
     }
 
-    /// Whether the other nodes should compare with this one, which has more than some of them. True at most once per [`PERIOD`]:
-    /// a node that is full cannot store more, however often it compares.
-    pub fn take_has_more(&mut self, now: Duration) -> bool {
-        let due = self.has_more && self.requested.is_none_or(|at| now.saturating_sub(at) >= PERIOD);
+    /// Returns whether other nodes should compare with this node because it is ahead of them.
+    ///
+    /// Rate-limited to once per [`COMPARISON_INTERVAL`], since a node at its storage limit never catches up.
+    pub(crate) fn take_is_ahead(&mut self, now: Duration) -> bool {
+        let due = self.is_ahead && self.requested.is_none_or(|at| now.saturating_sub(at) >= COMPARISON_INTERVAL);
         if due {
-            (self.has_more, self.requested) = (false, Some(now));
+            (self.is_ahead, self.requested) = (false, Some(now));
         }
         due
     }
 
-    /// How many urgent comparisons wait.
-    pub fn waiting(&self) -> usize {
+    /// Returns the number of pending urgent comparisons.
+    pub(crate) fn waiting(&self) -> usize {
         self.urgent.len() + self.postponed.len()
     }
 
-    /// The comparisons to start now, each with the link to the other node.
-    pub fn start_due(&mut self, routes: &Routes, held: &PartitionSet, now: Duration) -> Vec<(Partition, Arc<Link>)> {
+    /// Returns the comparisons to start now, each with the link to its partner.
+    pub(crate) fn start_due(
+        &mut self,
+        routes: &Routes,
+        held: &PartitionSet,
+        now: Duration,
+    ) -> Vec<(Partition, Arc<Link>)> {
         let mut started = Vec::new();
         self.collect_urgent(routes, held, now);
         self.start_urgent(routes, &mut started);
@@ -158,7 +165,7 @@ impl Comparisons {
         started
     }
 
-    /// Makes urgent what is due by now.
+    /// Moves due comparisons into `urgent`.
     fn collect_urgent(&mut self, routes: &Routes, held: &PartitionSet, now: Duration) {
         let due = self.nodes.iter().filter(|(_, schedule)| schedule.next <= now);
         let due: Vec<_> = due.map(|(node, schedule)| (node.clone(), schedule.last)).collect();
@@ -189,7 +196,7 @@ impl Comparisons {
             let Some(at) = table.index_of(&node).filter(|at| table.candidates(partition).contains(at)) else {
                 continue;
             };
-            let Some(peer) = routes.peer(at).filter(|peer| peer.link.is_routable()) else {
+            let Some(remote) = routes.remote(at).filter(|remote| remote.link.is_routable()) else {
                 self.unreachable.insert((partition, node));
                 continue;
             };
@@ -201,7 +208,7 @@ impl Comparisons {
             self.running.insert(partition);
             self.running_urgent.insert(partition, node);
             self.compared_cross_region |= !table.in_region(partition).contains(&at);
-            started.push((partition, peer.link.clone()));
+            started.push((partition, remote.link.clone()));
         }
     }
 
@@ -214,28 +221,29 @@ impl Comparisons {
     ) {
         let count = held.len() as u32;
         while count > 0 && now >= self.regular.due && self.running.len() < MAX_RUNNING {
-            self.regular.due = self.regular.due.max(now.saturating_sub(PERIOD)) + PERIOD / count;
+            self.regular.due =
+                self.regular.due.max(now.saturating_sub(COMPARISON_INTERVAL)) + COMPARISON_INTERVAL / count;
             let Some(partition) = self.regular.take_partition(held) else { break };
 
             let partners = regular_partners(&routes.table, partition);
-            // Not all partitions with the same node at once.
+            // Offset by partition to spread the load over all partners.
             let turn = self.regular.rounds.wrapping_add(partition.index()).checked_rem(partners.len());
             let partner = turn.and_then(|turn| partners.get(turn).copied());
-            let peer = partner.and_then(|node| routes.peer(node)).filter(|peer| peer.link.is_routable());
-            if let Some(peer) = peer
+            let remote = partner.and_then(|node| routes.remote(node)).filter(|remote| remote.link.is_routable());
+            if let Some(remote) = remote
                 && self.running.insert(partition)
             {
                 if partner.is_some_and(|node| !routes.table.is_in_own_region(node)) {
                     self.running_cross_region.insert(partition);
                 }
-                started.push((partition, peer.link.clone()));
+                started.push((partition, remote.link.clone()));
             }
         }
     }
 }
 
-impl RegularTurn {
-    /// The held partition whose turn it is.
+impl RoundRobin {
+    /// Returns the next held partition in round-robin order.
     fn take_partition(&mut self, held: &PartitionSet) -> Option<Partition> {
         let partition = match held.iter().find(|partition| *partition >= self.partition) {
             Some(partition) => partition,
@@ -249,7 +257,7 @@ impl RegularTurn {
     }
 }
 
-/// The nodes that this one compares a partition with regularly.
+/// Returns the partners for regular comparisons of a partition.
 fn regular_partners(table: &RoutingTable, partition: Partition) -> Vec<NodeIndex> {
     let in_region = table.in_region(partition);
     let leads = in_region.first() == Some(&table.me());
@@ -262,8 +270,8 @@ fn other_holder(table: &RoutingTable, partition: Partition) -> Option<NodeIndex>
     table.in_region(partition).iter().copied().find(|node| *node != table.me())
 }
 
-/// Whether a partition has to be compared with a node that was cut off: with any holder in this region, and by the leader
-/// of this region with the holders in others.
+/// Returns whether to compare a partition with a reconnected node: either it is a holder in this region, or it is a
+/// holder elsewhere and this node is the region's leader.
 fn is_shared(table: &RoutingTable, partition: Partition, node: &NodeId) -> bool {
     let Some(node) = table.index_of(node) else { return false };
     let in_region = table.in_region(partition);
@@ -276,7 +284,7 @@ mod tests {
     use super::*;
     use crate::partition::manager::testing::{View, member, newcomer};
 
-    /// The partitions whose comparison "eu-1", which holds one, starts in some second.
+    /// Returns the comparisons that "eu-1", holding only partition 1, starts at `second`.
     fn start(comparisons: &mut Comparisons, view: &View, second: u64) -> Vec<Partition> {
         let held = [Partition(1)].into_iter().collect();
         let started = comparisons.start_due(&view.routes(), &held, Duration::from_secs(second));
@@ -284,7 +292,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_urgent_comparison_waits_for_a_node_that_does_not_answer_for_a_moment() {
+    async fn urgent_comparison_waits_for_unreachable_node() {
         let mut view = View::new(["eu-1", "eu-2"].map(member)).await;
         view.refresh(Duration::ZERO);
         let mut comparisons = Comparisons::default();
@@ -295,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_partition_is_not_compared_with_a_node_that_has_released_it() {
+    async fn skips_comparison_with_former_holder() {
         let mut view = View::new([member("eu-1"), newcomer("eu-2")]).await;
         view.refresh(Duration::ZERO);
         view.connect().await;
@@ -306,18 +314,18 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_cannot_take_what_it_lacks_is_not_asked_again_and_again() {
+    fn comparison_requests_are_rate_limited() {
         let mut comparisons = Comparisons::default();
-        let more = Pulled { in_sync: true, buckets_left: 1, ..Pulled::default() };
-        let asked = (0..450u64).filter(|tenth| {
-            let now = Duration::from_millis(100 * tenth) + PERIOD;
+        let more = PullReport { in_sync: true, buckets_left: 1, ..PullReport::default() };
+        let requests = (0..450u64).filter(|tenth| {
+            let now = Duration::from_millis(100 * tenth) + COMPARISON_INTERVAL;
             comparisons.running.insert(Partition(1));
             comparisons.finished(Partition(1), Some(&more), now);
-            comparisons.take_has_more(now)
+            comparisons.take_is_ahead(now)
         });
-        assert_eq!(asked.count(), 1, "within a period");
-        assert!(comparisons.take_has_more(3 * PERIOD), "it is not forgotten");
-        comparisons.finished(Partition(1), Some(&more), 4 * PERIOD);
-        assert!(!comparisons.take_has_more(5 * PERIOD), "a handoff is no comparison");
+        assert_eq!(requests.count(), 1, "expected one request per interval");
+        assert!(comparisons.take_is_ahead(3 * COMPARISON_INTERVAL), "the request must stay pending");
+        comparisons.finished(Partition(1), Some(&more), 4 * COMPARISON_INTERVAL);
+        assert!(!comparisons.take_is_ahead(5 * COMPARISON_INTERVAL), "a handoff must not trigger a request");
     }
 }

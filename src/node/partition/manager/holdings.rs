@@ -1,4 +1,4 @@
-//! Which partitions this node holds, and how they come and go:
+//! Lifecycle of the partitions on this node:
 //!
 //! ```text
 //! missing ── start_pulls ──> pulling ── in sync ──> held ── release_surplus ──> dropping ── start_drops ──> dropped
@@ -10,46 +10,47 @@
 //! * A partition is in at most one of `held`, `pulls` and `dropping`; `clearing` is a subset of `dropping`.
 //! * A partition that is being cleared is not pulled before its data is gone.
 //! * A partition is held only if it was in sync with another holder, or no other holder exists.
-//! * A partition is released only when every node that is assigned to it holds it. A dead one may come back empty or never, so
-//!   this copy stays until that node has left the placement. Only a leaving node does not wait for dead ones, as long as some
-//!   live one has a copy.
-//! * It is not released either while an assigned node may lack announces that only this node has accepted.
+//! * A partition is released only when all its assigned nodes hold it. A dead node may return empty or not at all, so
+//!   this copy stays until that node leaves the placement. A leaving node does not wait for dead nodes, provided that
+//!   a live node has a copy.
+//! * A partition is not released while an assigned node may be missing announces that only this node accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::status::Transfer;
-use crate::partition::anti_entropy::pull::Pulled;
-use crate::partition::replication::Routes;
+use tidings_api::Transfer;
 use tidings_cluster::link::Link;
 use tidings_cluster::{NodeId, NodeIndex, PartitionSet, RoutingTable};
 use tidings_common::config::Replicate;
 use tidings_swarm::{Partition, PartitionCount};
 
-/// The most partitions that are pulled at the same time.
+use crate::partition::anti_entropy::pull::PullReport;
+use crate::partition::replication::Routes;
+
+/// Maximum concurrent pulls.
 const MAX_PULLS: usize = 16;
-/// How long data stays after a partition was released, while other nodes still send requests for it.
-const KEEP_RELEASED: Duration = Duration::from_secs(10);
-/// The pause before a failed pull is tried again.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Retention of a released partition's data, while other nodes may still route requests here.
+const RELEASED_RETENTION: Duration = Duration::from_secs(10);
+/// Delay before a failed pull is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// After this many pulls the copy counts as in sync even if the digests never matched: under load the source keeps
 /// changing, and those changes also reach this node as deltas.
 const MAX_PULL_ATTEMPTS: u32 = 3;
 
-pub struct Holdings {
+pub(crate) struct Holdings {
     partitions: PartitionCount,
     held: PartitionSet,
-    /// What was last advertised by gossip.
+    /// The set last advertised by gossip.
     advertised: PartitionSet,
     pulls: BTreeMap<Partition, RunningPull>,
     /// Pulls that ended without success.
     retries: BTreeMap<Partition, Retry>,
     /// Released partitions, and when their data is dropped.
     dropping: BTreeMap<Partition, Duration>,
-    /// Those of them whose data is being dropped.
+    /// Subset of `dropping` whose data is being dropped.
     clearing: BTreeSet<Partition>,
-    /// What was pulled since the last complete handoff was logged.
+    /// Totals since the last completed handoff.
     handoff: Handoff,
 }
 
@@ -67,12 +68,12 @@ struct Retry {
 struct Handoff {
     partitions: usize,
     records: u64,
-    /// This node has records that the nodes it pulled from lack.
-    has_more: bool,
+    /// This node has records that its sources are missing.
+    is_ahead: bool,
 }
 
 impl Holdings {
-    pub fn new(partitions: PartitionCount) -> Self {
+    pub(crate) fn new(partitions: PartitionCount) -> Self {
         Self {
             partitions,
             held: PartitionSet::default(),
@@ -85,30 +86,30 @@ impl Holdings {
         }
     }
 
-    pub fn held(&self) -> &PartitionSet {
+    pub(crate) fn held(&self) -> &PartitionSet {
         &self.held
     }
 
-    pub fn is_pulling(&self, partition: Partition) -> bool {
+    pub(crate) fn is_pulling(&self, partition: Partition) -> bool {
         self.pulls.contains_key(&partition)
     }
 
-    /// How many released partitions still have data here.
-    pub fn dropping(&self) -> usize {
+    /// Returns the number of released partitions that still have data.
+    pub(crate) fn dropping(&self) -> usize {
         self.dropping.len()
     }
 
-    pub fn transfers(&self, now: Duration) -> Vec<Transfer> {
+    pub(crate) fn transfers(&self, now: Duration) -> Vec<Transfer> {
         let transfer = |(partition, pull): (&Partition, &RunningPull)| Transfer {
-            partition: *partition,
+            partition: partition.0,
             from: pull.from.to_string(),
-            seconds: now.saturating_sub(pull.began).as_secs_f64(),
+            elapsed_seconds: now.saturating_sub(pull.began).as_secs_f64(),
         };
         self.pulls.iter().map(transfer).collect()
     }
 
-    /// What this node holds, if that has not been advertised yet. Counts as advertised from then on.
-    pub fn take_unadvertised(&mut self) -> Option<PartitionSet> {
+    /// Returns the held set if it changed since the last call, and marks it as advertised.
+    pub(crate) fn take_unadvertised(&mut self) -> Option<PartitionSet> {
         if self.held == self.advertised {
             return None;
         }
@@ -116,13 +117,14 @@ impl Holdings {
         Some(self.held.clone())
     }
 
-    pub fn is_empty_and_advertised(&self) -> bool {
+    pub(crate) fn is_empty_and_advertised(&self) -> bool {
         self.held.is_empty() && self.advertised.is_empty()
     }
 
-    /// Takes up assigned partitions that this node does not hold. Those without any other holder are held at once if the
-    /// membership is `settled`; for the others the pulls to start are returned, each with the link to pull from.
-    pub fn start_pulls(&mut self, routes: &Routes, settled: bool, now: Duration) -> Vec<(Partition, Arc<Link>)> {
+    /// Returns the pulls to start for missing partitions, each with the link to its source.
+    ///
+    /// A partition with no other holder is held immediately if the membership is `settled`.
+    pub(crate) fn start_pulls(&mut self, routes: &Routes, settled: bool, now: Duration) -> Vec<(Partition, Arc<Link>)> {
         let table = &routes.table;
         let mut started = Vec::new();
         for partition in self.missing(table) {
@@ -151,7 +153,7 @@ impl Holdings {
     }
 
     fn missing(&self, table: &RoutingTable) -> Vec<Partition> {
-        let assigned = self.partitions.iter().filter(|partition| table.is_placed_here(*partition));
+        let assigned = self.partitions.iter().filter(|partition| table.is_assigned_here(*partition));
         assigned.filter(|partition| !self.held.contains(*partition)).collect()
     }
 
@@ -161,26 +163,28 @@ impl Holdings {
         self.held.insert(partition);
     }
 
-    /// The node to pull from: another holder at each attempt, as the last one may not have answered. Other regions are asked only
-    /// if no holder of this one can be reached, and never instead of it if they lack its peers (`cluster.replicate`).
+    /// Chooses the source of a pull, rotating over holders on each attempt.
+    ///
+    /// Other regions are used only if no holder in this region is reachable, and never in place of one if data
+    /// residency (`cluster.replicate`) withholds this region's peers from them.
     fn source(&self, routes: &Routes, partition: Partition) -> Option<(NodeIndex, Arc<Link>)> {
         let attempts = self.retries.get(&partition).map_or(0, |retry| retry.attempts as usize);
         let table = &routes.table;
         let reachable = |nodes: &[NodeIndex]| -> Vec<_> {
-            let peers = nodes.iter().filter_map(|node| Some((*node, routes.peer(*node)?)));
-            peers.filter(|(_, peer)| peer.link.is_routable()).collect()
+            let remotes = nodes.iter().filter_map(|node| Some((*node, routes.remote(*node)?)));
+            remotes.filter(|(_, remote)| remote.link.is_routable()).collect()
         };
         let mut reachable_holders = reachable(table.in_region(partition));
         let has_all = table.in_region(partition).is_empty() || table.replicate() == Replicate::Full;
         if reachable_holders.is_empty() && has_all {
             reachable_holders = reachable(table.candidates(partition));
         }
-        let (node, peer) = reachable_holders.get(attempts.checked_rem(reachable_holders.len())?)?;
-        Some((*node, peer.link.clone()))
+        let (node, remote) = reachable_holders.get(attempts.checked_rem(reachable_holders.len())?)?;
+        Some((*node, remote.link.clone()))
     }
 
     /// Records the result of a pull; `None` if it failed. The result of a comparison changes nothing here.
-    pub fn pull_ended(&mut self, partition: Partition, pulled: Option<&Pulled>, now: Duration) {
+    pub(crate) fn pull_ended(&mut self, partition: Partition, pulled: Option<&PullReport>, now: Duration) {
         if self.pulls.remove(&partition).is_none() {
             return;
         }
@@ -190,79 +194,148 @@ impl Holdings {
                 self.hold(partition);
                 self.handoff.partitions += 1;
                 self.handoff.records += pulled.merged.kept;
-                self.handoff.has_more |= pulled.buckets_left > 0;
+                self.handoff.is_ahead |= pulled.buckets_left > 0;
             }
             _ => {
                 tracing::debug!(event = "pull_retry_scheduled", %partition, attempts, "will pull the partition again");
-                self.retries.insert(partition, Retry { attempts, at: now + RETRY_PAUSE });
+                self.retries.insert(partition, Retry { attempts, at: now + RETRY_DELAY });
             }
         }
     }
 
-    /// Logs a line for each handoff to this node, once it holds everything that is assigned to it. Returns whether other nodes
-    /// should now compare with this one, as it has more than they had.
-    pub fn complete_handoff(&mut self, table: &RoutingTable) -> bool {
+    /// Completes and logs a handoff once all assigned partitions are held. Returns whether other nodes should compare
+    /// with this node because it is ahead of them.
+    pub(crate) fn complete_handoff(&mut self, table: &RoutingTable) -> bool {
         if self.handoff.partitions == 0 || !self.missing(table).is_empty() {
             return false;
         }
-        let Handoff { partitions, records, has_more } = std::mem::take(&mut self.handoff);
+        let Handoff { partitions, records, is_ahead } = std::mem::take(&mut self.handoff);
         tracing::info!(event = "handoff_completed", partitions, records, "handoff complete, now serving partitions");
-        has_more
+        is_ahead
     }
 
-    /// Forgets partitions whose data is lost.
-    pub fn lose(&mut self, is_lost: impl Fn(Partition) -> bool) {
+    /// Marks partitions whose data was lost as missing.
+    pub(crate) fn lose(&mut self, is_lost: impl Fn(Partition) -> bool) {
         let lost: Vec<Partition> = self.held.iter().filter(|partition| is_lost(*partition)).collect();
         for partition in lost {
-            tracing::debug!(event = "partition_lost", %partition, "its owner failed, the partition is pulled again");
+            tracing::debug!(event = "partition_lost", %partition, "owner failed; pulling the partition again");
             self.held.remove(partition);
         }
     }
 
-    /// Stops holding what is assigned to other nodes, once they no longer need this copy. `is_apart` tells which of them may lack
-    /// something of it.
-    pub fn release_surplus(
+    /// Releases unassigned partitions once their assigned nodes no longer need this copy. `may_have_diverged` reports
+    /// whether a node may be missing local records.
+    pub(crate) fn release_surplus(
         &mut self,
         table: &RoutingTable,
         leaving: bool,
-        is_apart: impl Fn(&NodeId) -> bool,
+        may_have_diverged: impl Fn(&NodeId) -> bool,
         now: Duration,
     ) {
-        let apart = |partition| table.placed(partition).iter().any(|node| is_apart(&table.node(*node).id));
-        let surplus = self.held.iter().filter(|partition| !table.is_placed_here(*partition));
+        let diverged =
+            |partition| table.assigned(partition).iter().any(|node| may_have_diverged(&table.node(*node).id));
+        let surplus = self.held.iter().filter(|partition| !table.is_assigned_here(*partition));
         let released: Vec<Partition> =
-            surplus.filter(|it| is_handed_over(table, *it, leaving) && (leaving || !apart(*it))).collect();
+            surplus.filter(|it| is_handed_over(table, *it, leaving) && (leaving || !diverged(*it))).collect();
         for partition in released {
-            tracing::debug!(event = "partition_released", %partition, "other nodes hold the partition now");
+            tracing::debug!(event = "partition_released", %partition, "released partition");
             self.held.remove(partition);
-            self.dropping.insert(partition, now + KEEP_RELEASED);
+            self.dropping.insert(partition, now + RELEASED_RETENTION);
         }
     }
 
     /// The released partitions whose data has to be dropped now; each must be followed by [`Holdings::drop_ended`].
-    pub fn start_drops(&mut self, now: Duration) -> Vec<Partition> {
+    pub(crate) fn start_drops(&mut self, now: Duration) -> Vec<Partition> {
         let due = self.dropping.iter().filter(|(_, at)| now >= **at).map(|(partition, _)| *partition);
         due.filter(|partition| self.clearing.insert(*partition)).collect()
     }
 
-    pub fn drop_ended(&mut self, partition: Partition) {
-        tracing::debug!(event = "partition_dropped", %partition, "the data of a released partition is gone");
+    pub(crate) fn drop_ended(&mut self, partition: Partition) {
+        tracing::debug!(event = "partition_dropped", %partition, "dropped data of released partition");
         self.clearing.remove(&partition);
         self.dropping.remove(&partition);
     }
 }
 
-/// Whether the nodes of this region that are assigned a partition have it.
+/// Returns whether the partition's assigned nodes in this region hold it.
 fn is_handed_over(table: &RoutingTable, partition: Partition, leaving: bool) -> bool {
-    let placed = table.placed(partition);
+    let assigned = table.assigned(partition);
     let holds = |node: &NodeIndex| table.in_region(partition).contains(node);
     if leaving {
         // Without an assigned node there is none to wait for.
         let is_done = |node: &NodeIndex| holds(node) || !table.node(*node).alive;
-        return placed.is_empty() || placed.iter().any(holds) && placed.iter().all(is_done);
+        return assigned.is_empty() || assigned.iter().any(holds) && assigned.iter().all(is_done);
     }
-    !placed.is_empty() && placed.iter().all(holds)
+    !assigned.is_empty() && assigned.iter().all(holds)
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use tidings_cluster::Member;
+
+    use super::*;
+    use crate::partition::manager::testing::{PARTITIONS, View, member, newcomer, table};
+
+    fn dead(id: &str) -> Member {
+        Member { alive: false, ..member(id) }
+    }
+
+    /// Holdings with all partitions held.
+    fn everything() -> Holdings {
+        Holdings { held: PartitionSet::all(PARTITIONS), ..Holdings::new(PARTITIONS) }
+    }
+
+    /// Whether "eu-1" releases the partitions that are assigned only to others.
+    fn releases(leaving: bool, others: impl IntoIterator<Item = Member>) -> bool {
+        let table = table("eu-1", [Member { leaving, ..member("eu-1") }].into_iter().chain(others));
+        let surplus = PARTITIONS.iter().filter(|partition| !table.is_assigned_here(*partition)).count();
+        let mut holdings = everything();
+        holdings.release_surplus(&table, leaving, |_| false, Duration::ZERO);
+        let released = holdings.dropping();
+        assert!(surplus > 0 && [0, surplus].contains(&released), "{released} of {surplus}");
+        released > 0
+    }
+
+    #[test]
+    fn release_waits_for_all_assigned_nodes() {
+        assert!(releases(false, [member("eu-2"), member("eu-3")]));
+        assert!(!releases(false, [member("eu-2"), newcomer("eu-3")]));
+        assert!(!releases(false, [member("eu-2"), dead("eu-3")]), "one copy would be left");
+        assert!(!releases(false, [dead("eu-2"), dead("eu-3")]), "no copy would be left");
+    }
+
+    #[test]
+    fn leaving_node_waits_for_live_holder() {
+        assert!(releases(true, [member("eu-2"), member("eu-3")]));
+        assert!(releases(true, [member("eu-2"), dead("eu-3")]));
+        assert!(!releases(true, [member("eu-2"), newcomer("eu-3")]));
+        assert!(!releases(true, [dead("eu-2")]));
+        assert!(releases(true, []), "the last node must be able to leave");
+    }
+
+    #[test]
+    fn release_waits_for_repair_after_outage() {
+        let table = table("eu-1", ["eu-1", "eu-2", "eu-3"].map(member));
+        let mut holdings = everything();
+        holdings.release_surplus(&table, false, |node| node.as_str() == "eu-3", Duration::ZERO);
+        assert_eq!(holdings.held, PartitionSet::all(PARTITIONS));
+        holdings.release_surplus(&table, false, |_| false, Duration::ZERO);
+        assert!(holdings.dropping() > 0);
+    }
+
+    #[tokio::test]
+    async fn pulls_prefer_own_region() {
+        for (holder, from) in [(member("eu-1"), "eu-1"), (newcomer("eu-1"), "us-1")] {
+            let mut view = View::new([newcomer("eu-2"), holder, member("us-1")]).await;
+            view.refresh(Duration::ZERO);
+            view.connect().await;
+
+            let mut holdings = Holdings::new(PARTITIONS);
+            // The first attempt failed.
+            let retry = |partition| (partition, Retry { attempts: 1, at: Duration::ZERO });
+            holdings.retries = PARTITIONS.iter().map(retry).collect();
+            let pulls = holdings.start_pulls(&view.routes(), true, Duration::ZERO);
+            assert!(!pulls.is_empty() && pulls.iter().all(|(_, link)| link.target().id.as_str() == from));
+        }
+    }
+}

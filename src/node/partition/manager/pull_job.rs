@@ -1,52 +1,50 @@
-//! The driver side of one pull: connects [`anti_entropy::pull`](crate::partition::anti_entropy::pull) to a link and to the
-//! owners of this node. The receiver side, on the node that is pulled from, is
-//! [`serving`](crate::partition::serving).
+//! Runs a pull over a link against the local owners. The source node's side is [`serving`].
 //!
 //! Invariants:
-//! * Every step has a deadline, and so has the whole pull: a job always ends, and reports back.
+//! * Every request and the whole pull have a timeout, so a job always ends and reports back.
 //! * A job changes the data of its own partition only, and only by the merge law.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_cluster::link::{Class, Link, LinkError};
+use tidings_cluster::rpc::{ReplicationReply, ReplicationRequest};
+use tidings_common::clock::{Clock, Now};
+use tidings_common::telemetry::trace::names;
+use tidings_swarm::Partition;
 use tracing::{Instrument, Span, field};
 
 use crate::partition::anti_entropy::chunk::Chunk;
 use crate::partition::anti_entropy::digest::Window;
-use crate::partition::anti_entropy::pull::{self, LocalCopy, PullError, PullOptions, Pulled, RemoteCopy};
+use crate::partition::anti_entropy::pull::{self, LocalCopy, PullError, PullOptions, PullReport, RemoteCopy};
 use crate::partition::merge::{self, MergeCounts};
 use crate::partition::owner::Owners;
 use crate::partition::serving;
-use tidings_cluster::link::{Class, Completion, Link, LinkError};
-use tidings_cluster::rpc::{Reply, Request};
-use tidings_common::clock::{Clock, Now};
-use tidings_common::telemetry::trace::names;
-use tidings_swarm::Partition;
 
-/// How long the other node may take for one step.
-const STEP_DEADLINE: Duration = Duration::from_secs(5);
-/// How long a whole pull may take.
-const PULL_DEADLINE: Duration = Duration::from_secs(600);
-/// Swarms that one step drops.
+/// Timeout for one digest or fetch request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a whole pull.
+const PULL_TIMEOUT: Duration = Duration::from_secs(600);
+/// Swarms dropped per owner visit.
 const DROP_STEP: usize = 1024;
 
-pub struct PullJob {
+pub(crate) struct PullJob {
     pub partition: Partition,
-    /// The partition is handed over to this node; otherwise two copies are compared.
+    /// True for a handoff to this node, false for a comparison.
     pub handoff: bool,
-    /// The link to the node that is pulled from.
+    /// Link to the source node.
     pub link: Arc<Link>,
-    /// There is a border between the regions of the two nodes.
-    pub across_border: bool,
+    /// Data residency restricts the records exchanged between the two nodes.
+    pub shareable_only: bool,
     pub owners: Arc<Owners>,
     pub clock: Arc<dyn Clock>,
-    /// Lifetime of a peer, in seconds.
+    /// Peer TTL in seconds.
     pub peer_ttl: u16,
 }
 
 impl PullJob {
     /// Runs the pull; `None` if it failed.
-    pub async fn run(self) -> Option<Pulled> {
+    pub(crate) async fn run(self) -> Option<PullReport> {
         let Self { partition, handoff, .. } = self;
         let from = self.link.target().id.clone();
         if handoff {
@@ -56,19 +54,19 @@ impl PullJob {
         }
 
         let span = self.span();
-        let across_border = self.across_border;
-        let remote = LinkedCopy { link: self.link, across_border };
-        let local = OwnedCopy { partition, owners: self.owners, clock: self.clock, across_border };
+        let shareable_only = self.shareable_only;
+        let remote = LinkedCopy { link: self.link, shareable_only };
+        let local = OwnedCopy { partition, owners: self.owners, clock: self.clock, shareable_only };
         let options = PullOptions { handoff, ..PullOptions::new(self.peer_ttl) };
         let pull = pull::pull(&remote, &local, partition, options).instrument(span.clone());
-        let pulled = tokio::time::timeout(PULL_DEADLINE, pull).await.unwrap_or(Err(PullError::TimedOut));
+        let pulled = tokio::time::timeout(PULL_TIMEOUT, pull).await.unwrap_or(Err(PullError::TimedOut));
 
         match pulled {
             Ok(pulled) => {
-                span.record("records", pulled.merged.kept);
-                span.record("bytes", pulled.bytes);
-                span.record("in_sync", pulled.in_sync);
-                let Pulled { in_sync, buckets_differed, bytes, .. } = pulled;
+                span.record("tidings.records", pulled.merged.kept);
+                span.record("tidings.bytes", pulled.bytes);
+                span.record("tidings.in_sync", pulled.in_sync);
+                let PullReport { in_sync, buckets_differed, bytes, .. } = pulled;
                 let event = if handoff { "pull_finished" } else { "comparison_finished" };
                 tracing::debug!(event, %partition, %from, in_sync, buckets_differed, bytes, "pulled from another copy");
                 Some(pulled)
@@ -82,8 +80,7 @@ impl PullJob {
         }
     }
 
-    /// The span of a handoff. A comparison has none, as one that finds nothing is of no interest; its repairs have spans
-    /// of their own.
+    /// Returns the span of a handoff. Comparisons usually find nothing, so only their repairs are traced.
     fn span(&self) -> Span {
         if !self.handoff {
             return Span::none();
@@ -91,51 +88,46 @@ impl PullJob {
         tracing::info_span!(
             target: names::TARGET,
             names::span::HANDOFF,
-            partition = self.partition.0,
-            from = %self.link.target().id,
-            records = field::Empty,
-            bytes = field::Empty,
-            in_sync = field::Empty,
+            tidings.partition = self.partition.0,
+            "server.address" = %self.link.target().id,
+            tidings.records = field::Empty,
+            tidings.bytes = field::Empty,
+            tidings.in_sync = field::Empty,
             "error.type" = field::Empty,
         )
     }
 }
 
 /// Drops the data of a partition, in steps.
-pub async fn drop_partition(owners: &Owners, partition: Partition) {
+pub(crate) async fn drop_partition(owners: &Owners, partition: Partition) {
     let step = || {
         owners.visit(partition, move |partitions, _| {
             let v4 = partitions.v4.drop_partition_step(partition, DROP_STEP);
             partitions.v6.drop_partition_step(partition, DROP_STEP) && v4
         })
     };
-    // If the owner is overloaded or was replaced, the rest expires by itself.
+    // If the owner is overloaded or was replaced, the remaining records expire normally.
     while step().await == Some(false) {
         tokio::task::yield_now().await;
     }
 }
 
-/// Requests that another node compares its copies with those of this one.
-pub fn request_comparison(link: &Link) {
-    struct Ignored;
-    impl Completion for Ignored {
-        fn reply(&mut self, _: Reply, _: bool) {}
-        fn failed(self: Box<Self>, _: LinkError) {}
-    }
-    // If it gets lost, the next regular comparison makes up for it.
-    link.send(Class::Request, &Request::Compare, STEP_DEADLINE, Box::new(Ignored));
+/// Requests that the remote node compare its partitions with this node.
+pub(crate) fn request_comparison(link: &Link) {
+    // Best effort: the next regular comparison covers a lost request.
+    link.notify(Class::Request, &ReplicationRequest::Compare, REQUEST_TIMEOUT);
 }
 
-/// The copy of another node, reached by its link.
+/// A remote copy accessed by RPC.
 struct LinkedCopy {
     link: Arc<Link>,
-    across_border: bool,
+    shareable_only: bool,
 }
 
 impl LinkedCopy {
-    async fn call(&self, request: Request) -> Result<Reply, PullError> {
-        self.link.call(Class::Bulk, &request, STEP_DEADLINE).await.map_err(|error| match error {
-            LinkError::Refused(refusal) => PullError::Refused(refusal),
+    async fn call(&self, request: ReplicationRequest) -> Result<ReplicationReply, PullError> {
+        self.link.call(Class::Bulk, &request, REQUEST_TIMEOUT).await.map_err(|error| match error {
+            LinkError::Rejected(refusal) => PullError::Refused(refusal),
             other => PullError::Unreachable(other.to_string()),
         })
     }
@@ -143,35 +135,35 @@ impl LinkedCopy {
 
 impl RemoteCopy for LinkedCopy {
     async fn digest(&self, partition: Partition, window: Window) -> Result<Vec<u64>, PullError> {
-        match self.call(Request::Digest { partition, from: window.from, to: window.to }).await? {
-            Reply::Digest(digest) => Ok(digest),
+        match self.call(ReplicationRequest::Digest { partition, from: window.from, to: window.to }).await? {
+            ReplicationReply::Digest(digest) => Ok(digest),
             _ => Err(PullError::Malformed),
         }
     }
 
     async fn fetch(&self, partition: Partition, buckets: u64, cursor: Vec<u8>) -> Result<Chunk, PullError> {
-        match self.call(Request::Fetch { partition, buckets, cursor: cursor.into() }).await? {
-            // These records should have stayed in their region.
-            Reply::Chunk { pieces, .. } if self.across_border && serving::some_stay(&pieces) => {
+        match self.call(ReplicationRequest::Fetch { partition, buckets, cursor: cursor.into() }).await? {
+            // The source violated its data residency policy.
+            ReplicationReply::Chunk { records, .. } if self.shareable_only && serving::has_region_local(&records) => {
                 Err(PullError::Malformed)
             }
-            Reply::Chunk { pieces, next } => Ok(Chunk { batch: pieces.into_vec(), next: next.into_vec() }),
+            ReplicationReply::Chunk { records, next } => Ok(Chunk { batch: records.into_vec(), next: next.into_vec() }),
             _ => Err(PullError::Malformed),
         }
     }
 }
 
-/// The copy of this node, reached through its owner.
+/// The local copy, accessed through its owner.
 struct OwnedCopy {
     partition: Partition,
     owners: Arc<Owners>,
     clock: Arc<dyn Clock>,
-    across_border: bool,
+    shareable_only: bool,
 }
 
 impl LocalCopy for OwnedCopy {
     async fn digest(&self, partition: Partition, window: Window) -> Result<Vec<u64>, PullError> {
-        serving::digest(&self.owners, partition, window, self.across_border).await.ok_or(PullError::Overloaded)
+        serving::digest(&self.owners, partition, window, self.shareable_only).await.ok_or(PullError::Overloaded)
     }
 
     async fn merge(&self, batch: Vec<u8>, waited: u32) -> Result<MergeCounts, PullError> {

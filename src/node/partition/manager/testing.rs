@@ -1,52 +1,52 @@
-//! Members of a cluster, and real links to them, for the tests of the manager.
+//! Test fixtures: cluster members with real links.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-
-use super::arguments::{Gossip, ManagerArguments};
-use super::topology::{OwnState, Topology, TopologyChanges};
-use crate::access::Emergency;
-use crate::partition::owner::Owners;
-use crate::partition::replication::Routes;
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::net::SystemNet;
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, ReplyTo, Security, Service, VERSIONS};
-use tidings_cluster::rpc::{Hello, Reply, Request};
+use tidings_cluster::rpc::{Hello, ReplicationReply, ReplicationRequest};
 use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMember};
 use tidings_common::clock::SystemClock;
 use tidings_common::config::Settings;
 use tidings_common::telemetry::trace::Traces;
 use tidings_swarm::{KeyedHash, PartitionCount};
 
-pub const PARTITIONS: PartitionCount = PartitionCount::new(64);
+use super::topology::{OwnState, Topology, TopologyChanges};
+use super::{Gossip, ManagerArguments};
+use crate::access::Emergency;
+use crate::partition::owner::Owners;
+use crate::partition::replication::Routes;
+
+pub(crate) const PARTITIONS: PartitionCount = PartitionCount::new(64);
 
 /// A live member that holds all partitions.
-pub fn member(id: &str) -> Member {
+pub(crate) fn member(id: &str) -> Member {
     Member { held: PartitionSet::all(PARTITIONS), ..Member::example(id) }
 }
 
 /// A live member that holds nothing yet.
-pub fn newcomer(id: &str) -> Member {
+pub(crate) fn newcomer(id: &str) -> Member {
     Member::example(id)
 }
 
-/// The table of node `me`. Partitions are assigned to two members of each region, dead or alive, but to none that leaves.
-pub fn table(me: &str, members: impl IntoIterator<Item = Member>) -> RoutingTable {
+/// The routing table of `me`. Each partition is assigned to two non-leaving members per region, dead or alive.
+pub(crate) fn table(me: &str, members: impl IntoIterator<Item = Member>) -> RoutingTable {
     let members = Members(members.into_iter().collect());
     let stable = |it: &Member| StableMember { region: it.region.clone(), id: it.id.clone(), weight: it.weight };
-    let placed = members.0.iter().filter(|member| !member.leaving).map(stable).collect();
-    RoutingTable::build(&me.into(), &members, &Placement::compute(&placed, PARTITIONS, 2), PARTITIONS)
+    let assigned = members.0.iter().filter(|member| !member.leaving).map(stable).collect();
+    RoutingTable::build(&me.into(), &members, &Placement::compute(&assigned, PARTITIONS, 2), PARTITIONS)
 }
 
-/// Gossip that reaches no other node.
+/// Gossip stub that discards advertisements.
 #[derive(Default)]
-pub struct Silent {
+pub(crate) struct StubGossip {
     pub clocks: Clocks,
 }
 
-impl Gossip for Silent {
+impl Gossip for StubGossip {
     fn set_held(&self, _: PartitionSet) {}
 
     fn set_leaving(&self) {}
@@ -60,13 +60,15 @@ impl Gossip for Silent {
 struct Done;
 
 impl Service for Done {
-    fn handle(&self, _: &NodeId, _: Request, reply: ReplyTo) {
-        reply.send(&Reply::Done, true);
+    type Request = ReplicationRequest;
+
+    fn handle(&self, _: &NodeId, _: ReplicationRequest, reply: ReplyTo<ReplicationReply>) {
+        reply.send(&ReplicationReply::Done, true);
     }
 }
 
-/// The links of a start of a node.
-pub async fn links(node: &str, incarnation: u64) -> Arc<Links> {
+/// Starts the links of one node incarnation.
+pub(crate) async fn links(node: &str, incarnation: u64) -> Arc<Links> {
     let hello = Hello {
         cluster: "test".into(),
         node: node.into(),
@@ -83,10 +85,10 @@ pub async fn links(node: &str, incarnation: u64) -> Arc<Links> {
     Links::start(any, config, Arc::new(SystemNet), clock, Arc::new(Done)).await.unwrap()
 }
 
-/// Waits until something holds.
-pub async fn until(holds: impl Fn() -> bool) {
+/// Waits up to a minute for a condition.
+pub(crate) async fn until(condition: impl Fn() -> bool) {
     let waited = tokio::time::timeout(Duration::from_secs(60), async {
-        while !holds() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     });
@@ -94,11 +96,11 @@ pub async fn until(holds: impl Fn() -> bool) {
 }
 
 /// A node's view of a cluster whose other nodes accept links.
-pub struct View {
-    /// As gossip reports them.
+pub(crate) struct View {
+    /// Members as reported by gossip.
     pub members: Members,
     pub topology: Topology,
-    pub gossip: Arc<Silent>,
+    pub gossip: Arc<StubGossip>,
     arguments: Arc<ManagerArguments>,
     /// The links of the other nodes, in the order of the members.
     pub others: Vec<Arc<Links>>,
@@ -106,7 +108,7 @@ pub struct View {
 
 impl View {
     /// The view of the first of these members.
-    pub async fn new(members: impl IntoIterator<Item = Member>) -> Self {
+    pub(crate) async fn new(members: impl IntoIterator<Item = Member>) -> Self {
         let mut members: Vec<Member> = members.into_iter().collect();
         let (me, mut others) = (members[0].id.clone(), Vec::new());
         for member in &mut members[1..] {
@@ -116,7 +118,7 @@ impl View {
         }
         members.sort_by(|a, b| a.id.cmp(&b.id));
 
-        let gossip = Arc::<Silent>::default();
+        let gossip = Arc::<StubGossip>::default();
         let alone = Routes::new(table(me.as_str(), [newcomer(me.as_str())]), vec![None]);
         let arguments = Arc::new(ManagerArguments {
             links: links(me.as_str(), 1).await,
@@ -126,8 +128,8 @@ impl View {
             replicas: 2,
             emergency: Arc::new(Emergency::new(&Settings::default())),
             hint_bytes: 1 << 20,
-            ack_deadline: Duration::from_millis(125),
-            stable_after: Duration::from_secs(60),
+            ack_timeout: Duration::from_millis(125),
+            rebalance_delay: Duration::from_secs(60),
             routes: Arc::new(ArcSwap::from_pointee(alone)),
             owners: Arc::new(Owners::new(KeyedHash::new(&[1; 16]), PARTITIONS)),
             gossip: gossip.clone(),
@@ -139,18 +141,18 @@ impl View {
         Self { members: Members(members), topology, gossip, arguments, others }
     }
 
-    /// Follows the members and the links. New links open only while the test waits.
-    pub fn refresh(&mut self, now: Duration) -> TopologyChanges {
+    /// Refreshes the topology. New links connect only when the test yields.
+    pub(crate) fn refresh(&mut self, now: Duration) -> TopologyChanges {
         let held = self.members.get(&self.arguments.me).unwrap().held.clone();
         self.topology.refresh(&self.members, OwnState { held: &held, leaving: false }, now)
     }
 
-    /// Waits until the links to all others work.
-    pub async fn connect(&self) {
+    /// Waits until all links are routable.
+    pub(crate) async fn connect(&self) {
         until(|| self.arguments.links.all().iter().all(|link| link.is_routable())).await;
     }
 
-    pub fn routes(&self) -> Arc<Routes> {
+    pub(crate) fn routes(&self) -> Arc<Routes> {
         self.arguments.routes.load_full()
     }
 }

@@ -1,6 +1,8 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
+use tidings_protocol::Event;
+use tidings_swarm::{Partition, PartitionCount};
 
 use super::*;
 use crate::partition::anti_entropy::chunk::chunk;
@@ -8,12 +10,10 @@ use crate::partition::anti_entropy::digest::Window;
 use crate::partition::anti_entropy::scan::ScanScope;
 use crate::partition::record_codec::RecordBatch;
 use crate::partition::testing::*;
-use tidings_protocol::Event;
-use tidings_swarm::{Partition, PartitionCount};
 
-/// The whole copy of a node, as another node receives it.
+/// Encodes a node's entire partition as one chunk.
 fn copy(node: &Node) -> Vec<u8> {
-    let scope = ScanScope { partition: Partition(0), buckets: u64::MAX, budget: usize::MAX, across_border: false };
+    let scope = ScanScope { partition: Partition(0), buckets: u64::MAX, budget: usize::MAX, shareable_only: false };
     let chunk = chunk(&node.partitions, node.now, &[], scope).unwrap();
     assert!(chunk.next.is_empty());
     chunk.batch
@@ -26,7 +26,7 @@ enum Step {
         number: u32,
         at: usize,
     },
-    /// One of the deltas so far arrives at the other node, perhaps again.
+    /// An earlier delta is delivered to the other node, possibly as a duplicate.
     Deliver(prop::sample::Index),
     /// One node copies the other.
     Copy {
@@ -51,9 +51,11 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn completions_on_both_sides_are_counted_once(steps in prop::collection::vec(step(), 1..80), copies in any::<bool>()) {
+    fn concurrent_completions_are_never_overcounted(
+        steps in prop::collection::vec(step(), 1..80), copies in any::<bool>(),
+    ) {
         let mut nodes = [Node::new(PartitionCount::new(1), 5, WALL), Node::new(PartitionCount::new(1), 900, WALL + 7)];
-        // Both know everybody as a leecher.
+        // Both nodes start with all peers as leechers.
         let (first, second) = nodes.split_at_mut(1);
         for number in 0..12 {
             let delta = first[0].announce(false, 0, number, Event::Started, false).unwrap();
@@ -63,15 +65,15 @@ proptest! {
         for step in steps {
             match step {
                 Step::Complete { number, at } => {
-                    nodes.iter_mut().for_each(|node| node.pass(10));
+                    nodes.iter_mut().for_each(|node| node.advance(10));
                     let delta = nodes[at].announce(false, 0, number, Event::Completed, true).unwrap();
                     deltas.push((1 - at, delta));
                     completed.insert(number);
                     seeds[at].insert(number);
                 }
-                // This node already knows the peer as a seeder, so that nothing is completed.
+                // The peer is already a seeder on this node, so this is not a completion.
                 Step::Renew { number, at } if seeds[at].contains(&number) => {
-                    nodes.iter_mut().for_each(|node| node.pass(10));
+                    nodes.iter_mut().for_each(|node| node.advance(10));
                     deltas.push((1 - at, nodes[at].announce(false, 0, number, Event::Started, true).unwrap()));
                 }
                 Step::Deliver(index) if !deltas.is_empty() => {
@@ -85,7 +87,7 @@ proptest! {
                 Step::Renew { .. } | Step::Deliver(_) | Step::Copy { .. } => {}
             }
             for node in &nodes {
-                prop_assert!(node.counts(0).completed as usize <= completed.len(), "never more than there were");
+                prop_assert!(node.counts(0).completed as usize <= completed.len(), "completions were overcounted");
             }
         }
         for (to, delta) in deltas.iter().rev() {
@@ -104,28 +106,32 @@ proptest! {
     }
 
     #[test]
-    fn a_stopped_peer_returns_neither_by_deltas_nor_by_chunks(
+    fn stopped_peer_is_never_resurrected(
         before in prop::collection::vec((0u64..600, any::<bool>()), 1..10),
-        arrivals in prop::collection::vec((any::<prop::sample::Index>(), any::<bool>(), 0u32..600, 0u64..400_000), 1..60),
+        arrivals in prop::collection::vec(
+            (any::<prop::sample::Index>(), any::<bool>(), 0u32..600, 0u64..400_000),
+            1..60,
+        ),
         others in 0u32..60,
     ) {
-        let (mut origin, mut node) = (Node::new(PartitionCount::new(1), 5, WALL), Node::new(PartitionCount::new(1), 70_000, WALL));
+        let (mut origin, mut node) =
+            (Node::new(PartitionCount::new(1), 5, WALL), Node::new(PartitionCount::new(1), 70_000, WALL));
         let mut copies = Vec::new();
         for number in 0..others {
             let delta = origin.announce(false, 0, 100 + number, Event::Started, false).unwrap();
             node.merge_deltas(&delta, 0);
         }
         for (seconds, seeder) in before {
-            [&mut origin, &mut node].into_iter().for_each(|it| it.pass(seconds * 1_000));
+            [&mut origin, &mut node].into_iter().for_each(|it| it.advance(seconds * 1_000));
             copies.extend(origin.announce(false, 0, 1, Event::Started, seeder));
             copies.push(copy(&origin));
         }
         let stop = origin.announce(false, 0, 1, Event::Stopped, false).unwrap();
         node.merge_deltas(&stop, 0);
-        // Batches that arrive late state how long they have waited, or more.
+        // A delayed batch reports at least its actual delay.
         let mut passed = 0;
         for (index, as_delta, more, wait) in arrivals {
-            [&mut origin, &mut node].into_iter().for_each(|it| it.pass(wait));
+            [&mut origin, &mut node].into_iter().for_each(|it| it.advance(wait));
             passed += wait.div_ceil(1_000) as u32;
             let bytes = index.get(&copies);
             if as_delta {
@@ -142,20 +148,20 @@ proptest! {
 }
 
 #[test]
-fn news_are_passed_on_once() {
+fn new_records_are_relayed_once() {
     let (mut origin, mut node) =
         (Node::new(PartitionCount::new(1), 5, WALL), Node::new(PartitionCount::new(1), 900, WALL));
     let delta = origin.announce(true, 3, 1, Event::Started, false).unwrap();
     assert_eq!(node.merge_deltas(&delta, 0), [info_hash(3)]);
     assert_eq!(node.merge_deltas(&delta, 0), []);
-    origin.pass(1_000);
+    origin.advance(1_000);
     let newer = origin.announce(true, 3, 1, Event::Completed, true).unwrap();
     assert_eq!(node.merge_deltas(&newer, 0), [info_hash(3)]);
-    assert_eq!(node.merge_deltas(&delta, 0), [], "older than what is held");
+    assert_eq!(node.merge_deltas(&delta, 0), [], "an outdated record was relayed");
 }
 
 #[test]
-fn a_record_that_has_waited_too_long_is_expired_even_if_ages_overflow() {
+fn delayed_record_expires_despite_age_overflow() {
     let mut origin = Node::new(PartitionCount::new(1), 5, WALL);
     let delta = origin.announce(false, 0, 1, Event::Started, false).unwrap();
     for waited in [u32::from(TTL) + 1, 40_000, 65_530, 65_535, 65_536, 65_537, 131_072, u32::MAX] {
@@ -170,8 +176,8 @@ fn a_record_that_has_waited_too_long_is_expired_even_if_ages_overflow() {
 }
 
 #[test]
-fn a_record_from_before_a_pause_of_its_virtual_machine_is_expired_although_it_seems_young() {
-    // The ages of records did not advance; the wall clock was set after the pause. A stamp may be a quarter older than a peer.
+fn record_expires_by_stamp_after_vm_pause() {
+    // The pause advances the wall clock but not record ages. A stamp may predate the last announce by TTL / 4.
     let longest = u64::from(TTL) * 1_250 + 60_000;
     for (paused, expired) in [(longest, 0), (longest + 1, 1), (86_400_000, 1)] {
         let mut woken = Node::new(PartitionCount::new(1), 5, WALL);
@@ -185,7 +191,7 @@ fn a_record_from_before_a_pause_of_its_virtual_machine_is_expired_although_it_se
 }
 
 #[test]
-fn a_stamp_from_the_far_future_is_replaced_by_our_time_and_counted() {
+fn future_stamp_is_replaced_and_counted() {
     let (mut ahead, mut node) =
         (Node::new(PartitionCount::new(1), 5, WALL + 3_600_000), Node::new(PartitionCount::new(1), 900, WALL));
     let delta = ahead.announce(false, 0, 1, Event::Started, false).unwrap();
@@ -195,7 +201,7 @@ fn a_stamp_from_the_far_future_is_replaced_by_our_time_and_counted() {
 }
 
 #[test]
-fn a_stop_from_the_far_future_wins_over_an_announce_from_a_clock_that_is_tolerated() {
+fn restamped_stop_overrides_skewed_announce() {
     let node = |ahead| Node::new(PartitionCount::new(1), 900, WALL + ahead);
     let (mut tolerated, mut far, mut here) = (node(50_000), node(120_000), node(0));
     here.merge_deltas(&tolerated.announce(false, 0, 1, Event::Started, false).unwrap(), 0);
@@ -205,7 +211,7 @@ fn a_stop_from_the_far_future_wins_over_an_announce_from_a_clock_that_is_tolerat
 }
 
 #[test]
-fn a_truncated_batch_is_not_merged_at_all() {
+fn truncated_batch_merges_nothing() {
     let (mut node, mut batch) = (Node::new(PartitionCount::new(1), 900, WALL), RecordBatch::default());
     let record = Record::<V4> {
         stamp: Stamp::new(HlcTime::from_millis(WALL), Role::Leecher, false),

@@ -1,60 +1,91 @@
-//! The owner: an actor that holds some partitions of the node and answers for them.
+//! The owner actor, which stores a subset of this node's partitions and applies requests to them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
-use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use tidings_cluster::NodeIndex;
+use tidings_common::clock::{Clock, Now};
+use tidings_common::config::Replicate;
+use tidings_common::faults;
+use tidings_common::telemetry::trace::names::span;
+use tidings_common::telemetry::trace::{BatchTimes, ErrorType, ReplySource, Traces};
+use tidings_protocol::{Counts, Family, Source, udp};
+use tidings_swarm::{AddressFamily, HlcTime, KeyedHash, PartitionCount, Quota, Second, Store};
 
 use super::backlog::Backlog;
-use super::common::Common;
-use super::handle::Status;
+use super::handle::OwnerStatus;
+use super::message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage};
+use super::metrics::AnnounceMetrics;
 use super::partitions::Partitions;
-use super::pending_acks::PendingAcks;
-use super::requests::Message;
+use super::reply::{PendingAcks, ReplyContext, ReplyData, ReplyWriter, trace_slow};
 use super::sweep::Sweep;
+use crate::access::Emergency;
 use crate::net::outbox::Outbox;
-use crate::partition::replication::CrossRegion;
-use tidings_common::clock::Now;
-use tidings_common::config::Replicate;
+use crate::partition::replication::{Cause, CrossRegion, RecordChange, Replication};
 
-/// What an owner is started with.
-pub struct Arguments {
+/// Configuration and services shared by all owners of a node.
+pub struct OwnerContext {
+    /// Keyed hasher for info hashes and peers.
+    pub hash: KeyedHash,
+    /// The number of partitions of the cluster.
+    pub partitions: PartitionCount,
+    /// Source of the current announce interval and peer TTL.
+    pub emergency: Arc<Emergency>,
+    /// Data residency policy for peers that announce in this region.
+    pub replicate: Replicate,
+    /// Node-wide swarm and peer limits.
+    pub quota: Arc<Quota>,
+    pub clock: Arc<dyn Clock>,
+    /// Sends deltas to replicas; `None` on a standalone node.
+    pub replication: Option<Arc<Replication>>,
+    pub traces: Traces,
+    pub announce_metrics: Arc<AnnounceMetrics>,
+}
+
+/// Startup arguments of an [`Owner`].
+pub(crate) struct OwnerArguments {
     /// Shared by all owners.
-    pub common: Arc<Common>,
+    pub common: Arc<OwnerContext>,
     /// The outbox of the owner's thread.
     pub outbox: Arc<Outbox>,
-    pub status: Arc<Status>,
-    /// Seeds the random choice of peers.
+    pub status: Arc<OwnerStatus>,
+    /// Seed for peer selection.
     pub seed: u64,
 }
 
-pub struct Owner;
+pub(crate) struct Owner;
 
-pub struct OwnerState {
-    pub(super) common: Arc<Common>,
-    pub(super) outbox: Arc<Outbox>,
-    status: Arc<Status>,
-    pub(super) partitions: Partitions,
-    pub(super) random: SmallRng,
-    /// The random numbers of a batch's announces; kept for its memory.
-    pub(super) randoms: Vec<u64>,
-    /// The peers that are returned to an announce; kept for its memory.
-    pub(super) peers: Vec<u8>,
-    /// Changes gathered for other regions.
+pub(crate) struct OwnerState {
+    common: Arc<OwnerContext>,
+    outbox: Arc<Outbox>,
+    status: Arc<OwnerStatus>,
+    partitions: Partitions,
+    random: SmallRng,
+    /// Reusable buffer with one random number per announce of a batch.
+    randoms: Vec<u64>,
+    /// Reusable buffer for the peers of a reply.
+    peers: Vec<u8>,
+    /// Deltas buffered for other regions.
     cross_region: CrossRegion,
     backlog: Backlog,
     sweep: Sweep,
 }
 
 impl Actor for Owner {
-    type Msg = Message;
+    type Msg = OwnerMessage;
     type State = OwnerState;
-    type Arguments = Arguments;
+    type Arguments = OwnerArguments;
 
-    async fn pre_start(&self, _: ActorRef<Message>, arguments: Arguments) -> Result<OwnerState, ActorProcessingErr> {
-        let Arguments { common, outbox, status, seed } = arguments;
+    async fn pre_start(
+        &self,
+        _: ActorRef<OwnerMessage>,
+        arguments: OwnerArguments,
+    ) -> Result<OwnerState, ActorProcessingErr> {
+        let OwnerArguments { common, outbox, status, seed } = arguments;
         let peer_ttl = common.emergency.peer_ttl(common.clock.uptime());
         let mut partitions = Partitions::new(common.hash, common.partitions, peer_ttl, &common.quota);
         if common.replication.is_some() {
@@ -82,26 +113,26 @@ impl Actor for Owner {
 
     async fn handle(
         &self,
-        _: ActorRef<Message>,
-        message: Message,
+        _: ActorRef<OwnerMessage>,
+        message: OwnerMessage,
         state: &mut OwnerState,
     ) -> Result<(), ActorProcessingErr> {
         let weight = message.weight();
         let now = state.common.clock.now();
         if !state.sweep.ages_are_exact(now) {
-            state.forget(now);
+            state.discard_all(now);
         }
         match message {
-            Message::Announces(batch) => state.answer(batch, now),
-            Message::Scrape(family, keys, reply) => {
-                // The client may have gone.
+            OwnerMessage::Announces(batch) => state.handle_announces(batch, now),
+            OwnerMessage::Scrape(family, keys, reply) => {
+                // The caller may have timed out.
                 let _ = reply.send(keys.iter().map(|key| state.partitions.counts(family, key)).collect());
             }
-            Message::Tick => {
-                state.status.tick_waits.store(false, Relaxed);
+            OwnerMessage::Tick => {
+                state.status.tick_pending.store(false, Relaxed);
                 state.tick(now);
             }
-            Message::Visit(visit) => visit(&mut state.partitions, now),
+            OwnerMessage::Visit(visit) => visit(&mut state.partitions, now),
         }
         state.status.in_flight.fetch_sub(weight, Relaxed);
         Ok(())
@@ -109,28 +140,24 @@ impl Actor for Owner {
 }
 
 impl OwnerState {
-    /// Sends what has changed to replicas. Replies that wait for a replica leave once it has acknowledged.
-    pub(super) fn flush(&mut self, now: Now, mut pending: PendingAcks) {
+    /// Queues deltas for replicas. `pending` replies are sent when their replica acknowledges.
+    fn flush(&mut self, now: Now, mut pending: PendingAcks) {
         if let Some(replication) = &self.common.replication {
             let on_ack = |replica| pending.on_ack(replica);
             replication.flush(&mut self.partitions.changes, &mut self.cross_region, now, on_ack);
         }
-        // The replicas of these replies have gone in the meantime.
+        // Any remaining replies wait for a replica that is no longer in the routes.
         pending.release();
     }
 
-    /// Forgets all records, as their ages can no longer be computed. Those from before the pause have expired anyway.
+    /// Drops all records after a pause so long that their ages may have wrapped. They have expired anyway.
     #[cold]
-    fn forget(&mut self, now: Now) {
+    fn discard_all(&mut self, now: Now) {
         let records = self.partitions.clear();
         self.cross_region = CrossRegion::default();
         self.sweep = Sweep::new(now.uptime);
         if records > 0 {
-            tracing::warn!(
-                event = "records_forgotten",
-                records,
-                "this node was paused for hours, and forgets its peers"
-            );
+            tracing::warn!(event = "records_discarded", records, "node was paused for hours; discarding all peers");
         }
     }
 
@@ -147,4 +174,196 @@ impl OwnerState {
         let Partitions { v4, v6, .. } = &self.partitions;
         *self.status.totals.lock() = [v4.totals(), v6.totals()];
     }
+}
+
+/// Minimum queue wait that gets a span. Shorter waits are normal and show as a gap in the trace.
+const MIN_QUEUE_SPAN: Duration = Duration::from_millis(1);
+
+/// Result of applying an announce to its swarm.
+struct Applied {
+    /// The swarm's counts, this announce included.
+    counts: Counts,
+    /// The record changed and must be replicated.
+    changed: bool,
+}
+
+/// Time and randomness for applying one announce.
+#[derive(Clone, Copy)]
+struct ApplyContext {
+    second: Second,
+    stamp: HlcTime,
+    random: u64,
+}
+
+impl OwnerState {
+    /// Applies the announces of a batch and replies to them.
+    fn handle_announces(&mut self, batch: AnnounceBatch, now: Now) {
+        if now.uptime > batch.until {
+            self.common.announce_metrics.count_late(batch.requests.iter());
+            return batch.shed(ErrorType::Late);
+        }
+        let AnnounceBatch { mut requests, times, remote, .. } = batch;
+        self.prefetch(&requests);
+        for at in self.partitions.sampler.sample(requests.len()) {
+            self.partitions.busiest.count(requests[at].announce.info_hash, now.uptime);
+        }
+
+        let randoms = std::mem::take(&mut self.randoms);
+        let outbox = self.outbox.clone();
+        let by_udp = requests.iter().any(|request| matches!(request.reply_to, AnnounceReplyTo::Udp(_)));
+        let mut out = ReplyWriter::new(by_udp.then_some(&*outbox));
+        if remote.is_some() {
+            out.reserve_for_remote(requests.len());
+        }
+        let mut pending = PendingAcks::default();
+        let intervals = self.common.emergency.intervals(now.uptime);
+        let mut peers = std::mem::take(&mut self.peers);
+        let waits_for_replica =
+            self.common.replication.as_ref().is_some_and(|replication| replication.waits_for_replica());
+        for (request, &random) in requests.iter_mut().zip(&randoms) {
+            let interval = intervals.choose(request.source == Source::Stale, self.random.next_u32());
+            // Fast path: with no trace and no acknowledgement to wait for, write straight into the outbox.
+            if let (AnnounceReplyTo::Udp(client), Some(writer), None, false) =
+                (&request.reply_to, &mut out.udp, &request.trace, waits_for_replica)
+            {
+                writer.reply(client.socket, &client.endpoint, |out| {
+                    self.apply(request, now, random, out, |counts, out| {
+                        udp::write_announce(out, client.transaction_id, interval, &counts);
+                    });
+                });
+                out.tally.add(request.announce.peer.family(), request.source);
+                continue;
+            }
+            let mut request = request.take();
+            peers.clear();
+            let Applied { counts, changed } = self.apply_traced(&mut request, now, random, &mut peers);
+            let answer = ReplyData { counts, peers: &peers, interval, from: ReplySource::Local };
+            match self.replica_to_wait_for(&request, changed) {
+                None => {
+                    if waits_for_replica && changed {
+                        self.common.announce_metrics.unreplicated.fetch_add(1, Relaxed);
+                    }
+                    request.answer(&answer, &mut out);
+                }
+                Some(replica) => pending.push(replica, request, &answer, || {
+                    ReplyContext::new(&self.common, &outbox, times, remote.as_ref().map(|remote| &remote.replies))
+                }),
+            }
+        }
+        (self.randoms, self.peers) = (randoms, peers);
+
+        if let Some(remote) = &remote {
+            remote.replies.reserve(pending.len());
+        }
+        let OwnerContext { announce_metrics, traces, partitions, .. } = &*self.common;
+        if let Some(answered) =
+            out.finish(remote.as_ref().map(|remote| &*remote.replies), times, announce_metrics, traces)
+        {
+            trace_slow(
+                &requests,
+                BatchTimes { began: now.uptime, ..times },
+                answered,
+                announce_metrics,
+                traces,
+                *partitions,
+            );
+        }
+        if !pending.is_empty() {
+            self.flush(now, pending);
+        }
+    }
+
+    /// Prefetches the swarms and peers of a whole batch so that cache misses overlap, and draws its random numbers.
+    fn prefetch(&mut self, requests: &[AnnounceRequest]) {
+        self.randoms.clear();
+        if let [_] = requests {
+            return self.randoms.push(self.random.next_u64());
+        }
+        for AnnounceRequest { announce, hash, .. } in requests {
+            match announce.peer.family() {
+                Family::V4 => self.partitions.v4.prefetch_swarm(*hash, &announce.info_hash),
+                Family::V6 => self.partitions.v6.prefetch_swarm(*hash, &announce.info_hash),
+            }
+        }
+        for request in requests {
+            let random = self.random.next_u64();
+            self.randoms.push(random);
+            match request.announce.peer.family() {
+                Family::V4 => prefetch_peers(&self.partitions.v4, request, random),
+                Family::V6 => prefetch_peers(&self.partitions.v6, request, random),
+            }
+        }
+    }
+
+    /// [`OwnerState::apply`], with a span if the announce is traced.
+    fn apply_traced(&mut self, request: &mut AnnounceRequest, now: Now, random: u64, peers: &mut Vec<u8>) -> Applied {
+        if let Some(trace) = &mut request.trace {
+            trace.steps().step_if(span::QUEUE, MIN_QUEUE_SPAN);
+        }
+        let applied = self.apply(request, now, random, peers, |_, _| {});
+        if let Some(trace) = &mut request.trace {
+            let context = trace.steps().step(span::PARTITION);
+            if applied.changed {
+                self.partitions.changes.causes.push(Cause { hash: request.hash, context, forwarded: false });
+            }
+        }
+        applied
+    }
+
+    /// Applies an announce, calls `head` with the swarm's counts, and appends the peers that `random` selects.
+    fn apply(
+        &mut self,
+        request: &AnnounceRequest,
+        now: Now,
+        random: u64,
+        out: &mut Vec<u8>,
+        head: impl FnOnce(Counts, &mut Vec<u8>),
+    ) -> Applied {
+        let Partitions { v4, v6, changes, hlc, .. } = &mut self.partitions;
+        let moment =
+            ApplyContext { second: Second::new(now.uptime.as_secs()), stamp: hlc.tick(now.wall_millis), random };
+        let changes = self.common.replication.is_some().then_some(changes);
+        match request.announce.peer.family() {
+            Family::V4 => apply_to(v4, request, moment, out, head, changes.map(|changes| &mut changes.v4)),
+            Family::V6 => apply_to(v6, request, moment, out, head, changes.map(|changes| &mut changes.v6)),
+        }
+    }
+
+    /// Returns the replica that must acknowledge an announce before the reply is sent.
+    fn replica_to_wait_for(&self, request: &AnnounceRequest, changed: bool) -> Option<NodeIndex> {
+        self.common.replication.as_ref().filter(|_| changed)?.replica_to_wait_for(request.hash)
+    }
+}
+
+fn prefetch_peers<F: AddressFamily>(store: &Store<F>, request: &AnnounceRequest, random: u64) {
+    if let Some(key) = F::key(request.announce.peer) {
+        store.prefetch_peers(request.hash, &request.announce.info_hash, key, random);
+    }
+}
+
+fn apply_to<F: AddressFamily>(
+    store: &mut Store<F>,
+    request: &AnnounceRequest,
+    ApplyContext { second, stamp, random }: ApplyContext,
+    out: &mut Vec<u8>,
+    head: impl FnOnce(Counts, &mut Vec<u8>),
+    changes: Option<&mut Vec<RecordChange<F>>>,
+) -> Applied {
+    let AnnounceRequest { announce, hash, .. } = request;
+    let Some(key) = F::key(announce.peer) else { return Applied { counts: Counts::default(), changed: false } };
+    if faults::LOSE_PEERS.is_on() && hash.wrapping_add(announce.peer.port().into()).is_multiple_of(500) {
+        head(Counts::default(), out);
+        return Applied { counts: Counts::default(), changed: false };
+    }
+    let outcome = store.announce(*hash, announce, key, second, stamp);
+    head(outcome.counts, out);
+    store.select(&outcome, announce.num_want.into(), second, random, out);
+    let changed = match (changes, outcome.change) {
+        (Some(changes), Some(record)) => {
+            changes.push(RecordChange { hash: *hash, info_hash: announce.info_hash, record, forwarded: false });
+            true
+        }
+        _ => false,
+    };
+    Applied { counts: outcome.counts, changed }
 }

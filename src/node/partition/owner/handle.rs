@@ -1,60 +1,60 @@
-//! How others reach the owners.
+//! Owner handles with load shedding, and the registry that maps partitions to owners.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use ractor::{ActorRef, MessagingErr};
-use tokio::sync::oneshot;
-use tokio::time::timeout;
-
-use super::partitions::Partitions;
-use super::requests::Message;
 use tidings_common::clock::Now;
 use tidings_protocol::InfoHash;
 use tidings_swarm::{KeyedHash, Partition, PartitionCount, SwarmKey, Totals};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
-/// How long an owner may take for a visit.
-const VISIT_DEADLINE: Duration = Duration::from_secs(2);
+use super::message::OwnerMessage;
+use super::partitions::Partitions;
 
-/// What an owner publishes, to be read without asking it.
+/// Timeout for [`Owners::visit`].
+const VISIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Owner state that can be read without sending a message.
 #[derive(Default)]
-pub struct Status {
-    /// Requests sent to it that it has not finished.
+pub struct OwnerStatus {
+    /// Requests queued or being processed.
     pub in_flight: AtomicUsize,
-    /// A tick has been sent to it that it has not begun.
-    pub(super) tick_waits: AtomicBool,
-    /// IPv4 and IPv6, as of its last tick.
+    /// A tick is queued in the mailbox.
+    pub(super) tick_pending: AtomicBool,
+    /// IPv4 and IPv6 totals at the owner's last tick.
     pub totals: Mutex<[Totals; 2]>,
 }
 
-/// Sends to one owner. ractor's mailboxes have no bound, so the handle counts what is in flight and sheds above it.
+/// Bounded sender to one owner. ractor mailboxes are unbounded, so the handle enforces an in-flight limit.
 #[derive(Clone)]
 pub struct OwnerHandle {
-    actor: ActorRef<Message>,
-    status: Arc<Status>,
+    actor: ActorRef<OwnerMessage>,
+    status: Arc<OwnerStatus>,
     limit: usize,
 }
 
 /// The owner is at its limit, or has just failed and has not been replaced yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the owner of this swarm cannot take more requests now")]
+#[error("partition owner is overloaded")]
 pub struct Overloaded;
 
 impl OwnerHandle {
-    /// A handle that lets `limit` requests be in flight.
-    pub fn new(actor: ActorRef<Message>, status: Arc<Status>, limit: usize) -> Self {
+    /// Creates a handle that allows `limit` requests in flight.
+    pub fn new(actor: ActorRef<OwnerMessage>, status: Arc<OwnerStatus>, limit: usize) -> Self {
         Self { actor, status, limit }
     }
 
     /// Sends a message.
     ///
     /// # Errors
-    /// [`Overloaded`] when the limit is reached or the actor is gone. The message is shed, and
-    /// what waits for its reply is notified.
-    pub fn send(&self, message: Message) -> Result<(), Overloaded> {
+    /// [`Overloaded`] if the limit is reached or the actor has stopped. The message is shed and its waiters notified.
+    pub fn send(&self, message: OwnerMessage) -> Result<(), Overloaded> {
         let weight = message.weight();
         if self.status.in_flight.fetch_add(weight, Relaxed) + weight > self.limit {
             self.status.in_flight.fetch_sub(weight, Relaxed);
@@ -64,26 +64,24 @@ impl OwnerHandle {
         self.cast(message)
     }
 
-    /// Sends a message even when the limit is reached. For the node's own requests, which come one at a time and have
-    /// to get through even under a load that keeps the owner at its limit.
+    /// Sends a message, ignoring the limit. For internal requests, which are sequential and must progress under load.
     ///
     /// # Errors
-    /// [`Overloaded`] when the actor is gone. The message is lost.
-    pub fn send_beyond_limit(&self, message: Message) -> Result<(), Overloaded> {
+    /// [`Overloaded`] if the actor has stopped. The message is dropped.
+    pub(crate) fn send_beyond_limit(&self, message: OwnerMessage) -> Result<(), Overloaded> {
         self.status.in_flight.fetch_add(message.weight(), Relaxed);
         self.cast(message)
     }
 
-    /// Sends a tick, even when the limit is reached: expired peers have to be removed under any load. Does nothing while
-    /// an earlier tick waits.
+    /// Sends a tick unless one is pending. Ignores the limit, because peers must expire under any load.
     pub fn tick(&self) {
-        if !self.status.tick_waits.swap(true, Relaxed) {
-            // An actor that is gone needs none.
-            let _ = self.send_beyond_limit(Message::Tick);
+        if !self.status.tick_pending.swap(true, Relaxed) {
+            // A stopped actor needs no ticks.
+            let _ = self.send_beyond_limit(OwnerMessage::Tick);
         }
     }
 
-    fn cast(&self, message: Message) -> Result<(), Overloaded> {
+    fn cast(&self, message: OwnerMessage) -> Result<(), Overloaded> {
         self.actor.cast(message).map_err(|error| {
             if let MessagingErr::SendErr(message) = error {
                 message.shed();
@@ -92,43 +90,43 @@ impl OwnerHandle {
         })
     }
 
-    pub fn status(&self) -> &Status {
+    pub fn status(&self) -> &OwnerStatus {
         &self.status
     }
 
-    pub fn actor(&self) -> &ActorRef<Message> {
+    pub(crate) fn actor(&self) -> &ActorRef<OwnerMessage> {
         &self.actor
     }
 }
 
-/// The position of an owner among those of its node.
+/// Index of an owner within its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OwnerIndex(pub usize);
 
-/// All owners of this node. A partition belongs to the owner at its number modulo their count.
+/// Registry of this node's owners. Partition `p` belongs to owner `p % count`.
 pub struct Owners {
     handles: ArcSwap<Vec<OwnerHandle>>,
     hash: KeyedHash,
     partitions: PartitionCount,
-    /// Owners and UDP frontends that failed and were replaced, since the start.
+    /// Restarts of failed owners and UDP frontends since node startup.
     pub restarts: AtomicU64,
-    /// Requests that were shed, since the start.
+    /// Requests shed since node startup.
     pub shed: AtomicU64,
 }
 
 impl Owners {
-    /// No owners yet.
+    /// Creates an empty registry.
     pub fn new(hash: KeyedHash, partitions: PartitionCount) -> Self {
         let (restarts, shed) = Default::default();
         Self { handles: ArcSwap::default(), hash, partitions, restarts, shed }
     }
 
-    /// The current owners. To be loaded once for a batch.
+    /// Returns the current owners. Load once per batch.
     pub fn load(&self) -> arc_swap::Guard<Arc<Vec<OwnerHandle>>> {
         self.handles.load()
     }
 
-    /// Sets the owner at this position, which is at most one above the last.
+    /// Replaces the owner at `at`, or appends it if `at` is the next free index.
     pub fn set(&self, at: OwnerIndex, handle: &OwnerHandle) {
         self.handles.rcu(|handles| {
             let mut handles = Vec::clone(handles);
@@ -145,7 +143,7 @@ impl Owners {
         self.hash.info_hash(info_hash)
     }
 
-    /// The hash that places info hashes and peers.
+    /// The keyed hasher for info hashes and peers.
     pub fn hasher(&self) -> KeyedHash {
         self.hash
     }
@@ -155,7 +153,7 @@ impl Owners {
         self.partitions
     }
 
-    /// The key by which stores find the swarm of an info hash.
+    /// The store key of an info hash.
     pub fn key(&self, info_hash: InfoHash) -> SwarmKey {
         self.hash.swarm_key(info_hash)
     }
@@ -165,50 +163,51 @@ impl Owners {
         self.partitions.partition(hash)
     }
 
-    /// Runs a function on the owner that holds a partition, and returns its result; `None` when that owner is gone or does
-    /// not answer within two seconds. Callers wait for one call before they make the next, so it may exceed the owner's
-    /// limit: anti-entropy has to get through under load, too.
+    /// Runs a closure on a partition's owner. Returns `None` if the owner has stopped or takes over two seconds.
+    ///
+    /// Bypasses the in-flight limit so that anti-entropy progresses under load. Callers must await each call before
+    /// making the next.
     pub async fn visit<T: Send + 'static>(
         &self,
         partition: Partition,
         visit: impl FnOnce(&mut Partitions, Now) -> T + Send + 'static,
     ) -> Option<T> {
-        let (reply, answer) = oneshot::channel();
-        let visit = Message::Visit(Box::new(move |partitions, now| {
-            // The caller may have gone.
+        let (reply, receiver) = oneshot::channel();
+        let visit = OwnerMessage::Visit(Box::new(move |partitions, now| {
+            // The caller may have timed out.
             let _ = reply.send(visit(partitions, now));
         }));
         {
             let handles = self.load();
             handles.get(self.owner_of(partition, handles.len()).0)?.send_beyond_limit(visit).ok()?;
         }
-        timeout(VISIT_DEADLINE, answer).await.ok()?.ok()
+        timeout(VISIT_TIMEOUT, receiver).await.ok()?.ok()
     }
 
-    /// Which of `count` owners holds a partition.
+    /// Maps a partition to one of `count` owners.
     #[inline]
     pub fn owner_of(&self, partition: Partition, count: usize) -> OwnerIndex {
         OwnerIndex(partition.index() % count.max(1))
     }
 
-    /// The owner of a swarm with this keyed hash, as of now.
+    /// Maps a swarm's keyed hash to its current owner.
     pub fn owner_of_swarm(&self, hash: u64) -> OwnerIndex {
         self.owner_of(self.partition(hash), self.load().len())
     }
 
-    /// Sorts items by the owner of their swarm; owners without any are left out.
-    pub fn group_by_owner<T>(
+    /// Groups items by the owner of their swarm, omitting empty groups.
+    pub(crate) fn group_by_owner<T>(
         &self,
         items: impl IntoIterator<Item = T>,
         hash_of: impl Fn(&T) -> u64,
     ) -> impl Iterator<Item = (OwnerHandle, Vec<T>)> {
         let handles = self.handles.load_full();
         let items = items.into_iter();
-        // Room for twice an even share, so that groups seldom have to grow.
+        // Reserve twice the average, so that groups rarely reallocate.
         let room = (2 * items.size_hint().1.unwrap_or(0)).checked_div(handles.len()).unwrap_or(0);
         let mut groups: Vec<Vec<T>> = handles.iter().map(|_| Vec::with_capacity(room)).collect();
         for item in items {
-            // None only while there are no owners at all.
+            // `None` only before the owners have started.
             if let Some(group) = groups.get_mut(self.owner_of(self.partition(hash_of(&item)), handles.len()).0) {
                 group.push(item);
             }

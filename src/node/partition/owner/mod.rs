@@ -1,30 +1,28 @@
-//! Owners: the actors that hold partitions and answer for them, and how other parts reach them.
+//! Partition owner actors, their messages, handles and supervisor.
 
 mod actor;
-mod announcing;
-mod answers;
 mod backlog;
-mod common;
 mod handle;
-mod partial_replies;
+mod message;
+mod metrics;
 mod partitions;
-mod pending_acks;
 mod reply;
-mod requests;
 mod supervisor;
 mod sweep;
 #[cfg(test)]
 mod tests;
 
-pub use actor::{Arguments, Owner};
-pub use announcing::jittered;
-pub use answers::{Answers, Tally};
-pub use common::Common;
-pub use handle::{Overloaded, OwnerHandle, OwnerIndex, Owners, Status};
-pub use partial_replies::PartialReplies;
-pub use partitions::Partitions;
-pub use reply::{Answer, ReplyWriter, trace_slow};
-pub use requests::{
-    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, HttpAnswer, Message, PeerBatch, UdpClient, Visit, summary,
+pub(crate) use actor::OwnerContext;
+#[cfg(test)]
+pub(crate) use handle::OwnerStatus;
+pub(crate) use handle::{Overloaded, OwnerHandle};
+pub use handle::{OwnerIndex, Owners};
+pub use message::UdpClient;
+pub(crate) use message::{
+    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage, RemoteBatch, TracedReply, summary,
 };
-pub use supervisor::{OwnerThread, Start, Supervisor, SupervisorArguments};
+pub(crate) use metrics::AnnounceMetrics;
+pub use partitions::Partitions;
+pub(crate) use reply::{PartialReplies, ReplyData, ReplyWriter};
+pub use supervisor::OwnerThread;
+pub(crate) use supervisor::{StartOwner, Supervisor, SupervisorArguments};

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use crate::partition::replication::Changes;
 use tidings_common::clock::Now;
 use tidings_protocol::{Counts, Family, InfoHash};
 use tidings_swarm::{
     Busiest, ClockAhead, Hlc, HlcTime, KeyedHash, PartitionCount, Quota, Sampler, Store, SwarmKey, V4, V6,
 };
 
-/// The data of an owner.
+use crate::partition::replication::Changes;
+
+/// The stores and pending deltas of one owner.
 pub struct Partitions {
     /// IPv4 peers.
     pub v4: Store<V4>,
@@ -17,7 +18,7 @@ pub struct Partitions {
     pub v6: Store<V6>,
     /// Changes to be replicated at the next flush.
     pub changes: Changes,
-    /// Which swarms get the most announces.
+    /// Top swarms by announce rate.
     pub busiest: Busiest<InfoHash>,
     /// Chooses the announces that `busiest` counts.
     pub(super) sampler: Sampler,
@@ -26,7 +27,7 @@ pub struct Partitions {
 }
 
 impl Partitions {
-    /// Empty ones; for the arguments see [`Store::new`].
+    /// Creates empty stores. `peer_ttl` is in seconds.
     pub fn new(hash: KeyedHash, partitions: PartitionCount, peer_ttl: u16, quota: &Arc<Quota>) -> Self {
         Self {
             v4: Store::new(hash, partitions, peer_ttl, quota.clone()),
@@ -38,27 +39,27 @@ impl Partitions {
         }
     }
 
-    /// Sets the lifetime of peers, in seconds.
-    pub fn set_peer_ttl(&mut self, peer_ttl: u16) {
+    /// Sets the peer TTL in seconds.
+    pub(crate) fn set_peer_ttl(&mut self, peer_ttl: u16) {
         self.v4.set_ttl(peer_ttl);
         self.v6.set_ttl(peer_ttl);
     }
 
-    /// Forgets all records and changes, and returns how many records there were.
+    /// Removes all records and pending deltas, and returns the number of records removed.
     pub fn clear(&mut self) -> usize {
         self.changes = Changes::default();
         self.v4.clear() + self.v6.clear()
     }
 
-    /// Advances the clock past the stamp of a record that was made elsewhere or earlier.
+    /// Advances the hybrid logical clock past a replicated or restored stamp.
     ///
     /// # Errors
-    /// See [`Hlc::observe`].
+    /// [`ClockAhead`] if `seen` is ahead of the wall clock by more than the maximum skew.
     pub fn observe(&mut self, seen: HlcTime, now: Now) -> Result<(), ClockAhead> {
         self.hlc.observe(seen, now.wall_millis)
     }
 
-    /// A time later than all that this node has seen.
+    /// Returns a time later than every stamp this owner has issued or observed.
     pub fn tick(&mut self, now: Now) -> HlcTime {
         self.hlc.tick(now.wall_millis)
     }

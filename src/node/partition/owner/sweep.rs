@@ -1,32 +1,31 @@
-//! Removes the expired records of an owner, in passes over all records. Each tick does a part of a pass.
+//! Incremental expiry: each tick advances a pass over all records of an owner.
 //!
-//! The ages of records depend on these passes, too. A record has the time of its peer's last announce as seconds in 16 bits
-//! ([`Second`]), so its age is wrong once more than 18 hours have passed since. Usually a pass removes it long before that.
-//! But a process can be paused for any length of time: suspended, frozen, or stopped in a debugger.
+//! Record ages depend on these passes. The last announce time is stored as 16-bit seconds ([`Second`]), which wrap
+//! after 18 hours. A pass normally removes a record long before then, but a process can be suspended, frozen or stopped
+//! in a debugger for any length of time.
 
 use std::time::Duration;
 
-use super::partitions::Partitions;
 use tidings_common::clock::Now;
 use tidings_swarm::{AddressFamily, Second, Store, Totals};
 
-/// The time that a pass over all records takes.
-const PASS: Duration = Duration::from_secs(60);
-/// The most time that one tick makes up for. Under a load that delays ticks, each looks at more records, but not at so
-/// many that announces are delayed.
+use super::partitions::Partitions;
+
+/// Duration of a full pass.
+const PASS_DURATION: Duration = Duration::from_secs(60);
+/// Maximum elapsed time that one tick compensates for, so that catching up under load does not delay announces.
 const MAX_CATCH_UP: Duration = Duration::from_secs(1);
-/// The least number of records that a tick looks at.
+/// Minimum records examined per tick.
 const MIN_RECORDS: usize = 64;
 
-/// How long all ages are exact after the beginning of a complete pass. Together with the lifetime of a peer, that is less
-/// than the 18 hours.
-const EXACT: Duration = Duration::from_secs(Second::MAX_AGE as u64);
+/// Time after the start of a completed pass during which no age can wrap: with the peer TTL, less than 18 hours.
+const EXACT_AGE_PERIOD: Duration = Duration::from_secs(Second::MAX_AGE as u64);
 
-/// The passes over the stores of an owner.
-pub struct Sweep {
+/// Expiry progress of one owner.
+pub(crate) struct Sweep {
     /// The uptime of the last tick.
     last: Duration,
-    /// Of IPv4 and IPv6.
+    /// IPv4 and IPv6.
     passes: [Passes; 2],
     exact_until: Duration,
 }
@@ -38,30 +37,33 @@ struct Passes {
     began: Duration,
     /// The uptime when the last complete pass began.
     complete: Duration,
-    /// The most records that there have been during the current pass. If it counted only those that are left, a pass
-    /// would take longer the more it removes.
+    /// Peak record count during the current pass. Using the current count would slow a pass as it removes records.
     records: usize,
 }
 
 impl Sweep {
-    /// Begins at this uptime, with stores that are empty.
-    pub fn new(now: Duration) -> Self {
-        Self { last: now, passes: [Passes { began: now, complete: now, records: 0 }; 2], exact_until: now + EXACT }
+    /// Starts at uptime `now`. The stores must be empty.
+    pub(crate) fn new(now: Duration) -> Self {
+        Self {
+            last: now,
+            passes: [Passes { began: now, complete: now, records: 0 }; 2],
+            exact_until: now + EXACT_AGE_PERIOD,
+        }
     }
 
-    /// Whether the ages of all records can still be computed. If not, no pass has ended for nine hours.
-    pub fn ages_are_exact(&self, now: Now) -> bool {
+    /// Returns false if ages may have wrapped because no pass has completed for nine hours.
+    pub(crate) fn ages_are_exact(&self, now: Now) -> bool {
         now.uptime <= self.exact_until
     }
 
-    /// Looks at the share of the records that is due for the time since the last tick, even if ticks were missed.
-    pub fn tick(&mut self, partitions: &mut Partitions, now: Now) {
+    /// Examines records in proportion to the time since the last tick, which compensates for missed ticks.
+    pub(crate) fn tick(&mut self, partitions: &mut Partitions, now: Now) {
         let elapsed = now.uptime.saturating_sub(self.last).min(MAX_CATCH_UP);
         self.last = now.uptime;
         let [v4, v6] = &mut self.passes;
         v4.step(&mut partitions.v4, now, elapsed);
         v6.step(&mut partitions.v6, now, elapsed);
-        self.exact_until = v4.complete.min(v6.complete) + EXACT;
+        self.exact_until = v4.complete.min(v6.complete) + EXACT_AGE_PERIOD;
     }
 }
 
@@ -69,7 +71,7 @@ impl Passes {
     fn step<F: AddressFamily>(&mut self, store: &mut Store<F>, now: Now, elapsed: Duration) {
         let Totals { leechers, partial_seeds, seeders, stopped, .. } = store.totals();
         self.records = self.records.max(leechers + partial_seeds + seeders + stopped);
-        let share = self.records as u128 * elapsed.as_millis() / PASS.as_millis();
+        let share = self.records as u128 * elapsed.as_millis() / PASS_DURATION.as_millis();
         if store.sweep((share as usize).max(MIN_RECORDS), Second::new(now.uptime.as_secs())) {
             *self = Self { began: now.uptime, complete: self.began, records: 0 };
         }

@@ -1,21 +1,23 @@
-//! An owner as the rest of the node sees it, under a clock that the tests move.
+//! Owner actor tests on a manual clock.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ractor::Actor;
-use tokio::sync::oneshot;
-
-use super::*;
-use crate::access::Emergency;
-use crate::net::outbox::Outbox;
-use crate::partition::testing::{TTL, WALL, info_hash};
 use tidings_common::clock::{Clock, Now};
 use tidings_common::config::Settings;
 use tidings_common::telemetry::trace::{BatchTimes, Traces};
 use tidings_protocol::{Announce, Event, PeerAddr, Source};
 use tidings_swarm::{AddressFamily, KeyedHash, PartitionCount, Quota, V4};
+use tokio::sync::oneshot;
+
+use super::actor::{Owner, OwnerArguments};
+use super::*;
+use crate::access::Emergency;
+use crate::net::outbox::Outbox;
+use crate::partition::testing::{TTL, WALL, info_hash};
 
 const PARTITIONS: PartitionCount = PartitionCount::new(4);
 
@@ -36,19 +38,19 @@ impl Clock for TestClock {
 
 struct TestOwner {
     handle: OwnerHandle,
-    status: Arc<Status>,
+    status: Arc<OwnerStatus>,
     hash: KeyedHash,
     clock: Arc<TestClock>,
 }
 
 impl TestOwner {
-    /// An owner that lets `limit` requests be in flight.
+    /// Starts an owner that allows `limit` requests in flight.
     async fn start(limit: usize) -> Self {
         let clock = Arc::new(TestClock::default());
         let hash = KeyedHash::new(&[1; 16]);
         let mut settings = Settings::default();
-        settings.announce.peer_ttl = TTL;
-        let common = Arc::new(Common {
+        settings.announce.peer_ttl = Duration::from_secs(TTL.into());
+        let common = Arc::new(OwnerContext {
             hash,
             partitions: PARTITIONS,
             emergency: Arc::new(Emergency::new(&settings)),
@@ -57,66 +59,66 @@ impl TestOwner {
             clock: clock.clone(),
             replication: None,
             traces: Traces::off(),
-            answers: Arc::new(Answers::new(clock.clone())),
+            announce_metrics: Arc::new(AnnounceMetrics::new(clock.clone())),
         });
-        let status = Arc::new(Status::default());
+        let status = Arc::new(OwnerStatus::default());
         let outbox = Arc::new(Outbox::new(Vec::new().into()));
-        let arguments = Arguments { common, outbox, status: status.clone(), seed: 1 };
+        let arguments = OwnerArguments { common, outbox, status: status.clone(), seed: 1 };
         let (actor, _) = Owner::spawn(None, Owner, arguments).await.unwrap();
         Self { handle: OwnerHandle::new(actor, status.clone(), limit), status, hash, clock }
     }
 
-    fn pass(&self, seconds: u64) {
+    fn advance(&self, seconds: u64) {
         self.clock.uptime_millis.fetch_add(seconds * 1_000, Relaxed);
     }
 
-    /// Announces a peer, and returns the number of leechers and the addresses of the peers that it is sent.
+    /// Announces a peer, and returns the leecher count and peers of the reply.
     async fn announce(&self, number: u32, event: Event) -> (u32, Vec<PeerAddr>) {
         let (info_hash, peer) = (info_hash(1), PeerAddr::new((0x0a00_0000 + number).to_be_bytes().into(), 80));
         let announce = Announce { info_hash, peer, event, seeder: false, num_want: 50 };
-        let (reply, answer) = oneshot::channel();
-        let (hash, reply_to) = (self.hash.info_hash(&info_hash), AnnounceReplyTo::Http(reply));
+        let (reply, receiver) = oneshot::channel();
+        let (hash, reply_to) = (self.hash.info_hash(&info_hash), AnnounceReplyTo::Channel(reply));
         let request = AnnounceRequest { announce, hash, source: Source::Owner, reply_to, trace: None };
         let batch =
-            AnnounceBatch { requests: vec![request], times: BatchTimes::default(), until: Duration::MAX, peer: None };
-        self.handle.send(Message::Announces(batch)).unwrap();
-        let (reply, _) = answer.await.unwrap();
+            AnnounceBatch { requests: vec![request], times: BatchTimes::default(), until: Duration::MAX, remote: None };
+        self.handle.send(OwnerMessage::Announces(batch)).unwrap();
+        let (reply, _) = receiver.await.unwrap();
         let peers = reply.peers.compact.chunks(6).map(|key| V4::peer(key.try_into().unwrap()));
         (reply.counts.leechers, peers.collect())
     }
 
-    /// Lets the owner work on everything that it was sent, and returns how many records it holds.
+    /// Waits for the mailbox to drain, and returns the number of stored records.
     async fn records(&self) -> usize {
-        let (reply, answer) = oneshot::channel();
-        let visit = Message::Visit(Box::new(move |partitions, _| _ = reply.send(partitions.v4.totals().leechers)));
+        let (reply, receiver) = oneshot::channel();
+        let visit = OwnerMessage::Visit(Box::new(move |partitions, _| _ = reply.send(partitions.v4.totals().leechers)));
         self.handle.send_beyond_limit(visit).unwrap();
-        answer.await.unwrap()
+        receiver.await.unwrap()
     }
 }
 
 #[tokio::test]
-async fn an_owner_at_its_limit_removes_expired_peers_all_the_same() {
+async fn overloaded_owner_still_expires_peers() {
     let mut owner = TestOwner::start(16).await;
     for number in 0..10 {
         owner.announce(number, Event::None).await;
     }
-    owner.pass(u64::from(TTL) + 1);
-    // Whatever is sent now finds it at its limit.
+    owner.advance(u64::from(TTL) + 1);
+    // A limit of zero sheds every message.
     owner.handle = OwnerHandle::new(owner.handle.actor().clone(), owner.status.clone(), 0);
-    assert_eq!(owner.handle.send(Message::Tick), Err(Overloaded));
+    assert_eq!(owner.handle.send(OwnerMessage::Tick), Err(Overloaded));
     owner.handle.tick();
     assert_eq!(owner.records().await, 0);
 }
 
 #[tokio::test]
-async fn ticks_that_are_late_make_up_for_those_that_are_missing() {
+async fn sweep_compensates_for_missed_ticks() {
     let owner = TestOwner::start(16).await;
     for number in 0..10_000 {
         owner.announce(number, Event::None).await;
     }
-    owner.pass(u64::from(TTL) + 1);
+    owner.advance(u64::from(TTL) + 1);
     for _ in 0..=61 {
-        owner.pass(1);
+        owner.advance(1);
         owner.handle.tick();
         owner.records().await;
     }
@@ -124,7 +126,7 @@ async fn ticks_that_are_late_make_up_for_those_that_are_missing() {
 }
 
 #[tokio::test]
-async fn ticks_do_not_pile_up_behind_an_owner_that_does_not_come_to_them() {
+async fn pending_ticks_are_coalesced() {
     let owner = TestOwner::start(16).await;
     // On this test's single thread the owner runs only while the test waits.
     (0..1_000).for_each(|_| owner.handle.tick());
@@ -135,44 +137,44 @@ async fn ticks_do_not_pile_up_behind_an_owner_that_does_not_come_to_them() {
     assert_eq!(owner.status.in_flight.load(Relaxed), 1);
 }
 
-/// The seconds after which the ages of records repeat.
+/// Seconds after which record ages wrap.
 const WRAP: u64 = 1 << 16;
 
 #[tokio::test]
-async fn a_node_that_was_paused_until_ages_repeat_returns_no_old_peer() {
+async fn age_wraparound_revives_no_peers() {
     for peers in [1, 2, 20, 200] {
         for extra in [0, 1, 600, u64::from(TTL)] {
             let owner = TestOwner::start(16).await;
             for number in 0..peers {
                 owner.announce(number, Event::None).await;
             }
-            owner.pass(WRAP + extra);
+            owner.advance(WRAP + extra);
             assert_eq!(owner.announce(1_000, Event::None).await, (1, vec![]), "{peers} peers, {extra} s");
-            assert_eq!(owner.announce(1_001, Event::None).await.0, 2, "it goes on as usual");
+            assert_eq!(owner.announce(1_001, Event::None).await.0, 2, "new peers must be stored");
         }
     }
 }
 
 #[tokio::test]
-async fn a_node_that_is_paused_repeatedly_returns_no_old_peer() {
+async fn repeated_pauses_revive_no_peers() {
     let owner = TestOwner::start(16).await;
     for number in 0..2_000 {
         owner.announce(number, Event::None).await;
     }
-    // It gets a single tick after each part, which is far from a pass over all records.
+    // One tick per pause is far too few to complete a pass.
     for part in [WRAP / 3, WRAP / 3, WRAP / 3 + 10] {
-        owner.pass(part);
+        owner.advance(part);
         owner.handle.tick();
     }
     assert_eq!(owner.announce(10_000, Event::None).await, (1, vec![]));
 }
 
 #[tokio::test]
-async fn a_node_that_runs_forgets_no_peer_that_announces_itself() {
+async fn active_peers_survive_age_wraparound() {
     let owner = TestOwner::start(16).await;
     owner.announce(0, Event::None).await;
     for round in 0..2 * WRAP / 600 {
-        owner.pass(600);
+        owner.advance(600);
         owner.handle.tick();
         assert_eq!(owner.announce(1, Event::None).await.0, 2, "round {round}");
         owner.announce(0, Event::None).await;
@@ -180,17 +182,17 @@ async fn a_node_that_runs_forgets_no_peer_that_announces_itself() {
 }
 
 #[tokio::test]
-async fn a_wall_clock_that_is_set_back_loses_no_peer_and_no_stop() {
+async fn clock_rollback_keeps_peers_and_stops() {
     let owner = TestOwner::start(16).await;
     owner.announce(0, Event::None).await;
     owner.announce(1, Event::None).await;
     owner.clock.set_back.store(24 * 3_600_000, Relaxed);
-    owner.pass(60);
+    owner.advance(60);
     owner.handle.tick();
     assert_eq!(owner.announce(2, Event::None).await.0, 3);
-    // The stop is newer, although the wall clock shows yesterday.
+    // The stop gets a newer stamp although the wall clock went back a day.
     assert_eq!(owner.announce(0, Event::Stopped).await.0, 2);
     assert_eq!(owner.announce(1, Event::None).await.1.len(), 1);
-    owner.pass(u64::from(TTL) + 1);
+    owner.advance(u64::from(TTL) + 1);
     assert_eq!(owner.announce(3, Event::None).await, (1, vec![]), "lifetimes do not depend on the wall clock");
 }

@@ -1,13 +1,13 @@
-//! What happens once a replica has acknowledged changes.
+//! Callbacks for replica acknowledgements.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
-/// Called once the changes of a flush have arrived at a replica (`true`), or once some of them cannot arrive soon
-/// (`false`).
-pub type OnAck = Box<dyn FnOnce(bool) + Send + Sync>;
+/// Called with `true` when a replica has acknowledged a whole flush, or `false` if any batch failed or timed out.
+pub(crate) type OnAck = Box<dyn FnOnce(bool) + Send + Sync>;
 
-/// Shared by the batches that a flush is split into: runs its function when the last of them is dropped.
+/// Shared by all batches of a flush. Runs its callback when the last clone is dropped.
 #[derive(Clone)]
 pub struct PendingAck(Arc<RunOnDrop>);
 
@@ -22,8 +22,8 @@ impl PendingAck {
         Self(Arc::new(RunOnDrop { on_ack: Some(on_ack), missed: AtomicBool::new(false) }))
     }
 
-    /// Drops it for a batch that did not reach the replica, or not in time.
-    pub fn miss(self) {
+    /// Drops this clone, marking its batch as failed or timed out.
+    pub(crate) fn miss(self) {
         self.0.missed.store(true, Relaxed);
     }
 }
@@ -42,8 +42,8 @@ mod tests {
 
     use super::*;
 
-    /// An acknowledgement for two batches, and what its function was called with.
-    fn of_two() -> (PendingAck, PendingAck, Arc<Mutex<Vec<bool>>>) {
+    /// Returns two clones of an acknowledgement, and the log of callback arguments.
+    fn ack_pair() -> (PendingAck, PendingAck, Arc<Mutex<Vec<bool>>>) {
         let calls = Arc::new(Mutex::new(Vec::new()));
         let noted = calls.clone();
         let first = PendingAck::new(Box::new(move |replicated| noted.lock().push(replicated)));
@@ -51,8 +51,8 @@ mod tests {
     }
 
     #[test]
-    fn the_function_runs_once_when_the_last_batch_is_gone() {
-        let (first, second, calls) = of_two();
+    fn callback_runs_once_after_last_batch() {
+        let (first, second, calls) = ack_pair();
         drop(first);
         assert!(calls.lock().is_empty());
         drop(second);
@@ -60,8 +60,8 @@ mod tests {
     }
 
     #[test]
-    fn one_batch_that_did_not_arrive_is_enough() {
-        let (first, second, calls) = of_two();
+    fn one_missed_batch_fails_the_ack() {
+        let (first, second, calls) = ack_pair();
         first.miss();
         drop(second);
         assert_eq!(*calls.lock(), [false]);

@@ -1,37 +1,64 @@
-//! The changes that one other node has not acknowledged. While the node is up the queue is short; while it is down, this is
-//! its queue of hints.
+//! Per-node queue of unacknowledged deltas. While the node is down, it serves as the hint queue.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
-use super::ack::PendingAck;
-use crate::partition::record_codec::RecordBatch;
 use tidings_cluster::link::{Class, Completion, Link, LinkError};
-use tidings_cluster::rpc::{Refusal, Reply, Request};
+use tidings_cluster::rpc::{RejectReason, ReplicationReply, ReplicationRequest};
 use tidings_common::clock::Clock;
 use tidings_common::faults;
 use tidings_common::telemetry::trace::{ErrorType, RequestTrace, Traces, names};
 
-mod batch;
+use super::ack::PendingAck;
+use crate::partition::record_codec::RecordBatch;
 
-use batch::Batch;
+/// Maximum requests in flight. Queued batches are coalesced, so many small batches do not need a larger window.
+const MAX_IN_FLIGHT: usize = 32;
+/// Timeout after which an unacknowledged batch is resent.
+const RESEND_TIMEOUT: Duration = Duration::from_secs(2);
+/// Minimum timeout for a batch with pending replies, however long it was queued.
+const MIN_ACK_TIMEOUT: Duration = Duration::from_millis(1);
+/// Queued batches are coalesced up to this size. Far below the request limit, because announces and pings share the
+/// connection and wait behind all data in flight.
+const MAX_COALESCED_BYTES: usize = 4 << 10;
 
-/// Requests in flight at a time. Batches that wait for their turn are merged, so that many small ones do not need more.
-const WINDOW: usize = 32;
-/// How long the other node may take to acknowledge a batch before it is sent again.
-const DEADLINE: Duration = Duration::from_secs(2);
-/// The least such time for a batch that a reply waits for, however long the batch has waited for its turn.
-const LEAST_DEADLINE: Duration = Duration::from_millis(1);
+/// The deltas of one request.
+struct Batch {
+    bytes: Vec<u8>,
+    record_count: usize,
+    created: Duration,
+    forward: bool,
+    ack: Option<PendingAck>,
+    /// Non-empty if any record comes from a traced announce.
+    traces: Vec<RequestTrace>,
+}
 
-/// The batches for one other node, oldest first. A batch may arrive twice or after a later one: merging records is
-/// idempotent and commutative.
+impl Batch {
+    /// Returns whether `more` can be appended. Record ages are relative to the second of creation, which must match.
+    fn can_append(&self, more: &Self) -> bool {
+        self.bytes.len() < MAX_COALESCED_BYTES
+            && self.ack.is_none()
+            && more.ack.is_none()
+            && self.forward == more.forward
+            && self.created.as_secs() == more.created.as_secs()
+    }
+
+    fn append(&mut self, more: Self) {
+        self.bytes.extend_from_slice(&more.bytes);
+        self.record_count += more.record_count;
+        self.traces.extend(more.traces);
+    }
+}
+
+/// Bounded queue of delta batches for one remote node.
+///
+/// Batches may be duplicated or reordered, which is safe because merging is idempotent and commutative.
 pub struct DeltaQueue {
     limit: usize,
-    /// How long the other node may take while a reply to a client waits.
-    ack_deadline: Duration,
+    /// Acknowledgement timeout while a client reply is pending.
+    ack_timeout: Duration,
     link: Arc<Link>,
     clock: Arc<dyn Clock>,
     traces: Traces,
@@ -40,14 +67,13 @@ pub struct DeltaQueue {
 
 #[derive(Default)]
 struct QueueState {
-    /// Batches that a reply to a client waits for: sent first, so that they do not queue behind the hints for a node that
-    /// has come back.
+    /// Batches with pending client replies. Sent first, so that they do not queue behind hints after a reconnect.
     urgent: VecDeque<Batch>,
     waiting: VecDeque<Batch>,
     in_flight: usize,
-    /// Of all batches, those in flight included.
+    /// Total size of queued and in-flight batches.
     bytes: usize,
-    /// Changes were dropped: the other node has to compare.
+    /// Deltas were dropped, so the remote node needs a comparison.
     gap: bool,
     /// The queue for a later incarnation of the node, which has replaced this one.
     successor: Option<Arc<DeltaQueue>>,
@@ -57,19 +83,19 @@ struct QueueState {
 /// The state of a queue, for status and metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueStatus {
-    /// Batches that wait or are on their way.
+    /// Number of queued and in-flight batches.
     pub batches: usize,
-    /// Their bytes.
+    /// Total size of queued and in-flight batches.
     pub bytes: usize,
-    /// How long the oldest has waited.
+    /// Age of the oldest queued batch.
     pub lag: Duration,
-    /// Records that were delivered, since the start.
+    /// Total records acknowledged.
     pub delivered: u64,
-    /// Bytes that were delivered, since the start.
+    /// Total bytes acknowledged.
     pub delivered_bytes: u64,
-    /// Records that were dropped because the queue was full, since the start.
+    /// Total records dropped because the queue overflowed or their batch was rejected as malformed.
     pub dropped: u64,
-    /// Batches that had to be sent again, since the start.
+    /// Total batches requeued for a retry.
     pub resent: u64,
 }
 
@@ -78,10 +104,10 @@ impl QueueState {
         self.urgent.pop_front().or_else(|| self.waiting.pop_front())
     }
 
-    /// What to send in the next request.
+    /// Takes the next batch to send, coalescing later batches into it.
     fn next(&mut self) -> Option<Batch> {
         let mut batch = self.pop()?;
-        while let Some(more) = self.waiting.pop_front_if(|more| batch.takes(more)) {
+        while let Some(more) = self.waiting.pop_front_if(|more| batch.can_append(more)) {
             batch.append(more);
         }
         Some(batch)
@@ -89,29 +115,28 @@ impl QueueState {
 }
 
 impl DeltaQueue {
-    /// An empty queue of at most `limit` bytes for the node behind `link`. A reply to a client waits for that node no longer
-    /// than `ack_deadline`.
+    /// Creates a queue of at most `limit` bytes. Client replies wait at most `ack_timeout` for an acknowledgement.
     pub fn new(
         link: Arc<Link>,
         limit: usize,
-        ack_deadline: Duration,
+        ack_timeout: Duration,
         clock: Arc<dyn Clock>,
         traces: Traces,
     ) -> Arc<Self> {
-        Arc::new(Self { limit, ack_deadline, link, clock, traces, state: Mutex::default() })
+        Arc::new(Self { limit, ack_timeout, link, clock, traces, state: Mutex::default() })
     }
 
-    /// Adds a batch, and sends what can be sent. `ack` is dropped once the other node has the batch, or is found
-    /// unreachable.
-    pub fn push(self: &Arc<Self>, pieces: RecordBatch, forward: bool, now: Duration, ack: Option<PendingAck>) {
-        let records = pieces.records;
-        let mut trace = self.traces.start_batch(now, &pieces.causes);
+    /// Enqueues a batch and sends as much as the window allows. `ack` completes when the batch is acknowledged or the
+    /// node is found unreachable.
+    pub fn push(self: &Arc<Self>, batch: RecordBatch, forward: bool, now: Duration, ack: Option<PendingAck>) {
+        let record_count = batch.records;
+        let mut trace = self.traces.start_batch(now, &batch.causes);
         if let Some(trace) = &mut trace {
-            trace.root().set(names::key::RECORDS, records as i64);
+            trace.root().set(names::key::RECORDS, record_count as i64);
             trace.root().set(names::key::CROSS_REGION, forward);
         }
         let traces = trace.into_iter().map(|trace| *trace).collect();
-        self.add(Batch { pieces: pieces.into_bytes(), records, made: now, forward, ack, traces });
+        self.add(Batch { bytes: batch.into_bytes(), record_count, created: now, forward, ack, traces });
     }
 
     fn add(self: &Arc<Self>, batch: Batch) {
@@ -119,20 +144,20 @@ impl DeltaQueue {
         {
             let mut state = self.state.lock();
             if let Some(successor) = state.successor.clone() {
-                // The owner that pushes has yet to see the new routes.
+                // The calling owner still uses the old routes.
                 drop(state);
                 return successor.add(batch);
             }
-            let bytes = batch.pieces.len();
+            let bytes = batch.bytes.len();
             if state.bytes + bytes > self.limit && !faults::OVERFLOW_UNNOTICED.is_on() {
                 state.gap = true;
             }
             if state.bytes + bytes > self.limit {
-                // Everything that waits is dropped, as the other node now has to compare anyway.
+                // Drop the whole queue: the remote node now needs a comparison anyway.
                 while let Some(mut batch) = state.pop() {
                     batch.traces.iter_mut().for_each(|trace| trace.fail(ErrorType::QueueFull));
-                    state.bytes -= batch.pieces.len();
-                    state.counts.dropped += batch.records as u64;
+                    state.bytes -= batch.bytes.len();
+                    state.counts.dropped += batch.record_count as u64;
                     released.extend(batch.ack);
                 }
             }
@@ -140,21 +165,21 @@ impl DeltaQueue {
             let queue = if batch.ack.is_some() { &mut state.urgent } else { &mut state.waiting };
             queue.push_back(batch);
         }
-        // Not under the lock: this sends replies.
+        // Callbacks send replies, so run them outside the lock.
         released.into_iter().for_each(PendingAck::miss);
         self.pump();
     }
 
-    /// Sends what can be sent. Called at every tick as well, for when the link has come back.
-    pub fn pump(self: &Arc<Self>) {
-        // At most a window at a time: a batch that fails at once is sent again at the next call.
-        for _ in 0..WINDOW {
+    /// Sends queued batches up to the window size. Also called at every tick, to resume after a reconnect.
+    pub(crate) fn pump(self: &Arc<Self>) {
+        // Bounded, because a batch that fails immediately is requeued.
+        for _ in 0..MAX_IN_FLIGHT {
             if !self.link.is_routable() {
                 return self.release_acks();
             }
             let batch = {
                 let mut state = self.state.lock();
-                if state.in_flight >= WINDOW {
+                if state.in_flight >= MAX_IN_FLIGHT {
                     drop(state);
                     return self.release_overdue_acks();
                 }
@@ -167,27 +192,30 @@ impl DeltaQueue {
     }
 
     fn send(self: &Arc<Self>, mut batch: Batch) {
-        let waited = self.clock.uptime().saturating_sub(batch.made);
-        let pieces = std::mem::take(&mut batch.pieces);
-        let request =
-            Request::Deltas { forward: batch.forward, waited: waited.as_secs() as u32, pieces: pieces.into() };
-        let deadline = match batch.ack {
-            Some(_) => self.ack_deadline.saturating_sub(waited).max(LEAST_DEADLINE),
-            None => DEADLINE,
+        let waited = self.clock.uptime().saturating_sub(batch.created);
+        let records = std::mem::take(&mut batch.bytes);
+        let request = ReplicationRequest::Deltas {
+            forward: batch.forward,
+            waited: waited.as_secs() as u32,
+            records: records.into(),
+        };
+        let timeout = match batch.ack {
+            Some(_) => self.ack_timeout.saturating_sub(waited).max(MIN_ACK_TIMEOUT),
+            None => RESEND_TIMEOUT,
         };
         let link = self.link.clone();
         let call =
             |trace: &mut RequestTrace| (0, trace.begin_call(names::span::CALL_DELTAS, link.target().id.to_string()));
         let spans: Vec<_> = batch.traces.iter_mut().map(call).collect();
-        // The request is encoded within the call, and its bytes are kept for another try.
-        let mut flight = Flight { queue: self.clone(), batch: Some(batch), request: request.clone() };
+        // Keep the request for a retry; the link encodes it during the call.
+        let mut flight = InFlightBatch { queue: self.clone(), batch: Some(batch), request: request.clone() };
         if faults::LOSE_LARGE_BATCHES.is_on() && flight.bytes() > faults::LARGE_BATCH {
             return flight.delivered();
         }
-        link.send_traced(Class::Request, &request, &spans, deadline, Box::new(flight));
+        link.send_traced(Class::Request, &request, &spans, timeout, Box::new(flight));
     }
 
-    /// Replies do not wait for a node that cannot be reached.
+    /// Releases all pending replies because the node is unreachable.
     fn release_acks(&self) {
         let mut released: Vec<PendingAck> = Vec::new();
         {
@@ -196,31 +224,31 @@ impl DeltaQueue {
             released.extend(urgent.iter_mut().filter_map(|batch| batch.ack.take()));
             waiting.append(urgent);
         }
-        // Not under the lock: this sends replies.
+        // Callbacks send replies, so run them outside the lock.
         released.into_iter().for_each(PendingAck::miss);
     }
 
-    /// Releases replies that have waited for `ack_deadline` before their batch was sent, as too many are in flight to a
-    /// node that hangs.
+    /// Releases replies whose batch timed out while still queued, which happens when a hung node fills the window.
     fn release_overdue_acks(&self) {
         let now = self.clock.uptime();
         let mut released: Vec<PendingAck> = Vec::new();
         {
             let mut state = self.state.lock();
-            let overdue = |batch: &mut Batch| batch.made + self.ack_deadline <= now;
+            let overdue = |batch: &mut Batch| batch.created + self.ack_timeout <= now;
             while let Some(mut batch) = state.urgent.pop_front_if(overdue) {
                 released.extend(batch.ack.take());
                 state.waiting.push_back(batch);
             }
         }
-        // Not under the lock: this sends replies.
+        // Callbacks send replies, so run them outside the lock.
         released.into_iter().for_each(PendingAck::miss);
     }
 
-    /// Moves everything to the queue for a later incarnation of the same node. That one pulls what it is to hold, but some
-    /// changes exist nowhere else: those that could be sent to no other node, and those for its whole region. The mark that
-    /// changes were dropped moves, too.
-    pub fn move_to(&self, to: &Arc<Self>) {
+    /// Moves all batches and the gap flag to the queue of the node's next incarnation.
+    ///
+    /// A restarted node pulls its partitions, but its sources may lack deltas that had no other recipient or were
+    /// addressed to its whole region.
+    pub(crate) fn move_to(&self, to: &Arc<Self>) {
         let (urgent, waiting, gap) = {
             let mut state = self.state.lock();
             state.successor = Some(to.clone());
@@ -230,15 +258,14 @@ impl DeltaQueue {
         };
         let mut state = to.state.lock();
         state.gap |= gap;
-        state.bytes += urgent.iter().chain(&waiting).map(|batch| batch.pieces.len()).sum::<usize>();
+        state.bytes += urgent.iter().chain(&waiting).map(|batch| batch.bytes.len()).sum::<usize>();
         state.urgent.extend(urgent);
         state.waiting.extend(waiting);
     }
 
-    /// Moves what waits for another region to the queue of another node there, which passes it on as well; as much as that
-    /// queue has room for.
-    pub fn redirect_cross_region(&self, to: &Arc<Self>) {
-        // Their bytes count here until they have been moved.
+    /// Moves as many cross-region batches as fit to the queue of another node in the same remote region.
+    pub(crate) fn redirect_cross_region(&self, to: &Arc<Self>) {
+        // The batches count against this queue until they are moved.
         let mut moved: VecDeque<Batch>;
         {
             let mut state = self.state.lock();
@@ -251,9 +278,9 @@ impl DeltaQueue {
         let mut bytes = 0;
         {
             let mut state = to.state.lock();
-            while let Some(batch) = moved.pop_front_if(|batch| state.bytes + batch.pieces.len() <= to.limit) {
-                bytes += batch.pieces.len();
-                state.bytes += batch.pieces.len();
+            while let Some(batch) = moved.pop_front_if(|batch| state.bytes + batch.bytes.len() <= to.limit) {
+                bytes += batch.bytes.len();
+                state.bytes += batch.bytes.len();
                 state.waiting.push_back(batch);
             }
         }
@@ -263,8 +290,8 @@ impl DeltaQueue {
         state.waiting = moved;
     }
 
-    /// Whether changes were dropped since the last call. Not reported before the other node can be reached.
-    pub fn take_gap(&self) -> bool {
+    /// Returns and clears the flag for dropped deltas. Returns false while the node is unreachable.
+    pub(crate) fn take_gap(&self) -> bool {
         let mut state = self.state.lock();
         self.link.is_routable() && std::mem::take(&mut state.gap)
     }
@@ -278,27 +305,27 @@ impl DeltaQueue {
     pub fn status(&self) -> QueueStatus {
         let now = self.clock.uptime();
         let state = self.state.lock();
-        let oldest = [&state.urgent, &state.waiting].into_iter().filter_map(|queue| Some(queue.front()?.made)).min();
+        let oldest = [&state.urgent, &state.waiting].into_iter().filter_map(|queue| Some(queue.front()?.created)).min();
         QueueStatus {
             batches: state.urgent.len() + state.waiting.len() + state.in_flight,
             bytes: state.bytes,
-            lag: oldest.map(|made| now.saturating_sub(made)).unwrap_or_default(),
+            lag: oldest.map(|created| now.saturating_sub(created)).unwrap_or_default(),
             ..state.counts
         }
     }
 }
 
 /// A batch in flight.
-struct Flight {
+struct InFlightBatch {
     queue: Arc<DeltaQueue>,
     batch: Option<Batch>,
-    request: Request,
+    request: ReplicationRequest,
 }
 
-impl Flight {
+impl InFlightBatch {
     fn bytes(&self) -> usize {
         match &self.request {
-            Request::Deltas { pieces, .. } => pieces.len(),
+            ReplicationRequest::Deltas { records, .. } => records.len(),
             _ => 0,
         }
     }
@@ -310,7 +337,7 @@ impl Flight {
             let mut state = self.queue.state.lock();
             state.in_flight -= 1;
             state.bytes = state.bytes.saturating_sub(bytes);
-            state.counts.delivered += batch.records as u64;
+            state.counts.delivered += batch.record_count as u64;
             state.counts.delivered_bytes += bytes as u64;
         }
         batch.traces.into_iter().for_each(RequestTrace::finish);
@@ -318,16 +345,16 @@ impl Flight {
         self.queue.pump();
     }
 
-    /// The batch can never be delivered: the other node has to compare instead.
+    /// Drops the batch and flags a gap, so that anti-entropy repairs the loss.
     fn undeliverable(&mut self) {
         let Some(mut batch) = self.batch.take() else { return };
-        batch.traces.iter_mut().for_each(|trace| trace.fail(ErrorType::NotMerged));
+        batch.traces.iter_mut().for_each(|trace| trace.fail(ErrorType::MergeFailed));
         let bytes = self.bytes();
         let successor = {
             let mut state = self.queue.state.lock();
             state.in_flight -= 1;
             state.bytes = state.bytes.saturating_sub(bytes);
-            state.counts.dropped += batch.records as u64;
+            state.counts.dropped += batch.record_count as u64;
             state.gap |= state.successor.is_none();
             state.successor.clone()
         };
@@ -339,14 +366,14 @@ impl Flight {
         }
     }
 
-    /// The batch has to be sent again.
-    fn failed_with(&mut self, error: ErrorType) {
+    /// Requeues the batch for a retry.
+    fn requeue(&mut self, error: ErrorType) {
         let Some(mut batch) = self.batch.take() else { return };
         batch.traces.iter_mut().for_each(|trace| trace.end_call(Some(error)));
-        // The client does not wait for another try: its owner has the announce, and the replica will have it.
+        // The client does not wait for the retry: the owner has the announce, and the replica will receive it.
         let ack = batch.ack.take();
-        if let Request::Deltas { pieces, .. } = &mut self.request {
-            batch.pieces = std::mem::take(pieces).into_vec();
+        if let ReplicationRequest::Deltas { records, .. } = &mut self.request {
+            batch.bytes = std::mem::take(records).into_vec();
         }
         let successor = {
             let mut state = self.queue.state.lock();
@@ -358,7 +385,7 @@ impl Flight {
         {
             let mut state = queue.state.lock();
             if successor.is_some() {
-                state.bytes += batch.pieces.len();
+                state.bytes += batch.bytes.len();
             }
             state.waiting.push_front(batch);
         }
@@ -368,22 +395,26 @@ impl Flight {
     }
 }
 
-impl Completion for Flight {
-    fn reply(&mut self, reply: Reply, _last: bool) {
+impl Completion for InFlightBatch {
+    type Reply = ReplicationReply;
+
+    fn reply(&mut self, reply: ReplicationReply, _last: bool) {
         match reply {
-            Reply::Done => self.delivered(),
-            _ => self.failed_with(ErrorType::UnexpectedReply),
+            ReplicationReply::Done => self.delivered(),
+            _ => self.requeue(ErrorType::UnexpectedReply),
         }
     }
 
     fn failed(mut self: Box<Self>, error: LinkError) {
         match error {
-            // The other node cannot read it, or it could not even be sent; another try would not change that.
-            LinkError::Refused(Refusal::Malformed) => self.undeliverable(),
-            error => self.failed_with(ErrorType::Link(error.kind())),
+            // The request could not be encoded or decoded, so a retry would fail too.
+            LinkError::Rejected(RejectReason::Malformed) => self.undeliverable(),
+            error => self.requeue(ErrorType::Link(error.kind())),
         }
     }
 }
 
+#[cfg(test)]
+mod memory_net;
 #[cfg(test)]
 mod tests;

@@ -1,69 +1,69 @@
-//! Where requests and changes for a partition go: the routing table, with a link and a queue for each of its nodes.
+//! The routing table, combined with a link and a delta queue for each remote node.
 
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-
-use super::queue::DeltaQueue;
 use tidings_cluster::link::Link;
 use tidings_cluster::{NodeId, NodeIndex, RoutingTable};
 use tidings_common::config::Replicate;
 use tidings_protocol::Source;
 use tidings_swarm::Partition;
 
-/// The current routes. To be loaded once for a batch.
+use super::queue::DeltaQueue;
+
+/// The current routes. Load once per batch.
 pub type SharedRoutes = Arc<ArcSwap<Routes>>;
 
 /// The routes of one view of the membership.
 pub struct Routes {
-    /// Who holds what.
+    /// Holders and assigned nodes of each partition.
     pub table: RoutingTable,
-    /// By node; `None` for this one.
-    peers: Vec<Option<Peer>>,
+    /// Indexed by [`NodeIndex`]; `None` for the local node.
+    remotes: Vec<Option<RemoteHandle>>,
 }
 
-/// How to reach another node.
+/// The link and delta queue of a remote node.
 #[derive(Clone)]
-pub struct Peer {
+pub struct RemoteHandle {
     pub link: Arc<Link>,
-    /// Changes that it has not acknowledged.
+    /// Deltas that the node has not acknowledged.
     pub queue: Arc<DeltaQueue>,
 }
 
-/// Where a request goes next.
+/// The next hop of a request.
 #[derive(Clone, Copy)]
 pub enum Route<'a> {
-    /// To an owner of this node, which answers as this source.
+    /// A local owner, serving in the given role.
     Here(Source),
-    /// To another node, which answers as this source.
+    /// A remote node, serving in the given role.
     Node(NodeIndex, &'a Arc<Link>, Source),
-    /// Nowhere: no node that holds the partition can be reached.
+    /// No holder of the partition is reachable.
     NoHolder,
 }
 
 impl Routes {
-    /// Routes by this table, with the peers in the order of its nodes.
-    pub fn new(table: RoutingTable, peers: Vec<Option<Peer>>) -> Self {
-        Self { table, peers }
+    /// Creates routes. `remotes` must be in the order of the table's nodes.
+    pub fn new(table: RoutingTable, remotes: Vec<Option<RemoteHandle>>) -> Self {
+        Self { table, remotes }
     }
 
-    /// How to reach a node; `None` for this one.
-    pub fn peer(&self, node: NodeIndex) -> Option<&Peer> {
-        self.peers.get(node.index())?.as_ref()
+    /// Returns a node's link and queue; `None` for the local node.
+    pub fn remote(&self, node: NodeIndex) -> Option<&RemoteHandle> {
+        self.remotes.get(node.index())?.as_ref()
     }
 
-    /// Whether a holder of each partition can be reached.
-    pub fn reach_all(&self) -> bool {
+    /// Returns whether every partition has a reachable holder.
+    pub(crate) fn all_partitions_reachable(&self) -> bool {
         self.table.partitions().iter().all(|partition| !matches!(self.next(partition, &[]), Route::NoHolder))
     }
 
-    /// For each other region that shares only the number of its peers, the first reachable holder of a partition.
-    pub fn counting(&self, partition: Partition) -> Vec<NodeIndex> {
+    /// Returns the first reachable holder of a partition in each other region that shares only peer counts.
+    pub(crate) fn count_only_holders(&self, partition: Partition) -> Vec<NodeIndex> {
         let mut found: Vec<NodeIndex> = Vec::new();
         for &node in &self.table.candidates(partition)[self.table.in_region(partition).len()..] {
             let it = self.table.node(node);
             let is_new = found.iter().all(|found| self.table.node(*found).region != it.region);
-            let is_reachable = || self.peer(node).is_some_and(|peer| peer.link.is_routable());
+            let is_reachable = || self.remote(node).is_some_and(|remote| remote.link.is_routable());
             if it.replicate == Replicate::Counts && is_new && is_reachable() {
                 found.push(node);
             }
@@ -71,7 +71,7 @@ impl Routes {
         found
     }
 
-    /// The first reachable holder of a partition, without the nodes that were tried.
+    /// Returns the first reachable holder of a partition that is not in `tried`.
     pub fn next(&self, partition: Partition, tried: &[NodeId]) -> Route<'_> {
         if self.table.is_alone() {
             return Route::Here(Source::Owner);
@@ -87,11 +87,11 @@ impl Routes {
             if node == self.table.me() {
                 return Route::Here(source(at));
             }
-            if at >= in_region && self.table.is_across_border(node) {
+            if at >= in_region && self.table.crosses_residency_boundary(node) {
                 continue;
             }
-            if let Some(peer) = self.peer(node).filter(|peer| peer.link.is_routable()) {
-                return Route::Node(node, &peer.link, source(at));
+            if let Some(remote) = self.remote(node).filter(|remote| remote.link.is_routable()) {
+                return Route::Node(node, &remote.link, source(at));
             }
         }
         Route::NoHolder

@@ -1,4 +1,4 @@
-//! The data directory: its lock, and the names of the snapshot files in it.
+//! Locking and file layout of the data directory.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -6,16 +6,17 @@ use std::path::{Path, PathBuf};
 
 use tidings_common::files;
 
-/// How many corrupt files are kept for inspection, and for how long, in milliseconds: a week.
-const KEEP_CORRUPT: usize = 3;
-const KEEP_CORRUPT_FOR: u64 = 7 * 24 * 3600 * 1000;
+/// Maximum number of corrupt files retained for inspection.
+const MAX_CORRUPT_FILES: usize = 3;
+/// Corrupt files are deleted after a week.
+const CORRUPT_RETENTION_MILLIS: u64 = 7 * 24 * 3600 * 1000;
 
-/// Why a data directory cannot be used.
+/// Error returned by [`DataDir::open`].
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
     #[error("cannot write to the data directory {}: {error}; make it writable or change node.data_dir", path.display())]
     Unusable { path: PathBuf, error: io::Error },
-    #[error("the data directory {} is in use by another node; stop that one or change node.data_dir", path.display())]
+    #[error("the data directory {} is in use by another node; stop that node or change node.data_dir", path.display())]
     InUse { path: PathBuf },
 }
 
@@ -30,7 +31,7 @@ impl DataDir {
     /// Creates the directory if it does not exist, and locks it.
     ///
     /// # Errors
-    /// See [`DataDirError`].
+    /// Fails if the directory is not writable, or is locked by another node.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let unusable = |error| DataDirError::Unusable { path: path.to_owned(), error };
         let snapshots = path.join("snapshot");
@@ -42,7 +43,7 @@ impl DataDir {
             TryLockError::Error(error) => unusable(error),
         })?;
         let dir = Self { snapshots, _lock: lock };
-        // Removes what a crash left behind, and finds out whether files can be created.
+        // Remove temporary files left by a crash, and verify that files can be created.
         dir.numbered(".snap.tmp")
             .and_then(|left| left.into_iter().try_for_each(|(_, path)| fs::remove_file(path)))
             .and_then(|()| dir.create(0))
@@ -51,74 +52,74 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Creates the temporary file of an owner. Other users may not read it: it shows who shares what.
+    /// Creates an owner's temporary file. It is private to this user, because it maps peer addresses to torrents.
     pub fn create(&self, number: usize) -> io::Result<File> {
         files::create(&self.temporary(number))
     }
 
-    /// The bytes of its file system: all, and those that this process can still write.
+    /// Returns the total and available bytes of the file system.
     ///
     /// # Errors
-    /// When the system does not say.
+    /// Fails if `statvfs` fails.
     pub fn disk(&self) -> io::Result<(u64, u64)> {
         let disk = rustix::fs::statvfs(&self.snapshots)?;
         Ok((disk.f_frsize.saturating_mul(disk.f_blocks), disk.f_frsize.saturating_mul(disk.f_bavail)))
     }
 
-    /// The snapshot of the owner with this number.
+    /// Returns the path of an owner's snapshot.
     pub fn snapshot(&self, owner: usize) -> PathBuf {
         self.snapshots.join(format!("owner-{owner}.snap"))
     }
 
-    /// The file that this snapshot is written to until it is published.
+    /// Returns the path of an owner's unpublished snapshot.
     pub fn temporary(&self, owner: usize) -> PathBuf {
         self.snapshots.join(format!("owner-{owner}.snap.tmp"))
     }
 
-    /// All snapshots, by the numbers of their owners.
+    /// Lists all snapshots, sorted by owner index.
     ///
     /// # Errors
-    /// When the directory cannot be read.
+    /// Fails if the directory cannot be read.
     pub fn list(&self) -> io::Result<Vec<(usize, PathBuf)>> {
         self.numbered(".snap")
     }
 
-    /// Replaces the snapshots of these owners with their temporary files, which are on the disk by now.
+    /// Replaces the owners' snapshots with their temporary files, which must already be synced.
     ///
     /// # Errors
-    /// When a file cannot be renamed, or the directory cannot be synced.
+    /// Fails if a file cannot be renamed or the directory cannot be synced.
     pub fn publish(&self, owners: &[usize]) -> io::Result<()> {
         owners.iter().try_for_each(|owner| fs::rename(self.temporary(*owner), self.snapshot(*owner)))?;
         files::sync_dir(&self.snapshots)
     }
 
-    /// Removes temporary files. Those that cannot be removed are overwritten later.
-    pub fn discard(&self, owners: impl IntoIterator<Item = usize>) {
+    /// Removes temporary files. Errors are ignored, since the next round overwrites the files.
+    pub(crate) fn discard(&self, owners: impl IntoIterator<Item = usize>) {
         owners.into_iter().for_each(|owner| _ = fs::remove_file(self.temporary(owner)));
     }
 
-    /// Removes the snapshots of owners from number `count` on, which do not exist any more.
-    pub fn remove_from(&self, count: usize) {
+    /// Removes the snapshots of former owners with index `count` or higher.
+    pub(crate) fn remove_from(&self, count: usize) {
         let surplus = self.list().unwrap_or_default().into_iter().filter(|(owner, _)| *owner >= count);
         surplus.for_each(|(_, path)| _ = fs::remove_file(path));
     }
 
-    /// Renames a bad snapshot, and removes the oldest of those that were renamed before.
+    /// Renames a corrupt snapshot for later inspection, and prunes older corrupt files. Returns the new path.
     ///
     /// # Errors
-    /// When it cannot be renamed.
-    pub fn set_aside(&self, owner: usize, wall_millis: u64) -> io::Result<PathBuf> {
-        let aside = self.snapshots.join(format!("owner-{owner}.snap.corrupt-{wall_millis}"));
-        fs::rename(self.snapshot(owner), &aside)?;
+    /// Fails if the file cannot be renamed or the directory cannot be read.
+    pub(crate) fn quarantine(&self, owner: usize, wall_millis: u64) -> io::Result<PathBuf> {
+        let quarantined = self.snapshots.join(format!("owner-{owner}.snap.corrupt-{wall_millis}"));
+        fs::rename(self.snapshot(owner), &quarantined)?;
         self.remove_old_corrupt(wall_millis)?;
-        Ok(aside)
+        Ok(quarantined)
     }
 
-    /// Removes the bad snapshots that are no longer kept at this time, in milliseconds since the Unix epoch.
+    /// Prunes corrupt files beyond the retention limits. `wall_millis` is the current Unix time.
     ///
     /// # Errors
-    /// When the directory cannot be read.
-    pub fn remove_old_corrupt(&self, wall_millis: u64) -> io::Result<()> {
+    /// Fails if the directory cannot be read.
+    pub(crate) fn remove_old_corrupt(&self, wall_millis: u64) -> io::Result<()> {
         let mut corrupt = Vec::new();
         for entry in fs::read_dir(&self.snapshots)? {
             let path = entry?.path();
@@ -126,8 +127,8 @@ impl DataDir {
             corrupt.extend(time.map(|time| (time, path)));
         }
         corrupt.sort_unstable_by(|a, b| b.cmp(a));
-        let is_old = |time: u64| time.saturating_add(KEEP_CORRUPT_FOR) < wall_millis;
-        let old = corrupt.iter().enumerate().filter(|(at, (time, _))| *at >= KEEP_CORRUPT || is_old(*time));
+        let is_old = |time: u64| time.saturating_add(CORRUPT_RETENTION_MILLIS) < wall_millis;
+        let old = corrupt.iter().enumerate().filter(|(at, (time, _))| *at >= MAX_CORRUPT_FILES || is_old(*time));
         old.for_each(|(_, (_, path))| _ = fs::remove_file(path));
         Ok(())
     }
@@ -150,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_used_by_one_node_at_a_time() {
+    fn directory_lock_is_exclusive() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("new/data");
         let first = DataDir::open(&path).unwrap();
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_cannot_be_a_directory_is_refused() {
+    fn rejects_non_directory_path() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         fs::write(&path, "").unwrap();
@@ -169,13 +170,13 @@ mod tests {
     }
 
     #[test]
-    fn the_last_three_corrupt_files_are_kept() {
+    fn retains_last_three_corrupt_files() {
         let tempdir = tempfile::tempdir().unwrap();
         let dir = DataDir::open(tempdir.path()).unwrap();
         for time in 8..14 {
             let owner = (time % 2) as usize;
             fs::write(dir.snapshot(owner), "x").unwrap();
-            dir.set_aside(owner, time).unwrap();
+            dir.quarantine(owner, time).unwrap();
         }
         let names = || {
             let entries = fs::read_dir(&dir.snapshots).unwrap();
@@ -184,7 +185,7 @@ mod tests {
             names
         };
         assert_eq!(names(), ["owner-0.snap.corrupt-12", "owner-1.snap.corrupt-11", "owner-1.snap.corrupt-13"]);
-        dir.remove_old_corrupt(KEEP_CORRUPT_FOR + 13).unwrap();
+        dir.remove_old_corrupt(CORRUPT_RETENTION_MILLIS + 13).unwrap();
         assert_eq!(names(), ["owner-1.snap.corrupt-13"]);
     }
 }

@@ -1,63 +1,64 @@
-//! The snapshot file, version 1. Pure: bytes in, bytes out.
+//! Snapshot file format, version 1.
 //!
 //! ```text
 //! file    = magic (8 bytes) · version (u16) · frame…            all numbers little-endian
 //! frame   = length (u32) · CRC-32 of length and payload (u32) · payload
-//! payload = 0 · wall (u64) · node id                            once, the first
-//!         | 1 · wall (u64) · batch                              any number; see `record_codec`
-//!         | 2 · data frames (u64) · records (u64)               once, the last: without it the file is torn
+//! payload = 0 · wall (u64) · node id                            header
+//!         | 1 · wall (u64) · batch                              data, repeated; see `record_codec`
+//!         | 2 · data frames (u64) · records (u64)               footer; missing in a truncated file
 //! ```
 //!
-//! `wall` is in milliseconds since the Unix epoch. Each data frame has its own, so that ages continue from the moment
-//! when they were read.
+//! `wall` is Unix time in milliseconds. Each data frame has its own, because its ages are relative to the time at which
+//! it was copied.
 
 use std::io::{self, Read};
 
-use crate::partition::record_codec::{self, AgedRecord, RecordBatch, SwarmRecords};
 use tidings_protocol::{Family, InfoHash};
 use tidings_swarm::{AddressFamily, V4, V6};
 
+use crate::partition::record_codec::{self, AgedRecord, RecordBatch, SwarmRecords};
+
 const MAGIC: [u8; 8] = *b"TIDSNAP\n";
 const VERSION: u16 = 1;
-/// A greater length is not valid: this bounds what a corrupt file makes us allocate.
+/// Maximum payload size, which bounds the allocation caused by a corrupt length.
 const MAX_PAYLOAD: usize = 1 << 20;
 
 const KIND_HEADER: u8 = 0;
 const KIND_DATA: u8 = 1;
 const KIND_FOOTER: u8 = 2;
 
-/// Why a file cannot be read further.
+/// Error while reading a snapshot file.
 #[derive(Debug, thiserror::Error)]
-pub enum SnapshotError {
-    #[error("it cannot be read ({0})")]
+pub(crate) enum SnapshotError {
+    #[error("read failed: {0}")]
     Io(#[source] io::Error),
-    #[error("it is not a snapshot")]
+    #[error("not a snapshot file")]
     NotASnapshot,
-    #[error("it has format version {0}, and this version of tidings reads only {VERSION}")]
+    #[error("unsupported format version {0} (expected {VERSION})")]
     Version(u16),
-    #[error("it ends in the middle")]
-    Torn,
-    #[error("a checksum does not match")]
+    #[error("file is truncated")]
+    Truncated,
+    #[error("checksum mismatch")]
     Checksum,
     /// The checksum matches, but the content is not valid.
-    #[error("its content is malformed")]
+    #[error("malformed frame")]
     Malformed,
 }
 
-/// The start of a file.
-pub fn header(node_id: &str, wall: u64) -> Vec<u8> {
+/// Encodes the magic, version and header frame.
+pub(crate) fn header(node_id: &str, wall: u64) -> Vec<u8> {
     let payload = [&[KIND_HEADER][..], &wall.to_le_bytes(), node_id.as_bytes()].concat();
     [&MAGIC[..], &VERSION.to_le_bytes(), &frame_head(&payload), &payload].concat()
 }
 
-/// The end of a file with this many data frames and records.
-pub fn footer(frames: u64, records: u64) -> Vec<u8> {
+/// Encodes the footer frame with the total data frames and records.
+pub(crate) fn footer(frames: u64, records: u64) -> Vec<u8> {
     let payload = [&[KIND_FOOTER][..], &frames.to_le_bytes(), &records.to_le_bytes()].concat();
     [&frame_head(&payload)[..], &payload].concat()
 }
 
-/// What goes before a payload in the file.
-pub fn frame_head(payload: &[u8]) -> [u8; 8] {
+/// Encodes the length and checksum that precede a payload.
+pub(crate) fn frame_head(payload: &[u8]) -> [u8; 8] {
     let length = (payload.len() as u32).to_le_bytes();
     let mut head = [0; 8];
     head[..4].copy_from_slice(&length);
@@ -65,7 +66,7 @@ pub fn frame_head(payload: &[u8]) -> [u8; 8] {
     head
 }
 
-/// Covers the length too: a payload of zeros must not pass for many empty frames.
+/// Includes the length, so that a zero-filled region does not parse as empty frames.
 fn checksum(length: [u8; 4], payload: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&length);
@@ -73,14 +74,14 @@ fn checksum(length: [u8; 4], payload: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// The payload of an empty data frame, whose ages are as of `wall`.
-pub fn data_frame(wall: u64) -> RecordBatch {
+/// Starts the payload of a data frame whose ages are relative to `wall`.
+pub(crate) fn data_frame(wall: u64) -> RecordBatch {
     RecordBatch::after([&[KIND_DATA][..], &wall.to_le_bytes()].concat())
 }
 
-/// Some records of a swarm, as read from a file.
+/// A decoded entry: some or all records of a swarm.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SavedSwarm<F: AddressFamily> {
+pub(crate) struct SavedSwarm<F: AddressFamily> {
     pub info_hash: InfoHash,
     pub completed: u32,
     pub records: Vec<AgedRecord<F>>,
@@ -92,22 +93,22 @@ impl<F: AddressFamily> From<SwarmRecords<'_>> for SavedSwarm<F> {
     }
 }
 
-/// Some records of a swarm of either family.
+/// A [`SavedSwarm`] of either family.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AnySwarm {
+pub(crate) enum AnySwarm {
     V4(SavedSwarm<V4>),
     V6(SavedSwarm<V6>),
 }
 
 impl AnySwarm {
-    pub fn info_hash(&self) -> &InfoHash {
+    pub(crate) fn info_hash(&self) -> &InfoHash {
         match self {
             Self::V4(swarm) => &swarm.info_hash,
             Self::V6(swarm) => &swarm.info_hash,
         }
     }
 
-    pub fn records(&self) -> usize {
+    pub(crate) fn records(&self) -> usize {
         match self {
             Self::V4(swarm) => swarm.records.len(),
             Self::V6(swarm) => swarm.records.len(),
@@ -116,15 +117,15 @@ impl AnySwarm {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DataFrame {
-    /// When its ages were true, in milliseconds since the Unix epoch.
+pub(crate) struct DataFrame {
+    /// Reference time of the record ages, as Unix time in milliseconds.
     pub wall: u64,
     pub swarms: Vec<AnySwarm>,
 }
 
 /// Reads the data frames of a file.
 #[derive(Debug)]
-pub struct FrameReader<R> {
+pub(crate) struct FrameReader<R> {
     source: R,
     offset: u64,
     frames: u64,
@@ -133,11 +134,11 @@ pub struct FrameReader<R> {
 }
 
 impl<R: Read> FrameReader<R> {
-    /// Reads up to the first data frame.
+    /// Reads and validates the file header.
     ///
     /// # Errors
-    /// See [`SnapshotError`].
-    pub fn open(mut source: R) -> Result<Self, SnapshotError> {
+    /// Fails on an I/O error, a corrupt header or an unsupported version.
+    pub(crate) fn open(mut source: R) -> Result<Self, SnapshotError> {
         let magic: [u8; 8] = array(&mut source)?;
         if magic != MAGIC {
             return Err(SnapshotError::NotASnapshot);
@@ -147,7 +148,7 @@ impl<R: Read> FrameReader<R> {
             return Err(SnapshotError::Version(version));
         }
         let header = payload(&mut source)?;
-        // The wall clock and the node's name are for people with a hex editor.
+        // The header's time and node ID are only for manual inspection.
         if header.first() != Some(&KIND_HEADER) || header.len() < 9 {
             return Err(SnapshotError::Malformed);
         }
@@ -155,16 +156,16 @@ impl<R: Read> FrameReader<R> {
         Ok(Self { source, offset, frames: 0, records: 0, ended: false })
     }
 
-    /// How many bytes of the file were whole frames so far.
-    pub fn offset(&self) -> u64 {
+    /// Returns the offset after the last intact header or data frame.
+    pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// The next data frame; `None` at the end of a complete file. Nothing can be read after an error.
+    /// Reads the next data frame; `None` at the end of a complete file.
     ///
     /// # Errors
-    /// See [`SnapshotError`].
-    pub fn read(&mut self) -> Result<Option<DataFrame>, SnapshotError> {
+    /// Fails on an I/O error or a truncated or corrupt frame. The reader must not be used afterwards.
+    pub(crate) fn read(&mut self) -> Result<Option<DataFrame>, SnapshotError> {
         if self.ended {
             return Ok(None);
         }
@@ -197,19 +198,19 @@ impl<R: Read> FrameReader<R> {
     }
 }
 
-/// Bytes that a payload takes in the file.
+/// Size of a payload including its frame header.
 fn framed(payload: &[u8]) -> u64 {
     8 + payload.len() as u64
 }
 
 fn array<const N: usize>(source: &mut impl Read) -> Result<[u8; N], SnapshotError> {
     let mut bytes = [0; N];
-    source.read_exact(&mut bytes).map_err(torn)?;
+    source.read_exact(&mut bytes).map_err(read_error)?;
     Ok(bytes)
 }
 
-fn torn(error: io::Error) -> SnapshotError {
-    if error.kind() == io::ErrorKind::UnexpectedEof { SnapshotError::Torn } else { SnapshotError::Io(error) }
+fn read_error(error: io::Error) -> SnapshotError {
+    if error.kind() == io::ErrorKind::UnexpectedEof { SnapshotError::Truncated } else { SnapshotError::Io(error) }
 }
 
 fn payload(source: &mut impl Read) -> Result<Vec<u8>, SnapshotError> {
@@ -220,7 +221,7 @@ fn payload(source: &mut impl Read) -> Result<Vec<u8>, SnapshotError> {
         return Err(SnapshotError::Checksum);
     }
     let mut payload = vec![0; count];
-    source.read_exact(&mut payload).map_err(torn)?;
+    source.read_exact(&mut payload).map_err(read_error)?;
     if checksum(length, &payload) != expected {
         return Err(SnapshotError::Checksum);
     }

@@ -1,23 +1,23 @@
-//! What is saved is restored, whatever happens to the file and to the clocks.
+//! Snapshot round trips, including corrupt files and clock changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use proptest::prelude::*;
-
-use super::copier::{MAX_STEP, OwnerCopier};
-use super::format::{self, DataFrame, FrameReader};
-use super::reader::{ReadReport, merge_swarms, read_snapshot};
-use crate::partition::Partitions;
 use tidings_common::clock::Now;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, HlcTime, KeyedHash, PartitionCount, Quota, Role, Second, Stamp, Store};
 
+use super::format::{self, DataFrame, FrameReader};
+use super::restore::{ReadReport, merge_swarms, read_snapshot};
+use super::writer::{MAX_STEP, OwnerCopier};
+use crate::partition::Partitions;
+
 const TTL: u16 = 2_700;
 const WALL: u64 = 1_700_000_000_000;
 
-/// An owner's data, and the time there.
+/// An owner's partitions with a manual clock.
 struct Tracker {
     partitions: Partitions,
     hash: KeyedHash,
@@ -25,9 +25,9 @@ struct Tracker {
     announces: u64,
 }
 
-/// By swarm and peer: the stamp and the age.
+/// Stamp and age, by swarm and peer.
 type Records = BTreeMap<(InfoHash, PeerAddr), (Stamp, u16)>;
-/// By family and swarm.
+/// Completed counts, by family and swarm.
 type Completed = BTreeMap<(bool, InfoHash), u32>;
 
 impl Tracker {
@@ -38,7 +38,7 @@ impl Tracker {
         Self { partitions: Partitions::new(hash, partitions, TTL, &quota), hash, now, announces: 0 }
     }
 
-    fn pass(&mut self, seconds: u64) {
+    fn advance(&mut self, seconds: u64) {
         self.now.uptime += Duration::from_secs(seconds);
         self.now.wall_millis += seconds * 1_000;
     }
@@ -63,7 +63,7 @@ impl Tracker {
         }
     }
 
-    /// A whole file, made in steps, with something happening between them.
+    /// Encodes a snapshot, calling `between` after each step but the last.
     fn save(&mut self, budget: usize, mut between: impl FnMut(&mut Self)) -> Vec<u8> {
         let mut file = format::header("node-1", self.now.wall_millis);
         let (mut copier, mut frames, mut records) = (OwnerCopier::new(), 0, 0);
@@ -88,7 +88,7 @@ impl Tracker {
         let mut report = ReadReport::default();
         let (partitions, now) = (&mut self.partitions, self.now);
         read_snapshot(file, now.wall_millis, TTL, &mut report, |swarm| {
-            assert_eq!(merge_swarms(&[swarm], partitions, now).refused, 0);
+            assert_eq!(merge_swarms(&[swarm], partitions, now).rejected, 0);
         })
         .unwrap();
         report.expired
@@ -124,18 +124,21 @@ fn event() -> impl Strategy<Value = Event> {
 proptest! {
     #[test]
     fn saved_records_are_restored_with_their_age(
-        announces in prop::collection::vec((any::<bool>(), 0u32..6, 0u32..60, event(), any::<bool>(), 0u64..90), 0..250),
+        announces in prop::collection::vec(
+            (any::<bool>(), 0u32..6, 0u32..60, event(), any::<bool>(), 0u64..90),
+            0..250,
+        ),
         budget in 1usize..200,
         gap_millis in 0u64..2_000_000,
         uptime in 0u64..100_000,
     ) {
         let mut before = Tracker::new(1, PartitionCount::new(16), 3, WALL);
         for (v6, swarm, peer, event, seeder, seconds) in announces {
-            before.pass(seconds);
+            before.advance(seconds);
             before.announce(v6, swarm, peer, event, seeder);
         }
         let file = before.save(budget, |_| {});
-        // Another key, another number of partitions, another clock.
+        // Restore with a different key, partition count and uptime.
         let mut after = Tracker::new(2, PartitionCount::new(64), uptime, before.now.wall_millis + gap_millis);
         after.load(&file);
         let (mut records, mut completed) = before.contents();
@@ -149,7 +152,9 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_content_does_not_panic(payloads in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200), 0..4)) {
+    fn arbitrary_content_does_not_panic(
+        payloads in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200), 0..4),
+    ) {
         let mut file = format::header("node-1", WALL);
         for mut payload in payloads {
             if let Some(kind) = payload.first_mut() {
@@ -158,12 +163,12 @@ proptest! {
             file.extend_from_slice(&format::frame_head(&payload));
             file.extend(payload);
         }
-        let (frames, fault) = read_all(&file);
-        prop_assert!(frames.len() < 5 && fault);
+        let (frames, failed) = read_all(&file);
+        prop_assert!(frames.len() < 5 && failed);
     }
 }
 
-/// All whole frames, and whether there was a fault.
+/// Returns the intact frames, and whether reading ended in an error.
 fn read_all(file: &[u8]) -> (Vec<DataFrame>, bool) {
     let Ok(mut reader) = FrameReader::open(file) else { return (Vec::new(), true) };
     let mut frames = Vec::new();
@@ -180,35 +185,35 @@ fn small_file() -> Vec<u8> {
     let mut tracker = Tracker::new(1, PartitionCount::new(16), 3, WALL);
     for number in 0..12 {
         tracker.announce(number % 3 == 0, number % 4, number, Event::Started, number % 2 == 0);
-        tracker.pass(1);
+        tracker.advance(1);
     }
     tracker.save(3, |_| {})
 }
 
 #[test]
-fn a_file_cut_anywhere_gives_its_whole_frames_and_a_fault() {
+fn truncation_yields_intact_frames_then_error() {
     let file = small_file();
-    let (all, fault) = read_all(&file);
-    assert!(!fault && all.len() > 3);
-    let mut most = 0;
+    let (all, failed) = read_all(&file);
+    assert!(!failed && all.len() > 3);
+    let mut max_frames = 0;
     for end in 0..file.len() {
-        let (frames, fault) = read_all(&file[..end]);
-        assert!(fault && frames[..] == all[..frames.len()], "cut at {end}");
-        assert!(frames.len() >= most, "cut at {end}");
-        most = frames.len();
+        let (frames, failed) = read_all(&file[..end]);
+        assert!(failed && frames[..] == all[..frames.len()], "cut at {end}");
+        assert!(frames.len() >= max_frames, "cut at {end}");
+        max_frames = frames.len();
     }
-    assert_eq!(most, all.len(), "only the footer is missing");
+    assert_eq!(max_frames, all.len(), "only the footer is missing");
 }
 
 #[test]
-fn a_file_with_any_bit_flipped_gives_the_frames_before_it_and_a_fault() {
+fn bit_flip_yields_intact_frames_then_error() {
     let file = small_file();
     let (all, _) = read_all(&file);
     for bit in 0..file.len() * 8 {
         let mut bad = file.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
-        let (frames, fault) = read_all(&bad);
-        assert!(fault && frames[..] == all[..frames.len()], "bit {bit}");
+        let (frames, failed) = read_all(&bad);
+        assert!(failed && frames[..] == all[..frames.len()], "bit {bit}");
     }
     let mut bad = file.clone();
     *bad.last_mut().unwrap() ^= 1;
@@ -216,8 +221,8 @@ fn a_file_with_any_bit_flipped_gives_the_frames_before_it_and_a_fault() {
 }
 
 #[test]
-fn a_file_that_ends_in_zeros_is_not_complete() {
-    // As some file systems leave it after a power failure.
+fn rejects_zero_filled_tail() {
+    // Some file systems leave a zero-filled tail after a power failure.
     let mut file = small_file();
     let (all, _) = read_all(&file);
     let end = file.len() - 25;
@@ -227,11 +232,11 @@ fn a_file_that_ends_in_zeros_is_not_complete() {
 }
 
 #[test]
-fn the_bytes_of_version_1_stay_readable() {
+fn version_1_format_is_stable() {
     let mut tracker = Tracker::new(1, PartitionCount::new(16), 10, 0x0102);
     tracker.announce(false, 0x0102_0304, 0x0a00_0001, Event::Started, true);
     tracker.announces = 0;
-    tracker.pass(2);
+    tracker.advance(2);
     let file = tracker.save(100, |_| {});
     let hash = [&[1, 2, 3, 4][..], &[7; 16]].concat();
     let stamp = Stamp::new(HlcTime::from_millis(0x0103), Role::Seeder, false).to_bits().to_le_bytes();
@@ -249,7 +254,7 @@ fn the_bytes_of_version_1_stay_readable() {
 }
 
 #[test]
-fn a_large_swarm_is_copied_in_steps() {
+fn large_swarm_round_trips() {
     let mut before = Tracker::new(1, PartitionCount::new(16), 0, WALL);
     for peer in 0..50_000 {
         before.announce(false, peer % 50 / 49, peer, Event::Started, peer % 4 == 0);
@@ -261,7 +266,7 @@ fn a_large_swarm_is_copied_in_steps() {
 }
 
 #[test]
-fn the_copy_of_a_changing_large_swarm_lacks_at_most_the_changed_peers() {
+fn missed_peers_are_bounded_by_concurrent_changes() {
     let mut before = Tracker::new(1, PartitionCount::new(16), 0, WALL);
     for peer in 0..60_000 {
         before.announce(false, 0, peer, Event::Started, peer % 2 == 0);
@@ -284,12 +289,12 @@ fn the_copy_of_a_changing_large_swarm_lacks_at_most_the_changed_peers() {
 }
 
 #[test]
-fn swarms_that_vanish_during_a_copy_hide_no_others() {
+fn concurrent_expiry_skips_no_swarms() {
     let mut before = Tracker::new(1, PartitionCount::new(16), 0, WALL);
     (0..3_000).for_each(|swarm| before.announce(false, swarm, 1, Event::Started, false));
-    before.pass(u64::from(TTL) - 10);
+    before.advance(u64::from(TTL) - 10);
     (0..3_000).filter(|swarm| swarm % 3 > 0).for_each(|swarm| before.announce(false, swarm, 1, Event::None, false));
-    before.pass(20);
+    before.advance(20);
     let file = before.save(100, |tracker| {
         let second = Second::new(tracker.now.uptime.as_secs());
         tracker.partitions.v4.sweep(150, second);
@@ -300,11 +305,11 @@ fn swarms_that_vanish_during_a_copy_hide_no_others() {
 }
 
 #[test]
-fn after_a_clock_went_back_an_hour_nothing_is_lost_and_announces_win() {
+fn restore_restamps_after_clock_rollback() {
     let mut before = Tracker::new(1, PartitionCount::new(16), 0, WALL);
     before.announce(false, 1, 1, Event::Started, false);
     before.announce(false, 1, 2, Event::Started, true);
-    before.pass(100);
+    before.advance(100);
     before.announce(true, 1, 1, Event::Started, false);
     before.announce(true, 1, 1, Event::Stopped, false);
     let file = before.save(100, |_| {});
@@ -316,8 +321,8 @@ fn after_a_clock_went_back_an_hour_nothing_is_lost_and_announces_win() {
         assert_eq!((age, stamp.role()), (old_age, old_stamp.role()));
         assert_eq!(stamp.time().millis(), after.now.wall_millis - u64::from(*age) * 1_000);
     }
-    // And a copy from another node, made after the restart, wins.
-    after.pass(1);
+    // A record that another node stamped after the restart must win.
+    after.advance(1);
     let mut other = Tracker::new(1, PartitionCount::new(16), 0, after.now.wall_millis);
     other.announce(false, 1, 1, Event::Completed, true);
     let newer = other.save(100, |_| {});
@@ -327,7 +332,7 @@ fn after_a_clock_went_back_an_hour_nothing_is_lost_and_announces_win() {
 }
 
 #[test]
-fn a_stamp_slightly_ahead_is_kept() {
+fn keeps_stamp_within_skew_limit() {
     let mut before = Tracker::new(1, PartitionCount::new(16), 0, WALL);
     before.announce(false, 1, 1, Event::Started, false);
     let file = before.save(100, |_| {});
@@ -337,11 +342,11 @@ fn a_stamp_slightly_ahead_is_kept() {
 }
 
 #[test]
-fn an_old_snapshot_expires_completely() {
+fn old_snapshot_expires_completely() {
     let mut before = Tracker::new(1, PartitionCount::new(16), 0, WALL);
     (0..100).for_each(|peer| before.announce(false, 1, peer, Event::Started, false));
     let file = before.save(100, |_| {});
-    // Ages that do not fit into two bytes.
+    // Record ages overflow 16 bits.
     let mut after = Tracker::new(1, PartitionCount::new(16), 0, WALL + 400_000_000_000);
     assert_eq!(after.load(&file), 100);
     assert_eq!(after.contents(), Default::default());

@@ -1,4 +1,4 @@
-//! Why a node cannot be part of its cluster.
+//! Cluster startup errors.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,17 +9,15 @@ use tidings_cluster::{Conflict, KeyDirError};
 pub enum ClusterError {
     #[error(transparent)]
     Keys(#[from] KeyDirError),
-    #[error(
-        "cannot look up cluster.advertise ({name}): {error}; use a name that this host can resolve, or an IP address"
-    )]
+    #[error("cannot resolve cluster.advertise_host ({name}): {error}; use a resolvable name or an IP address")]
     Advertise { name: String, error: io::Error },
-    #[error("cannot listen on TCP {addr}: {error}; stop the other program or change cluster.link")]
+    #[error("cannot listen on TCP {addr}: {error}; stop the other program or change cluster.rpc_listen")]
     Link { addr: SocketAddr, error: io::Error },
-    #[error("cannot start gossip on UDP {addr}: {reason}; stop the other program or change cluster.gossip")]
+    #[error("cannot start gossip on UDP {addr}: {reason}; stop the other program or change cluster.gossip_listen")]
     Gossip { addr: SocketAddr, reason: String },
-    /// Other nodes are the cluster, and this one does not fit in.
-    #[error("this node does not join the cluster: {0}")]
+    /// This node conflicts with the established cluster.
+    #[error("cannot join the cluster: {0}")]
     Refused(Conflict),
-    #[error("cannot start the manager of partitions: {0}")]
+    #[error("cannot start the partition manager: {0}")]
     Manager(#[from] ractor::SpawnErr),
 }

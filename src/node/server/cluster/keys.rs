@@ -1,59 +1,60 @@
-//! The keys of a node: how they are loaded, loaded again and put to use.
+//! Loading, reloading and revocation of cluster keys.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use rustls::CertificateError;
-use tokio::sync::Notify;
-use tokio::time::{interval, sleep};
-
 use tidings_cluster::gossip::keyring::KeyRing;
 use tidings_cluster::key_dir::{CA, CERT, CRL, GOSSIP_KEYS, KEY};
 use tidings_cluster::link::{IdentityProof, Links, Security};
-use tidings_cluster::{KeyDir, KeyDirError, NodeId, PeerVerifier, peer_verifier};
+use tidings_cluster::{KeyDir, KeyDirError, Membership, NodeId, NodeVerifier, node_verifier};
 use tidings_common::clock::Clock;
 use tidings_common::config::Settings;
 use tidings_common::faults::IGNORE_CHANGED_FILES;
+use tokio::sync::Notify;
+use tokio::time::{interval, sleep};
+
+use crate::workers::Workers;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// How often the files are looked at.
-const POLL: Duration = Duration::from_secs(2);
-/// When operators are reminded to renew a certificate.
-const SOON: Duration = Duration::from_secs(30 * 24 * 3600);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Remaining certificate lifetime below which a daily warning is logged.
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// The key directory of a node, and what is in use from it.
+/// The key directory of a node and the keys currently in use.
 #[derive(Clone)]
 pub struct Keys {
     pub(super) gossip: Arc<ArcSwap<KeyRing>>,
-    pub(super) verifier: Arc<ArcSwap<PeerVerifier>>,
-    /// When the certificate of this node expires, in seconds since the Unix epoch.
+    pub(super) verifier: Arc<ArcSwap<NodeVerifier>>,
+    /// Expiry of this node's certificate, in seconds since the Unix epoch.
     pub(super) expires: Arc<AtomicU64>,
-    /// Notified when other keys were put to use.
+    /// Notified after new keys are installed.
     pub(super) changed: Arc<Notify>,
     dir: PathBuf,
     id: NodeId,
-    /// Those of the files that the node started with.
-    stamps: Stamps,
+    /// Change times of the files at startup.
+    change_times: ChangeTimes,
 }
 
-/// When each file that may change while the node runs, or its permissions, last changed.
-type Stamps = [Option<(i64, i64)>; 5];
+/// The `ctime` of each reloadable file, which also reflects changes of permissions.
+type ChangeTimes = [Option<(i64, i64)>; 5];
 
 impl Keys {
-    /// Loads the key directory that the settings name; `None` without one.
+    /// Loads `cluster.keys_dir`. Returns `None` if it is not set.
     ///
     /// # Errors
-    /// When a file in it cannot be used.
+    /// If a file is unreadable or invalid.
     pub fn load(settings: &Settings, clock: &dyn Clock) -> Result<Option<(Self, KeyDir)>, KeyDirError> {
-        let Some(dir) = settings.cluster.keys.clone() else { return Ok(None) };
+        let Some(dir) = settings.cluster.keys_dir.clone() else { return Ok(None) };
         let id = NodeId::from(settings.node.id.as_str());
-        // Before the files are read, so that no later change is missed.
-        let stamps = stamps(&dir);
+        // Taken before reading the files, so that no later change is missed.
+        let change_times = change_times(&dir);
         let files = KeyDir::load(&dir, &id, clock)?;
         let keys = Self {
             gossip: Arc::new(ArcSwap::from_pointee(files.gossip.clone())),
@@ -62,12 +63,27 @@ impl Keys {
             changed: Arc::default(),
             dir,
             id,
-            stamps,
+            change_times,
         };
         Ok(Some((keys, files)))
     }
 
-    /// Puts loaded keys to use for new links and for gossip. Certificates that this node knows to be revoked stay so.
+    pub(super) fn spawn_workers(
+        &self,
+        workers: &Workers,
+        membership: &Arc<Membership>,
+        links: &Arc<Links>,
+        clock: &Arc<dyn Clock>,
+    ) {
+        let (state, membership) = ((self.clone(), links.clone(), clock.clone()), membership.clone());
+        workers.spawn("keys-reload", state.clone(), |(keys, links, clock)| reload_changed(keys, links, clock));
+        workers.spawn("keys-expiry", state.clone(), |(keys, _, clock)| warn_before_expiry(keys.expires, clock));
+        workers.spawn("revocations", state, move |(keys, links, clock)| {
+            sync_revocations(membership.clone(), keys, links, clock)
+        });
+    }
+
+    /// Installs keys for new links and for gossip. Known revocations carry over.
     pub(super) fn install(&self, files: &KeyDir, links: &Links, clock: &Arc<dyn Clock>) {
         let now = clock.now();
         for list in self.verifier.load().lists() {
@@ -80,27 +96,27 @@ impl Keys {
         links.set_security(security(files, clock.clone()));
     }
 
-    /// Loads the same directory again. Nothing changes until the result is installed.
+    /// Reads the directory again without installing the result.
     ///
     /// # Errors
-    /// When a file in it cannot be used.
-    pub fn load_again(&self, clock: &dyn Clock) -> Result<KeyDir, KeyDirError> {
+    /// If a file is unreadable or invalid.
+    pub(crate) fn load_again(&self, clock: &dyn Clock) -> Result<KeyDir, KeyDirError> {
         KeyDir::load(&self.dir, &self.id, clock)
     }
 }
 
-fn stamps(dir: &Path) -> Stamps {
+fn change_times(dir: &Path) -> ChangeTimes {
     let changed = |name| fs::metadata(dir.join(name)).map(|metadata| (metadata.ctime(), metadata.ctime_nsec())).ok();
     [CA, CERT, KEY, CRL, GOSSIP_KEYS].map(changed)
 }
 
-/// How links are secured with the keys in a directory.
+/// Builds the mutual TLS configuration of links.
 pub(super) fn security(files: &KeyDir, clock: Arc<dyn Clock>) -> Security {
     let verifier = files.verifier.clone();
     Security::Tls {
         server: files.server.clone(),
         client: files.client.clone(),
-        name: peer_verifier::node_name,
+        name: node_verifier::node_name,
         verify: Arc::new(move |certificate, id| match verifier.verify(certificate, id, clock.now()) {
             Ok(()) => IdentityProof::Proven,
             Err(rustls::Error::InvalidCertificate(CertificateError::Revoked)) => IdentityProof::Revoked,
@@ -109,45 +125,68 @@ pub(super) fn security(files: &KeyDir, clock: Arc<dyn Clock>) -> Security {
     }
 }
 
-/// The worker `keys-reload`: puts changed files to use, for as long as the node is a member.
-pub(super) async fn reload_changed(membership: Weak<impl Sized>, keys: Keys, links: Arc<Links>, clock: Arc<dyn Clock>) {
-    let mut known = keys.stamps;
-    while membership.strong_count() > 0 {
-        sleep(POLL).await;
-        let stamps = stamps(&keys.dir);
-        if stamps == known || IGNORE_CHANGED_FILES.is_on() {
+/// Installs the key files whenever they change.
+async fn reload_changed(keys: Keys, links: Arc<Links>, clock: Arc<dyn Clock>) {
+    let mut known = keys.change_times;
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let change_times = change_times(&keys.dir);
+        if change_times == known || IGNORE_CHANGED_FILES.is_on() {
             continue;
         }
-        // If two files that belong together change one after the other, the second change leads to another attempt.
-        known = stamps;
+        // If a certificate and its key change one after the other, the second change triggers a retry.
+        known = change_times;
         match keys.load_again(&*clock) {
             Ok(files) => {
                 keys.install(&files, &links, &clock);
-                tracing::info!(event = "keys_reloaded", worker = "keys-reload", "using the new keys of this node");
+                tracing::info!(event = "keys_reloaded", worker = "keys-reload", "cluster keys reloaded");
             }
             Err(error) => tracing::warn!(
                 event = "keys_reload_failed",
                 worker = "keys-reload",
-                "keeping the old keys of this node: {error}"
+                "cannot reload cluster keys, keeping the old keys: {error}"
             ),
         }
     }
 }
 
-/// Logs a warning every day while the certificate of this node expires soon. Ends with the keys.
-pub(super) async fn warn_before_expiry(expires: Weak<AtomicU64>, clock: Arc<dyn Clock>) {
+/// Merges the revocation lists gossiped by other nodes, advertises the result, and closes the links of revoked nodes.
+async fn sync_revocations(membership: Arc<Membership>, keys: Keys, links: Arc<Links>, clock: Arc<dyn Clock>) {
+    let mut gossiped = membership.revoked();
+    loop {
+        let received = gossiped.borrow_and_update().clone();
+        let verifier = keys.verifier.load_full();
+        let known = verifier.lists().len();
+        let rejected = received.iter().filter(|list| !verifier.add_list(list, clock.now())).count();
+        let lists = verifier.lists();
+        if lists.len() > known {
+            tracing::warn!(event = "certificates_revoked", lists = lists.len(), "received a new revocation list");
+        }
+        if rejected > 0 {
+            tracing::debug!(event = "revocation_list_rejected", rejected, "revocation list not signed by the CA");
+        }
+        links.reverify();
+        membership.set_revoked(&lists);
+        tokio::select! {
+            Ok(()) = gossiped.changed() => {}
+            () = keys.changed.notified() => {}
+        }
+    }
+}
+
+/// Logs a daily warning while this node's certificate is close to expiry.
+async fn warn_before_expiry(expires: Arc<AtomicU64>, clock: Arc<dyn Clock>) {
     let mut days = interval(DAY);
     loop {
         days.tick().await;
-        let Some(expires) = expires.upgrade() else { return };
         let now = Duration::from_millis(clock.now().wall_millis);
         let left = Duration::from_secs(expires.load(Relaxed)).saturating_sub(now);
-        if left < SOON {
+        if left < EXPIRY_WARNING_PERIOD {
             let days = left.as_secs() / DAY.as_secs();
             tracing::warn!(
                 event = "certificate_expiring",
                 days,
-                "the certificate of this node expires soon, and its links close then: tidings keys renew"
+                "node certificate expires soon, which will close all links; run `tidings keys renew`"
             );
         }
     }
@@ -158,23 +197,16 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use rustls::pki_types::CertificateDer;
+    use tidings_cluster::key_dir::SECRET;
+    use tidings_cluster::link::{Services, testing};
+    use tidings_common::clock::SystemClock;
     use tokio::time::timeout;
 
     use super::*;
-    use tidings_cluster::key_dir::SECRET;
-    use tidings_cluster::link::{ReplyTo, Service, testing};
-    use tidings_cluster::rpc::Request;
-    use tidings_common::clock::SystemClock;
-
-    struct Silent;
-
-    impl Service for Silent {
-        fn handle(&self, _: &NodeId, _: Request, _: ReplyTo) {}
-    }
 
     /// Writes the key directory of a node that trusts only itself. Returns its new certificate.
     fn write_keys(dir: &Path, id: &NodeId) -> CertificateDer<'static> {
-        let pair = rcgen::generate_simple_self_signed([peer_verifier::node_name(id)]).unwrap();
+        let pair = rcgen::generate_simple_self_signed([node_verifier::node_name(id)]).unwrap();
         let (cert, key) = (pair.cert.pem(), pair.signing_key.serialize_pem());
         let gossip = "5a".repeat(32);
         for (name, text) in [(CA, &cert), (CERT, &cert), (KEY, &key), (GOSSIP_KEYS, &gossip), (SECRET, &gossip)] {
@@ -185,25 +217,24 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn keys_that_change_while_the_node_starts_are_used() {
+    async fn reloads_keys_changed_during_startup() {
         let dir = tempfile::tempdir().unwrap();
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::start());
         let mut settings = Settings::default();
         settings.node.id = "a".into();
-        settings.cluster.keys = Some(dir.path().to_owned());
+        settings.cluster.keys_dir = Some(dir.path().to_owned());
         let id = NodeId::from("a");
         write_keys(dir.path(), &id);
         let (keys, _) = Keys::load(&settings, &*clock).unwrap().unwrap();
 
         let mut renewed = write_keys(dir.path(), &id);
         // The clock of a file system may advance only every few milliseconds.
-        while stamps(dir.path()) == keys.stamps {
+        while change_times(dir.path()) == keys.change_times {
             renewed = write_keys(dir.path(), &id);
         }
-        let links = testing::start(testing::config("a"), Arc::new(Silent)).await;
-        let member = Arc::new(());
-        tokio::spawn(reload_changed(Arc::downgrade(&member), keys.clone(), links, clock.clone()));
-        timeout(POLL * 3 / 2, keys.changed.notified()).await.unwrap();
+        let links = testing::start(testing::config("a"), Arc::new(Services::new(|_| true))).await;
+        tokio::spawn(reload_changed(keys.clone(), links, clock.clone()));
+        timeout(POLL_INTERVAL * 3 / 2, keys.changed.notified()).await.unwrap();
         keys.verifier.load().verify(&renewed, &id, clock.now()).unwrap();
     }
 }

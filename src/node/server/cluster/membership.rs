@@ -1,23 +1,22 @@
-//! How a node learns of the other members, and advertises itself to them.
+//! Member discovery, by gossip or from a simulation.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::transport::Transport;
+use tidings_cluster::gossip::clocks::Clocks;
+use tidings_cluster::{Conflict, Members, Membership, MembershipConfig, PartitionSet};
+use tidings_common::clock::Clock;
+use tidings_common::config::Settings;
 use tokio::sync::watch;
 
 use super::error::ClusterError;
 use super::identity::Identity;
 use crate::partition::Gossip;
-use tidings_cluster::gossip::clocks::Clocks;
-use tidings_cluster::{Conflict, Members, Membership, MembershipConfig, PartitionSet};
-use tidings_common::clock::Clock;
-use tidings_common::config::Settings;
 
-/// The time between two rounds of gossip.
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Where the list of members comes from.
+/// The source of the member list.
 pub enum MemberSource {
     /// Gossip over this transport.
     Gossip(Arc<dyn Transport>),
@@ -35,7 +34,7 @@ pub(super) struct MembershipHandle {
 }
 
 impl MembershipHandle {
-    pub async fn start(
+    pub(crate) async fn start(
         settings: &Settings,
         identity: &Identity,
         source: MemberSource,

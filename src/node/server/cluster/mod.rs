@@ -1,67 +1,65 @@
-//! The part of a node that makes it one of many: membership, links to the other nodes, and the partition manager.
+//! The cluster components of a node: membership, links, RPC services and the partition manager.
 
 mod error;
 mod identity;
 mod keys;
-mod lists;
 mod lost_regions;
 mod membership;
-mod revocations;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use error::ClusterError;
+pub use identity::Identity;
+pub(crate) use keys::Keys;
+pub use membership::MemberSource;
+use membership::MembershipHandle;
 use ractor::{Actor, ActorRef};
-use tokio::sync::{oneshot, watch};
-use tokio::time::{MissedTickBehavior, interval, timeout};
-use tracing::Instrument;
-
-use super::core::Core;
-use crate::access::shared::ChangeLog;
-use crate::ops::ClusterView;
-use crate::partition::{
-    Gossip, MANAGER_TICK, ManagerArguments, ManagerMessage, ManagerStatus, MemberState, PartitionManager, SharedRoutes,
-    SharedStatus,
-};
-use crate::router;
+use tidings_api::{ManagerStatus, MemberState};
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::net::{Net, SystemNet};
-use tidings_cluster::link::{LinkConfig, LinkLimits, Links, Security, Service};
+use tidings_cluster::link::{LinkConfig, LinkLimits, Links, Security, Services};
 use tidings_cluster::{Conflict, KeyDir, Members, Membership, NodeId, NodeIndex, SealedTransport};
 use tidings_common::clock::Clock;
 use tidings_common::config::Settings;
 use tidings_common::telemetry::trace::names;
 use tidings_swarm::PartitionCount;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
-pub use error::ClusterError;
-pub use identity::Identity;
-pub use keys::Keys;
-pub use membership::MemberSource;
-use membership::MembershipHandle;
+use super::core::Core;
+use crate::admin::ClusterView;
+use crate::metadata::MetadataService;
+use crate::partition::{
+    Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedRoutes, SharedStatus,
+};
+use crate::router;
+use crate::tables::Tables;
+use crate::workers::Workers;
 
-/// How long a starting node waits to discover other members, and then for links to holders of all partitions, before it
-/// serves clients alone.
+/// Maximum wait at startup for other members, and again for links to the holders of all partitions.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long it waits for a link to any of the nodes that hold partitions, before it serves clients all the same.
-/// Without one it would answer them with empty swarms.
+/// Maximum wait at startup for a link to any holder. Without one, clients would get empty swarms.
 const LINK_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What a [`Cluster`] is built from, besides the node's [`Core`].
+/// The injectable dependencies of a [`Cluster`].
 pub struct ClusterParts {
     pub identity: Identity,
-    /// Those of the core; the partition manager publishes new ones.
+    /// Shared with the [`Core`] and updated by the partition manager.
     pub routes: SharedRoutes,
     /// `None` for a cluster without keys.
     pub keys: Option<Keys>,
     pub security: Security,
     pub net: Arc<dyn Net>,
     pub members: MemberSource,
-    /// For the counts in the metrics; `None` when gossip does not go over the network.
+    /// Source of the gossip metrics; `None` if gossip is simulated.
     pub sealed: Option<Arc<SealedTransport>>,
 }
 
 impl ClusterParts {
-    /// The parts of a real node, on the system's sockets.
+    /// Creates the dependencies of a real node, using system sockets.
     pub fn new(
         settings: &Settings,
         identity: Identity,
@@ -90,17 +88,17 @@ impl ClusterParts {
     }
 }
 
-/// The running parts.
+/// The running cluster components.
 pub struct Cluster {
     membership: Option<Arc<Membership>>,
     conflict: watch::Receiver<Option<Conflict>>,
-    /// The clocks of other nodes.
+    /// Clock offsets of other nodes.
     clocks: Arc<Clocks>,
     links: Arc<Links>,
-    /// Answers the other nodes.
-    service: Arc<router::ClusterService>,
+    services: Arc<Services>,
+    workers: Workers,
     manager: ActorRef<ManagerMessage>,
-    manager_ended: watch::Receiver<bool>,
+    manager_exited: CancellationToken,
     keys: Option<Keys>,
     sealed: Option<Arc<SealedTransport>>,
     status: Arc<SharedStatus>,
@@ -110,56 +108,66 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the parts on the current runtime.
+    /// Starts links, gossip and the partition manager on the current runtime.
     ///
     /// # Errors
-    /// See [`ClusterError`].
+    /// If a socket cannot be bound or the manager fails to start.
     pub async fn start(settings: &Settings, core: &Core, parts: ClusterParts) -> Result<Self, ClusterError> {
         let ClusterParts { identity, routes, keys, security, net, members, sealed } = parts;
         let clock = &core.common.clock;
 
-        // Links, and what answers the requests that come in over them.
-        let service = Arc::new(router::ClusterService::new(core.router.clone()));
+        let (workers, router) = (core.workers.group(), core.router.clone());
+        let services = Arc::new(Services::new(move |node| router.accepts_requests_from(node)));
+        services.register(router::TrackerService::new(core.router.clone()));
         let hello = identity.hello(&settings.cluster.name);
         let config = LinkConfig { hello, security, limits: LinkLimits::default() };
         let addr = identity.link;
-        let links = Links::start(addr, config, net, clock.clone(), service.clone() as Arc<dyn Service>).await;
+        let links = Links::start(addr, config, net, clock.clone(), services.clone()).await;
         let links = links.map_err(|error| ClusterError::Link { addr, error })?;
+        workers.monitor("links", links.panicked());
         tracing::debug!(event = "links_started", %addr, "accepting links from other nodes");
 
-        // Membership.
         let clocks = sealed.as_ref().map(|sealed| sealed.clocks().clone()).unwrap_or_default();
         let MembershipHandle { members, gossip, conflict, membership } =
             MembershipHandle::start(settings, &identity, members, clocks.clone(), clock).await?;
         tracing::debug!(event = "membership_started", gossip = %identity.gossip, "membership started");
 
-        if let (Some(membership), Some(keys)) = (&membership, &keys) {
-            let follow = revocations::follow(Arc::downgrade(membership), keys.clone(), links.clone(), clock.clone());
-            tokio::spawn(follow);
-            let reload = keys::reload_changed(Arc::downgrade(membership), keys.clone(), links.clone(), clock.clone());
-            tokio::spawn(reload);
-            tokio::spawn(keys::warn_before_expiry(Arc::downgrade(&keys.expires), clock.clone()));
+        if let Some(membership) = &membership {
+            // The gossip task owns the sender of this channel.
+            let mut updates = membership.conflict();
+            workers.monitor("gossip", async move { while updates.changed().await.is_ok() {} });
+            if let Some(keys) = &keys {
+                keys.spawn_workers(&workers, membership, &links, clock);
+            }
         }
 
-        // The partition manager, which follows the members and runs the links.
         let status = Arc::<SharedStatus>::default();
         let arguments = manager_arguments(settings, core, &identity, &routes, &links, gossip, &status);
-        let (manager, manager_ended) = start_manager(arguments).await?;
-        service.set_manager(manager.clone());
-        tokio::spawn(forward_members(members, manager.clone()));
-        tokio::spawn(tick(manager.clone()));
+        let (manager, task) = PartitionManager::spawn(None, PartitionManager, arguments).await?;
+        services.register(router::ReplicationService::new(core.router.clone(), manager.clone()));
+        let manager_exited = CancellationToken::new();
+        let exit_guard = manager_exited.clone().drop_guard();
+        workers.monitor("partition-manager", async move {
+            let _exit_guard = exit_guard;
+            task.await
+        });
+        workers.spawn("member-updates", (members, manager.clone()), |(members, manager)| {
+            forward_members(members, manager)
+        });
+        workers.spawn("manager-tick", manager.clone(), tick);
         tracing::debug!(event = "manager_started", "partition manager started");
 
-        let leave_timeout = Duration::from_secs(settings.cluster.leave_timeout.into());
+        let leave_timeout = settings.cluster.leave_timeout;
         let clock = clock.clone();
         Ok(Self {
             membership,
             conflict,
             clocks,
             links,
-            service,
+            services,
+            workers,
             manager,
-            manager_ended,
+            manager_exited,
             keys,
             sealed,
             status,
@@ -169,36 +177,36 @@ impl Cluster {
         })
     }
 
-    /// Returns once another member has been discovered and each partition has a holder that can be reached, or after three
-    /// seconds for either: before that, clients could get empty swarms whose peers have yet to be fetched. It waits
-    /// longer while there are holders and none of them can be reached.
+    /// Waits until another member is discovered and every partition has a reachable holder, so that clients do not get
+    /// empty swarms. Each step times out after three seconds, or later if holders exist but none is reachable.
     ///
     /// # Errors
-    /// When the other nodes disagree with this one, which then must not serve.
+    /// If this node conflicts with the cluster and must not serve.
     pub async fn wait_until_joined(&self) -> Result<(), ClusterError> {
         // The first node of a cluster finds no other.
         let members = || self.status.now.load().members.len();
-        let is_single = |conflict: &Conflict| conflict.is_with_a_single_node();
-        let decided = || members() > 1 || self.refusal().is_some_and(|conflict| !is_single(&conflict));
+        let is_single = |conflict: &Conflict| conflict.involves_single_node();
+        let decided = || members() > 1 || self.blocking_conflict().is_some_and(|conflict| !is_single(&conflict));
         let in_time = timeout(JOIN_TIMEOUT, poll_until(decided)).await.is_ok();
-        // Other nodes were heard, but it is not known yet whether they are alive; or a single one disagrees, and nodes
-        // that agree with this one may still be heard.
-        let hears_others = || self.membership.as_ref().is_some_and(|membership| membership.status().heard > 0);
-        if !in_time && hears_others() {
+        // Either the liveness of the nodes seen so far is unknown, or only one conflicts and compatible nodes may yet
+        // appear.
+        let has_seen_others = || self.membership.as_ref().is_some_and(|membership| membership.status().observed > 0);
+        if !in_time && has_seen_others() {
             let _ = timeout(JOIN_TIMEOUT, poll_until(decided)).await;
         }
-        // When all nodes start at once, some partitions have no holder, which only the timeout can show.
-        let reach_all = async || timeout(JOIN_TIMEOUT, poll_until(|| self.routes.load().reach_all())).await.is_ok();
+        // When all nodes start together, some partitions have no holder and this times out.
+        let reach_all =
+            async || timeout(JOIN_TIMEOUT, poll_until(|| self.routes.load().all_partitions_reachable())).await.is_ok();
         let reached = members() > 1 && reach_all().await;
         if !reached {
-            let _ = timeout(LINK_TIMEOUT, poll_until(|| !is_cut_off(&self.status.now.load()))).await;
+            let _ = timeout(LINK_TIMEOUT, poll_until(|| !is_isolated(&self.status.now.load()))).await;
         }
         tracing::debug!(event = "join_waited", members = members(), reached, "waited to join the cluster");
-        self.refusal().map_or(Ok(()), |conflict| Err(ClusterError::Refused(conflict)))
+        self.blocking_conflict().map_or(Ok(()), |conflict| Err(ClusterError::Refused(conflict)))
     }
 
-    /// Why this node must not begin to serve.
-    fn refusal(&self) -> Option<Conflict> {
+    /// Returns the conflict that prevents this node from serving, if any.
+    fn blocking_conflict(&self) -> Option<Conflict> {
         self.conflict.borrow().clone().filter(Conflict::refuses_start)
     }
 
@@ -206,26 +214,27 @@ impl Cluster {
         &self.manager
     }
 
-    /// Answers the other nodes' requests for reports, from now on.
-    pub fn set_reports(&self, reports: Box<dyn router::Reports>) {
-        self.service.set_reports(reports);
+    /// Returns the registry of RPC handlers.
+    pub fn services(&self) -> &Services {
+        &self.services
     }
 
-    /// From now on, keeps the shared lists the same as those of the other nodes, and begins emergency mode when a region is
-    /// lost for longer than `after`, unless that is zero.
-    pub fn share_lists(&self, log: Arc<ChangeLog>, me: NodeId, after: Duration) {
-        if !after.is_zero() {
-            let status = Arc::downgrade(&self.status);
-            tokio::spawn(lost_regions::watch(status, me, after, log.clone(), self.clock.clone()));
+    /// Starts replicating the tables and, if configured, starts emergency mode whenever a region is lost.
+    pub(crate) fn attach_tables(&self, tables: &Tables, settings: &Settings) {
+        self.services.register(MetadataService::start(tables.metadata.clone(), &self.links, &self.workers));
+        let delay = settings.emergency.region_loss_delay;
+        if !delay.is_zero() {
+            let me = NodeId::from(settings.node.id.as_str());
+            let state = (self.status.clone(), me, tables.emergency.clone(), self.clock.clone());
+            self.workers.spawn("lost-regions", state, move |(status, me, emergency, clock)| {
+                lost_regions::watch(status, me, delay, emergency, clock)
+            });
         }
-        self.service.set_lists(lists::follow(log, &self.links));
     }
 
-    /// Returns when the manager has failed. Nothing follows the membership from then on.
-    pub async fn manager_failed(&self) {
-        let mut ended = self.manager_ended.clone();
-        // An error means that its task is gone, which is as bad.
-        let _ = ended.wait_for(|ended| *ended).await;
+    /// Waits until the partition manager exits. Routes no longer follow the membership after that.
+    pub(crate) async fn manager_failed(&self) {
+        self.manager_exited.cancelled().await;
     }
 
     pub fn view(&self) -> ClusterView {
@@ -240,61 +249,62 @@ impl Cluster {
         }
     }
 
-    /// What keeps this node from being part of its cluster, as soon as it is known.
+    /// Subscribes to conflicts between this node and the cluster.
     pub fn conflict(&self) -> watch::Receiver<Option<Conflict>> {
         self.conflict.clone()
     }
 
-    /// The keys to load again on a reload; `None` for a cluster without keys.
+    /// Returns the cluster keys, if configured.
     pub fn keys(&self) -> Option<&Keys> {
         self.keys.as_ref()
     }
 
     /// Uses these keys for new links and for all gossip from now on.
-    pub fn install_keys(&self, files: KeyDir) {
+    pub(crate) fn install_keys(&self, files: KeyDir) {
         if let Some(keys) = &self.keys {
             keys.install(&files, &self.links, &self.clock);
         }
     }
 
-    /// Hands all partitions off to other nodes. Returns once they have them, or after `cluster.leave_timeout`.
+    /// Hands off all partitions, waiting at most `cluster.leave_timeout`.
     pub async fn leave(&self) {
         tracing::debug!(event = "leave_started", "handing off all partitions");
         let (done, left) = oneshot::channel();
         let span = tracing::info_span!(target: names::TARGET, names::span::LEAVE);
         let left = timeout(self.leave_timeout, left).instrument(span);
         if self.manager.cast(ManagerMessage::Leave(done)).is_ok() && left.await.is_err() {
-            tracing::warn!("not all partitions could be handed off in time (cluster.leave_timeout)");
+            tracing::warn!("timed out handing off partitions (cluster.leave_timeout)");
         }
         tracing::debug!(event = "leave_finished", "handoff finished");
     }
 
-    /// Waits, but not for long, until all changes have been delivered to those nodes that can be reached.
+    /// Waits up to two seconds for pending deltas to be delivered to reachable nodes.
     pub async fn flush(&self) {
-        const FLUSH: Duration = Duration::from_secs(2);
+        const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
         // Owners queue changes for their region at each tick, those for other regions at every fifth.
-        const GATHERED: Duration = Duration::from_millis(150);
+        const BATCHING_DELAY: Duration = Duration::from_millis(150);
         let flushed = async {
-            tokio::time::sleep(GATHERED).await;
+            tokio::time::sleep(BATCHING_DELAY).await;
             loop {
                 let routes = self.routes.load_full();
                 let has_changes = |node: NodeIndex| {
-                    routes.peer(node).is_some_and(|peer| peer.link.is_routable() && !peer.queue.is_empty())
+                    routes.remote(node).is_some_and(|remote| remote.link.is_routable() && !remote.queue.is_empty())
                 };
                 if !routes.table.indexes().any(has_changes) {
                     return;
                 }
-                tokio::time::sleep(MANAGER_TICK / 5).await;
+                tokio::time::sleep(MANAGER_TICK_INTERVAL / 5).await;
             }
         };
-        let flushed = timeout(FLUSH, flushed).await.is_ok();
-        tracing::debug!(event = "changes_flushed", flushed, "waited for the delivery of the last changes");
+        let flushed = timeout(FLUSH_TIMEOUT, flushed).await.is_ok();
+        tracing::debug!(event = "changes_flushed", flushed, "finished flushing deltas");
     }
 
     pub async fn stop(self) {
-        const STOP: Duration = Duration::from_secs(1);
-        // The manager has the other handle of the membership.
-        let _ = self.manager.stop_and_wait(None, Some(STOP)).await;
+        const MANAGER_STOP_TIMEOUT: Duration = Duration::from_secs(1);
+        // The workers and the manager hold the other references to the membership.
+        self.workers.stop().await;
+        let _ = self.manager.stop_and_wait(None, Some(MANAGER_STOP_TIMEOUT)).await;
         self.links.stop().await;
         if let Some(membership) = self.membership.and_then(Arc::into_inner) {
             membership.stop().await;
@@ -319,9 +329,9 @@ fn manager_arguments(
         partitions: PartitionCount::new(cluster.partitions),
         replicas: cluster.replicas_per_region,
         emergency: core.common.emergency.clone(),
-        hint_bytes: settings.limits.hint_bytes,
-        ack_deadline: router::DEADLINE.min(Duration::from_millis(cluster.deadline.into())) / 2,
-        stable_after: Duration::from_secs(cluster.stable_after.into()),
+        hint_bytes: settings.limits.max_hint_queue_size,
+        ack_timeout: router::OWNER_TIMEOUT.min(cluster.request_timeout) / 2,
+        rebalance_delay: cluster.rebalance_delay,
         routes: routes.clone(),
         links: links.clone(),
         owners: core.router.owners().clone(),
@@ -332,52 +342,66 @@ fn manager_arguments(
     }
 }
 
-/// Spawns the manager; the receiver turns true when it has ended.
-async fn start_manager(
-    arguments: ManagerArguments,
-) -> Result<(ActorRef<ManagerMessage>, watch::Receiver<bool>), ClusterError> {
-    let (manager, handle) = PartitionManager::spawn(None, PartitionManager, arguments).await?;
-    let ended = watch::Sender::new(false);
-    let manager_ended = ended.subscribe();
-    tokio::spawn(async move {
-        // However it ended: a panic has been reported by the panic hook.
-        let _ = handle.await;
-        ended.send_replace(true);
-    });
-    Ok((manager, manager_ended))
-}
-
 async fn forward_members(mut members: watch::Receiver<Arc<Members>>, manager: ActorRef<ManagerMessage>) {
     loop {
-        let now = members.borrow_and_update().clone();
-        if manager.cast(ManagerMessage::Members(now)).is_err() || members.changed().await.is_err() {
-            return;
+        let _ = manager.cast(ManagerMessage::Members(members.borrow_and_update().clone()));
+        if members.changed().await.is_err() {
+            // The failure is gossip's and is reported under that name; restarting this worker would not help.
+            std::future::pending::<()>().await;
         }
     }
 }
 
 async fn tick(manager: ActorRef<ManagerMessage>) {
-    let mut ticks = interval(MANAGER_TICK);
+    let mut ticks = interval(MANAGER_TICK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        if manager.cast(ManagerMessage::Tick).is_err() {
-            return;
-        }
+        let _ = manager.cast(ManagerMessage::Tick);
     }
 }
 
-/// Whether other nodes hold partitions, and this one holds none and can reach none of them.
-fn is_cut_off(status: &ManagerStatus) -> bool {
+/// Whether this node holds no partitions and cannot reach any of the nodes that do.
+fn is_isolated(status: &ManagerStatus) -> bool {
     let others = || status.members.iter().filter(|member| member.state != MemberState::Down && member.held > 0);
     status.held == 0 && others().next().is_some() && others().all(|it| it.state == MemberState::Unreachable)
 }
 
 async fn poll_until(holds: impl Fn() -> bool) {
     while !holds() {
-        tokio::time::sleep(MANAGER_TICK / 2).await;
+        tokio::time::sleep(MANAGER_TICK_INTERVAL / 2).await;
     }
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use MemberState::{Down, Leaving, Unreachable, Up};
+
+    use super::*;
+
+    #[test]
+    fn detects_isolation_from_all_holders() {
+        let json = r#"{"id": "", "region": "", "state": "up", "replicate": "full", "incarnation": 1,
+            "owned": 0, "held": 0, "lag_seconds": null,
+            "queued_bytes": 0, "dropped_records": 0, "delivered_records": 0, "delivered_bytes": 0}"#;
+        let member: tidings_api::MemberStatus = serde_json::from_str(json).unwrap();
+        let status = |own: usize, others: &[(MemberState, usize)]| {
+            let other = |(state, held): &_| tidings_api::MemberStatus { state: *state, held: *held, ..member.clone() };
+            let mut members: Vec<_> = others.iter().map(other).collect();
+            members.push(tidings_api::MemberStatus { held: own, ..member.clone() });
+            ManagerStatus { members, held: own, ..ManagerStatus::default() }
+        };
+        for (own, others, expected) in [
+            (0, &[][..], false),
+            (0, &[(Unreachable, 8), (Down, 8)], true),
+            (1, &[(Unreachable, 8)], false),
+            (0, &[(Unreachable, 8), (Up, 8)], false),
+            (0, &[(Unreachable, 8), (Up, 0)], true),
+            (0, &[(Unreachable, 8), (Leaving, 8)], false),
+            // All have just started, or are gone.
+            (0, &[(Unreachable, 0), (Down, 8)], false),
+        ] {
+            assert_eq!(is_isolated(&status(own, others)), expected, "{own} {others:?}");
+        }
+    }
+}

@@ -1,33 +1,61 @@
-//! The invariants, one file each.
+//! Safety and liveness invariants of the simulated cluster.
 
-pub mod i10_last_word;
-pub mod i1_kept;
-pub mod i2_equal;
-pub mod i3_lifetime;
-pub mod i4_stopped;
-pub mod i5_one_hop;
-pub mod i6_bounded;
-pub mod i7_answers;
-pub mod i8_fencing;
-pub mod i9_economy;
+pub mod availability;
+pub mod bounded_queues;
+pub mod convergence;
+pub mod durability;
+pub mod expiry;
+pub mod fencing;
+pub mod last_write_wins;
+pub mod no_resurrection;
+pub mod no_spurious_repair;
+pub mod single_hop;
 
 use std::collections::BTreeMap;
 
 use super::World;
 use super::dump::Dump;
+use super::plan::Profile;
 
-/// Checked ten times a second.
-pub fn always(world: &World) {
-    i6_bounded::check(world);
-    i9_economy::check(world);
+/// The names of all invariants.
+pub const ALL: [&str; 10] = [
+    availability::NAME,
+    bounded_queues::NAME,
+    convergence::NAME,
+    durability::NAME,
+    expiry::NAME,
+    fencing::NAME,
+    last_write_wins::NAME,
+    no_resurrection::NAME,
+    no_spurious_repair::NAME,
+    single_hop::NAME,
+];
+
+/// Runs the periodic checks, ten times per simulated second.
+pub fn check_periodic(world: &World) {
+    bounded_queues::check(world);
+    no_spurious_repair::check(world);
 }
 
-/// Checked once, long after the last fault.
-pub fn at_the_end(world: &World, dumps: &BTreeMap<usize, Dump>) {
-    i1_kept::at_the_end(world, dumps);
-    i2_equal::at_the_end(world, dumps);
-    i4_stopped::at_the_end(world, dumps);
-    i7_answers::at_the_end(world);
-    i6_bounded::at_the_end(world, dumps);
-    i10_last_word::at_the_end(world, dumps);
+/// Checks the final state, long after the last fault.
+pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
+    durability::check_final(world, dumps);
+    convergence::check_final(world, dumps);
+    no_resurrection::check_final(world, dumps);
+    availability::check_final(world);
+    bounded_queues::check_final(world, dumps);
+    last_write_wins::check_final(world, dumps);
+    check_coverage(world);
+}
+
+/// Fails a run in which a core invariant was never evaluated. The remaining invariants depend on specific faults or
+/// topologies, so their coverage is asserted over a whole seed sweep.
+fn check_coverage(world: &World) {
+    let checks = world.checks();
+    let by_profile = if world.plan.profile == Profile::Steady { no_spurious_repair::NAME } else { expiry::NAME };
+    for name in [availability::NAME, bounded_queues::NAME, convergence::NAME, durability::NAME, by_profile] {
+        if !checks.contains_key(name) {
+            world.violated("coverage", format!("{name} was never checked"));
+        }
+    }
 }

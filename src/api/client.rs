@@ -1,0 +1,322 @@
+//! HTTP client for the admin API.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use reqwest::{Client, Method, RequestBuilder, StatusCode, Url, redirect};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::OnceCell;
+use tokio::time::timeout;
+
+use crate::{
+    AclName, AclPage, AclReport, AclRequest, AclResponse, CertificateReport, CertificateRequest, ClusterStatus,
+    EmergencyReport, EmergencyRequest, EventsReport, NodeReport, NodesReport, PartitionsReport, PlanRequest,
+    PlansReport, Problem, SiteReport, Token, TraceReport, TracesReport,
+};
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+
+/// Client for the admin API of one node.
+///
+/// The token is sent only to the given address: redirects are not followed, and proxy environment variables are
+/// ignored. Requests need a Tokio runtime, are not retried, and fail with a [`ClientError`].
+#[derive(Clone)]
+pub struct ApiClient {
+    address: String,
+    token: Option<Token>,
+    timeout: Duration,
+    http: Arc<OnceCell<Client>>,
+}
+
+/// Error from an admin API request.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    /// The address is neither `HOST:PORT` nor an HTTP(S) URL without credentials, query and fragment.
+    #[error("invalid admin address: expected HOST:PORT, or an http:// or https:// URL without credentials or query")]
+    InvalidAddress,
+    /// The address is an HTTPS URL, but the host has no usable CA certificates.
+    #[error("no CA certificates found: install them or set SSL_CERT_FILE")]
+    NoCaCertificates,
+    /// The TLS configuration could not be built.
+    #[error("cannot initialize TLS: {0}")]
+    Tls(rustls::Error),
+    /// The response was not complete within the timeout.
+    #[error("timed out after {0:?}")]
+    Timeout(Duration),
+    /// Name resolution, the connection, the TLS handshake or the HTTP exchange failed.
+    #[error("{}", root_cause(.0))]
+    Transport(reqwest::Error),
+    /// The response body exceeds 64 MiB.
+    #[error("response exceeds {MAX_RESPONSE_BYTES} bytes")]
+    ResponseTooLarge,
+    /// The response status was not 200.
+    #[error("{status}: {detail}")]
+    Rejected {
+        /// Status of the response.
+        status: StatusCode,
+        /// Explanation from the [`Problem`] in the response.
+        detail: String,
+    },
+    /// The response body does not have the expected JSON shape.
+    #[error("not a Tidings admin API response: {0}")]
+    Malformed(serde_json::Error),
+}
+
+/// reqwest's own message is a generic "error sending request".
+fn root_cause(mut error: &dyn Error) -> String {
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error.to_string()
+}
+
+impl ApiClient {
+    /// Creates a client for `HOST:PORT` (plain HTTP), or for an `http://` or `https://` URL with an optional path
+    /// prefix. An invalid address is reported by the first request.
+    ///
+    /// Nodes require the token for changes, for reading ACLs and change plans, and for all requests from untrusted
+    /// hosts. HTTPS uses the system's CA certificates, or `SSL_CERT_FILE` and `SSL_CERT_DIR` if set.
+    pub fn new(address: &str, token: Option<Token>) -> Self {
+        Self { address: address.to_owned(), token, timeout: DEFAULT_TIMEOUT, http: Arc::default() }
+    }
+
+    /// Sets the timeout of each request, from name resolution to the end of the response. The default is 5 s.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Returns the host part of the address, with brackets around an IPv6 address; `None` if the address is invalid.
+    pub fn host(&self) -> Option<String> {
+        base_url(&self.address)?.host_str().map(str::to_owned)
+    }
+
+    /// Fetches the node's addresses, counts, limits and snapshot status.
+    pub async fn node(&self) -> Result<NodeReport, ClientError> {
+        self.get("/api/v1/node").await
+    }
+
+    /// Fetches the node's view of the cluster.
+    pub async fn cluster(&self) -> Result<ClusterStatus, ClientError> {
+        self.get("/api/v1/cluster").await
+    }
+
+    /// Fetches a summary of every node.
+    pub async fn nodes(&self) -> Result<NodesReport, ClientError> {
+        self.get("/api/v1/nodes").await
+    }
+
+    /// Fetches the recent events of all nodes.
+    pub async fn events(&self) -> Result<EventsReport, ClientError> {
+        self.get("/api/v1/events").await
+    }
+
+    /// Fetches the partitions of every node and the handoffs in progress.
+    pub async fn partitions(&self) -> Result<PartitionsReport, ClientError> {
+        self.get("/api/v1/partitions").await
+    }
+
+    /// Lists recent traces. `query` is a URL query with any of `slow`, `failed` and `limit=N`.
+    pub async fn traces(&self, query: &str) -> Result<TracesReport, ClientError> {
+        self.get(&format!("/api/v1/traces?{query}")).await
+    }
+
+    /// Fetches the spans of a trace from all nodes. `id` has 32 hex digits; an unknown trace is rejected with 404.
+    pub async fn trace(&self, id: &str) -> Result<TraceReport, ClientError> {
+        self.get(&format!("/api/v1/traces/{id}")).await
+    }
+
+    /// Makes the node hand off its partitions and stop. Does not wait for the handoff.
+    pub async fn leave(&self) -> Result<(), ClientError> {
+        self.send(self.request(Method::POST, "/api/v1/leave").await?).await.map(drop)
+    }
+
+    /// Fetches the size of every access control list.
+    pub async fn acls(&self) -> Result<AclReport, ClientError> {
+        self.get("/api/v1/acl").await
+    }
+
+    /// Fetches up to `limit` entries of an access control list, starting after the entry `after`.
+    pub async fn acl(&self, name: AclName, after: Option<&str>, limit: usize) -> Result<AclPage, ClientError> {
+        let request = self.request(Method::GET, &format!("/api/v1/acl/{name}?limit={limit}")).await?;
+        self.fetch(request.query(&[("after", after)])).await
+    }
+
+    /// Changes an access control list on all nodes. Idempotent.
+    pub async fn update_acl(&self, name: AclName, request: &AclRequest) -> Result<AclResponse, ClientError> {
+        self.post(&format!("/api/v1/acl/{name}"), request).await
+    }
+
+    /// Fetches the state of emergency mode.
+    pub async fn emergency(&self) -> Result<EmergencyReport, ClientError> {
+        self.get("/api/v1/emergency").await
+    }
+
+    /// Starts or stops emergency mode on all nodes.
+    pub async fn set_emergency(&self, request: &EmergencyRequest) -> Result<EmergencyReport, ClientError> {
+        self.post("/api/v1/emergency", request).await
+    }
+
+    /// Fetches the shared HTTPS certificate, without its key.
+    pub async fn certificate(&self) -> Result<CertificateReport, ClientError> {
+        self.get("/api/v1/certificate").await
+    }
+
+    /// Replaces the shared HTTPS certificate on all nodes.
+    pub async fn share_certificate(&self, request: &CertificateRequest) -> Result<CertificateReport, ClientError> {
+        self.post("/api/v1/certificate", request).await
+    }
+
+    /// Fetches the published change plans.
+    pub async fn plans(&self) -> Result<PlansReport, ClientError> {
+        self.get("/api/v1/plans").await
+    }
+
+    /// Publishes a change plan to the edge agents. Idempotent.
+    pub async fn publish_plan(&self, request: &PlanRequest) -> Result<PlansReport, ClientError> {
+        self.post("/api/v1/plans", request).await
+    }
+
+    /// Reports the state of the node's site on behalf of its edge agent.
+    pub async fn report_site(&self, report: &SiteReport) -> Result<SiteReport, ClientError> {
+        self.post("/api/v1/site", report).await
+    }
+
+    /// Fetches any JSON resource, such as `/readyz`. `path` may include a query.
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+        self.fetch(self.request(Method::GET, path).await?).await
+    }
+
+    async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, ClientError> {
+        self.fetch(self.request(Method::POST, path).await?.json(body)).await
+    }
+
+    async fn request(&self, method: Method, path: &str) -> Result<RequestBuilder, ClientError> {
+        let base = base_url(&self.address).ok_or(ClientError::InvalidAddress)?;
+        let http = self.http.get_or_try_init(|| async { http_client(&base) }).await?;
+        let url = format!("{}/{}", base.as_str().trim_end_matches('/'), path.trim_start_matches('/'));
+        let request = http.request(method, url);
+        Ok(match &self.token {
+            Some(token) => request.bearer_auth(token.secret()),
+            None => request,
+        })
+    }
+
+    async fn fetch<T: DeserializeOwned>(&self, request: RequestBuilder) -> Result<T, ClientError> {
+        serde_json::from_slice(&self.send(request).await?).map_err(ClientError::Malformed)
+    }
+
+    async fn send(&self, request: RequestBuilder) -> Result<Vec<u8>, ClientError> {
+        timeout(self.timeout, exchange(request)).await.map_err(|_| ClientError::Timeout(self.timeout))?
+    }
+}
+
+async fn exchange(request: RequestBuilder) -> Result<Vec<u8>, ClientError> {
+    let mut response = request.send().await.map_err(ClientError::Transport)?;
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(ClientError::Transport)? {
+        if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
+            return Err(ClientError::ResponseTooLarge);
+        }
+        body.extend_from_slice(&chunk);
+    }
+    let status = response.status();
+    if status == StatusCode::OK {
+        return Ok(body);
+    }
+    let problem = serde_json::from_slice::<Problem>(&body);
+    let detail = problem.map_or_else(|_| "no problem details in the response".into(), |problem| problem.detail);
+    Err(ClientError::Rejected { status, detail })
+}
+
+fn base_url(address: &str) -> Option<Url> {
+    let url = if address.contains("://") {
+        Url::parse(address).ok()?
+    } else {
+        // Defaulting to port 80 would send the token to an unrelated web server.
+        address.rsplit_once(':')?.1.parse::<u16>().ok()?;
+        Url::parse(&format!("http://{address}")).ok()?
+    };
+    let is_bare = url.username().is_empty() && url.password().or(url.query()).or(url.fragment()).is_none();
+    (is_bare && matches!(url.scheme(), "http" | "https")).then_some(url)
+}
+
+fn http_client(base: &Url) -> Result<Client, ClientError> {
+    // reqwest's default TLS setup fails on a host without CA certificates, even if only plain HTTP is used.
+    let mut roots = rustls::RootCertStore::empty();
+    if base.scheme() == "https" {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        if roots.is_empty() {
+            return Err(ClientError::NoCaCertificates);
+        }
+    }
+    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(ClientError::Tls)?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    Client::builder()
+        .tls_backend_preconfigured(tls)
+        .no_proxy()
+        .redirect(redirect::Policy::none())
+        // Nodes serve one request per connection.
+        .pool_max_idle_per_host(0)
+        .build()
+        .map_err(ClientError::Transport)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{self, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Returns a client whose server sends `head` and `padding` spaces, then keeps the connection open.
+    async fn stub(head: &'static str, padding: usize) -> ApiClient {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = ApiClient::new(&listener.local_addr().unwrap().to_string(), None);
+        tokio::spawn(async move {
+            let mut lines = BufReader::new(listener.accept().await?.0).lines();
+            while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
+            lines.get_mut().write_all(head.as_bytes()).await?;
+            io::copy(&mut io::repeat(b' ').take(padding as u64), lines.get_mut()).await?;
+            lines.next_line().await
+        });
+        client
+    }
+
+    #[test]
+    fn accepts_only_unambiguous_addresses() {
+        for (address, url) in [("[::1]:7070", "http://[::1]:7070/"), ("https://a.test/eu-1", "https://a.test/eu-1")] {
+            assert_eq!(base_url(address).unwrap().as_str(), url);
+        }
+        for invalid in ["", "a.test", "[::1]", "ftp://a.test", "ann@a.test:7070", "http://a.test/?x"] {
+            assert_eq!(base_url(invalid), None, "{invalid}");
+        }
+    }
+
+    #[tokio::test]
+    async fn does_not_follow_redirects() {
+        let client = stub("HTTP/1.1 302 Found\r\nLocation: /other\r\nContent-Length: 0\r\n\r\n", 0).await;
+        let error = client.nodes().await.unwrap_err();
+        assert!(matches!(error, ClientError::Rejected { status: StatusCode::FOUND, .. }), "{error}");
+    }
+
+    #[tokio::test]
+    async fn timeout_covers_the_response_body() {
+        let client = stub("HTTP/1.1 200 OK\r\n\r\n", 1).await.with_timeout(Duration::from_millis(200));
+        let error = client.nodes().await.unwrap_err();
+        assert!(matches!(error, ClientError::Timeout(_)), "{error}");
+    }
+
+    #[tokio::test]
+    async fn rejects_oversized_responses() {
+        let client = stub("HTTP/1.1 200 OK\r\n\r\n", MAX_RESPONSE_BYTES + 1).await;
+        let error = client.with_timeout(Duration::from_secs(60)).nodes().await.unwrap_err();
+        assert!(matches!(error, ClientError::ResponseTooLarge), "{error}");
+    }
+}

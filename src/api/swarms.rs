@@ -1,0 +1,90 @@
+//! Swarm statistics.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Response of `GET /api/v1/swarms`.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct SwarmsReport {
+    /// Up to 20 swarms with the highest announce rates, busiest first.
+    pub swarms: Vec<BusySwarm>,
+    /// Ids of the nodes that did not respond.
+    pub missing: Vec<String>,
+}
+
+/// A swarm with a high announce rate.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct BusySwarm {
+    /// Info hash as 40 hex digits.
+    pub info_hash: String,
+    /// Rate over the last five to ten minutes, estimated from a sample.
+    pub announces_per_second: f64,
+    /// Seeders in both address families; the maximum over all nodes.
+    pub seeders: u64,
+    /// Leechers in both address families; the maximum over all nodes.
+    pub leechers: u64,
+}
+
+/// Response of `GET /api/v1/swarms/{info_hash}`.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct SwarmReport {
+    /// Info hash as 40 hex digits.
+    pub info_hash: String,
+    /// Partition that contains the swarm.
+    pub partition: u16,
+    /// Index of the owner actor that the partition maps to on this node.
+    pub owner: usize,
+    /// Whether this node holds the partition. If not, `ipv4` and `ipv6` may be incomplete.
+    pub held_here: bool,
+    /// Holders in each region; empty on a standalone node.
+    pub regions: Vec<RegionHolders>,
+    /// IPv4 peers stored on this node.
+    pub ipv4: SwarmPeers,
+    /// IPv6 peers stored on this node.
+    pub ipv6: SwarmPeers,
+}
+
+/// The nodes that hold a partition in one region.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct RegionHolders {
+    /// Name of the region.
+    pub region: String,
+    /// Id of the owning node.
+    pub owner: String,
+    /// Ids of the other holders.
+    pub replicas: Vec<String>,
+    /// The owner's counts for the swarm; null if it did not respond.
+    pub counts: Option<RegionCounts>,
+}
+
+/// Counts of a swarm in one region, summed over both address families.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct RegionCounts {
+    /// Peers that have the whole torrent.
+    pub seeders: u64,
+    /// Incomplete peers, including partial seeds, as in a scrape.
+    pub leechers: u64,
+    /// Incomplete peers that are no longer downloading (BEP 21).
+    pub partial_seeds: u64,
+    /// Completed downloads.
+    pub completed: u64,
+}
+
+/// Counts of a swarm on one node, for one address family.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct SwarmPeers {
+    /// Peers that have the whole torrent.
+    pub seeders: u32,
+    /// Incomplete peers, including partial seeds, as in a scrape.
+    pub leechers: u32,
+    /// Incomplete peers that are no longer downloading (BEP 21).
+    pub partial_seeds: u32,
+    /// Completed downloads.
+    pub completed: u32,
+    /// Tombstones of peers that have stopped.
+    pub stopped: usize,
+    /// Shortest time since a peer's last announce; null without peers. Sampled in large swarms.
+    pub min_age_seconds: Option<u16>,
+    /// Longest time since a peer's last announce; null without peers. Sampled in large swarms.
+    pub max_age_seconds: Option<u16>,
+}

@@ -1,0 +1,250 @@
+//! `tidings acl`: shows and edits the cluster-wide access control lists.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::anyhow;
+use clap::Subcommand;
+use indicatif::ProgressIterator;
+use tidings_api::{AclAction, AclName, AclRequest, AclResponse, MAX_ACL_PAGE};
+use tidings_node::access::{read_list, read_networks};
+use tidings_node::metadata::MAX_CHANGE_ROWS;
+use tidings_node::tables::acl::normalize_entry;
+
+use super::admin::AdminArgs;
+use super::failure::Failure;
+use super::output::{Reader, columns, counted, print, print_json};
+
+/// Longer than the default, because a replacement can rebuild a list of millions of entries.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+All commands require the API token (admin.token_file); see `tidings leave --help`.
+
+Examples:
+  tidings acl show
+  tidings acl add denied-torrents 0123456789abcdef0123456789abcdef01234567 --reason \"notice 4711\"
+  tidings acl import blocked-networks blocklist.p2p --replace --reason \"December update\"
+  tidings acl export denied-torrents > denied.txt
+  tidings acl history denied-torrents")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    node: AdminArgs,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Show the size of each list
+    Show {
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show the recent changes to a list
+    History {
+        list: AclName,
+        /// Print the changes as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Print all entries of a list, one per line
+    Export { list: AclName },
+    /// Add entries to a list
+    Add(EditArgs),
+    /// Remove entries from a list
+    Remove(EditArgs),
+    /// Add the entries of a file to a list
+    ///
+    /// The file has one entry per line; # starts a comment. Networks may also be address ranges or PeerGuardian lines.
+    /// An interrupted import is safe to repeat.
+    Import(Import),
+}
+
+#[derive(Debug, clap::Args)]
+struct EditArgs {
+    list: AclName,
+    #[arg(required = true, value_name = "ENTRY")]
+    entries: Vec<String>,
+    #[command(flatten)]
+    options: ChangeOptions,
+}
+
+#[derive(Debug, clap::Args)]
+struct Import {
+    list: AclName,
+    file: PathBuf,
+    /// Remove all entries that are not in the file, and clear the list's history
+    #[arg(long)]
+    replace: bool,
+    /// Empty the list if the file has no entries
+    #[arg(long, requires = "replace")]
+    allow_empty: bool,
+    #[command(flatten)]
+    options: ChangeOptions,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+struct ChangeOptions {
+    /// Reason to record with the change
+    #[arg(long, value_name = "TEXT")]
+    reason: String,
+    /// Author to record with the change
+    #[arg(long, value_name = "NAME", env = "USER", default_value = "operator")]
+    by: String,
+    /// Show the effect without applying the change
+    #[arg(long)]
+    dry_run: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        match self.action {
+            Action::Show { json } => show(&self.node, json),
+            Action::History { list, json } => history(&self.node, list, json),
+            Action::Export { list } => export(&self.node, list),
+            Action::Add(change) => change.run(&self.node, AclAction::Add),
+            Action::Remove(change) => change.run(&self.node, AclAction::Remove),
+            Action::Import(import) => import.run(&self.node),
+        }
+    }
+}
+
+fn show(node: &AdminArgs, json: bool) -> Result<(), Failure> {
+    let report = node.call(async |client| client.acls().await)?;
+    if json {
+        return print_json(&report);
+    }
+    let rows =
+        report.lists.iter().map(|list| [list.name.to_string(), list.entries.to_string(), list.changes.to_string()]);
+    print(&columns(&["LIST", "ENTRIES", "CHANGES"], &rows.collect::<Vec<_>>()))?;
+    Ok(())
+}
+
+fn history(node: &AdminArgs, list: AclName, json: bool) -> Result<(), Failure> {
+    let report = node.call(async |client| client.acl(list, None, 1).await)?;
+    if json {
+        return print_json(&report.history);
+    }
+    let rows = report.history.into_iter().map(|change| {
+        let time = std::time::UNIX_EPOCH + Duration::from_millis(change.time_unix_millis);
+        let action = format!("{:?}", change.action).to_lowercase();
+        [
+            humantime::format_rfc3339_seconds(time).to_string(),
+            action,
+            change.entries.to_string(),
+            change.author,
+            change.reason,
+        ]
+    });
+    print(&columns(&["TIME", "ACTION", "ENTRIES", "AUTHOR", "REASON"], &rows.collect::<Vec<_>>()))?;
+    Ok(())
+}
+
+fn export(node: &AdminArgs, list: AclName) -> Result<(), Failure> {
+    let mut after: Option<String> = None;
+    loop {
+        let page = node.call(async |client| client.acl(list, after.as_deref(), MAX_ACL_PAGE).await)?;
+        let lines: String = page.entries.iter().flat_map(|entry| [entry, "\n"]).collect();
+        if print(&lines)? == Reader::Gone || !page.has_more {
+            return Ok(());
+        }
+        after = page.entries.into_iter().next_back();
+    }
+}
+
+impl EditArgs {
+    fn run(self, node: &AdminArgs, action: AclAction) -> Result<(), Failure> {
+        let Self { list, entries, options } = self;
+        // Report invalid entries as usage errors, without contacting the node.
+        for entry in &entries {
+            normalize_entry(list, entry).map_err(|error| Failure::Settings(anyhow!(error)))?;
+        }
+        report(&send(node, list, &options.request(action, entries, None))?, action, options.json)
+    }
+}
+
+impl Import {
+    fn run(self, node: &AdminArgs) -> Result<(), Failure> {
+        let Self { list, file, replace, allow_empty, options } = self;
+        let entries = read(list, &file)?;
+        if entries.is_empty() && !allow_empty {
+            let hint = if replace { "; to empty the list, add --allow-empty" } else { "" };
+            return Err(Failure::Settings(anyhow!("{} has no entries{hint}", file.display())));
+        }
+        let mut parts: Vec<_> = entries.chunks(MAX_CHANGE_ROWS).collect();
+        if parts.is_empty() {
+            parts.push(&[]);
+        }
+        let count = parts.len();
+        if options.dry_run && replace && count > 1 {
+            return Err(Failure::Settings(anyhow!(
+                "--dry-run with --replace supports at most {MAX_CHANGE_ROWS} entries"
+            )));
+        }
+        let replacement = (replace && count > 1).then_some(0);
+        let mut total = AclResponse { name: list, changed: 0, entries: 0, dry_run: options.dry_run, replacement };
+        let last_action = if replace { AclAction::Replace } else { AclAction::Add };
+        // The progress bar is drawn only on a terminal.
+        for (part, number) in parts.into_iter().progress().zip(1..) {
+            // Only the last part removes entries, so retained entries stay in effect throughout.
+            let action = if number == count { last_action } else { AclAction::Add };
+            let request = options.request(action, part.to_vec(), total.replacement);
+            let done = send(node, list, &request).map_err(|failure| match count {
+                1 => failure,
+                _ => failure.context(format!("the import stopped at part {number} of {count}, and can be repeated")),
+            })?;
+            total = AclResponse { changed: total.changed + done.changed, ..done };
+        }
+        report(&AclResponse { replacement: None, ..total }, last_action, options.json)
+    }
+}
+
+impl ChangeOptions {
+    fn request(&self, action: AclAction, entries: Vec<String>, replacement: Option<u64>) -> AclRequest {
+        let Self { reason, by, dry_run, .. } = self.clone();
+        AclRequest { action, entries, author: by, reason, dry_run, replacement }
+    }
+}
+
+fn read(list: AclName, file: &Path) -> Result<Vec<String>, Failure> {
+    let failed = |error| Failure::Settings(anyhow::Error::new(error));
+    if list == AclName::BlockedNetworks {
+        return read_networks(file, "the file")
+            .map(|nets| nets.iter().map(ToString::to_string).collect())
+            .map_err(failed);
+    }
+    let mut texts = Vec::new();
+    let expected = if list == AclName::BlockedClients { "a peer id prefix" } else { "an info hash" };
+    read_list(file, "the file", expected, |line| {
+        let text = std::str::from_utf8(line).ok().filter(|text| normalize_entry(list, text).is_ok());
+        texts.extend(text.map(str::to_owned));
+        text.is_some()
+    })
+    .map_err(failed)?;
+    Ok(texts)
+}
+
+fn send(node: &AdminArgs, list: AclName, request: &AclRequest) -> Result<AclResponse, Failure> {
+    node.call(async |client| client.clone().with_timeout(UPDATE_TIMEOUT).update_acl(list, request).await)
+}
+
+fn report(response: &AclResponse, action: AclAction, json: bool) -> Result<(), Failure> {
+    if json {
+        return print_json(response);
+    }
+    let verb = match action {
+        AclAction::Add => "added",
+        AclAction::Remove => "removed",
+        AclAction::Replace => "changed",
+    };
+    let (would_be, has) = if response.dry_run { ("would be ", "would have") } else { ("", "has") };
+    let changed = counted(response.changed, "entry", "entries");
+    print(&format!("{changed} {would_be}{verb}; {} {has} {}.\n", response.name, response.entries))?;
+    Ok(())
+}

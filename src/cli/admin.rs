@@ -1,0 +1,146 @@
+//! Selects the node for an admin command, and maps client errors to exit codes.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+
+use anyhow::anyhow;
+use tidings_api::{ApiClient, ClientError, StatusCode, Token};
+use tidings_common::config::{self, Settings};
+use tidings_node::net::families;
+
+use super::failure::Failure;
+use super::runtime::block_on;
+
+// Not a doc comment, which clap would use as the description of every command that flattens this.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(super) struct AdminArgs {
+    /// Admin API of the node: HOST:PORT, or an http:// or https:// URL
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "config", global = true)]
+    pub admin: Option<String>,
+    /// Read the admin address and the token path from the node's settings file
+    #[arg(long, value_name = "FILE", global = true)]
+    pub config: Option<PathBuf>,
+    /// File with the API token, required for changes and remote access (a copy of admin.token_file)
+    #[arg(long, value_name = "FILE", global = true)]
+    pub token_file: Option<PathBuf>,
+}
+
+/// A client for the selected node, with advice for error messages.
+pub(super) struct AdminTarget {
+    pub client: ApiClient,
+    pub address: String,
+    /// Advice for an unreachable node.
+    pub hint: String,
+    /// Advice for a rejected token.
+    token_hint: String,
+}
+
+impl AdminArgs {
+    /// Resolves the node from `--admin`, or else from `--config`, the environment and the default settings.
+    pub(super) fn node(&self) -> Result<AdminTarget, Failure> {
+        let explicit = self.token_file.as_ref().map(|file| Token::read(file)).transpose();
+        let explicit =
+            explicit.map_err(|error| Failure::Settings(anyhow!("{error}, or pass another file with --token-file")))?;
+        if let Some(admin) = &self.admin {
+            // clap misses the conflict if one flag precedes the subcommand and the other follows it.
+            if self.config.is_some() {
+                return Err(Failure::Settings(anyhow!("--admin cannot be used with --config")));
+            }
+            let hint = "check that the node is running and that this is its admin.listen".to_owned();
+            let token_hint =
+                if explicit.is_some() { "the token does not match" } else { "pass that file with --token-file" }
+                    .to_owned();
+            return Ok(AdminTarget {
+                client: ApiClient::new(admin, explicit),
+                address: admin.clone(),
+                hint,
+                token_hint,
+            });
+        }
+        let settings = config::load(self.config.as_deref(), std::env::vars_os(), &[])?;
+        let (address, hint) = self.address(&settings)?;
+        // A token from the settings is only sent to that node. An unreadable one is not fatal: most reads need none.
+        let (token, token_hint) = match (explicit, settings.admin_token_file().map(|file| Token::read(&file))) {
+            (Some(token), _) | (None, Some(Ok(token))) => (Some(token), "the token does not match".to_owned()),
+            (None, Some(Err(error))) => (None, format!("{error}, or pass a file with --token-file")),
+            (None, None) => (None, "pass that file with --token-file, or the node's settings with --config".to_owned()),
+        };
+        Ok(AdminTarget { client: ApiClient::new(&address, token), address, hint, token_hint })
+    }
+
+    fn address(&self, settings: &Settings) -> Result<(String, String), Failure> {
+        let Some(listen) = settings.admin.listen else {
+            return Err(Failure::Settings(anyhow!(
+                "admin.listen is off on this node: select another with --admin HOST:PORT"
+            )));
+        };
+        let hint = match &self.config {
+            Some(file) => format!("check that the node with the settings in {} is running", file.display()),
+            None => "start a node, or select a running one with --admin HOST:PORT or --config FILE".into(),
+        };
+        let is_default = Some(listen) == config::Admin::default().listen;
+        let listen = if is_default { families::available_loopback(listen) } else { listen };
+        Ok((reachable(listen).to_string(), hint))
+    }
+
+    /// Runs a request against the selected node and blocks until it completes.
+    pub(super) fn call<T>(
+        &self,
+        request: impl AsyncFnOnce(&ApiClient) -> Result<T, ClientError>,
+    ) -> Result<T, Failure> {
+        let node = self.node()?;
+        block_on(request(&node.client))?.map_err(|error| node.failure(error))
+    }
+}
+
+impl AdminTarget {
+    /// Converts a client error into a failure with advice and the matching exit code.
+    pub(super) fn failure(&self, error: ClientError) -> Failure {
+        let Self { address, hint, token_hint, .. } = self;
+        let failure = if is_usage_error(&error) { Failure::Settings } else { Failure::Run };
+        failure(match error {
+            ClientError::Rejected { status: status @ StatusCode::UNAUTHORIZED, .. } => {
+                anyhow!("the node at {address} requires the token from its admin.token_file ({status}): {token_hint}")
+            }
+            ClientError::Rejected { status, detail } => {
+                anyhow!("the node at {address} rejected the request ({status}): {detail}")
+            }
+            ClientError::Timeout(_) | ClientError::Transport(_) => {
+                anyhow!("cannot reach the node at {address} ({error}): {hint}")
+            }
+            error => anyhow!(error),
+        })
+    }
+}
+
+/// Whether the request cannot succeed until the user changes something, which makes a retry pointless.
+pub(super) fn is_usage_error(error: &ClientError) -> bool {
+    match error {
+        ClientError::InvalidAddress | ClientError::NoCaCertificates => true,
+        ClientError::Rejected { status, .. } => !status.is_server_error(),
+        _ => false,
+    }
+}
+
+/// Replaces a wildcard listen address with loopback.
+fn reachable(listen: SocketAddr) -> SocketAddr {
+    let ip: IpAddr = match listen.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        ip => ip,
+    };
+    SocketAddr::new(ip, listen.port())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wildcard_listener_maps_to_loopback() {
+        let reached = |listen: &str| reachable(listen.parse().unwrap()).to_string();
+        assert_eq!(reached("0.0.0.0:7070"), "127.0.0.1:7070");
+        assert_eq!(reached("[::]:7070"), "[::1]:7070");
+        assert_eq!(reached("10.0.0.1:7070"), "10.0.0.1:7070");
+    }
+}

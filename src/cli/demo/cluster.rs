@@ -1,0 +1,309 @@
+//! The demo cluster and the actions that can be performed on it.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use futures_util::future::join_all;
+use rustix::process::Signal;
+use tidings_api::{ApiClient, ClusterStatus, MemberState};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::clients::Clients;
+use super::cuts::Cuts;
+use super::nodes::Nodes;
+use super::relay::Relay;
+use super::report::{ActionReport, Status};
+use super::request::{Request, Response};
+use super::topology::{MAX_NODES, NodeSpec, Topology};
+use crate::top::{Source, View};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Long enough for a request in flight during a failure to complete or time out: one second on each of two nodes.
+const SETTLE_TIME: Duration = Duration::from_millis(2500);
+/// Slightly longer than the nodes' `cluster.leave_timeout`.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A running demo. Confined to the main thread, because child processes die with the thread that spawned them.
+pub(super) struct Demo {
+    pub topology: RefCell<Topology>,
+    pub nodes: RefCell<Nodes>,
+    pub relay: Relay,
+    pub cuts: Cuts,
+    /// `Some` once all nodes are ready.
+    pub clients: RefCell<Option<Rc<Clients>>>,
+    pub view: RefCell<View>,
+    unreplicated: RefCell<BTreeMap<String, u64>>,
+    source: Mutex<Source>,
+    /// Serializes actions, so that each report covers only one.
+    action_lock: Mutex<()>,
+    pub quit_requested: Cell<bool>,
+    /// Nodes whose exit is expected.
+    pub stopping: RefCell<Vec<String>>,
+}
+
+impl Demo {
+    pub(super) fn new(topology: Topology, nodes: Nodes, relay: Relay, cuts: Cuts) -> Self {
+        let source = Source::new(topology.nodes.iter().map(|node| (node.admin(), client(node))));
+        Self {
+            topology: RefCell::new(topology),
+            nodes: RefCell::new(nodes),
+            relay,
+            cuts,
+            clients: RefCell::default(),
+            view: RefCell::default(),
+            unreplicated: RefCell::default(),
+            source: Mutex::new(source),
+            action_lock: Mutex::default(),
+            quit_requested: Cell::new(false),
+            stopping: RefCell::default(),
+        }
+    }
+
+    pub(super) fn start(&self, id: &str) -> anyhow::Result<()> {
+        let mut nodes = self.nodes.borrow_mut();
+        nodes.start(id)?;
+        self.relay.set_pid(id, nodes.pid(id));
+        Ok(())
+    }
+
+    /// Executes a request and waits for the cluster to converge.
+    pub(super) async fn handle(&self, request: &Request) -> Response {
+        match request {
+            Request::Status => return Response::Status(self.status()),
+            Request::Quit => {
+                self.quit_requested.set(true);
+                return Response::Stopping;
+            }
+            _ => {}
+        }
+        let _guard = self.action_lock.lock().await;
+        let Some(clients) = self.clients.borrow().clone() else {
+            return Response::Rejected("the demo is still starting".into());
+        };
+        clients.mark();
+        let started = Instant::now();
+        let (action, require_partitions) = match self.act(request).await {
+            Ok(done) => done,
+            Err(error) => return Response::Rejected(format!("{error:#}")),
+        };
+        let converged = self.wait_for_convergence(require_partitions, started).await;
+        sleep(SETTLE_TIME.saturating_sub(started.elapsed())).await;
+        let peers = clients.census(|region| self.tracker(region)).await;
+        Response::Done(ActionReport {
+            action,
+            convergence_seconds: converged.map(|time| time.as_secs_f64()),
+            clients: clients.stats_since_mark(),
+            peers,
+            unreplicated_replies: self.unreplicated.borrow().values().sum(),
+        })
+    }
+
+    /// Returns a description of the action, and whether convergence includes holding all assigned partitions.
+    async fn act(&self, request: &Request) -> anyhow::Result<(String, bool)> {
+        match request {
+            Request::Kill { node } => {
+                self.ensure_running(node)?;
+                self.signal(node, Signal::KILL);
+                Ok((format!("{node} was killed."), false))
+            }
+            Request::Pause { node } => {
+                self.ensure_running(node)?;
+                if self.nodes.borrow().paused().contains(node) {
+                    bail!("{node} is already paused; use `tidings demo resume {node}`");
+                }
+                self.signal(node, Signal::STOP);
+                Ok((format!("{node} was paused."), false))
+            }
+            Request::Resume { node } => {
+                self.ensure_running(node)?;
+                if !self.nodes.borrow().paused().contains(node) {
+                    bail!("{node} is not paused");
+                }
+                self.signal(node, Signal::CONT);
+                Ok((format!("{node} was resumed."), true))
+            }
+            Request::Restart { node } => self.restart(node).await,
+            Request::Cut { region } => {
+                let region = self.region(region)?;
+                if !self.cuts.cut(region) {
+                    bail!("{region} is already cut off; use `tidings demo heal`");
+                }
+                Ok((format!("{region} was cut off from the other regions."), false))
+            }
+            Request::Heal => {
+                if !self.cuts.heal() {
+                    bail!("no region is cut off");
+                }
+                Ok(("All regions were reconnected.".into(), true))
+            }
+            Request::Join { region } => self.join(region).await,
+            Request::Status | Request::Quit => bail!("not an action"),
+        }
+    }
+
+    async fn restart(&self, id: &str) -> anyhow::Result<(String, bool)> {
+        self.ensure_exists(id)?;
+        if self.nodes.borrow().stopped().iter().any(|stopped| stopped == id) {
+            self.start(id)?;
+            return Ok((format!("{id} was restarted."), true));
+        }
+        self.stopping.borrow_mut().push(id.to_owned());
+        self.signal(id, Signal::CONT);
+        self.signal(id, Signal::TERM);
+        // The main loop reaps exited nodes.
+        let stopped = async {
+            while !self.nodes.borrow().stopped().iter().any(|stopped| stopped == id) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let gracefully = timeout(SHUTDOWN_TIMEOUT, stopped).await.is_ok();
+        if !gracefully {
+            self.signal(id, Signal::KILL);
+        }
+        self.stopping.borrow_mut().retain(|stopping| stopping != id);
+        self.start(id)?;
+        let note = if gracefully { "" } else { " after its graceful shutdown timed out" };
+        Ok((format!("{id} was restarted{note}."), true))
+    }
+
+    async fn join(&self, region: &str) -> anyhow::Result<(String, bool)> {
+        let region = self.region(region)?;
+        if self.topology.borrow().nodes.len() >= MAX_NODES {
+            bail!("the demo is limited to {MAX_NODES} nodes; use `tidings demo restart NODE` to reuse one");
+        }
+        let (node, all) = {
+            let mut topology = self.topology.borrow_mut();
+            (topology.add(region), topology.nodes.clone())
+        };
+        self.relay.add(&node).await?;
+        self.nodes.borrow_mut().add(std::slice::from_ref(&node), &all)?;
+        self.start(&node.id)?;
+        self.source.lock().await.add(node.admin(), client(&node));
+        if let Some(clients) = &*self.clients.borrow() {
+            clients.set_trackers(region, &self.topology.borrow().trackers(region));
+        }
+        Ok((format!("{} joined at udp://{}/announce.", node.id, node.announce()), true))
+    }
+
+    /// Polls all nodes for the status table.
+    pub(super) async fn refresh(&self) {
+        let view = self.source.lock().await.view().await;
+        for node in &view.nodes {
+            // Keep the last known count of nodes that are gone.
+            let count = node.unreplicated_replies.unwrap_or_default();
+            self.unreplicated
+                .borrow_mut()
+                .entry(node.id.clone())
+                .and_modify(|max| *max = count.max(*max))
+                .or_insert(count);
+        }
+        *self.view.borrow_mut() = view;
+    }
+
+    /// Returns each region with its announce addresses.
+    pub(super) fn regions(&self) -> Vec<(&'static str, Vec<SocketAddr>)> {
+        let topology = self.topology.borrow();
+        topology.regions.iter().map(|region| (*region, topology.trackers(region))).collect()
+    }
+
+    pub(super) fn status(&self) -> Status {
+        let (topology, nodes) = (self.topology.borrow(), self.nodes.borrow());
+        Status {
+            pid: std::process::id(),
+            announce_urls: topology.nodes.iter().map(|node| format!("udp://{}/announce", node.announce())).collect(),
+            admin_urls: topology.nodes.iter().map(|node| format!("http://{}", node.admin())).collect(),
+            cut: self.cuts.list(),
+            stopped: nodes.stopped(),
+            paused: nodes.paused(),
+            clients: self.clients.borrow().as_ref().map(|clients| clients.stats()).unwrap_or_default(),
+            cluster: self.view.borrow().clone(),
+        }
+    }
+
+    /// Waits until every active node has the correct membership and, with `require_partitions`, all its partitions.
+    /// Returns the time since `started`, or `None` on timeout.
+    pub(super) async fn wait_for_convergence(&self, require_partitions: bool, started: Instant) -> Option<Duration> {
+        let convergence = async {
+            loop {
+                let active = self.nodes.borrow().active();
+                let clients: Vec<_> = active.iter().map(|node| client(node).with_timeout(STATUS_TIMEOUT)).collect();
+                let statuses = join_all(clients.iter().map(ApiClient::cluster)).await;
+                let agree = |(node, status): (&NodeSpec, &Result<ClusterStatus, _>)| {
+                    status.as_ref().is_ok_and(|status| self.has_converged(node, status, &active, require_partitions))
+                };
+                if active.iter().zip(&statuses).all(agree) {
+                    return started.elapsed();
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(CONVERGENCE_TIMEOUT, convergence).await.ok()
+    }
+
+    /// Whether `node` reports as up exactly the active nodes that it can reach.
+    fn has_converged(
+        &self,
+        node: &NodeSpec,
+        status: &ClusterStatus,
+        active: &[NodeSpec],
+        require_partitions: bool,
+    ) -> bool {
+        // A standalone node reports no cluster.
+        let Some(cluster) = &status.cluster else { return self.topology.borrow().nodes.len() == 1 };
+        let sees_up = |id: &str| cluster.members.iter().any(|it| it.id == id && it.state == MemberState::Up);
+        let is_up = |other: &NodeSpec| {
+            active.iter().any(|it| it.id == other.id) && self.cuts.connected(Some(node.region), other.region)
+        };
+        let topology = self.topology.borrow();
+        let mut others = topology.nodes.iter().filter(|other| other.id != node.id);
+        let holds = cluster.assigned > 0 && cluster.held == cluster.assigned;
+        others.all(|other| sees_up(&other.id) == is_up(other)) && (holds || !require_partitions)
+    }
+
+    /// Picks an active node for a region's census, preferably in that region.
+    fn tracker(&self, region: &str) -> Option<SocketAddr> {
+        let active = self.nodes.borrow().active();
+        let local = active.iter().find(|node| node.region == region);
+        local.or(active.first()).map(NodeSpec::announce)
+    }
+
+    fn signal(&self, id: &str, signal: Signal) {
+        let mut nodes = self.nodes.borrow_mut();
+        nodes.signal(id, signal);
+        self.relay.set_pid(id, nodes.pid(id));
+    }
+
+    fn ensure_exists(&self, id: &str) -> anyhow::Result<()> {
+        if self.nodes.borrow().find(id).is_some() {
+            return Ok(());
+        }
+        let ids: Vec<String> = self.topology.borrow().nodes.iter().map(|node| node.id.clone()).collect();
+        bail!("unknown node {id}; expected one of {}", ids.join(", "))
+    }
+
+    fn ensure_running(&self, id: &str) -> anyhow::Result<()> {
+        self.ensure_exists(id)?;
+        if self.nodes.borrow().pid(id).is_some() {
+            return Ok(());
+        }
+        bail!("{id} is not running; use `tidings demo restart {id}`")
+    }
+
+    fn region(&self, name: &str) -> anyhow::Result<&'static str> {
+        let regions = self.topology.borrow().regions;
+        let found = regions.iter().find(|region| **region == name).copied();
+        found.with_context(|| format!("unknown region {name}; expected one of {}", regions.join(", ")))
+    }
+}
+
+/// Local access needs no token.
+fn client(node: &NodeSpec) -> ApiClient {
+    ApiClient::new(&node.admin(), None)
+}

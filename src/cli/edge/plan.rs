@@ -1,0 +1,210 @@
+//! `tidings edge plan`, `execute` and `audit`.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::Context;
+use clap::Subcommand;
+use tidings_api::check_note;
+use tidings_common::clock::{Clock, SystemClock};
+use tidings_edge::plans::{
+    Approvals, AuditRecord, Draft, Execution, NAMESPACE, Operation, PlanError, PlanOutcome, Routes, Submission,
+    verify_audit_log,
+};
+
+use super::{ConfigArg, failed, invalid};
+use crate::failure::Failure;
+use crate::output::print;
+use crate::runtime::block_on;
+
+/// Draft a change plan for approval
+///
+/// Writes the plan to standard output. It is valid for one hour, unless another approved plan is executed first.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  tidings edge plan --reason maintenance drain eu-1 > plan.json
+  tidings edge plan --reason \"eu outage\" promote us-1 ap-1 > plan.json
+
+Approvals: none for drain and resume, one for emergency or --break-glass, two to withdraw routes or change weights.
+Each approver runs:
+  ssh-keygen -Y sign -n tidings-plan -f ~/.ssh/id_ed25519 < plan.json > NAME.sig")]
+pub(crate) struct PlanArgs {
+    #[command(flatten)]
+    config: ConfigArg,
+    /// Reason for the change, recorded in the audit log
+    #[arg(long, value_name = "TEXT")]
+    reason: String,
+    /// Author of the change, recorded in the audit log
+    #[arg(long, value_name = "NAME", env = "USER", default_value = "operator")]
+    by: String,
+    /// Require only one approval and allow withdrawing all but one site. Site changes revert after 15 minutes
+    #[arg(long)]
+    break_glass: bool,
+    #[command(subcommand)]
+    command: PlanCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum PlanCommand {
+    /// Depreference sites, keeping their fallback routes
+    Drain(Sites),
+    /// Restore the routes of drained or withdrawn sites
+    Resume(Sites),
+    /// Withdraw all routes of sites, including the fallback routes
+    Withdraw(Sites),
+    /// Move all anycast and DNS traffic to the given sites
+    Promote(Sites),
+    /// Set DNS weights
+    Weights {
+        /// Site and weight from 0 to 100, such as eu-1=50
+        #[arg(required = true, value_name = "SITE=WEIGHT", value_parser = parse_weight)]
+        weights: Vec<(String, u8)>,
+    },
+    /// Start emergency mode on all nodes
+    Emergency {
+        /// Duration, at most one day
+        #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
+        duration: Duration,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct Sites {
+    /// Site names from plans.sites
+    #[arg(required = true, value_name = "SITE")]
+    sites: Vec<String>,
+}
+
+fn parse_weight(text: &str) -> Result<(String, u8), &'static str> {
+    let parsed = text.split_once('=').and_then(|(site, weight)| Some((site.to_owned(), weight.parse().ok()?)));
+    parsed.filter(|(_, weight)| *weight <= 100).ok_or("expected SITE=WEIGHT with a weight from 0 to 100")
+}
+
+impl PlanArgs {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let settings = self.config.load()?;
+        // Nodes apply this check at publication, which would be after the plan was signed.
+        check_note(&self.by, &self.reason).map_err(invalid)?;
+        let operation = match self.command {
+            PlanCommand::Drain(Sites { sites }) => Operation::SetRoutes(Routes::Depreferenced, sites),
+            PlanCommand::Resume(Sites { sites }) => Operation::SetRoutes(Routes::Preferred, sites),
+            PlanCommand::Withdraw(Sites { sites }) => Operation::SetRoutes(Routes::Withdrawn, sites),
+            PlanCommand::Promote(Sites { sites }) => Operation::Promote(sites),
+            PlanCommand::Weights { weights } => Operation::SetWeights(weights),
+            PlanCommand::Emergency { duration } => Operation::Emergency(duration),
+        };
+        let now = SystemClock::start().now().wall_millis;
+        let draft = Draft::new(settings.plans()?, &operation, self.by, self.reason, self.break_glass, now)?;
+        for site in draft.plan.changes.keys() {
+            eprintln!("{site}: {} → {}", draft.before.site(site), draft.after.site(site));
+        }
+        match draft.required_approvals {
+            0 => eprintln!("No approval needed. Valid for one hour."),
+            count => eprintln!("Approvals needed: {count} (ssh-keygen -Y sign -n {NAMESPACE}). Valid for one hour."),
+        }
+        print(&draft.plan.text()).map(drop)
+    }
+}
+
+/// Publish an approved change plan and wait for the sites to apply it
+///
+/// Each site verifies the signatures independently. It is safe to repeat an interrupted command.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example: tidings edge execute plan.json ann.sig bob.sig
+
+Exit codes: 0 applied at all affected sites, 1 failed or still pending, 2 plan rejected or invalid settings.")]
+pub(crate) struct ExecuteArgs {
+    #[command(flatten)]
+    config: ConfigArg,
+    /// Plan file written by `tidings edge plan`
+    plan: PathBuf,
+    /// Signature files of the approvers
+    signatures: Vec<PathBuf>,
+    /// Validate the plan and its signatures without publishing
+    #[arg(long)]
+    dry_run: bool,
+    /// Maximum time to wait for the sites
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration)]
+    wait: Duration,
+}
+
+impl ExecuteArgs {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let settings = self.config.load()?;
+        let read = |path: &PathBuf| {
+            fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display())).map_err(invalid)
+        };
+        let signatures = self.signatures.iter().map(read).collect::<Result<_, _>>()?;
+        let submission = Submission { plan: read(&self.plan)?, signatures };
+        let clock = SystemClock::start();
+        let execution = Execution::new(&settings, &submission, &clock)?;
+        if self.dry_run {
+            return print("Plan is valid. Not published (dry run).\n").map(drop);
+        }
+        let plan = block_on(execution.run(self.wait))??;
+        if plan.emergency > 0 {
+            print("Emergency mode started.\n")?;
+        }
+        if !plan.changes.is_empty() {
+            print(&format!("Applied at {}.\n", plan.changes.into_keys().collect::<Vec<_>>().join(", ")))?;
+        }
+        Ok(())
+    }
+}
+
+/// Show or verify this site's audit log of change plans
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Exit codes: 0 log intact, 1 log modified or unreadable, 2 invalid arguments or settings.")]
+pub(crate) struct AuditArgs {
+    #[command(flatten)]
+    config: ConfigArg,
+    #[command(subcommand)]
+    command: AuditCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum AuditCommand {
+    /// List all plans with their approvers and outcomes
+    Show,
+    /// Verify the hash chain
+    Verify,
+}
+
+impl AuditArgs {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let (records, head) = verify_audit_log(self.config.load()?.plans()?)?;
+        let text = match self.command {
+            AuditCommand::Show => records.iter().map(format_record).collect(),
+            AuditCommand::Verify => {
+                format!("Audit log intact. Records: {}, head: {}.\n", records.len(), head.get(..16).unwrap_or("none"))
+            }
+        };
+        print(&text).map(drop)
+    }
+}
+
+fn format_record(record: &AuditRecord) -> String {
+    let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(record.published));
+    let outcome = match &record.outcome {
+        PlanOutcome::Executed => "executed".to_owned(),
+        PlanOutcome::Rejected(reason) => format!("rejected: {reason}"),
+    };
+    let approvers = match &record.approvals {
+        Approvals::By(approvers) => approvers.iter().cloned().collect::<Vec<_>>().join(", "),
+        Approvals::Invalid(_) => String::new(),
+    };
+    let (author, reason) = record.plan().map(|plan| (plan.author, plan.reason)).unwrap_or_default();
+    format!("{time}  {author}: {reason}  approved by [{approvers}]  {outcome}\n")
+}
+
+impl From<PlanError> for Failure {
+    fn from(error: PlanError) -> Self {
+        match error {
+            PlanError::NotConfigured | PlanError::Rejected(_) | PlanError::Token(_) => invalid(error),
+            _ => failed(error),
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! Outbound links: sending requests and reconnecting.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use tidings_common::telemetry::trace::TraceContext;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::api::{Completion, LinkError, RemoteNode};
+use super::client_side::{Channel, ClientSide, ConnectedGuard};
+use super::connection::{CloseReason, Connection};
+use super::handshake::{self, Established, HandshakeError, Mismatch};
+use super::limits::{Class, LinkLimits};
+use super::outgoing::PushError;
+use super::shared::Shared;
+use super::status::{ClassStatus, LinkState, LinkStatus};
+use crate::rpc::{self, RejectReason, Request};
+
+/// A connection that lasts this long resets the reconnect backoff.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(5);
+
+/// The outbound connections, one per [`Class`], to one incarnation of a remote node.
+pub struct Link {
+    target: RemoteNode,
+    request: Channel,
+    bulk: Channel,
+    version: AtomicU16,
+    refusal: Mutex<Option<String>>,
+    revoked: AtomicBool,
+}
+
+impl Link {
+    pub(super) fn new(target: RemoteNode, limits: &LinkLimits) -> Self {
+        let channel = |class| Channel::new(class, limits);
+        Self {
+            target,
+            request: channel(Class::Request),
+            bulk: channel(Class::Bulk),
+            version: AtomicU16::new(0),
+            refusal: Mutex::default(),
+            revoked: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns the node that this link connects to.
+    pub fn target(&self) -> &RemoteNode {
+        &self.target
+    }
+
+    /// Whether [`Class::Request`] is usable: connected to the expected incarnation, with the circuit breaker closed.
+    pub fn is_routable(&self) -> bool {
+        self.request.pending.is_accepting()
+    }
+
+    /// Whether the connection of `class` is established, regardless of the circuit breaker.
+    pub fn is_connected(&self, class: Class) -> bool {
+        self.channel(class).connected.load(Relaxed)
+    }
+
+    /// Returns the negotiated protocol version, or 0 before the first connection.
+    pub fn version(&self) -> u16 {
+        self.version.load(Relaxed)
+    }
+
+    /// Whether a handshake with this incarnation has ever succeeded.
+    pub fn is_proven(&self) -> bool {
+        self.version() != 0
+    }
+
+    /// Whether the remote node's certificate is revoked.
+    pub fn is_revoked(&self) -> bool {
+        self.revoked.load(Relaxed)
+    }
+
+    /// Queues a request without blocking.
+    ///
+    /// `completion` runs on the link's task, or before this call returns if the request is rejected locally: the link
+    /// is down or its breaker open ([`LinkError::NotConnected`]), the queue is full ([`LinkError::Overloaded`]), or the
+    /// request exceeds the maximum frame size ([`RejectReason::Malformed`]).
+    pub fn send<R: Request>(
+        &self,
+        class: Class,
+        request: &R,
+        timeout: Duration,
+        completion: Box<impl Completion<Reply = R::Reply>>,
+    ) {
+        self.send_traced(class, request, &[], timeout, completion);
+    }
+
+    /// Like [`send`](Self::send), but propagates trace contexts, each paired with the index of its announce.
+    pub fn send_traced<R: Request>(
+        &self,
+        class: Class,
+        request: &R,
+        traces: &[(u16, TraceContext)],
+        timeout: Duration,
+        completion: Box<impl Completion<Reply = R::Reply>>,
+    ) {
+        let channel = self.channel(class);
+        let id = match channel.pending.insert(timeout, completion) {
+            Ok(id) => id,
+            Err((completion, error)) => {
+                channel.rejected.fetch_add(1, Relaxed);
+                return completion.fail(error);
+            }
+        };
+        let incarnation = self.target.incarnation;
+        let pushed =
+            channel.outgoing.push(|out| rpc::write_request(out, id, incarnation, request, traces, channel.frame));
+        let error = match pushed {
+            Ok(()) => return,
+            Err(PushError::Closed) => LinkError::NotConnected,
+            Err(PushError::Full) => LinkError::Overloaded,
+            Err(PushError::Frame) => LinkError::Rejected(RejectReason::Malformed),
+        };
+        channel.rejected.fetch_add(1, Relaxed);
+        // A concurrent disconnect may already have failed the request.
+        if let Some(completion) = channel.pending.finish(id) {
+            completion.fail(error);
+        }
+    }
+
+    /// Sends a request and waits for the final reply, discarding partial replies.
+    ///
+    /// # Errors
+    /// Fails if the request cannot be queued, times out or is rejected, or if the connection is lost.
+    pub async fn call<R: Request>(&self, class: Class, request: &R, timeout: Duration) -> Result<R::Reply, LinkError> {
+        self.call_traced(class, request, &[], timeout).await
+    }
+
+    /// Like [`call`](Self::call), but propagates trace contexts, each paired with the index of its announce.
+    ///
+    /// # Errors
+    /// Fails if the request cannot be queued, times out or is rejected, or if the connection is lost.
+    pub(crate) async fn call_traced<R: Request>(
+        &self,
+        class: Class,
+        request: &R,
+        traces: &[(u16, TraceContext)],
+        timeout: Duration,
+    ) -> Result<R::Reply, LinkError> {
+        let (sender, receiver) = oneshot::channel();
+        self.send_traced(class, request, traces, timeout, Box::new(Call(Some(sender))));
+        receiver.await.unwrap_or(Err(LinkError::Broken))
+    }
+
+    /// Sends a request and ignores its reply or failure.
+    pub fn notify<R: Request>(&self, class: Class, request: &R, timeout: Duration) {
+        self.send(class, request, timeout, Box::new(Call(None)));
+    }
+
+    fn channel(&self, class: Class) -> &Channel {
+        match class {
+            Class::Request => &self.request,
+            Class::Bulk => &self.bulk,
+        }
+    }
+
+    /// Keeps the connection of `class` open until aborted.
+    pub(super) async fn run_reconnect_loop(self: Arc<Self>, class: Class, shared: Arc<Shared>) {
+        let channel = self.channel(class);
+        let limits = &shared.limits;
+        let node = &self.target.id;
+        let mut attempt = 0u32;
+        loop {
+            let began = Instant::now();
+            let wait = match self.open(class, &shared).await {
+                Ok(opened) => {
+                    let end = self.run_connection(class, opened, &shared).await;
+                    tracing::debug!(event = "link_closed", %node, ?class, "connection closed: {end}");
+                    if began.elapsed() >= BACKOFF_RESET_AFTER {
+                        attempt = 0;
+                    }
+                    None
+                }
+                Err(error) => {
+                    tracing::debug!(event = "link_connect_failed", %node, ?class, "cannot connect: {error}");
+                    channel.round_trips.add(None);
+                    error.is_rejection().then(|| self.record_rejection(&error, &shared))
+                }
+            };
+            let wait =
+                wait.unwrap_or_else(|| limits.min_backoff.saturating_mul(1 << attempt.min(16)).min(limits.max_backoff));
+            attempt = attempt.saturating_add(1);
+            sleep(self.jitter(wait, class, channel.connects.load(Relaxed), attempt, &shared)).await;
+        }
+    }
+
+    async fn open(&self, class: Class, shared: &Shared) -> Result<Established, HandshakeError> {
+        let limits = &shared.limits;
+        let RemoteNode { id, incarnation, addr } = &self.target;
+        let opening = async {
+            let stream = timeout(limits.connect_timeout, shared.net.connect(*addr))
+                .await
+                .map_err(|_| HandshakeError::Timeout)?;
+            let security = shared.security.borrow().clone();
+            handshake::initiate(&shared.hello, &security, stream.map_err(CloseReason::Io)?, id, *incarnation, class)
+                .await
+        };
+        timeout(limits.handshake_timeout, opening).await.map_err(|_| HandshakeError::Timeout)?
+    }
+
+    async fn run_connection(&self, class: Class, opened: Established, shared: &Shared) -> CloseReason {
+        let channel = self.channel(class);
+        let Established { stream, input, version, certificate } = opened;
+        self.version.store(version, Relaxed);
+        tracing::debug!(event = "link_connected", node = %self.target.id, ?class, version, "link connected");
+        *self.refusal.lock() = None;
+        self.revoked.store(false, Relaxed);
+        let client_side = ClientSide::new(channel, class == Class::Request);
+        let _connected = ConnectedGuard::new(channel);
+        let (outgoing, traffic) = (&channel.outgoing, &channel.traffic);
+        let connection = Connection { stream, input, limit: channel.frame, outgoing, traffic, role: client_side };
+        let on_revoked = || self.revoked.store(true, Relaxed);
+        tokio::select! {
+            biased;
+            end = connection.run() => end,
+            end = shared.wait_until_invalid(certificate.as_ref(), &self.target.id, on_revoked) => end,
+        }
+    }
+
+    fn record_rejection(&self, error: &HandshakeError, shared: &Shared) -> Duration {
+        let text = error.to_string();
+        let node = &self.target.id;
+        if shared.log_limiter.allows(format!("to {node}")) {
+            // The remote node restarted and gossip has not caught up. No operator action is needed.
+            if matches!(error, HandshakeError::Mismatch(Mismatch::Incarnation { .. })) {
+                tracing::info!(event = "link_refused", worker = "link", %node, "link handshake rejected: {text}");
+            } else {
+                tracing::warn!(event = "link_refused", worker = "link", %node, "link handshake rejected: {text}");
+            }
+        }
+        *self.refusal.lock() = Some(text);
+        if matches!(error, HandshakeError::Mismatch(Mismatch::Revoked(_))) {
+            self.revoked.store(true, Relaxed);
+        }
+        shared.limits.rejected_backoff
+    }
+
+    /// Shortens `wait` by up to 25 % to desynchronise reconnects. Deterministic, for the simulation.
+    fn jitter(&self, wait: Duration, class: Class, connects: u64, attempt: u32, shared: &Shared) -> Duration {
+        let mut hasher = DefaultHasher::new();
+        (&shared.hello.node, shared.hello.incarnation, &self.target.id, class, connects, attempt).hash(&mut hasher);
+        let thousandths = (hasher.finish() % 250) as u32;
+        wait - wait / 1000 * thousandths
+    }
+
+    pub(super) fn status(&self) -> LinkStatus {
+        let refusal = self.refusal.lock().clone();
+        let of = |class: Class, channel: &Channel| ClassStatus {
+            connected: channel.connected.load(Relaxed),
+            in_flight: channel.pending.len(),
+            in_flight_limit: channel.limits.max_in_flight,
+            queued_bytes: channel.outgoing.len(),
+            queued_bytes_limit: channel.limits.queue(class),
+            bytes_in: channel.traffic.bytes_in.load(Relaxed),
+            bytes_out: channel.traffic.bytes_out.load(Relaxed),
+            reconnects: channel.connects.load(Relaxed).saturating_sub(1),
+            timeouts: channel.timeouts.load(Relaxed),
+            rejected: channel.rejected.load(Relaxed),
+        };
+        let state = match (&refusal, self.request.connected.load(Relaxed), self.is_routable()) {
+            (_, true, true) => LinkState::Up,
+            (_, true, false) => LinkState::BreakerOpen,
+            (Some(_), false, _) => LinkState::Rejected,
+            (None, false, _) => LinkState::Connecting,
+        };
+        LinkStatus {
+            target: self.target.clone(),
+            state,
+            version: self.version(),
+            breaker_opened: self.request.breaker_opened.load(Relaxed),
+            round_trip: self.request.round_trips.summary(),
+            request: of(Class::Request, &self.request),
+            bulk: of(Class::Bulk, &self.bulk),
+            refusal,
+        }
+    }
+}
+
+/// The completion of [`Link::call`].
+struct Call<T>(Option<oneshot::Sender<Result<T, LinkError>>>);
+
+impl<T: DeserializeOwned + Send + 'static> Completion for Call<T> {
+    type Reply = T;
+
+    fn reply(&mut self, reply: T, last: bool) {
+        if let Some(sender) = self.0.take_if(|_| last) {
+            let _ = sender.send(Ok(reply));
+        }
+    }
+
+    fn failed(mut self: Box<Self>, error: LinkError) {
+        if let Some(sender) = self.0.take() {
+            let _ = sender.send(Err(error));
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Reconciles name servers with the desired records, once or continuously.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tidings_common::clock::Clock;
+use tidings_common::systemd::notify_ready;
+use tidings_probe::{Checker, TrustError};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::changeset::{ChangeSet, SafetyLimits, UnsafeChange};
+use super::error::DnsError;
+use super::selection::select_addresses;
+use super::server::{DnsServer, next_serial};
+use super::settings::DnsSettings;
+use crate::plans::DesiredState;
+use crate::site::{Health, HealthPolicy};
+use crate::webhook::{Subject, Webhook};
+
+/// Attempts per server while updates conflict with another writer.
+const MAX_ATTEMPTS: usize = 10;
+/// Allows for a tracker on another continent.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Consecutive failed checks before an address is removed.
+const FAILURE_THRESHOLD: u32 = 3;
+
+/// Updates all name servers concurrently and independently.
+pub struct Reconciler<'a> {
+    pub settings: &'a DnsSettings,
+    pub servers: &'a [Box<dyn DnsServer>],
+    pub clock: &'a dyn Clock,
+    /// Maximum percentage of a family's addresses to remove. Removing one address is always allowed.
+    pub max_remove_percent: usize,
+    /// Whether to modify records whose managed-by marker is missing or different.
+    pub adopt: bool,
+}
+
+/// The planned or applied changes of one server.
+pub struct ServerResult {
+    pub server: String,
+    pub result: Result<ChangeSet, ReconcileError>,
+}
+
+/// Failure to reconcile one server.
+#[derive(Debug, thiserror::Error)]
+pub enum ReconcileError {
+    #[error(transparent)]
+    Dns(#[from] DnsError),
+    #[error("unsafe change: {0}")]
+    Unsafe(UnsafeChange),
+}
+
+impl Reconciler<'_> {
+    /// Computes the changes for each server without applying them. Assumes that all addresses are healthy.
+    pub async fn plan(&self, state: &DesiredState) -> Vec<ServerResult> {
+        self.reconcile_all(&BTreeSet::new(), state, false).await
+    }
+
+    /// Updates each server once. Assumes that all addresses are healthy.
+    pub async fn apply(&self, state: &DesiredState) -> Vec<ServerResult> {
+        self.reconcile_all(&BTreeSet::new(), state, true).await
+    }
+
+    /// Checks all addresses and updates all servers every `interval` until `shutdown` is cancelled.
+    ///
+    /// `state` is the initial desired state. It is reloaded in every round.
+    ///
+    /// # Errors
+    /// Fails only at startup. Later errors are logged and retried.
+    pub async fn run(
+        &self,
+        mut state: DesiredState,
+        interval: Duration,
+        webhook: &Webhook,
+        shutdown: &CancellationToken,
+    ) -> Result<(), TrustError> {
+        let policy = HealthPolicy { rise: 1, fall: FAILURE_THRESHOLD, interval, fast_interval: interval };
+        let mut monitors = Vec::new();
+        for address in self.settings.addresses().collect::<BTreeSet<_>>() {
+            let targets = self.settings.check_url(address).into_iter().collect();
+            let checker = Checker::new(targets, CHECK_TIMEOUT, rand::make_rng())?;
+            monitors.push(AddressMonitor { address, checker, health: Health::new(policy) });
+        }
+        notify_ready("checking tracker addresses");
+        let mut last_errors = BTreeMap::new();
+        while !shutdown.is_cancelled() {
+            join_all(monitors.iter_mut().map(|monitor| monitor.check(self.clock, webhook))).await;
+            // An address without a verdict is published.
+            let failing = monitors.iter().filter(|monitor| monitor.health.verdict() == Some(false));
+            let failing = failing.map(|monitor| monitor.address).collect();
+            match self.settings.desired_state(self.clock.now().wall_millis) {
+                Ok(latest) => state = latest,
+                Err(error) => tracing::warn!(event = "plan_sync_failed", "{error}; keeping the last desired state"),
+            }
+            for result in self.reconcile_all(&failing, &state, true).await {
+                report(result, &mut last_errors, webhook);
+            }
+            shutdown.run_until_cancelled(sleep(interval)).await;
+        }
+        Ok(())
+    }
+
+    async fn reconcile_all(&self, failing: &BTreeSet<IpAddr>, state: &DesiredState, apply: bool) -> Vec<ServerResult> {
+        let results = self.servers.iter().map(|server| async move {
+            ServerResult { server: server.name(), result: self.reconcile(&**server, failing, state, apply).await }
+        });
+        join_all(results).await
+    }
+
+    async fn reconcile(
+        &self,
+        server: &dyn DnsServer,
+        failing: &BTreeSet<IpAddr>,
+        state: &DesiredState,
+        apply: bool,
+    ) -> Result<ChangeSet, ReconcileError> {
+        let Self { settings, max_remove_percent, adopt, .. } = *self;
+        let (names, drained) = (settings.names(), settings.drained(state));
+        let configured: Vec<_> = settings.addresses().collect();
+        let limits = SafetyLimits {
+            marker: (&settings.marker_record(), &settings.managed_by),
+            max_remove_percent,
+            configured: &configured,
+            drained: &drained.iter().map(IpAddr::to_string).collect(),
+            adopt,
+        };
+        for _ in 0..MAX_ATTEMPTS {
+            let current = server.read(&names).await?;
+            let published =
+                current.values().flat_map(|set| &set.values).filter_map(|value| value.parse().ok()).collect();
+            let addresses = select_addresses(&configured, &published, failing, &drained, max_remove_percent);
+            let changes = ChangeSet::new(&current, &settings.records(&addresses, state, server.supports_weights()));
+            changes.check(limits).map_err(ReconcileError::Unsafe)?;
+            if !apply || changes.is_empty() {
+                return Ok(changes);
+            }
+            let serial = next_serial(self.servers, self.clock.now().wall_seconds()).await;
+            match server.update(&changes, serial).await {
+                Ok(()) if server.read(&names).await? == current => return Err(DnsError::Ignored.into()),
+                Ok(()) => return Ok(changes),
+                // Another writer won the race. Recompute the changes from its result.
+                Err(DnsError::Conflict) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(DnsError::Conflict.into())
+    }
+}
+
+/// Logs applied changes, and reports an error unless it repeats the server's previous one.
+fn report(
+    ServerResult { server, result }: ServerResult,
+    last_errors: &mut BTreeMap<String, String>,
+    webhook: &Webhook,
+) {
+    let last_error = last_errors.remove(&server);
+    match result.map_err(|error| error.to_string()) {
+        Ok(changes) if changes.is_empty() => {}
+        Ok(changes) => tracing::info!(event = "dns_updated", server, "updated DNS records:\n{changes}"),
+        Err(error) => {
+            if last_error.as_ref() != Some(&error) {
+                tracing::error!(event = "dns_update_failed", server, "cannot update DNS records: {error}");
+                webhook.notify(Subject::Records, format!("Cannot update name server {server}: {error}."));
+            }
+            last_errors.insert(server, error);
+        }
+    }
+}
+
+struct AddressMonitor {
+    address: IpAddr,
+    checker: Checker,
+    health: Health,
+}
+
+impl AddressMonitor {
+    async fn check(&mut self, clock: &dyn Clock, webhook: &Webhook) {
+        let result = self.checker.check_any(clock).await;
+        let (address, previous) = (self.address, self.health.verdict());
+        if !self.health.observe(result.is_ok(), clock.uptime()) {
+            return;
+        }
+        match result {
+            // Being healthy at startup is not a recovery.
+            Ok(()) if previous.is_none() => {}
+            Ok(()) => {
+                tracing::info!(event = "address_healthy", %address, "tracker address recovered");
+                webhook.notify(Subject::Address, format!("Tracker address {address} recovered."));
+            }
+            Err(error) => {
+                let reason = error.to_string();
+                tracing::warn!(event = "address_unhealthy", %address, reason, "tracker address is unhealthy");
+                webhook.notify(Subject::Address, format!("Tracker address {address} is unhealthy: {reason}."));
+            }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The change plan format.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The routes that a site may announce.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Routes {
+    /// The fallback routes and, while the tracker is healthy, the preferred routes.
+    #[default]
+    Preferred,
+    /// Only the fallback routes.
+    Depreferenced,
+    /// No routes.
+    Withdrawn,
+}
+
+/// Desired state of one site.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct SiteState {
+    pub routes: Routes,
+    /// Relative DNS weight, from 0 to 100.
+    pub weight: u8,
+}
+
+/// A partial update of a [`SiteState`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct SiteChange {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub routes: Option<Routes>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weight: Option<u8>,
+}
+
+/// A change plan, signed by its approvers.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct Plan {
+    pub author: String,
+    pub reason: String,
+    /// All sites of the deployment, including unchanged ones.
+    pub sites: BTreeSet<String>,
+    pub changes: BTreeMap<String, SiteChange>,
+    /// Duration of cluster-wide emergency mode in seconds, at most a day; 0 for none.
+    pub emergency: u32,
+    /// Requires only one approval, but site changes revert after 15 minutes.
+    pub break_glass: bool,
+    /// Digest of the latest plan that required approvals, as of drafting.
+    pub after: String,
+    /// Random value that prevents replay.
+    pub nonce: String,
+    /// Creation time, in Unix milliseconds.
+    pub created: u64,
+    /// Deadline for publication, in Unix milliseconds.
+    pub expires: u64,
+}
+
+impl Default for SiteState {
+    fn default() -> Self {
+        Self { routes: Routes::Preferred, weight: 100 }
+    }
+}
+
+impl SiteState {
+    pub fn changed(self, change: &SiteChange) -> Self {
+        Self { routes: change.routes.unwrap_or(self.routes), weight: change.weight.unwrap_or(self.weight) }
+    }
+}
+
+impl Routes {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Preferred => "preferred",
+            Self::Depreferenced => "depreferenced",
+            Self::Withdrawn => "withdrawn",
+        }
+    }
+}
+
+impl fmt::Display for SiteState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, weight {}", self.routes.as_str(), self.weight)
+    }
+}
+
+impl fmt::Display for SiteChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let routes = self.routes.map(|routes| routes.as_str().to_owned());
+        let parts: Vec<_> = routes.into_iter().chain(self.weight.map(|weight| format!("weight {weight}"))).collect();
+        f.write_str(&parts.join(", "))
+    }
+}
+
+impl Plan {
+    /// Returns the canonical form that approvers sign: one line of JSON.
+    pub fn text(&self) -> String {
+        serde_json::to_string(self).expect("all map keys are strings") + "\n"
+    }
+
+    /// Describes the changes, for example "eu-1: depreferenced, weight 0; us-1: preferred".
+    pub fn summary(&self) -> String {
+        let sites = self.changes.iter().map(|(site, change)| format!("{site}: {change}"));
+        let emergency = (self.emergency > 0).then(|| format!("emergency mode for {} s", self.emergency));
+        sites.chain(emergency).collect::<Vec<_>>().join("; ")
+    }
+}

@@ -1,0 +1,247 @@
+//! The site agent's control loop and HTTP endpoints.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Json, Router};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tidings_api::ApiClient;
+use tidings_common::clock::Clock;
+use tidings_common::http::{self, metrics_response};
+use tidings_common::systemd::{notify_ready, notify_stopping};
+use tidings_common::telemetry::edge_metrics as metric;
+use tidings_common::telemetry::exposition::Exposition;
+use tidings_probe::{CheckError, Checker, TrustError};
+use tokio::net::TcpListener;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::bird::{Bird, BirdError};
+use super::health::Health;
+use super::steering::Steering;
+use crate::plans::{FollowerHandle, PlanError};
+use crate::settings::{BirdSettings, EdgeSettings};
+use crate::webhook::{Subject, Webhook};
+
+/// Maximum wait for `/readyz`. An isolated node never becomes ready, but can still serve clients.
+const READINESS_TIMEOUT: Duration = Duration::from_secs(60);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Failure to start the site agent.
+#[derive(Debug, thiserror::Error)]
+pub enum AgentError {
+    #[error("cannot listen on {addr}: {error}")]
+    Listen { addr: SocketAddr, error: io::Error },
+    #[error(transparent)]
+    Tls(#[from] TrustError),
+    #[error(transparent)]
+    Plans(#[from] PlanError),
+}
+
+/// Response of `GET /state`.
+#[derive(Deserialize, Serialize)]
+pub(super) struct RouteStatus {
+    /// Whether BIRD has confirmed that the preferred routes are disabled.
+    pub depreferenced: bool,
+}
+
+#[derive(Default)]
+struct AgentStatus {
+    healthy: bool,
+    drained: bool,
+    /// State of the preferred routes, if confirmed by BIRD.
+    preferred: Option<bool>,
+    checks_passed: u64,
+    checks_failed: u64,
+    route_changes: u64,
+    bird_errors: u64,
+}
+
+/// Runs the site agent until `shutdown` is cancelled. Routes are left unchanged on exit.
+///
+/// # Errors
+/// Fails only at startup. Later errors are logged and retried.
+pub async fn run(
+    settings: &EdgeSettings,
+    webhook: &Webhook,
+    clock: Arc<dyn Clock>,
+    shutdown: &CancellationToken,
+) -> Result<(), AgentError> {
+    let mut checker = Checker::new(settings.targets.clone(), settings.check.timeout, rand::make_rng())?;
+    let (status, tasks) = (Arc::<Mutex<AgentStatus>>::default(), TaskTracker::new());
+    if let Some(addr) = settings.metrics_listen {
+        let listener = TcpListener::bind(addr).await.map_err(|error| AgentError::Listen { addr, error })?;
+        tasks.spawn(http::serve(listener, router(status.clone()), CONNECTION_TIMEOUT, shutdown.clone()));
+    }
+    let plans = FollowerHandle::spawn(settings, webhook, clock.clone(), &tasks, shutdown)?;
+    notify_ready("checking the tracker");
+
+    let mut health = Health::new(settings.health_policy());
+    let mut readiness = ReadinessGate::new(settings, clock.uptime());
+    let (mut previous, mut bird_failing) = (None, false);
+    while !shutdown.is_cancelled() {
+        let check = checker.check(&settings.node, &*clock).await;
+        let now = clock.uptime();
+        if readiness.observe(check.is_ok(), &mut health, now).await {
+            match &check {
+                Ok(()) => tracing::info!(event = "site_healthy", "tracker is healthy"),
+                Err(error) => {
+                    readiness = ReadinessGate::new(settings, now);
+                    tracing::warn!(event = "site_unhealthy", reason = error.to_string(), "tracker is unhealthy");
+                }
+            }
+        }
+        let desired = plans.desired_state(clock.now().wall_millis);
+        let steering =
+            Steering::new(health.verdict(), settings.drain_file.exists(), desired.site(&settings.node).routes);
+        report_transition(&settings.node, previous, steering, &check, webhook);
+        // Sent in every round, because BIRD resets its protocols when it restarts or reloads.
+        let applied = set_routes(&settings.bird, steering).await;
+        match &applied {
+            Ok(()) => plans.mark_applied(&desired, steering.preferred == Some(false)),
+            Err(_) if bird_failing => {}
+            Err(error) => tracing::error!(event = "bird_failed", "cannot update routes, retrying: {error}"),
+        }
+        bird_failing = applied.is_err();
+        {
+            let mut status = status.lock();
+            status.healthy = health.verdict() == Some(true);
+            status.drained = steering.drained;
+            status.preferred = steering.preferred.filter(|_| !bird_failing);
+            status.checks_passed += u64::from(check.is_ok());
+            status.checks_failed += u64::from(check.is_err());
+            status.route_changes += u64::from(previous.is_some() && steering.preferred != previous);
+            status.bird_errors += u64::from(bird_failing);
+        }
+        previous = steering.preferred;
+        shutdown.run_until_cancelled(sleep(health.next_check(now))).await;
+    }
+    notify_stopping();
+    tasks.close();
+    tasks.wait().await;
+    Ok(())
+}
+
+/// Logs a changed routing decision and, unless it is the first since startup, notifies operators.
+fn report_transition(
+    node: &str,
+    previous: Option<bool>,
+    steering: Steering,
+    check: &Result<(), CheckError>,
+    webhook: &Webhook,
+) {
+    let Some(preferred) = steering.preferred.filter(|preferred| previous != Some(*preferred)) else { return };
+    let state = if preferred { "preferred" } else { "depreferenced" };
+    tracing::info!(event = "site_steered", preferred, drained = steering.drained, "site is now {state}");
+    if previous.is_some() {
+        let reason = match check {
+            _ if steering.drained => "drained by an operator".to_owned(),
+            Err(error) => error.to_string(),
+            Ok(()) => "health checks pass".to_owned(),
+        };
+        webhook.notify(Subject::Site, format!("Site {node} is now {state}: {reason}."));
+    }
+}
+
+/// Ignores passing checks until the tracker is ready.
+///
+/// An unready tracker attracts no traffic, but keeps what it has, because only the agent may have restarted.
+struct ReadinessGate {
+    client: ApiClient,
+    deadline: Duration,
+    open: bool,
+}
+
+impl ReadinessGate {
+    fn new(settings: &EdgeSettings, now: Duration) -> Self {
+        let client = ApiClient::new(&settings.admin, None).with_timeout(settings.check.timeout);
+        Self { client, deadline: now + READINESS_TIMEOUT, open: false }
+    }
+
+    /// Passes a check result on to `health`. Returns whether the verdict changed.
+    async fn observe(&mut self, passed: bool, health: &mut Health, now: Duration) -> bool {
+        if passed && !self.open {
+            self.open = now >= self.deadline || self.client.get::<serde_json::Value>("/readyz").await.is_ok();
+            if !self.open {
+                health.observe_not_ready();
+                return false;
+            }
+        }
+        health.observe(passed, now)
+    }
+}
+
+async fn set_routes(settings: &BirdSettings, steering: Steering) -> Result<(), BirdError> {
+    if settings.preferred.is_empty() && settings.fallback.is_empty() {
+        return Ok(());
+    }
+    let mut bird = Bird::connect(&settings.socket).await?;
+    if let Some(enabled) = steering.preferred {
+        for protocol in &settings.preferred {
+            bird.set_protocol(protocol, enabled).await?;
+        }
+    }
+    for protocol in &settings.fallback {
+        bird.set_protocol(protocol, steering.fallback).await?;
+    }
+    Ok(())
+}
+
+fn router(status: Arc<Mutex<AgentStatus>>) -> Router {
+    Router::new()
+        .route("/metrics", get(get_metrics))
+        .route("/state", get(get_state))
+        .route("/healthz", get("ok\n"))
+        .fallback((StatusCode::NOT_FOUND, "not found; available endpoints: /metrics, /state, /healthz\n"))
+        .with_state(status)
+}
+
+async fn get_state(State(status): State<Arc<Mutex<AgentStatus>>>) -> Json<RouteStatus> {
+    Json(RouteStatus { depreferenced: status.lock().preferred == Some(false) })
+}
+
+async fn get_metrics(State(status): State<Arc<Mutex<AgentStatus>>>, headers: HeaderMap) -> Response {
+    metrics_response(&headers, |format| {
+        let status = status.lock();
+        let mut out = Exposition::new(format);
+        out.single(&metric::HEALTHY, f64::from(status.healthy));
+        out.single(&metric::PREFERRED, f64::from(status.preferred == Some(true)));
+        out.single(&metric::DRAINED, f64::from(status.drained));
+        let checks = [(["passed"], status.checks_passed as f64), (["failed"], status.checks_failed as f64)];
+        out.by_label(&metric::CHECKS, checks);
+        out.single(&metric::CHANGES, status.route_changes as f64);
+        out.single(&metric::BIRD_ERRORS, status.bird_errors as f64);
+        out
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::site::HealthPolicy;
+
+    #[tokio::test]
+    async fn unready_tracker_becomes_healthy_after_timeout() {
+        let second = Duration::from_secs(1);
+        let mut health = Health::new(HealthPolicy { rise: 3, fall: 3, interval: second, fast_interval: second });
+        // Nothing listens on this port, so `/readyz` never succeeds.
+        let client = ApiClient::new("127.0.0.1:1", None);
+        let mut gate = ReadinessGate { client, deadline: READINESS_TIMEOUT, open: false };
+        for _ in 0..10 {
+            assert!(!gate.observe(true, &mut health, second).await);
+        }
+        assert_eq!(health.verdict(), None);
+        for changed in [false, false, true] {
+            assert_eq!(gate.observe(true, &mut health, READINESS_TIMEOUT).await, changed);
+        }
+        assert_eq!(health.verdict(), Some(true));
+    }
+}

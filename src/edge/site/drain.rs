@@ -1,0 +1,76 @@
+//! Local drain for maintenance.
+
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{fs, io};
+
+use tidings_api::{ApiClient, ClientError};
+use tokio::time::{sleep, timeout};
+
+use super::agent::RouteStatus;
+use crate::settings::EdgeSettings;
+
+/// A site counts as drained at this fraction of its peak announce rate.
+const DRAINED_FRACTION: f64 = 0.01;
+/// Announces per second attributed to health checks, which continue on a drained site.
+const HEALTH_CHECK_RATE: f64 = 5.0;
+/// The tracker averages its rates over five seconds.
+const TRACKER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const AGENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Fixed wait for an agent that has no listener to poll.
+const AGENT_GRACE_PERIOD: Duration = Duration::from_secs(3);
+
+/// Failure to drain or resume a site.
+#[derive(Debug, thiserror::Error)]
+pub enum DrainError {
+    #[error("cannot update {}: {error}", path.display())]
+    File { path: PathBuf, error: io::Error },
+    #[error("timed out waiting for the site to be depreferenced; check that `tidings edge run` and BIRD are running")]
+    NotDepreferenced,
+    #[error("site is depreferenced, but its announce rate is unavailable")]
+    Admin(#[from] ClientError),
+    #[error("site still receives traffic; check that `tidings edge run` is running and that another site is preferred")]
+    TrafficRemains,
+}
+
+/// Creates the drain file, then waits up to `wait` for the routes to change and up to `wait` for traffic to stop.
+///
+/// The drain stays in effect if either wait times out.
+pub async fn drain(settings: &EdgeSettings, wait: Duration) -> Result<(), DrainError> {
+    let path = &settings.drain_file;
+    fs::write(path, "").map_err(|error| DrainError::File { path: path.clone(), error })?;
+    timeout(wait, wait_depreferenced(settings)).await.map_err(|_| DrainError::NotDepreferenced)?;
+    timeout(wait, wait_idle(settings)).await.map_err(|_| DrainError::TrafficRemains)?
+}
+
+/// Removes the drain file, if it exists.
+pub fn resume(settings: &EdgeSettings) -> Result<(), DrainError> {
+    let path = &settings.drain_file;
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DrainError::File { path: path.clone(), error }),
+        _ => Ok(()),
+    }
+}
+
+async fn wait_depreferenced(settings: &EdgeSettings) {
+    let Some(agent) = settings.metrics_listen else { return sleep(AGENT_GRACE_PERIOD).await };
+    let client = ApiClient::new(&agent.to_string(), None);
+    while !client.get::<RouteStatus>("/state").await.is_ok_and(|status| status.depreferenced) {
+        sleep(AGENT_POLL_INTERVAL).await;
+    }
+}
+
+async fn wait_idle(settings: &EdgeSettings) -> Result<(), DrainError> {
+    let client = ApiClient::new(&settings.admin, None);
+    let mut peak: f64 = 0.0;
+    loop {
+        let nodes = client.nodes().await?.nodes;
+        let local = nodes.iter().find(|node| node.id == settings.node).and_then(|node| node.report.as_ref());
+        let rate = local.map_or(0.0, |report| report.load.announces_per_second);
+        peak = peak.max(rate);
+        if rate <= (peak * DRAINED_FRACTION).max(HEALTH_CHECK_RATE) {
+            return Ok(());
+        }
+        sleep(TRACKER_POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,115 @@
+//! Continuous background load with live counters and changeable targets.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::census::{Census, CensusState, CensusWorkload};
+use crate::engine::Engine;
+use crate::error::Error;
+use crate::phase::Pace;
+use crate::population::Population;
+use crate::progress::Progress;
+use crate::spec::{Arrivals, Mix, Spec, Target, Transport};
+use crate::workload::{Fill, MixedLoad};
+
+/// The load restarts at this interval, which applies new targets and bounds the per-second timeline.
+const PHASE_DURATION: Duration = Duration::from_secs(10);
+/// Small enough for the largest swarm (Zipf exponent 1) to fit in one response, which the census relies on.
+const PEERS: u32 = 2000;
+const SWARMS: u32 = 500;
+const SOURCES: u32 = 16;
+
+/// UDP clients that fail over between trackers on IPv4 loopback. Peers never stop, so any missing peer was lost.
+pub struct LiveLoad {
+    spec: Mutex<Spec>,
+    population: Population,
+    progress: Progress,
+}
+
+impl LiveLoad {
+    /// Creates clients that send `rate` requests per second. Different seeds produce different swarms.
+    pub fn new(targets: &[SocketAddr], rate: u32, seed: u64) -> Self {
+        let spec = Spec {
+            transport: Transport::Udp,
+            targets: targets.iter().map(target).collect(),
+            failover: targets.len() > 1,
+            attempts: attempts(targets),
+            verify_at: Vec::new(),
+            verify_after: Duration::ZERO,
+            verify_within: Duration::ZERO,
+            open: Some((rate, Arrivals::Poisson)),
+            swarms: SWARMS,
+            peers: PEERS,
+            zipf_exponent: 1.0,
+            sources: SOURCES,
+            distinct_addresses: true,
+            window: 1,
+            workers: 1,
+            seed,
+            num_want: 50,
+            mix: Mix { seeders: 0.5, completes: 0.05, stops: 0.0, scrapes: 0.02 },
+            connect_each: false,
+            timeout: Duration::from_secs(1),
+        };
+        let population = Population::new(&spec);
+        Self { spec: Mutex::new(spec), population, progress: Progress::default() }
+    }
+
+    /// Replaces the targets, effective within ten seconds. `targets` must not be empty.
+    pub fn set_targets(&self, targets: &[SocketAddr]) {
+        let mut spec = self.spec.lock();
+        spec.targets = targets.iter().map(target).collect();
+        (spec.failover, spec.attempts) = (targets.len() > 1, attempts(targets));
+    }
+
+    /// Counters since the start of [`Self::run`].
+    pub fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    /// Announces every peer once, then sends the mixed load. Blocks until an error occurs.
+    ///
+    /// # Errors
+    /// A socket cannot be opened or bound, or epoll fails.
+    pub fn run(&self) -> Result<(), Error> {
+        let mut first = true;
+        loop {
+            let spec = self.spec.lock().clone();
+            let mut engine = Engine::new(&spec, &self.population)?;
+            if std::mem::take(&mut first) {
+                engine.run(|_| Fill::new(&self.population), Pace::All, &self.progress)?;
+            }
+            let load = |worker| MixedLoad::new(&self.population, spec.mix, worker);
+            engine.run(load, Pace::Open(PHASE_DURATION), &self.progress)?;
+        }
+    }
+
+    /// Counts the acknowledged peers that `tracker` no longer returns. Returns `None` if any swarm got no response.
+    ///
+    /// # Errors
+    /// A socket cannot be opened or bound, or epoll fails.
+    pub fn census(&self, tracker: SocketAddr) -> Result<Option<Census>, Error> {
+        let spec = Spec {
+            targets: vec![target(&tracker)],
+            failover: false,
+            attempts: 2,
+            open: None,
+            timeout: Duration::from_millis(500),
+            ..self.spec.lock().clone()
+        };
+        let state = CensusState::new(&self.population);
+        Engine::new(&spec, &self.population)?.run(|_| CensusWorkload::new(&state), Pace::All, &Progress::default())?;
+        Ok(state.census())
+    }
+}
+
+/// Two attempts per tracker, since real clients retry before reporting an error.
+fn attempts(targets: &[SocketAddr]) -> u32 {
+    2 * targets.len().max(1) as u32
+}
+
+fn target(addr: &SocketAddr) -> Target {
+    Target { addr: *addr, host: addr.to_string(), path: "/announce".into() }
+}

@@ -1,0 +1,249 @@
+//! Counters and latency histograms.
+
+use hdrhistogram::Histogram;
+
+use crate::in_flight::Nanos;
+use crate::job::Job;
+use crate::response::TrackerResponse;
+use crate::timeline::Timeline;
+
+/// Maximum distinct messages kept per error category.
+const MAX_MESSAGES: usize = 5;
+/// Upper bound of the histograms. Longer latencies are clamped.
+const MAX_LATENCY: Nanos = 120_000_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequestKind {
+    Connect,
+    Announce,
+    Scrape,
+}
+
+impl RequestKind {
+    pub(crate) const ALL: [Self; 3] = [Self::Connect, Self::Announce, Self::Scrape];
+
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Connect => "connect",
+            Self::Announce => "announce",
+            Self::Scrape => "scrape",
+        }
+    }
+}
+
+impl From<&Job> for RequestKind {
+    fn from(job: &Job) -> Self {
+        match job {
+            Job::Announce { .. } | Job::Observe { .. } => Self::Announce,
+            Job::Scrape { .. } => Self::Scrape,
+        }
+    }
+}
+
+/// An error count with sample messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ErrorCount {
+    /// Total occurrences.
+    pub count: u64,
+    /// The first few distinct messages.
+    pub messages: Vec<String>,
+}
+
+impl ErrorCount {
+    pub(crate) fn add(&mut self, text: &str) {
+        self.count += 1;
+        self.keep(text);
+    }
+
+    fn keep(&mut self, text: &str) {
+        if self.messages.len() < MAX_MESSAGES && !self.messages.iter().any(|kept| kept == text) {
+            self.messages.push(text.to_owned());
+        }
+    }
+
+    fn merge(&mut self, other: &Self) {
+        self.count += other.count;
+        other.messages.iter().for_each(|text| self.keep(text));
+    }
+}
+
+/// The counts and latencies of one phase.
+#[derive(Clone, Debug)]
+pub struct Stats {
+    /// Requests sent, of all kinds.
+    pub sent: u64,
+    /// Latency of valid responses by request kind, in nanoseconds from the scheduled send time.
+    latency: [Histogram<u64>; 3],
+    /// Peers per valid announce response.
+    pub peers: Histogram<u64>,
+    /// Error replies.
+    pub errors: ErrorCount,
+    /// Responses that violate the protocol.
+    pub malformed: ErrorCount,
+    /// Socket errors, such as a refused connection. The affected requests time out.
+    pub io: ErrorCount,
+    /// Requests whose last attempt timed out.
+    pub lost: u64,
+    /// Requests that were never sent because a queue was full or their connect failed.
+    pub unsent: u64,
+    /// Requests that the generator itself sent late.
+    pub late: u64,
+    /// Responses that match no request: duplicates, or arrivals after the timeout.
+    pub stray: u64,
+    /// Retransmissions after a timeout, to the same or another target.
+    pub retries: u64,
+    /// Nanoseconds from the start of the phase until sending ended.
+    pub elapsed: Nanos,
+    /// Maximum announce or scrape latency since the last progress report.
+    pub(crate) max_latency: Nanos,
+    pub(crate) timeline: Timeline,
+    /// Start of the phase on the worker's clock.
+    start: Nanos,
+    /// Start of the phase in milliseconds since the Unix epoch.
+    pub started_millis: u64,
+}
+
+impl Default for Stats {
+    fn default() -> Self {
+        // The constant bounds are valid, so the auto-resizing fallback is never used.
+        let latency = || Histogram::new_with_bounds(100, MAX_LATENCY, 3).unwrap_or_else(|_| histogram());
+        Self {
+            sent: 0,
+            latency: std::array::from_fn(|_| latency()),
+            peers: histogram(),
+            errors: ErrorCount::default(),
+            malformed: ErrorCount::default(),
+            io: ErrorCount::default(),
+            lost: 0,
+            unsent: 0,
+            late: 0,
+            stray: 0,
+            retries: 0,
+            elapsed: 0,
+            max_latency: 0,
+            timeline: Timeline::default(),
+            start: 0,
+            started_millis: 0,
+        }
+    }
+}
+
+#[allow(clippy::expect_used)]
+fn histogram() -> Histogram<u64> {
+    Histogram::new(3).expect("3 significant digits are allowed")
+}
+
+impl Stats {
+    /// Latencies of valid responses, in nanoseconds.
+    pub(crate) fn latency(&self, kind: RequestKind) -> &Histogram<u64> {
+        &self.latency[kind as usize]
+    }
+
+    /// Latencies of all announces and scrapes.
+    pub(crate) fn all_latencies(&self) -> Histogram<u64> {
+        let mut all = self.latency(RequestKind::Announce).clone();
+        // Both have the same bounds, so this cannot fail.
+        let _ = all.add(self.latency(RequestKind::Scrape));
+        all
+    }
+
+    pub(crate) fn responses(&self, kind: RequestKind) -> u64 {
+        self.latency(kind).len()
+    }
+
+    /// Number of valid responses, including connects.
+    pub fn total_responses(&self) -> u64 {
+        RequestKind::ALL.into_iter().map(|kind| self.responses(kind)).sum()
+    }
+
+    /// Number of requests that were lost, were never sent, or got an error or a malformed response.
+    pub(crate) fn failures(&self) -> u64 {
+        self.lost + self.unsent + self.errors.count + self.malformed.count
+    }
+
+    /// Percentage of requests that were lost or never sent.
+    pub fn loss(&self) -> f64 {
+        let due = self.sent + self.unsent;
+        if due == 0 { 0.0 } else { (self.lost + self.unsent) as f64 * 100.0 / due as f64 }
+    }
+
+    pub(crate) fn record_latency(&mut self, kind: RequestKind, latency: Nanos) {
+        self.latency[kind as usize].saturating_record(latency);
+    }
+
+    /// Starts a phase at `start` on the worker's clock, which is `started_millis` in Unix time.
+    pub(crate) fn begin(start: Nanos, started_millis: u64) -> Self {
+        Self { start, started_millis, ..Self::default() }
+    }
+
+    /// Records the first attempt of a request.
+    pub(crate) fn record_sent(&mut self, scheduled: Nanos) {
+        self.timeline.sent(scheduled.saturating_sub(self.start));
+    }
+
+    pub(crate) fn record_lost(&mut self, scheduled: Nanos) {
+        self.lost += 1;
+        self.record_failure(scheduled);
+    }
+
+    pub(crate) fn record_unsent(&mut self, scheduled: Nanos) {
+        self.unsent += 1;
+        self.record_failure(scheduled);
+    }
+
+    /// Records a failure in the timeline, in the second for which the request was scheduled.
+    pub(crate) fn record_failure(&mut self, scheduled: Nanos) {
+        self.timeline.failed(scheduled.saturating_sub(self.start));
+    }
+
+    /// Records a response and returns whether it is a valid, successful response to `job`.
+    pub(crate) fn record_response(
+        &mut self,
+        job: &Job,
+        num_want: i32,
+        [scheduled, now]: [Nanos; 2],
+        response: &TrackerResponse<'_>,
+    ) -> bool {
+        if let Err(text) = response.check(job, num_want) {
+            self.malformed.add(&text);
+            self.record_failure(scheduled);
+            return false;
+        }
+        match response {
+            TrackerResponse::Error(text) => {
+                self.errors.add(text);
+                self.record_failure(scheduled);
+                return false;
+            }
+            TrackerResponse::Announce(peers) => self.peers.saturating_record(peers.len() as u64),
+            TrackerResponse::Scrape(_) => {}
+        }
+        let latency = now.saturating_sub(scheduled);
+        self.max_latency = self.max_latency.max(latency);
+        self.record_latency(job.into(), latency);
+        self.timeline.succeeded(scheduled.saturating_sub(self.start), latency);
+        true
+    }
+
+    /// Adds the stats of another worker of the same phase.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        self.sent += other.sent;
+        for (mine, theirs) in self.latency.iter_mut().zip(&other.latency) {
+            let _ = mine.add(theirs);
+        }
+        let _ = self.peers.add(&other.peers);
+        self.errors.merge(&other.errors);
+        self.malformed.merge(&other.malformed);
+        self.io.merge(&other.io);
+        self.lost += other.lost;
+        self.unsent += other.unsent;
+        self.late += other.late;
+        self.stray += other.stray;
+        self.retries += other.retries;
+        self.timeline.merge(&other.timeline);
+        if self.started_millis == 0 {
+            self.started_millis = other.started_millis;
+        }
+        self.elapsed = self.elapsed.max(other.elapsed);
+    }
+}

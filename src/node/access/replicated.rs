@@ -1,0 +1,133 @@
+//! In-memory indexes of the cluster-wide access lists.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use super::layered_hashes::LayeredHashes;
+use crate::metadata::{Index, RowMap};
+
+/// Marks a blocked-clients entry as a user agent prefix rather than a peer ID prefix.
+pub(crate) const AGENT_PREFIX: &str = "agent:";
+
+/// The current contents of the ACL tables. Clones share their data.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReplicatedLists {
+    pub denied: LayeredHashes,
+    pub allowed: LayeredHashes,
+    pub blocked: NetworkIndex,
+    pub clients: RowMap<String, ()>,
+}
+
+impl ReplicatedLists {
+    /// `peer_id` is called only if any client is blocked.
+    #[inline]
+    pub(super) fn permits_peer_id(&self, peer_id: impl FnOnce() -> Option<[u8; 20]>) -> bool {
+        let is_blocked = |id: [u8; 20]| self.clients.iter().any(|(prefix, ())| id.starts_with(prefix.as_bytes()));
+        self.clients.is_empty() || !peer_id().is_some_and(is_blocked)
+    }
+
+    pub(super) fn permits_user_agent(&self, agent: &[u8]) -> bool {
+        let entries = self.clients.seek(|entry| entry.as_str() < AGENT_PREFIX);
+        let mut prefixes = entries.map_while(|(entry, ())| entry.strip_prefix(AGENT_PREFIX));
+        !prefixes.any(|prefix| agent.starts_with(prefix.as_bytes()))
+    }
+}
+
+/// A set of possibly nested networks, with address lookups and incremental updates.
+#[derive(Clone, Debug, Default)]
+pub struct NetworkIndex {
+    /// Host bits are zero, so each network is directly followed by its subnets.
+    entries: RowMap<IpNet, ()>,
+    /// First and last address of each entry that no other entry contains. These ranges are disjoint.
+    outermost: RowMap<IpAddr, IpAddr>,
+}
+
+impl NetworkIndex {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// `ip` must be canonical.
+    #[inline]
+    pub fn contains(&self, ip: IpAddr) -> bool {
+        self.outermost.floor(&ip).is_some_and(|(_, last)| ip <= *last)
+    }
+
+    /// Recomputes the outermost ranges inside a network that was just added or removed.
+    fn reindex(&mut self, changed: IpNet) {
+        let range = (changed.network(), changed.broadcast());
+        if self.outermost.floor(&range.0).is_some_and(|outer| *outer != range && range.1 <= outer.1) {
+            return;
+        }
+        self.outermost.remove(&range.0);
+        let mut enclosing = None;
+        for (net, ()) in self.entries.seek(|net| *net < changed).take_while(|(net, ())| changed.contains(net)) {
+            match enclosing {
+                Some((first, _)) if net.network() == first => {}
+                Some((_, last)) if net.network() <= last => self.outermost.remove(&net.network()),
+                _ => {
+                    self.outermost.insert(net.network(), net.broadcast());
+                    enclosing = Some((net.network(), net.broadcast()));
+                }
+            }
+        }
+    }
+}
+
+impl Index<IpNet, ()> for NetworkIndex {
+    fn get(&self, key: &IpNet) -> Option<&()> {
+        self.entries.get(key)
+    }
+
+    fn put(&mut self, rows: Vec<(IpNet, ())>) {
+        for (net, ()) in rows {
+            self.entries.insert(net, ());
+            self.reindex(net);
+        }
+    }
+
+    fn delete(&mut self, keys: Vec<IpNet>) {
+        for net in keys {
+            self.entries.remove(&net);
+            self.reindex(net);
+        }
+    }
+
+    fn page(&self, after: Option<&IpNet>, limit: usize) -> Vec<(IpNet, ())> {
+        self.entries.page(after, limit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn address(v6: bool, top_bits: u8) -> IpAddr {
+        if v6 { [top_bits << 3; 16].into() } else { [top_bits << 3; 4].into() }
+    }
+
+    proptest! {
+        #[test]
+        fn lookup_matches_linear_search(steps in prop::collection::vec((any::<bool>(), 0u8..32, 0u8..6), 0..60)) {
+            let (mut index, mut model) = (NetworkIndex::default(), BTreeSet::new());
+            for (v6, bits, length) in steps {
+                let net = IpNet::new(address(v6, bits), length).unwrap().trunc();
+                if model.remove(&net) {
+                    index.delete(vec![net]);
+                } else {
+                    model.insert(net);
+                    index.put(vec![(net, ())]);
+                }
+                for ip in (0..32).map(|bits| address(v6, bits)).chain([address(!v6, 0), address(!v6, 31)]) {
+                    prop_assert_eq!(index.contains(ip), model.iter().any(|net| net.contains(&ip)));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! `/api/v1/acl`: the cluster-wide access control lists.
+//!
+//! Reads require the token even from the local host, because the lists reveal the targets of abuse countermeasures.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::{PathRejection, QueryRejection};
+use axum::extract::{Path, Query, State};
+use axum::response::Response;
+use serde::Deserialize;
+use tidings_api::{AclName, AclPage, AclReport, AclRequest, AclResponse, MAX_ACL_PAGE, Problem, check_note};
+
+use super::error::ApiError;
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, segment};
+use crate::admin::state::AdminState;
+
+const DEFAULT_LIMIT: usize = 1000;
+
+#[derive(Debug, Deserialize)]
+pub(super) struct PageQuery {
+    after: Option<String>,
+    limit: Option<usize>,
+}
+
+/// List the access control lists and their sizes.
+#[utoipa::path(
+    get,
+    path = "/api/v1/acl",
+    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    responses((status = OK, body = AclReport), AuthResponses)
+)]
+pub(super) async fn list_acls(_: Authorized, State(state): State<Arc<AdminState>>) -> Response {
+    blocking(move || {
+        let tables = &state.context.tables;
+        let lists = AclName::ALL.map(|name| tables.acls.get(name).summary()).into();
+        Ok(AclReport { digest: format!("{:016x}", tables.metadata.digest()), lists })
+    })
+    .await
+}
+
+/// Get a page of a list's entries, and its change history.
+#[utoipa::path(
+    get,
+    path = "/api/v1/acl/{name}",
+    params(
+        ("name" = String, Path, description = "denied-torrents, allowed-torrents, blocked-networks or blocked-clients"),
+        ("after" = Option<String>, Query, description = "Start after this entry"),
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 50000, description = "Maximum results; default 1000"),
+        ("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file"),
+    ),
+    responses(
+        (status = OK, body = AclPage),
+        AuthResponses,
+        (status = BAD_REQUEST, description = "Invalid query", body = Problem,
+            content_type = "application/problem+json"),
+        (status = NOT_FOUND, description = "Unknown list", body = Problem,
+            content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn get_acl(
+    _: Authorized,
+    State(state): State<Arc<AdminState>>,
+    name: Result<Path<String>, PathRejection>,
+    query: Result<Query<PageQuery>, QueryRejection>,
+) -> Response {
+    blocking(move || {
+        let Query(query) = query.map_err(|_| ApiError::Query)?;
+        let name: AclName = segment(name).parse()?;
+        let limit = query.limit.unwrap_or(DEFAULT_LIMIT);
+        if !(1..=MAX_ACL_PAGE).contains(&limit) {
+            return Err(ApiError::Query);
+        }
+        Ok(state.context.tables.acls.get(name).page(query.after.as_deref(), limit)?)
+    })
+    .await
+}
+
+/// Change a list on all nodes. Idempotent.
+#[utoipa::path(
+    post,
+    path = "/api/v1/acl/{name}",
+    params(
+        ("name" = String, Path, description = "denied-torrents, allowed-torrents, blocked-networks or blocked-clients"),
+        ("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file"),
+    ),
+    request_body = AclRequest,
+    responses(
+        (status = OK, body = AclResponse),
+        AuthResponses,
+        BodyResponses,
+        (status = NOT_FOUND, description = "Unknown list", body = Problem,
+            content_type = "application/problem+json"),
+        (status = CONFLICT, description = "The list is full, or was replaced concurrently", body = Problem,
+            content_type = "application/problem+json"),
+        (status = SERVICE_UNAVAILABLE, description = "Storage error", body = Problem,
+            content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn update_acl(
+    _: Authorized,
+    State(state): State<Arc<AdminState>>,
+    name: Result<Path<String>, PathRejection>,
+    LimitedBody(body): LimitedBody,
+) -> Response {
+    blocking(move || {
+        let name = segment(name).parse()?;
+        let request: AclRequest = serde_json::from_slice(&body)?;
+        check_note(&request.author, &request.reason)?;
+        Ok(state.context.tables.acls.get(name).update(request)?)
+    })
+    .await
+}

@@ -1,0 +1,53 @@
+//! `/api/v1/certificate`: the cluster-wide HTTPS certificate.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use tidings_api::{CertificateReport, CertificateRequest, Problem, check_note};
+
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking};
+use crate::admin::state::AdminState;
+use crate::frontend::http::{CertificateInfo, SharedCertificate};
+use crate::metadata::Audit;
+
+/// Get the shared HTTPS certificate.
+#[utoipa::path(get, path = "/api/v1/certificate", responses((status = OK, body = CertificateReport)))]
+pub(super) async fn get_certificate(State(state): State<Arc<AdminState>>) -> Response {
+    blocking(move || Ok(report(&state.context.certificate))).await
+}
+
+/// Replace the certificate on all nodes that have `tls.shared` set.
+#[utoipa::path(
+    post,
+    path = "/api/v1/certificate",
+    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    request_body = CertificateRequest,
+    responses(
+        (status = OK, body = CertificateReport),
+        AuthResponses,
+        BodyResponses,
+        (status = SERVICE_UNAVAILABLE, description = "Storage error", body = Problem,
+            content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn set_certificate(
+    _: Authorized,
+    State(state): State<Arc<AdminState>>,
+    LimitedBody(body): LimitedBody,
+) -> Response {
+    blocking(move || {
+        let CertificateRequest { chain, key, author, reason } = serde_json::from_slice(&body)?;
+        check_note(&author, &reason)?;
+        state.context.certificate.share(chain, key, Audit { author, reason })?;
+        Ok(report(&state.context.certificate))
+    })
+    .await
+}
+
+fn report(shared: &SharedCertificate) -> CertificateReport {
+    let Some(CertificateInfo { names, not_before, not_after, certificate }) = shared.info() else {
+        return CertificateReport::default();
+    };
+    CertificateReport { names, not_before_unix_seconds: not_before, not_after_unix_seconds: not_after, certificate }
+}

@@ -1,0 +1,60 @@
+//! `/api/v1/emergency`: starts, stops and reports emergency mode.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::Response;
+use tidings_api::{EmergencyReport, EmergencyRequest, Problem, check_note};
+
+use super::error::ApiError;
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking};
+use crate::admin::response::ok;
+use crate::admin::state::AdminState;
+use crate::metadata::Audit;
+use crate::tables::{EmergencyStatus, MAX_EMERGENCY};
+
+/// Get the state of emergency mode.
+#[utoipa::path(get, path = "/api/v1/emergency", responses((status = OK, body = EmergencyReport)))]
+pub(super) async fn get_emergency(State(state): State<Arc<AdminState>>) -> Response {
+    ok(&report(state.context.tables.emergency.status()))
+}
+
+/// Start or stop emergency mode on all nodes.
+#[utoipa::path(
+    post,
+    path = "/api/v1/emergency",
+    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    request_body = EmergencyRequest,
+    responses(
+        (status = OK, body = EmergencyReport),
+        AuthResponses,
+        BodyResponses,
+        (status = SERVICE_UNAVAILABLE, description = "Storage error", body = Problem,
+            content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn set_emergency(
+    _: Authorized,
+    State(state): State<Arc<AdminState>>,
+    LimitedBody(body): LimitedBody,
+) -> Response {
+    blocking(move || {
+        let EmergencyRequest { duration_seconds, author, reason } = serde_json::from_slice(&body)?;
+        check_note(&author, &reason)?;
+        let duration = Duration::from_secs(duration_seconds.into());
+        if duration > MAX_EMERGENCY {
+            return Err(ApiError::EmergencyTooLong);
+        }
+        let emergency = &state.context.tables.emergency;
+        emergency.set(duration, Audit { author, reason })?;
+        Ok(report(emergency.status()))
+    })
+    .await
+}
+
+fn report(status: EmergencyStatus) -> EmergencyReport {
+    let (author, reason) = status.audit.map(|audit| (audit.author, audit.reason)).unzip();
+    let remaining_seconds = status.remaining.as_millis().div_ceil(1000) as u64;
+    EmergencyReport { active: remaining_seconds > 0, remaining_seconds, author, reason }
+}

@@ -1,0 +1,55 @@
+//! `/api/v1/events`: recent log events of all nodes.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use tidings_api::{EventsReport, NodeEvent};
+use tidings_common::telemetry::events::{self, Event};
+
+use crate::admin::context::Context;
+use crate::admin::fanout::{self, MemberReport, ReportRequest};
+use crate::admin::response::ok;
+use crate::admin::state::AdminState;
+
+/// Maximum number of events that a node sends to another.
+const MAX_REMOTE_EVENTS: usize = 96;
+
+/// List the recent events of all nodes.
+#[utoipa::path(get, path = "/api/v1/events", responses((status = OK, body = EventsReport)))]
+pub(super) async fn list_events(State(state): State<Arc<AdminState>>) -> Response {
+    ok(&*state.events().await)
+}
+
+/// One node's contribution to an [`EventsReport`].
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(in crate::admin) struct LocalEvents {
+    events: Vec<Event>,
+}
+
+impl LocalEvents {
+    pub(in crate::admin) fn new() -> Self {
+        let mut events = events::last();
+        let older = events.len().saturating_sub(MAX_REMOTE_EVENTS);
+        Self { events: events.split_off(older) }
+    }
+}
+
+pub(in crate::admin) async fn gather(context: &Context) -> EventsReport {
+    let tag = |node: &str, events: Vec<Event>| {
+        let node = node.to_owned();
+        events.into_iter().map(move |event| NodeEvent { node: node.clone(), event })
+    };
+    let mut all: Vec<_> = tag(&context.settings.node.id, events::last()).collect();
+    let mut missing = Vec::new();
+    for MemberReport { member, report } in fanout::query_members::<LocalEvents>(context, ReportRequest::Events).await {
+        match report {
+            Ok((LocalEvents { events }, _)) => all.extend(tag(&member.id, events)),
+            Err(_) => missing.push(member.id),
+        }
+    }
+    all.sort_by_key(|event| std::cmp::Reverse(event.event.time_unix_millis));
+    EventsReport { events: all, missing }
+}

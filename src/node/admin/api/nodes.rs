@@ -1,0 +1,55 @@
+//! `/api/v1/nodes`: a summary of every node, collected by fan-out.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use tidings_api::{MemberState, NodeRow, NodeSummary, NodesReport, ReportStatus};
+
+use super::summary::{self, millis};
+use super::warnings;
+use crate::admin::context::Context;
+use crate::admin::fanout::{self, MemberReport, ReportError, ReportRequest};
+use crate::admin::response::ok;
+use crate::admin::state::AdminState;
+
+/// List all nodes with their summaries. Nodes that take longer than 250 ms are listed as not responding.
+#[utoipa::path(get, path = "/api/v1/nodes", responses((status = OK, body = NodesReport)))]
+pub(super) async fn list_nodes(State(state): State<Arc<AdminState>>) -> Response {
+    ok(&*state.nodes().await)
+}
+
+/// Collects the summaries of all nodes, without caching.
+pub(crate) async fn gather(context: &Context) -> NodesReport {
+    let mut nodes: Vec<_> =
+        fanout::query_members(context, ReportRequest::Node).await.into_iter().map(remote_row).collect();
+    let own = &context.settings.node;
+    let status = context.cluster.as_ref().map(|view| view.status.now.load_full());
+    let me = status.iter().flat_map(|status| &status.members).find(|member| member.id == own.id);
+    nodes.push(NodeRow {
+        id: own.id.clone(),
+        region: own.region.clone(),
+        state: me.map_or(MemberState::Up, |me| me.state),
+        report_status: ReportStatus::Reported,
+        latency_millis: None,
+        report: Some(summary::local(context)),
+    });
+    nodes.sort_by(|a, b| (&a.region, &a.id).cmp(&(&b.region, &b.id)));
+    NodesReport {
+        node: own.id.clone(),
+        time_unix_millis: context.clock.now().wall_millis,
+        partitions: context.settings.cluster.partitions,
+        warnings: warnings::evaluate(&nodes),
+        nodes,
+    }
+}
+
+fn remote_row(MemberReport { member, report }: MemberReport<NodeSummary>) -> NodeRow {
+    let (report_status, latency_millis, report) = match report {
+        Ok((report, latency)) => (ReportStatus::Reported, Some(millis(latency)), Some(report)),
+        Err(ReportError::NotLinked) => (ReportStatus::NotLinked, None, None),
+        Err(ReportError::Unreachable) => (ReportStatus::NotResponding, None, None),
+        Err(ReportError::UnexpectedReply) => (ReportStatus::NoReport, None, None),
+    };
+    NodeRow { id: member.id, region: member.region, state: member.state, report_status, latency_millis, report }
+}

@@ -1,0 +1,65 @@
+//! `/api/v1/partitions`: partition holders according to this node's routing table, and handoffs in progress.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use tidings_api::{Handoff, NodePartitions, NodesReport, PartitionsReport};
+use tidings_cluster::RoutingTable;
+
+use crate::admin::context::Context;
+use crate::admin::response::ok;
+use crate::admin::state::AdminState;
+
+/// List the partitions of every node and the handoffs in progress.
+#[utoipa::path(get, path = "/api/v1/partitions", responses((status = OK, body = PartitionsReport)))]
+pub(super) async fn list_partitions(State(state): State<Arc<AdminState>>) -> Response {
+    ok(&report(&state.context, &*state.nodes().await))
+}
+
+pub(in crate::admin) fn report(context: &Context, all: &NodesReport) -> PartitionsReport {
+    let mut nodes = match context.router.routes() {
+        Some(routes) => from_table(&routes.table),
+        None => {
+            let (id, region) = (context.settings.node.id.clone(), context.settings.node.region.clone());
+            let every: Vec<u16> = (0..all.partitions).collect();
+            vec![NodePartitions { id, region, owned: every.clone(), held: every }]
+        }
+    };
+    nodes.sort_by(|a, b| (&a.region, &a.id).cmp(&(&b.region, &b.id)));
+    let reports = all.nodes.iter().filter_map(|row| Some((&row.id, row.report.as_ref()?)));
+    let handoffs = reports.flat_map(|(to, report)| {
+        report.transfers.iter().map(|transfer| Handoff {
+            partition: transfer.partition,
+            from: transfer.from.clone(),
+            to: to.clone(),
+            elapsed_seconds: transfer.elapsed_seconds,
+        })
+    });
+    let mut handoffs: Vec<_> = handoffs.collect();
+    handoffs.sort_by_key(|handoff| handoff.partition);
+    PartitionsReport { node: all.node.clone(), partitions: all.partitions, nodes, handoffs }
+}
+
+fn from_table(table: &RoutingTable) -> Vec<NodePartitions> {
+    let empty = |node: &tidings_cluster::TableNode| NodePartitions {
+        id: node.id.to_string(),
+        region: node.region.to_string(),
+        owned: Vec::new(),
+        held: Vec::new(),
+    };
+    let mut nodes: Vec<_> = table.nodes().iter().map(empty).collect();
+    for partition in table.partitions().iter() {
+        let mut previous_region = None;
+        for node in table.candidates(partition) {
+            let region = &table.node(*node).region;
+            nodes[node.index()].held.push(partition.0);
+            // The first candidate in each region is its owner.
+            if previous_region != Some(region) {
+                nodes[node.index()].owned.push(partition.0);
+            }
+            previous_region = Some(region);
+        }
+    }
+    nodes
+}

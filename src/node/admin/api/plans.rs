@@ -1,0 +1,57 @@
+//! `/api/v1/plans`: change plans for the edge agents. Nodes replicate them as opaque text.
+//!
+//! Reads require the token even from the local host, because plans reveal the operators' countermeasures.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use tidings_api::{PlanRequest, PlansReport, Problem, check_note};
+
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking};
+use crate::admin::state::AdminState;
+use crate::metadata::Audit;
+
+/// List the published change plans.
+#[utoipa::path(
+    get,
+    path = "/api/v1/plans",
+    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    responses(
+        (status = OK, body = PlansReport),
+        AuthResponses,
+    )
+)]
+pub(super) async fn list_plans(_: Authorized, State(state): State<Arc<AdminState>>) -> Response {
+    blocking(move || Ok(PlansReport { plans: state.context.tables.plans.list() })).await
+}
+
+/// Publish a change plan. Idempotent.
+#[utoipa::path(
+    post,
+    path = "/api/v1/plans",
+    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    request_body = PlanRequest,
+    responses(
+        (status = OK, body = PlansReport),
+        AuthResponses,
+        BodyResponses,
+        (status = CONFLICT, description = "The yearly quota of plans is exhausted", body = Problem,
+            content_type = "application/problem+json"),
+        (status = SERVICE_UNAVAILABLE, description = "Storage error", body = Problem,
+            content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn publish_plan(
+    _: Authorized,
+    State(state): State<Arc<AdminState>>,
+    LimitedBody(body): LimitedBody,
+) -> Response {
+    blocking(move || {
+        let PlanRequest { text, author, reason } = serde_json::from_slice(&body)?;
+        check_note(&author, &reason)?;
+        state.context.tables.plans.publish(&text, Audit { author, reason }, rand::random())?;
+        Ok(PlansReport { plans: state.context.tables.plans.list() })
+    })
+    .await
+}

@@ -1,0 +1,55 @@
+//! `/api/v1/site`: status reports from the site's edge agent.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use tidings_api::SiteReport;
+
+use super::error::ApiError;
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking};
+use crate::admin::state::AdminState;
+
+/// Report the state of this node's site, for display in `/api/v1/nodes`.
+#[utoipa::path(
+    post,
+    path = "/api/v1/site",
+    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    request_body = SiteReport,
+    responses((status = OK, body = SiteReport), AuthResponses, BodyResponses)
+)]
+pub(super) async fn report_site(
+    _: Authorized,
+    State(state): State<Arc<AdminState>>,
+    LimitedBody(body): LimitedBody,
+) -> Response {
+    blocking(move || {
+        let report = parse(&body)?;
+        *state.context.site.lock() = Some(report.clone());
+        Ok(report)
+    })
+    .await
+}
+
+fn parse(body: &[u8]) -> Result<SiteReport, ApiError> {
+    let report: SiteReport = serde_json::from_slice(body)?;
+    let digest = &report.state_digest;
+    let is_hex = digest.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
+    if is_hex && matches!(digest.len(), 0 | 64) { Ok(report) } else { Err(ApiError::Digest) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse;
+
+    #[test]
+    fn digest_is_hex_or_empty() {
+        let read = |digest: &str| parse(serde_json::json!({ "state_digest": digest }).to_string().as_bytes());
+        for digest in ["", &"0a".repeat(32)] {
+            assert_eq!(read(digest).unwrap().state_digest, digest);
+        }
+        for digest in ["0a", &"0A".repeat(32), &"é".repeat(32), "\u{19}"] {
+            assert!(read(digest).is_err(), "{digest:?}");
+        }
+    }
+}

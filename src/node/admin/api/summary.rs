@@ -1,0 +1,99 @@
+//! Builds this node's [`NodeSummary`].
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tidings_api::{LinkHealth, LinkSummary, LoadSummary, MemberState, NodeSummary, ObjectiveSummary};
+use tidings_cluster::link::{LinkState, LinkStatus};
+use tidings_common::slo;
+use tidings_common::telemetry::process;
+
+use super::clients;
+use crate::admin::context::{ClusterView, Context};
+use crate::admin::metrics;
+
+/// Maximum number of links in a summary. Further links are omitted.
+const MAX_LINKS: usize = 1024;
+
+pub(in crate::admin) fn local(context: &Context) -> NodeSummary {
+    let load = context.load.load();
+    let totals = metrics::totals(&context.router.owners().load());
+    let sum = |count: fn(&tidings_swarm::Totals) -> usize| totals.iter().map(count).sum::<usize>() as u64;
+    let own = NodeSummary {
+        version: env!("CARGO_PKG_VERSION").into(),
+        uptime_seconds: context.clock.uptime().as_secs(),
+        load: LoadSummary {
+            announces_per_second: load.announces,
+            errors_per_second: load.errors,
+            shed_per_second: load.shed,
+            stale_per_second: load.stale,
+            p50_millis: load.p50.map(millis),
+            p99_millis: load.p99.map(millis),
+        },
+        objectives: slo::objectives(&context.settings.slo)
+            .iter()
+            .zip(context.load.objectives())
+            .map(|(objective, [bad, total])| ObjectiveSummary { slo: objective.id.into(), bad, total })
+            .collect(),
+        swarms: sum(|totals| totals.swarms),
+        seeders: sum(|totals| totals.seeders),
+        failed_workers: context.workers.status().into_iter().filter(|worker| worker.failures > 0).collect(),
+        limits_reached: metrics::limits_reached(&totals, &context.settings.limits),
+        programs: clients::programs(context),
+        emergency_seconds: context.http.access.emergency().remaining(context.clock.uptime()).as_secs(),
+        unreplicated_replies: context.announce_metrics.unreplicated.load(Relaxed),
+        memory_bytes: process::resident_bytes(),
+        site: context.site.lock().clone(),
+        peers: sum(|totals| totals.leechers + totals.partial_seeds + totals.seeders),
+        ..NodeSummary::default()
+    };
+    match &context.cluster {
+        Some(view) => with_cluster(own, context, view),
+        None => {
+            let all = u64::from(context.settings.cluster.partitions);
+            NodeSummary { owned: all, held: all, assigned: all, ..own }
+        }
+    }
+}
+
+fn with_cluster(summary: NodeSummary, context: &Context, view: &ClusterView) -> NodeSummary {
+    let now = view.status.now.load();
+    let me = now.members.iter().find(|member| member.id == context.settings.node.id);
+    let clocks = view.clocks.readings(context.clock.uptime());
+    let skew = |node: &str| {
+        let reading = clocks.iter().find(|reading| reading.node.as_str() == node)?;
+        Some(reading.millis as f64 / 1000.0)
+    };
+    let links = view.links.status();
+    NodeSummary {
+        leaving: now.leaving || me.is_some_and(|me| me.state == MemberState::Leaving),
+        owned: me.map_or(0, |me| me.owned) as u64,
+        held: now.held as u64,
+        assigned: now.assigned as u64,
+        under_replicated: now.under_replicated as u64,
+        transfers: now.transfers.clone(),
+        conflict: view.conflict.borrow().as_ref().map(ToString::to_string),
+        links: links.iter().take(MAX_LINKS).map(|link| link_summary(link, skew(link.target.id.as_str()))).collect(),
+        ..summary
+    }
+}
+
+fn link_summary(link: &LinkStatus, skew_seconds: Option<f64>) -> LinkSummary {
+    LinkSummary {
+        node: link.target.id.to_string(),
+        state: match link.state {
+            LinkState::Up => LinkHealth::Up,
+            LinkState::BreakerOpen => LinkHealth::Unresponsive,
+            LinkState::Connecting => LinkHealth::Connecting,
+            LinkState::Rejected => LinkHealth::Rejected,
+        },
+        p50_millis: link.round_trip.p50.map(millis),
+        p95_millis: link.round_trip.p95.map(millis),
+        loss_ratio: link.round_trip.loss,
+        skew_seconds,
+    }
+}
+
+pub(super) fn millis(duration: Duration) -> f64 {
+    duration.as_micros() as f64 / 1000.0
+}

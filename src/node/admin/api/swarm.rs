@@ -1,0 +1,148 @@
+//! `/api/v1/swarms/{info_hash}`: counts and holders of one swarm. Peer addresses are never exposed.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use futures_util::future::join_all;
+use tidings_api::{Problem, RegionCounts, RegionHolders, SwarmPeers, SwarmReport};
+use tidings_cluster::RoutingTable;
+use tidings_protocol::{Counts, Family, InfoHash, InfoHashError};
+use tidings_swarm::{AddressFamily, Partition, Record, Role, Second, Store};
+
+use crate::admin::context::Context;
+use crate::admin::fanout;
+use crate::admin::response::{ok, problem};
+use crate::admin::state::AdminState;
+use crate::router::Unavailable;
+
+/// Maximum number of evenly spaced records whose age is read. The owner serves no announces during the scan.
+const MAX_AGE_SAMPLES: usize = 10_000;
+
+#[derive(Debug, thiserror::Error)]
+pub(in crate::admin) enum SwarmError {
+    #[error(transparent)]
+    InfoHash(#[from] InfoHashError),
+    #[error("no recent announces for this info hash")]
+    Unknown,
+    #[error("the swarm's owner is unavailable; retry later")]
+    Unavailable(#[from] Unavailable),
+}
+
+impl SwarmError {
+    pub(crate) fn status(&self) -> StatusCode {
+        match self {
+            Self::InfoHash(_) => StatusCode::BAD_REQUEST,
+            Self::Unknown => StatusCode::NOT_FOUND,
+            Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+        }
+    }
+}
+
+/// Get the counts and holders of a swarm.
+#[utoipa::path(
+    get,
+    path = "/api/v1/swarms/{info_hash}",
+    params(("info_hash" = String, Path, pattern = "^[0-9A-Fa-f]{40}$", description = "40 hex digits")),
+    responses(
+        (status = OK, body = SwarmReport),
+        (status = BAD_REQUEST, description = "Invalid info hash", body = Problem,
+            content_type = "application/problem+json"),
+        (status = NOT_FOUND, description = "Unknown swarm", body = Problem,
+            content_type = "application/problem+json"),
+        (status = SERVICE_UNAVAILABLE, description = "The owner is unavailable", body = Problem,
+            content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn get_swarm(
+    State(state): State<Arc<AdminState>>,
+    hex: Result<Path<String>, PathRejection>,
+) -> Response {
+    match find(&state.context, &super::segment(hex)).await {
+        Ok(swarm) => ok(&swarm),
+        Err(error) => problem(error.status(), &error.to_string()),
+    }
+}
+
+/// Looks up a swarm on this node and at its owner in every region.
+pub(in crate::admin) async fn find(context: &Context, hex: &str) -> Result<SwarmReport, SwarmError> {
+    let info_hash: InfoHash = hex.parse()?;
+    let owners = context.router.owners();
+    let hash = owners.hash(&info_hash);
+    let found = context.router.visit(&info_hash, move |partitions, now| {
+        let now = Second::new(now.uptime.as_secs());
+        let families = [peers(&partitions.v4, hash, &info_hash, now), peers(&partitions.v6, hash, &info_hash, now)];
+        let known = !partitions.v4.records(&info_hash).is_empty() || !partitions.v6.records(&info_hash).is_empty();
+        (known, families)
+    });
+    let (known, [ipv4, ipv6]) = found.await?;
+    let (owner, partition) = (owners.owner_of_swarm(hash).0, owners.partition(hash));
+    let table = context.router.routes().map(|routes| holders(&routes.table, partition));
+    let (held_here, mut regions) = table.unwrap_or((true, Vec::new()));
+    join_all(regions.iter_mut().map(|region| fill_counts(region, context, &info_hash, [&ipv4, &ipv6]))).await;
+    if !known && regions.iter().all(is_empty) {
+        return Err(SwarmError::Unknown);
+    }
+    Ok(SwarmReport { info_hash: info_hash.to_string(), partition: partition.0, owner, held_here, regions, ipv4, ipv6 })
+}
+
+/// Fetches the counts from the region's owner, or takes them from `local` if that is this node.
+async fn fill_counts(region: &mut RegionHolders, context: &Context, info_hash: &InfoHash, local: [&SwarmPeers; 2]) {
+    if region.owner == context.settings.node.id {
+        let local = local.map(|peers| [peers.seeders, peers.leechers, peers.partial_seeds, peers.completed]);
+        region.counts = Some(sum(local));
+        return;
+    }
+    let requests = [Family::V4, Family::V6].map(|family| fanout::scrape(context, &region.owner, family, info_hash));
+    if let [Some(v4), Some(v6)] = join_all(requests).await[..] {
+        region.counts = Some(sum([v4, v6]));
+    }
+}
+
+fn is_empty(region: &RegionHolders) -> bool {
+    region.counts.is_none_or(|counts| counts.seeders + counts.leechers + counts.completed == 0)
+}
+
+fn sum(families: [[u32; 4]; 2]) -> RegionCounts {
+    let [seeders, leechers, partial_seeds, completed] =
+        [0, 1, 2, 3].map(|index| families.iter().map(|counts| u64::from(counts[index])).sum());
+    RegionCounts { seeders, leechers, partial_seeds, completed }
+}
+
+fn holders(table: &RoutingTable, partition: Partition) -> (bool, Vec<RegionHolders>) {
+    let mut regions: Vec<RegionHolders> = Vec::new();
+    for node in table.candidates(partition).iter().map(|node| table.node(*node)) {
+        match regions.last_mut().filter(|last| last.region == node.region.as_str()) {
+            Some(last) => last.replicas.push(node.id.to_string()),
+            None => regions.push(RegionHolders {
+                region: node.region.to_string(),
+                owner: node.id.to_string(),
+                replicas: Vec::new(),
+                counts: None,
+            }),
+        }
+    }
+    (table.is_held_here(partition), regions)
+}
+
+fn peers<F: AddressFamily>(store: &Store<F>, hash: u64, info_hash: &InfoHash, now: Second) -> SwarmPeers {
+    let Counts { seeders, leechers, partial_seeds, completed } = store.counts(hash, info_hash);
+    let records = store.records(info_hash);
+    let is_active = |record: &&Record<F>| record.stamp.role() != Role::Stopped;
+    let ages = records
+        .iter()
+        .step_by(records.len() / MAX_AGE_SAMPLES + 1)
+        .filter(is_active)
+        .map(|record| record.seen.age(now));
+    SwarmPeers {
+        seeders,
+        leechers,
+        partial_seeds,
+        completed,
+        stopped: records.len().saturating_sub(seeders as usize + leechers as usize),
+        min_age_seconds: ages.clone().min(),
+        max_age_seconds: ages.max(),
+    }
+}

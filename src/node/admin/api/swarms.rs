@@ -1,0 +1,121 @@
+//! `/api/v1/swarms`: the busiest swarms of the cluster.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use futures_util::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use tidings_api::{BusySwarm, SwarmsReport};
+use tidings_protocol::{Counts, Family};
+use tidings_swarm::SwarmKey;
+use tokio::time::timeout;
+
+use crate::admin::context::Context;
+use crate::admin::fanout::{self, MemberReport, ReportError, ReportRequest};
+use crate::admin::response::ok;
+use crate::admin::state::AdminState;
+use crate::partition::{OwnerIndex, Partitions};
+
+const MAX_SWARMS: usize = 20;
+
+/// List the swarms with the highest announce rates across all nodes.
+#[utoipa::path(get, path = "/api/v1/swarms", responses((status = OK, body = SwarmsReport)))]
+pub(super) async fn list_swarms(State(state): State<Arc<AdminState>>) -> Response {
+    ok(&*state.swarms().await)
+}
+
+/// One node's contribution to a [`SwarmsReport`].
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(in crate::admin) struct LocalSwarms {
+    swarms: Vec<BusySwarm>,
+}
+
+impl LocalSwarms {
+    /// Queries this node's owners. Returns `None` if one fails or times out.
+    pub(in crate::admin) async fn find(context: &Context) -> Option<Self> {
+        let owners = context.router.owners();
+        let requests = (0..owners.load().len()).map(|owner| {
+            let keys = owners.clone();
+            context.router.visit_owner(OwnerIndex(owner), move |partitions, now| {
+                let busiest = partitions.busiest.list(now.uptime, MAX_SWARMS).into_iter();
+                busiest.map(|(info_hash, rate)| busy_swarm(partitions, &keys.key(info_hash), rate)).collect::<Vec<_>>()
+            })
+        });
+        let swarms = timeout(fanout::LOCAL_TIMEOUT, try_join_all(requests)).await.ok()?.ok()?;
+        Some(Self { swarms: merged(swarms.into_iter().flatten().collect()) })
+    }
+}
+
+pub(in crate::admin) async fn gather(context: &Context) -> SwarmsReport {
+    let (own, others) =
+        tokio::join!(LocalSwarms::find(context), fanout::query_members::<LocalSwarms>(context, ReportRequest::Swarms));
+    let mut missing: Vec<_> = own.is_none().then(|| context.settings.node.id.clone()).into_iter().collect();
+    let mut all = own.unwrap_or_default().swarms;
+    for MemberReport { member, report } in others {
+        match report {
+            Ok((LocalSwarms { swarms }, _)) => all.extend(swarms),
+            // Gateway nodes hold no swarms.
+            Err(ReportError::NotLinked) => {}
+            Err(_) => missing.push(member.id),
+        }
+    }
+    SwarmsReport { swarms: merged(all), missing }
+}
+
+fn busy_swarm(partitions: &Partitions, key: &SwarmKey, announces_per_second: f64) -> BusySwarm {
+    let counts = [Family::V4, Family::V6].map(|family| partitions.counts(family, key));
+    let sum = |count: fn(&Counts) -> u32| counts.iter().map(|counts| u64::from(count(counts))).sum();
+    BusySwarm {
+        info_hash: key.info_hash.to_string(),
+        announces_per_second,
+        seeders: sum(|counts| counts.seeders),
+        leechers: sum(|counts| counts.leechers),
+    }
+}
+
+/// Merges duplicates and keeps the busiest swarms. Rates are summed, as each announce is counted by one owner. Peer
+/// counts take the maximum, as peers are replicated.
+fn merged(swarms: Vec<BusySwarm>) -> Vec<BusySwarm> {
+    let mut by_hash: HashMap<String, BusySwarm> = HashMap::new();
+    for swarm in swarms {
+        match by_hash.get_mut(&swarm.info_hash) {
+            Some(known) => {
+                known.announces_per_second += swarm.announces_per_second;
+                known.seeders = known.seeders.max(swarm.seeders);
+                known.leechers = known.leechers.max(swarm.leechers);
+            }
+            None => _ = by_hash.insert(swarm.info_hash.clone(), swarm),
+        }
+    }
+    let mut all: Vec<_> = by_hash.into_values().collect();
+    all.sort_by(|a, b| {
+        b.announces_per_second.total_cmp(&a.announces_per_second).then_with(|| a.info_hash.cmp(&b.info_hash))
+    });
+    all.truncate(MAX_SWARMS);
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sums_rates_but_not_peers() {
+        let swarm = |info_hash: &str, rate, seeders| BusySwarm {
+            info_hash: info_hash.into(),
+            announces_per_second: rate,
+            seeders,
+            leechers: 1,
+        };
+        let mut all = vec![swarm("aa", 1.0, 5), swarm("bb", 2.0, 1), swarm("aa", 1.5, 4)];
+        all.extend((0..30).map(|number| swarm(&format!("{number:02}"), 0.5, 0)));
+        let merged = merged(all);
+        assert_eq!(merged.len(), MAX_SWARMS);
+        let first: Vec<_> =
+            merged.iter().take(3).map(|it| (&*it.info_hash, it.announces_per_second, it.seeders)).collect();
+        assert_eq!(first, [("aa", 2.5, 5), ("bb", 2.0, 1), ("00", 0.5, 0)]);
+    }
+}

@@ -1,0 +1,330 @@
+//! `/api/v1/traces`: recent traces of all nodes. Spans contain no client addresses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, RawQuery, State};
+use axum::response::Response;
+use hyper::StatusCode;
+use opentelemetry::trace::TraceId;
+use serde::{Deserialize, Serialize};
+use tidings_api::{ListedTrace, NodeSpan, Problem, TraceReport, TracesReport};
+use tidings_common::telemetry::trace::{TraceFilter, TraceParts, TraceReason, TraceSummary, Traces, parse_trace_id};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use crate::admin::context::Context;
+use crate::admin::fanout::{self, MemberReport, ReportRequest};
+use crate::admin::response::{ok, problem};
+use crate::admin::state::AdminState;
+
+const DEFAULT_LIMIT: u16 = 100;
+const MAX_LIMIT: u16 = 1000;
+/// Maximum number of linked traces returned with a trace.
+const MAX_LINKED: usize = 32;
+
+/// List the recent traces of all nodes, newest first.
+#[utoipa::path(
+    get,
+    path = "/api/v1/traces",
+    params(
+        ("slow" = Option<bool>, Query, description = "Select slow traces"),
+        ("failed" = Option<bool>, Query, description = "Select failed traces"),
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Maximum results; default 100"),
+    ),
+    responses(
+        (status = OK, body = TracesReport),
+        (status = BAD_REQUEST, description = "Invalid query", body = Problem,
+            content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn list_traces(State(state): State<Arc<AdminState>>, RawQuery(query): RawQuery) -> Response {
+    match state.traces(query.as_deref().unwrap_or_default()).await {
+        Ok(report) => ok(&*report),
+        Err(error) => problem(error.status(), &error.to_string()),
+    }
+}
+
+/// Get the spans of a trace, and of the traces that link to it, from all nodes.
+#[utoipa::path(
+    get,
+    path = "/api/v1/traces/{id}",
+    params(
+        ("id" = String, Path, min_length = 32, max_length = 32, pattern = "^[0-9A-Fa-f]*[1-9A-Fa-f][0-9A-Fa-f]*$",
+            description = "Trace id: 32 hex digits"),
+    ),
+    responses(
+        (status = OK, body = TraceReport),
+        (status = BAD_REQUEST, description = "Invalid trace id", body = Problem,
+            content_type = "application/problem+json"),
+        (status = NOT_FOUND, description = "Unknown trace", body = Problem,
+            content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn get_trace(
+    State(state): State<Arc<AdminState>>,
+    id: Result<Path<String>, PathRejection>,
+) -> Response {
+    match find(&state.context, &super::segment(id)).await {
+        Ok(report) => ok(&report),
+        Err(error) => problem(error.status(), &error.to_string()),
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(in crate::admin) enum TracesError {
+    #[error("invalid trace id {0:?}: expected 32 hexadecimal digits")]
+    Id(String),
+    #[error("invalid query parameter {0:?}: expected slow, failed or limit=N with N from 1 to {MAX_LIMIT}")]
+    Query(String),
+    #[error("trace not found: it was not sampled, or has been evicted{}", missing_suffix(.0))]
+    Unknown(Vec<String>),
+}
+
+/// One node's contribution to a [`TracesReport`].
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(in crate::admin) struct LocalTraces {
+    retained: bool,
+    traces: Vec<TraceSummary>,
+}
+
+/// One node's contribution to a [`TraceReport`].
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(in crate::admin) struct LocalSpans {
+    retained: bool,
+    version: String,
+    parts: TraceParts,
+}
+
+/// Fan-out results: each reply with its node's id and region, and the ids of the nodes that did not respond.
+struct Replies<T> {
+    replies: Vec<([String; 2], T)>,
+    missing: Vec<String>,
+}
+
+impl TracesError {
+    pub(crate) fn status(&self) -> StatusCode {
+        match self {
+            Self::Id(_) | Self::Query(_) => StatusCode::BAD_REQUEST,
+            Self::Unknown(_) => StatusCode::NOT_FOUND,
+        }
+    }
+}
+
+fn missing_suffix(missing: &[String]) -> String {
+    if missing.is_empty() { String::new() } else { format!("; no response from {}", missing.join(", ")) }
+}
+
+pub(in crate::admin) async fn gather(context: &Context, filter: TraceFilter) -> TracesReport {
+    let TraceFilter { slow, failed, limit } = filter;
+    let request = ReportRequest::Traces { slow, failed, limit: limit.try_into().unwrap_or(MAX_LIMIT) };
+    let Replies { replies, missing } = Replies::gather(context, LocalTraces::find(context, filter), request).await;
+    let retention_disabled =
+        replies.iter().filter(|(_, local)| !local.retained).map(|([node, _], _)| node.clone()).collect();
+    let mut traces = merge_traces(replies.into_iter().map(|([node, _], local)| (node, local.traces)));
+    traces.truncate(limit);
+    TracesReport { traces, missing, retention_disabled }
+}
+
+/// Collects a trace and its linked traces from all nodes.
+pub(in crate::admin) async fn find(context: &Context, id: &str) -> Result<TraceReport, TracesError> {
+    let trace = parse_trace_id(id).ok_or_else(|| TracesError::Id(id.to_owned()))?;
+    let mut report = TraceReport { trace: trace.to_string(), ..TraceReport::default() };
+    let mut linked = add_spans(&mut report, parts(context, vec![trace.to_bytes()]).await);
+    linked.remove(&report.trace);
+    let linked: Vec<_> = linked.iter().filter_map(|id| parse_trace_id(id)).map(TraceId::to_bytes).collect();
+    if !linked.is_empty() {
+        add_spans(&mut report, parts(context, linked).await);
+    }
+    if report.spans.is_empty() {
+        return Err(TracesError::Unknown(report.missing));
+    }
+    Ok(report)
+}
+
+/// Adds the nodes' spans to the report, and returns the ids of the traces that link to them.
+fn add_spans(report: &mut TraceReport, Replies { replies, missing }: Replies<LocalSpans>) -> BTreeSet<String> {
+    let mut linked = BTreeSet::new();
+    for ([node, region], LocalSpans { retained, version, parts }) in replies {
+        if !retained {
+            push_unique(&mut report.retention_disabled, node);
+            continue;
+        }
+        report.dropped_spans += parts.dropped_spans;
+        linked.extend(parts.linked);
+        let spans = parts.spans.into_iter();
+        report.spans.extend(spans.map(|record| NodeSpan {
+            node: node.clone(),
+            region: region.clone(),
+            version: version.clone(),
+            record,
+        }));
+    }
+    missing.into_iter().for_each(|node| push_unique(&mut report.missing, node));
+    linked
+}
+
+fn push_unique(names: &mut Vec<String>, name: String) {
+    if !names.contains(&name) {
+        names.push(name);
+    }
+}
+
+async fn parts(context: &Context, mut traces: Vec<[u8; 16]>) -> Replies<LocalSpans> {
+    traces.truncate(MAX_LINKED);
+    Replies::gather(context, LocalSpans::find(context, traces.clone()), ReportRequest::Spans(traces)).await
+}
+
+impl<T: serde::de::DeserializeOwned> Replies<T> {
+    /// Queries this node and all others concurrently.
+    async fn gather(context: &Context, local: impl Future<Output = Option<T>>, request: ReportRequest) -> Self {
+        let (local, others) = tokio::join!(local, fanout::query_members::<T>(context, request));
+        let node = &context.settings.node;
+        let mut all = Self { replies: Vec::new(), missing: Vec::new() };
+        all.add([node.id.clone(), node.region.clone()], local);
+        for MemberReport { member, report } in others {
+            all.add([member.id, member.region], report.ok().map(|(reply, _)| reply));
+        }
+        all
+    }
+
+    fn add(&mut self, node: [String; 2], reply: Option<T>) {
+        match reply {
+            Some(reply) => self.replies.push((node, reply)),
+            None => {
+                let [node, _] = node;
+                self.missing.push(node);
+            }
+        }
+    }
+}
+
+impl LocalTraces {
+    /// Returns this node's recent traces, or `None` on timeout.
+    pub(in crate::admin) async fn find(context: &Context, filter: TraceFilter) -> Option<Self> {
+        let traces = read_traces(context, move |traces| traces.recent(&filter)).await?;
+        Some(Self { retained: traces.is_some(), traces: traces.unwrap_or_default() })
+    }
+}
+
+impl LocalSpans {
+    /// Returns this node's spans of the given traces, or `None` on timeout.
+    pub(in crate::admin) async fn find(context: &Context, ids: Vec<[u8; 16]>) -> Option<Self> {
+        let parts = read_traces(context, move |traces| {
+            let ids = ids.into_iter().take(MAX_LINKED);
+            ids.map(|id| traces.parts(TraceId::from_bytes(id))).collect::<Option<Vec<_>>>()
+        });
+        let parts = parts.await?;
+        let mut local =
+            Self { retained: parts.is_some(), version: env!("CARGO_PKG_VERSION").into(), ..Self::default() };
+        for TraceParts { spans, dropped_spans, linked } in parts.into_iter().flatten() {
+            local.parts.spans.extend(spans);
+            local.parts.dropped_spans += dropped_spans;
+            local.parts.linked.extend(linked);
+        }
+        Some(local)
+    }
+}
+
+/// Reads on a blocking thread: the low-priority exporter thread can hold the lock for a long time on a loaded host.
+async fn read_traces<T: Send + 'static>(
+    context: &Context,
+    read: impl FnOnce(&Traces) -> T + Send + 'static,
+) -> Option<T> {
+    let traces = context.udp.traces.clone();
+    timeout(fanout::LOCAL_TIMEOUT, spawn_blocking(move || read(&traces))).await.ok()?.ok()
+}
+
+/// Returns the cache slot for a filter, from 0 to 3. Only lists with the default limit are cached.
+pub(in crate::admin) fn cache_index(&TraceFilter { slow, failed, limit }: &TraceFilter) -> Option<usize> {
+    (limit == usize::from(DEFAULT_LIMIT)).then_some(usize::from(slow) + 2 * usize::from(failed))
+}
+
+pub(in crate::admin) fn parse_filter(query: &str) -> Result<TraceFilter, TracesError> {
+    let mut filter = TraceFilter { slow: false, failed: false, limit: DEFAULT_LIMIT.into() };
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        match pair.split_once('=').unwrap_or((pair, "true")) {
+            ("slow", "true") => filter.slow = true,
+            ("failed", "true") => filter.failed = true,
+            ("slow" | "failed", "false") => {}
+            ("limit", number) => {
+                let limit = number.parse().ok().filter(|limit| (1..=MAX_LIMIT).contains(limit));
+                filter.limit = limit.ok_or_else(|| TracesError::Query(pair.to_owned()))?.into();
+            }
+            _ => return Err(TracesError::Query(pair.to_owned())),
+        }
+    }
+    Ok(filter)
+}
+
+/// Merges the parts of each trace and sorts the result, newest first.
+fn merge_traces(lists: impl Iterator<Item = (String, Vec<TraceSummary>)>) -> Vec<ListedTrace> {
+    let mut by_id: BTreeMap<String, ListedTrace> = BTreeMap::new();
+    for (node, traces) in lists {
+        for trace in traces {
+            let new = ListedTrace { node: node.clone(), nodes: vec![node.clone()], trace };
+            match by_id.get_mut(&new.trace.id) {
+                Some(known) => merge_part(known, new),
+                None => _ = by_id.insert(new.trace.id.clone(), new),
+            }
+        }
+    }
+    let mut all: Vec<_> = by_id.into_values().collect();
+    all.sort_by_key(|listed| std::cmp::Reverse(listed.trace.start_unix_nanos));
+    all
+}
+
+fn merge_part(merged: &mut ListedTrace, other: ListedTrace) {
+    let (mut nodes, spans) = (std::mem::take(&mut merged.nodes), merged.trace.spans + other.trace.spans);
+    nodes.extend(other.nodes.iter().cloned());
+    // Only the node that received the announce has its full duration.
+    let weight = |listed: &ListedTrace| {
+        (listed.trace.reason != TraceReason::Part, listed.trace.root == "announce", listed.trace.reason)
+    };
+    if weight(&other) > weight(merged) {
+        *merged = other;
+    }
+    (merged.nodes, merged.trace.spans) = (nodes, spans);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_trace_filters() {
+        let build = |query: &str| parse_filter(query).ok().map(|it| (it.slow, it.failed, it.limit));
+        assert_eq!(build(""), Some((false, false, 100)));
+        assert_eq!(build("slow&failed=true&limit=7"), Some((true, true, 7)));
+        assert_eq!(build("slow=false&failed=true"), Some((false, true, 100)));
+        for wrong in ["limit=0", "limit=1001", "limit", "slow=maybe", "slow=", "fast"] {
+            assert!(parse_filter(wrong).unwrap_err().to_string().contains("invalid query parameter"), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn merges_parts_under_the_receiving_node() {
+        let build = |node: &str, ids: &[(&str, TraceReason, u64)]| {
+            let traces = ids.iter().map(|(id, reason, start)| TraceSummary {
+                id: (*id).into(),
+                root: if *reason == TraceReason::Part { "tidings.Rpc/Announces".into() } else { "announce".into() },
+                start_unix_nanos: *start,
+                duration_nanos: 1_500_000,
+                status: "ok".into(),
+                reason: *reason,
+                spans: 2,
+            });
+            (node.to_owned(), traces.collect())
+        };
+        let lists = [
+            build("eu-2", &[("a", TraceReason::Part, 20), ("b", TraceReason::Sampled, 5)]),
+            build("eu-1", &[("a", TraceReason::Probe, 10)]),
+        ];
+        let all = merge_traces(lists.into_iter());
+        let brief: Vec<_> = all.iter().map(|it| (&*it.trace.id, &*it.node, it.trace.spans, it.nodes.len())).collect();
+        assert_eq!(brief, [("a", "eu-1", 4, 2), ("b", "eu-2", 2, 1)]);
+    }
+}

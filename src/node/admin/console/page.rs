@@ -1,0 +1,74 @@
+//! Layout and navigation shared by all console pages.
+
+use maud::{DOCTYPE, Markup, html};
+
+/// A page of the console.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum View {
+    Overview,
+    Partitions,
+    Network,
+    Swarms,
+    Events,
+    Traces,
+}
+
+impl View {
+    pub(super) const ALL: [Self; 6] =
+        [Self::Overview, Self::Partitions, Self::Network, Self::Swarms, Self::Events, Self::Traces];
+
+    /// The last segment of the page's path.
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Overview => "",
+            Self::Partitions => "partitions",
+            Self::Network => "network",
+            Self::Swarms => "swarms",
+            Self::Events => "events",
+            Self::Traces => "traces",
+        }
+    }
+
+    const fn title(self) -> &'static str {
+        match self {
+            Self::Overview => "Overview",
+            Self::Partitions => "Partitions",
+            Self::Network => "Network",
+            Self::Swarms => "Swarms",
+            Self::Events => "Events",
+            Self::Traces => "Traces",
+        }
+    }
+}
+
+/// Renders a full page. `live` is the path of the event stream that updates its content, if any.
+pub(super) fn page(node: &str, view: View, live: Option<&str>, content: &Markup) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (view.title()) " – " (node) " – Tidings" }
+                link rel="icon" href="/console/icon.svg";
+                link rel="stylesheet" href="/console/console.css";
+                script src="/console/console.js" defer {}
+            }
+            body {
+                a.skip href="#main" { "Skip to content" }
+                header {
+                    p { strong { "Tidings" } " at " (node) }
+                    nav aria-label="Views" {
+                        @for other in View::ALL {
+                            a href={ "/console/" (other.name()) } aria-current=[(other == view).then_some("page")] {
+                                (other.title())
+                            }
+                        }
+                    }
+                    p #live.muted { @if live.is_some() { "snapshot" } }
+                }
+                main #main tabindex="-1" data-live=[live] { (content) }
+            }
+        }
+    }
+}

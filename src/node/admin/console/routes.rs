@@ -1,0 +1,163 @@
+//! Routes under `/console/`.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::rejection::{PathRejection, QueryRejection};
+use axum::extract::{Path, Query, RawQuery, State};
+use axum::http::StatusCode;
+use axum::http::header::{CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
+use axum::response::sse::{Event, Sse};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+use futures_util::stream::{self, Stream};
+use maud::Markup;
+use serde::Deserialize;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep};
+
+use super::page::{View, page};
+use super::{events, network, overview, partitions, swarms, traces};
+use crate::admin::api;
+use crate::admin::response::{text, uncached};
+use crate::admin::state::AdminState;
+
+/// Maximum number of concurrent event streams.
+const MAX_STREAMS: usize = 16;
+/// Must be shorter than the server's connection timeout. The browser reconnects when a stream ends.
+const STREAM_DURATION: Duration = Duration::from_secs(8);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Content security policy: no external resources, inline code or framing.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+    form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+struct Console {
+    state: Arc<AdminState>,
+    streams: Arc<Semaphore>,
+}
+
+pub(in crate::admin) fn router(state: Arc<AdminState>) -> Router<Arc<AdminState>> {
+    let console = Arc::new(Console { state, streams: Arc::new(Semaphore::new(MAX_STREAMS)) });
+    let asset = |content_type, bytes: &'static str| {
+        get(move || async move { with_security_headers(content_type, bytes.into()) })
+    };
+    let mut router = Router::new()
+        .route("/", get(async || Redirect::to("/console/")))
+        .route("/console", get(async || Redirect::to("/console/")))
+        .route("/console/console.css", asset("text/css; charset=utf-8", include_str!("console.css")))
+        .route("/console/console.js", asset("text/javascript; charset=utf-8", include_str!("console.js")))
+        .route("/console/icon.svg", asset("image/svg+xml", include_str!("icon.svg")))
+        .route("/console/swarms", get(swarms))
+        .route("/console/traces/{id}", get(trace));
+    // The swarms page is not live, because an update would reset its form.
+    for view in View::ALL.into_iter().filter(|view| *view != View::Swarms) {
+        let shown = move |State(console): State<Arc<Console>>, RawQuery(query)| async move {
+            console.page(view, &query.unwrap_or_default()).await
+        };
+        let streamed = move |State(console): State<Arc<Console>>, RawQuery(query)| async move {
+            live(console, view, query.unwrap_or_default())
+        };
+        router = router.route(&format!("/console/{}", view.name()), get(shown));
+        router = router.route(&format!("/console/live/{}", view.name()), get(streamed));
+    }
+    router.with_state(console)
+}
+
+impl Console {
+    async fn page(&self, view: View, query: &str) -> Response {
+        let separator = if query.is_empty() { "" } else { "?" };
+        let live = format!("/console/live/{}{separator}{query}", view.name());
+        self.html(view, Some(&live), &self.content(view, query).await)
+    }
+
+    fn html(&self, view: View, live: Option<&str>, content: &Markup) -> Response {
+        let page = page(&self.state.context.settings.node.id, view, live, content);
+        with_security_headers("text/html; charset=utf-8", page.into_string())
+    }
+
+    /// Renders a view. Only the traces view uses `query`.
+    async fn content(&self, view: View, query: &str) -> Markup {
+        let state = &self.state;
+        let context = &state.context;
+        match view {
+            View::Overview => overview::content(&*state.nodes().await, &context.settings.slo),
+            View::Partitions => {
+                let report = api::partitions::report(context, &*state.nodes().await);
+                partitions::content(&report)
+            }
+            View::Network => network::content(&*state.nodes().await),
+            View::Events => events::content(&*state.events().await),
+            View::Swarms => swarms::content("", None, Some(&*state.swarms().await)),
+            View::Traces => {
+                let found = state.traces(query).await;
+                traces::list(query, found.as_deref().map_err(ToString::to_string))
+            }
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct SwarmQuery {
+    #[serde(default)]
+    hash: String,
+}
+
+async fn trace(State(console): State<Arc<Console>>, id: Result<Path<String>, PathRejection>) -> Response {
+    let id = id.map(|Path(id)| id).unwrap_or_default();
+    let found = api::traces::find(&console.state.context, &id).await.map_err(|error| error.to_string());
+    console.html(View::Traces, None, &traces::detail(&found))
+}
+
+async fn swarms(State(console): State<Arc<Console>>, query: Result<Query<SwarmQuery>, QueryRejection>) -> Response {
+    let hash = query.map(|Query(SwarmQuery { hash })| hash.trim().to_owned()).unwrap_or_default();
+    if hash.is_empty() {
+        return console.html(View::Swarms, None, &console.content(View::Swarms, "").await);
+    }
+    let found = api::swarm::find(&console.state.context, &hash).await.map_err(|error| error.to_string());
+    console.html(View::Swarms, None, &swarms::content(&hash, Some(&found), None))
+}
+
+/// Streams a view's content as server-sent events.
+fn live(console: Arc<Console>, view: View, query: String) -> Response {
+    let Ok(slot) = console.streams.clone().try_acquire_owned() else {
+        return text(StatusCode::SERVICE_UNAVAILABLE, "too many open console pages on this node\n");
+    };
+    Sse::new(contents(console, view, query, slot)).into_response()
+}
+
+fn contents(
+    console: Arc<Console>,
+    view: View,
+    query: String,
+    slot: OwnedSemaphorePermit,
+) -> impl Stream<Item = Result<Event, Infallible>> {
+    let end = Instant::now() + STREAM_DURATION;
+    stream::unfold((console, query, slot, true), move |(console, query, slot, first)| async move {
+        if !first {
+            tokio::select! {
+                () = sleep(REFRESH_INTERVAL) => {}
+                () = console.state.shutdown.cancelled() => return None,
+            }
+        }
+        if Instant::now() >= end {
+            return None;
+        }
+        // In an event stream, `\r` ends a line as well.
+        let html = console.content(view, &query).await.into_string().replace('\r', " ");
+        let event = Event::default().event("content").retry(Duration::from_millis(200)).data(html);
+        Some((Ok(event), (console, query, slot, false)))
+    })
+}
+
+fn with_security_headers(content_type: &'static str, body: String) -> Response {
+    let mut response = uncached(StatusCode::OK, content_type, body.into_bytes());
+    for (name, value) in
+        [(CONTENT_SECURITY_POLICY, POLICY), (X_CONTENT_TYPE_OPTIONS, "nosniff"), (REFERRER_POLICY, "no-referrer")]
+    {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}

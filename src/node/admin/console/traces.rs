@@ -1,0 +1,170 @@
+//! The traces pages: a list of recent traces, and a waterfall for one trace.
+
+use maud::{Markup, html};
+use tidings_api::trace_tree::{self, Row, Tree};
+use tidings_api::{ListedTrace, NodeSpan, TraceReport, TracesReport};
+
+use super::format::{count, table_head, time};
+
+/// Width of the timeline, in SVG units.
+const TIMELINE_WIDTH: i128 = 1000;
+/// Keeps very short spans visible.
+const MIN_BAR_WIDTH: i128 = 4;
+
+pub(super) fn list(query: &str, found: Result<&TracesReport, String>) -> Markup {
+    html! {
+        h1 { "Traces" }
+        p {
+            "Recent sampled, slow and failed announces, and cluster operations. "
+            @for (label, filter) in [("All", ""), ("Slow", "slow"), ("Failed", "failed")] {
+                a #{ "all" (filter) } href={ "/console/traces" @if !filter.is_empty() { "?" (filter) } }
+                    aria-current=[(query == filter).then_some("true")] { (label) }
+                " "
+            }
+        }
+        @match found {
+            Err(error) => p.note role="status" { (error) },
+            Ok(report) => {
+                (coverage_notes(&report.missing, &report.retention_disabled))
+                @if report.traces.is_empty() {
+                    p { "No traces yet. The sampling rate is set by telemetry.sample_ratio." }
+                } @else {
+                    table.cards {
+                        caption.skip { "Traces, newest first" }
+                        (table_head(&["Started", "Trace", "Root", "Node", "Duration", "Status", "Reason"]))
+                        tbody { @for trace in &report.traces { (row(trace)) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn row(ListedTrace { node, nodes, trace }: &ListedTrace) -> Markup {
+    let short = trace.id.get(..8).unwrap_or(&trace.id);
+    html! {
+        tr {
+            th scope="row" { (time(trace.start_unix_nanos / 1_000_000)) }
+            td data-label="Trace" { a #{ "t" (trace.id) } href={ "/console/traces/" (trace.id) } { code { (short) } } }
+            td data-label="Root" { (trace.root) }
+            td data-label="Node" { (node) @if nodes.len() > 1 { " and " (nodes.len() - 1) " more" } }
+            td data-label="Duration" { (millis(trace.duration_nanos.into())) }
+            td data-label="Status" class=[(trace.status != "ok").then_some("bad")] { (trace.status) }
+            td data-label="Reason" { (trace.reason.as_str()) }
+        }
+    }
+}
+
+/// Renders a trace, followed by the traces that link to it.
+pub(super) fn detail(found: &Result<TraceReport, String>) -> Markup {
+    let report = match found {
+        Ok(report) => report,
+        Err(error) => return html! { h1 { "Trace" } p.note role="status" { (error) } },
+    };
+    let joined = trace_tree::join(&report.spans, &report.trace);
+    let origin = joined.trees.first().and_then(|tree| tree.rows.first()).map_or(0, |row| row.start);
+    html! {
+        h1 { "Trace " code { (report.trace) } }
+        (coverage_notes(&report.missing, &report.retention_disabled))
+        @if report.dropped_spans > 0 {
+            p.note { "The trace is too large. Spans dropped: " (count(report.dropped_spans as u64)) "." }
+        }
+        @for tree in &joined.trees {
+            @if tree.trace != report.trace {
+                h2 { (linked(tree, &report.spans)) }
+            }
+            (waterfall(tree, &report.spans, origin))
+        }
+        @for (node, shift) in &joined.corrections {
+            p.muted {
+                "Timestamps of " (node) " are shifted " (millis(shift.abs())) " "
+                (if *shift < 0 { "earlier" } else { "later" }) " to correct for clock skew."
+            }
+        }
+    }
+}
+
+/// Returns the heading of a linked trace.
+fn linked(tree: &Tree, spans: &[NodeSpan]) -> String {
+    let name = tree.rows.first().map_or("", |row| &spans[row.span].record.name);
+    match tree.linked_to(spans) {
+        Some(cause) => format!("{name}, caused by {} of {}", cause.record.name, cause.node),
+        None => name.to_owned(),
+    }
+}
+
+fn waterfall(tree: &Tree, spans: &[NodeSpan], origin: i128) -> Markup {
+    let range = tree.range();
+    html! {
+        div.scroll tabindex="0" role="region" aria-label="Spans" {
+            table.waterfall {
+                (table_head(&["Span", "Node", "Start", "Duration", "Timeline"]))
+                tbody {
+                    @for row in &tree.rows {
+                        @let span = &spans[row.span];
+                        tr {
+                            th scope="row" { ("\u{a0}".repeat(row.depth * 3)) (span.record.name) }
+                            td { (span.node) }
+                            td { (millis(row.start - origin)) }
+                            td { (millis(row.duration)) }
+                            td.bar { (bar(row, range, span.record.error.is_some())) (remarks(span, row)) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn bar(row: &Row, (first, last): (i128, i128), failed: bool) -> Markup {
+    let whole = (last - first).max(1);
+    let from = ((row.start - first) * TIMELINE_WIDTH / whole).clamp(0, TIMELINE_WIDTH - MIN_BAR_WIDTH);
+    let width = (row.duration * TIMELINE_WIDTH / whole).clamp(MIN_BAR_WIDTH, TIMELINE_WIDTH - from);
+    html! {
+        svg viewBox={ "0 0 " (TIMELINE_WIDTH) " 12" } preserveAspectRatio="none" aria-hidden="true" {
+            rect.(if failed { "failed" } else { "owned" }) x=(from) y="1" width=(width) height="10" {}
+        }
+    }
+}
+
+fn remarks(span: &NodeSpan, row: &Row) -> Markup {
+    html! {
+        @if let Some(error) = &span.record.error { span.bad { "failed: " (error) } }
+        @if row.orphan { span.muted { "parent span missing" } }
+    }
+}
+
+fn coverage_notes(missing: &[String], retention_disabled: &[String]) -> Markup {
+    html! {
+        @if !missing.is_empty() { p.note { "No response from " (missing.join(", ")) "." } }
+        @if !retention_disabled.is_empty() {
+            p.note { "Trace retention is disabled on " (retention_disabled.join(", ")) "." }
+        }
+    }
+}
+
+fn millis(nanos: i128) -> String {
+    format!("{:.3} ms", nanos as f64 / 1e6)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bars_lie_within_their_row() {
+        let drawn = |start, duration| {
+            bar(&Row { span: 0, depth: 0, start, duration, orphan: false }, (100, 200), false).into_string()
+        };
+        assert!(drawn(100, 100).contains(r#"x="0" y="1" width="1000""#));
+        assert!(drawn(150, 25).contains(r#"x="500" y="1" width="250""#));
+        assert!(drawn(200, 0).contains(r#"x="996" y="1" width="4""#), "minimum width");
+    }
+
+    #[test]
+    fn escapes_text_from_other_nodes() {
+        let missing = TracesReport { missing: vec!["<b>".into()], ..TracesReport::default() };
+        assert!(list("", Ok(&missing)).into_string().contains("&lt;b&gt;"));
+        assert!(detail(&Err("<i>".into())).into_string().contains("&lt;i&gt;"));
+    }
+}

@@ -1,0 +1,87 @@
+//! Handles to the components of a running node.
+
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tidings_api::SiteReport;
+use tidings_cluster::gossip::clocks::Clocks;
+use tidings_cluster::link::Links;
+use tidings_cluster::{Conflict, Membership, SealedTransport};
+use tidings_common::clock::Clock;
+use tidings_common::config::Settings;
+use tidings_common::telemetry::event_loop::EventLoop;
+use tokio::sync::{Notify, watch};
+
+use super::load::LoadMeter;
+use crate::frontend::http::{HttpContext, SharedCertificate};
+use crate::frontend::udp::UdpContext;
+use crate::net::outbox::Outbox;
+use crate::partition::snapshot::SnapshotStatus;
+use crate::partition::{AnnounceMetrics, Replication, SharedStatus};
+use crate::router::Router;
+use crate::tables::Tables;
+use crate::workers::WorkerRegistry;
+
+/// The components of a node that the admin API and the statistics page report on.
+pub struct Context {
+    pub settings: Settings,
+    pub addrs: Addrs,
+    /// Number of threads that serve announces.
+    pub threads: usize,
+    pub router: Router,
+    pub udp: Arc<UdpContext>,
+    pub http: Arc<HttpContext>,
+    /// One outbox per serving thread.
+    pub outboxes: Vec<Arc<Outbox>>,
+    /// Total capacity of the UDP sockets' receive buffers.
+    pub udp_receive_bytes: usize,
+    /// Event loops of the serving threads and the control runtime.
+    pub event_loops: Vec<Arc<EventLoop>>,
+    pub announce_metrics: Arc<AnnounceMetrics>,
+    /// Recent request rates and latencies.
+    pub load: LoadMeter,
+    /// `None` without a data directory.
+    pub snapshots: Option<Arc<SnapshotStatus>>,
+    /// `None` on a standalone node.
+    pub cluster: Option<ClusterView>,
+    /// `None` on a standalone node.
+    pub replication: Option<Arc<Replication>>,
+    pub tables: Tables,
+    pub workers: WorkerRegistry,
+    /// The cluster-wide HTTPS certificate.
+    pub certificate: Arc<SharedCertificate>,
+    /// Last report of the site's edge agent.
+    pub site: Mutex<Option<SiteReport>>,
+    /// Notified by a request to leave the cluster.
+    pub leave: Arc<Notify>,
+    pub clock: Arc<dyn Clock>,
+}
+
+/// Bound listen addresses, with port 0 resolved to the actual port.
+#[derive(Clone, Debug, Default)]
+pub struct Addrs {
+    pub udp: Vec<SocketAddr>,
+    pub udp_proxied: Vec<SocketAddr>,
+    pub http: Vec<SocketAddr>,
+    /// `None` if the admin API is disabled.
+    pub admin: Option<SocketAddr>,
+}
+
+/// The components that connect a node to its cluster.
+pub struct ClusterView {
+    /// Status published by the partition manager.
+    pub status: Arc<SharedStatus>,
+    pub links: Arc<Links>,
+    /// Weak, so that membership can shut down before the admin API does.
+    pub membership: Weak<Membership>,
+    /// `None` when gossip does not go over the network.
+    pub sealed: Option<Arc<SealedTransport>>,
+    /// Expiry of the node certificate in seconds since the Unix epoch; `None` in a cluster without keys.
+    pub certificate_expires: Option<Arc<AtomicU64>>,
+    /// A conflict that keeps this or another node out of the cluster.
+    pub conflict: watch::Receiver<Option<Conflict>>,
+    /// Clock offsets of remote nodes.
+    pub clocks: Arc<Clocks>,
+}

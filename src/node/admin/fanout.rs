@@ -1,0 +1,134 @@
+//! Cluster-wide queries, and a cache for their results.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use tidings_api::MemberStatus;
+use tidings_cluster::NodeId;
+use tidings_cluster::link::{Class, Link, LinkError};
+use tidings_cluster::rpc::{self, Request, ServiceId, TrackerReply, TrackerRequest};
+use tidings_common::clock::Clock;
+use tidings_protocol::{Family, InfoHash};
+use tokio::sync::Mutex;
+
+use super::context::Context;
+
+const REMOTE_TIMEOUT: Duration = Duration::from_millis(250);
+/// Timeout for a node's own threads. It is shorter than [`REMOTE_TIMEOUT`] to leave time for the reply.
+pub(super) const LOCAL_TIMEOUT: Duration = Duration::from_millis(150);
+const DEFAULT_TTL: Duration = Duration::from_millis(500);
+pub(super) const MAX_REPORT_BYTES: usize = 1 << 20;
+
+/// A request to the report service. The reply is a MessagePack map whose fields depend on the variant.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum ReportRequest {
+    /// The node's state, load, partitions and links.
+    Node,
+    /// Recent log events.
+    Events,
+    /// Up to `limit` recent traces, newest first. If both filters are set, either may match.
+    Traces { slow: bool, failed: bool, limit: u16 },
+    /// The local spans of the given traces. Only the first 32 IDs are looked up.
+    Spans(Vec<[u8; 16]>),
+    /// The busiest swarms.
+    Swarms,
+}
+
+impl Request for ReportRequest {
+    const SERVICE: ServiceId = ServiceId(4);
+    type Reply = ByteBuf;
+}
+
+/// A remote member, with its report and the latency of the request.
+pub(super) struct MemberReport<T> {
+    pub(super) member: MemberStatus,
+    pub(super) report: Result<(T, Duration), ReportError>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReportError {
+    /// Gateway nodes have no links to each other.
+    NotLinked,
+    /// There is no connection, or the request timed out.
+    Unreachable,
+    /// The request was rejected, or the reply is not a valid report.
+    UnexpectedReply,
+}
+
+/// Requests a report from all other members concurrently.
+pub(super) async fn query_members<T: DeserializeOwned>(
+    context: &Context,
+    request: ReportRequest,
+) -> Vec<MemberReport<T>> {
+    let Some(view) = &context.cluster else { return Vec::new() };
+    let members = view.status.now.load_full();
+    let others = members.members.iter().filter(|member| member.id != context.settings.node.id);
+    let request = &request;
+    let requests = others.map(|member| async move {
+        let start = context.clock.uptime();
+        let report = match view.links.link(&NodeId::from(&*member.id)) {
+            Some(link) => query(&link, request).await,
+            None => Err(ReportError::NotLinked),
+        };
+        let latency = context.clock.uptime().saturating_sub(start);
+        MemberReport { member: member.clone(), report: report.map(|report| (report, latency)) }
+    });
+    join_all(requests).await
+}
+
+/// Uses the bulk connection, which has no circuit breaker, so that a slow report cannot divert announces.
+async fn query<T: DeserializeOwned>(link: &Link, request: &ReportRequest) -> Result<T, ReportError> {
+    match link.call(Class::Bulk, request, REMOTE_TIMEOUT).await {
+        Ok(report) if report.len() <= MAX_REPORT_BYTES => {
+            rpc::decode(&report).map_err(|_| ReportError::UnexpectedReply)
+        }
+        Ok(_) | Err(LinkError::Rejected(_)) => Err(ReportError::UnexpectedReply),
+        Err(_) => Err(ReportError::Unreachable),
+    }
+}
+
+/// Fetches a swarm's seeders, leechers, partial seeds and completed downloads from a remote node.
+pub(super) async fn scrape(context: &Context, node: &str, family: Family, info_hash: &InfoHash) -> Option<[u32; 4]> {
+    let link = context.cluster.as_ref()?.links.link(&NodeId::from(node))?;
+    let request = TrackerRequest::Scrape { v6: family == Family::V6, info_hashes: ByteBuf::from(info_hash.0) };
+    match link.call(Class::Bulk, &request, REMOTE_TIMEOUT).await {
+        Ok(TrackerReply::Counts(counts)) => counts.first().copied(),
+        _ => None,
+    }
+}
+
+/// Cached result of an expensive query. Concurrent callers share one refresh.
+pub(crate) struct TtlCache<T> {
+    ttl: Duration,
+    /// The value, and the uptime at which its refresh completed.
+    entry: Mutex<Option<(Duration, Arc<T>)>>,
+}
+
+impl<T> Default for TtlCache<T> {
+    fn default() -> Self {
+        Self::new(DEFAULT_TTL)
+    }
+}
+
+impl<T> TtlCache<T> {
+    pub(crate) fn new(ttl: Duration) -> Self {
+        Self { ttl, entry: Mutex::default() }
+    }
+
+    /// Returns the cached value, awaiting `refresh` only if it has expired.
+    pub(crate) async fn get(&self, clock: &dyn Clock, refresh: impl Future<Output = T>) -> Arc<T> {
+        let mut entry = self.entry.lock().await;
+        if let Some((refreshed_at, value)) = &*entry
+            && clock.uptime().saturating_sub(*refreshed_at) < self.ttl
+        {
+            return value.clone();
+        }
+        let value = Arc::new(refresh.await);
+        *entry = Some((clock.uptime(), value.clone()));
+        value
+    }
+}

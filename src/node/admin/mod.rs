@@ -1,0 +1,28 @@
+//! The admin server: health checks, metrics, the JSON API and the web console.
+//!
+//! It listens on a private address and runs on the control runtime, separate from the threads that serve announces.
+//! Changes and requests from untrusted hosts require a token. The API's types and client are in [`tidings_api`].
+
+mod api;
+mod auth;
+mod console;
+mod context;
+mod fanout;
+mod load;
+mod metrics;
+mod probe;
+mod readiness;
+mod reports;
+mod response;
+mod server;
+mod state;
+
+pub(crate) use api::nodes::gather as gather_nodes;
+pub(crate) use context::ClusterView;
+pub use context::{Addrs, Context};
+pub use fanout::ReportRequest;
+pub(crate) use fanout::TtlCache;
+pub(crate) use load::LoadMeter;
+pub use load::measure;
+pub(crate) use reports::ReportService;
+pub(crate) use server::Server;

@@ -1,0 +1,212 @@
+//! Readiness checks: every listener serves announces, every owner responds, and the node is connected to its cluster.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use serde::Serialize;
+use tidings_cluster::Conflict;
+use tidings_common::clock::Clock;
+use tidings_common::config::Limits;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::context::Context;
+use super::fanout::TtlCache;
+use super::metrics::{limits_reached, totals};
+use super::probe::{self, ProbeError, ProbeReply};
+use crate::access::Access;
+use crate::frontend::http::ProxyRules;
+use crate::net::families;
+use crate::partition::{OwnerIndex, Route, SharedStatus};
+use crate::router::Router;
+
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+const REPORT_TTL: Duration = Duration::from_secs(1);
+/// Time without a working link after which this node counts as isolated. If the other nodes have merely stopped,
+/// gossip detects that in half this time, and this node must stay ready for their clients.
+const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Serialize)]
+pub(super) struct ReadinessReport {
+    /// Whether every check passed.
+    pub ready: bool,
+    checks: Vec<Check>,
+    /// Capacity limits that the node has reached. A full node still serves announces, so it stays ready.
+    limits_reached: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Check {
+    target: String,
+    ok: bool,
+    duration_millis: f64,
+    error: Option<String>,
+}
+
+pub(super) struct Readiness {
+    udp: Vec<SocketAddr>,
+    http: Vec<SocketAddr>,
+    proxies: ProxyRules,
+    limits: Limits,
+    router: Router,
+    access: Arc<Access>,
+    clock: Arc<dyn Clock>,
+    /// `None` on a standalone node.
+    cluster: Option<ClusterCheck>,
+    cache: TtlCache<ReadinessReport>,
+}
+
+impl Readiness {
+    pub(crate) fn new(context: &Context) -> Self {
+        Self {
+            udp: context.addrs.udp.clone(),
+            http: context.addrs.http.clone(),
+            proxies: context.http.options.proxies.clone(),
+            limits: context.settings.limits.clone(),
+            router: context.router.clone(),
+            access: context.udp.access.clone(),
+            clock: context.clock.clone(),
+            cluster: context.cluster.as_ref().map(|cluster| ClusterCheck {
+                conflict: cluster.conflict.clone(),
+                status: cluster.status.clone(),
+                contact: parking_lot::Mutex::default(),
+            }),
+            cache: TtlCache::new(REPORT_TTL),
+        }
+    }
+
+    /// Returns a report that is at most one second old. A stopping node is never ready.
+    pub(crate) async fn report(&self, stopping: bool) -> Arc<ReadinessReport> {
+        if stopping {
+            let error = Some("the node is stopping".into());
+            let check = Check { target: "node".into(), ok: false, duration_millis: 0.0, error };
+            return Arc::new(ReadinessReport { ready: false, checks: vec![check], limits_reached: Vec::new() });
+        }
+        self.cache.get(&*self.clock, self.run_checks()).await
+    }
+
+    async fn run_checks(&self) -> ReadinessReport {
+        let mut checks: Vec<BoxFuture<'_, Check>> = Vec::new();
+        for addr in probe_addrs(&self.udp) {
+            checks.push(Box::pin(self.check(format!("udp://{addr}"), self.announced(probe::udp(addr)))));
+        }
+        for addr in probe_addrs(&self.http) {
+            let probe = probe::http(addr, &self.proxies);
+            checks.push(Box::pin(self.check(format!("http://{addr}"), self.announced(probe))));
+        }
+        for owner in 0..self.router.owners().load().len() {
+            let visit = async move { Ok(self.router.visit_owner(OwnerIndex(owner), |_, _| ()).await?) };
+            checks.push(Box::pin(self.check(format!("owner {owner}"), visit)));
+        }
+        if let Some(cluster) = &self.cluster {
+            let problem = cluster.problem(&self.router, self.clock.uptime());
+            let part = async move { problem.map_or(Ok(()), |it| Err(ProbeError::Cluster(it))) };
+            checks.push(Box::pin(self.check("cluster".into(), part)));
+        }
+        let checks = join_all(checks).await;
+        let limits_reached = limits_reached(&totals(&self.router.owners().load()), &self.limits);
+        ReadinessReport { ready: checks.iter().all(|check| check.ok), checks, limits_reached }
+    }
+
+    /// A rejection counts as success if the access lists deny the probe's info hash.
+    async fn announced(&self, probe: impl Future<Output = Result<ProbeReply, ProbeError>>) -> Result<(), ProbeError> {
+        match probe.await? {
+            ProbeReply::Announced => Ok(()),
+            ProbeReply::Rejected(_) if !self.access.lists().permits(&probe::INFO_HASH) => Ok(()),
+            ProbeReply::Rejected(reason) => Err(ProbeError::Rejected(reason)),
+        }
+    }
+
+    async fn check(&self, target: String, probe: impl Future<Output = Result<(), ProbeError>>) -> Check {
+        let start = self.clock.uptime();
+        let result = timeout(CHECK_TIMEOUT, probe).await.unwrap_or(Err(ProbeError::Timeout(CHECK_TIMEOUT)));
+        let elapsed = self.clock.uptime().saturating_sub(start);
+        let duration_millis = elapsed.as_micros() as f64 / 1000.0;
+        Check { target, ok: result.is_ok(), duration_millis, error: result.err().map(|error| error.to_string()) }
+    }
+}
+
+struct ClusterCheck {
+    conflict: watch::Receiver<Option<Conflict>>,
+    status: Arc<SharedStatus>,
+    contact: parking_lot::Mutex<Contact>,
+}
+
+impl ClusterCheck {
+    /// Returns the reason why clients should use another node, if any.
+    fn problem(&self, router: &Router, now: Duration) -> Option<String> {
+        if let Some(conflict) = self.conflict.borrow().as_ref().filter(|conflict| conflict.is_outvoted()) {
+            return Some(conflict.to_string());
+        }
+        let routes = router.routes()?;
+        let table = &routes.table;
+        let alive = table.indexes().filter(|node| table.node(*node).alive);
+        let mut others = alive.filter_map(|node| routes.remote(node)).peekable();
+        let connected = others.peek().is_none() || others.any(|remote| remote.link.is_routable());
+        if self.contact.lock().is_isolated(connected, now) {
+            return Some(
+                "gossip works, but no other node responds to RPCs: check cluster.rpc_listen and the network between \
+                 the nodes"
+                    .into(),
+            );
+        }
+        let has_holder = |partition| !matches!(routes.next(partition, &[]), Route::NoHolder);
+        let serves =
+            if table.is_alone() { self.status.now.load().held > 0 } else { table.partitions().iter().any(has_holder) };
+        (!serves).then(|| "this node holds no partitions yet and cannot reach a holder".into())
+    }
+}
+
+/// Link connectivity to the nodes that gossip reports alive, as observed by past checks.
+#[derive(Clone, Copy, Debug, Default)]
+enum Contact {
+    /// No link has worked since startup, so this node may be missing data.
+    #[default]
+    Never,
+    /// A link works, or there is no other live node.
+    Now,
+    /// No link has worked since the check at this uptime.
+    LostAt(Duration),
+}
+
+impl Contact {
+    /// Records the result of a check, and returns whether this node is isolated.
+    fn is_isolated(&mut self, connected: bool, now: Duration) -> bool {
+        *self = match *self {
+            _ if connected => Self::Now,
+            Self::Now => Self::LostAt(now),
+            before => before,
+        };
+        match *self {
+            Self::Never => true,
+            Self::Now => false,
+            Self::LostAt(then) => now.saturating_sub(then) > ISOLATION_TIMEOUT,
+        }
+    }
+}
+
+/// Returns the addresses for connecting to the node's own listeners. Wildcards of an address family that the host lacks
+/// are skipped, unless there is no other address.
+fn probe_addrs(addrs: &[SocketAddr]) -> Vec<SocketAddr> {
+    let found: Vec<_> = addrs.iter().filter_map(|addr| families::connect_addr(*addr)).collect();
+    if found.is_empty() { addrs.to_vec() } else { found }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn isolation_waits_for_failure_detection() {
+        let mut contact = Contact::default();
+        let mut is_isolated = |second, connected| contact.is_isolated(connected, Duration::from_secs(second));
+        assert!(is_isolated(1, false) && is_isolated(30, false), "it has never reached another node");
+        assert!(!is_isolated(31, true));
+        // The timeout starts at the first failed check, not at the last successful one.
+        assert!(!is_isolated(100, false) && !is_isolated(110, false));
+        assert!(is_isolated(111, false));
+        assert!(!is_isolated(112, true) && !is_isolated(113, false), "the timeout restarts");
+    }
+}

@@ -1,0 +1,122 @@
+//! Lifecycle and top-level routes of the admin server.
+
+use std::io;
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::http::header::{ACCEPT, HeaderMap};
+use axum::http::{Method, StatusCode, Uri};
+use axum::middleware::{self, Next};
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Extension, Router};
+use tidings_api::Token;
+use tidings_common::http::{self, ConnectionAddrs};
+use tidings_common::telemetry::exposition::Format;
+use tokio_util::sync::CancellationToken;
+
+use super::context::Context;
+use super::response::{self, json, text, uncached};
+use super::state::AdminState;
+use super::{api, console, metrics};
+use crate::workers::Workers;
+
+/// Maximum time from accepting a connection to the end of the response.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Handle to the running admin server. Dropping it stops the server.
+pub(crate) struct Server {
+    stopping: CancellationToken,
+    worker: Workers,
+}
+
+impl Server {
+    /// Starts serving on the current runtime. Without a `token`, all requests that require one are rejected.
+    ///
+    /// # Errors
+    /// Fails if the listener cannot be registered with the runtime.
+    pub(crate) fn start(listener: TcpListener, context: Arc<Context>, token: Option<Token>) -> io::Result<Self> {
+        listener.set_nonblocking(true)?;
+        let listener = tokio::net::TcpListener::from_std(listener)?;
+        let worker = context.workers.group();
+        let state = Arc::new(AdminState::new(context, token, worker.stop_token()));
+        let stopping = state.stopping.clone();
+        worker.spawn_graceful("admin-server", |shutdown| {
+            http::serve(listener, router(state), CONNECTION_TIMEOUT, shutdown)
+        });
+        Ok(Self { stopping, worker })
+    }
+
+    /// Fails all further health checks, so that load balancers drain this node.
+    pub(crate) fn stopping(&self) {
+        self.stopping.cancel();
+    }
+
+    /// Closes the listener and waits up to one second for requests in flight.
+    pub(crate) async fn stop(self) {
+        self.worker.stop().await;
+    }
+}
+
+fn router(state: Arc<AdminState>) -> Router {
+    let routes: Router = Router::new()
+        .route("/healthz", get(health))
+        .route("/readyz", get(ready))
+        .route("/metrics", get(prometheus))
+        .merge(api::router())
+        .merge(console::router(state.clone()))
+        .fallback(not_found)
+        .method_not_allowed_fallback(method_not_allowed)
+        .with_state(state.clone());
+    // Layers run after routing, so rewriting a request takes an outer router.
+    Router::new().fallback_service(routes).layer(middleware::from_fn_with_state(state, admit))
+}
+
+/// Authenticates a request, and rewrites `OPTIONS` to `GET`: load balancers use it for health checks, some without a
+/// path.
+async fn admit(
+    State(state): State<Arc<AdminState>>,
+    Extension(addrs): Extension<ConnectionAddrs>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    if let Err(error) = state.auth.check(&request, addrs) {
+        return error.response(request.uri().path());
+    }
+    if *request.method() == Method::OPTIONS {
+        if matches!(request.uri().path(), "/" | "*") {
+            *request.uri_mut() = Uri::from_static("/healthz");
+        }
+        *request.method_mut() = Method::GET;
+    }
+    next.run(request).await
+}
+
+async fn health(State(state): State<Arc<AdminState>>) -> Response {
+    if state.stopping.is_cancelled() {
+        text(StatusCode::SERVICE_UNAVAILABLE, "stopping\n")
+    } else {
+        text(StatusCode::OK, "ok\n")
+    }
+}
+
+async fn ready(State(state): State<Arc<AdminState>>) -> Response {
+    let report = state.readiness.report(state.stopping.is_cancelled()).await;
+    json(if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, &*report)
+}
+
+async fn prometheus(State(state): State<Arc<AdminState>>, headers: HeaderMap) -> Response {
+    let format = Format::accepted(headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()));
+    uncached(StatusCode::OK, format.content_type(), metrics::gather(&state.context, format).text())
+}
+
+async fn not_found(uri: Uri) -> Response {
+    response::error(uri.path(), StatusCode::NOT_FOUND, "not found; see /console/ or /api/v1/openapi.json")
+}
+
+/// axum adds the `Allow` header.
+async fn method_not_allowed(uri: Uri) -> Response {
+    response::error(uri.path(), StatusCode::METHOD_NOT_ALLOWED, "method not allowed")
+}

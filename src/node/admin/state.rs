@@ -1,0 +1,66 @@
+//! State shared by all admin handlers.
+
+use std::sync::Arc;
+
+use tidings_api::{EventsReport, NodesReport, SwarmsReport, Token, TracesReport};
+use tokio_util::sync::CancellationToken;
+
+use super::api::traces::{self, TracesError};
+use super::api::{events, nodes, swarms};
+use super::auth::Auth;
+use super::context::Context;
+use super::fanout::TtlCache;
+use super::readiness::Readiness;
+
+/// Cluster-wide reports are cached, so that the fan-out rate does not grow with the number of viewers.
+pub(super) struct AdminState {
+    pub(super) context: Arc<Context>,
+    pub(super) auth: Auth,
+    pub(super) readiness: Readiness,
+    /// Cancelled when the node starts to stop. Health checks fail from then on.
+    pub(super) stopping: CancellationToken,
+    /// Cancelled when the admin server itself stops.
+    pub(super) shutdown: CancellationToken,
+    nodes: TtlCache<NodesReport>,
+    events: TtlCache<EventsReport>,
+    swarms: TtlCache<SwarmsReport>,
+    /// One slot for each combination of the `slow` and `failed` filters.
+    traces: [TtlCache<TracesReport>; 4],
+}
+
+impl AdminState {
+    pub(super) fn new(context: Arc<Context>, token: Option<Token>, shutdown: CancellationToken) -> Self {
+        Self {
+            auth: Auth::new(&context.settings, token),
+            readiness: Readiness::new(&context),
+            context,
+            stopping: shutdown.child_token(),
+            shutdown,
+            nodes: TtlCache::default(),
+            events: TtlCache::default(),
+            swarms: TtlCache::default(),
+            traces: Default::default(),
+        }
+    }
+
+    pub(super) async fn nodes(&self) -> Arc<NodesReport> {
+        self.nodes.get(&*self.context.clock, nodes::gather(&self.context)).await
+    }
+
+    pub(super) async fn events(&self) -> Arc<EventsReport> {
+        self.events.get(&*self.context.clock, events::gather(&self.context)).await
+    }
+
+    pub(super) async fn swarms(&self) -> Arc<SwarmsReport> {
+        self.swarms.get(&*self.context.clock, swarms::gather(&self.context)).await
+    }
+
+    pub(super) async fn traces(&self, query: &str) -> Result<Arc<TracesReport>, TracesError> {
+        let filter = traces::parse_filter(query)?;
+        let gather = traces::gather(&self.context, filter);
+        Ok(match traces::cache_index(&filter) {
+            Some(index) => self.traces[index].get(&*self.context.clock, gather).await,
+            None => Arc::new(gather.await),
+        })
+    }
+}

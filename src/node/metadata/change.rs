@@ -1,0 +1,184 @@
+//! Changes, their versions, and their encoding on disk and on the wire.
+
+use std::collections::BTreeMap;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
+
+use super::MetadataError;
+use super::schema::{Row, Schema};
+
+/// Maximum number of puts and deletes in one change.
+pub const MAX_CHANGE_ROWS: usize = 32_768;
+/// Maximum encoded size of a change, which has to fit into an RPC frame together with a version vector.
+pub(super) const MAX_CHANGE_BYTES: usize = 5 << 19;
+/// Maximum combined length of author and reason. The admin API has tighter limits.
+pub(super) const MAX_AUDIT_BYTES: usize = 2048;
+
+/// The unique ID of a change and its position in last-writer-wins order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub struct Version {
+    /// Microseconds since the Unix epoch, raised above every stamp known to the writer.
+    pub stamp: u64,
+    /// Random ID of the writing process.
+    pub writer: u64,
+}
+
+impl Version {
+    /// Time of the change, in milliseconds since the Unix epoch.
+    pub fn wall_millis(self) -> u64 {
+        self.stamp / 1000
+    }
+}
+
+/// The greatest stamp of each writer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct VersionVector(BTreeMap<u64, u64>);
+
+impl VersionVector {
+    pub(super) fn stamp(&self, writer: u64) -> u64 {
+        self.0.get(&writer).copied().unwrap_or(0)
+    }
+
+    pub(super) fn max_stamp(&self) -> u64 {
+        self.0.values().copied().max().unwrap_or(0)
+    }
+
+    pub(super) fn covers(&self, version: Version) -> bool {
+        version.stamp <= self.stamp(version.writer)
+    }
+
+    pub(super) fn advance(&mut self, version: Version) {
+        if !self.covers(version) {
+            self.0.insert(version.writer, version.stamp);
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = Version> {
+        self.0.iter().map(|(&writer, &stamp)| Version { stamp, writer })
+    }
+}
+
+/// The author of a change and their reason for it.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Audit {
+    pub author: String,
+    pub reason: String,
+}
+
+/// The operation that produced a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum ChangeKind {
+    Put,
+    Delete,
+    /// A put that also discards all changes with versions below `since`.
+    Replace {
+        since: Version,
+    },
+}
+
+/// The part of a change that compaction does not modify.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct ChangeHeader {
+    pub version: Version,
+    pub kind: ChangeKind,
+    pub audit: Audit,
+    /// Number of puts and deletes originally written.
+    pub rows: usize,
+}
+
+impl ChangeHeader {
+    /// The version below which this change discards all others, if it is a replacement.
+    pub(super) fn truncates_before(&self) -> Option<Version> {
+        match self.kind {
+            ChangeKind::Replace { since } => Some(since),
+            ChangeKind::Put | ChangeKind::Delete => None,
+        }
+    }
+}
+
+/// An atomic write to a table: the unit of storage and replication.
+#[derive(Deserialize, Serialize)]
+#[serde(bound = "")]
+pub struct Change<S: Schema> {
+    pub(super) header: ChangeHeader,
+    /// Sorted by key and distinct.
+    pub(super) puts: Vec<Row<S>>,
+    /// Tombstones, sorted and distinct. A change has either puts or deletes.
+    pub(super) deletes: Vec<S::Key>,
+}
+
+impl<S: Schema> Change<S> {
+    /// Decodes and validates untrusted MessagePack.
+    ///
+    /// # Errors
+    /// [`MetadataError::Malformed`] or [`MetadataError::ChangeTooLarge`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, MetadataError> {
+        let change: Self = decode(bytes)?;
+        change.validate()?;
+        Ok(change)
+    }
+
+    /// Encodes the change as MessagePack.
+    ///
+    /// # Errors
+    /// [`MetadataError::ChangeTooLarge`] if it could not be sent to other nodes.
+    pub fn encode(&self) -> Result<Vec<u8>, MetadataError> {
+        Some(encode(self)?).filter(|bytes| bytes.len() <= MAX_CHANGE_BYTES).ok_or(MetadataError::ChangeTooLarge)
+    }
+
+    pub(super) fn validate(&self) -> Result<(), MetadataError> {
+        let Audit { author, reason } = &self.header.audit;
+        if self.len() > MAX_CHANGE_ROWS || author.len() + reason.len() > MAX_AUDIT_BYTES {
+            return Err(MetadataError::ChangeTooLarge);
+        }
+        let is_valid = self.header.truncates_before() <= Some(self.header.version)
+            && (self.puts.is_empty() || self.deletes.is_empty())
+            && self.puts.is_sorted_by(|a, b| a.0 < b.0)
+            && self.deletes.is_sorted_by(|a, b| a < b)
+            && self.puts.iter().all(|(key, value)| S::is_valid(key, value));
+        if is_valid { Ok(()) } else { Err(MetadataError::Malformed) }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.puts.len() + self.deletes.len()
+    }
+
+    /// Adds the missing rows from another copy of the same change, and returns their number.
+    pub(super) fn absorb(&mut self, copy: Self) -> Result<usize, MetadataError> {
+        let len_before = self.len();
+        self.puts.extend(copy.puts);
+        keep_first_per_key(&mut self.puts);
+        self.deletes.extend(copy.deletes);
+        self.deletes.sort();
+        self.deletes.dedup();
+        self.validate()?;
+        Ok(self.len() - len_before)
+    }
+
+    /// Yields each key with its new value, or with `None` for a tombstone.
+    pub(super) fn into_updates(self) -> impl Iterator<Item = (S::Key, Option<S::Value>)> {
+        let puts = self.puts.into_iter().map(|(key, value)| (key, Some(value)));
+        puts.chain(self.deletes.into_iter().map(|key| (key, None)))
+    }
+}
+
+pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>, MetadataError> {
+    rmp_serde::to_vec_named(value).map_err(|_| MetadataError::Malformed)
+}
+
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, MetadataError> {
+    tidings_cluster::rpc::decode(bytes).map_err(|_| MetadataError::Malformed)
+}
+
+/// A platform-independent hash. It needs no key, because only authenticated nodes and operators write rows.
+pub(super) fn stable_hash(value: &impl Serialize) -> u64 {
+    SipHasher13::new().hash(&encode(value).unwrap_or_default())
+}
+
+/// Sorts by key and drops all but the first occurrence of each key.
+pub(super) fn keep_first_per_key<K: Ord, V>(rows: &mut Vec<(K, V)>) {
+    rows.sort_by(|a, b| a.0.cmp(&b.0));
+    rows.dedup_by(|a, b| a.0 == b.0);
+}

@@ -1,0 +1,124 @@
+//! The default table index.
+
+use std::sync::Arc;
+
+use super::schema::Index;
+
+const MAX_CHUNK_ROWS: usize = if cfg!(test) { 8 } else { 1024 };
+
+/// A copy-on-write ordered map. A lookup is two binary searches, and an update copies one chunk of rows.
+#[derive(Clone, Debug)]
+pub struct RowMap<K, V> {
+    /// Sorted; no chunk is empty.
+    chunks: Vec<Arc<Vec<(K, V)>>>,
+}
+
+impl<K, V> Default for RowMap<K, V> {
+    fn default() -> Self {
+        Self { chunks: Vec::new() }
+    }
+}
+
+impl<K: Clone + Ord, V: Clone> RowMap<K, V> {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.chunks.is_empty()
+    }
+
+    /// Iterates in key order.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &(K, V)> {
+        self.chunks.iter().flat_map(|chunk| chunk.iter())
+    }
+
+    /// Iterates in key order, skipping the leading keys for which `is_before` holds in logarithmic time.
+    pub(crate) fn seek(&self, is_before: impl Fn(&K) -> bool) -> impl Iterator<Item = &(K, V)> {
+        let first = self.chunks.partition_point(|chunk| is_before(&chunk[0].0)).saturating_sub(1);
+        self.chunks[first..].iter().flat_map(move |chunk| &chunk[chunk.partition_point(|(key, _)| is_before(key))..])
+    }
+
+    /// Returns the row with the greatest key that is less than or equal to `key`.
+    #[inline]
+    pub fn floor(&self, key: &K) -> Option<&(K, V)> {
+        let chunk = self.chunks.get(self.chunk_index(key))?;
+        chunk[..chunk.partition_point(|row| row.0 <= *key)].last()
+    }
+
+    pub fn insert(&mut self, key: K, value: V) {
+        let index = self.chunk_index(&key);
+        let Some(chunk) = self.chunks.get_mut(index).map(Arc::make_mut) else {
+            return self.chunks.push(Arc::new(vec![(key, value)]));
+        };
+        match chunk.binary_search_by(|row| row.0.cmp(&key)) {
+            Ok(position) => chunk[position].1 = value,
+            Err(position) => chunk.insert(position, (key, value)),
+        }
+        if chunk.len() >= MAX_CHUNK_ROWS {
+            let upper = chunk.split_off(MAX_CHUNK_ROWS / 2);
+            chunk.shrink_to_fit();
+            self.chunks.insert(index + 1, Arc::new(upper));
+        }
+    }
+
+    pub fn remove(&mut self, key: &K) {
+        let index = self.chunk_index(key);
+        let Some(chunk) = self.chunks.get_mut(index) else { return };
+        let Ok(position) = chunk.binary_search_by(|row| row.0.cmp(key)) else { return };
+        Arc::make_mut(chunk).remove(position);
+        if chunk.is_empty() {
+            self.chunks.remove(index);
+        }
+    }
+
+    fn chunk_index(&self, key: &K) -> usize {
+        self.chunks.partition_point(|chunk| chunk[0].0 <= *key).saturating_sub(1)
+    }
+}
+
+impl<K: Clone + Ord + Send + Sync, V: Clone + Send + Sync> Index<K, V> for RowMap<K, V> {
+    fn get(&self, key: &K) -> Option<&V> {
+        self.floor(key).filter(|row| row.0 == *key).map(|(_, value)| value)
+    }
+
+    fn put(&mut self, rows: Vec<(K, V)>) {
+        rows.into_iter().for_each(|(key, value)| self.insert(key, value));
+    }
+
+    fn delete(&mut self, keys: Vec<K>) {
+        keys.iter().for_each(|key| self.remove(key));
+    }
+
+    fn page(&self, after: Option<&K>, limit: usize) -> Vec<(K, V)> {
+        self.seek(|key| Some(key) <= after).take(limit).cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn behaves_like_a_btree_map(steps in prop::collection::vec((0u8..60, any::<Option<u8>>()), 0..200)) {
+            let (mut map, mut model) = (RowMap::default(), BTreeMap::new());
+            for (key, value) in steps {
+                if let Some(value) = value {
+                    map.insert(key, value);
+                    model.insert(key, value);
+                } else {
+                    map.remove(&key);
+                    model.remove(&key);
+                }
+            }
+            let copy = |(key, value): (&u8, &u8)| (*key, *value);
+            for key in 0..60 {
+                prop_assert_eq!(map.get(&key), model.get(&key));
+                prop_assert_eq!(map.floor(&key).copied(), model.range(..=key).next_back().map(copy));
+                prop_assert_eq!(map.page(Some(&key), 9), model.range(key + 1..).take(9).map(copy).collect::<Vec<_>>());
+            }
+        }
+    }
+}

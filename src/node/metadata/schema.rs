@@ -1,0 +1,49 @@
+//! Traits that define a table.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::change::ChangeHeader;
+
+/// A key and its value.
+pub(crate) type Row<S> = (<S as Schema>::Key, <S as Schema>::Value);
+
+/// The name, types and limits of a table.
+pub trait Schema: Sized + 'static {
+    /// Identifies the table on disk and between nodes.
+    const NAME: &'static str;
+    /// Maximum number of live rows.
+    const MAX_ROWS: usize;
+
+    /// Equal keys must serialize to equal bytes, because replicas compare checksums.
+    type Key: Clone + Ord + Serialize + DeserializeOwned + Send + Sync;
+    /// `()` for a set. Equal values must serialize to equal bytes.
+    type Value: Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync;
+    /// `RowMap`, unless the table needs special lookups.
+    type Index: Index<Self::Key, Self::Value>;
+
+    /// Validates a row before it is written locally or accepted from another node.
+    fn is_valid(_key: &Self::Key, _value: &Self::Value) -> bool {
+        true
+    }
+
+    /// Writes the audit log entry for a local or remote change that has just been stored.
+    fn log_change(_header: &ChangeHeader) {}
+}
+
+/// An ordered in-memory map of the live rows of a table.
+///
+/// Every write clones the index, so clones must share structure.
+pub trait Index<K, V>: Clone + Default + Send + Sync {
+    /// Returns the value of a key.
+    fn get(&self, key: &K) -> Option<&V>;
+
+    /// Inserts or overwrites rows, which are sorted by key and distinct.
+    fn put(&mut self, rows: Vec<(K, V)>);
+
+    /// Removes keys, which are sorted, distinct and present.
+    fn delete(&mut self, keys: Vec<K>);
+
+    /// Returns the first `limit` rows with keys greater than `after`, in order.
+    fn page(&self, after: Option<&K>, limit: usize) -> Vec<(K, V)>;
+}

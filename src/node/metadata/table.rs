@@ -1,0 +1,416 @@
+//! A table: lock-free snapshots for readers, and the write path shared by local and remote changes.
+
+mod replica;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
+
+pub(super) use self::replica::{ChangePage, Replica, RowPage};
+use super::change::{
+    Audit, Change, ChangeHeader, ChangeKind, MAX_CHANGE_ROWS, Version, VersionVector, keep_first_per_key, stable_hash,
+};
+use super::schema::{Index, Row, Schema};
+use super::store::{WriteBatch, corrupted};
+use super::{MetadataError, Shared};
+
+/// Number of recent changes whose headers survive compaction as an audit trail.
+pub(super) const HISTORY_LEN: usize = 100;
+
+type Result<T> = std::result::Result<T, MetadataError>;
+type Observer<S> = Box<dyn Fn(&TableSnapshot<S>) + Send + Sync>;
+/// Keys with their new value, or with `None` if deleted.
+type Updates<S> = Vec<(<S as Schema>::Key, Option<<S as Schema>::Value>)>;
+type ChangesByVersion<S> = BTreeMap<Version, Change<S>>;
+
+/// A requested write. If a key is repeated, its first value counts.
+pub enum Mutation<S: Schema> {
+    /// Inserts or overwrites rows.
+    Put(Vec<Row<S>>),
+    Delete(Vec<S::Key>),
+    /// Atomically replaces all rows and discards the history.
+    Replace(Vec<Row<S>>),
+}
+
+/// The effect of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteSummary {
+    /// Number of rows inserted, modified or deleted.
+    pub changed: usize,
+    /// Number of live rows afterwards.
+    pub rows: usize,
+}
+
+/// The immutable state of a table at one point in time.
+pub struct TableSnapshot<S: Schema> {
+    index: S::Index,
+    log: LogSummary,
+}
+
+/// Bookkeeping derived from the stored log.
+#[derive(Clone, Default)]
+struct LogSummary {
+    /// Covers the changes that were applied or superseded.
+    seen: VersionVector,
+    /// Covers the stored changes. Ahead of `seen` while a pull is incomplete.
+    stored: VersionVector,
+    /// Changes below this version were discarded by a replacement.
+    truncated_before: Version,
+    /// Newest first.
+    history: Vec<Arc<ChangeHeader>>,
+    changes: usize,
+    /// Includes tombstones and superseded rows.
+    stored_rows: usize,
+    live_rows: usize,
+    /// XOR of the hashes of the live rows.
+    checksum: u64,
+    /// Uptime of the last compaction.
+    compacted_at: Duration,
+    /// Number of tombstones that the last compaction had to keep.
+    retained_tombstones: usize,
+}
+
+impl LogSummary {
+    fn record<S: Schema>(&mut self, change: &Change<S>) {
+        let header = &change.header;
+        self.stored.advance(header.version);
+        self.truncated_before = self.truncated_before.max(header.truncates_before().unwrap_or_default());
+        self.changes += 1;
+        self.stored_rows += change.len();
+        let position = self.history.partition_point(|newer| newer.version > header.version);
+        if position < HISTORY_LEN {
+            self.history.insert(position, Arc::new(header.clone()));
+            self.history.truncate(HISTORY_LEN);
+        }
+    }
+}
+
+impl<S: Schema> TableSnapshot<S> {
+    /// The live rows.
+    pub fn index(&self) -> &S::Index {
+        &self.index
+    }
+
+    /// Number of live rows.
+    pub(crate) fn row_count(&self) -> usize {
+        self.log.live_rows
+    }
+
+    /// Number of changes in the stored log, which depends on when this node last compacted it.
+    pub(crate) fn change_count(&self) -> usize {
+        self.log.changes
+    }
+
+    /// Up to 100 changes since the last replacement, newest first.
+    pub fn history(&self) -> impl Iterator<Item = &ChangeHeader> {
+        self.log.history.iter().map(Arc::as_ref)
+    }
+
+    fn empty() -> Self {
+        Self { index: S::Index::default(), log: LogSummary::default() }
+    }
+
+    fn fork(&self) -> Self {
+        Self { index: self.index.clone(), log: self.log.clone() }
+    }
+
+    /// Applies updates whose keys are sorted and distinct.
+    fn apply(&mut self, updates: impl ExactSizeIterator<Item = (S::Key, Option<S::Value>)>) {
+        let (mut puts, mut deletes) = (Vec::with_capacity(updates.len()), Vec::new());
+        for (key, new) in updates {
+            let old = self.index.get(&key);
+            if old == new.as_ref() {
+                continue;
+            }
+            for value in old.into_iter().chain(&new) {
+                self.log.checksum ^= stable_hash(&(&key, value));
+            }
+            self.log.live_rows = self.log.live_rows + usize::from(new.is_some()) - usize::from(old.is_some());
+            match new {
+                Some(value) => puts.push((key, value)),
+                None => deletes.push(key),
+            }
+        }
+        self.index.delete(deletes);
+        self.index.put(puts);
+    }
+
+    /// Sorts a mutation, strips the parts that have no effect, and predicts its result.
+    fn prepare(&self, mutation: &mut Mutation<S>) -> Result<WriteSummary> {
+        let before = self.row_count();
+        match mutation {
+            Mutation::Put(rows) => {
+                let (inserted, modified) = self.prepare_rows(rows)?;
+                rows.retain(|(key, value)| self.index.get(key) != Some(value));
+                Ok(WriteSummary { changed: inserted + modified, rows: before + inserted })
+            }
+            Mutation::Delete(keys) if keys.len() > MAX_CHANGE_ROWS => Err(MetadataError::ChangeTooLarge),
+            Mutation::Delete(keys) => {
+                keys.sort_unstable();
+                keys.dedup();
+                keys.retain(|key| self.index.get(key).is_some());
+                Ok(WriteSummary { changed: keys.len(), rows: before - keys.len() })
+            }
+            Mutation::Replace(rows) => {
+                let (inserted, modified) = self.prepare_rows(rows)?;
+                let deleted = before + inserted - rows.len();
+                Ok(WriteSummary { changed: inserted + modified + deleted, rows: rows.len() })
+            }
+        }
+    }
+
+    /// Sorts and deduplicates rows. Returns how many have a new key, and how many a new value for an existing key.
+    fn prepare_rows(&self, rows: &mut Vec<Row<S>>) -> Result<(usize, usize)> {
+        if rows.len() > MAX_CHANGE_ROWS {
+            return Err(MetadataError::ChangeTooLarge);
+        }
+        keep_first_per_key(rows);
+        Ok(rows.iter().fold((0, 0), |(inserted, modified), (key, value)| match self.index.get(key) {
+            None => (inserted + 1, modified),
+            Some(old) => (inserted, modified + usize::from(old != value)),
+        }))
+    }
+}
+
+/// The local replica of a table. Writes block on disk I/O; reads never block.
+pub struct Table<S: Schema> {
+    shared: Arc<Shared>,
+    snapshot: ArcSwap<TableSnapshot<S>>,
+    /// Serializes access to the stored log, and keeps it consistent with `snapshot`.
+    writer: Mutex<WriterState>,
+    observer: Observer<S>,
+    updates: watch::Sender<()>,
+}
+
+#[derive(Default)]
+struct WriterState {
+    /// A commit failed but may have reached the disk.
+    needs_reload: bool,
+    /// Stamp of the first part of the multi-part replacement in progress.
+    replacement: Option<u64>,
+}
+
+impl<S: Schema> Table<S> {
+    pub(super) fn new(shared: Arc<Shared>, observer: Observer<S>) -> Self {
+        let snapshot = ArcSwap::from_pointee(TableSnapshot::empty());
+        observer(&snapshot.load());
+        Self { shared, snapshot, writer: Mutex::default(), observer, updates: watch::Sender::new(()) }
+    }
+
+    /// Returns the current state.
+    pub fn snapshot(&self) -> Arc<TableSnapshot<S>> {
+        self.snapshot.load_full()
+    }
+
+    /// Returns a receiver that is notified of every new snapshot.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.updates.subscribe()
+    }
+
+    /// Predicts the effect of a mutation without applying it.
+    ///
+    /// # Errors
+    /// [`MetadataError::ChangeTooLarge`] beyond [`MAX_CHANGE_ROWS`].
+    pub fn dry_run(&self, mut mutation: Mutation<S>) -> Result<WriteSummary> {
+        self.snapshot().prepare(&mut mutation)
+    }
+
+    /// Applies a mutation durably; other nodes receive it asynchronously. A mutation without effect is not stored.
+    ///
+    /// # Errors
+    /// If a row is invalid, a limit is exceeded, or storage fails.
+    pub fn write(&self, mut mutation: Mutation<S>, audit: Audit) -> Result<WriteSummary> {
+        let mut writer = self.lock()?;
+        let current = self.snapshot();
+        let summary = current.prepare(&mut mutation)?;
+        let discards_history = matches!(mutation, Mutation::Replace(_)) && current.change_count() > 1;
+        if summary.changed == 0 && !discards_history {
+            return Ok(summary);
+        }
+        if summary.rows > S::MAX_ROWS.max(current.row_count()) {
+            return Err(MetadataError::TableFull { table: S::NAME, max: S::MAX_ROWS });
+        }
+        let version = self.next_version();
+        let (kind, puts, deletes) = match mutation {
+            Mutation::Put(rows) => (ChangeKind::Put, rows, Vec::new()),
+            Mutation::Delete(keys) => (ChangeKind::Delete, Vec::new(), keys),
+            Mutation::Replace(rows) => (ChangeKind::Replace { since: version }, rows, Vec::new()),
+        };
+        let header = ChangeHeader { version, kind, audit, rows: puts.len() + deletes.len() };
+        self.append(&mut writer, Change { header, puts, deletes })?;
+        Ok(summary)
+    }
+
+    /// Writes one part of a replacement that is too large for a single change.
+    ///
+    /// `token` is `None` for the first part, and the returned token for the others. The table holds both old and new
+    /// rows until the last part discards everything older than the first. Rows common to both are therefore never
+    /// absent on any node, and an interrupted replacement can simply be started again.
+    ///
+    /// # Errors
+    /// As for [`write`](Self::write), and [`MetadataError::ReplacementSuperseded`] if another replacement has started
+    /// on this node or finished on any node, or this node has restarted.
+    pub(crate) fn replace_part(
+        &self,
+        mut rows: Vec<Row<S>>,
+        token: Option<u64>,
+        is_last: bool,
+        audit: Audit,
+    ) -> Result<(WriteSummary, u64)> {
+        let mut writer = self.lock()?;
+        if token.is_some() && token != writer.replacement {
+            return Err(MetadataError::ReplacementSuperseded);
+        }
+        let (inserted, modified) = self.snapshot().prepare_rows(&mut rows)?;
+        let peak_rows = self.snapshot().row_count() + inserted;
+        if peak_rows > S::MAX_ROWS {
+            return Err(MetadataError::ReplacementTooLarge { table: S::NAME, max: S::MAX_ROWS });
+        }
+        let version = self.next_version();
+        let since = Version { stamp: token.unwrap_or(version.stamp), ..version };
+        let kind = if is_last { ChangeKind::Replace { since } } else { ChangeKind::Put };
+        // Unchanged rows are written too, because their earlier puts will be discarded.
+        let header = ChangeHeader { version, kind, audit, rows: rows.len() };
+        self.append(&mut writer, Change { header, puts: rows, deletes: Vec::new() })?;
+        writer.replacement = (!is_last).then_some(since.stamp);
+        let rows = self.snapshot().row_count();
+        Ok((WriteSummary { changed: inserted + modified + peak_rows - rows, rows }, since.stamp))
+    }
+
+    /// Rebuilds the snapshot from the stored log.
+    pub(super) fn load(&self) -> Result<()> {
+        let mut snapshot = TableSnapshot::empty();
+        snapshot.log.seen = self.shared.store.version_vector(S::NAME)?;
+        let mut updates = Vec::new();
+        self.scan(Version::default(), |change| {
+            snapshot.log.record(&change);
+            updates.extend(change.into_updates());
+            Ok(())
+        })?;
+        keep_first_per_key(&mut updates);
+        snapshot.apply(updates.into_iter());
+        self.publish(snapshot);
+        Ok(())
+    }
+
+    fn lock(&self) -> Result<MutexGuard<'_, WriterState>> {
+        let mut writer = self.writer.lock();
+        if writer.needs_reload {
+            self.load()?;
+            writer.needs_reload = false;
+        }
+        Ok(writer)
+    }
+
+    fn now_stamp(&self) -> u64 {
+        self.shared.clock.now().wall_millis.saturating_mul(1000)
+    }
+
+    /// Returns a version above all known ones, even if the clock has been set back.
+    fn next_version(&self) -> Version {
+        let log = &self.snapshot().log;
+        let latest = log.seen.max_stamp().max(log.stored.max_stamp());
+        Version { stamp: self.now_stamp().max(latest + 1), writer: self.shared.writer }
+    }
+
+    fn append(&self, writer: &mut WriterState, change: Change<S>) -> Result<()> {
+        change.validate()?;
+        let seen = vec![change.header.version];
+        self.commit(writer, vec![change], seen)
+    }
+
+    /// Stores changes, advances the version vector to `seen`, and publishes the result.
+    fn commit(&self, writer: &mut WriterState, mut changes: Vec<Change<S>>, seen: Vec<Version>) -> Result<()> {
+        changes.sort_by_key(|change| Reverse(change.header.version));
+        changes.dedup_by_key(|change| change.header.version);
+        let (updates, mut duplicates) = self.resolve_conflicts(&changes)?;
+        let (mut next, mut batch) = (self.snapshot().fork(), WriteBatch::default());
+        // After an interrupted pull, the stored copy of a change may have been compacted against changes that never
+        // arrived. The vector may cover it only together with the rows of the new copy.
+        for change in std::mem::take(&mut changes) {
+            let Some(mut stored) = duplicates.remove(&change.header.version) else {
+                changes.push(change);
+                continue;
+            };
+            let restored_rows = stored.absorb(change)?;
+            if restored_rows > 0 {
+                next.log.stored_rows += restored_rows;
+                batch.insert.push((stored.header.version, stored.encode()?));
+            }
+        }
+        if changes.is_empty() && batch.insert.is_empty() && seen.is_empty() {
+            return Ok(());
+        }
+
+        seen.iter().for_each(|version| next.log.seen.advance(*version));
+        let truncate_before = changes.iter().filter_map(|change| change.header.truncates_before()).max();
+        (batch.seen, batch.truncate_before) = (seen, truncate_before);
+        for change in &changes {
+            next.log.record(change);
+            batch.insert.push((change.header.version, change.encode()?));
+        }
+        if truncate_before.is_some() {
+            writer.replacement = None;
+        }
+
+        writer.needs_reload = true;
+        self.shared.store.commit(S::NAME, batch)?;
+        changes.iter().rev().for_each(|change| S::log_change(&change.header));
+        if truncate_before.is_some() {
+            self.load()?;
+        } else {
+            next.apply(updates.into_iter());
+            self.publish(next);
+        }
+        writer.needs_reload = false;
+        Ok(())
+    }
+
+    /// Returns the winning updates of `changes` (given newest first), and any stored copies of these changes.
+    ///
+    /// The index holds no versions, which keeps it small. Instead this reads the stored changes that are newer than the
+    /// oldest incoming one: none for a local write, and only concurrent writes otherwise.
+    fn resolve_conflicts(&self, changes: &[Change<S>]) -> Result<(Updates<S>, ChangesByVersion<S>)> {
+        let mut candidates = Vec::new();
+        for Change { header, puts, deletes } in changes {
+            candidates.extend(puts.iter().map(|(key, value)| (key, (header.version, Some(value)))));
+            candidates.extend(deletes.iter().map(|key| (key, (header.version, None))));
+        }
+        keep_first_per_key(&mut candidates);
+        let mut winners: BTreeMap<_, _> = candidates.into_iter().collect();
+        let mut stored = BTreeMap::new();
+        if let Some(oldest) = changes.last() {
+            self.scan(oldest.header.version, |change| {
+                let version = change.header.version;
+                for key in change.puts.iter().map(|(key, _)| key).chain(&change.deletes) {
+                    if winners.get::<S::Key>(key).is_some_and(|(incoming, _)| *incoming <= version) {
+                        winners.remove::<S::Key>(key);
+                    }
+                }
+                if changes.binary_search_by(|incoming| version.cmp(&incoming.header.version)).is_ok() {
+                    stored.insert(version, change);
+                }
+                Ok(())
+            })?;
+        }
+        Ok((winners.into_iter().map(|(key, (_, value))| (key.clone(), value.cloned())).collect(), stored))
+    }
+
+    /// Visits the stored changes with versions from `oldest` on, newest first.
+    fn scan(&self, oldest: Version, mut visit: impl FnMut(Change<S>) -> Result<()>) -> Result<()> {
+        // Skipping an unreadable change would make its rows look deleted to other nodes.
+        self.shared.store.scan(S::NAME, oldest, |bytes| visit(Change::decode(bytes).map_err(|_| corrupted(S::NAME))?))
+    }
+
+    fn publish(&self, snapshot: TableSnapshot<S>) {
+        (self.observer)(&snapshot);
+        self.snapshot.store(Arc::new(snapshot));
+        self.updates.send_replace(());
+        self.shared.changed.notify_one();
+    }
+}

@@ -1,0 +1,175 @@
+//! The public statistics pages, `/stats` and `/stats.json`, served on the tracker's HTTP addresses.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use maud::{DOCTYPE, html};
+use serde::Serialize;
+use tidings_api::{MemberState, NodeSummary, NodesReport};
+
+use crate::admin::{Context, TtlCache, gather_nodes};
+use crate::frontend::http::StatisticsPages;
+
+/// The pages are public, so the request rate must not determine the fan-out rate.
+const CACHE_TTL: Duration = Duration::from_secs(10);
+const STYLE: &str = "body{font:1rem/1.5 system-ui;margin:2rem auto;max-width:32rem;padding:0 1rem;\
+                     color-scheme:light dark}table{border-collapse:collapse;width:100%}\
+                     th{text-align:left;font-weight:400}td{text-align:right}";
+
+/// Cluster-wide totals.
+#[derive(Debug, Default, PartialEq, Serialize)]
+struct Statistics {
+    torrents: u64,
+    peers: u64,
+    seeders: u64,
+    leechers: u64,
+    announces_per_second: f64,
+    /// Longest uptime of any node.
+    uptime_seconds: u64,
+    /// Fraction of announces by client program, from 0 to 1.
+    programs: BTreeMap<String, f64>,
+}
+
+/// Returns a provider of the pages, which renders them at most once every ten seconds.
+pub(crate) fn statistics(context: &Arc<Context>) -> impl Fn() -> BoxFuture<'static, Arc<StatisticsPages>> + use<> {
+    let (cache, context) = (Arc::new(TtlCache::new(CACHE_TTL)), Arc::downgrade(context));
+    move || {
+        let (cache, context) = (cache.clone(), context.clone());
+        async move {
+            let Some(context) = context.upgrade() else { return Arc::default() };
+            let replicas = context.settings.cluster.replicas_per_region.into();
+            let render = async { Statistics::new(&gather_nodes(&context).await, replicas).pages() };
+            cache.get(&*context.clock, render).await
+        }
+        .boxed()
+    }
+}
+
+impl Statistics {
+    fn new(report: &NodesReport, replicas: u64) -> Self {
+        let reports = || report.nodes.iter().filter_map(|node| Some((node, node.report.as_ref()?)));
+        let mut totals = Self::default();
+        let mut regions: Vec<&str> = report.nodes.iter().map(|node| &*node.region).collect();
+        regions.dedup();
+        for region in regions {
+            // Each region has `copies` copies of every peer, except for peers withheld by data residency.
+            let holds = |report: &NodeSummary| report.held > 0;
+            let holders = || {
+                let here = reports().filter(|(node, report)| node.region == region && holds(report));
+                here.filter(|(node, _)| node.state != MemberState::Down).map(|(_, report)| report)
+            };
+            let copies = replicas.min(holders().count() as u64).max(1);
+            let sum = |count: fn(&NodeSummary) -> u64| holders().map(count).sum::<u64>() / copies;
+            totals.torrents = totals.torrents.max(sum(|report| report.swarms));
+            let peers = sum(|report| report.peers);
+            if peers >= totals.peers {
+                totals.peers = peers;
+                totals.seeders = sum(|report| report.seeders).min(peers);
+                totals.leechers = peers - totals.seeders;
+            }
+        }
+        let mut announces: BTreeMap<&str, u64> = BTreeMap::new();
+        for program in reports().flat_map(|(_, report)| &report.programs) {
+            *announces.entry(&program.program).or_default() += program.announces;
+        }
+        let all = announces.values().sum::<u64>().max(1) as f64;
+        // Sampling does not justify more precision than 0.01 %.
+        let share = |announces: u64| (announces as f64 / all * 10_000.0).round() / 10_000.0;
+        Self {
+            announces_per_second: reports().map(|(_, report)| report.load.announces_per_second).sum::<f64>().round(),
+            uptime_seconds: reports().map(|(_, report)| report.uptime_seconds).max().unwrap_or_default(),
+            programs: announces.into_iter().map(|(program, count)| (program.into(), share(count))).collect(),
+            ..totals
+        }
+    }
+
+    fn pages(&self) -> StatisticsPages {
+        let rows = [
+            ("Torrents", self.torrents.to_string()),
+            ("Peers", self.peers.to_string()),
+            ("Seeders", self.seeders.to_string()),
+            ("Leechers", self.leechers.to_string()),
+            ("Announces a second", self.announces_per_second.to_string()),
+            ("Up for", humantime::format_duration(Duration::from_secs(self.uptime_seconds)).to_string()),
+        ];
+        let mut programs: Vec<_> = self.programs.iter().collect();
+        programs.sort_by(|a, b| b.1.total_cmp(a.1));
+        let page = html! {
+            (DOCTYPE)
+            html lang="en" {
+                head {
+                    meta charset="utf-8";
+                    meta name="viewport" content="width=device-width, initial-scale=1";
+                    title { "Tracker statistics" }
+                    style { (STYLE) }
+                }
+                body {
+                    h1 { "Tracker statistics" }
+                    table { @for (name, value) in &rows { tr { th scope="row" { (name) } td { (value) } } } }
+                    @if !programs.is_empty() {
+                        h2 { "Clients" }
+                        table {
+                            @for (program, share) in &programs {
+                                tr {
+                                    th scope="row" { (program.replace('_', " ")) }
+                                    td { (format!("{:.2} %", *share * 100.0)) }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        };
+        // Serializing numbers and strings cannot fail.
+        let json = serde_json::to_vec_pretty(self).unwrap_or_default();
+        StatisticsPages { json: json.into(), html: page.into_string().into() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidings_api::{ClientProgram, LoadSummary, NodeRow, ReportStatus};
+
+    use super::*;
+
+    #[test]
+    fn counts_replicas_once_and_sums_announces() {
+        let row = |id: &str, swarms, held| NodeRow {
+            id: id.into(),
+            region: id[..2].into(),
+            state: MemberState::Up,
+            report_status: ReportStatus::Reported,
+            latency_millis: None,
+            report: Some(NodeSummary {
+                swarms,
+                peers: 10 * swarms,
+                seeders: 4 * swarms,
+                held,
+                uptime_seconds: swarms,
+                load: LoadSummary { announces_per_second: 10.0, ..LoadSummary::default() },
+                programs: vec![ClientProgram { program: id[..2].into(), announces: 16 }],
+                ..NodeSummary::default()
+            }),
+        };
+        let nodes =
+            vec![row("eu-1", 100, 4), row("eu-2", 100, 4), row("eu-3", 100, 4), row("eu-9", 7, 0), row("us-1", 140, 4)];
+        let report =
+            NodesReport { node: "eu-1".into(), time_unix_millis: 0, partitions: 4, nodes, warnings: Vec::new() };
+        let statistics = Statistics::new(&report, 2);
+        let expected = Statistics {
+            torrents: 150,
+            peers: 1500,
+            seeders: 600,
+            leechers: 900,
+            announces_per_second: 50.0,
+            uptime_seconds: 140,
+            programs: [("eu".into(), 0.8), ("us".into(), 0.2)].into(),
+        };
+        assert_eq!(statistics, expected);
+        let page = String::from_utf8(statistics.pages().html.to_vec()).unwrap();
+        assert!(page.contains("<td>1500</td>") && page.contains("80.00 %"), "{page}");
+    }
+}

@@ -1,0 +1,140 @@
+//! Probe failures and their stable codes.
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tidings_protocol::PeerAddr;
+use tidings_protocol::client::{HttpError, ReplyError, UdpError};
+
+/// Failure of a probe phase.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProbeError {
+    #[error("timed out after {}", millis(.0))]
+    Timeout(Duration),
+    #[error("late: response took {}, limit is {}", millis(.elapsed), millis(.slow))]
+    Late { elapsed: Duration, slow: Duration },
+    /// Name resolution or the connection failed.
+    #[error("unreachable: {0}")]
+    Unreachable(String),
+    /// The handshake failed, most often because the certificate is not trusted.
+    #[error("TLS: {0}")]
+    Tls(String),
+    #[error("malformed: {0}")]
+    Malformed(String),
+    #[error("wrong transaction id: {0}")]
+    TransactionId(String),
+    #[error("unexpected response type for {0} request")]
+    Kind(&'static str),
+    #[error("refused: {0}")]
+    Refused(String),
+    /// The announce interval, in seconds, is outside the range that clients accept.
+    #[error("interval: {0} s is not within 1 to 10800 s")]
+    Interval(u32),
+    /// Seeder, leecher or download counts differ from the announced swarm.
+    #[error("wrong counts: {0}")]
+    Counts(String),
+    #[error("unexpected peer: {0:?} was returned, but never announced to this swarm")]
+    Unexpected(PeerAddr),
+    #[error("repeated peer: {0:?} was returned twice")]
+    Repeated(PeerAddr),
+    #[error("own address: {0:?} was returned to itself")]
+    Own(PeerAddr),
+    /// A returned peer has the announced port but an implausible address.
+    #[error("wrong address: {returned:?} was returned, but announced from {ip}")]
+    Address {
+        returned: PeerAddr,
+        /// Source address of the announce.
+        ip: IpAddr,
+    },
+    #[error("missing peer: port {0} was announced, but not returned")]
+    Missing(u16),
+    #[error("stale response: the peer list may be out of date")]
+    Stale,
+    /// A peer of another target was not returned in time.
+    #[error(
+        "not replicated within {}{}",
+        millis(.within),
+        .last.as_ref().map(|last| format!(": {last}")).unwrap_or_default()
+    )]
+    NotReplicated {
+        within: Duration,
+        /// Any error in the last response other than the missing peer.
+        last: Option<Box<ProbeError>>,
+    },
+    /// Replication was not checked because the given target had already failed.
+    #[error("not tried: {0} failed")]
+    NotTried(String),
+}
+
+impl ProbeError {
+    /// Stable identifier used in JSON output and in the `reason` metric label.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Timeout(_) => "timeout",
+            Self::Late { .. } => "late",
+            Self::Unreachable(_) => "unreachable",
+            Self::Tls(_) => "tls",
+            Self::Malformed(_) => "malformed",
+            Self::TransactionId(_) => "transaction_id",
+            Self::Kind(_) => "wrong_kind",
+            Self::Refused(_) => "refused",
+            Self::Interval(_) => "interval",
+            Self::Counts(_) => "counts",
+            Self::Unexpected(_) => "unexpected_peer",
+            Self::Repeated(_) => "repeated_peer",
+            Self::Own(_) => "own_address",
+            Self::Address { .. } => "wrong_address",
+            Self::Missing(_) => "missing_peer",
+            Self::Stale => "stale",
+            Self::NotReplicated { .. } => "not_replicated",
+            Self::NotTried(_) => "not_tried",
+        }
+    }
+}
+
+/// Formats a duration in milliseconds, with one decimal below 100 ms.
+pub(crate) fn millis(time: &Duration) -> String {
+    let millis = time.as_secs_f64() * 1000.0;
+    if millis < 100.0 { format!("{millis:.1} ms") } else { format!("{millis:.0} ms") }
+}
+
+impl From<io::Error> for ProbeError {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::ConnectionRefused => Self::Unreachable("connection refused".into()),
+            _ => Self::Unreachable(error.to_string()),
+        }
+    }
+}
+
+impl From<UdpError> for ProbeError {
+    fn from(error: UdpError) -> Self {
+        match error {
+            UdpError::Io(error) => error.into(),
+            UdpError::Malformed(error) => Self::Malformed(error.to_string()),
+            UdpError::TransactionId { got, expected } => {
+                Self::TransactionId(format!("{got:08x} instead of {expected:08x}"))
+            }
+        }
+    }
+}
+
+impl From<HttpError> for ProbeError {
+    fn from(error: HttpError) -> Self {
+        match error {
+            HttpError::Io(error) => error.into(),
+            HttpError::Tls(error) => Self::Tls(error.to_string()),
+            error => Self::Malformed(error.to_string()),
+        }
+    }
+}
+
+impl From<ReplyError> for ProbeError {
+    fn from(error: ReplyError) -> Self {
+        match error {
+            ReplyError::Rejected(reason) => Self::Refused(reason),
+            error => Self::Malformed(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Prometheus exporter: `/metrics` for configured targets and `/probe` for the multi-target exporter pattern.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use serde::Deserialize;
+use tidings_common::clock::Clock;
+use tidings_common::http::{self, metrics_response};
+use tidings_common::telemetry::exposition::{Exposition, Format};
+use tidings_common::telemetry::probe_metrics;
+use tidings_protocol::client::TrackerUrl;
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use crate::metrics::{ProbeResult, exposition};
+use crate::module::{Module, QueryError};
+use crate::round::Round;
+use crate::spec::Spec;
+use crate::target::resolve;
+
+/// Further `/probe` requests are rejected with 503.
+const MAX_CONCURRENT_PROBES: usize = 32;
+/// Maximum number of addresses probed by the `dns` module.
+const MAX_ADDRESSES: usize = 16;
+/// Includes the time to run the requested probe.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(120);
+
+const NOT_FOUND: &str = "\
+not found; available endpoints:
+  /metrics                      results for the configured targets
+  /probe?module=M&target=URL    probe a target now
+  /healthz                      liveness
+M is udp_announce, http_announce, https_announce, scrape, replication (target=URL,URL), dns or certificate.
+";
+
+/// Serves probe results to Prometheus.
+pub struct Exporter {
+    template: Spec,
+    vantage: String,
+    clock: Arc<dyn Clock>,
+    random: Mutex<StdRng>,
+    permits: Semaphore,
+    /// Latest result for each configured target.
+    last: Mutex<BTreeMap<(Module, String), ProbeResult>>,
+    /// Passed and failed rounds for each configured target.
+    rounds: Mutex<BTreeMap<(Module, String), [u64; 2]>>,
+}
+
+#[derive(Deserialize)]
+struct ProbeQuery {
+    module: Option<String>,
+    target: Option<String>,
+}
+
+impl Exporter {
+    /// `template` supplies limits and TLS settings for `/probe`. `vantage` labels all metrics.
+    pub fn new(template: Spec, vantage: String, clock: Arc<dyn Clock>, random: StdRng) -> Arc<Self> {
+        Arc::new(Self {
+            template,
+            vantage,
+            clock,
+            random: Mutex::new(random),
+            permits: Semaphore::new(MAX_CONCURRENT_PROBES),
+            last: Mutex::default(),
+            rounds: Mutex::default(),
+        })
+    }
+
+    /// Serves `/metrics`, `/probe` and `/healthz` until `shutdown` is cancelled.
+    pub async fn serve(self: Arc<Self>, listener: TcpListener, shutdown: CancellationToken) {
+        let router = Router::new()
+            .route("/metrics", get(get_metrics))
+            .route("/probe", get(get_probe))
+            .route("/healthz", get("ok\n"))
+            .fallback((StatusCode::NOT_FOUND, NOT_FOUND))
+            .with_state(self);
+        http::serve(listener, router, CONNECTION_TIMEOUT, shutdown).await;
+    }
+
+    /// Publishes the results of a round at `/metrics`.
+    pub fn record(&self, round: &Round<'_>) {
+        let per_target = round.probes.iter().map(|probe| {
+            ((Module::for_scheme(probe.url.scheme), probe.url.to_string()), ProbeResult::from_probe(probe))
+        });
+        let mut all: Vec<_> = per_target.collect();
+        if !round.pairs.is_empty() {
+            let targets: Vec<String> = round.probes.iter().map(|probe| probe.url.to_string()).collect();
+            all.push(((Module::Replication, targets.join(",")), ProbeResult::from_round(round)));
+        }
+        for (key, outcome) in all {
+            self.rounds.lock().entry(key.clone()).or_default()[usize::from(!outcome.passed)] += 1;
+            self.last.lock().insert(key, outcome);
+        }
+    }
+
+    fn metrics(&self, format: Format) -> Exposition {
+        let mut out = exposition(format, &self.vantage, &self.last.lock());
+        let rounds = self.rounds.lock();
+        let counts = rounds.iter().flat_map(|((module, target), [passed, failed])| {
+            [("passed", passed), ("failed", failed)].map(|(outcome, count)| {
+                ([&*self.vantage, module.label(), target, outcome].map(str::to_owned), *count as f64)
+            })
+        });
+        out.by_label(&probe_metrics::ROUNDS, counts);
+        out
+    }
+
+    fn parse_query(&self, query: ProbeQuery) -> Result<(Module, String, Spec), QueryError> {
+        let target = query.target.ok_or(QueryError::MissingTarget)?;
+        let module = match query.module {
+            Some(name) => Module::parse(&name)?,
+            None => Module::for_scheme(target.parse::<TrackerUrl>()?.scheme),
+        };
+        let spec = module.spec(&self.template, &target)?;
+        Ok((module, target, spec))
+    }
+
+    async fn round(&self, spec: &Spec) -> ProbeResult {
+        let mut random = StdRng::from_rng(&mut *self.random.lock());
+        let mut round = Round::new(spec, &*self.clock, &mut random);
+        round.run().await;
+        round.stop(false).await;
+        ProbeResult::from_round(&round)
+    }
+
+    /// Probes each resolved address of the target separately.
+    async fn probe_each_address(&self, spec: &Spec) -> ProbeResult {
+        let start = self.clock.uptime();
+        let addrs = match resolve(&spec.targets[0], spec).await {
+            Ok(addrs) => addrs,
+            Err(reason) => return ProbeResult::failed(reason.code(), self.clock.uptime().saturating_sub(start)),
+        };
+        let probes = addrs.into_iter().take(MAX_ADDRESSES).map(|addr| async move {
+            let spec = Spec { address: Some(addr), ..spec.clone() };
+            (addr, self.round(&spec).await)
+        });
+        let mut all = ProbeResult::empty();
+        for (addr, outcome) in join_all(probes).await {
+            all.add_address(addr, outcome);
+        }
+        all
+    }
+}
+
+async fn get_metrics(State(exporter): State<Arc<Exporter>>, headers: HeaderMap) -> Response {
+    metrics_response(&headers, |format| exporter.metrics(format))
+}
+
+async fn get_probe(
+    State(exporter): State<Arc<Exporter>>,
+    Query(query): Query<ProbeQuery>,
+    headers: HeaderMap,
+) -> Response {
+    let (module, target, spec) = match exporter.parse_query(query) {
+        Ok(parsed) => parsed,
+        Err(error) => return (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response(),
+    };
+    let Ok(_permit) = exporter.permits.try_acquire() else {
+        return (StatusCode::SERVICE_UNAVAILABLE, "too many concurrent probes\n").into_response();
+    };
+    let result = match module {
+        Module::Dns => exporter.probe_each_address(&spec).await,
+        _ => exporter.round(&spec).await,
+    };
+    metrics_response(&headers, |format| exposition(format, &exporter.vantage, &[((module, target), result)].into()))
+}

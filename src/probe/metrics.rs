@@ -1,0 +1,141 @@
+//! Probe results as Prometheus metrics.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tidings_common::telemetry::exposition::{Exposition, Format};
+use tidings_common::telemetry::probe_metrics as metric;
+
+use crate::module::Module;
+use crate::round::Round;
+use crate::target::TargetProbe;
+
+/// Result of probing one target, or an aggregate of several.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ProbeResult {
+    pub passed: bool,
+    pub elapsed: Duration,
+    phases: BTreeMap<&'static str, Duration>,
+    reasons: BTreeSet<&'static str>,
+    nodes: BTreeSet<[String; 2]>,
+    /// Per-address success, for the `dns` module.
+    addresses: Vec<(SocketAddr, bool)>,
+    /// Unix time in seconds.
+    certificate_expires: Option<u64>,
+}
+
+impl ProbeResult {
+    /// A passing result to aggregate others into.
+    pub(crate) fn empty() -> Self {
+        Self { passed: true, ..Self::default() }
+    }
+
+    pub(crate) fn from_probe(probe: &TargetProbe<'_>) -> Self {
+        let mut outcome = Self { passed: probe.has_passed(), ..Self::default() };
+        for phase in &probe.report.phases {
+            outcome.elapsed += phase.elapsed;
+            *outcome.phases.entry(phase.name).or_default() += phase.elapsed;
+            outcome.reasons.extend(phase.failed.as_ref().map(|reason| reason.code()));
+        }
+        if let Some(session) = &probe.session {
+            outcome.nodes = session.nodes.iter().map(|node| [node.node.clone(), node.region.clone()]).collect();
+            outcome.certificate_expires = session.certificate_expires();
+        }
+        outcome
+    }
+
+    /// Aggregates all targets of a round and the replication between them.
+    pub(crate) fn from_round(round: &Round<'_>) -> Self {
+        let mut all = Self::empty();
+        round.probes.iter().for_each(|probe| all.add(Self::from_probe(probe)));
+        for pair in &round.pairs {
+            match &pair.outcome {
+                Ok(elapsed) => {
+                    let slowest = all.phases.entry("replication").or_default();
+                    *slowest = (*slowest).max(*elapsed);
+                }
+                Err(reason) => {
+                    all.passed = false;
+                    all.reasons.insert(reason.code());
+                }
+            }
+        }
+        all.elapsed = round.elapsed;
+        all
+    }
+
+    /// Merges the result for one resolved address.
+    pub(crate) fn add_address(&mut self, addr: SocketAddr, other: Self) {
+        self.addresses.push((addr, other.passed));
+        self.add(other);
+    }
+
+    fn add(&mut self, other: Self) {
+        self.passed &= other.passed;
+        self.elapsed = self.elapsed.max(other.elapsed);
+        for (phase, elapsed) in other.phases {
+            let slowest = self.phases.entry(phase).or_default();
+            *slowest = (*slowest).max(elapsed);
+        }
+        self.reasons.extend(other.reasons);
+        self.nodes.extend(other.nodes);
+        self.certificate_expires = self.certificate_expires.into_iter().chain(other.certificate_expires).min();
+    }
+
+    /// A failure before the first phase.
+    pub(crate) fn failed(reason: &'static str, elapsed: Duration) -> Self {
+        Self { elapsed, reasons: [reason].into(), ..Self::default() }
+    }
+}
+
+/// Encodes results keyed by module and target.
+pub(crate) fn exposition(
+    format: Format,
+    vantage: &str,
+    outcomes: &BTreeMap<(Module, String), ProbeResult>,
+) -> Exposition {
+    let mut out = Exposition::new(format);
+    let all = || {
+        outcomes.iter().map(|((module, target), outcome)| {
+            ([vantage.to_owned(), module.label().to_owned(), target.clone()], outcome)
+        })
+    };
+    let flag = |flag: bool| f64::from(u8::from(flag));
+    out.by_label(&metric::SUCCESS, all().map(|(labels, outcome)| (labels, flag(outcome.passed))));
+    out.by_label(&metric::DURATION, all().map(|(labels, outcome)| (labels, outcome.elapsed.as_secs_f64())));
+    let phases = all().flat_map(|(labels, outcome)| {
+        outcome.phases.iter().map(move |(phase, elapsed)| (with(&labels, phase), elapsed.as_secs_f64()))
+    });
+    out.by_label(&metric::PHASE_DURATION, phases);
+    let reasons =
+        all().flat_map(|(labels, outcome)| outcome.reasons.iter().map(move |reason| (with(&labels, reason), 1.0)));
+    out.by_label(&metric::FAILURE, reasons);
+    let nodes = all().flat_map(|(labels, outcome)| {
+        let [vantage, module, target] = labels;
+        let labels = move |node: &str, region: &str| {
+            [vantage.clone(), module.clone(), target.clone(), node.to_owned(), region.to_owned()]
+        };
+        outcome.nodes.iter().map(move |[node, region]| (labels(node, region), 1.0))
+    });
+    out.by_label(&metric::NODE, nodes);
+    let probed = || all().filter(|(_, outcome)| !outcome.addresses.is_empty());
+    let counts = probed().flat_map(|(labels, outcome)| {
+        [("ipv4", true), ("ipv6", false)].map(|(family, is_ipv4)| {
+            let count = outcome.addresses.iter().filter(|(addr, _)| addr.is_ipv4() == is_ipv4).count();
+            (with(&labels, family), count as f64)
+        })
+    });
+    out.by_label(&metric::ADDRESSES, counts);
+    let addresses = probed().flat_map(|(labels, outcome)| {
+        outcome.addresses.iter().map(move |(addr, passed)| (with(&labels, &addr.ip().to_string()), flag(*passed)))
+    });
+    out.by_label(&metric::ADDRESS_SUCCESS, addresses);
+    let expiries = all().filter_map(|(labels, outcome)| Some((labels, outcome.certificate_expires? as f64)));
+    out.by_label(&metric::CERTIFICATE_EXPIRY, expiries);
+    out
+}
+
+fn with([vantage, module, target]: &[String; 3], extra: &str) -> [String; 4] {
+    [vantage.clone(), module.clone(), target.clone(), extra.to_owned()]
+}

@@ -1,0 +1,167 @@
+//! Text and JSON rendering of a round.
+
+use std::fmt::Write as _;
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use crate::error::{ProbeError, millis};
+use crate::round::Round;
+use crate::target::TargetProbe;
+
+impl Round<'_> {
+    /// Describes each failed phase and replication pair.
+    fn failures(&self) -> Vec<String> {
+        let url = |at: usize| self.probes[at].url;
+        let phases = self.probes.iter().flat_map(|probe| {
+            let failed = probe.report.phases.iter().filter_map(|phase| Some((phase.name, phase.failed.as_ref()?)));
+            failed.map(move |(name, reason)| format!("{name} at {}: {reason}", probe.url))
+        });
+        let pairs = self.pairs.iter().filter_map(|pair| {
+            let reason = pair.outcome.as_ref().err()?;
+            // The failed target is already listed.
+            let was_tried = !matches!(reason, ProbeError::NotTried(_));
+            was_tried.then(|| format!("replication from {} to {}: {reason}", url(pair.from), url(pair.to)))
+        });
+        phases.chain(pairs).collect()
+    }
+
+    /// Returns whether the round passed, and a one-line summary.
+    pub fn verdict(&self) -> (bool, String) {
+        let failures = self.failures();
+        if !failures.is_empty() {
+            return (false, failures.join("; "));
+        }
+        let mut text = match &self.probes[..] {
+            [probe] => format!("{} passed in {}", probe.url, millis(&self.elapsed)),
+            probes => format!("all {} targets passed in {}", probes.len(), millis(&self.elapsed)),
+        };
+        let slowest = self.pairs.iter().filter_map(|pair| pair.outcome.as_ref().ok()).max();
+        if let Some(slowest) = slowest {
+            text += &format!(", replication within {}", millis(slowest));
+        }
+        (true, text)
+    }
+
+    /// Renders every phase of every target, without the summary.
+    pub fn table(&self) -> String {
+        let mut out = String::new();
+        // Writing to a string does not fail.
+        for probe in &self.probes {
+            let _ = writeln!(out, "{}", heading(probe));
+            for phase in &probe.report.phases {
+                let _ = writeln!(out, "  {:<13}{}", phase.name, outcome(phase.elapsed, phase.failed.as_ref()));
+            }
+            for warning in &probe.report.warnings {
+                let _ = writeln!(out, "  {:<13}{warning}", "warning");
+            }
+        }
+        if !self.pairs.is_empty() {
+            let _ = writeln!(out, "replication");
+        }
+        let width = self.probes.iter().map(|probe| probe.url.to_string().len()).max().unwrap_or(0);
+        for pair in &self.pairs {
+            let [from, to] = [pair.from, pair.to].map(|at| self.probes[at].url.to_string());
+            let shown = match &pair.outcome {
+                Ok(elapsed) => outcome(*elapsed, None),
+                Err(reason) => format!("FAILED  {reason}"),
+            };
+            let _ = writeln!(out, "  {from:<width$} -> {to:<width$}  {shown}");
+        }
+        if let Some(trace) = &self.trace {
+            let _ = writeln!(out, "trace {}", trace.id);
+        }
+        out
+    }
+
+    /// Renders the summary as a timestamped line.
+    pub fn line(&self) -> String {
+        let (ok, text) = self.verdict();
+        let trace = self.trace.as_ref().map_or(String::new(), |trace| format!(", trace {}", trace.id));
+        format!("{} {}  {text}{trace}\n", self.at(), if ok { "ok    " } else { "FAILED" })
+    }
+
+    /// Renders the object printed by `tidings probe --json`.
+    pub fn json(&self) -> Value {
+        let url = |at: usize| self.probes[at].url.to_string();
+        let pairs = self.pairs.iter().map(|pair| {
+            let (ok, reason) = (pair.outcome.as_ref().ok(), pair.outcome.as_ref().err());
+            json!({
+                "from": url(pair.from),
+                "to": url(pair.to),
+                "ok": ok.is_some(),
+                "millis": ok.map(float),
+                "reason": reason.map(ProbeError::code),
+                "error": reason.map(ToString::to_string),
+            })
+        });
+        let (ok, text) = self.verdict();
+        json!({
+            "ok": ok,
+            "verdict": text,
+            "at": self.at(),
+            "millis": float(&self.elapsed),
+            "trace_id": self.trace.as_ref().map(|trace| &trace.id),
+            "targets": self.probes.iter().map(target).collect::<Vec<_>>(),
+            "replication": pairs.collect::<Vec<_>>(),
+        })
+    }
+
+    fn at(&self) -> String {
+        humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(self.at_millis)).to_string()
+    }
+}
+
+fn heading(probe: &TargetProbe<'_>) -> String {
+    let mut text = probe.url.to_string();
+    if let Some(addr) = probe.report.addr {
+        text += &format!(" at {addr}");
+        match probe.report.others {
+            0 => {}
+            1 => text += " (of 2 addresses)",
+            others => text += &format!(" (of {} addresses)", others + 1),
+        }
+    }
+    for node in probe.session.iter().flat_map(|session| &session.nodes) {
+        text += &format!(", node {} in {}", node.node, node.region);
+    }
+    if let Some(ip) = probe.report.seen_as {
+        text += &format!(", client address {ip}");
+    }
+    text
+}
+
+fn outcome(elapsed: Duration, failed: Option<&ProbeError>) -> String {
+    match failed {
+        None => format!("ok    {:>9}", millis(&elapsed)),
+        Some(reason) => format!("FAILED{:>9}  {reason}", millis(&elapsed)),
+    }
+}
+
+fn target(probe: &TargetProbe<'_>) -> Value {
+    let phases = probe.report.phases.iter().map(|phase| {
+        json!({
+            "phase": phase.name,
+            "ok": phase.failed.is_none(),
+            "millis": float(&phase.elapsed),
+            "reason": phase.failed.as_ref().map(ProbeError::code),
+            "error": phase.failed.as_ref().map(ToString::to_string),
+        })
+    });
+    let nodes = probe.session.iter().flat_map(|session| &session.nodes);
+    json!({
+        "target": probe.url.to_string(),
+        "ok": probe.has_passed(),
+        "address": probe.report.addr.map(|addr| addr.to_string()),
+        "other_addresses": probe.report.others,
+        "nodes": nodes.map(|node| json!({"node": node.node, "region": node.region})).collect::<Vec<_>>(),
+        "seen_as": probe.report.seen_as.map(|ip| ip.to_string()),
+        "phases": phases.collect::<Vec<_>>(),
+        "warnings": probe.report.warnings,
+    })
+}
+
+/// Converts to milliseconds with microsecond precision.
+fn float(time: &Duration) -> f64 {
+    time.as_micros() as f64 / 1000.0
+}

@@ -1,0 +1,95 @@
+//! A probe round: check each target, check replication, then stop all announced peers.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rand::RngExt;
+use rand::rngs::StdRng;
+use tidings_common::clock::Clock;
+use tidings_protocol::client::AnnounceParams;
+use tidings_protocol::udp::TransactionId;
+use tokio_util::sync::CancellationToken;
+
+use crate::expect::Expected;
+use crate::identity::{Identities, Trace, identities};
+use crate::replication::{self, Pair};
+use crate::session::Reply;
+use crate::spec::Spec;
+use crate::target::{Report, TargetProbe};
+
+/// One probe of all targets, and its results.
+pub struct Round<'a> {
+    spec: &'a Spec,
+    clock: &'a dyn Clock,
+    start: Duration,
+    /// Start time, in Unix milliseconds.
+    pub(crate) at_millis: u64,
+    pub(crate) elapsed: Duration,
+    pub(crate) trace: Option<Trace>,
+    /// In the order of `spec.targets`.
+    pub(crate) probes: Vec<TargetProbe<'a>>,
+    pub(crate) pairs: Vec<Pair>,
+}
+
+impl<'a> Round<'a> {
+    /// Runs a round with fresh swarms. Returns `None` if cancelled; announced peers are stopped either way.
+    pub async fn execute(
+        spec: &'a Spec,
+        clock: &'a dyn Clock,
+        random: &mut StdRng,
+        cancel: &CancellationToken,
+    ) -> Option<Self> {
+        let mut round = Self::new(spec, clock, random);
+        let completed = cancel.run_until_cancelled(round.run()).await.is_some();
+        round.stop(!completed).await;
+        completed.then_some(round)
+    }
+
+    pub(crate) fn new(spec: &'a Spec, clock: &'a dyn Clock, random: &mut StdRng) -> Self {
+        let trace = spec.trace.then(|| Trace::new(random));
+        let identities = identities(spec.targets.len(), random);
+        let probes = spec.targets.iter().zip(identities).map(|(url, identities)| TargetProbe {
+            url,
+            identities,
+            session: None,
+            report: Report::default(),
+            first_id: TransactionId(random.random()),
+        });
+        let (probes, now) = (probes.collect(), clock.now());
+        let (start, at_millis) = (now.uptime, now.wall_millis);
+        Self { spec, clock, start, at_millis, elapsed: Duration::ZERO, trace, probes, pairs: Vec::new() }
+    }
+
+    /// Runs all phases except `stopped`. Cancel safe, provided that [`Round::stop`] follows.
+    pub(crate) async fn run(&mut self) {
+        let (spec, clock, trace) = (self.spec, self.clock, self.trace.as_ref());
+        join_all(self.probes.iter_mut().map(|probe| probe.check(spec, clock, trace))).await;
+        if !spec.independent {
+            self.pairs = replication::replicate(spec, clock, &mut self.probes).await;
+        }
+    }
+
+    /// Announces `stopped` for every peer that may have been announced. `quick` uses the `slow` limit as the timeout.
+    pub(crate) async fn stop(&mut self, quick: bool) {
+        let peers = |it: &Identities| [it.seeder, it.leecher, it.source, it.observer];
+        let ports: Vec<u16> =
+            self.probes.iter().flat_map(|probe| peers(&probe.identities)).map(|params| params.port).collect();
+        let max_leechers = self.probes.len() as u32;
+        let (clock, allow_stale) = (self.clock, self.spec.allow_stale);
+        let validate = |params: &AnnounceParams, reply: &Reply| {
+            let (seeders, leechers) = (0..=1, 0..=max_leechers);
+            let allowed = ports.clone();
+            let expected = Expected { own_port: params.port, required: None, allowed, seeders, leechers, allow_stale };
+            expected.validate(reply).map(|_| ())
+        };
+        let stops = self.probes.iter_mut().filter_map(|TargetProbe { session, report, .. }| {
+            let session = session.as_mut().filter(|session| session.has_live_peers())?;
+            if quick {
+                session.shorten_timeout();
+            }
+            Some(async move { report.phase(clock, "stopped", session.stop_all(validate)).await })
+        });
+        join_all(stops).await;
+        self.elapsed = self.clock.uptime().saturating_sub(self.start);
+    }
+}

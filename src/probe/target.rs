@@ -1,0 +1,170 @@
+//! Per-target probe phases, from name resolution to the scrape.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use tidings_common::clock::Clock;
+use tidings_protocol::client::{AnnounceParams, TrackerUrl};
+use tidings_protocol::udp::TransactionId;
+use tidings_protocol::{Counts, Family};
+use tokio::time::timeout;
+
+use crate::error::ProbeError;
+use crate::expect::{Expected, validate_counts, warnings};
+use crate::identity::{Identities, Trace};
+use crate::session::Session;
+use crate::spec::Spec;
+
+/// One target and its state in the round.
+pub(crate) struct TargetProbe<'a> {
+    pub url: &'a TrackerUrl,
+    pub identities: Identities,
+    /// Set once the target is resolved.
+    pub session: Option<Session<'a>>,
+    pub report: Report,
+    pub first_id: TransactionId,
+}
+
+/// The results of one target.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    pub addr: Option<SocketAddr>,
+    /// Number of resolved addresses that were not probed.
+    pub others: usize,
+    /// This host's address as reported by the tracker.
+    pub seen_as: Option<IpAddr>,
+    pub phases: Vec<Phase>,
+    /// Anomalies that do not fail the probe.
+    pub warnings: Vec<String>,
+}
+
+/// The outcome of a phase.
+#[derive(Debug)]
+pub(crate) struct Phase {
+    pub name: &'static str,
+    pub elapsed: Duration,
+    /// `None` if it passed.
+    pub failed: Option<ProbeError>,
+}
+
+impl<'a> TargetProbe<'a> {
+    /// Whether no phase has failed so far.
+    pub(crate) fn has_passed(&self) -> bool {
+        self.report.phases.iter().all(|phase| phase.failed.is_none())
+    }
+
+    /// Runs the phases up to the scrape. Returns `None` at the first failure.
+    pub(crate) async fn check(&mut self, spec: &'a Spec, clock: &'a dyn Clock, trace: Option<&Trace>) -> Option<()> {
+        let (url, report) = (self.url, &mut self.report);
+        let Identities { seeder, leecher, .. } = self.identities;
+        let addrs = report.phase(clock, "resolve", resolve(url, spec)).await?;
+        if url.host.parse::<IpAddr>().is_ok() {
+            // There was nothing to resolve.
+            report.phases.clear();
+        }
+        let addr = *addrs.first()?;
+        (report.addr, report.others) = (Some(addr), addrs.len() - 1);
+        let (slot, first_id) = (&mut self.session, self.first_id);
+        let connect = async {
+            let session = Session::new(spec, clock, url, addr, trace, first_id).await?;
+            // Keep the session even if the handshake fails: it holds the expiry time of a rejected certificate.
+            slot.insert(session).connect().await
+        };
+        report.phase(clock, "connect", connect).await?;
+        let session = self.session.as_mut()?;
+        if spec.only_connect {
+            return Some(());
+        }
+        session.identify_node().await;
+
+        let (allow_stale, local) = (spec.allow_stale, session.local_ip());
+        let alone = Expected {
+            own_port: seeder.port,
+            required: None,
+            allowed: Vec::new(),
+            seeders: 0..=1,
+            leechers: 0..=0,
+            allow_stale,
+        };
+        report.announce(clock, "announce", session, &seeder, &alone).await?;
+        let leechers = u32::from(!spec.only_scrape);
+        let two = Expected {
+            own_port: leecher.port,
+            required: Some((seeder.port, local)),
+            seeders: 1..=1,
+            leechers: 0..=1,
+            ..alone
+        };
+        if !spec.only_scrape {
+            report.announce(clock, "re-announce", session, &leecher, &two).await?;
+        }
+        let scrape = async {
+            let counts = session.scrape(seeder.info_hash).await?;
+            if spec.may_be_full && counts == Counts::default() {
+                return Ok(());
+            }
+            validate_counts(&counts, &Counts { seeders: 1, leechers, ..Counts::default() })
+        };
+        report.phase(clock, "scrape", scrape).await
+    }
+}
+
+impl Report {
+    /// Runs a phase and records its outcome; `None` if it fails.
+    pub(crate) async fn phase<T>(
+        &mut self,
+        clock: &dyn Clock,
+        name: &'static str,
+        work: impl Future<Output = Result<T, ProbeError>>,
+    ) -> Option<T> {
+        let start = clock.uptime();
+        let result = work.await;
+        let elapsed = clock.uptime().saturating_sub(start);
+        let (done, failed) = match result {
+            Ok(done) => (Some(done), None),
+            Err(reason) => (None, Some(reason)),
+        };
+        self.phases.push(Phase { name, elapsed, failed });
+        done
+    }
+
+    /// Runs a phase that consists of one validated announce.
+    pub(crate) async fn announce(
+        &mut self,
+        clock: &dyn Clock,
+        name: &'static str,
+        session: &mut Session<'_>,
+        params: &AnnounceParams,
+        expected: &Expected,
+    ) -> Option<()> {
+        let announce = async {
+            let reply = session.announce(params).await?;
+            let found = expected.validate(&reply)?;
+            Ok((reply, found))
+        };
+        let (reply, found) = self.phase(clock, name, announce).await?;
+        for warning in warnings(&reply) {
+            if !self.warnings.contains(&warning) {
+                self.warnings.push(warning);
+            }
+        }
+        self.seen_as = found.map(|peer| peer.ip()).or(self.seen_as);
+        Some(())
+    }
+}
+
+/// Resolves a target to a non-empty list of addresses of the requested family.
+pub(crate) async fn resolve(url: &TrackerUrl, spec: &Spec) -> Result<Vec<SocketAddr>, ProbeError> {
+    if let Some(address) = spec.address {
+        return Ok(vec![address]);
+    }
+    let lookup = timeout(spec.limits.timeout, tokio::net::lookup_host((url.host.as_str(), url.port)));
+    let found = lookup.await.map_err(|_| ProbeError::Timeout(spec.limits.timeout))?;
+    let found = found.map_err(|error| ProbeError::Unreachable(format!("cannot resolve {}: {error}", url.host)))?;
+    let in_family = |addr: &SocketAddr| spec.family.is_none_or(|family| (family == Family::V4) == addr.is_ipv4());
+    let addrs: Vec<_> = found.filter(in_family).collect();
+    if addrs.is_empty() {
+        return Err(ProbeError::Unreachable(format!("{} has no address of the requested family", url.host)));
+    }
+    Ok(addrs)
+}

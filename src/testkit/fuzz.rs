@@ -1,0 +1,149 @@
+//! Fuzz targets for the node's parsers, shared by `fuzz/` and the seed mutation test. Any panic is a bug.
+
+use std::fmt::Debug;
+
+use futures_util::FutureExt;
+use tidings_api::{AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, SiteReport};
+use tidings_cluster::rpc::{
+    Frame, Opening, Parsed, RejectReason, ReplicationRequest, Request, TrackerRequest, Welcome, decode, parse, traces,
+    write_hello, write_ping, write_pong, write_refuse, write_reject, write_reply, write_request, write_welcome,
+};
+use tidings_node::access::{BlocklistEntry, parse_blocklist_line};
+use tidings_node::admin::ReportRequest;
+use tidings_node::frontend::http::read_client;
+use tidings_node::metadata::{Change, MetadataRequest, Schema};
+use tidings_node::tables::CertificateSchema;
+use tidings_node::tables::acl::{BlockedClients, BlockedNetworks, DeniedTorrents, normalize_entry};
+use tidings_protocol::fuzz::{bencode, http_query, udp_request, udp_response};
+use tidings_protocol::spp;
+
+const MAX_FRAME_BYTES: usize = 1 << 20;
+
+/// Parses an input and asserts the parser's invariants.
+pub type Target = fn(&[u8]);
+
+/// All targets, including the protocol crate's, by directory name in `fuzz/seeds/`.
+pub const TARGETS: [(&str, Target); 7] = [
+    ("udp_request", udp_request),
+    ("udp_response", udp_response),
+    ("http_query", http_query),
+    ("bencode", bencode),
+    ("frame", frame),
+    ("proxy_header", proxy_header),
+    ("access_list", access_list),
+];
+
+/// RPC frames round-trip.
+pub fn frame(input: &[u8]) {
+    let mut rest = input;
+    while let Ok(Parsed::Frame(frame, used)) = parse(rest, MAX_FRAME_BYTES) {
+        rest = &rest[used..];
+        assert_round_trip::<TrackerRequest>(frame);
+        assert_round_trip::<ReplicationRequest>(frame);
+        assert_round_trip::<MetadataRequest>(frame);
+        assert_round_trip::<ReportRequest>(frame);
+    }
+}
+
+fn assert_round_trip<R: Request<Reply: Debug + PartialEq> + Debug + PartialEq>(frame: Frame<'_>) {
+    let mut out = Vec::new();
+    // Re-encoding may widen integers.
+    let limit = 16 * MAX_FRAME_BYTES;
+    let written = match frame {
+        Frame::Hello(body) => decode::<Opening>(body).map(|opening| write_hello(&mut out, &opening, limit)),
+        Frame::Welcome(body) => decode::<Welcome>(body).map(|welcome| write_welcome(&mut out, &welcome, limit)),
+        Frame::Refuse(why) => Ok(write_refuse(&mut out, why, limit)),
+        Frame::Request { id, incarnation, body, traces: list, .. } => {
+            let list = traces(list);
+            decode::<R>(body).map(|request| write_request(&mut out, id, incarnation, &request, &list, limit))
+        }
+        Frame::Reply { id, last, body } => {
+            decode::<R::Reply>(body).map(|reply| write_reply(&mut out, id, last, &reply, limit))
+        }
+        Frame::Reject { id, body } => decode(body).map(|reason| {
+            write_reject(&mut out, id, reason);
+            Ok(())
+        }),
+        Frame::Ping(id) => {
+            write_ping(&mut out, id);
+            Ok(Ok(()))
+        }
+        Frame::Pong(id) => {
+            write_pong(&mut out, id);
+            Ok(Ok(()))
+        }
+    };
+    let Ok(written) = written else { return };
+    written.expect("frame exceeds the limit");
+    let Ok(Parsed::Frame(second, used)) = parse(&out, limit) else { panic!("not a frame") };
+    assert_eq!(used, out.len());
+    match (frame, second) {
+        (Frame::Hello(one), Frame::Hello(two)) => assert_eq!(decode::<Opening>(one), decode(two)),
+        (Frame::Welcome(one), Frame::Welcome(two)) => assert_eq!(decode::<Welcome>(one), decode(two)),
+        (Frame::Request { body: one, .. }, Frame::Request { body: two, .. }) => {
+            assert_eq!(decode::<R>(one), decode(two));
+        }
+        (Frame::Reply { body: one, .. }, Frame::Reply { body: two, .. }) => {
+            assert_eq!(decode::<R::Reply>(one), decode(two));
+        }
+        (Frame::Reject { body: one, .. }, Frame::Reject { body: two, .. }) => {
+            assert_eq!(decode::<RejectReason>(one), decode(two));
+        }
+        (one, two) => assert_eq!(one, two),
+    }
+}
+
+/// The PROXY and Simple Proxy Protocol parsers consume only their header.
+pub fn proxy_header(input: &[u8]) {
+    let mut rest = input;
+    let read = read_client(&mut rest).now_or_never().expect("reading a slice never blocks");
+    if let Ok(client) = read {
+        let mut header = &input[..input.len() - rest.len()];
+        let again = read_client(&mut header).now_or_never().expect("reading a slice never blocks");
+        assert_eq!(again.ok(), Some(client), "the result must not depend on the payload");
+    }
+    if let Some((_, _, data)) = spp::split(input) {
+        assert!(input.ends_with(data));
+    }
+}
+
+/// Blocklist lines, admin API requests and replicated changes, selected by the first byte.
+pub fn access_list(input: &[u8]) {
+    let Some((kind, input)) = input.split_first() else { return };
+    match kind % 4 {
+        0 => {
+            if let Some(BlocklistEntry::Blocked((first, last))) = parse_blocklist_line(input) {
+                assert!(first.is_ipv4() == last.is_ipv4() && first <= last);
+            }
+        }
+        1 => {
+            let Ok(request) = serde_json::from_slice::<AclRequest>(input) else { return };
+            for list in AclName::ALL {
+                for entry in request.entries.iter().filter_map(|text| normalize_entry(list, text).ok()) {
+                    assert_eq!(normalize_entry(list, &entry).ok(), Some(entry));
+                }
+            }
+        }
+        2 => {
+            // Requests that change something other than a list.
+            let _ = serde_json::from_slice::<EmergencyRequest>(input);
+            let _ = serde_json::from_slice::<PlanRequest>(input);
+            let _ = serde_json::from_slice::<SiteReport>(input);
+            let _ = serde_json::from_slice::<CertificateRequest>(input);
+        }
+        _ => {
+            metadata_change::<DeniedTorrents>(input);
+            metadata_change::<BlockedNetworks>(input);
+            metadata_change::<BlockedClients>(input);
+            metadata_change::<CertificateSchema>(input);
+        }
+    }
+}
+
+/// An accepted change must be readable again once it has been stored.
+fn metadata_change<S: Schema>(input: &[u8]) {
+    let reencode = |bytes: &[u8]| Change::<S>::decode(bytes).and_then(|change| change.encode()).ok();
+    if let Some(stored) = reencode(input) {
+        assert_eq!(reencode(&stored), Some(stored));
+    }
+}

@@ -1,0 +1,32 @@
+//! Expiry: no peer is returned later than its TTL, plus some slack, after its last announce. A stale reply may contain
+//! peers for one more TTL.
+
+use std::time::Duration;
+
+use crate::sim::World;
+use crate::sim::clients::CLIENT_TIMEOUT;
+use crate::sim::oracle::ReturnedPeers;
+use crate::sim::plan::TTL;
+
+pub const NAME: &str = "expiry";
+const SLACK: Duration = Duration::from_secs(4);
+
+pub fn check_reply(world: &World, swarm: u32, returned: &ReturnedPeers, stale: bool) {
+    let now = world.now();
+    let deadline = |sent: Duration| {
+        // A record does not age while a stall holds its announce or delta in the network.
+        let lifetime = Duration::from_secs(TTL.into()) + SLACK + world.faults.lock().stall_time(sent, now);
+        sent + CLIENT_TIMEOUT + if stale { 2 * lifetime } else { lifetime }
+    };
+    for peer in &returned.0 {
+        world.checked(NAME);
+        let last = world.oracle.lock().ops.get(&(swarm, *peer)).and_then(|ops| ops.last().copied());
+        match last {
+            None => world.violated(NAME, format!("{peer:?} was never in swarm {swarm}")),
+            Some(op) if now > deadline(op.sent) => {
+                world.violated(NAME, format!("{peer:?} of swarm {swarm} was last announced at {:?}", op.sent));
+            }
+            Some(_) => {}
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Last write wins: after the faults end, every copy reflects a peer's last announce, even if an older announce was
+//! applied later. A peer sends an announce only after its previous one completed or timed out.
+//!
+//! Exempt are peers whose last announce was unacknowledged or may have been lost in a crash before replication, and
+//! peers that announced while clock skew could reorder stamps.
+
+use std::collections::BTreeMap;
+
+use tidings_swarm::Role;
+
+use crate::sim::World;
+use crate::sim::dump::Dump;
+use crate::sim::plan::info_hash;
+
+pub const NAME: &str = "last write wins";
+
+pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
+    let (oracle, faults) = (world.oracle.lock(), world.faults.lock());
+    for ((swarm, peer), ops) in &oracle.ops {
+        let Some(last) = ops.last().filter(|last| last.sent < world.plan.end) else { continue };
+        let Some(acked) = last.acked else { continue };
+        let crashed = faults.crashed(last.region, last.sent, faults.replicated(last.region, acked)) > 0;
+        if crashed || world.plan.has_skew(ops[0].sent, acked) {
+            continue;
+        }
+        let expected = match last {
+            last if last.stopped => Role::Stopped,
+            last if last.seeder => Role::Seeder,
+            _ => Role::Leecher,
+        };
+        for (node, dump) in dumps {
+            // Missing records are reported by the durability invariant.
+            let record = dump.held_copy(*swarm).and_then(|copy| copy.records.get(&(info_hash(*swarm), *peer)));
+            let Some(role) = record.map(|record| record.role) else { continue };
+            world.checked(NAME);
+            if role != expected {
+                let at = last.sent.as_secs_f64();
+                let message =
+                    format!("{peer:?} of swarm {swarm} is {role:?} on n{node}, but {expected:?} since {at:.3}");
+                world.violated(NAME, message);
+            }
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! No resurrection: after the faults end, a stopped peer is not live in any copy.
+//!
+//! Checked for peers whose stop and preceding announce were both acknowledged in the same region, with no fault from
+//! 25 s before the announce until the stop settled, and no excess clock skew since.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidings_swarm::Role;
+
+use crate::sim::World;
+use crate::sim::dump::Dump;
+use crate::sim::plan::info_hash;
+
+pub const NAME: &str = "no resurrection";
+
+pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
+    let (oracle, faults) = (world.oracle.lock(), world.faults.lock());
+    for ((swarm, peer), ops) in &oracle.ops {
+        let [.., before, stop] = ops[..] else { continue };
+        let (Some(_), Some(acked)) = (before.acked, stop.acked) else { continue };
+        let settled = acked + Duration::from_secs(1);
+        let region = stop.region;
+        let disrupted = (0..3).any(|region| faults.net(region, before.sent, settled))
+            || world.plan.has_excess_skew(before.sent, Duration::MAX)
+            || faults.crashed(region, before.sent.saturating_sub(Duration::from_secs(25)), settled) > 0;
+        if !stop.stopped || before.stopped || before.region != region || disrupted {
+            continue;
+        }
+        for (node, dump) in dumps {
+            let Some(copy) = dump.held_copy(*swarm) else { continue };
+            world.checked(NAME);
+            if copy.records.get(&(info_hash(*swarm), *peer)).is_some_and(|held| held.role != Role::Stopped) {
+                let at = stop.sent;
+                world.violated(NAME, format!("{peer:?} of swarm {swarm} stopped at {at:?} but is live on n{node}"));
+            }
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! `/metrics` of a standalone node.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::time::Duration;
+
+use tidings_protocol::Event;
+use tidings_testkit::promtool;
+use tidings_testkit::wait::eventually;
+use tokio::time::sleep;
+
+use super::{Hang, announce, get, get_json, metric, node, scrape, settings};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs promtool"]
+async fn promtool_accepts_the_metrics() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut settings = settings();
+    settings.node.data_dir = Some(dir.path().into());
+    let (node, admin) = node(settings).await;
+    promtool::check(&get(admin, "/metrics").await.1);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blocked_thread_shows_event_loop_lag() {
+    let (node, admin) = node(settings()).await;
+    let samples = r#"tidings_event_loop_lag_seconds_count{thread="serve-0"}"#;
+    eventually("the lag timer is running", async || scrape(admin).await[samples] > 0.0).await;
+    let hang = Hang::start(&node).await;
+    sleep(Duration::from_secs(1)).await;
+    drop(hang);
+    eventually("a lag above half a second is counted", async || {
+        let metrics = scrape(admin).await;
+        let lag = |rest: &str| metrics[&format!("tidings_event_loop_lag_seconds_{rest}")];
+        lag(r#"count{thread="serve-0"}"#) > lag(r#"bucket{thread="serve-0",le="0.5"}"#)
+    })
+    .await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gauge_counts_open_http_connections() {
+    let (node, admin) = node(settings()).await;
+    let connect = |_| {
+        let mut stream = TcpStream::connect(node.addrs().http[0]).unwrap();
+        stream.write_all(b"GET / HTTP/1.1\r\nhost: tracker\r\n\r\n").unwrap();
+        stream
+    };
+    let connections: Vec<_> = (0..20).map(connect).collect();
+    eventually("all connections are counted", async || scrape(admin).await["tidings_http_connections"] == 20.0).await;
+    drop(connections);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn metrics_reflect_announces() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut settings = settings();
+    (settings.node.data_dir, settings.node.snapshot_interval) = (Some(dir.path().into()), Duration::from_secs(1));
+    let (node, admin) = node(settings).await;
+    let before = scrape(admin).await;
+    announce(&node, 1000, 3, Event::Started, false).await;
+    announce(&node, 2000, 2, Event::None, true).await;
+    announce(&node, 3000, 1, Event::Paused, false).await;
+    announce(&node, 1000, 1, Event::Stopped, false).await;
+    eventually("the node is ready", async || get(admin, "/readyz").await.0 == 200).await;
+    // Owners publish their totals every tick, and threads measure their lag a few times a second.
+    let lags =
+        ["serve-0", "control"].map(|thread| format!("tidings_event_loop_lag_seconds_count{{thread=\"{thread}\"}}"));
+    eventually("totals and lags are published", async || {
+        let metrics = scrape(admin).await;
+        metrics[r#"tidings_tombstones{family="ipv4"}"#] == 2.0 && lags.iter().all(|lag| metrics[lag] >= 5.0)
+    })
+    .await;
+    let after = scrape(admin).await;
+    // Including the swarm of the readiness probe.
+    for (name, value) in [
+        (r#"tidings_swarms{family="ipv4"}"#, 2.0),
+        (r#"tidings_peers{family="ipv4",role="leecher"}"#, 2.0),
+        (r#"tidings_peers{family="ipv4",role="partial_seed"}"#, 1.0),
+        (r#"tidings_peers{family="ipv4",role="seeder"}"#, 2.0),
+        (r#"tidings_tombstones{family="ipv4"}"#, 2.0),
+        (r#"tidings_owner_requests_in_flight_limit"#, 16384.0),
+        (r#"tidings_owner_restarts_total"#, 0.0),
+        (r#"tidings_build_info{version="0.1.0"}"#, 1.0),
+        (r#"tidings_udp_receive_dropped_total"#, 0.0),
+    ] {
+        assert_eq!(after[name], value, "{name}");
+    }
+    for name in [
+        r#"tidings_requests_total{transport="udp",family="ipv4",action="announce",outcome="ok"}"#,
+        r#"tidings_requests_total{transport="udp",family="ipv6",action="connect",outcome="ok"}"#,
+        r#"tidings_requests_total{transport="http",family="ipv4",action="announce",outcome="ok"}"#,
+        r#"tidings_requests_total{transport="http",family="ipv6",action="announce",outcome="ok"}"#,
+        "tidings_udp_replies_total",
+        "tidings_http_connections_accepted_total",
+        r#"tidings_announce_duration_seconds_count{transport="udp",family="ipv4",source="owner"}"#,
+        r#"tidings_announce_duration_seconds_bucket{transport="udp",family="ipv6",source="owner",le="2.5"}"#,
+        r#"tidings_announce_duration_seconds_bucket{transport="http",family="ipv4",source="owner",le="2.5"}"#,
+        r#"tidings_announce_duration_seconds_sum{transport="http",family="ipv6",source="owner"}"#,
+    ] {
+        assert_eq!(before[name], 0.0, "{name}");
+        assert!(after[name] > 0.0, "{name}");
+    }
+    // The SLO rules depend on these buckets.
+    for bound in ["0.1", "0.25"] {
+        let labels = format!(r#"{{transport="http",family="ipv4",source="owner",le="{bound}"}}"#);
+        assert!(after.contains_key(&format!("tidings_announce_duration_seconds_bucket{labels}")), "{bound}");
+    }
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md")).unwrap();
+    for name in after.keys().map(|name| metric(name)) {
+        assert!(manual.contains(&format!("`{name}")), "docs/reference/metrics.md does not document {name}");
+    }
+    for name in ["process_resident_memory_bytes", "process_cpu_seconds_total", "process_open_fds"] {
+        assert!(after[name] > 0.0, "{name}");
+    }
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+    assert!((now - 3600.0..now + 5.0).contains(&after["process_start_time_seconds"]));
+    let buckets = after.keys().filter(|name| name.contains("_bucket")).count();
+    let workers = super::get_json(admin, "/api/v1/workers").await.1["workers"].as_array().unwrap().len();
+    let per_worker = after.keys().filter(|name| name.starts_with("tidings_worker_")).count();
+    assert_eq!(per_worker, 2 * workers);
+    assert!(
+        before.len() == after.len() && after.len() - buckets - per_worker < 200,
+        "labels are bounded: {}",
+        after.len()
+    );
+    assert!(!after.keys().any(|name| name.contains("198.51")));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_metrics_require_data_directory() {
+    let (without, admin) = node(settings()).await;
+    assert!(!scrape(admin).await.keys().any(|name| name.starts_with("tidings_snapshot")));
+    assert!(get_json(admin, "/api/v1/node").await.1["snapshots"].is_null());
+    without.stop().await;
+
+    let unused = tempfile::tempdir().unwrap();
+    let mut hourly = settings();
+    (hourly.node.data_dir, hourly.node.snapshot_interval) = (Some(unused.path().into()), Duration::from_secs(3600));
+    let (early, admin) = node(hourly).await;
+    assert!(get_json(admin, "/api/v1/node").await.1["snapshots"]["last"].is_null());
+    early.stop().await;
+
+    let dir = tempfile::tempdir().unwrap();
+    let mut settings = settings();
+    (settings.node.data_dir, settings.node.snapshot_interval) = (Some(dir.path().into()), Duration::from_secs(1));
+    let (first, admin) = node(settings.clone()).await;
+    announce(&first, 1000, 5, Event::Started, false).await;
+    let records = async || scrape(admin).await["tidings_snapshot_last_records"];
+    eventually("a snapshot has all five peers", async || records().await == 5.0).await;
+    let metrics = scrape(admin).await;
+    let age =
+        std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64() - metrics["tidings_snapshot_last_timestamp_seconds"];
+    assert!((0.0..3600.0).contains(&age), "{age}");
+    assert!(metrics["tidings_snapshot_last_size_bytes"] > 100.0);
+    assert!(metrics["tidings_snapshot_last_duration_seconds"] > 0.0);
+    assert_eq!(
+        (metrics["tidings_snapshot_errors_total"], metrics["tidings_snapshot_restored_records_total"]),
+        (0.0, 0.0)
+    );
+    first.stop().await;
+
+    let (second, admin) = node(settings.clone()).await;
+    let report = get_json(admin, "/api/v1/node").await.1;
+    assert_eq!(report["snapshots"]["restored_records"], 5, "{report:#}");
+    second.stop().await;
+    for entry in std::fs::read_dir(dir.path().join("snapshot")).unwrap() {
+        std::fs::write(entry.unwrap().path(), "torn").unwrap();
+    }
+    let (third, admin) = node(settings).await;
+    assert!(scrape(admin).await["tidings_snapshot_corrupt_files_total"] >= 1.0);
+    third.stop().await;
+}

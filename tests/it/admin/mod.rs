@@ -1,0 +1,124 @@
+//! The admin server of an in-process node.
+
+mod acl;
+mod api;
+mod emergency;
+mod metrics;
+mod openapi;
+mod readiness;
+mod schemathesis;
+mod tokens;
+mod workers;
+
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
+use std::sync::{Arc, mpsc};
+
+use serde_json::Value;
+use tidings_common::clock::SystemClock;
+use tidings_common::config::Settings;
+use tidings_node::partition::OwnerIndex;
+use tidings_node::server::Node;
+use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
+use tidings_testkit::http;
+use tokio::sync::oneshot;
+
+const HASH: InfoHash = InfoHash([0xab; 20]);
+
+fn settings() -> Settings {
+    let mut settings = Settings::default();
+    settings.announce.udp_listen = vec!["127.0.0.1:0".parse().unwrap(), "[::]:0".parse().unwrap()];
+    settings.announce.http_listen = vec!["0.0.0.0:0".parse().unwrap(), "[::1]:0".parse().unwrap()];
+    settings.announce.threads = 1;
+    settings.admin.listen = Some("127.0.0.1:0".parse().unwrap());
+    settings.node.id = "test-1".into();
+    settings
+}
+
+async fn node(settings: Settings) -> (Node, SocketAddr) {
+    let node = Node::start(settings, Arc::new(SystemClock::start()), None).await.unwrap();
+    let admin = node.addrs().admin.unwrap();
+    (node, admin)
+}
+
+/// Sends `METHOD TARGET` and returns the response's status, head and body.
+async fn request(admin: SocketAddr, line: &str) -> (u16, String, String) {
+    let reply = tokio::task::block_in_place(|| http::send(admin, line, "")).unwrap();
+    (reply.status, reply.head.clone(), reply.text())
+}
+
+async fn get(admin: SocketAddr, path: &str) -> (u16, String) {
+    let (status, _, body) = request(admin, &format!("GET {path}")).await;
+    (status, body)
+}
+
+async fn get_json(admin: SocketAddr, path: &str) -> (u16, Value) {
+    let (status, body) = get(admin, path).await;
+    (status, serde_json::from_str(&body).unwrap())
+}
+
+/// Returns the samples of `/metrics` by name and labels. Panics on an invalid exposition.
+async fn scrape(admin: SocketAddr) -> HashMap<String, f64> {
+    let (status, head, body) = request(admin, "GET /metrics").await;
+    assert_eq!(status, 200);
+    assert!(head.contains("content-type: text/plain; version=0.0.4"), "{head}");
+    let (mut helped, mut kinds, mut samples) = (HashSet::new(), HashMap::new(), HashMap::new());
+    for line in body.lines() {
+        if let Some(help) = line.strip_prefix("# HELP ") {
+            let (name, help) = help.split_once(' ').unwrap();
+            assert!(!help.is_empty() && helped.insert(name), "{line}");
+        } else if let Some(kind) = line.strip_prefix("# TYPE ") {
+            let (name, kind) = kind.split_once(' ').unwrap();
+            assert_eq!(kind == "counter", name.ends_with("_total"), "{line}");
+            assert!(kinds.insert(name, kind).is_none(), "{line}");
+        } else {
+            let (name_and_labels, value) = line.rsplit_once(' ').unwrap();
+            let name = metric(name_and_labels);
+            assert!(helped.contains(name) && kinds.contains_key(name), "{line}");
+            assert!(name.starts_with("tidings_") || name.starts_with("process_"), "{line}");
+            let value: f64 = value.parse().unwrap();
+            assert!(samples.insert(name_and_labels.to_owned(), value).is_none(), "{line}");
+        }
+    }
+    assert_eq!(kinds.len(), helped.len());
+    samples
+}
+
+/// Strips the labels and any histogram suffix from a sample name.
+fn metric(sample: &str) -> &str {
+    let name = sample.split('{').next().unwrap();
+    ["_bucket", "_sum", "_count"].iter().find_map(|part| name.strip_suffix(part)).unwrap_or(name)
+}
+
+/// Announces `count` peers on consecutive ports.
+async fn announce(node: &Node, port: u16, count: u16, event: Event, seeder: bool) {
+    for port in port..port + count {
+        let peer = PeerAddr::new("198.51.100.7".parse().unwrap(), port);
+        let announce = Announce { info_hash: HASH, peer, event, seeder, num_want: 0 };
+        node.router().announce(announce).await.unwrap();
+    }
+}
+
+/// Guard that blocks an owner's thread until dropped.
+struct Hang {
+    _release: mpsc::Sender<()>,
+}
+
+impl Hang {
+    /// Returns once the thread is blocked.
+    async fn start(node: &Node) -> Self {
+        let (release, released) = mpsc::channel::<()>();
+        let (block, blocked) = oneshot::channel();
+        let router = node.router().clone();
+        tokio::spawn(async move {
+            let visit = move |_: &mut _, _| {
+                let _ = block.send(());
+                // Returns when the sender is dropped.
+                let _ = released.recv();
+            };
+            router.visit_owner(OwnerIndex(0), visit).await
+        });
+        blocked.await.unwrap();
+        Self { _release: release }
+    }
+}

@@ -1,0 +1,83 @@
+//! The OpenAPI document and error responses.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde_json::Value;
+use tidings_common::clock::SystemClock;
+use tidings_common::telemetry::trace::{TraceExport, TraceOptions};
+use tidings_node::server::Node;
+use tidings_protocol::Event;
+use tidings_testkit::http;
+use tidings_testkit::openapi::violations;
+use tidings_testkit::wait::eventually;
+
+use super::{HASH, announce, get, get_json, node, request, settings};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn responses_match_openapi_document() {
+    let mut settings = settings();
+    settings.telemetry.sample_ratio = 1.0;
+    let export = TraceOptions::new(&settings, |_| None).unwrap().map(TraceExport::start).transpose().unwrap();
+    let node = Node::start(settings, Arc::new(SystemClock::start()), export.as_ref()).await.unwrap();
+    let (admin, http) = (node.addrs().admin.unwrap(), node.addrs().http[0]);
+    announce(&node, 1000, 3, Event::Started, false).await;
+    tokio::task::block_in_place(|| http::announce(http, &HASH.0, 7, ""));
+    let mut trace = String::new();
+    eventually("the announce is traced", async || {
+        let (_, list) = get_json(admin, "/api/v1/traces").await;
+        trace = list["traces"][0]["id"].as_str().unwrap_or_default().to_owned();
+        !trace.is_empty()
+    })
+    .await;
+    let (_, document) = get_json(admin, "/api/v1/openapi.json").await;
+    let described: BTreeSet<&str> = document["paths"].as_object().unwrap().keys().map(String::as_str).collect();
+
+    let guide = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guide/admin-api.md")).unwrap();
+    let words = guide.split(|c: char| c.is_whitespace() || c == '`' || c == ',');
+    let listed: BTreeSet<&str> = words.filter(|word| word.starts_with("/api/v1/") && word.len() > 8).collect();
+    assert_eq!(listed, described, "paths in docs/guide/admin-api.md");
+
+    for path in described {
+        let target = path.replace("{info_hash}", &HASH.to_string()).replace("{id}", &trace);
+        if path.starts_with("/api/v1/acl") || path == "/api/v1/plans" {
+            // This node has no token. `acl.rs` covers authorized requests.
+            assert_eq!(get(admin, &target).await.0, 403, "{path}");
+        } else if path.ends_with("openapi.json") {
+            assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
+        } else if document["paths"][path].get("get").is_some() {
+            let (status, mut response) = get_json(admin, &target).await;
+            assert_eq!(status, 200, "{path}: {response:#}");
+            assert_eq!(violations(&document, path, &response), Vec::<String>::new(), "{path}: {response:#}");
+            response.as_object_mut().unwrap().insert("invented".into(), Value::Null);
+            assert_eq!(violations(&document, path, &response).len(), 1, "undocumented fields must be detected");
+        } else {
+            assert_eq!(request(admin, &format!("GET {path}")).await.0, 405, "{path}");
+        }
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn api_errors_are_problem_details() {
+    let (node, admin) = node(settings()).await;
+    for (line, status, detail) in [
+        ("GET /api/v1/swarms/xyz", 400, "40 hexadecimal digits"),
+        ("GET /api/v1/swarms/%ff", 400, "40 hexadecimal digits"),
+        ("GET /api/v1/swarms/0000000000000000000000000000000000000000", 404, "no recent announces"),
+        ("GET /api/v1/unknown", 404, "/api/v1/openapi.json"),
+        ("POST /api/v1/node", 405, "method not allowed"),
+        ("DELETE /api/v1/leave", 405, "method not allowed"),
+        ("POST /api/v1/leave", 403, "admin.token_file"),
+    ] {
+        let (actual, head, body) = request(admin, line).await;
+        assert!(actual == status && head.contains("content-type: application/problem+json"), "{line}: {head}");
+        let problem: Value = serde_json::from_str(&body).unwrap();
+        assert_eq!((&problem["type"], &problem["status"]), (&"about:blank".into(), &status.into()), "{line}");
+        assert!(problem["detail"].as_str().unwrap().contains(detail), "{line}: {body}");
+        assert!(!problem["title"].as_str().unwrap().is_empty());
+    }
+    let (_, head, _) = request(admin, "GET /unknown").await;
+    assert!(head.contains("text/plain"), "{head}");
+    node.stop().await;
+}

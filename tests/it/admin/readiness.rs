@@ -1,0 +1,174 @@
+//! Health and readiness.
+
+use std::net::SocketAddr;
+
+use serde_json::Value;
+use tidings_common::config::AccessMode;
+use tidings_testkit::http;
+use tidings_testkit::wait::eventually;
+use tokio::net::TcpStream;
+
+use super::{HASH, Hang, get, get_json, node, scrape, settings};
+
+/// Asserts that the node is ready, and returns the report.
+async fn ready(admin: SocketAddr) -> Value {
+    let (status, report) = get_json(admin, "/readyz").await;
+    assert_eq!(status, 200, "{report:#}");
+    report
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn readiness_checks_every_listener_and_owner() {
+    let (node, admin) = node(settings()).await;
+    assert_eq!(get(admin, "/healthz").await, (200, "ok\n".into()));
+    let report = ready(admin).await;
+    assert_eq!(report["ready"], true, "{report:#}");
+    let targets: Vec<_> = report["checks"].as_array().unwrap().iter().map(|check| check["target"].clone()).collect();
+    let (udp, http) = (&node.addrs().udp, &node.addrs().http);
+    let expected = [
+        format!("udp://127.0.0.1:{}", udp[0].port()),
+        format!("udp://[::1]:{}", udp[1].port()),
+        format!("http://127.0.0.1:{}", http[0].port()),
+        format!("http://[::1]:{}", http[1].port()),
+        "owner 0".into(),
+        "owner 1".into(),
+    ];
+    assert_eq!(targets, expected);
+    node.stop().await;
+    assert!(TcpStream::connect(admin).await.is_err(), "the admin listener is still open");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn probes_are_cached_and_leave_no_peers() {
+    let (node, admin) = node(settings()).await;
+    let start = tokio::time::Instant::now();
+    for _ in 0..50 {
+        ready(admin).await;
+    }
+    // Owners publish their totals every tick.
+    eventually("both probes have stopped", async || {
+        let metrics = scrape(admin).await;
+        let peers = ["leecher", "seeder", "partial_seed"]
+            .map(|role| format!("tidings_peers{{family=\"ipv4\",role=\"{role}\"}}"));
+        peers.iter().all(|peers| metrics[peers] == 0.0) && metrics[r#"tidings_tombstones{family="ipv4"}"#] == 1.0
+    })
+    .await;
+    let metrics = scrape(admin).await;
+    let announces = metrics[r#"tidings_requests_total{transport="udp",family="ipv4",action="announce",outcome="ok"}"#];
+    // At most one `started` and one `stopped` per second.
+    let max = 2.0 * (start.elapsed().as_secs_f64() + 2.0);
+    assert!((2.0..=max).contains(&announces), "{announces}");
+    assert_eq!(metrics[r#"tidings_swarms{family="ipv4"}"#], 1.0);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ready_with_allowlist_and_proxies() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("list");
+    std::fs::write(&path, format!("{HASH}\n")).unwrap();
+    let mut settings = settings();
+    settings.acl.mode = AccessMode::Allow;
+    settings.acl.torrents_file = Some(path);
+    settings.announce.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap(), "::1/128".parse().unwrap()];
+    let (listed, admin) = node(settings.clone()).await;
+    ready(admin).await;
+    listed.stop().await;
+    settings.acl.mode = AccessMode::Off;
+    for (header, protocol) in [("x-forwarded-for", false), ("Forwarded", false), ("x-forwarded-for", true)] {
+        settings.announce.proxy_header = header.into();
+        settings.announce.proxy_protocol = protocol;
+        let (proxied, admin) = node(settings.clone()).await;
+        println!("{header}, {protocol}");
+        ready(admin).await;
+        proxied.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hung_node_is_live_but_unready() {
+    let (node, admin) = node(settings()).await;
+    let hang = Hang::start(&node).await;
+    let (status, report) = get_json(admin, "/readyz").await;
+    assert_eq!(status, 503, "{report:#}");
+    for check in report["checks"].as_array().unwrap() {
+        assert_eq!(check["ok"], false, "every check depends on the hung thread: {report:#}");
+        assert!(check["error"].is_string(), "{report:#}");
+    }
+    assert_eq!(get(admin, "/healthz").await.0, 200);
+    assert!(scrape(admin).await[r#"tidings_owner_requests_in_flight{owner="0"}"#] >= 1.0);
+    assert_eq!(get_json(admin, "/api/v1/node").await.0, 200);
+    assert_eq!(get_json(admin, &format!("/api/v1/swarms/{HASH}")).await.0, 503);
+    drop(hang);
+    eventually("the node is ready again", async || get(admin, "/readyz").await.0 == 200).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopping_node_fails_health_checks() {
+    let (node, admin) = node(settings()).await;
+    // The owners cannot stop while one of them hangs.
+    let hang = Hang::start(&node).await;
+    let stopping = tokio::spawn(node.stop());
+    eventually("the stop has begun", async || get(admin, "/healthz").await == (503, "stopping\n".into())).await;
+    let (status, report) = get_json(admin, "/readyz").await;
+    assert_eq!((status, &report["checks"][0]["error"]), (503, &Value::from("the node is stopping")));
+    drop(hang);
+    stopping.await.unwrap();
+    assert!(TcpStream::connect(admin).await.is_err());
+}
+
+/// One host floods the node with peers up to the per-host limit, then several hosts fill it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn peer_limits_are_enforced_and_reported() {
+    let mut settings = settings();
+    (settings.limits.max_peers, settings.limits.max_peers_per_host) = (300, 100);
+    settings.announce.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    let (node, admin) = node(settings).await;
+    let addr = node.addrs().http[0];
+    let announce = |host: u16, swarm: u16| {
+        let hash: String = format!("{swarm:020}");
+        // Host 3 is a leecher, so that it receives seeders.
+        let left = u8::from(host == 3);
+        let target = format!("/announce?info_hash={hash}&peer_id=-GO0000-aaaaaaaaaaaa&port=1&left={left}&compact=1");
+        let reply = tokio::task::block_in_place(|| {
+            http::get_with(addr, &target, &format!("x-forwarded-for: 198.51.100.{host}\r\n"))
+        });
+        assert_eq!(reply.status, 200, "{}", reply.text());
+        reply
+    };
+    (0..150).for_each(|swarm| _ = announce(1, swarm));
+    let stored = async |of: &str| scrape(admin).await[of];
+    let seeders = r#"tidings_peers{family="ipv4",role="seeder"}"#;
+    eventually("the host reaches its limit", async || stored(seeders).await >= 100.0).await;
+    // All announces have completed, so the count is final.
+    assert_eq!(stored(seeders).await, 100.0);
+    assert_eq!(ready(admin).await["limits_reached"], serde_json::json!([]));
+    // Another host's seeder is still stored and returned.
+    announce(2, 9_999);
+    assert!(announce(3, 9_999).contains(&[198, 51, 100, 2, 0, 1]));
+
+    for host in 4..7 {
+        (0..100).for_each(|swarm| _ = announce(host, swarm));
+    }
+    let limit = r#"tidings_limit_reached{limit="peers"}"#;
+    eventually("the node is full", async || stored(limit).await == 1.0).await;
+    // Readiness reports are cached for a second.
+    eventually("readiness shows it", async || {
+        let (status, report) = get_json(admin, "/readyz").await;
+        status == 200 && report["limits_reached"] == serde_json::json!(["peers"])
+    })
+    .await;
+    let (_, nodes) = get_json(admin, "/api/v1/nodes").await;
+    assert_eq!(nodes["warnings"][0]["kind"], "limit_reached", "{nodes:#}");
+    let (_, status) = get_json(admin, "/api/v1/cluster").await;
+    assert_eq!(status["limits_reached"], serde_json::json!(["peers"]), "{status:#}");
+    let metrics = scrape(admin).await;
+    let rejected =
+        |name: &str| [0, 1].iter().map(|owner| metrics[&format!("{name}{{owner=\"{owner}\"}}")]).sum::<f64>();
+    assert_eq!(rejected("tidings_host_peers_rejected_total"), 50.0);
+    assert!(rejected("tidings_peers_rejected_total") >= 100.0);
+    assert_eq!(metrics[r#"tidings_limit_reached{limit="swarms"}"#], 0.0);
+    assert!(announce(3, 9_999).contains(&[198, 51, 100, 2, 0, 1]), "stored peers are still served");
+    node.stop().await;
+}

@@ -1,0 +1,40 @@
+//! Fuzzes the admin API against its OpenAPI document with [Schemathesis](https://schemathesis.io).
+
+use std::process::Command;
+
+use tempfile::TempDir;
+use tidings_protocol::Event;
+use tidings_testkit::figures::{Figures, choose};
+
+use super::acl::node_with_token;
+use super::announce;
+
+const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/admin/schemathesis.toml");
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs schemathesis"]
+async fn api_conforms_to_openapi_document() {
+    let dir = TempDir::new().unwrap();
+    let (node, admin, token) = node_with_token(&dir).await;
+    announce(&node, 1000, 3, Event::Started, false).await;
+    let mut command = Command::new("schemathesis");
+    command.args([
+        "--config-file",
+        CONFIG,
+        "run",
+        "--continue-on-failure",
+        "--suppress-health-check",
+        "all",
+        "--seed",
+        "1",
+    ]);
+    command.args(["--max-examples", choose("30", "1000"), "--header", token.trim()]);
+    command.arg(format!("http://{admin}/api/v1/openapi.json")).current_dir(&dir);
+    let output = tokio::task::block_in_place(|| command.output()).unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    println!("{text}");
+    let mut figures = Figures::default();
+    figures.check("Schemathesis result", output.status, "exit status: 0", output.status.success());
+    figures.assert_passed();
+    node.stop().await;
+}

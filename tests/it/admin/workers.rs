@@ -1,0 +1,45 @@
+//! Worker status in the API, the metrics and the warnings.
+
+use std::collections::HashSet;
+
+use serde_json::json;
+use tidings_api::{WorkerState, WorkersReport};
+use tidings_testkit::wait::wait_until;
+
+use super::{get_json, node, scrape, settings};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workers_start_and_stop_without_failures() {
+    let (node, admin) = node(settings()).await;
+    let WorkersReport { workers } = serde_json::from_value(get_json(admin, "/api/v1/workers").await.1).unwrap();
+    let names: HashSet<_> = workers.iter().map(|worker| &*worker.name).collect();
+    assert_eq!(names.len(), workers.len(), "duplicate names: {workers:?}");
+    for name in ["admin-server", "metadata-compaction", "owner-supervisor", "serve-0/http-0", "serve-0/udp-1"] {
+        assert!(names.contains(name), "{name} is missing from {names:?}");
+    }
+    assert!(workers.iter().all(|worker| worker.state == WorkerState::Running), "{workers:?}");
+
+    let registry = node.context().workers.clone();
+    node.stop().await;
+    assert!(registry.status().iter().all(|worker| worker.failures == 0), "{:?}", registry.status());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_worker_is_visible_to_operators() {
+    let (node, admin) = node(settings()).await;
+    let registry = &node.context().workers;
+    let group = registry.group();
+    group.monitor("broken", async {});
+    wait_until("the failure is recorded", || registry.status().iter().any(|worker| worker.failures > 0));
+
+    let expected = json!({ "name": "broken", "state": "failed", "failures": 1, "last_error": "exited unexpectedly" });
+    let (_, report) = get_json(admin, "/api/v1/workers").await;
+    assert!(report["workers"].as_array().unwrap().contains(&expected), "{report:#}");
+    let metrics = scrape(admin).await;
+    assert_eq!(metrics[r#"tidings_worker_up{worker="broken"}"#], 0.0);
+    assert_eq!(metrics[r#"tidings_worker_failures_total{worker="broken"}"#], 1.0);
+    let message = "worker broken on test-1 has failed; restart the node";
+    let (_, nodes) = get_json(admin, "/api/v1/nodes").await;
+    assert_eq!(nodes["warnings"], json!([{ "kind": "worker_failed", "subject": "test-1", "message": message }]));
+    node.stop().await;
+}

@@ -1,0 +1,178 @@
+//! Every admission rule applies on every transport.
+
+use std::time::Duration;
+
+use ipnet::IpNet;
+use tidings_api::{AclAction, AclName, AclRequest};
+use tidings_common::config::Settings;
+use tidings_node::access::{FileLists, Rejection, TorrentList};
+use tidings_node::frontend::http::{HttpAction, HttpOutcome};
+use tidings_node::frontend::udp::UdpOutcome;
+use tidings_protocol::client::{ReplyError, read_announce, read_scrape};
+use tidings_protocol::{Family, InfoHash};
+use tidings_testkit::http;
+use tidings_testkit::udp_client::{Client, ERROR, HASH, SCRAPE, be32, head, leecher};
+use tidings_testkit::udp_proxy::forwarder;
+use tidings_testkit::wait::wait_until;
+
+use super::node::{Node, settings};
+
+const CLIENT_IP: [u8; 4] = [127, 3, 0, 1];
+const FORWARDED_FOR: &str = "x-forwarded-for: 127.3.0.1\r\n";
+
+/// Request type, rule, and the outcomes counted for UDP and HTTP.
+const CASES: [(Request, Rejection, UdpOutcome, HttpOutcome); 9] = [
+    (Request::Announce, Rejection::BlockedNetwork, UdpOutcome::Blocked, HttpOutcome::Blocked),
+    (Request::Announce, Rejection::ClientRateLimit, UdpOutcome::LimitedAnnounce, HttpOutcome::Limited),
+    (Request::Announce, Rejection::EmergencyRateLimit, UdpOutcome::Shed, HttpOutcome::Unavailable),
+    (Request::Announce, Rejection::TorrentRateLimit, UdpOutcome::LimitedAnnounce, HttpOutcome::Limited),
+    (Request::Announce, Rejection::BlockedClient, UdpOutcome::Forbidden, HttpOutcome::Denied),
+    (Request::Announce, Rejection::DeniedTorrent, UdpOutcome::Forbidden, HttpOutcome::Denied),
+    (Request::Scrape, Rejection::BlockedNetwork, UdpOutcome::Blocked, HttpOutcome::Blocked),
+    (Request::Scrape, Rejection::ClientRateLimit, UdpOutcome::LimitedScrape, HttpOutcome::Limited),
+    (Request::Scrape, Rejection::EmergencyRateLimit, UdpOutcome::Shed, HttpOutcome::Unavailable),
+];
+
+#[derive(Clone, Copy, Debug)]
+enum Request {
+    Announce,
+    Scrape,
+}
+
+/// Starts a node whose rate limit for `rule`, if it is one, has a burst of one request.
+fn start(rule: Rejection) -> Node {
+    let mut settings = settings();
+    let Settings { announce, rate_limit, emergency, .. } = &mut settings;
+    announce.udp_proxy_listen = vec!["127.0.0.1:0".parse().unwrap()];
+    announce.trusted_proxies = vec!["127.0.0.0/24".parse().unwrap()];
+    rate_limit.exempt_networks.clear();
+    rate_limit.burst = Duration::from_secs(1);
+    match rule {
+        Rejection::ClientRateLimit => (rate_limit.announces_per_second, rate_limit.scrapes_per_second) = (1, 1),
+        Rejection::TorrentRateLimit => rate_limit.torrent_announces_per_second = 1,
+        // The burst tolerance is 200 ms.
+        Rejection::EmergencyRateLimit => emergency.max_requests_per_second = 5,
+        Rejection::BlockedNetwork | Rejection::BlockedClient | Rejection::DeniedTorrent => {}
+    }
+    let node = Node::start(settings);
+    // Keeps the quotas from refilling.
+    node.clock.freeze();
+    node
+}
+
+/// Arranges for `rule` to reject the next request. `succeed` sends a request and asserts that it is served.
+fn arm(node: &Node, rule: Rejection, succeed: impl Fn()) {
+    succeed();
+    let context = node.get().context();
+    let access = &context.udp.access;
+    match rule {
+        Rejection::ClientRateLimit | Rejection::TorrentRateLimit => {}
+        Rejection::EmergencyRateLimit => {
+            let now = context.clock.now();
+            access.emergency().set_end(now.wall_millis + 3_600_000, now);
+            succeed();
+        }
+        Rejection::BlockedNetwork => {
+            let blocked = [IpNet::new_assert(CLIENT_IP.into(), 32)].into_iter().collect();
+            access.replace(FileLists { blocked, ..FileLists::default() });
+        }
+        Rejection::DeniedTorrent => {
+            let torrents = TorrentList::Deny([InfoHash(HASH)].into_iter().collect());
+            access.replace(FileLists { torrents, ..FileLists::default() });
+        }
+        Rejection::BlockedClient => {
+            let request = AclRequest {
+                action: AclAction::Add,
+                entries: vec!["-TR".into()],
+                author: "test".into(),
+                reason: "test".into(),
+                dry_run: false,
+                replacement: None,
+            };
+            context.tables.acls.get(AclName::BlockedClients).update(request).unwrap();
+        }
+    }
+}
+
+/// Counts the leechers without going through admission.
+fn leechers(node: &Node) -> u32 {
+    node.runtime.block_on(node.get().router().scrape(Family::V4, &[InfoHash(HASH)])).unwrap()[0].leechers
+}
+
+fn direct_client(node: &Node) -> Client {
+    Client::from_address(node.get().addrs().udp[0], CLIENT_IP)
+}
+
+fn proxied_client(node: &Node) -> Client {
+    Client::from_address(forwarder(node.get().addrs().udp_proxied[0]), CLIENT_IP)
+}
+
+fn check_udp(connect: fn(&Node) -> Client) {
+    for (request, rule, outcome, _) in CASES {
+        let (node, case) = (start(rule), format!("{request:?}, {rule:?}"));
+        let client = connect(&node);
+        let datagram = |port| match request {
+            Request::Announce => leecher(port).bytes(client.id, 1),
+            Request::Scrape => [&head(client.id, SCRAPE, 1)[..], &HASH].concat(),
+        };
+        arm(&node, rule, || assert_ne!(be32(&client.request(&datagram(1)).unwrap()), ERROR, "{case}"));
+        let before = leechers(&node);
+
+        if outcome == UdpOutcome::Forbidden {
+            assert_eq!(client.error(&datagram(2)), rule.message(), "{case}");
+        } else {
+            client.socket.send(&datagram(2)).unwrap();
+        }
+        let metrics = &node.get().context().udp.metrics[Family::V4 as usize];
+        wait_until(&format!("{case} is counted as {outcome:?}"), || metrics.get(outcome) == 1);
+        client.socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+        assert!(client.socket.recv(&mut [0; 2048]).is_err(), "{case}: unexpected reply");
+        assert_eq!(leechers(&node), before, "{case}: the rejected request changed the swarm");
+    }
+}
+
+#[test]
+fn udp_enforces_every_rule() {
+    check_udp(direct_client);
+}
+
+#[test]
+fn proxied_udp_enforces_every_rule() {
+    check_udp(proxied_client);
+}
+
+#[test]
+fn http_enforces_every_rule() {
+    for (request, rule, _, outcome) in CASES {
+        let (node, case) = (start(rule), format!("{request:?}, {rule:?}"));
+        let get = |target: String| http::get_with(node.get().addrs().http[0], &target, FORWARDED_FOR).body;
+        let failure = |port| match request {
+            Request::Announce => read_announce(&get(http::announce_target(&HASH, port, ""))).err(),
+            Request::Scrape => read_scrape(&get(format!("/scrape?info_hash={}", http::escaped(&HASH)))).err(),
+        };
+        arm(&node, rule, || assert_eq!(failure(1), None, "{case}"));
+        let before = leechers(&node);
+
+        assert_eq!(failure(2), Some(ReplyError::Rejected(rule.message().into())), "{case}");
+        let action = match request {
+            Request::Announce => HttpAction::Announce,
+            Request::Scrape => HttpAction::Scrape,
+        };
+        assert_eq!(node.get().context().http.metrics.requests(action, outcome), 1, "{case}");
+        assert_eq!(leechers(&node), before, "{case}: the rejected request changed the swarm");
+    }
+}
+
+#[test]
+fn scrapes_hide_denied_torrents() {
+    let node = start(Rejection::DeniedTorrent);
+    let (direct, proxied) = (direct_client(&node), proxied_client(&node));
+    direct.announce(&leecher(1));
+    let visible_leechers = || {
+        let target = format!("/scrape?info_hash={}", http::escaped(&HASH));
+        let files = read_scrape(&http::get_with(node.get().addrs().http[0], &target, FORWARDED_FOR).body).unwrap();
+        (direct.scrape(&[HASH])[0][2], proxied.scrape(&[HASH])[0][2], files.first().map(|(_, counts)| counts.leechers))
+    };
+    arm(&node, Rejection::DeniedTorrent, || assert_eq!(visible_leechers(), (1, 1, Some(1))));
+    assert_eq!(visible_leechers(), (0, 0, None));
+}

@@ -1,0 +1,94 @@
+//! Signals and exit codes of the server process.
+
+use std::net::TcpStream;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use rustix::process::Signal;
+use tempfile::TempDir;
+use tidings_testkit::binary::command;
+use tidings_testkit::http;
+use tidings_testkit::tracker::TrackerProcess;
+use tidings_testkit::udp_client::{ANNOUNCE, Announce, Client, HASH, be32, leecher};
+use tidings_testkit::wait::wait_until;
+
+#[test]
+fn stops_gracefully_on_sigint_and_sigterm() {
+    for signal in [Signal::INT, Signal::TERM] {
+        let mut tracker = TrackerProcess::start(&[]);
+        // With an idle connection, and a peer.
+        let _idle = TcpStream::connect(tracker.http[0]).unwrap();
+        Client::new(tracker.udp[0]).announce(&leecher(1));
+        tracker.signal(signal);
+        assert_eq!(tracker.wait().code(), Some(0), "{signal:?}");
+    }
+}
+
+#[test]
+fn port_conflict_exits_with_code_1() {
+    let first = TrackerProcess::start(&[]);
+    let taken = first.udp[0];
+    let mut second = command(None);
+    second.args(["serve", "--set", &format!("announce.udp_listen=[\"{taken}\"]"), "--set", "announce.http_listen=[]"]);
+    let output = second.args(["--set", "admin.listen=off", "--set", "node.startup_timeout=0s"]).output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    assert_eq!(
+        String::from_utf8(output.stderr).unwrap(),
+        format!(
+            "error: cannot listen on UDP {taken}: the port is in use; \
+             stop the other program or choose another port in announce.udp_listen\n"
+        )
+    );
+}
+
+fn deny(path: &Path, hashes: &[[u8; 20]]) {
+    let lines: String = hashes.iter().map(|hash| hash.map(|byte| format!("{byte:02x}")).concat() + "\n").collect();
+    std::fs::write(path, lines).unwrap();
+}
+
+#[test]
+fn sighup_reloads_acl_without_dropping_requests() {
+    let directory = TempDir::new().unwrap();
+    let list = directory.path().join("deny");
+    deny(&list, &[]);
+    let settings = ["acl.mode=deny".into(), format!("acl.torrents_file={}", list.display())];
+    let tracker = TrackerProcess::start(&settings);
+    let denied = leecher(1);
+    let served = Announce { info_hash: [0xee; 20], ..denied };
+    let client = Client::new(tracker.udp[0]);
+    client.announce(&denied);
+
+    let done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let good = scope.spawn(|| {
+            let (client, mut replies) = (Client::new(tracker.udp[0]), 0);
+            while !done.load(Relaxed) {
+                // No retries, so that a dropped request fails the test.
+                client.socket.send(&served.bytes(client.id, 1)).unwrap();
+                let mut reply = [0; 2048];
+                client.socket.recv(&mut reply).expect("request dropped");
+                assert_eq!(be32(&reply), ANNOUNCE);
+                replies += 1;
+            }
+            replies
+        });
+        for round in 0..10 {
+            let reject = round % 2 == 0;
+            deny(&list, if reject { &[HASH] } else { &[] });
+            tracker.signal(Signal::HUP);
+            wait_until("the list is reloaded", || {
+                let served = be32(&client.request(&denied.bytes(client.id, 1)).unwrap()) == ANNOUNCE;
+                served != reject
+            });
+            let reply = http::announce(tracker.http[0], &HASH, 1, "");
+            assert_eq!(reply.contains(b"failure reason"), reject, "over HTTP");
+        }
+        // If the list cannot be parsed, the old one stays.
+        std::fs::write(&list, "no info hash").unwrap();
+        tracker.signal(Signal::HUP);
+        wait_until("the failure is logged", || tracker.log().contains("WARN") || tracker.log().contains("ERROR"));
+        client.announce(&denied);
+        done.store(true, Relaxed);
+        assert!(good.join().unwrap() > 0);
+    });
+}

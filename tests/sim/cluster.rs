@@ -1,0 +1,213 @@
+//! Simulates clusters of three to nine nodes under client load. A seed selects the faults: crashes, stalls, cuts,
+//! splits, slow links, packet loss, clock jumps, joins and leaves. The invariants are in `src/testkit/sim/invariants`.
+//!
+//! ```console
+//! $ cargo test --test sim cluster -- --include-ignored                     # 100 seeds, regressions and scenarios
+//! $ SIM_SEEDS=2000 cargo test --test sim seed_sweep -- --ignored           # number of seeds
+//! $ SIM_FIRST=500 cargo test --test sim seed_sweep -- --ignored            # first seed
+//! $ SIM_SEED=17 cargo test --test sim seed_sweep -- --ignored --nocapture  # one seed, with its trace
+//! ```
+//!
+//! `SIM_SEED` also prints node logs, filtered by `RUST_LOG` (for example `turmoil=info,tidings=debug`).
+//!
+//! A run has a fault phase, during which invariants are checked continuously, and a recovery phase, after which all
+//! copies must have converged.
+//!
+//! **Determinism.** A run uses one thread, virtual time and seeded randomness. chitchat uses system randomness, so most
+//! runs replace it with scripted gossip; the few runs that use it are not reproducible. The membership view, links,
+//! manager, owners and router are always production code, running over turmoil's TCP.
+//!
+//! **Limitations.** Threads, files, TLS and frontends are tested elsewhere. turmoil's TCP does not retransmit, so a cut
+//! connection stays broken until the link detects it. A stall delays a node's messages in both directions, but its
+//! timers keep running.
+//!
+//! **Clocks.** Skew of up to a minute (`MAX_SKEW`) is tolerated. The `Regions` profile covers it, and adds a node with
+//! a larger skew that must not join. The `Clocks` profile has jumps of up to five minutes. It requires availability
+//! throughout and eventual convergence, but durability and no resurrection only for records that the jumps cannot
+//! affect. Logical clocks never go back, so one that was five minutes ahead is rejected for four more minutes, during
+//! which copies diverge.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::thread::{self, available_parallelism};
+use std::time::Duration;
+
+use tidings_cluster::link::VERSIONS;
+use tidings_testkit::figures::choose;
+use tidings_testkit::sim::invariants;
+use tidings_testkit::sim::plan::{Event, NodeSpec, Plan, Profile, WARMUP_PERIOD};
+use tidings_testkit::sim::run::{RunReport, run};
+
+/// Default number of seeds in a sweep.
+const DEFAULT_SEEDS: u64 = 100;
+/// Seeds that once failed.
+const REGRESSIONS: &str = include_str!("regression_seeds.txt");
+
+fn simulate(plan: Plan) -> RunReport {
+    let seed = plan.seed;
+    let ran = catch_unwind(AssertUnwindSafe(|| run(plan, |_| {})));
+    ran.unwrap_or_else(|_| panic!("seed {seed} panicked; rerun seed_sweep with SIM_SEED={seed} for the trace"))
+}
+
+fn env(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().expect(name))
+}
+
+/// Runs seeds in parallel and asserts that all pass. Returns the number of evaluations of each invariant.
+fn run_all(seeds: &[u64]) -> BTreeMap<&'static str, u64> {
+    assert!(!seeds.is_empty(), "no seeds to run");
+    let next = AtomicUsize::new(0);
+    let run_some = || {
+        let mut ran = Vec::new();
+        while let Some(seed) = seeds.get(next.fetch_add(1, Relaxed)) {
+            ran.push((*seed, RunReport { trace: Vec::new(), ..simulate(Plan::new(*seed)) }));
+        }
+        ran
+    };
+    let threads = available_parallelism().map_or(1, usize::from);
+    let mut ran: Vec<_> = thread::scope(|scope| {
+        let threads: Vec<_> = (0..threads).map(|_| scope.spawn(run_some)).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("a seed panicked")).collect()
+    });
+    ran.sort_by_key(|(seed, _)| *seed);
+    let (mut failed, mut checks) = (Vec::new(), BTreeMap::new());
+    for (seed, report) in &ran {
+        report.checks.iter().for_each(|(name, count)| *checks.entry(*name).or_insert(0) += count);
+        if let Some(first) = report.violations.first() {
+            let (profile, others) = (Plan::new(*seed).profile, report.violations.len() - 1);
+            println!("seed {seed} ({profile:?}): {}: {} ({others} more)", first.invariant, first.message);
+            failed.push(seed);
+        }
+    }
+    println!("{} seeds; checks: {checks:?}", ran.len());
+    assert_eq!(ran.len(), seeds.len());
+    assert!(
+        failed.is_empty(),
+        "seeds {failed:?} of {} failed; SIM_SEED=n prints a trace; add them to tests/sim/regression_seeds.txt",
+        ran.len()
+    );
+    checks
+}
+
+/// Prints node logs with simulated timestamps, filtered by `RUST_LOG`.
+fn init_logging() {
+    use tracing_subscriber::filter::Targets;
+    use tracing_subscriber::layer::SubscriberExt;
+    use tracing_subscriber::util::SubscriberInitExt;
+    use tracing_subscriber::{Layer, fmt, registry};
+
+    struct SimTime;
+    impl tracing_subscriber::fmt::time::FormatTime for SimTime {
+        fn format_time(&self, w: &mut tracing_subscriber::fmt::format::Writer<'_>) -> std::fmt::Result {
+            write!(w, "{:9.3}", turmoil::sim_elapsed().unwrap_or_default().as_secs_f64())
+        }
+    }
+    let filter: Targets =
+        std::env::var("RUST_LOG").unwrap_or_default().parse().expect("RUST_LOG must be a list of target=level");
+    let lines = fmt::layer().with_timer(SimTime).with_ansi(false).with_writer(std::io::stdout);
+    registry().with(lines.with_filter(filter)).init();
+}
+
+/// The shortest profile: three nodes for about 45 simulated seconds.
+#[test]
+fn converges_after_stalls_and_queue_overflows() {
+    let report = simulate(Plan::of(9, Profile::Overflow));
+    assert!(report.violations.is_empty(), "{:#?}", report.violations);
+}
+
+#[test]
+#[ignore = "slow"]
+fn seed_sweep_upholds_invariants() {
+    if let Some(seed) = env("SIM_SEED") {
+        let plan = Plan::new(seed);
+        println!("{plan:#?}");
+        init_logging();
+        let report = simulate(plan);
+        println!("{}\n{:?}", report.trace.join("\n"), report.checks);
+        assert!(report.violations.is_empty(), "{:#?}", report.violations);
+        return;
+    }
+    let first = env("SIM_FIRST").unwrap_or(0);
+    let seeds: Vec<_> = (first..first + env("SIM_SEEDS").unwrap_or(choose(DEFAULT_SEEDS, 1000))).collect();
+    let checks = run_all(&seeds);
+    // A shorter manual sweep may not include every profile.
+    if seeds.len() as u64 >= DEFAULT_SEEDS {
+        for name in invariants::ALL {
+            assert!(checks.contains_key(name), "{name} was never checked");
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn regression_seeds_uphold_invariants() {
+    let lines = REGRESSIONS.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+    let seeds: Vec<_> = lines.filter(|line| !line.is_empty()).map(|seed| seed.parse().expect("a seed")).collect();
+    run_all(&seeds);
+}
+
+#[test]
+#[ignore = "slow"]
+fn same_seed_produces_same_trace() {
+    for seed in [3, 5, 6] {
+        let first = simulate(Plan::new(seed));
+        assert!(first.trace.len() > 100, "{:?}", first.trace);
+        let again = simulate(Plan::new(seed));
+        let differs = first.trace.iter().zip(&again.trace).find(|(a, b)| a != b);
+        assert!(differs.is_none(), "seed {seed}: {differs:?}");
+        assert_eq!(first.trace.len(), again.trace.len(), "seed {seed}");
+    }
+}
+
+/// Unlike in generated plans, the isolation lasts until the node has removed the others from its placement and assumed
+/// their partitions. The run ends before the peers announced during the isolation expire.
+#[test]
+#[ignore = "slow"]
+fn announces_survive_long_isolation() {
+    let plan = Plan {
+        regions: 1,
+        nodes: vec![NodeSpec { region: 0, clock: 0 }; 3],
+        replicas: 2,
+        hint_bytes: 64 << 10,
+        swarms: 40,
+        clients: 150,
+        events: vec![(WARMUP_PERIOD, Event::Isolate { node: 0, time: Duration::from_secs(40) })],
+        faults_end: Duration::from_secs(55),
+        end: Duration::from_secs(125),
+        ..Plan::of(1, Profile::Network)
+    };
+    let report = simulate(plan);
+    assert!(report.violations.is_empty(), "{:#?}", report.violations);
+}
+
+/// Restarted nodes support one additional RPC protocol version.
+#[test]
+#[ignore = "slow"]
+fn rolling_upgrade_upholds_invariants() {
+    let restart = |node| {
+        let at = WARMUP_PERIOD + Duration::from_secs(14) * node as u32;
+        (at, Event::Crash { node, down: Duration::from_secs(2), silent: false })
+    };
+    let plan = Plan {
+        upgrade: Some([VERSIONS[0], VERSIONS[1] + 1]),
+        regions: 3,
+        nodes: (0..6).map(|node| NodeSpec { region: node / 2, clock: 0 }).collect(),
+        events: (0..6).map(restart).collect(),
+        faults_end: Duration::from_secs(100),
+        end: Duration::from_secs(178),
+        ..Plan::of(1, Profile::Nodes)
+    };
+    let report = simulate(plan);
+    assert!(report.violations.is_empty(), "{:#?}", report.violations);
+}
+
+#[test]
+#[ignore = "slow"]
+fn invariants_hold_with_chitchat() {
+    for seed in 0..8 {
+        let report = simulate(Plan { chitchat: true, ..Plan::new(seed) });
+        let trace = report.trace.join("\n");
+        assert!(report.violations.is_empty(), "seed {seed}: {trace}\n{:#?}", report.violations);
+    }
+}

@@ -1,0 +1,83 @@
+//! Verifies that the simulation detects injected bugs: each bug must violate the expected invariant for at least one
+//! seed, and the same seeds must pass without it.
+//!
+//! Faults are process-global, so each test needs its own process, as under cargo-nextest.
+
+use std::collections::BTreeMap;
+
+use tidings_common::faults::{self, Fault};
+use tidings_testkit::sim::invariants::{convergence, durability, fencing, last_write_wins, no_spurious_repair};
+use tidings_testkit::sim::plan::{Plan, Profile};
+use tidings_testkit::sim::run::run;
+
+/// Returns the number of seeds that violate each invariant.
+fn violations(fault: &Fault, on: bool, profile: Profile, seeds: &[u64]) -> BTreeMap<&'static str, usize> {
+    let mut violations = BTreeMap::new();
+    for seed in seeds {
+        fault.set(on);
+        // One-shot faults disable themselves, so re-enable them every second.
+        let report = run(Plan::of(*seed, profile), |_| fault.set(on));
+        fault.set(false);
+        let mut names: Vec<_> = report.violations.iter().map(|violation| violation.invariant).collect();
+        names.sort_unstable();
+        names.dedup();
+        names.into_iter().for_each(|name| *violations.entry(name).or_default() += 1);
+    }
+    violations
+}
+
+fn assert_detected(fault: &Fault, invariant: &str, profile: Profile, seeds: &[u64]) {
+    let with = violations(fault, true, profile, seeds);
+    println!("violations with the bug: {with:?} of {} seeds", seeds.len());
+    let without = violations(fault, false, profile, seeds);
+    assert!(with.contains_key(invariant), "{invariant} did not detect the bug: {with:?}");
+    assert!(without.is_empty(), "violations without the bug: {without:?}");
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn lost_chunk_violates_durability() {
+    assert_detected(&faults::LOSE_CHUNK, durability::NAME, Profile::Nodes, &[0, 1, 2, 3]);
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn dropped_tombstones_violate_convergence() {
+    assert_detected(&faults::DROP_TOMBSTONES_EARLY, convergence::NAME, Profile::Nodes, &[0, 1]);
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn missing_incarnation_check_violates_fencing() {
+    assert_detected(&faults::NO_FENCING, fencing::NAME, Profile::Nodes, &[0, 1, 2, 3]);
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn unreported_overflow_violates_convergence() {
+    assert_detected(&faults::OVERFLOW_UNNOTICED, convergence::NAME, Profile::Overflow, &[0, 1, 2]);
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn digest_without_lag_causes_spurious_repair() {
+    assert_detected(&faults::DIGEST_UNSTABLE, no_spurious_repair::NAME, Profile::Steady, &[0, 1, 2, 3]);
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn lost_large_batches_violate_convergence() {
+    assert_detected(&faults::LOSE_LARGE_BATCHES, convergence::NAME, Profile::Bursts, &[0, 1]);
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn admitting_skewed_clock_violates_convergence() {
+    assert_detected(&faults::ADMIT_WRONG_CLOCKS, convergence::NAME, Profile::Regions, &[0, 1]);
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn late_announces_violate_last_write_wins() {
+    assert_detected(&faults::APPLY_LATE, last_write_wins::NAME, Profile::Network, &[11, 142]);
+}

@@ -1,0 +1,133 @@
+//! Verifies that the injected anti-entropy bugs have their documented effect. Otherwise, simulations that enable them
+//! would prove nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidings_common::clock::Now;
+use tidings_common::faults;
+use tidings_node::partition::Partitions;
+use tidings_node::partition::anti_entropy::chunk::{Chunk, chunk};
+use tidings_node::partition::anti_entropy::digest::{DigestWalk, Window};
+use tidings_node::partition::anti_entropy::pull::{LocalCopy, PullError, PullOptions, PullReport, RemoteCopy, pull};
+use tidings_node::partition::anti_entropy::scan::ScanScope;
+use tidings_node::partition::merge::{MergeCounts, merge_chunk, merge_deltas};
+use tidings_node::partition::record_codec::{CheckedBatch, RecordBatch};
+use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
+use tidings_swarm::{AddressFamily, Hlc, KeyedHash, Partition, PartitionCount, Quota, Record, Role, Second, V4};
+
+const TTL: u16 = 2_700;
+
+struct Node {
+    partitions: Mutex<Partitions>,
+    clock: Mutex<Hlc>,
+    now: Mutex<Now>,
+}
+
+impl Node {
+    fn new() -> Self {
+        let quota = Arc::new(Quota::new(1_000, 1_000, 1_000));
+        let partitions = Partitions::new(KeyedHash::new(&[1; 16]), PartitionCount::new(1), TTL, &quota);
+        let now = Now { uptime: Duration::from_secs(9), wall_millis: 1_700_000_000_000 };
+        Self { partitions: Mutex::new(partitions), clock: Mutex::default(), now: Mutex::new(now) }
+    }
+
+    /// Applies an announce and returns its delta.
+    fn announce(&self, number: u8, event: Event) -> Vec<u8> {
+        let (now, mut partitions) = (*self.now.lock(), self.partitions.lock());
+        let (info_hash, second) = (InfoHash([number; 20]), Second::new(now.uptime.as_secs()));
+        let peer = PeerAddr::new([10, 0, 0, number].into(), 80);
+        let announce = Announce { info_hash, peer, event, seeder: false, num_want: 0 };
+        let (hash, time) = (partitions.v4.hash(&info_hash), self.clock.lock().tick(now.wall_millis));
+        let outcome = partitions.v4.announce(hash, &announce, V4::key(peer).unwrap(), second, time);
+        let mut batch = RecordBatch::default();
+        batch.push_one(&info_hash, &outcome.change.unwrap(), second);
+        batch.into_bytes()
+    }
+
+    fn deliver(&self, delta: &[u8]) {
+        let batch = CheckedBatch::new(delta).unwrap();
+        merge_deltas(batch, 0, &mut self.partitions.lock(), *self.now.lock(), |_, _| {});
+    }
+
+    fn advance(&self, seconds: u64) {
+        let mut now = self.now.lock();
+        now.uptime += Duration::from_secs(seconds);
+        now.wall_millis += seconds * 1_000;
+    }
+
+    fn record(&self, number: u8) -> Option<Record<V4>> {
+        self.partitions.lock().v4.records(&InfoHash([number; 20])).first().copied()
+    }
+}
+
+impl RemoteCopy for Node {
+    async fn digest(&self, partition: Partition, window: Window) -> Result<Vec<u64>, PullError> {
+        let mut walk = DigestWalk::new(partition, window);
+        while !walk.step(&self.partitions.lock(), *self.now.lock(), 10) {}
+        Ok(walk.digest().to_vec())
+    }
+
+    async fn fetch(&self, partition: Partition, buckets: u64, cursor: Vec<u8>) -> Result<Chunk, PullError> {
+        let scope = ScanScope { partition, buckets, budget: 10, shareable_only: false };
+        chunk(&self.partitions.lock(), *self.now.lock(), &cursor, scope).map_err(|_| PullError::Malformed)
+    }
+}
+
+impl LocalCopy for Node {
+    async fn digest(&self, partition: Partition, window: Window) -> Result<Vec<u64>, PullError> {
+        RemoteCopy::digest(self, partition, window).await
+    }
+
+    async fn merge(&self, batch: Vec<u8>, waited: u32) -> Result<MergeCounts, PullError> {
+        merge_chunk(&batch, waited, &mut self.partitions.lock(), *self.now.lock()).map_err(|_| PullError::Malformed)
+    }
+
+    fn now(&self) -> Now {
+        *self.now.lock()
+    }
+
+    async fn pause(&self, _: Duration) {}
+}
+
+fn run_pull(from: &Node, to: &Node) -> PullReport {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    runtime.block_on(pull(from, to, Partition(0), PullOptions::new(TTL))).unwrap()
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn bugs_take_effect_only_when_enabled() {
+    for on in [false, true] {
+        // A lost chunk goes unnoticed.
+        let (a, b) = (Node::new(), Node::new());
+        (0..50).for_each(|number| _ = a.announce(number, Event::Started));
+        [&a, &b].into_iter().for_each(|node| node.advance(10));
+        faults::LOSE_CHUNK.set(on);
+        assert!(run_pull(&a, &b).in_sync, "the pull reports success either way");
+        assert_eq!(b.partitions.lock().v4.len() < 50, on);
+        assert!(!faults::LOSE_CHUNK.is_on(), "one chunk only");
+        assert!(run_pull(&a, &b).in_sync);
+        assert_eq!(b.partitions.lock().v4.len(), 50, "the next pull repairs it");
+
+        // A stopped peer stays live.
+        faults::DROP_TOMBSTONES_EARLY.set(on);
+        b.deliver(&a.announce(1, Event::Stopped));
+        a.announce(2, Event::Stopped);
+        [&a, &b].into_iter().for_each(|node| node.advance(10));
+        assert_eq!(run_pull(&a, &b).buckets_left > 0, on);
+        for number in [1, 2] {
+            assert_eq!(b.record(number).map(|it| it.role()), Some(if on { Role::Leecher } else { Role::Stopped }));
+        }
+        faults::DROP_TOMBSTONES_EARLY.set(false);
+        assert!(run_pull(&a, &b).in_sync);
+
+        // In-flight deltas cause a digest mismatch.
+        faults::DIGEST_UNSTABLE.set(on);
+        a.announce(200, Event::Started);
+        [&a, &b].into_iter().for_each(|node| node.advance(1));
+        assert_eq!(run_pull(&a, &b).buckets_differed > 0, on);
+        faults::DIGEST_UNSTABLE.set(false);
+    }
+}

@@ -1,0 +1,109 @@
+//! Replication of ACL changes.
+
+use std::path::PathBuf;
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tidings_testkit::binary::binary;
+use tidings_testkit::cluster::{Cluster, SIX_NODES};
+use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::http;
+use tidings_testkit::network::{Namespaces, Network};
+use tidings_testkit::wait::wait_until;
+
+pub fn data_dir(cluster: &Cluster, node: &str) -> PathBuf {
+    cluster.dir.path().join(format!("{node}-data"))
+}
+
+fn start(cluster: &mut Cluster) {
+    for node in SIX_NODES {
+        let data_dir = format!("node.data_dir=\"{}\"", data_dir(cluster, node).display());
+        cluster.start_node_with(node, &[data_dir]);
+    }
+    cluster.wait_ready();
+}
+
+/// Runs `tidings acl` against a node and returns its output.
+pub fn run_acl(cluster: &Cluster, node: &str, arguments: &[&str]) -> String {
+    let region = node.split_once('-').unwrap().0;
+    let mut command = cluster.network.command(region, &binary());
+    command.arg("acl").args(arguments).args(["--admin", &format!("{}:7070", cluster.network.ip(node)), "--token-file"]);
+    let output = command.arg(data_dir(cluster, node).join("admin-token")).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn denies(cluster: &Cluster, node: &str, hash: &[u8; 20]) -> bool {
+    let region = node.split_once('-').unwrap().0;
+    let target = http::announce_target(hash, 7000, "");
+    let reply = cluster.network.enter(region, || http::send(cluster.announce(node), &format!("GET {target}"), ""));
+    let reply = reply.unwrap();
+    let is_denied = reply.contains(b"does not serve this torrent");
+    assert!(is_denied || reply.contains(b"8:interval"), "{node}: {}", reply.text());
+    is_denied
+}
+
+/// Waits until all `nodes` deny a torrent, and returns the time taken.
+pub fn wait_until_denied(cluster: &Cluster, nodes: &[&str], hash: &[u8; 20]) -> Duration {
+    let start = Instant::now();
+    for node in nodes {
+        wait_until(&format!("{node} denies the torrent"), || denies(cluster, node, hash));
+    }
+    start.elapsed()
+}
+
+#[test]
+#[ignore = "needs root, ip"]
+fn changes_survive_network_partitions_and_restarts() {
+    let mut figures = Figures::default();
+    let mut cluster = Cluster::new(Network::Namespaces(Namespaces::new(&["eu", "us", "ap"])), &[]);
+    start(&mut cluster);
+    let [first, second, third] = [[0xa1; 20], [0xa2; 20], [0xa3; 20]];
+    let [one, two, three] = [first, second, third].map(hex::encode);
+    assert!(!denies(&cluster, "us-1", &first));
+    let change = |cluster: &Cluster, node: &str, action: &str, hash: &str| {
+        run_acl(cluster, node, &[action, "denied-torrents", hash, "--reason", "notice 4711", "--by", "ann"])
+    };
+    assert_eq!(change(&cluster, "eu-1", "add", &one), "1 entry added; denied-torrents has 1.\n");
+    figures.within(
+        "ACL propagation to six nodes",
+        wait_until_denied(&cluster, &SIX_NODES, &first),
+        Duration::from_secs(1),
+    );
+
+    // An isolated region keeps enforcing its lists and catches up afterwards.
+    let Network::Namespaces(namespaces) = &cluster.network else { unreachable!() };
+    namespaces.isolate("ap");
+    change(&cluster, "eu-2", "add", &two);
+    change(&cluster, "ap-1", "add", &three);
+    wait_until_denied(&cluster, &SIX_NODES[..4], &second);
+    wait_until_denied(&cluster, &SIX_NODES[4..], &third);
+    // Long enough for links to break.
+    sleep(Duration::from_secs(choose(4, 20)));
+    assert!(
+        denies(&cluster, "ap-2", &first) && !denies(&cluster, "ap-2", &second) && !denies(&cluster, "eu-1", &third)
+    );
+    namespaces.heal();
+    let elapsed = wait_until_denied(&cluster, &SIX_NODES, &second) + wait_until_denied(&cluster, &SIX_NODES, &third);
+    figures.within("ACL convergence after a network partition", elapsed, Duration::from_secs(5));
+
+    // Concurrent, conflicting changes converge.
+    scope(|threads| {
+        threads.spawn(|| (0..8).for_each(|_| _ = change(&cluster, "us-1", "remove", &one)));
+        threads.spawn(|| (0..8).for_each(|_| _ = change(&cluster, "ap-2", "add", &one)));
+    });
+    let exported = |node: &str| run_acl(&cluster, node, &["export", "denied-torrents"]);
+    wait_until("all nodes have the same list", || SIX_NODES.iter().all(|node| exported(node) == exported("eu-1")));
+    let expected = exported("eu-1");
+    assert!(expected.contains(&two) && expected.contains(&three), "{expected}");
+
+    SIX_NODES.iter().for_each(|node| cluster.signal(node, Signal::KILL));
+    start(&mut cluster);
+    for node in SIX_NODES {
+        assert!(denies(&cluster, node, &second), "{node} lost the entry");
+        assert_eq!(run_acl(&cluster, node, &["export", "denied-torrents"]), expected, "{node}");
+    }
+    assert!(run_acl(&cluster, "ap-2", &["history", "denied-torrents"]).contains("notice 4711"));
+    figures.assert_passed();
+}

@@ -1,0 +1,110 @@
+//! Failover from a killed or paused owner under load.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tidings_common::faults;
+use tidings_testkit::cluster::{Cluster, SIX_NODES};
+use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::network::Network;
+use tidings_testkit::wait::wait_until;
+
+use super::load::{Load, Report, now_millis};
+
+/// Two request timeouts of 250 ms, plus processing time.
+const MAX_LATENCY: Duration = Duration::from_millis(600);
+/// Maximum increase of the worst per-second p99, from one second after the failure. The bound is relative because six
+/// nodes and the load generator share two cores.
+const MAX_P99_INCREASE: Duration = Duration::from_millis(10);
+
+/// Announces per second, spread evenly over five nodes.
+fn rate() -> u64 {
+    choose(1500, 20_000)
+}
+
+/// Swarms fit into one reply. Peers outnumber announces, because a second announce would hide the loss of the first.
+fn population(stops: f64) -> String {
+    let (peers, swarms, seconds) = choose((60_000, 1000, 12), (1_000_000, 20_000, 30));
+    format!(
+        "--mode open --rate {} --duration {seconds}s --peers {peers} --swarms {swarms} --sources 100 \
+         --distribution uniform --stops {stops} --scrapes 0",
+        rate()
+    )
+}
+
+/// Checks the latency after a failure at the Unix time `failed`, in milliseconds.
+fn check_latency(figures: &mut Figures, report: &Report, failed: u64) {
+    let failure = report.offset_secs(failed);
+    let [p99_before, max_before] = report.latency(1.0, failure.floor());
+    let [_, max] = report.latency(failure.floor(), f64::INFINITY);
+    let [p99, _] = report.latency(failure + 1.0, f64::INFINITY);
+    println!("before the failure at {failure:.1} s: p99 {p99_before:?}, max {max_before:?}");
+    println!("p99 of each second, in ms: {}", report.p99_timeline());
+    figures.within("max latency", max, MAX_LATENCY);
+    let (value, bound) =
+        (format!("{p99:.1?} (baseline {p99_before:.1?})"), format!("≤ baseline + {MAX_P99_INCREASE:?}"));
+    figures.timing("p99 from 1 s after the failure", value, &bound, p99 <= p99_before + MAX_P99_INCREASE);
+}
+
+/// Kills eu-1 while clients announce to all other nodes. `unflushed` peers may be lost beyond the unreplicated replies.
+fn kill(mut cluster: Cluster, stops: f64, unflushed: u64) {
+    let survivors = &["eu-2", "us-1", "us-2", "ap-1", "ap-2"];
+    let unreplicated = cluster.unreplicated("eu-1");
+    let load = Load::start(&cluster, "eu", survivors, &["eu-2", "us-1", "ap-2"], &population(stops));
+    sleep(Duration::from_secs(choose(4, 10)));
+    let max_lost = unflushed + cluster.unreplicated("eu-1") - unreplicated;
+    cluster.signal("eu-1", Signal::KILL);
+    let failed = now_millis();
+    let report = load.finish();
+    let mut figures = Figures::default();
+    report.check(&mut figures, max_lost);
+    check_latency(&mut figures, &report, failed);
+    wait_until("the failover is logged", || cluster.log("eu-2").contains("its partitions failed over"));
+    figures.assert_passed();
+}
+
+#[test]
+#[ignore = "slow"]
+fn replica_ack_loses_no_peers() {
+    kill(Cluster::start(&SIX_NODES, &["cluster.ack=replica"]), 0.3, 0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn owner_ack_loses_only_unflushed_peers() {
+    // eu-1 owns a tenth of the load and flushes 50 times per second. Arrivals are random, so one flush may hold up to
+    // four times the mean. No peer stops, because an unflushed stop is lost too.
+    kill(Cluster::start(&SIX_NODES, &["cluster.ack=owner"]), 0.0, 4 * rate() / 10 / 50);
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+#[should_panic(expected = "acknowledged peers missing")]
+fn detects_injected_peer_loss() {
+    let mut cluster = Cluster::new(Network::loopback(), &["cluster.ack=replica"]);
+    cluster.environment.push((faults::LOSE_PEERS_VAR, "1"));
+    SIX_NODES.iter().for_each(|node| cluster.start_node(node));
+    cluster.wait_ready();
+    kill(cluster, 0.3, 0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn paused_owner_loses_no_peers() {
+    let mut cluster = Cluster::start(&SIX_NODES, &["cluster.ack=replica"]);
+    let others = &["eu-2", "us-1", "us-2", "ap-1", "ap-2"];
+    let load = Load::start(&cluster, "eu", others, &["eu-1", "eu-2", "us-1", "ap-2"], &population(0.3));
+    sleep(Duration::from_secs(choose(4, 10)));
+    cluster.signal("eu-1", Signal::STOP);
+    let failed = now_millis();
+    sleep(Duration::from_secs(choose(4, 10)));
+    cluster.signal("eu-1", Signal::CONT);
+    let report = load.finish();
+    let mut figures = Figures::default();
+    report.check(&mut figures, 0);
+    check_latency(&mut figures, &report, failed);
+    assert!(cluster.replies_from("eu-2", "owner") > 0.0 && cluster.replies_from("eu-2", "replica") > 0.0);
+    cluster.wait_ready();
+    figures.assert_passed();
+}

@@ -1,0 +1,99 @@
+//! Announces queued at a paused node must not override newer announces sent to another node.
+
+use std::io::Write as _;
+use std::net::{SocketAddr, TcpStream, UdpSocket};
+use std::thread::sleep;
+use std::time::Duration;
+
+use procfs::process::Process;
+use rustix::process::Signal;
+use socket2::{Domain, Socket, Type};
+use tidings_testkit::cluster::Cluster;
+use tidings_testkit::udp_client::{Announce, COMPLETED, Client, Reply, STOPPED, leecher};
+use tidings_testkit::wait::{assert_converges, wait_until};
+
+/// Long enough for a client to time out and for the node to detect the pause.
+const PAUSE_DURATION: Duration = Duration::from_millis(2_000);
+/// Enough swarms that each node owns some.
+const SWARMS: u8 = 12;
+
+/// Returns the client address. It is the same towards both nodes, because it identifies the peers.
+fn client_addr(cluster: &Cluster) -> SocketAddr {
+    format!("{}9.9:0", cluster.network.prefix()).parse().unwrap()
+}
+
+fn client(cluster: &Cluster, node: &str) -> Client {
+    let socket = UdpSocket::bind(client_addr(cluster)).unwrap();
+    socket.connect(cluster.announce(node)).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    let mut client = Client { socket, id: 0 };
+    client.connect();
+    client
+}
+
+/// Queues an announce per peer at the paused eu-1, sends a newer one to eu-2, and checks that the newer one wins.
+fn check_newer_announce_wins(transport: &str, send_old: impl Fn(&Cluster, &Client, &Announce) -> Option<TcpStream>) {
+    let mut cluster = Cluster::start(&["eu-1", "eu-2"], &["cluster.ack=replica"]);
+    let [paused, other] = ["eu-1", "eu-2"].map(|node| client(&cluster, node));
+    let peer = |swarm: u8| Announce { info_hash: [swarm; 20], ..leecher(1_000) };
+    (0..SWARMS).for_each(|swarm| _ = paused.announce(&peer(swarm)));
+
+    cluster.signal("eu-1", Signal::STOP);
+    // The signal takes effect with a delay; the announces below must arrive after that.
+    wait_until("all threads of eu-1 are stopped", || {
+        let mut threads = Process::new(cluster.pid("eu-1").cast_signed()).unwrap().tasks().unwrap().flatten();
+        threads.all(|thread| thread.stat().is_ok_and(|stat| stat.state == 'T'))
+    });
+    let waiting: Vec<_> = (0..SWARMS).map(|swarm| send_old(&cluster, &paused, &peer(swarm))).collect();
+    sleep(PAUSE_DURATION);
+    for swarm in 0..SWARMS {
+        let event = if swarm % 2 == 0 { COMPLETED } else { STOPPED };
+        other.announce(&Announce { event, left: 0, ..peer(swarm) });
+    }
+    cluster.signal("eu-1", Signal::CONT);
+    let labels = [format!("transport=\"{transport}\""), "outcome=\"late\"".into()];
+    let labels = labels.each_ref().map(String::as_str);
+    wait_until("eu-1 counts late requests", || cluster.metric("eu-1", "tidings_requests_total", &labels) > 0.0);
+    cluster.wait_ready();
+    drop(waiting);
+
+    for (swarm, client) in (0..SWARMS).flat_map(|swarm| [(swarm, &paused), (swarm, &other)]) {
+        // The observer is a leecher, so that seeders are returned too.
+        assert_converges(&format!("swarm {swarm}"), if swarm % 2 == 0 { (1, true) } else { (0, false) }, || {
+            let Reply { seeders, peers, .. } = client.announce(&Announce { port: 2_000, ..peer(swarm) });
+            (seeders, peers.iter().any(|peer| peer.port() == 1_000))
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn late_udp_announce_cannot_override_newer() {
+    let send = |_: &Cluster, client: &Client, old: &Announce| {
+        client.socket.send(&old.bytes(client.id, 7)).unwrap();
+        None
+    };
+    check_newer_announce_wins("udp", send);
+}
+
+#[test]
+#[ignore = "slow"]
+fn late_http_announce_cannot_override_newer() {
+    let send = |cluster: &Cluster, _: &Client, old: &Announce| {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        socket.bind(&client_addr(cluster).into()).unwrap();
+        socket.connect(&cluster.announce("eu-1").into()).unwrap();
+        let mut connection = TcpStream::from(socket);
+        let escaped = |bytes: &[u8]| bytes.iter().map(|byte| format!("%{byte:02x}")).collect::<String>();
+        write!(
+            connection,
+            "GET /announce?info_hash={}&peer_id={}&port={}&uploaded=0&downloaded=0&left=1 HTTP/1.1\r\nHost: t\r\n\r\n",
+            escaped(&old.info_hash),
+            escaped(&old.peer_id),
+            old.port
+        )
+        .unwrap();
+        Some(connection)
+    };
+    check_newer_announce_wins("http", send);
+}

@@ -1,0 +1,199 @@
+//! Readiness of in-process nodes that are excluded or isolated from their cluster.
+
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use serde_json::Value;
+use tempfile::TempDir;
+use tidings_cluster::link::VERSIONS;
+use tidings_cluster::{Membership, MembershipConfig, NodeDescriptor, PartitionSet, SealedTransport};
+use tidings_common::clock::{Clock, Now, SystemClock};
+use tidings_common::config::Settings;
+use tidings_node::server::{Node, Secret};
+use tidings_swarm::PartitionCount;
+use tidings_testkit::http;
+use tidings_testkit::wait::eventually;
+use tokio::task::block_in_place;
+
+const LOCALHOST: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
+
+struct SkewedClock {
+    inner: SystemClock,
+    skew_secs: AtomicI64,
+}
+
+impl SkewedClock {
+    fn new(skew_secs: i64) -> Arc<Self> {
+        Arc::new(Self { inner: SystemClock::start(), skew_secs: AtomicI64::new(skew_secs) })
+    }
+}
+
+impl Clock for SkewedClock {
+    fn now(&self) -> Now {
+        let now = self.inner.now();
+        let skew_millis = self.skew_secs.load(Ordering::Relaxed) * 1000;
+        Now { wall_millis: now.wall_millis.saturating_add_signed(skew_millis), ..now }
+    }
+}
+
+fn free_udp_addr() -> SocketAddr {
+    UdpSocket::bind(LOCALHOST).unwrap().local_addr().unwrap()
+}
+
+fn free_tcp_addr() -> SocketAddr {
+    TcpListener::bind(LOCALHOST).unwrap().local_addr().unwrap()
+}
+
+fn settings(dir: &Path, id: &str, seeds: &[SocketAddr]) -> Settings {
+    let mut settings = Settings::default();
+    settings.node.id = id.into();
+    (settings.announce.udp_listen, settings.announce.http_listen) = (vec![LOCALHOST], vec![LOCALHOST]);
+    settings.announce.threads = 1;
+    settings.admin.listen = Some(LOCALHOST);
+    let cluster = &mut settings.cluster;
+    (cluster.gossip_listen, cluster.rpc_listen) = (Some(free_udp_addr()), Some(free_tcp_addr()));
+    cluster.partitions = 8;
+    cluster.seeds = seeds.iter().map(SocketAddr::to_string).collect();
+    cluster.secret_file = Some(dir.join("secret"));
+    cluster.leave_timeout = Duration::ZERO;
+    std::fs::write(dir.join("secret"), "42".repeat(32)).unwrap();
+    settings
+}
+
+fn get(node: &Node, path: &str) -> (u16, Value, String) {
+    let reply = block_in_place(|| http::get(node.addrs().admin.unwrap(), path));
+    let text = reply.text();
+    (reply.status, serde_json::from_str(&text).unwrap_or_default(), text)
+}
+
+/// Returns whether a node is ready, and the error of its cluster check (empty if it passed).
+fn readiness(node: &Node) -> (bool, String) {
+    let (status, report, text) = get(node, "/readyz");
+    let checks = report["checks"].as_array().unwrap_or_else(|| panic!("{text}"));
+    let cluster = checks.iter().find(|check| check["target"] == "cluster").unwrap();
+    (status == 200, cluster["error"].as_str().unwrap_or_default().to_owned())
+}
+
+fn members_up(node: &Node) -> Vec<String> {
+    let (_, status, _) = get(node, "/api/v1/cluster");
+    let members = status["members"].as_array().unwrap().iter().filter(|member| member["state"] == "up");
+    members.map(|member| member["id"].as_str().unwrap().to_owned()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn clock_skew_fails_readiness_until_corrected() {
+    let dir = TempDir::new().unwrap();
+    let a = settings(dir.path(), "a", &[]);
+    let seeds = [a.cluster.gossip_listen.unwrap()];
+    let (b, c) = (settings(dir.path(), "b", &seeds), settings(dir.path(), "c", &seeds));
+    let clocks = [0, 0, -86_400].map(SkewedClock::new);
+    let [a, b, c] = [(a, 0), (b, 1), (c, 2)].map(|(settings, at)| {
+        let clock: Arc<dyn Clock> = clocks[at].clone();
+        async move { Node::start(settings, clock, None).await.unwrap() }
+    });
+    let (a, b, c) = tokio::join!(a, b, c);
+
+    eventually("c is not ready", async || {
+        let (ready, error) = readiness(&c);
+        !ready && error.starts_with("the clock of node a is 86400.") && error.contains("ahead of this node's")
+    })
+    .await;
+    for node in [&a, &b] {
+        eventually("a and b form a ready cluster", async || members_up(node) == ["a", "b"] && readiness(node).0).await;
+    }
+    eventually("the skew is in the status", async || {
+        let (_, status, _) = get(&a, "/api/v1/cluster");
+        let clocks = status["clocks"].as_array().unwrap();
+        clocks.iter().any(|clock| {
+            clock["node"] == "c" && clock["rejected"] == true && clock["skew_seconds"].as_f64().unwrap() < -86_399.0
+        }) && status["conflict"].as_str().is_some_and(|conflict| conflict.contains("the clock of node c"))
+    })
+    .await;
+    let (_, _, metrics) = get(&a, "/metrics");
+    assert!(metrics.contains("tidings_cluster_clock_skew_seconds{node=\"c\"} -86"), "{metrics}");
+    let reply = block_in_place(|| http::announce(c.addrs().http[0], &[7; 20], 1, ""));
+    assert!(reply.contains(b"13:tracker stale"), "{} {}", reply.text(), get(&c, "/api/v1/cluster").2);
+
+    clocks[2].skew_secs.store(0, Ordering::Relaxed);
+    for node in [&a, &b, &c] {
+        eventually("all nodes form a ready cluster", async || {
+            members_up(node) == ["a", "b", "c"] && readiness(node) == (true, String::new())
+        })
+        .await;
+    }
+    tokio::join!(a.stop(), b.stop(), c.stop());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn gossip_without_rpc_fails_readiness() {
+    let dir = TempDir::new().unwrap();
+    let settings = settings(dir.path(), "a", &[]);
+    let secret = Secret::load(&settings).unwrap().fingerprint();
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock::start());
+    let addr = free_udp_addr();
+    let config = MembershipConfig {
+        cluster: settings.cluster.name.clone(),
+        me: NodeDescriptor {
+            id: "b".into(),
+            region: settings.node.region.as_str().into(),
+            incarnation: clock.now().wall_millis,
+            // Nothing listens there.
+            link: free_tcp_addr(),
+            weight: 1,
+            replicate: Default::default(),
+            partitions: 8,
+            replicas: 2,
+            peer_ttl: settings.announce.peer_ttl_secs(),
+            secret,
+            versions: VERSIONS,
+        },
+        listen: addr,
+        advertise: addr,
+        seeds: vec![settings.cluster.gossip_listen.unwrap().to_string()],
+        gossip_interval: Duration::from_millis(100),
+        clocks: Arc::default(),
+    };
+    let transport = SealedTransport::new(&config.cluster, "b".into(), None, clock.clone());
+    let (other, node) = tokio::join!(
+        Membership::start(config, Arc::new(transport), clock.clone()),
+        Node::start(settings, clock.clone(), None)
+    );
+    let (other, node) = (other.unwrap(), node.unwrap());
+    other.set_held(PartitionSet::all(PartitionCount::new(8)));
+    eventually("a is not ready", async || {
+        let (ready, error) = readiness(&node);
+        !ready && error.starts_with("gossip works, but no other node responds to RPCs")
+    })
+    .await;
+    other.stop().await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn last_node_stays_ready() {
+    let dir = TempDir::new().unwrap();
+    let a = settings(dir.path(), "a", &[]);
+    let b = settings(dir.path(), "b", &[a.cluster.gossip_listen.unwrap()]);
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock::start());
+    let (a, b) = tokio::join!(Node::start(a, clock.clone(), None), Node::start(b, clock.clone(), None));
+    let (a, b) = (a.unwrap(), b.unwrap());
+    eventually("both nodes are ready and a holds all partitions", async || {
+        readiness(&a).0 && readiness(&b).0 && members_up(&a) == ["a", "b"] && get(&a, "/api/v1/cluster").1["held"] == 8
+    })
+    .await;
+    b.stop().await;
+    // The links close immediately, but gossip takes seconds to detect the failure.
+    eventually("a reports b as down", async || {
+        assert_eq!(readiness(&a).1, "", "the last node must stay ready");
+        let (_, status, _) = get(&a, "/api/v1/cluster");
+        status["members"].as_array().unwrap().iter().any(|member| member["state"] == "down")
+    })
+    .await;
+    a.stop().await;
+}

@@ -1,0 +1,68 @@
+//! Nodes join, leave and restart under load.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tidings_testkit::cluster::{Cluster, SIX_NODES};
+use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::load_report::MAX_LOAD_SECS;
+
+use super::load::Load;
+
+fn population(seconds: u64) -> String {
+    // Peers outnumber announces, because a second announce would hide the loss of the first.
+    let (rate, peers, swarms) = choose((400, 40_000, 1000), (10_000, 1_000_000, 25_000));
+    format!(
+        "--mode open --rate {rate} --duration {seconds}s --peers {peers} --swarms {swarms} --sources 120 \
+         --distribution uniform --stops 0.3 --scrapes 0.01"
+    )
+}
+
+#[test]
+#[ignore = "slow"]
+fn node_replacement_loses_no_peers() {
+    let mut cluster = Cluster::start(&SIX_NODES, &["cluster.ack=replica"]);
+    let staying = &["eu-2", "us-2", "ap-2"];
+    let seconds = choose(MAX_LOAD_SECS, 90);
+    let load = Load::start(&cluster, "eu", staying, &["eu-2", "eu-3", "us-3", "ap-2", "ap-3"], &population(seconds));
+    sleep(Duration::from_secs(3));
+    for node in ["eu-3", "us-3", "ap-3"] {
+        cluster.start_node(node);
+    }
+    cluster.wait_ready_at(&["eu-3", "us-3", "ap-3"]);
+    for node in ["eu-1", "us-1", "ap-1"] {
+        cluster.leave(node);
+    }
+    let report = load.end();
+    let mut figures = Figures::default();
+    report.check(&mut figures, 0);
+    let [p99, max] = report.latency(1.0, f64::INFINITY);
+    println!("max latency {max:?}");
+    figures.within("worst per-second p99", p99, Duration::from_millis(20));
+    cluster.wait_ready();
+    figures.assert_passed();
+}
+
+#[test]
+#[ignore = "slow"]
+fn rolling_restart_loses_no_peers() {
+    let mut cluster = Cluster::start(&SIX_NODES, &["cluster.ack=replica"]);
+    let seconds = choose(MAX_LOAD_SECS, 150);
+    let load = Load::start(&cluster, "eu", &SIX_NODES, &SIX_NODES, &format!("{} --failover", population(seconds)));
+    sleep(Duration::from_secs(2));
+    for &node in choose(&SIX_NODES[..3], &SIX_NODES[..]) {
+        let start = Instant::now();
+        cluster.signal(node, Signal::TERM);
+        let status = cluster.wait_for_exit(node);
+        assert!(status.success(), "{node} exited with {status}: {}", cluster.log(node));
+        let stopped = start.elapsed();
+        cluster.start_node(node);
+        cluster.wait_ready();
+        println!("{node} stopped in {stopped:.1?} and was ready after {:.1?}", start.elapsed());
+    }
+    let report = load.end();
+    let mut figures = Figures::default();
+    report.check(&mut figures, 0);
+    figures.assert_passed();
+}

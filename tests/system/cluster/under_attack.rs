@@ -1,0 +1,271 @@
+//! Attacks under load. Well-behaved clients must see no errors, and their latency must stay near its baseline.
+
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use socket2::{Domain, Socket, Type};
+use tidings_testkit::cluster::Cluster;
+use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::http;
+use tidings_testkit::load_report::MAX_LOAD_SECS;
+use tidings_testkit::wait::wait_until;
+
+use super::load::{Load, fill, now_millis};
+
+const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
+/// Maximum resident memory of a node under attack.
+const MAX_MEMORY_BYTES: u64 = 256 << 20;
+/// Maximum increase of the clients' p99 during an attack.
+const MAX_P99_INCREASE: Duration = Duration::from_millis(5);
+
+/// A background load that measures the effect of an attack on well-behaved clients.
+pub(super) struct ClientMonitor {
+    load: Load,
+    attack_start_millis: u64,
+}
+
+impl ClientMonitor {
+    /// Starts the load and returns once it has recorded a baseline.
+    pub(super) fn start(cluster: &Cluster, nodes: &[&str]) -> Self {
+        let load = Load::background(cluster, nodes, choose(MAX_LOAD_SECS, 45));
+        sleep(Duration::from_secs(choose(3, 15)));
+        Self { load, attack_start_millis: now_millis() }
+    }
+
+    /// Ends the load and checks its safety and its latency during the attack.
+    pub(super) fn check(self, figures: &mut Figures) {
+        let attack_end_millis = now_millis();
+        let report = self.load.end();
+        report.check(figures, 0);
+        let [start, end] = [self.attack_start_millis, attack_end_millis].map(|millis| report.offset_secs(millis));
+        // The first seconds are a warm-up.
+        let baseline = report.median_p99(choose(1.0, 3.0), start);
+        // Rounded outwards, so that a short attack has a sample too.
+        let during = report.median_p99(start.floor(), end.ceil());
+        println!("baseline p99 {baseline:.2?}; p99 by second: {}", report.p99_timeline());
+        figures.within("median per-second p99 under attack", during, baseline + MAX_P99_INCREASE);
+    }
+}
+
+pub(super) fn check_peak_memory(figures: &mut Figures, cluster: &Cluster, nodes: &[&str]) {
+    for node in nodes {
+        let peak = cluster.peak_memory(node);
+        let (value, bound) = (format!("{} MiB", peak >> 20), format!("≤ {} MiB", MAX_MEMORY_BYTES >> 20));
+        figures.check(&format!("peak memory of {node}"), value, bound, peak <= MAX_MEMORY_BYTES);
+    }
+}
+
+/// Starts a three-node cluster and calls `act`, which attacks it until the given deadline.
+fn attack(settings: &[&'static str], act: impl FnOnce(&mut Cluster, Instant, &mut Figures)) {
+    attack_on(Cluster::start(&NODES, settings), act);
+}
+
+fn attack_on(mut cluster: Cluster, act: impl FnOnce(&mut Cluster, Instant, &mut Figures)) {
+    let monitor = ClientMonitor::start(&cluster, &NODES[..2]);
+    let mut figures = Figures::default();
+    act(&mut cluster, Instant::now() + Duration::from_secs(choose(4, 15)), &mut figures);
+    monitor.check(&mut figures);
+    cluster.wait_ready();
+    check_peak_memory(&mut figures, &cluster, &NODES);
+    figures.assert_passed();
+}
+
+/// Connects from a source address derived from `from`, to simulate a botnet.
+pub(super) fn connect(target: SocketAddr, from: u16) -> Option<TcpStream> {
+    let [high, low] = from.to_be_bytes();
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.bind(&SocketAddr::from(([127, 80, high, low.max(1)], 0)).into()).unwrap();
+    socket.set_recv_buffer_size(4096).unwrap();
+    socket.connect_timeout(&target.into(), Duration::from_secs(1)).ok()?;
+    let stream = TcpStream::from(socket);
+    stream.set_write_timeout(Some(Duration::from_secs(1))).unwrap();
+    Some(stream)
+}
+
+#[test]
+#[ignore = "slow"]
+fn tolerates_noise_on_all_ports() {
+    attack(&[], |cluster, deadline, _| {
+        let admin = SocketAddr::new(cluster.announce("eu-1").ip(), 7070);
+        let ports = [cluster.rpc("eu-1"), cluster.announce("eu-1"), admin];
+        let udp = UdpSocket::bind("127.80.200.1:0").unwrap();
+        let mut random = StdRng::seed_from_u64(5);
+        let mut open = Vec::new();
+        for from in 0u16.. {
+            if Instant::now() >= deadline {
+                break;
+            }
+            let mut noise = vec![0; random.random_range(1..1400)];
+            random.fill(&mut noise[..]);
+            for port in [cluster.gossip("eu-1"), cluster.announce("eu-1")] {
+                // The socket buffer may be full.
+                let _ = udp.send_to(&noise, port);
+            }
+            if let Some(mut stream) = connect(ports[usize::from(from % 3)], from) {
+                // Half of the connections send noise, and the rest stay silent.
+                let _ = if from % 2 == 0 { stream.write_all(&noise) } else { Ok(()) };
+                open.push(stream);
+            }
+            if open.len() > 900 {
+                open.swap_remove(random.random_range(0..900));
+            }
+            sleep(Duration::from_millis(2));
+        }
+        assert!(!open.is_empty(), "the attack opened no connection");
+        println!("{} attack connections at the end", open.len());
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn limits_peers_from_one_host() {
+    const MAX_HOST_PEERS: u64 = 1_000;
+    const BACKGROUND_PEERS: u64 = 2_000;
+    attack(&["limits.max_peers_per_host=1000", "limits.max_swarm_peers_per_host=500"], |cluster, deadline, figures| {
+        let target = cluster.announce("eu-1");
+        let socket = UdpSocket::bind((Ipv4Addr::new(127, 77, 0, 1), 0)).unwrap();
+        socket.connect(target).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        let mut reply = [0; 2048];
+        socket.send(&[&0x417_2710_1980_u64.to_be_bytes()[..], &[0; 4], &[7; 4]].concat()).unwrap();
+        assert_eq!(socket.recv(&mut reply).unwrap(), 16);
+        let id: [u8; 8] = reply[8..16].try_into().unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let (mut sent, mut replies) = (0u32, 0);
+        while Instant::now() < deadline {
+            for _ in 0..10 {
+                sent += 1;
+                // BEP 15: each datagram announces a new seeder, with another port, to one of 300 swarms.
+                let mut request = [&id[..], &[0, 0, 0, 1], &sent.to_be_bytes()].concat();
+                request.extend([0xee; 16].iter().chain(&(sent % 300).to_be_bytes()));
+                request.extend([0x2d; 16].iter().chain(&sent.to_be_bytes()));
+                request.extend([0; 24].iter().chain(&2u32.to_be_bytes()).chain(&[0; 8]).chain(&[0; 4]));
+                request.extend((1 + (sent / 300 % 60_000) as u16).to_be_bytes());
+                let _ = socket.send(&request);
+            }
+            while socket.recv(&mut reply).is_ok() {
+                replies += 1;
+            }
+            sleep(Duration::from_millis(2));
+        }
+        println!("the attacker sent {sent} announces and received {replies} replies");
+        let sum = |name: &str| ["eu-1", "eu-2"].map(|node| cluster.metric(node, name, &[])).iter().sum::<f64>();
+        let rejected = sum("tidings_host_peers_rejected_total");
+        figures.check("attacker peers rejected", rejected, "≥ 1000", rejected >= 1000.0);
+        // Each of the two nodes applies the limit to the peers that it owns, and both store every peer.
+        let (stored, bound) = (sum("tidings_peers"), 2 * (2 * MAX_HOST_PEERS + BACKGROUND_PEERS));
+        figures.check("peers on both nodes", stored, format!("≤ {bound}"), stored <= bound as f64);
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn tolerates_admin_api_abuse() {
+    attack(&[], |cluster, deadline, figures| {
+        let admin = SocketAddr::new(cluster.announce("eu-1").ip(), 7070);
+        let long = format!("GET /metrics HTTP/1.1\r\nhost: a\r\nx: {}\r\n\r\n", "a".repeat(64 << 10));
+        let invalid = [
+            ("foreign host", "GET /metrics HTTP/1.1\r\nhost: evil.example\r\n\r\n", "421"),
+            ("foreign origin", "POST /api/v1/leave HTTP/1.1\r\nhost: a\r\norigin: http://evil.example\r\n\r\n", "403"),
+            ("oversized header", &long, "431"),
+        ];
+        for (name, request, expected) in invalid {
+            let mut stream = connect(admin, 0x1000).unwrap();
+            // The node may reject the request before reading all of it.
+            let _ = stream.write_all(request.as_bytes());
+            stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+            let mut reply = [0; 64];
+            let read = stream.read(&mut reply).unwrap_or_default();
+            let reply = String::from_utf8_lossy(&reply[..read]).into_owned();
+            let status = reply.get(9..12).unwrap_or("-");
+            figures.check(&format!("status for {name}"), status, expected, status == expected);
+        }
+        // Unread event streams and incomplete requests.
+        let mut open = Vec::new();
+        for from in (0..).take_while(|_| Instant::now() < deadline) {
+            if open.len() < 1_000
+                && let Some(mut stream) = connect(admin, 0x2000 + from)
+            {
+                let head = if from % 2 == 0 { "GET /console/live/ HTTP/1.1\r\nhost: a\r\n\r\n" } else { "GET /" };
+                let _ = stream.write_all(head.as_bytes());
+                open.push(stream);
+            }
+            sleep(Duration::from_millis(2));
+        }
+        assert!(!open.is_empty(), "the attack opened no connection");
+        println!("{} streams and incomplete requests at the end", open.len());
+        drop(open);
+        wait_until("the admin API recovers", || {
+            http::send(admin, "GET /healthz", "").is_ok_and(|reply| reply.status == 200)
+        });
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn tolerates_slow_http_clients() {
+    attack(&[], |cluster, deadline, figures| {
+        let target = cluster.announce("eu-1");
+        // Half of the connections come from distinct addresses, and half from a single one.
+        let mut slow: Vec<TcpStream> = (0..300).map(|from| connect(target, 0x4000 + from).unwrap()).collect();
+        slow.extend((0..300).map(|_| TcpStream::connect(target).unwrap()));
+        let line = b"GET /announce?info_hash=";
+        let (mut failed, mut sent) = (0, 0);
+        for byte in line.iter().chain(std::iter::repeat(&b'a')) {
+            if Instant::now() >= deadline {
+                break;
+            }
+            slow.retain_mut(|stream| stream.write_all(&[*byte]).is_ok());
+            sent += 1;
+            let query = "GET /announce?info_hash=aaaaaaaaaaaaaaaaaaaa&peer_id=bbbbbbbbbbbbbbbbbbbb&port=1&left=0";
+            let reply = http::send(target, query, "");
+            failed += u64::from(!reply.is_ok_and(|reply| reply.contains(b"8:interval")));
+            sleep(Duration::from_millis(100));
+        }
+        println!("{} slow connections are left after {sent} bytes", slow.len());
+        assert!(sent > 0, "no announce was sent");
+        figures.zero("failed HTTP announces", failed);
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn tolerates_unread_full_scrapes() {
+    let cluster = Cluster::start(&NODES, &["announce.full_scrape=true"]);
+    // At full scale, a separate list of info hashes per scrape would take 600 MB.
+    fill(&cluster, "eu-1", choose(1_000, 200_000));
+    attack_on(cluster, |cluster, deadline, _| {
+        let mut unread = Vec::new();
+        for from in 0..choose(40, 150) {
+            let mut stream = connect(cluster.announce("eu-1"), 0x6000 + from).unwrap();
+            stream.write_all(b"GET /scrape HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
+            unread.push(stream);
+        }
+        // Every scrape gets data or a failure reason. Peeking leaves the response unread.
+        for stream in &unread {
+            stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+            assert_eq!(stream.peek(&mut [0]).unwrap(), 1, "closed without a response");
+        }
+        sleep(deadline.saturating_duration_since(Instant::now()));
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn tolerates_misconfigured_node_in_restart_loop() {
+    attack(&[], |cluster, deadline, figures| {
+        let keys = format!("cluster.keys_dir=\"{}\"", cluster.dir.path().join("keys/eu-9").display());
+        let mut attempts = 0;
+        while attempts == 0 || Instant::now() < deadline {
+            let (status, log) = cluster.run_until_exit("eu-9", &[keys.clone(), "cluster.partitions=128".into()]);
+            assert_eq!(status.code(), Some(1), "{log}");
+            attempts += 1;
+        }
+        let members = cluster.status("eu-1")["members"].as_array().unwrap().len();
+        figures.check(&format!("members after {attempts} join attempts"), members, NODES.len(), members == NODES.len());
+    });
+}

@@ -1,0 +1,78 @@
+//! Failover from a killed or paused container under load.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use tidings_common::faults;
+use tidings_testkit::figures::{Figures, choose, is_full_scale};
+use tidings_testkit::load_report::MAX_LOAD_SECS;
+
+use super::cluster::{Cluster, NODES};
+use super::engine::{Compose, docker};
+use super::load::{self, LoadSpec, Loads, all_but};
+
+#[test]
+#[ignore = "needs docker"]
+fn killed_node_loses_no_peers() {
+    kill(&Cluster::start());
+}
+
+#[test]
+#[ignore = "needs docker, fault-injection"]
+#[should_panic(expected = "acknowledged peers missing")]
+fn detects_injected_peer_loss() {
+    kill(&Cluster::start_with(Compose::any().unwrap(), &[(faults::LOSE_PEERS_VAR, "1")]));
+}
+
+#[test]
+#[ignore = "needs docker"]
+fn paused_node_loses_no_peers() {
+    let cluster = Cluster::start();
+    let mut figures = Figures::default();
+    for node in choose(&NODES[2..3], &NODES[..]) {
+        fail(&cluster, &mut figures, "pause", node, || {
+            sleep(Duration::from_secs(choose(4, 8)));
+            docker(&["unpause", &cluster.container(node)]);
+        });
+        cluster.wait_ready();
+    }
+    figures.assert_passed();
+}
+
+fn kill(cluster: &Cluster) {
+    let mut figures = Figures::default();
+    for node in choose(&NODES[..1], &NODES[..]) {
+        // The load continues until gossip has detected the failure.
+        fail(cluster, &mut figures, "kill", node, || sleep(Duration::from_secs(6)));
+        docker(&["start", &cluster.container(node)]);
+        cluster.wait_ready();
+    }
+    figures.assert_passed();
+}
+
+/// Runs `docker COMMAND` on a node while clients announce to all other nodes.
+fn fail(cluster: &Cluster, figures: &mut Figures, command: &str, node: &str, then: impl FnOnce()) {
+    let others = all_but(node);
+    // One surviving node per region.
+    let verify_at: Vec<_> =
+        others.iter().copied().filter(|other| other.ends_with(&node[2..]) || other[..2] == node[..2]).collect();
+    let spec = LoadSpec {
+        seconds: choose(MAX_LOAD_SECS, 20),
+        at: &others,
+        verify_at: &verify_at,
+        verify_after: choose(10, 2),
+        failover: false,
+    };
+    let unreplicated = cluster.unreplicated(node);
+    let mut loads = Loads::start(cluster, &spec);
+    sleep(Duration::from_secs(choose(4, 6)));
+    // A paused node keeps its unreplicated records.
+    let max_lost = if command == "pause" { 0 } else { cluster.unreplicated(node) - unreplicated };
+    let failed_at = load::now_millis();
+    docker(&[command, &cluster.container(node)]);
+    then();
+    if !is_full_scale() {
+        loads.end();
+    }
+    load::check(figures, &format!("{command} {node}"), &loads.finish(), max_lost, Some(failed_at));
+}

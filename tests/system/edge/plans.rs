@@ -1,0 +1,250 @@
+//! Change plans on three sites: approvals, crash recovery and the audit log.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::thread::sleep;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tidings_api::{ApiClient, PlanRequest, Token};
+use tidings_edge::plans::{Plan, Submission};
+use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::http;
+use tidings_testkit::wait::wait_until;
+
+use super::sites::{SITES, Site, Sites, exclusive};
+
+const SERVICE: &str = "198.51.100.1";
+
+/// A directory of SSH keys for signing plans.
+pub struct Approvers(PathBuf);
+
+impl Approvers {
+    /// Ann, who has a second key, and Bob are allowed signers. The key `old` has expired, and `eve` is not listed.
+    pub fn new(dir: &Path) -> Self {
+        let approvers = Self(dir.join("approvers"));
+        fs::create_dir(&approvers.0).unwrap();
+        let key = |name: &str| {
+            let mut command = Command::new("ssh-keygen");
+            command.args(["-q", "-t", "ed25519", "-N", "", "-C", name, "-f"]).arg(approvers.0.join(name));
+            assert!(command.status().unwrap().success());
+            let key = fs::read_to_string(approvers.0.join(format!("{name}.pub"))).unwrap();
+            key.split(' ').take(2).collect::<Vec<_>>().join(" ")
+        };
+        let [ann, second, bob, old, _eve] = ["ann", "second", "bob", "old", "eve"].map(key);
+        let signers = format!(
+            "ann {ann}\n\nann {second}\nbob namespaces=\"tidings-plan\" {bob}\nold valid-before=\"20250101Z\" {old}\n"
+        );
+        fs::write(dir.join("signers"), signers).unwrap();
+        approvers
+    }
+
+    fn sign_for(&self, namespace: &str, name: &str, plan: &str) -> String {
+        let mut command = Command::new("ssh-keygen");
+        command.args(["-q", "-Y", "sign", "-n", namespace, "-f"]).arg(self.0.join(name));
+        fs::write(self.0.join("text"), plan).unwrap();
+        let text = fs::File::open(self.0.join("text")).unwrap();
+        let output = command.stdin(text).stderr(Stdio::null()).output().unwrap();
+        assert!(output.status.success());
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn sign(&self, name: &str, plan: &str) -> String {
+        self.sign_for("tidings-plan", name, plan)
+    }
+
+    /// Plans a change at a site, has Ann and Bob approve it, and executes it.
+    pub fn approve_and_execute(&self, site: &Site, change: &[&str]) {
+        let plan = plan(site, change);
+        let signatures = ["ann", "bob"].map(|name| self.sign(name, &plan));
+        let (code, text, error) = run(self.execute(site, &plan, &signatures));
+        assert_eq!(code, Some(0), "{change:?}: {text}{error}");
+    }
+
+    /// Builds a `tidings edge execute` command.
+    fn execute(&self, site: &Site, plan: &str, signatures: &[String]) -> Command {
+        let write = |name: String, text: &str| {
+            fs::write(self.0.join(&name), text).unwrap();
+            self.0.join(name).display().to_string()
+        };
+        let mut arguments = vec!["execute".to_owned(), write("plan.json".into(), plan)];
+        arguments.extend(signatures.iter().enumerate().map(|(at, text)| write(format!("{at}.sig"), text)));
+        site.edge_command(&arguments.iter().map(String::as_str).collect::<Vec<_>>())
+    }
+}
+
+/// Returns the exit code, stdout and stderr.
+fn run(mut command: Command) -> (Option<i32>, String, String) {
+    let output = command.output().unwrap();
+    let [out, error] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
+    (output.status.code(), out, error)
+}
+
+fn plan(site: &Site, change: &[&str]) -> String {
+    let (code, plan, error) = run(site.edge_command(&[&["plan", "--reason", "an exercise"], change].concat()));
+    assert_eq!(code, Some(0), "{change:?}: {error}");
+    plan
+}
+
+/// Publishes a plan through the admin API, bypassing the CLI's validation.
+fn publish(sites: &Sites, plan: &str, signatures: Vec<String>) {
+    let text = serde_json::to_string(&Submission { plan: plan.to_owned(), signatures }).unwrap();
+    let token = Token::read(&sites.dir().join("keys/site-1/admin-token")).unwrap();
+    let request = PlanRequest { text, author: "eve".into(), reason: "none".into() };
+    sites.sites[0].enter(|| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(ApiClient::new("127.0.0.1:7070", Some(token)).publish_plan(&request)).unwrap();
+    });
+}
+
+fn audits(sites: &Sites) -> Vec<String> {
+    (1..=SITES)
+        .map(|number| {
+            fs::read_to_string(sites.dir().join(format!("site{number}.plans/audit.jsonl"))).unwrap_or_default()
+        })
+        .collect()
+}
+
+/// Waits until all sites have recorded the same plans, and returns their number.
+fn wait_recorded(sites: &Sites, min_records: usize) -> usize {
+    let recorded = || {
+        let audits = audits(sites);
+        audits
+            .iter()
+            .all(|audit| audit == &audits[0] && audit.lines().count() >= min_records)
+            .then(|| audits[0].lines().count())
+    };
+    wait_until("all sites have recorded the same plans", || recorded().is_some());
+    recorded().unwrap()
+}
+
+#[test]
+#[ignore = "needs root, ip, bird, birdc, ssh-keygen"]
+fn sites_execute_only_approved_plans() {
+    let _guard = exclusive();
+    let mut sites = Sites::start_cluster();
+    let approvers = Approvers::new(sites.dir());
+    wait_until("the sites are one cluster", || sites.sites.iter().all(Site::is_cluster_healthy));
+    sites.wait_chosen(SERVICE, 1);
+
+    let old = plan(&sites.sites[0], &["drain", "site-3"]);
+    assert_rejections(&sites, &approvers);
+    let recorded = wait_recorded(&sites, 1);
+    assert_eq!(sites.chosen(SERVICE), Some(1), "a rejected plan moved traffic");
+
+    // Kill the command and one agent at successively later points.
+    let promote = plan(&sites.sites[0], &["promote", "site-2"]);
+    let signatures = [approvers.sign("ann", &promote), approvers.sign("bob", &promote)];
+    for step in 0..choose(8, 40) {
+        let mut execution = approvers.execute(&sites.sites[0], &promote, &signatures).spawn().unwrap();
+        sleep(Duration::from_millis(step * choose(60, 15)));
+        execution.kill().unwrap();
+        execution.wait().unwrap();
+        let agent = &mut sites.sites[step as usize % SITES];
+        agent.agent.signal(Signal::KILL);
+        agent.restart_agent();
+    }
+    let (code, text, error) = run(approvers.execute(&sites.sites[0], &promote, &signatures));
+    assert_eq!(code, Some(0), "{text}{error}{}", sites.logs());
+    sites.wait_chosen(SERVICE, 2);
+    wait_until("the admin API reports both depreferenced sites", || {
+        let nodes = sites.sites[1].enter(|| http::get("127.0.0.1:7070".parse().unwrap(), "/api/v1/nodes"));
+        nodes.text().matches("\"site_depreferenced\"").count() == 2
+    });
+    let more = wait_recorded(&sites, recorded + 1) - recorded;
+    let mut figures = Figures::default();
+    figures.check("audit records of a repeatedly interrupted plan", more, 1, more == 1);
+    assert_eq!(more, 1, "{}", audits(&sites)[0]);
+
+    // Superseded and replayed plans are rejected.
+    let (code, _, error) = run(approvers.execute(&sites.sites[0], &old, &[]));
+    assert!(code == Some(2) && error.contains("superseded by another approved plan"), "{error}");
+    let mut again: Plan = serde_json::from_str(&plan(&sites.sites[0], &["drain", "site-2"])).unwrap();
+    again.nonce = serde_json::from_str::<Plan>(&promote).unwrap().nonce;
+    let (code, _, error) = run(approvers.execute(&sites.sites[0], &again.text(), &[]));
+    assert!(code == Some(2) && error.contains("nonce already used"), "{error}");
+
+    withdraw(&sites, &approvers);
+    emergency(&sites, &approvers);
+    tamper(&sites);
+    figures.assert_passed();
+}
+
+/// Both the CLI and every site must reject each invalid submission, with the same reason.
+fn assert_rejections(sites: &Sites, approvers: &Approvers) {
+    let site = &sites.sites[0];
+    let promote = plan(site, &["promote", "site-2"]);
+    let sign = |name| approvers.sign(name, &promote);
+    let altered = promote.replace("an exercise", "an  exercise");
+    let nothing = Plan { changes: Default::default(), ..serde_json::from_str(&promote).unwrap() }.text();
+    for (plan, signatures, reason) in [
+        (&promote, vec![], "0 of 2 required approvals"),
+        (&promote, vec![sign("ann"), sign("ann"), sign("second")], "1 of 2 required approvals"),
+        (&promote, vec![sign("ann"), approvers.sign_for("file", "second", &promote)], "wrong signature namespace"),
+        (&promote, vec![sign("ann"), sign("old")], "has expired or is not valid yet"),
+        (&promote, vec![sign("ann"), sign("eve")], "not an allowed signer"),
+        (&altered, vec![sign("ann"), sign("bob")], "signature does not match the plan"),
+        (&nothing, vec![approvers.sign("ann", &nothing), approvers.sign("bob", &nothing)], "no changes"),
+    ] {
+        let (code, _, error) = run(approvers.execute(site, plan, &signatures));
+        assert!(code == Some(2) && error.contains(reason), "{reason}: {error}");
+        publish(sites, plan, signatures);
+        wait_until(&format!("all sites reject the plan: {reason}"), || {
+            audits(sites).iter().all(|audit| audit.contains(reason))
+        });
+    }
+    let (code, _, error) = run(site.edge_command(&["plan", "--reason", "x", "withdraw", "site-1", "site-2"]));
+    assert!(code == Some(2) && error.contains("would leave 1 of 3 sites with a route"), "{error}");
+}
+
+/// Withdraws and restores the fallback route of a site.
+fn withdraw(sites: &Sites, approvers: &Approvers) {
+    let has_route = || {
+        let mut command = Command::new("birdc");
+        command.arg("-s").arg(sites.dir().join("router.ctl")).args(["show", "route", "protocol", "site1"]);
+        String::from_utf8(command.output().unwrap().stdout).unwrap().contains("198.51.100.0/24")
+    };
+    assert!(has_route(), "a depreferenced site must keep its fallback route");
+    approvers.approve_and_execute(&sites.sites[1], &["withdraw", "site-1"]);
+    wait_until("the route of site 1 is gone", || !has_route());
+    let (code, _, error) = run(approvers.execute(&sites.sites[1], &plan(&sites.sites[1], &["resume", "site-1"]), &[]));
+    assert_eq!(code, Some(0), "{error}");
+    wait_until("the route of site 1 is back", has_route);
+}
+
+/// One approval starts emergency mode, which then expires.
+fn emergency(sites: &Sites, approvers: &Approvers) {
+    let site = &sites.sites[1];
+    let plan = plan(site, &["emergency", "--for", "15s"]);
+    let (code, _, error) = run(approvers.execute(site, &plan, &[approvers.sign("ann", &plan)]));
+    assert_eq!(code, Some(0), "{error}");
+    let is_on = |site: &Site| {
+        site.enter(|| http::get("127.0.0.1:7070".parse().unwrap(), "/metrics"))
+            .text()
+            .contains("\ntidings_emergency_mode 1")
+    };
+    wait_until("all nodes are in emergency mode", || sites.sites.iter().all(is_on));
+    wait_until("emergency mode expires", || !sites.sites.iter().any(is_on));
+}
+
+/// Every change to the audit log is detected.
+fn tamper(sites: &Sites) {
+    let path = sites.dir().join("site3.plans/audit.jsonl");
+    let verify = || run(sites.sites[2].edge_command(&["audit", "verify"]));
+    assert_eq!(verify().0, Some(0), "{}", verify().2);
+    let text = fs::read_to_string(&path).unwrap();
+    let lines: Vec<&str> = text.split_inclusive('\n').collect();
+    let moved = [&[lines[1], lines[0]], &lines[2..]].concat().concat();
+    for (kind, changed) in [
+        ("changed", text.replacen("an exercise", "no exercise", 1)),
+        ("removed", lines[1..].concat()),
+        ("cut off", lines[..lines.len() - 1].concat()),
+        ("moved", moved),
+    ] {
+        fs::write(&path, changed).unwrap();
+        let (code, _, error) = verify();
+        assert!(code == Some(1) && error.contains("was modified"), "{kind}: {error}");
+    }
+    fs::write(&path, text).unwrap();
+}

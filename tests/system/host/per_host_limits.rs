@@ -1,0 +1,77 @@
+//! With the default per-host limits, one client cannot exhaust a node's peer capacity, connections or memory.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+
+use socket2::{Domain, Socket, Type};
+use tidings_testkit::binary::command;
+use tidings_testkit::http;
+use tidings_testkit::tracker::TrackerProcess;
+use tidings_testkit::udp_client::{Announce, Client, HASH, leecher};
+use tidings_testkit::wait::{WAIT_TIMEOUT, wait_until};
+
+const ATTACKER: [u8; 4] = [127, 77, 0, 1];
+
+fn start(setting: &str) -> TrackerProcess {
+    TrackerProcess::start(&["announce.threads=1", setting].map(String::from))
+}
+
+/// Sends `bytes` on a new connection from the attacker's address, with a small receive buffer.
+fn send(tracker: &TrackerProcess, bytes: &[u8]) -> TcpStream {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.bind(&SocketAddr::from((ATTACKER, 0)).into()).unwrap();
+    socket.set_recv_buffer_size(4096).unwrap();
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    socket.connect(&tracker.http[0].into()).unwrap();
+    let mut stream = TcpStream::from(socket);
+    // The node may have closed it already.
+    let _ = stream.write_all(bytes);
+    stream
+}
+
+#[test]
+#[ignore = "slow"]
+fn one_host_cannot_fill_the_store() {
+    let tracker = start("limits.max_peers=2000");
+    let attacker = Client::from_address(tracker.udp[0], ATTACKER);
+    for port in 1..=2_100 {
+        attacker.announce(&Announce { info_hash: [(port % 50) as u8; 20], num_want: 0, ..leecher(port) });
+    }
+    let good = Client::new(tracker.udp[0]);
+    good.announce(&Announce { left: 0, ..leecher(1) });
+    let seeder = SocketAddr::new(tracker.udp[0].ip(), 1);
+    assert_eq!(good.announce(&leecher(2)).peers, [seeder], "another host's seeder was rejected");
+}
+
+#[test]
+#[ignore = "slow"]
+fn one_host_cannot_hold_all_connections() {
+    let tracker = start("limits.max_http_connections=32");
+    let _slow: Vec<_> = (0..32).map(|_| send(&tracker, b"GET /announce?info_hash=")).collect();
+    wait_until("all are accepted", || tracker.metrics().sum("tidings_http_connections_accepted_total", &[]) >= 32.0);
+    let reply = http::send(tracker.http[0], &format!("GET {}", http::announce_target(&HASH, 1, "")), "");
+    assert_eq!(reply.expect("another host must still be served").status, 200);
+}
+
+#[test]
+#[ignore = "slow"]
+fn unread_full_scrapes_use_bounded_memory() {
+    let tracker = start("announce.full_scrape=true");
+    // Each swarm list takes 2 MB, and the response does not fit in the socket buffers.
+    let fill = format!("load --target udp://{} --fill --duration 0s --swarms 100000 --peers 100000", tracker.udp[0]);
+    let output = command(None).args(fill.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let (before, _) = tracker.memory();
+
+    let (mut unread, mut begun) = (Vec::new(), 0);
+    for _ in 0..100 {
+        let mut stream = send(&tracker, b"GET /scrape HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
+        // Receiving 1 KiB proves that the list was allocated; a rejection is shorter.
+        begun += u32::from(stream.read_exact(&mut [0; 1024]).is_ok());
+        unread.push(stream);
+    }
+    let grown = tracker.memory().1.saturating_sub(before) >> 20;
+    println!("{begun} unread full scrapes take {grown} MiB");
+    assert!(begun > 0, "all full scrapes were rejected");
+    assert!(grown <= 64, "memory grew by {grown} MiB");
+}
