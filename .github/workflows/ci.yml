@@ -15,11 +15,22 @@ concurrency:
 jobs:
   check:
     runs-on: ubuntu-24.04
-    # As root on Debian, tests/run installs what it needs; network namespaces and the Docker engine need it, too.
+    # As root on Debian, tests/setup installs the test tools. The container tests need an engine that shares the job's
+    # network and file system, so it runs inside the job.
     container:
       image: rust:1.95-bookworm
-      options: --privileged --volume /var/run/docker.sock:/var/run/docker.sock
-    timeout-minutes: 60
+      options: --privileged --init --volume /var/lib/docker
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+      - run: apt-get update && apt-get install -y docker.io docker-compose && service docker start
       - run: .ci/run
+
+  # The only job that builds the AWS SDK.
+  route53:
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - run: tests/acceptance edge-route53

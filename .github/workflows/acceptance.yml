@@ -1,0 +1,32 @@
+name: Acceptance
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  acceptance:
+    runs-on: ubuntu-24.04
+    # As root on Debian, tests/setup installs the test tools. The container tests need an engine that shares the job's
+    # network and file system, so it runs inside the job.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init --volume /var/lib/docker
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: [node, cluster, containers, edge, fuzz]
+    steps:
+      - uses: actions/checkout@v4
+      - run: apt-get update && apt-get install -y docker.io docker-compose && service docker start
+      - run: tests/acceptance ${{ matrix.suite }}
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: ${{ matrix.suite }}
+          path: target/acceptance
