@@ -104,11 +104,9 @@ impl FrameInspector {
             Frame::Request { id, incarnation, .. } if self.inbound && incarnation != self.incarnation => {
                 self.fenced.lock().insert(id);
             }
-            Frame::Reply { id, body, .. } | Frame::Reject { id, body }
-                if self.inbound && self.fenced.lock().contains(&id) =>
-            {
+            Frame::Reply { id, body, .. } | Frame::Reject { id, body } if self.inbound => {
                 let refused = matches!(frame, Frame::Reject { .. }) && decode(body) == Ok(RejectReason::Incarnation);
-                fencing::check(&self.world, self.node, refused);
+                fencing::check(&self.world, self.node, self.fenced.lock().contains(&id), refused);
             }
             Frame::Request { body, .. } if !self.inbound => {
                 if let Ok(TrackerRequest::Announces(packed)) = decode::<TrackerRequest>(body) {

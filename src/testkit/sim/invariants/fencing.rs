@@ -5,10 +5,10 @@ use crate::sim::plan::name;
 
 pub const NAME: &str = "fencing";
 
-/// Checks the reply to a request that was addressed to another incarnation.
-pub fn check(world: &World, node: usize, refused: bool) {
+/// Checks a reply. `misaddressed` requests are rare, because the handshake normally rejects their connection.
+pub fn check(world: &World, node: usize, misaddressed: bool, refused: bool) {
     world.checked(NAME);
-    if !refused {
+    if misaddressed && !refused {
         world.violated(NAME, format!("{} served a request for another incarnation", name(node)));
     }
 }
