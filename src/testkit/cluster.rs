@@ -221,6 +221,13 @@ impl Cluster {
         self.nodes.get_mut(node).is_some_and(|node| node.child.try_wait().unwrap().is_none())
     }
 
+    /// Resumes a paused node and waits out the second in which it drops announces that may predate the pause.
+    pub fn resume(&mut self, node: &str) {
+        self.signal(node, Signal::CONT);
+        wait_for(&format!("{node} resumes"), || self.try_status(node));
+        std::thread::sleep(std::time::Duration::from_millis(1500));
+    }
+
     /// Runs `tidings leave` and waits for the node to exit successfully.
     pub fn leave(&mut self, node: &str) {
         let region = node.split_once('-').unwrap().0;

@@ -208,8 +208,11 @@ mod tests {
         assert_eq!([admit("127.0.0.1"), admit("127.0.0.1")], [Ok(()); 2]);
         access.replace(FileLists::default());
         assert_eq!(admit("203.0.113.9"), Ok(()));
-        access.emergency.set_end(6_000, NOW);
-        assert_eq!(admit("203.0.113.10"), Err(Rejection::ClientRateLimit), "the limit is now 0.25 per second");
+        let request = ClientRequest { ip: [203, 0, 113, 10].into(), operation: ANNOUNCE };
+        let admit_after = |millis| Admission::new(&access, NOW.uptime + Duration::from_millis(millis)).check(&request);
+        access.emergency.set_end(NOW.wall_millis + 60_000, NOW);
+        let results = [0, 3_900, 4_100].map(|millis| admit_after(millis).map(|_| ()));
+        assert_eq!(results, [Ok(()), Err(Rejection::ClientRateLimit), Ok(())], "the limit is now 0.25 per second");
     }
 
     #[test]

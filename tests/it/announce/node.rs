@@ -19,6 +19,7 @@ pub struct TestClock {
 }
 
 impl TestClock {
+    /// Advances the wall clock only, because the node would take a jump in uptime for a process pause.
     pub fn advance(&self, by: Duration) {
         self.ahead_millis.fetch_add(by.as_millis() as u64, Relaxed);
     }
@@ -33,7 +34,7 @@ impl Clock for TestClock {
     fn now(&self) -> Now {
         let Now { uptime, wall_millis } = self.frozen.get().copied().unwrap_or_else(|| self.system.now());
         let ahead = self.ahead_millis.load(Relaxed);
-        Now { uptime: uptime + Duration::from_millis(ahead), wall_millis: wall_millis + ahead }
+        Now { uptime, wall_millis: wall_millis + ahead }
     }
 }
 

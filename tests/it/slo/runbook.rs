@@ -92,14 +92,17 @@ pub fn spans(text: &str) -> impl Iterator<Item = String> {
     outside.map(|span| span.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// Splits a line into shell words, honouring quotes that are not nested.
+/// Splits a line into shell words, honouring quotes.
 fn words(line: &str) -> Vec<String> {
-    let mut words = Vec::new();
-    for (at, part) in line.split(['\'', '"']).enumerate() {
-        match at % 2 {
-            0 => words.extend(part.split_whitespace().map(str::to_owned)),
-            _ => words.push(part.to_owned()),
+    let (mut words, mut quote) = (vec![String::new()], None);
+    for c in line.chars() {
+        match quote {
+            Some(open) if c == open => quote = None,
+            None if c == '"' || c == '\'' => quote = Some(c),
+            None if c.is_whitespace() => words.push(String::new()),
+            _ => words.last_mut().unwrap().push(c),
         }
     }
+    words.retain(|word| !word.is_empty());
     words
 }

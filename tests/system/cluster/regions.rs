@@ -99,7 +99,7 @@ fn unreachable_owner_yields_marked_stale_replies() {
     assert!(cluster.replies_from("eu-1", "stale") >= 2.0 * stale as f64, "both HTTP and UDP must be counted");
 
     // The owner resumes and receives the announces that eu-1 accepted meanwhile.
-    cluster.signal("eu-2", Signal::CONT);
+    cluster.resume("eu-2");
     cluster.wait_ready();
     wait_until("no reply is stale", || {
         swarms.iter().all(|swarm| !http::announce(frontend, swarm, 3333, "").head.contains("x-tidings-stale"))
