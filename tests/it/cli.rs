@@ -11,8 +11,8 @@ use tidings_testkit::binary::command;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
 
-/// Disables startup retries.
-const NO_RETRY: [&str; 2] = ["--set", "node.startup_timeout=0s"];
+/// Disables startup retries, and avoids a warning on hosts with a low open file limit.
+const FAIL_FAST: [&str; 4] = ["--set", "node.startup_timeout=0s", "--set", "limits.max_http_connections=256"];
 
 /// Runs the binary with only the given environment. Returns the exit code, standard output and standard error.
 fn run(arguments: &[&str], variables: &[(&str, &str)]) -> (i32, String, String) {
@@ -98,7 +98,7 @@ fn port_conflict_names_the_setting() {
     let addr = taken.local_addr().unwrap();
     let free = ["--set", "announce.udp_listen=[\"127.0.0.1:0\"]", "--set", "announce.http_listen=[\"127.0.0.1:0\"]"];
     let (code, output, errors) =
-        run(&[&free[..], &NO_RETRY, &["--set", &format!("admin.listen={addr}")]].concat(), &[]);
+        run(&[&free[..], &FAIL_FAST, &["--set", &format!("admin.listen={addr}")]].concat(), &[]);
     assert_eq!(
         (code, output.as_str(), errors.as_str()),
         (
@@ -131,7 +131,7 @@ fn detects_port_conflict_despite_reuseport() {
             "error: cannot listen on {transport} {addr}: the port is in use; \
              stop the other program or choose another port in {key}\n"
         );
-        assert_eq!(run(&[&free[..], &NO_RETRY, &["--set", &taken]].concat(), &[]), (1, String::new(), message));
+        assert_eq!(run(&[&free[..], &FAIL_FAST, &["--set", &taken]].concat(), &[]), (1, String::new(), message));
     }
 }
 

@@ -325,6 +325,8 @@ fn unusable_data_dir_gives_one_line_error() {
         let mut command = command(None);
         command.args(["serve", "--set", "announce.udp_listen=[\"127.0.0.1:0\"]", "--set", "announce.http_listen=[]"]);
         command.args(["--set", "node.startup_timeout=0s", "--set", "admin.listen=off"]);
+        // Avoids a warning on hosts with a low open file limit.
+        command.args(["--set", "limits.max_http_connections=256"]);
         command.args(["--set", &format!("node.data_dir=\"{}\"", path.display())]);
         let output = command.output().unwrap();
         let errors = String::from_utf8(output.stderr).unwrap();
