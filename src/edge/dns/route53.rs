@@ -30,7 +30,7 @@ const PROPAGATION_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const CONFLICTS: [&str; 3] = ["not found", "already exists", "do not match"];
 
 /// A hosted zone.
-pub struct Route53 {
+pub(crate) struct Route53 {
     zone: String,
     client: Client,
     /// The id of the last change.
@@ -39,7 +39,7 @@ pub struct Route53 {
 
 impl Route53 {
     /// `zone` is the hosted zone ID, and `credentials` is `ACCESS_KEY_ID SECRET`. `endpoint` selects an emulator.
-    pub fn new(zone: &str, credentials: &str, endpoint: Option<String>) -> Result<Self, DnsError> {
+    pub(crate) fn new(zone: &str, credentials: &str, endpoint: Option<String>) -> Result<Self, DnsError> {
         let mut words = credentials.split_whitespace();
         let (Some(id), Some(secret), None) = (words.next(), words.next(), words.next()) else {
             return Err(DnsError::Credentials);
