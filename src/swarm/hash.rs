@@ -34,3 +34,11 @@ impl std::fmt::Debug for KeyedHash {
         f.write_str("KeyedHash(..)")
     }
 }
+
+/// A fast, unkeyed permutation of 64-bit values: the MurmurHash3 finalizer with the constants of Stafford's variant 13.
+#[inline]
+pub fn mix(mut z: u64) -> u64 {
+    z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+    z ^ (z >> 31)
+}

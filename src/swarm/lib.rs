@@ -3,6 +3,7 @@
 #![warn(unreachable_pub)]
 
 mod busiest;
+mod digest;
 mod hash;
 mod hosts;
 mod index;
@@ -18,7 +19,8 @@ mod store;
 mod tests;
 
 pub use busiest::{Busiest, SAMPLED, Sampler};
-pub use hash::KeyedHash;
+pub use digest::{Checksum, Digest, EPOCH_MILLIS, item_id};
+pub use hash::{KeyedHash, mix};
 pub use index::scan_order;
 pub use partition::{Partition, PartitionCount, SwarmKey};
 pub use quota::{Quota, Totals};

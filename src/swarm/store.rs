@@ -1,5 +1,6 @@
 //! The swarm store: announces, peer selection, expiry and quota enforcement.
 
+mod expiry;
 mod partitions;
 mod replicated;
 
@@ -10,7 +11,9 @@ use std::sync::atomic::Ordering::Relaxed;
 pub use replicated::Merged;
 use tidings_protocol::{Announce, Counts, Event, InfoHash};
 
+use self::expiry::SweepCursor;
 use super::PartitionCount;
+use super::digest::Digest;
 use super::hash::KeyedHash;
 use super::index::{Index, MAX_POSITIONS};
 use super::peers::{PeerSelection, Peers};
@@ -40,14 +43,6 @@ pub struct AppliedAnnounce<F: AddressFamily> {
     key: F::Key,
 }
 
-/// Progress of a sweep. Sweeps run downwards, so the last swarm, which a removal moves into the gap, has already been
-/// visited.
-#[derive(Debug, Default)]
-struct SweepCursor {
-    swarms_left: usize,
-    records_left: usize,
-}
-
 /// One owner's swarms of one address family. Swarms are packed in a slab, with an index per partition so that each
 /// partition can be scanned or dropped independently.
 #[derive(Debug)]
@@ -56,6 +51,10 @@ pub struct Store<F: AddressFamily> {
     ttl: u16,
     quota: Arc<Quota>,
     swarms: Slab<Swarm<F>>,
+    /// For each swarm, a lower bound on [`Record::seen`]. Separate, so that a sweep reads two bytes per idle swarm.
+    oldest: Slab<Second>,
+    /// One per partition, or none unless [enabled](Store::enable_digests).
+    digests: Box<[Digest]>,
     /// One per partition. Indexes of other owners' partitions stay empty.
     indexes: Box<[Index]>,
     totals: Totals,
@@ -70,8 +69,25 @@ impl<F: AddressFamily> Store<F> {
     pub fn new(hash: KeyedHash, partitions: PartitionCount, ttl: u16, quota: Arc<Quota>) -> Self {
         debug_assert!(ttl <= Second::MAX_AGE - 60);
         let indexes = vec![Index::default(); usize::from(partitions.get())].into_boxed_slice();
-        let (swarms, totals, sweep) = (Slab::default(), Totals::default(), SweepCursor::default());
-        Self { hash, ttl, quota, swarms, indexes, totals, sweep, keeps_all_stops: false, keeps_in_region: false }
+        Self {
+            hash,
+            ttl,
+            quota,
+            swarms: Slab::default(),
+            oldest: Slab::default(),
+            digests: Box::default(),
+            indexes,
+            totals: Totals::default(),
+            sweep: SweepCursor::default(),
+            keeps_all_stops: false,
+            keeps_in_region: false,
+        }
+    }
+
+    /// Maintains a [`Digest`] of each partition from now on. The store must be empty.
+    pub fn enable_digests(&mut self) {
+        debug_assert!(self.is_empty());
+        self.digests = vec![Digest::default(); self.indexes.len()].into();
     }
 
     /// Enables tombstones for unknown peers. In a cluster, an older record from another node could otherwise resurrect
@@ -117,7 +133,9 @@ impl<F: AddressFamily> Store<F> {
         }
     }
 
-    /// Applies an announce of this family. `hash` is the keyed hash of its info hash, `time` a fresh clock reading.
+    /// Applies an announce of this family. `hash` is the keyed hash of its info hash, `time` a clock reading.
+    ///
+    /// The announce changes nothing if the peer's record is newer than `time`.
     pub fn announce(
         &mut self,
         hash: u64,
@@ -139,7 +157,8 @@ impl<F: AddressFamily> Store<F> {
         let known = at.and_then(|at| self.swarms[at].peers.get(key, &self.hash));
         let alive = known.filter(|record| !record.expired(now, self.ttl) && record.role() != Role::Stopped);
         let is_noop = role == Role::Stopped && alive.is_none() && !self.keeps_all_stops;
-        if is_noop || known.is_none() && !(self.admits(at) && self.admits_host(at, key)) {
+        let is_superseded = known.is_some_and(|record| record.stamp.time() > time);
+        if is_noop || is_superseded || known.is_none() && !(self.admits(at) && self.admits_host(at, key)) {
             let counts = at.map(|at| self.counts_at(at)).unwrap_or_default();
             return AppliedAnnounce { counts, change: None, role, at, key };
         }
@@ -155,7 +174,9 @@ impl<F: AddressFamily> Store<F> {
         );
         let record = Record { stamp, seen: now, key };
         let at = self.put(hash, announce.info_hash, at, known, record);
-        self.swarms[at].completed = self.swarms[at].completed.saturating_add(completes.into());
+        if completes {
+            self.update_completed(hash, at, |completed| completed.saturating_add(1));
+        }
         AppliedAnnounce {
             counts: self.counts_at(at),
             change: unchanged.is_none().then_some(record),
@@ -205,31 +226,6 @@ impl<F: AddressFamily> Store<F> {
         (at < self.len()).then(|| (self.swarms[at].info_hash, self.counts_at(at), self.swarms[at].peers.records()))
     }
 
-    /// Advances the removal of expired records and empty swarms by about `budget` records. Returns true when the pass
-    /// is complete.
-    pub fn sweep(&mut self, budget: usize, now: Second) -> bool {
-        let mut budget = budget;
-        if self.sweep.swarms_left == 0 {
-            self.sweep = SweepCursor { swarms_left: self.swarms.len(), records_left: usize::MAX };
-        }
-        self.sweep.swarms_left = self.sweep.swarms_left.min(self.swarms.len());
-        while budget > 0 && self.sweep.swarms_left > 0 {
-            let at = self.sweep.swarms_left - 1;
-            let from = self.sweep.records_left.min(self.swarms[at].peers.records().len());
-            let next = self.expire(at, from, budget, now);
-            if next > 0 {
-                self.sweep.records_left = next;
-                break;
-            }
-            budget = budget.saturating_sub(from.max(1));
-            self.sweep = SweepCursor { swarms_left: at, records_left: usize::MAX };
-            if self.swarms[at].peers.records().is_empty() {
-                self.remove(at);
-            }
-        }
-        self.sweep.swarms_left == 0
-    }
-
     /// Removes all records, counts them as expired and releases their quota. Returns their number.
     pub fn clear(&mut self) -> usize {
         let Totals { leechers, partial_seeds, seeders, stopped, refused, refused_hosts, expired, .. } = self.totals;
@@ -238,6 +234,8 @@ impl<F: AddressFamily> Store<F> {
         let mut old = Self::new(self.hash, self.partitions(), self.ttl, self.quota.clone());
         std::mem::swap(&mut self.swarms, &mut old.swarms);
         std::mem::swap(&mut self.indexes, &mut old.indexes);
+        self.oldest = Slab::default();
+        self.digests.fill(Digest::default());
         self.sweep = SweepCursor::default();
         let expired = expired + records as u64;
         self.totals = Totals { refused, refused_hosts, expired, ..Totals::default() };
@@ -248,7 +246,10 @@ impl<F: AddressFamily> Store<F> {
     pub fn heap_bytes(&self) -> usize {
         let swarms: usize = self.swarms.iter().map(|swarm| swarm.peers.heap_bytes()).sum();
         let indexes: usize = self.indexes.iter().map(Index::heap_bytes).sum();
-        swarms + indexes + size_of_val(&*self.indexes) + self.swarms.len() * size_of::<Swarm<F>>()
+        swarms
+            + indexes
+            + size_of_val(&*self.indexes)
+            + self.swarms.len() * (size_of::<Swarm<F>>() + size_of::<Second>())
     }
 
     fn partitions(&self) -> PartitionCount {
@@ -268,23 +269,13 @@ impl<F: AddressFamily> Store<F> {
         Counts { completed: self.swarms[at].completed, ..self.swarms[at].peers.counts() }
     }
 
-    /// Expires the peers of a small swarm eagerly. Large swarms are left to the sweep.
-    fn refresh(&mut self, at: usize, now: Second) {
-        if self.swarms[at].peers.is_small() {
-            self.expire(at, usize::MAX, usize::MAX, now);
+    fn update_completed(&mut self, hash: u64, at: usize, update: impl FnOnce(u32) -> u32) {
+        let old = self.swarms[at].completed;
+        self.swarms[at].completed = update(old);
+        let partition = self.partition(hash);
+        if let Some(digest) = self.digests.get_mut(partition) {
+            digest.update_completed::<F>(hash, old, self.swarms[at].completed);
         }
-    }
-
-    fn expire(&mut self, at: usize, from: usize, budget: usize, now: Second) -> usize {
-        let (totals, quota, hash) = (&mut self.totals, &self.quota, &self.hash);
-        self.swarms[at].peers.expire(from, budget, now, self.ttl, hash, |record| totals.expire(record, quota))
-    }
-
-    #[cold]
-    fn expire_where_selected(&mut self, at: usize, random: u64, now: Second) {
-        let (totals, quota, hash) = (&mut self.totals, &self.quota, &self.hash);
-        let on_remove = |record: &Record<F>| totals.expire(record, quota);
-        self.swarms[at].peers.expire_where_selected(random, now, self.ttl, hash, on_remove);
     }
 
     /// Whether the quota allows a new peer in the swarm at `at`, or in a new swarm.
@@ -320,6 +311,15 @@ impl<F: AddressFamily> Store<F> {
         known: Option<Record<F>>,
         record: Record<F>,
     ) -> usize {
+        let partition = self.partition(hash);
+        if let Some(digest) = self.digests.get_mut(partition)
+            && known.is_none_or(|known| known.stamp != record.stamp)
+        {
+            digest.insert(hash, &record);
+            if let Some(known) = &known {
+                digest.remove(hash, known);
+            }
+        }
         let quota = &*self.quota;
         match known {
             Some(known) => *self.totals.role(known.role()) -= 1,
@@ -333,7 +333,7 @@ impl<F: AddressFamily> Store<F> {
         quota.swarms.fetch_add(1, Relaxed);
         let at = self.swarms.len();
         self.swarms.push(Swarm { info_hash, completed: 0, peers: Peers::one(record) });
-        let partition = self.partition(hash);
+        self.oldest.push(record.seen);
         let (swarms, hash_key) = (&self.swarms, &self.hash);
         self.indexes[partition].insert(hash, at, |at| hash_key.info_hash(&swarms[at].info_hash));
         at
@@ -344,6 +344,7 @@ impl<F: AddressFamily> Store<F> {
         let hash_key = self.hash;
         let hash = hash_key.info_hash(&self.swarms[at].info_hash);
         let partition = self.partition(hash);
+        self.update_completed(hash, at, |_| 0);
         let swarms = &self.swarms;
         self.indexes[partition].remove(hash, at, |at| hash_key.info_hash(&swarms[at].info_hash));
         let last = self.swarms.len() - 1;
@@ -353,6 +354,7 @@ impl<F: AddressFamily> Store<F> {
             self.indexes[partition].relocate(moved, last, at);
         }
         self.swarms.swap_remove(at);
+        self.oldest.swap_remove(at);
         self.quota.swarms.fetch_sub(1, Relaxed);
     }
 }

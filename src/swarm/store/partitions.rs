@@ -5,10 +5,9 @@ use std::ops::RangeInclusive;
 use tidings_protocol::InfoHash;
 
 use super::Store;
-use crate::Partition;
 use crate::index::scan_order;
 use crate::record::{AddressFamily, Record};
-use crate::stamp::Role;
+use crate::{Digest, Partition};
 
 /// Maximum records dropped from a swarm per step. Each one costs an update of the host sketch.
 const MAX_DROPPED_PER_STEP: usize = 8192;
@@ -17,6 +16,16 @@ impl<F: AddressFamily> Store<F> {
     /// Returns the number of swarms in a partition.
     pub fn partition_len(&self, partition: Partition) -> usize {
         self.indexes.get(partition.index()).map_or(0, |index| index.len())
+    }
+
+    /// Returns the digest of a partition, or `None` unless digests are [enabled](Store::enable_digests).
+    pub fn digest(&self, partition: Partition) -> Option<&Digest> {
+        self.digests.get(partition.index())
+    }
+
+    /// Returns the digest of a partition for [scrubbing](Digest::begin_scrub).
+    pub fn digest_mut(&mut self, partition: Partition) -> Option<&mut Digest> {
+        self.digests.get_mut(partition.index())
     }
 
     /// Returns the swarms of a partition whose keyed hash is within `range` of [`scan_order`] and whose stripe (the top
@@ -62,8 +71,9 @@ impl<F: AddressFamily> Store<F> {
         // Removals invalidate positions, so resolve them to info hashes first.
         let swarms: Vec<InfoHash> = positions.into_iter().map(|at| self.swarms[at].info_hash).collect();
         for info_hash in swarms {
-            if let Some(at) = self.find(self.hash.info_hash(&info_hash), &info_hash) {
-                if !self.release_records(at) {
+            let hash = self.hash.info_hash(&info_hash);
+            if let Some(at) = self.find(hash, &info_hash) {
+                if !self.release_records(hash, at) {
                     return false;
                 }
                 self.remove(at);
@@ -72,25 +82,23 @@ impl<F: AddressFamily> Store<F> {
         self.partition_len(partition) == 0
     }
 
-    /// Subtracts a swarm's records from the totals and the quota, ahead of its removal. For a very large swarm, removes
-    /// only one step's worth and returns false.
-    fn release_records(&mut self, at: usize) -> bool {
-        let (peers, totals, quota) = (&mut self.swarms[at].peers, &mut self.totals, &self.quota);
+    /// Subtracts a swarm's records from the totals, the quota and the digest, ahead of its removal. For a very large
+    /// swarm, removes only one step's worth and returns false.
+    fn release_records(&mut self, hash: u64, at: usize) -> bool {
+        let partition = self.partition(hash);
+        let release = |record: &Record<F>| {
+            *self.totals.role(record.role()) -= 1;
+            self.quota.remove(std::slice::from_ref(record));
+            if let Some(digest) = self.digests.get_mut(partition) {
+                digest.remove(hash, record);
+            }
+        };
+        let peers = &mut self.swarms[at].peers;
         if peers.records().len() > MAX_DROPPED_PER_STEP {
-            peers.remove_last(MAX_DROPPED_PER_STEP, &self.hash, |record| {
-                *totals.role(record.role()) -= 1;
-                quota.remove(std::slice::from_ref(record));
-            });
+            peers.remove_last(MAX_DROPPED_PER_STEP, &self.hash, release);
             return false;
         }
-        let (counts, records) = (peers.counts(), peers.records().len());
-        let leechers = (counts.leechers - counts.partial_seeds) as usize;
-        let (partial_seeds, seeders) = (counts.partial_seeds as usize, counts.seeders as usize);
-        *totals.role(Role::Leecher) -= leechers;
-        *totals.role(Role::PartialSeed) -= partial_seeds;
-        *totals.role(Role::Seeder) -= seeders;
-        *totals.role(Role::Stopped) -= records - leechers - partial_seeds - seeders;
-        quota.remove(peers.records());
+        peers.records().iter().for_each(release);
         true
     }
 }

@@ -42,9 +42,12 @@ impl<F: AddressFamily> Store<F> {
 
     /// Raises a swarm's completed count to at least `completed`. Ignores unknown swarms.
     pub fn merge_completed(&mut self, info_hash: &InfoHash, completed: u32) {
-        if let Some(at) = self.find(self.hash.info_hash(info_hash), info_hash) {
-            let held = &mut self.swarms[at].completed;
-            *held = completed.max(*held);
+        if completed == 0 {
+            return;
+        }
+        let hash = self.hash.info_hash(info_hash);
+        if let Some(at) = self.find(hash, info_hash) {
+            self.update_completed(hash, at, |held| held.max(completed));
         }
     }
 
@@ -64,7 +67,13 @@ impl<F: AddressFamily> Store<F> {
         let completes = delta && changed && record.stamp.counted() && !live.is_some_and(|it| it.stamp.counted());
         let winner = live.map_or(record, |live| live.merge(record, now));
         let at = self.put(hash, info_hash, at, known, winner);
-        self.swarms[at].completed = self.swarms[at].completed.saturating_add(completes.into());
+        // Most deltas are fresh, and checking that first saves a cache miss.
+        if winner.seen != now && winner.seen.age(now) > self.oldest[at].age(now) {
+            self.oldest[at] = winner.seen;
+        }
+        if completes {
+            self.update_completed(hash, at, |completed| completed.saturating_add(1));
+        }
         Merged { kept: true, changed }
     }
 }

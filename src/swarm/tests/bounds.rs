@@ -198,3 +198,18 @@ fn announces_uncover_live_peers_without_sweep() {
         "the remainder is left to the sweep"
     );
 }
+
+#[test]
+fn sweep_skips_swarms_without_expired_records() {
+    let mut tracker = Tracker::<V4>::new();
+    (0..10_000).for_each(|number| _ = tracker.leecher(number % 10, number));
+    tracker.now += u64::from(TTL);
+    assert!(tracker.store.sweep(10, tracker.now()));
+
+    // After renewals, one pass finds the new expiry times.
+    (1..10_000).for_each(|number| _ = tracker.leecher(number % 10, number));
+    tracker.now += 1;
+    tracker.sweep_all();
+    assert_eq!(tracker.store.totals().expired, 1);
+    assert!(tracker.store.sweep(10, tracker.now()));
+}

@@ -1,6 +1,7 @@
 //! Store tests and their shared fixtures.
 
 mod bounds;
+mod digests;
 mod hosts;
 mod merging;
 mod model;
@@ -70,7 +71,8 @@ impl<F: AddressFamily> Tracker<F> {
     }
 
     fn with_quota(quota: Arc<Quota>) -> Self {
-        let store = Store::new(keyed_hash(), PartitionCount::new(4), TTL, quota);
+        let mut store = Store::new(keyed_hash(), PartitionCount::new(4), TTL, quota);
+        store.enable_digests();
         Self { store, clock: Hlc::default(), last: HlcTime::default(), change: None, now: 65_000, random: 1 }
     }
 
@@ -141,8 +143,5 @@ fn keys<F: AddressFamily>(compact: &[u8]) -> Vec<F::Key> {
 
 /// One step of SplitMix64.
 fn random(seed: u64) -> u64 {
-    let mut z = seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    z ^ (z >> 31)
+    mix(seed.wrapping_add(0x9E37_79B9_7F4A_7C15))
 }

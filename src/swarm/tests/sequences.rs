@@ -106,6 +106,7 @@ impl<F: AddressFamily> Pair<F> {
             Step::SweepAll => self.sweep_all(),
         }
         self.check();
+        assert!(!super::digests::scrub(&mut self.tracker.store), "a digest does not match its records");
     }
 
     fn announce(&mut self, swarm: u32, number: u32, event: Event, seeder: bool, num_want: u16) {
