@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use tidings_common::clock::Now;
 use tidings_node::partition::Partitions;
-use tidings_node::partition::anti_entropy::chunk::{MAX_CHUNK, chunk};
-use tidings_node::partition::anti_entropy::digest::{DigestWalk, Window};
-use tidings_node::partition::anti_entropy::scan::ScanScope;
+use tidings_node::partition::anti_entropy::chunk::ChunkWriter;
+use tidings_node::partition::anti_entropy::copy::SCAN_STEP;
+use tidings_node::partition::anti_entropy::scan::{ScanCursor, ScanScope};
 use tidings_node::partition::merge::merge_chunk;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, Hlc, HlcTime, KeyedHash, PartitionCount, Quota, Second, Store, V4};
@@ -208,7 +208,7 @@ fn longest_stall(measure_sweep: bool) -> Duration {
 /// Owner time per step of anti-entropy and handoff.
 fn copies(criterion: &mut Criterion) {
     let hash = KeyedHash::new(b"sixteen  secrets");
-    let mut group = criterion.benchmark_group("one step, digests of 2,048 and chunks of 4,096 records");
+    let mut group = criterion.benchmark_group("one step of 2,048 records");
     for (name, swarms) in [("swarms of two", PEERS / 2 / 16), ("one swarm", 1)] {
         let quota = Arc::new(Quota::new(usize::MAX, usize::MAX, usize::MAX));
         let mut partitions = Partitions::new(hash, PartitionCount::new(16), TTL, &quota);
@@ -220,24 +220,15 @@ fn copies(criterion: &mut Criterion) {
             partitions.v4.announce(hash, &announce, key, Second::new(0), HlcTime::from_millis(5_000));
         }
         let partition = PartitionCount::new(16).partition(hash.info_hash(&announce(0, 0).info_hash));
-        let window = Window { from: 0, to: u64::MAX };
-        let mut walk = DigestWalk::new(partition, window);
-        group.bench_function(format!("digest, {name}"), |bencher| {
-            bencher.iter(|| {
-                if walk.step(&partitions, Now::default(), DigestWalk::STEP) {
-                    walk = DigestWalk::new(partition, window);
-                }
-            });
-        });
-        let scope = ScanScope { partition, buckets: u64::MAX, budget: MAX_CHUNK, shareable_only: false };
-        let mut cursor = Vec::new();
-        group.bench_function(format!("chunk, {name}"), |bencher| {
-            bencher.iter(|| {
-                let chunk = chunk(&partitions, Now::default(), &cursor, scope);
-                cursor = chunk.map(|it| it.next).unwrap_or_default();
-            });
-        });
-        let batch = chunk(&partitions, Now::default(), &[], scope).unwrap_or_default().batch;
+        let scope = ScanScope { partition, buckets: u64::MAX, budget: SCAN_STEP, shareable_only: false };
+        let mut cursor = ScanCursor::START;
+        let mut step = || {
+            let mut writer = ChunkWriter::unfiltered(&partitions, Now::default());
+            cursor = cursor.scan(&partitions, scope, &mut writer).unwrap_or(ScanCursor::START);
+            writer.batch.into_bytes()
+        };
+        let batch = step();
+        group.bench_function(format!("chunk, {name}"), |bencher| bencher.iter(&mut step));
         group.bench_function(format!("merge of a chunk, {name}"), |bencher| {
             bencher.iter(|| black_box(merge_chunk(&batch, 0, &mut partitions, Now::default())));
         });

@@ -10,6 +10,7 @@
 pub mod announces;
 mod frame;
 mod message;
+mod pull;
 mod replication;
 mod tracker;
 
@@ -18,6 +19,7 @@ pub use frame::{
     Frame, FrameError, Opening, Parsed, RequestTraces, Welcome, decode, parse, traces, write_hello, write_ping,
     write_pong, write_refuse, write_reject, write_reply, write_request, write_welcome,
 };
-pub use message::{Hello, RejectReason, Request, ServiceId};
-pub use replication::{BUCKETS, ReplicationReply, ReplicationRequest};
+pub use message::{Class, Hello, RejectReason, Request, ServiceId};
+pub use pull::{BUCKETS, PullReply, PullRequest, Selection, Window};
+pub use replication::{ReplicationReply, ReplicationRequest};
 pub use tracker::{TrackerReply, TrackerRequest};

@@ -5,9 +5,7 @@ use serde_bytes::ByteBuf;
 use tidings_swarm::Partition;
 
 use super::message::{Request, ServiceId};
-
-/// Number of buckets in a partition digest.
-pub const BUCKETS: usize = 64;
+use super::pull::{PullReply, PullRequest};
 
 /// A request from another holder of a partition.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
@@ -24,41 +22,32 @@ pub enum ReplicationRequest {
         /// Packed records, grouped by swarm.
         records: ByteBuf,
     },
-    /// Computes the digest of the records in a time window. Yields [`ReplicationReply::Digest`].
-    Digest {
-        partition: Partition,
-        /// Inclusive start of the window, in milliseconds of the hybrid logical clock.
-        from: u64,
-        /// Exclusive end of the window, in milliseconds of the hybrid logical clock.
-        to: u64,
-    },
-    /// Reads a page of records. Yields [`ReplicationReply::Chunk`].
-    Fetch {
-        partition: Partition,
-        /// Bit mask of the requested buckets.
-        buckets: u64,
-        /// Empty in the first request, then `next` of the previous chunk.
-        cursor: ByteBuf,
-    },
+    /// One step of anti-entropy or handoff. Yields [`ReplicationReply::Pull`].
+    Pull(Partition, PullRequest),
 }
 
 /// The reply to a [`ReplicationRequest`].
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 pub enum ReplicationReply {
     Done,
-    /// One checksum for each of the [`BUCKETS`].
-    Digest(Vec<u64>),
-    Chunk {
-        /// Packed records, grouped by swarm.
-        records: ByteBuf,
-        /// Cursor of the next chunk; empty after the last one.
-        next: ByteBuf,
+    Pull {
+        reply: PullReply,
+        /// The source has a backlog of deltas for the puller.
+        backlogged: bool,
     },
 }
 
 impl Request for ReplicationRequest {
     const SERVICE: ServiceId = ServiceId(2);
     type Reply = ReplicationReply;
+
+    fn size_hint(&self) -> usize {
+        match self {
+            Self::Deltas { records, .. } => records.len(),
+            // Any step of a pull may have a large reply.
+            _ => 100_000,
+        }
+    }
 
     /// A revoked node gets no more data, but may still deliver changes that it has acknowledged to clients.
     fn is_allowed_after_revocation(&self) -> bool {

@@ -1,17 +1,17 @@
-//! Server side of replication and anti-entropy: merges incoming deltas, and serves digests and chunks.
+//! Server side of replication and anti-entropy: merges incoming deltas, and gives pulls access to the owners.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_cluster::rpc::RejectReason;
+use tidings_common::clock::{Clock, Now};
 use tidings_common::telemetry::trace::Steps;
 use tidings_common::telemetry::trace::names::span;
 use tidings_protocol::InfoHash;
 use tidings_swarm::Partition;
 
-use crate::partition::anti_entropy::chunk::{self, Chunk};
-use crate::partition::anti_entropy::digest::{DigestWalk, Window};
-use crate::partition::anti_entropy::scan::ScanScope;
+use crate::partition::anti_entropy::copy::{LocalCopy, OwnerUnavailable};
 use crate::partition::merge::{self, AnyRecord};
 use crate::partition::owner::{OwnerMessage, Owners, Partitions};
 use crate::partition::record_codec::{self, Malformed, RecordBatch};
@@ -66,17 +66,19 @@ pub(crate) fn merge_deltas(
     let pending = Arc::new(Mutex::new(PendingMerges { running, rejected: false, done: Some(done) }));
     for (handle, batch) in handles.iter().zip(by_owner).filter(|(_, batch)| !batch.is_empty()) {
         let (merged, hash, steps) = (pending.clone(), owners.hasher(), steps.map(Steps::fork));
+        let totals = owners.merged.clone();
         let merge = OwnerMessage::Visit(Box::new(move |partitions, now| {
             let mut changed = Vec::new();
             let mut steps = steps;
             if let Some(steps) = &mut steps {
                 steps.restart();
             }
-            merge::merge_deltas(batch.checked(), waited, partitions, now, |info_hash, record| {
+            let counts = merge::merge_deltas(batch.checked(), waited, partitions, now, |info_hash, record| {
                 if forward {
                     changed.push((*info_hash, record));
                 }
             });
+            totals.add(&counts);
 
             let context = steps.map(|mut steps| steps.step(span::MERGE));
             for (info_hash, record) in changed {
@@ -123,37 +125,36 @@ impl<F: FnOnce(Result<(), RejectReason>)> PendingMerges<F> {
     }
 }
 
-/// Computes a partition's digest, optionally without records confined to their region. Returns `None` if the owner is
-/// unavailable.
-pub(crate) async fn digest(
-    owners: &Owners,
-    partition: Partition,
-    window: Window,
-    shareable_only: bool,
-) -> Option<Vec<u64>> {
-    let mut walk = DigestWalk::new(partition, window).shareable_only(shareable_only);
-    loop {
-        let step = owners.visit(partition, move |partitions, now| {
-            let done = walk.step(partitions, now, DigestWalk::STEP);
-            (walk, done)
-        });
-        let (walked, done) = step.await?;
-        if done {
-            return Some(walked.digest().to_vec());
-        }
-        walk = walked;
-    }
+/// The local copy of a partition, accessed through its owner.
+pub(crate) struct OwnedCopy {
+    pub partition: Partition,
+    pub owners: Arc<Owners>,
+    pub clock: Arc<dyn Clock>,
+    /// Data residency restricts the records exchanged with the other node.
+    pub shareable_only: bool,
 }
 
-/// Encodes the chunk at `cursor`, restricted to the `buckets` bitmask.
-pub(crate) async fn chunk(
-    owners: &Owners,
-    partition: Partition,
-    buckets: u64,
-    cursor: Vec<u8>,
-    shareable_only: bool,
-) -> Result<Chunk, RejectReason> {
-    let scope = ScanScope { partition, buckets, budget: chunk::MAX_CHUNK, shareable_only };
-    let chunk = owners.visit(partition, move |partitions, now| chunk::chunk(partitions, now, &cursor, scope));
-    chunk.await.ok_or(RejectReason::Overloaded)?.map_err(|_| RejectReason::Malformed)
+impl LocalCopy for OwnedCopy {
+    fn partition(&self) -> Partition {
+        self.partition
+    }
+
+    fn shareable_only(&self) -> bool {
+        self.shareable_only
+    }
+
+    async fn visit<T: Send + 'static>(
+        &self,
+        visit: impl FnOnce(&mut Partitions, Now) -> T + Send + 'static,
+    ) -> Result<T, OwnerUnavailable> {
+        self.owners.visit(self.partition, visit).await.ok_or(OwnerUnavailable)
+    }
+
+    fn now(&self) -> Now {
+        self.clock.now()
+    }
+
+    async fn pause(&self, time: Duration) {
+        tokio::time::sleep(time).await;
+    }
 }

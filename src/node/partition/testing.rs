@@ -9,7 +9,9 @@ use tidings_protocol::{Announce, Counts, Event, Family, InfoHash, PeerAddr};
 use tidings_swarm::{Partition, PartitionCount, *};
 
 use crate::partition::Partitions;
-use crate::partition::anti_entropy::digest::{DigestWalk, Window};
+use crate::partition::anti_entropy::chunk::ChunkWriter;
+use crate::partition::anti_entropy::digest::Window;
+use crate::partition::anti_entropy::scan::{ScanCursor, ScanScope};
 use crate::partition::merge::{AnyRecord, MergeCounts, StoredFamily};
 use crate::partition::record_codec::{self, CheckedBatch, RecordBatch};
 
@@ -49,7 +51,10 @@ impl Node {
         let hash = KeyedHash::new(&[1; 16]);
         let quota = Arc::new(Quota::new(1 << 20, 1 << 21, 1 << 21));
         let now = Now { uptime: Duration::from_secs(uptime), wall_millis };
-        Self { partitions: Partitions::new(hash, partitions, TTL, &quota), hash, now, clock: Hlc::default() }
+        let mut partitions = Partitions::new(hash, partitions, TTL, &quota);
+        partitions.v4.enable_digests();
+        partitions.v6.enable_digests();
+        Self { partitions, hash, now, clock: Hlc::default() }
     }
 
     pub(crate) fn second(&self) -> Second {
@@ -119,10 +124,13 @@ impl Node {
         crate::partition::merge::merge_chunk(bytes, waited, &mut self.partitions, self.now).unwrap()
     }
 
-    pub(crate) fn digest(&self, partition: Partition, window: Window, budget: usize) -> Vec<u64> {
-        let mut walk = DigestWalk::new(partition, window);
-        while !walk.step(&self.partitions, self.now, budget) {}
-        walk.digest().to_vec()
+    /// Encodes up to `budget` records of partition 0, and returns them with the cursor of the rest.
+    pub(crate) fn chunk(&self, cursor: ScanCursor, budget: usize) -> (Vec<u8>, Option<ScanCursor>) {
+        let scope = ScanScope { partition: Partition(0), buckets: u64::MAX, budget, shareable_only: false };
+        let mut writer = ChunkWriter::unfiltered(&self.partitions, self.now);
+        let next = cursor.scan(&self.partitions, scope, &mut writer);
+        assert!(writer.batch.records <= budget);
+        (writer.batch.into_bytes(), next)
     }
 
     /// Returns the unexpired records stamped within `window`, and the completed counts of their swarms.

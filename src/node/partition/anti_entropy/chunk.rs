@@ -1,59 +1,74 @@
-//! Encodes a partition as a sequence of chunks for a pulling node.
+//! Encodes selected records of a partition for a pulling node.
 
+use tidings_cluster::rpc::Selection;
 use tidings_common::clock::Now;
 use tidings_swarm::{AddressFamily, Record, Second};
 
+use super::copy::Reader;
+use super::scan::{ScannedSwarm, Visitor};
+use super::sketch::Missing;
 use crate::partition::Partitions;
-use crate::partition::anti_entropy::scan::{ScanCursor, ScanScope, ScannedSwarm, Visitor};
 use crate::partition::record_codec::RecordBatch;
 
-/// Maximum records per chunk, which keeps a chunk below 256 KiB. An empty swarm counts as one record.
-pub const MAX_CHUNK: usize = 4_096;
+/// Soft limit on the size of a chunk in bytes, which the last scan step may exceed.
+pub const MAX_CHUNK: usize = 96 << 10;
 
-/// One page of a partition transfer.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Chunk {
-    /// Records in the [`record_codec`](crate::partition::record_codec) format.
-    pub batch: Vec<u8>,
-    /// The cursor of the next chunk; empty at the end.
-    pub next: Vec<u8>,
-}
+/// Soft limit on the size of a decoded difference in bytes. Below the RPC frame limit.
+const MAX_DIFFERENCE: usize = 3 << 20;
 
-/// Error for a cursor that cannot be decoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("malformed scan cursor")]
-pub struct InvalidCursor;
+/// Maximum records per entry, and so the granularity at which the puller merges a chunk.
+pub(super) const MERGE_STEP: usize = 256;
 
-/// Encodes up to [`MAX_CHUNK`] records starting at `cursor`, which is empty for the first chunk.
-///
-/// An empty chunk is not necessarily the last one.
-///
-/// # Errors
-/// Fails if the cursor is malformed.
-pub fn chunk(partitions: &Partitions, now: Now, cursor: &[u8], scope: ScanScope) -> Result<Chunk, InvalidCursor> {
-    let cursor = ScanCursor::from_bytes(cursor).ok_or(InvalidCursor)?;
-    let scope = ScanScope { budget: scope.budget.min(MAX_CHUNK), ..scope };
-    let now = Second::new(now.uptime.as_secs());
-    let mut writer = ChunkWriter { batch: RecordBatch::default(), now, ttl: partitions.v4.ttl() };
-    let next = cursor.scan(partitions, scope, &mut writer);
-    Ok(Chunk { batch: writer.batch.into_bytes(), next: next.map(ScanCursor::to_bytes).unwrap_or_default() })
-}
-
-struct ChunkWriter {
-    batch: RecordBatch,
+/// Collects the unexpired records of a selection.
+pub struct ChunkWriter {
+    pub batch: RecordBatch,
+    selection: Selection,
+    missing: Option<Missing>,
     now: Second,
     ttl: u16,
 }
 
+impl ChunkWriter {
+    /// Creates a writer for all of `selection`, or only for its `missing` items.
+    pub(super) fn new(selection: Selection, missing: Option<Missing>) -> Self {
+        Self { batch: RecordBatch::default(), selection, missing, now: Second::default(), ttl: 0 }
+    }
+
+    /// Creates a writer for everything that is alive at `now`.
+    pub fn unfiltered(partitions: &Partitions, now: Now) -> Self {
+        let mut writer = Self::new(Selection::all(), None);
+        writer.prepare(partitions, now);
+        writer
+    }
+}
+
+impl Reader for ChunkWriter {
+    fn prepare(&mut self, partitions: &Partitions, now: Now) {
+        (self.now, self.ttl) = (Second::new(now.uptime.as_secs()), partitions.v4.ttl());
+    }
+
+    fn is_full(&self) -> bool {
+        self.batch.bytes().len() >= if self.missing.is_some() { MAX_DIFFERENCE } else { MAX_CHUNK }
+    }
+}
+
 impl Visitor for ChunkWriter {
-    fn visit<F: AddressFamily>(&mut self, ScannedSwarm { info_hash, completed, records, .. }: ScannedSwarm<'_, F>) {
-        let expired = |record: &Record<F>| record.expired(self.now, self.ttl);
-        let completed = completed.unwrap_or(0);
-        if records.iter().any(expired) {
-            let live: Vec<_> = records.iter().filter(|record| !expired(record)).copied().collect();
-            self.batch.push(&info_hash, completed, &live, self.now);
-        } else if !records.is_empty() || completed > 0 {
-            self.batch.push(&info_hash, completed, records, self.now);
+    fn visit<F: AddressFamily>(&mut self, ScannedSwarm { hash, info_hash, completed, records }: ScannedSwarm<'_, F>) {
+        let is_missing = |key: Option<&F::Key>| self.missing.as_ref().is_none_or(|it| it.contains::<F>(hash, key));
+        let settled = self.selection.completed.filter(|_| is_missing(None));
+        let is_wanted = |record: &&Record<F>| {
+            let backs_count = record.stamp.counted() && settled.is_some_and(|it| !it.contains(record.stamp));
+            let is_selected = || self.selection.contains(record.stamp) && is_missing(Some(&record.key));
+            !record.expired(self.now, self.ttl) && (backs_count || is_selected())
+        };
+        let wanted: Vec<_> = records.iter().filter(is_wanted).copied().collect();
+        // The count comes last, because it must not be merged before its records.
+        let mut entries = wanted.chunks(MERGE_STEP);
+        let last = entries.next_back().unwrap_or_default();
+        entries.for_each(|records| self.batch.push(&info_hash, 0, records, self.now));
+        let completed = settled.and(completed).unwrap_or(0);
+        if !last.is_empty() || completed > 0 {
+            self.batch.push(&info_hash, completed, last, self.now);
         }
     }
 }

@@ -1,12 +1,15 @@
 //! Anti-entropy: detects and repairs differences between two copies of a partition.
 //!
-//! * [`scan`] reads a copy incrementally, in an order shared by all nodes.
-//! * [`digest`] summarises a copy for comparison.
-//! * [`pull`] runs on the node being repaired, and fetches differing buckets as a series of [`chunk`]s.
+//! * [`pull`] runs on the node being repaired, and [`source`] answers its requests.
+//! * [`digest`]s locate differences in time, and [`sketch`]es identify the differing records.
+//! * [`scan`] reads a [`copy`] incrementally, in an order shared by all nodes, and [`chunk`] encodes what it reads.
 //!
-//! The partition manager schedules comparisons, and the `serving` module handles their requests on the source node.
+//! The partition manager schedules pulls. See docs/design/anti-entropy.md.
 
 pub mod chunk;
+pub mod copy;
 pub mod digest;
 pub mod pull;
 pub mod scan;
+pub mod sketch;
+pub mod source;

@@ -1,4 +1,4 @@
-//! Resumable scan of a partition in keyed-hash [order](scan_order), used for digests and chunks.
+//! Resumable scan of a partition in keyed-hash [order](scan_order), used for sketches, chunks and snapshots.
 //!
 //! A swarm's position depends only on its info hash, and a peer's position within the swarm only on its key. A scan
 //! therefore visits every record that exists throughout it exactly once, regardless of concurrent changes. Its only

@@ -17,14 +17,21 @@ use tidings_cluster::link::Link;
 use tidings_cluster::{NodeId, NodeIndex, PartitionSet, RoutingTable};
 use tidings_swarm::Partition;
 
-use crate::partition::anti_entropy::pull::PullReport;
+use crate::partition::anti_entropy::pull::{PullError, PullKind, PullReport};
 use crate::partition::replication::Routes;
 
 /// Interval at which each partition is compared with one other copy. Partners rotate over the holders in this region
 /// and, if this node is the region's leader, the leaders of other regions.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(45);
 /// Maximum concurrent comparisons.
-const MAX_RUNNING: usize = 4;
+const MAX_RUNNING: usize = 32;
+
+/// Records per node whose swarms' completed counts are compared in one [`COMPARISON_INTERVAL`]. Copies remove an empty
+/// swarm up to a minute apart, so the counts of a large partition usually differ and comparing them takes a scan.
+const SCAN_BUDGET: usize = 1_000_000;
+
+/// Delay before a comparison that yielded to a backlog of deltas is retried.
+const BACKLOG_DELAY: Duration = Duration::from_secs(5);
 /// Concurrency limit for urgent comparisons, which spend nearly all their time waiting for changes to settle.
 const MAX_RUNNING_URGENT: usize = 64;
 /// Delay after a reconnect, so that queued hints are delivered first.
@@ -114,17 +121,17 @@ impl Comparisons {
         self.postponed.insert((partition, node), now + FAILOVER_DELAY);
     }
 
-    /// Records the end of a comparison. `pulled` is `None` on failure, in which case an urgent comparison is retried.
-    pub(crate) fn finished(&mut self, partition: Partition, pulled: Option<&PullReport>, now: Duration) {
-        // Also called for handoffs, which are not in `running`.
-        let compared = self.running.remove(&partition);
-        self.is_ahead |= compared && pulled.is_some_and(|pulled| pulled.in_sync && pulled.buckets_left > 0);
-        let found = pulled.is_some_and(|pulled| pulled.buckets_differed > 0);
+    /// Records the end of a comparison. An urgent comparison is retried if it failed.
+    pub(crate) fn finished(&mut self, partition: Partition, pulled: Result<&PullReport, &PullError>, now: Duration) {
+        self.running.remove(&partition);
+        self.is_ahead |= pulled.is_ok_and(|pulled| pulled.is_ahead);
+        let found = pulled.is_ok_and(|pulled| pulled.merged.changed > 0);
         self.compared_cross_region |= self.running_cross_region.remove(&partition) && found;
         if let Some(node) = self.running_urgent.remove(&partition)
-            && pulled.is_none()
+            && let Err(error) = pulled
         {
-            self.postponed.insert((partition, node), now + RETRY_DELAY);
+            let delay = if *error == PullError::Backlogged { BACKLOG_DELAY } else { RETRY_DELAY };
+            self.postponed.insert((partition, node), now + delay);
         }
     }
 
@@ -151,17 +158,18 @@ impl Comparisons {
         self.urgent.len() + self.postponed.len()
     }
 
-    /// Returns the comparisons to start now, each with the link to its partner.
+    /// Returns the comparisons to start now, each with the link to its partner. `records` is the size of this node.
     pub(crate) fn start_due(
         &mut self,
         routes: &Routes,
         held: &PartitionSet,
+        records: usize,
         now: Duration,
-    ) -> Vec<(Partition, Arc<Link>)> {
+    ) -> Vec<(Partition, PullKind, Arc<Link>)> {
         let mut started = Vec::new();
         self.collect_urgent(routes, held, now);
         self.start_urgent(routes, &mut started);
-        self.start_regular(routes, held, now, &mut started);
+        self.start_regular(routes, held, records, now, &mut started);
         started
     }
 
@@ -190,7 +198,7 @@ impl Comparisons {
         self.urgent.extend(postponed.filter(|(partition, _)| held.contains(*partition)));
     }
 
-    fn start_urgent(&mut self, routes: &Routes, started: &mut Vec<(Partition, Arc<Link>)>) {
+    fn start_urgent(&mut self, routes: &Routes, started: &mut Vec<(Partition, PullKind, Arc<Link>)>) {
         let table = &routes.table;
         for (partition, node) in std::mem::take(&mut self.urgent) {
             let Some(at) = table.index_of(&node).filter(|at| table.candidates(partition).contains(at)) else {
@@ -208,7 +216,7 @@ impl Comparisons {
             self.running.insert(partition);
             self.running_urgent.insert(partition, node);
             self.compared_cross_region |= !table.in_region(partition).contains(&at);
-            started.push((partition, remote.link.clone()));
+            started.push((partition, PullKind::Urgent, remote.link.clone()));
         }
     }
 
@@ -216,8 +224,9 @@ impl Comparisons {
         &mut self,
         routes: &Routes,
         held: &PartitionSet,
+        records: usize,
         now: Duration,
-        started: &mut Vec<(Partition, Arc<Link>)>,
+        started: &mut Vec<(Partition, PullKind, Arc<Link>)>,
     ) {
         let count = held.len() as u32;
         while count > 0 && now >= self.regular.due && self.running.len() < MAX_RUNNING {
@@ -227,8 +236,8 @@ impl Comparisons {
 
             let partners = regular_partners(&routes.table, partition);
             // Offset by partition to spread the load over all partners.
-            let turn = self.regular.rounds.wrapping_add(partition.index()).checked_rem(partners.len());
-            let partner = turn.and_then(|turn| partners.get(turn).copied());
+            let turn = self.regular.rounds.wrapping_add(partition.index());
+            let partner = turn.checked_rem(partners.len()).and_then(|turn| partners.get(turn).copied());
             let remote = partner.and_then(|node| routes.remote(node)).filter(|remote| remote.link.is_routable());
             if let Some(remote) = remote
                 && self.running.insert(partition)
@@ -236,7 +245,9 @@ impl Comparisons {
                 if partner.is_some_and(|node| !routes.table.is_in_own_region(node)) {
                     self.running_cross_region.insert(partition);
                 }
-                started.push((partition, remote.link.clone()));
+                // Counted in whole rotations, so that the counts are compared with every partner.
+                let completed = (turn / partners.len()).is_multiple_of(1 + records / SCAN_BUDGET);
+                started.push((partition, PullKind::Regular { completed }, remote.link.clone()));
             }
         }
     }
@@ -287,8 +298,8 @@ mod tests {
     /// Returns the comparisons that "eu-1", holding only partition 1, starts at `second`.
     fn start(comparisons: &mut Comparisons, view: &View, second: u64) -> Vec<Partition> {
         let held = [Partition(1)].into_iter().collect();
-        let started = comparisons.start_due(&view.routes(), &held, Duration::from_secs(second));
-        started.into_iter().map(|(partition, _)| partition).collect()
+        let started = comparisons.start_due(&view.routes(), &held, 0, Duration::from_secs(second));
+        started.into_iter().map(|(partition, ..)| partition).collect()
     }
 
     #[tokio::test]
@@ -316,16 +327,14 @@ mod tests {
     #[test]
     fn comparison_requests_are_rate_limited() {
         let mut comparisons = Comparisons::default();
-        let more = PullReport { in_sync: true, buckets_left: 1, ..PullReport::default() };
+        let more = PullReport { is_ahead: true, ..PullReport::default() };
         let requests = (0..450u64).filter(|tenth| {
             let now = Duration::from_millis(100 * tenth) + COMPARISON_INTERVAL;
             comparisons.running.insert(Partition(1));
-            comparisons.finished(Partition(1), Some(&more), now);
+            comparisons.finished(Partition(1), Ok(&more), now);
             comparisons.take_is_ahead(now)
         });
         assert_eq!(requests.count(), 1, "expected one request per interval");
         assert!(comparisons.take_is_ahead(3 * COMPARISON_INTERVAL), "the request must stay pending");
-        comparisons.finished(Partition(1), Some(&more), 4 * COMPARISON_INTERVAL);
-        assert!(!comparisons.take_is_ahead(5 * COMPARISON_INTERVAL), "a handoff must not trigger a request");
     }
 }

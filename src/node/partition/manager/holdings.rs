@@ -34,10 +34,6 @@ const MAX_PULLS: usize = 16;
 const RELEASED_RETENTION: Duration = Duration::from_secs(10);
 /// Delay before a failed pull is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// After this many pulls the copy counts as in sync even if the digests never matched: under load the source keeps
-/// changing, and those changes also reach this node as deltas.
-const MAX_PULL_ATTEMPTS: u32 = 3;
-
 pub(crate) struct Holdings {
     partitions: PartitionCount,
     held: PartitionSet,
@@ -57,6 +53,8 @@ pub(crate) struct Holdings {
 struct RunningPull {
     began: Duration,
     from: NodeId,
+    /// The owner has failed, and with it the records pulled so far.
+    lost: bool,
 }
 
 struct Retry {
@@ -88,10 +86,6 @@ impl Holdings {
 
     pub(crate) fn held(&self) -> &PartitionSet {
         &self.held
-    }
-
-    pub(crate) fn is_pulling(&self, partition: Partition) -> bool {
-        self.pulls.contains_key(&partition)
     }
 
     /// Returns the number of released partitions that still have data.
@@ -145,7 +139,8 @@ impl Holdings {
             }
             if let Some((node, link)) = self.source(routes, partition) {
                 self.dropping.remove(&partition);
-                self.pulls.insert(partition, RunningPull { began: now, from: table.node(node).id.clone() });
+                self.pulls
+                    .insert(partition, RunningPull { began: now, from: table.node(node).id.clone(), lost: false });
                 started.push((partition, link));
             }
         }
@@ -183,18 +178,16 @@ impl Holdings {
         Some((*node, remote.link.clone()))
     }
 
-    /// Records the result of a pull; `None` if it failed. The result of a comparison changes nothing here.
+    /// Records the result of a pull; `None` if it failed.
     pub(crate) fn pull_ended(&mut self, partition: Partition, pulled: Option<&PullReport>, now: Duration) {
-        if self.pulls.remove(&partition).is_none() {
-            return;
-        }
+        let Some(pull) = self.pulls.remove(&partition) else { return };
         let attempts = self.retries.remove(&partition).map_or(0, |retry| retry.attempts) + 1;
         match pulled {
-            Some(pulled) if pulled.in_sync || attempts >= MAX_PULL_ATTEMPTS => {
+            Some(pulled) if !pull.lost => {
                 self.hold(partition);
                 self.handoff.partitions += 1;
                 self.handoff.records += pulled.merged.kept;
-                self.handoff.is_ahead |= pulled.buckets_left > 0;
+                self.handoff.is_ahead |= pulled.is_ahead;
             }
             _ => {
                 tracing::debug!(event = "pull_retry_scheduled", %partition, attempts, "will pull the partition again");
@@ -216,6 +209,7 @@ impl Holdings {
 
     /// Marks partitions whose data was lost as missing.
     pub(crate) fn lose(&mut self, is_lost: impl Fn(Partition) -> bool) {
+        self.pulls.iter_mut().for_each(|(partition, pull)| pull.lost |= is_lost(*partition));
         let lost: Vec<Partition> = self.held.iter().filter(|partition| is_lost(*partition)).collect();
         for partition in lost {
             tracing::debug!(event = "partition_lost", %partition, "owner failed; pulling the partition again");
@@ -321,6 +315,19 @@ mod tests {
         assert_eq!(holdings.held, PartitionSet::all(PARTITIONS));
         holdings.release_surplus(&table, false, |_| false, Duration::ZERO);
         assert!(holdings.dropping() > 0);
+    }
+
+    #[test]
+    fn pull_is_repeated_if_its_owner_failed() {
+        let mut holdings = Holdings::new(PARTITIONS);
+        let partitions = [Partition(0), Partition(1)];
+        let running = || RunningPull { began: Duration::ZERO, from: "eu-2".into(), lost: false };
+        holdings.pulls.extend(partitions.map(|partition| (partition, running())));
+        holdings.lose(|partition| partition == Partition(1));
+        for partition in partitions {
+            holdings.pull_ended(partition, Some(&PullReport::default()), Duration::ZERO);
+        }
+        assert_eq!(holdings.held.iter().collect::<Vec<_>>(), [Partition(0)]);
     }
 
     #[tokio::test]

@@ -5,9 +5,12 @@ use proptest::prelude::*;
 use tidings_protocol::{Event, InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, Partition, PartitionCount, V4, V6};
 
+use tidings_common::clock::Now;
+
 use super::*;
-use crate::partition::anti_entropy::chunk::{MAX_CHUNK, chunk};
-use crate::partition::anti_entropy::scan::ScanScope;
+use crate::partition::Partitions;
+use crate::partition::anti_entropy::scan::{ScanCursor, ScanScope};
+use crate::partition::anti_entropy::source;
 use crate::partition::record_codec;
 use crate::partition::testing::*;
 
@@ -18,15 +21,32 @@ struct World {
     nodes: [Mutex<Node>; 2],
     budget: usize,
     interfere: Mutex<Box<Interference>>,
+    backlogged: bool,
+    cost: Mutex<Cost>,
+}
+
+/// The cost of the last pull.
+#[derive(Clone, Copy, Debug, Default)]
+struct Cost {
+    /// Encoded requests and replies.
+    bytes: usize,
+    /// Scans started on either node.
+    scans: usize,
 }
 
 impl World {
     fn new(nodes: [Node; 2], budget: usize, interfere: impl FnMut(&mut Node, &mut Node) + Send + 'static) -> Self {
-        Self { nodes: nodes.map(Mutex::new), budget, interfere: Mutex::new(Box::new(interfere)) }
+        Self {
+            nodes: nodes.map(Mutex::new),
+            budget,
+            interfere: Mutex::new(Box::new(interfere)),
+            backlogged: false,
+            cost: Mutex::default(),
+        }
     }
 
     fn quiet(nodes: [Node; 2]) -> Self {
-        Self::new(nodes, 50, |_, _| {})
+        Self::new(nodes, 500, |_, _| {})
     }
 
     fn interleave(&self) {
@@ -35,37 +55,55 @@ impl World {
     }
 
     fn pull(&self, from: usize, to: usize) -> Result<PullReport, PullError> {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        runtime.block_on(pull(&TestCopy(self, from), &TestCopy(self, to), Partition(0), PullOptions::new(TTL)))
+        self.pull_as(PullKind::Urgent, from, to)
     }
+
+    fn pull_as(&self, kind: PullKind, from: usize, to: usize) -> Result<PullReport, PullError> {
+        *self.cost.lock() = Cost::default();
+        block_on(pull(&TestCopy(self, from), &TestCopy(self, to), kind, TTL))
+    }
+
+    fn cost(&self) -> Cost {
+        *self.cost.lock()
+    }
+
+    fn assert_equal(&self) {
+        let [a, b] = self.nodes.each_ref().map(|node| node.lock().contents(Window::ALL));
+        assert!(a == b, "the copies differ; they have {} and {} records", a.0.len(), b.0.len());
+    }
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
 }
 
 struct TestCopy<'a>(&'a World, usize);
 
 impl RemoteCopy for TestCopy<'_> {
-    async fn digest(&self, partition: Partition, window: Window) -> Result<Vec<u64>, PullError> {
-        self.0.interleave();
-        Ok(self.0.nodes[self.1].lock().digest(partition, window, self.0.budget))
-    }
-
-    async fn fetch(&self, partition: Partition, buckets: u64, cursor: Vec<u8>) -> Result<Chunk, PullError> {
-        self.0.interleave();
-        let node = self.0.nodes[self.1].lock();
-        let scope = ScanScope { partition, buckets, budget: self.0.budget, shareable_only: false };
-        let chunk = chunk(&node.partitions, node.now, &cursor, scope).map_err(|_| RejectReason::Malformed)?;
-        assert!(record_codec::check(&chunk.batch).unwrap() <= self.0.budget);
-        assert!(chunk.batch.len() <= self.0.budget * 57);
-        Ok(chunk)
+    async fn call(&self, request: PullRequest) -> Result<Response, PullError> {
+        let request = rmp_serde::to_vec_named(&request).unwrap();
+        let reply = source::serve(self, rmp_serde::from_slice(&request).unwrap()).await?;
+        self.0.cost.lock().bytes += request.len() + rmp_serde::to_vec_named(&reply).unwrap().len();
+        Ok(Response { reply, backlogged: self.0.backlogged })
     }
 }
 
 impl LocalCopy for TestCopy<'_> {
-    async fn digest(&self, partition: Partition, window: Window) -> Result<Vec<u64>, PullError> {
-        RemoteCopy::digest(self, partition, window).await
+    fn partition(&self) -> Partition {
+        Partition(0)
     }
 
-    async fn merge(&self, batch: Vec<u8>, waited: u32) -> Result<MergeCounts, PullError> {
-        Ok(self.0.nodes[self.1].lock().merge_chunk(&batch, waited))
+    fn shareable_only(&self) -> bool {
+        false
+    }
+
+    async fn visit<T: Send + 'static>(
+        &self,
+        visit: impl FnOnce(&mut Partitions, Now) -> T + Send + 'static,
+    ) -> Result<T, OwnerUnavailable> {
+        self.0.interleave();
+        let node = &mut *self.0.nodes[self.1].lock();
+        Ok(visit(&mut node.partitions, node.now))
     }
 
     fn now(&self) -> Now {
@@ -75,11 +113,41 @@ impl LocalCopy for TestCopy<'_> {
     async fn pause(&self, _: Duration) {
         self.0.interleave();
     }
+
+    fn scope(&self, buckets: u64) -> ScanScope {
+        self.0.cost.lock().scans += 1;
+        ScanScope { partition: Partition(0), buckets, budget: self.0.budget, shareable_only: false }
+    }
 }
 
 fn window(node: &Node) -> Window {
-    let options = PullOptions::new(TTL);
-    Window::at(node.now.wall_millis, TTL, options.lag, options.margin)
+    settled_window(node.now.wall_millis, TTL, PullKind::Urgent)
+}
+
+const PEERS: u32 = 60_000;
+
+/// Starts or restarts a peer. A third of the peers are in one swarm.
+fn start(node: &mut Node, number: u32) -> Vec<u8> {
+    let swarm = if number.is_multiple_of(3) { 0 } else { number % 6_000 };
+    node.announce(number.is_multiple_of(7), swarm, number, Event::Started, false).unwrap()
+}
+
+fn advance(nodes: &mut [Node; 2], millis: u64) {
+    nodes.iter_mut().for_each(|node| node.advance(millis));
+}
+
+/// Starts [`PEERS`] peers on the first node over 20 minutes, and replicates all but the `lost` ones.
+fn populated(lost: impl Fn(u32) -> bool) -> [Node; 2] {
+    let mut nodes = [5, 60_000].map(|uptime| Node::new(PartitionCount::new(1), uptime, WALL));
+    for number in 0..PEERS {
+        let delta = start(&mut nodes[0], number);
+        if !lost(number) {
+            nodes[1].merge_deltas(&delta, 0);
+        }
+        advance(&mut nodes, 20);
+    }
+    advance(&mut nodes, 9_000);
+    nodes
 }
 
 fn events() -> impl Strategy<Value = Event> {
@@ -116,15 +184,13 @@ proptest! {
         // Age all changes past the digest lag on both clocks.
         nodes.iter_mut().for_each(|node| node.advance(9_000));
         let world = World::new(nodes, budget, |_, _| {});
-        let first = world.pull(0, 1).unwrap();
-        let second = world.pull(1, 0).unwrap();
-        prop_assert!(second.in_sync, "{first:?} {second:?}");
+        world.pull(0, 1).unwrap();
+        world.pull(1, 0).unwrap();
         let third = world.pull(0, 1).unwrap();
-        prop_assert_eq!((third.in_sync, third.merged.changed), (true, 0));
+        prop_assert_eq!((third.merged.changed, third.digest_rebuilt), (0, false));
         let [a, b] = world.nodes.each_ref().map(Mutex::lock);
         // The clocks differ, so compare the intersection of both windows.
         let window = Window { from: window(&b).from, to: window(&a).to };
-        prop_assert_eq!(a.digest(Partition(0), window, 77), b.digest(Partition(0), window, 78));
         prop_assert_eq!(a.contents(window), b.contents(window));
     }
 
@@ -146,17 +212,14 @@ proptest! {
         }
         (0..large).for_each(|number| _ = node.announce(false, 7, 1_000 + number, Event::None, number % 3 == 0));
         let mut changes = changes.into_iter().cycle();
-        let (mut found, mut cursor, mut chunks) = (BTreeSet::<(InfoHash, PeerAddr)>::new(), Vec::new(), 0);
+        let (mut found, mut cursor, mut chunks) = (BTreeSet::<(InfoHash, PeerAddr)>::new(), ScanCursor::START, 0);
         loop {
-            let scope = ScanScope { partition: Partition(0), buckets: u64::MAX, budget, shareable_only: false };
-            let Chunk { batch, next } = chunk(&node.partitions, node.now, &cursor, scope).unwrap();
+            let (batch, next) = node.chunk(cursor, budget);
             for swarm in record_codec::swarms(&batch).map(Result::unwrap) {
                 found.extend(swarm.records::<V4>().map(|it| (swarm.info_hash, V4::peer(it.key))));
                 found.extend(swarm.records::<V6>().map(|it| (swarm.info_hash, V6::peer(it.key))));
             }
-            if next.is_empty() {
-                break;
-            }
+            let Some(next) = next else { break };
             prop_assert_ne!(&cursor, &next);
             cursor = next;
             chunks += 1;
@@ -180,32 +243,134 @@ proptest! {
 }
 
 #[test]
-fn fetches_only_differing_buckets() {
-    let mut full = Node::new(PartitionCount::new(1), 5, WALL);
-    (0..20_000u32)
-        .for_each(|number| _ = full.announce(number % 5 == 0, number % 3_000, number, Event::None, number % 4 == 0));
-    (0..20_000u32).for_each(|number| _ = full.announce(false, 9_999, number, Event::Started, false));
-    full.advance(5_000);
-    let (count, empty) = (
-        full.contents(Window { from: 0, to: u64::MAX }).0.len() as u64,
-        Node::new(PartitionCount::new(1), 60_000, full.now.wall_millis),
-    );
-    let mut world = World::quiet([full, empty]);
-    world.budget = MAX_CHUNK;
-    let pulled = world.pull(0, 1).unwrap();
-    assert!(pulled.in_sync);
-    assert_eq!((pulled.rounds, pulled.buckets_differed), (1, 64));
-    assert_eq!((pulled.merged.kept, pulled.merged.changed), (count, count));
-    assert!(pulled.chunks < 20, "{} chunks", pulled.chunks);
+fn equal_copies_cost_one_small_request() {
+    let world = World::quiet(populated(|_| false));
+    assert_eq!(world.pull(0, 1), Ok(PullReport::default()));
+    assert!(world.cost().bytes < 100 && world.cost().scans == 0, "{:?}", world.cost());
+}
 
-    // After one lost delta, only the affected bucket is fetched.
-    world.nodes[0].get_mut().announce(false, 77, 123_456, Event::Started, false);
-    world.nodes.iter_mut().for_each(|node| node.get_mut().advance(5_000));
-    let again = world.pull(0, 1).unwrap();
-    assert_eq!((again.in_sync, again.buckets_differed, again.buckets_left, again.merged.changed), (true, 1, 0, 1));
-    assert!(again.bytes < pulled.bytes / 4, "{} of {} bytes", again.bytes, pulled.bytes);
-    // There is nothing to fetch in the other direction.
-    assert_eq!(world.pull(1, 0).unwrap().bytes, 0);
+#[test]
+fn empty_copy_receives_each_record_once() {
+    let world = World::quiet(populated(|_| true));
+    let pulled = world.pull_as(PullKind::Handoff, 0, 1).unwrap();
+    assert_eq!((pulled.merged.kept, pulled.merged.changed, pulled.is_ahead), (PEERS.into(), PEERS.into(), false));
+    assert!(world.cost().bytes < 25 * PEERS as usize, "{:?}", world.cost());
+    world.assert_equal();
+}
+
+#[test]
+fn scattered_losses_cost_in_proportion() {
+    for period in [PEERS, 5_000, 100, 10, 2] {
+        let (world, lost) = (World::quiet(populated(|number| number % period == 1)), PEERS / period);
+        let pulled = world.pull(0, 1).unwrap();
+        assert_eq!((pulled.merged.kept, pulled.merged.changed, pulled.is_ahead), (lost.into(), lost.into(), false));
+        // Digests take at most 100 bytes for each of the 300 epochs.
+        let limit = 3_000 + (lost * 700).min(30_000) + lost * 80;
+        assert!(world.cost().bytes < limit as usize, "{lost} lost: {:?}", world.cost());
+        world.assert_equal();
+    }
+}
+
+#[test]
+fn restart_fetches_only_the_missed_renewals() {
+    let mut nodes = populated(|_| false);
+    for number in (0..PEERS).step_by(20) {
+        start(&mut nodes[0], number);
+        advance(&mut nodes, 20);
+    }
+    let world = World::quiet(nodes);
+    assert_eq!(world.pull_as(PullKind::Handoff, 0, 1).unwrap().merged.kept, 3_000);
+    assert!(world.cost().bytes < 3_000 * 45, "{:?}", world.cost());
+    world.assert_equal();
+}
+
+#[test]
+fn both_sides_of_a_partition_cost_in_proportion() {
+    let mut nodes = populated(|_| false);
+    for (turn, number) in (0..PEERS).step_by(19).enumerate() {
+        start(&mut nodes[turn % 2], number);
+        advance(&mut nodes, 20);
+    }
+    advance(&mut nodes, 9_000);
+    let world = World::quiet(nodes);
+    for (from, is_ahead) in [(0, true), (1, false)] {
+        let pulled = world.pull(from, 1 - from).unwrap();
+        assert_eq!((pulled.merged.changed, pulled.is_ahead), (1_579, is_ahead));
+        assert!(world.cost().bytes < 2 * 1_579 * 130, "{:?}", world.cost());
+    }
+    world.assert_equal();
+}
+
+#[test]
+fn renewals_in_flight_cause_no_scan() {
+    let (mut random, mut late) = (0, Vec::<Vec<u8>>::new());
+    let world = World::new(populated(|_| false), 500, move |a, b| {
+        late.drain(..).for_each(|delta| _ = b.merge_deltas(&delta, 0));
+        for _ in 0..20 {
+            random = tidings_swarm::mix(random + 1);
+            late.push(start(a, random as u32 % PEERS));
+        }
+    });
+    for from in [0, 1] {
+        assert_eq!(world.pull_as(PullKind::Regular { completed: true }, from, 1 - from), Ok(PullReport::default()));
+        assert_eq!(world.cost().scans, 0);
+    }
+}
+
+#[test]
+fn only_handoffs_cover_recent_and_expiring_records() {
+    for (seconds, compared) in [(0, 0), (3, 0), (4, 1), (2_635, 1), (2_641, 0), (2_700, 0)] {
+        let mut nodes = [5, 9].map(|uptime| Node::new(PartitionCount::new(1), uptime, WALL));
+        start(&mut nodes[0], 1);
+        advance(&mut nodes, seconds * 1_000);
+        let world = World::quiet(nodes);
+        assert_eq!(world.pull(0, 1).unwrap().merged.changed, compared, "after {seconds} s");
+        world.pull_as(PullKind::Handoff, 0, 1).unwrap();
+        world.assert_equal();
+    }
+}
+
+#[test]
+fn corrupt_digest_is_rebuilt() {
+    let mut nodes = populated(|_| false);
+    digest::corrupt(&mut nodes[1].partitions, Partition(0), WALL + 60_000);
+    let world = World::quiet(nodes);
+    assert_eq!(world.pull(1, 0), Ok(PullReport::default()), "the intact digest must stay");
+    assert_eq!(world.pull(0, 1), Ok(PullReport { digest_rebuilt: true, ..PullReport::default() }));
+    assert_eq!((world.pull(0, 1), world.cost().scans), (Ok(PullReport::default()), 0));
+}
+
+#[test]
+fn backlog_defers_repairs_but_not_handoffs() {
+    let world = World { backlogged: true, ..World::quiet(populated(|number| number > 50_000)) };
+    assert_eq!((world.pull(0, 1), world.cost().scans), (Err(PullError::Backlogged), 0));
+    world.pull_as(PullKind::Handoff, 0, 1).unwrap();
+    world.assert_equal();
+}
+
+#[test]
+fn repaired_count_does_not_count_a_delta_in_flight_twice() {
+    let mut nodes = populated(|_| false);
+    nodes[0].announce(false, 0, 3, Event::Completed, true);
+    advance(&mut nodes, 9_000);
+    let in_flight = nodes[0].announce(false, 0, 6, Event::Completed, true).unwrap();
+    let world = World::quiet(nodes);
+    world.pull(0, 1).unwrap();
+    world.nodes[1].lock().merge_deltas(&in_flight, 0);
+    assert_eq!(world.nodes[1].lock().counts(0).completed, 2);
+}
+
+#[test]
+fn source_rejects_malformed_requests() {
+    let world = World::quiet([5, 9].map(|uptime| Node::new(PartitionCount::new(1), uptime, WALL)));
+    for request in [
+        PullRequest::Digest(vec![Window::ALL; 2]),
+        PullRequest::Digest(vec![Window { from: 0, to: 0 }; 10_000]),
+        PullRequest::Fetch { selection: Selection::all(), cursor: vec![1].into() },
+        PullRequest::Reconcile { selection: Selection::all(), salt: 0, sketch: Vec::new().into() },
+    ] {
+        assert_eq!(block_on(source::serve(&TestCopy(&world, 0), request)), Err(RejectReason::Malformed));
+    }
 }
 
 #[test]
@@ -227,8 +392,7 @@ fn joiner_syncs_under_concurrent_changes() {
             late.extend(full.announce(false, number * 7 % 1_000, number * 13 % 12_000, event, number % 2 == 0));
         }
     });
-    let pulled = world.pull(0, 1).unwrap();
-    assert!(pulled.in_sync, "{pulled:?}");
+    world.pull_as(PullKind::Handoff, 0, 1).unwrap();
     let [a, b] = world.nodes.each_ref().map(Mutex::lock);
     // Exclude deltas that are still in flight.
     let window = Window { from: 0, to: a.now.wall_millis - 1_000 };
@@ -239,39 +403,37 @@ fn joiner_syncs_under_concurrent_changes() {
 
 #[test]
 fn malformed_reply_aborts_pull() {
-    struct FaultyRemote(u8);
-    impl RemoteCopy for FaultyRemote {
-        async fn digest(&self, _: Partition, _: Window) -> Result<Vec<u64>, PullError> {
-            match self.0 {
-                0 => Ok(vec![1; 63]),
-                1 => Err(RejectReason::NotHeld.into()),
-                _ => Ok(vec![1; 64]),
-            }
-        }
-
-        async fn fetch(&self, _: Partition, _: u64, cursor: Vec<u8>) -> Result<Chunk, PullError> {
-            match self.0 {
-                // The cursor never advances.
-                2 => Ok(Chunk { batch: Vec::new(), next: vec![6] }),
-                _ => Ok(Chunk { batch: Vec::new(), next: cursor }),
-            }
+    /// Replaces the replies of a correct source.
+    struct Faulty<'a>(TestCopy<'a>, fn(PullReply) -> PullReply);
+    impl RemoteCopy for Faulty<'_> {
+        async fn call(&self, request: PullRequest) -> Result<Response, PullError> {
+            Ok(Response { reply: self.1(self.0.call(request).await?.reply), backlogged: false })
         }
     }
-    let world = World::quiet([Node::new(PartitionCount::new(1), 5, WALL), Node::new(PartitionCount::new(1), 5, WALL)]);
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let options = PullOptions::new(TTL);
-    let expected = [PullError::Malformed, PullError::Refused(RejectReason::NotHeld), PullError::Malformed];
-    for (wrong, error) in expected.into_iter().enumerate() {
-        let result = runtime.block_on(pull(&FaultyRemote(wrong as u8), &TestCopy(&world, 0), Partition(0), options));
-        assert_eq!(result, Err(error));
+    fn chunk(reply: PullReply, records: &[u8], next: &[u8]) -> PullReply {
+        match reply {
+            PullReply::Chunk { .. } => {
+                PullReply::Chunk { records: records.to_vec().into(), next: next.to_vec().into() }
+            }
+            other => other,
+        }
     }
-    // A copy that differs and has nothing to send.
-    let result = runtime.block_on(pull(&FaultyRemote(3), &TestCopy(&world, 0), Partition(0), options)).unwrap();
-    assert_eq!((result.in_sync, result.buckets_left, result.rounds, result.chunks), (true, 64, 1, 1));
+    let faults: [fn(PullReply) -> PullReply; 4] = [
+        |_| PullReply::Digest { records: Vec::new(), completed: Default::default() },
+        |_| PullReply::SketchTooSmall { estimate: 0 },
+        |reply| chunk(reply, &[4], &[]),
+        // The cursor never advances.
+        |reply| chunk(reply, &[], &[6]),
+    ];
+    let world = World::quiet(populated(|_| true));
+    for fault in faults {
+        let result = block_on(pull(&Faulty(TestCopy(&world, 0), fault), &TestCopy(&world, 1), PullKind::Urgent, TTL));
+        assert_eq!(result, Err(PullError::Malformed));
+    }
 }
 
 #[test]
-fn superset_counts_as_in_sync() {
+fn superset_is_reported_as_ahead() {
     let (mut less, mut more) = (Node::new(PartitionCount::new(1), 5, WALL), Node::new(PartitionCount::new(1), 9, WALL));
     for number in 0..500 {
         let delta = less.announce(false, number, number, Event::Started, false).unwrap();
@@ -285,9 +447,10 @@ fn superset_counts_as_in_sync() {
     [&mut less, &mut more].into_iter().for_each(|node| node.advance(5_000));
     let world = World::quiet([less, more]);
     let pulled = world.pull(0, 1).unwrap();
-    assert_eq!((pulled.in_sync, pulled.buckets_left, pulled.merged.changed, pulled.rounds), (true, 2, 1, 2));
+    assert_eq!((pulled.is_ahead, pulled.merged.changed), (true, 1));
     let back = world.pull(1, 0).unwrap();
-    assert_eq!((back.in_sync, back.buckets_differed, back.buckets_left, back.merged.changed), (true, 2, 0, 2));
+    assert_eq!((back.is_ahead, back.merged.changed), (false, 2));
+    world.assert_equal();
 }
 
 #[test]
@@ -295,15 +458,12 @@ fn completion_during_transfer_counts_once() {
     let (mut from, mut to) =
         (Node::new(PartitionCount::new(1), 5, WALL), Node::new(PartitionCount::new(1), 60_000, WALL));
     (0..1_000).for_each(|number| _ = from.announce(false, 0, number, Event::Started, false));
-    let (mut cursor, mut deltas, mut number) = (Vec::new(), Vec::new(), 0);
+    let (mut cursor, mut deltas, mut number) = (ScanCursor::START, Vec::new(), 0);
     loop {
-        let scope = ScanScope { partition: Partition(0), buckets: u64::MAX, budget: 100, shareable_only: false };
-        let Chunk { batch, next } = chunk(&from.partitions, from.now, &cursor, scope).unwrap();
+        let (batch, next) = from.chunk(cursor, 100);
         to.merge_chunk(&batch, 0);
         assert!(to.counts(0).completed <= from.counts(0).completed);
-        if next.is_empty() {
-            break;
-        }
+        let Some(next) = next else { break };
         cursor = next;
         // Peers on both sides of the cursor complete. Half of the deltas arrive only after the transfer.
         for _ in 0..50 {
@@ -325,7 +485,7 @@ fn completion_during_transfer_counts_once() {
     // All records are now equal. A pull must repair any difference in the counts.
     [&mut from, &mut to].into_iter().for_each(|node| node.advance(5_000));
     let world = World::quiet([from, to]);
-    assert!(world.pull(0, 1).unwrap().in_sync);
+    world.pull(0, 1).unwrap();
     let [from, to] = world.nodes.map(Mutex::into_inner);
     assert_eq!(to.counts(0), from.counts(0));
 }
