@@ -195,10 +195,14 @@ impl Cluster {
         self.nodes[node].child.id()
     }
 
+    /// Returns a node's entry in `/proc`.
+    pub fn process(&self, node: &str) -> procfs::process::Process {
+        procfs::process::Process::new(self.pid(node).cast_signed()).unwrap()
+    }
+
     /// Returns a node's peak resident memory in bytes.
     pub fn peak_memory(&self, node: &str) -> u64 {
-        let pid = self.pid(node).cast_signed();
-        procfs::process::Process::new(pid).unwrap().status().unwrap().vmhwm.unwrap() * 1024
+        self.process(node).status().unwrap().vmhwm.unwrap() * 1024
     }
 
     /// Sends a signal to a node. SIGKILL also waits for the exit and removes the node from the running set.

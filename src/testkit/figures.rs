@@ -34,6 +34,11 @@ impl Figures {
         }
     }
 
+    /// Records a value that has no bound.
+    pub fn note(&self, name: &str, value: impl ToString) {
+        println!("FIGURE\t{name}\t{}\tnone\tnote", value.to_string());
+    }
+
     /// Records a count that must be zero.
     pub fn zero(&mut self, name: &str, count: u64) {
         self.check(name, count, 0, count == 0);

@@ -5,13 +5,16 @@
 pub mod binary;
 pub mod canary;
 pub mod capture;
+pub mod churn;
 pub mod cluster;
 pub mod comparison;
+pub mod delay_line;
 pub mod figures;
 pub mod fuzz;
 pub mod golden;
 pub mod http;
 pub mod load_report;
+pub mod local_load;
 pub mod metrics;
 pub mod namespace;
 pub mod network;

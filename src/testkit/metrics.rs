@@ -19,6 +19,23 @@ impl Metrics {
         self.0.get(sample).copied()
     }
 
+    /// Returns all samples, each with its name and labels.
+    pub fn samples(&self) -> impl Iterator<Item = (&str, f64)> {
+        self.0.iter().map(|(sample, value)| (sample.as_str(), *value))
+    }
+
+    /// Returns the number of stored peers and tombstones.
+    pub fn records(&self) -> f64 {
+        self.sum("tidings_peers", &[]) + self.sum("tidings_tombstones", &[])
+    }
+
+    /// Returns the numbers of stored swarms, leechers, seeders and tombstones.
+    pub fn store_totals(&self) -> [u64; 4] {
+        let peers = |role| self.sum("tidings_peers", &[role]);
+        [self.sum("tidings_swarms", &[]), peers("leecher"), peers("seeder"), self.sum("tidings_tombstones", &[])]
+            .map(|total| total as u64)
+    }
+
     /// Sums the samples of a metric that have all of `labels`.
     ///
     /// # Panics

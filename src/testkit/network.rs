@@ -1,11 +1,14 @@
 //! Networks for test clusters: loopback addresses, or one network namespace per region.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::process::Command;
 
+use tappers::{Interface, Tun};
+
 use super::capture::Capture;
+use super::delay_line::{DelayLine, Traffic, Wan};
 use super::namespace::{self, Namespace};
 
 /// Region names in address order.
@@ -27,6 +30,20 @@ impl Network {
             Some(LoopbackNetwork { x, _reserved: listener })
         };
         Self::Loopback((130..230).find_map(reserve).expect("no free loopback network"))
+    }
+
+    /// Creates a namespace per region, with a delay line between each of the given pairs.
+    pub fn wan(paths: &[(&str, &str, Wan)]) -> Self {
+        let regions: BTreeSet<&str> = paths.iter().flat_map(|(a, b, _)| [*a, *b]).collect();
+        let mut namespaces = Namespaces::new(&Vec::from_iter(regions));
+        paths.iter().for_each(|(a, b, wan)| namespaces.add_line(a, b, *wan));
+        Self::Namespaces(namespaces)
+    }
+
+    /// Returns the namespaces. Panics on a loopback network.
+    pub fn namespaces(&self) -> &Namespaces {
+        let Self::Namespaces(namespaces) = self else { panic!("a loopback network has no namespaces") };
+        namespaces
     }
 
     /// Returns the address prefix that replaces `127.0.` in `cluster-configs/`.
@@ -88,8 +105,13 @@ fn region_octet(region: &str) -> usize {
     1 + REGIONS.iter().position(|name| *name == region).unwrap()
 }
 
-/// One namespace per region, connected by a bridge in a hub namespace.
+fn subnet(region: &str) -> String {
+    format!("10.77.{}.0/24", region_octet(region))
+}
+
+/// One namespace per region, connected by delay lines or else by a bridge in a hub namespace.
 pub struct Namespaces {
+    lines: Vec<([String; 2], DelayLine)>,
     hub: Namespace,
     regions: BTreeMap<String, Namespace>,
 }
@@ -114,9 +136,59 @@ impl Namespaces {
             (region.to_owned(), namespace)
         };
         let regions = regions.iter().map(|region| make(region)).collect();
-        let namespaces = Self { hub, regions };
+        let namespaces = Self { lines: Vec::new(), hub, regions };
         namespaces.heal();
         namespaces
+    }
+
+    fn add_line(&mut self, a: &str, b: &str, wan: Wan) {
+        let ends = [(a, b), (b, a)].map(|(from, to)| {
+            let (namespace, name) = (&self.regions[from], format!("to-{to}"));
+            let device = namespace.enter(|| Tun::new_named(Interface::new(&name).unwrap()).unwrap());
+            // With the default queue of 500 packets, a burst would add loss of its own.
+            namespace.ip(&["link", "set", &name, "txqueuelen", "20000", "up"]);
+            device
+        });
+        self.lines.push(([a.to_owned(), b.to_owned()], DelayLine::start(ends, wan)));
+        self.set_wan(a, b, wan);
+    }
+
+    /// Returns the line between two regions, and the index of the end in `from`.
+    fn line(&self, from: &str, to: &str) -> (&DelayLine, usize) {
+        let found = self.lines.iter().find(|(ends, _)| *ends == [from, to] || *ends == [to, from]);
+        let (ends, line) = found.unwrap_or_else(|| panic!("no delay line between {from} and {to}"));
+        (line, usize::from(ends[1] == from))
+    }
+
+    /// Changes the delay line between two regions. Open connections keep their congestion control.
+    pub fn set_wan(&self, a: &str, b: &str, wan: Wan) {
+        self.line(a, b).0.set_wan(wan);
+        for (from, to) in [(a, b), (b, a)] {
+            let (subnet, octet, algorithm) = (subnet(to), region_octet(from), wan.congestion_control);
+            let route = format!("route replace {subnet} dev to-{to} src 10.77.{octet}.1 congctl lock {algorithm}");
+            self.regions[from].ip(&Vec::from_iter(route.split(' ')));
+        }
+    }
+
+    /// Returns the traffic so far in one direction of a delay line.
+    pub fn traffic(&self, from: &str, to: &str) -> Traffic {
+        let (line, end) = self.line(from, to);
+        line.traffic(end)
+    }
+
+    /// Returns the congestion control of each TCP socket in `from` that is connected to `to`, according to `ss`.
+    pub fn congestion_controls(&self, from: &str, to: &str) -> Vec<String> {
+        let mut ss = self.regions[from].command(Path::new("ss"));
+        let output = ss.args(["-Htin", "state", "established", "dst", &subnet(to)]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let known = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_available_congestion_control").unwrap();
+        let is_algorithm = |word: &&str| known.split_whitespace().any(|name| name == *word);
+        String::from_utf8_lossy(&output.stdout).split_whitespace().filter(is_algorithm).map(str::to_owned).collect()
+    }
+
+    /// Returns the namespace of a region.
+    pub fn region(&self, region: &str) -> &Namespace {
+        &self.regions[region]
     }
 
     /// Adds a client address to a region.
@@ -124,7 +196,7 @@ impl Namespaces {
         self.regions[region].ip(&["addr", "add", &format!("{address}/32"), "dev", "lo"]);
     }
 
-    /// Starts capturing all traffic between regions.
+    /// Starts capturing all traffic on the bridge.
     pub fn capture(&self) -> Capture {
         Capture::start(&self.hub)
     }
@@ -141,16 +213,19 @@ impl Namespaces {
 
     /// Silently drops all packets between regions.
     pub fn isolate_all(&self) {
-        self.regions.keys().for_each(|region| self.hub.ip(&["link", "set", region, "nomaster"]));
+        self.regions.keys().for_each(|region| self.isolate(region));
     }
 
     /// Drops all packets between one region and the others.
     pub fn isolate(&self, region: &str) {
         self.hub.ip(&["link", "set", region, "nomaster"]);
+        let lines = self.lines.iter().filter(|(ends, _)| ends.iter().any(|end| end == region));
+        lines.for_each(|(_, line)| line.set_cut(true));
     }
 
     /// Reconnects all regions.
     pub fn heal(&self) {
         self.regions.keys().for_each(|region| self.hub.ip(&["link", "set", region, "master", "switch"]));
+        self.lines.iter().for_each(|(_, line)| line.set_cut(false));
     }
 }

@@ -9,4 +9,7 @@ mod demo;
 mod edge;
 mod host;
 mod real_clients;
+mod scale;
+mod soak;
 mod under_load;
+mod wan;

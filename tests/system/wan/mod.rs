@@ -1,0 +1,5 @@
+//! Replication between two regions over an emulated wide-area link.
+
+mod limited;
+mod lossy;
+mod recording;
