@@ -4,7 +4,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tidings_common::config::Settings;
 
 /// Descriptors reserved for listeners, links, the admin API and files. Capped at half the limit.
-const RESERVED: u64 = 512;
+const RESERVED: u64 = 2048;
 
 /// Raises the soft limit to the hard limit and returns the result, or `None` if unlimited.
 pub(super) fn raise_limit() -> Option<u64> {
@@ -36,7 +36,7 @@ mod tests {
     #[test]
     fn connection_limit_leaves_reserved_descriptors() {
         for (limit, connections) in
-            [(None, 16_384), (Some(1 << 20), 16_384), (Some(16_896), 16_384), (Some(4_096), 3_584), (Some(256), 128)]
+            [(None, 16_384), (Some(1 << 20), 16_384), (Some(18_432), 16_384), (Some(8_192), 6_144), (Some(256), 128)]
         {
             let mut settings = Settings::default();
             assert_eq!(fit_connections(&mut settings, limit).is_some(), connections < 16_384);

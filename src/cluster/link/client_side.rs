@@ -1,28 +1,34 @@
 //! The requesting side of a connection: reply dispatch, pings, timeouts and the circuit breaker.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::api::LinkError;
 use super::connection::{CloseReason, Role, Traffic};
 use super::limits::{Class, LinkLimits};
 use super::outgoing::Outgoing;
+use super::path::Path;
 use super::pending::Pending;
 use super::status::RoundTrips;
 use crate::rpc::{self, Frame, FrameError};
 
 /// Interval between deadline checks while requests are in flight.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
+/// Interval between pings that only keep a connection open.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum unanswered pings tracked. Only reached while other frames keep the connection alive.
 const MAX_UNANSWERED_PINGS: usize = 64;
 
 pub(super) struct ClientSide<'a> {
     channel: &'a Channel,
-    has_breaker: bool,
+    /// The link's deltas in flight, which let the breaker detect a hung node before a client has to wait for it.
+    deltas: &'a Pending,
     scanned: Instant,
     next_ping: Instant,
     /// Id of the most recent ping.
@@ -31,28 +37,39 @@ pub(super) struct ClientSide<'a> {
     unanswered: VecDeque<(u64, Instant)>,
     /// While the breaker is open, the lowest ping id whose pong closes it.
     probe_ping: Option<u64>,
-    /// Bytes received as of the last tick, and when that count last changed.
-    received: u64,
+    pinged_at: Instant,
     received_at: Instant,
+    /// When the last reply arrived.
+    used_at: Instant,
 }
 
 impl<'a> ClientSide<'a> {
-    pub(super) fn new(channel: &'a Channel, has_breaker: bool) -> Self {
+    pub(super) fn new(channel: &'a Channel, deltas: &'a Pending) -> Self {
         let now = Instant::now();
         Self {
             channel,
-            has_breaker,
+            deltas,
             scanned: now,
-            next_ping: now + channel.limits.ping_interval,
+            next_ping: now,
             ping: 0,
             unanswered: VecDeque::new(),
             probe_ping: None,
-            received: channel.traffic.bytes_in.load(Relaxed),
+            pinged_at: now,
+            used_at: now,
             received_at: now,
         }
     }
 
+    fn has_breaker(&self) -> bool {
+        self.channel.class == Class::Request
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.channel.pending.len() > 0 || self.deltas.len() > 0
+    }
+
     fn reply(&mut self, id: u64, last: bool, body: &[u8]) {
+        self.used_at = self.received_at;
         let pending = &self.channel.pending;
         // A late reply finds no pending request.
         let Some(mut completion) = (if last { pending.finish(id) } else { pending.take_for_part(id) }) else { return };
@@ -75,6 +92,7 @@ impl<'a> ClientSide<'a> {
 
     fn send_ping(&mut self, now: Instant) {
         self.next_ping = now + self.channel.limits.ping_interval;
+        self.pinged_at = now;
         self.ping += 1;
         let id = self.ping;
         // A full queue means that the remote node is not reading, so the ping counts as sent and unanswered.
@@ -89,7 +107,11 @@ impl<'a> ClientSide<'a> {
 
     fn pong(&mut self, id: u64) {
         while let Some((_, sent)) = self.unanswered.pop_front_if(|(ping, _)| *ping <= id) {
-            self.channel.round_trips.add(Some(sent.elapsed()));
+            // On other connections, pings queue behind transfers.
+            if self.has_breaker() {
+                self.channel.round_trips.add(Some(sent.elapsed()));
+                self.channel.path.add_sample(sent.elapsed());
+            }
         }
         if self.probe_ping.is_some_and(|probe_ping| id >= probe_ping && id <= self.ping) {
             self.probe_ping = None;
@@ -102,7 +124,7 @@ impl<'a> ClientSide<'a> {
     /// Fails all in-flight requests, so that they fail over immediately, and rejects new ones until a new ping is
     /// answered.
     fn open_breaker(&mut self, now: Instant) {
-        if !self.has_breaker || self.probe_ping.is_some() {
+        if !self.has_breaker() || self.probe_ping.is_some() {
             return;
         }
         let failed = self.channel.pending.reject(LinkError::Timeout);
@@ -135,28 +157,50 @@ impl Role for ClientSide<'_> {
         Ok(())
     }
 
+    fn received(&mut self, _: bool) {
+        self.received_at = Instant::now();
+        self.channel.path.received(self.received_at);
+    }
+
     fn tick_at(&self) -> Instant {
-        if self.channel.pending.len() > 0 { self.next_ping.min(self.scanned + EXPIRY_INTERVAL) } else { self.next_ping }
+        let scan = self.scanned + EXPIRY_INTERVAL;
+        let due = if self.has_breaker() { self.is_awaited().then_some(scan) } else { self.channel.pending.earliest() };
+        due.map_or(self.next_ping, |due| due.max(scan).min(self.next_ping))
     }
 
     fn tick(&mut self, now: Instant) -> Result<(), CloseReason> {
+        let Channel { limits, path, pending, .. } = self.channel;
         self.scanned = now;
         let waited = self.unanswered.front().map_or(Duration::ZERO, |(_, sent)| now.duration_since(*sent));
-        let received = self.channel.traffic.bytes_in.load(Relaxed);
-        if received != self.received {
-            (self.received, self.received_at) = (received, now);
-        }
-        // On a slow network, pongs can queue behind large replies, so any received byte counts as activity.
-        if waited.min(now.duration_since(self.received_at)) >= self.channel.limits.idle_timeout {
+        // On a slow network, pongs can queue behind large replies, so any received byte counts as progress.
+        let quiet = now.duration_since(self.received_at);
+        let stalled = waited.min(quiet);
+        // Packet loss stalls single connections, whereas a failure silences all of them.
+        let silent = stalled.min(path.silence(now));
+        let idle_timeout = path.timeout(limits.idle_timeout);
+        let stall_timeout = if path.is_distant() { limits.inbound_idle_timeout } else { idle_timeout };
+        if silent >= idle_timeout || stalled >= stall_timeout {
             return Err(CloseReason::IdleTimeout);
         }
-        let expired = self.channel.pending.expire(now);
+        if self.channel.is_extra() && pending.len() == 0 && now.duration_since(self.used_at) >= limits.unused_timeout {
+            return Err(CloseReason::Unused);
+        }
+
+        let expired = pending.expire(now);
         self.channel.timeouts.fetch_add(expired as u64, Relaxed);
-        if expired > 0 || (waited >= self.channel.limits.ping_timeout && self.channel.pending.len() > 0) {
+        let ping_timeout = path.timeout(limits.ping_timeout);
+        let may_be_loss = path.is_distant() && silent < ping_timeout / 2;
+        if (expired > 0 && !may_be_loss) || (silent >= ping_timeout && self.is_awaited()) {
             self.open_breaker(now);
         }
+
         if now >= self.next_ping {
-            self.send_ping(now);
+            self.next_ping = now + limits.ping_interval;
+            // A packet that follows a lost one triggers fast retransmit, which is quicker than TCP's timers.
+            let is_waiting = pending.len() > 0 && quiet >= limits.ping_interval;
+            if self.has_breaker() || is_waiting || now.duration_since(self.pinged_at) >= KEEPALIVE_INTERVAL {
+                self.send_ping(now);
+            }
         }
         Ok(())
     }
@@ -164,6 +208,16 @@ impl Role for ClientSide<'_> {
 
 /// State of one outbound connection of a link. Survives reconnects.
 pub(super) struct Channel {
+    pub(super) class: Class,
+    /// Position in the pool.
+    pub(super) index: u8,
+    pub(super) path: Arc<Path>,
+    /// Wakes the task of an extra connection.
+    pub(super) demand: Notify,
+    /// An extra connection is opening, open or backing off.
+    pub(super) active: AtomicBool,
+    /// An extra connection has yet to finish its handshake.
+    pub(super) opening: AtomicBool,
     pub(super) limits: LinkLimits,
     pub(super) outgoing: Outgoing,
     pub(super) pending: Pending,
@@ -180,8 +234,14 @@ pub(super) struct Channel {
 }
 
 impl Channel {
-    pub(super) fn new(class: Class, limits: &LinkLimits) -> Self {
+    pub(super) fn new(class: Class, index: u8, limits: &LinkLimits, path: Arc<Path>) -> Self {
         Self {
+            class,
+            index,
+            path,
+            demand: Notify::new(),
+            active: AtomicBool::new(false),
+            opening: AtomicBool::new(false),
             limits: limits.clone(),
             outgoing: Outgoing::new(limits.queue(class)),
             pending: Pending::new(limits.max_in_flight),
@@ -196,6 +256,19 @@ impl Channel {
             frame: limits.frame(class),
         }
     }
+
+    /// Whether the connection is opened on demand.
+    pub(super) fn is_extra(&self) -> bool {
+        self.index > 0
+    }
+
+    /// Opens an extra connection, unless it is already active.
+    pub(super) fn request_open(&self) {
+        if !self.active.swap(true, Relaxed) {
+            self.opening.store(true, Relaxed);
+            self.demand.notify_one();
+        }
+    }
 }
 
 /// Marks a channel as connected. Fails all pending requests when dropped, including on task abort.
@@ -207,6 +280,7 @@ impl<'a> ConnectedGuard<'a> {
         channel.outgoing.open();
         channel.connected.store(true, Relaxed);
         channel.pending.accept();
+        channel.opening.store(false, Relaxed);
         Self(channel)
     }
 }

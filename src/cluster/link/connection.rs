@@ -30,6 +30,8 @@ pub(super) enum CloseReason {
     Unproven,
     #[error("remote certificate is revoked")]
     Revoked,
+    #[error("no longer needed")]
+    Unused,
     #[error("idle timeout")]
     IdleTimeout,
     /// A frame was malformed or of an unexpected kind.
@@ -50,6 +52,9 @@ pub(super) struct Traffic {
 pub(super) trait Role {
     /// Handles a received frame.
     fn frame(&mut self, frame: Frame<'_>) -> Result<(), CloseReason>;
+
+    /// Notes that bytes have arrived. `is_partial` is set if they end in the middle of a frame.
+    fn received(&mut self, is_partial: bool);
 
     /// Returns when [`tick`](Self::tick) is next due. Called on every wake-up, so it must be cheap.
     fn tick_at(&self) -> Instant;
@@ -78,7 +83,9 @@ impl ReadBuffer {
         if self.bytes.len() - self.start < need.max(PREFIX) || self.bytes.len() == self.end {
             self.bytes.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
-            if self.bytes.len() < need.max(READ_BUDGET) {
+            if self.bytes.is_empty() {
+                self.bytes = vec![0; need.max(READ_BUDGET)];
+            } else if self.bytes.len() < need.max(READ_BUDGET) {
                 self.bytes.resize(need.max(READ_BUDGET), 0);
             }
         }
@@ -193,6 +200,7 @@ impl<R: Role> Connection<'_, R> {
             total += read;
             self.traffic.bytes_in.fetch_add(read as u64, Relaxed);
             self.dispatch()?;
+            self.role.received(!self.input.unconsumed().is_empty());
         }
         Ok(true)
     }

@@ -1,10 +1,12 @@
 //! The link handshake: authentication, compatibility checks and version negotiation.
 
 use std::io;
+use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
 use tidings_common::faults;
 use tokio::io::AsyncWriteExt;
+use tokio::time::Instant;
 
 use super::api::LinkError;
 use super::connection::{CloseReason, ReadBuffer};
@@ -51,6 +53,8 @@ pub(super) enum Mismatch {
     Secret,
     #[error("too many connections from non-members")]
     TooMany,
+    #[error("too many parallel connections")]
+    TooManyExtra,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -60,12 +64,25 @@ pub(super) enum HandshakeError {
     Mismatch(#[from] Mismatch),
     #[error("rejected by the remote node: {0}")]
     Rejected(String),
-    #[error("TLS: {0}; check the cluster's key files")]
+    #[error("TLS: {0}; {hint}", hint = tls_hint(.0))]
     Tls(rustls::Error),
     #[error(transparent)]
     Closed(#[from] CloseReason),
     #[error("handshake timed out")]
     Timeout,
+}
+
+fn tls_hint(error: &rustls::Error) -> &'static str {
+    use rustls::CertificateError::{NotValidForName, NotValidForNameContext};
+    match error {
+        rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
+            "a different node listens at this address, so check the advertised addresses"
+        }
+        rustls::Error::AlertReceived(rustls::AlertDescription::BadCertificate) => {
+            "check the advertised addresses and the cluster's key files"
+        }
+        _ => "check the cluster's key files",
+    }
 }
 
 impl From<io::Error> for HandshakeError {
@@ -131,7 +148,7 @@ pub(super) struct Established {
     pub(super) certificate: Option<CertificateDer<'static>>,
 }
 
-/// Performs the client side of the handshake.
+/// Performs the client side of the handshake, and measures the round-trip time.
 pub(super) async fn initiate(
     ours: &Hello,
     security: &Security,
@@ -139,17 +156,15 @@ pub(super) async fn initiate(
     to: &NodeId,
     incarnation: u64,
     class: Class,
-) -> Result<Established, HandshakeError> {
+    index: u8,
+) -> Result<(Established, Duration), HandshakeError> {
     let mut secured = security.connect(stream, to).await?;
     identify(security, &secured, to)?;
-    let opening = Opening {
-        hello: ours.clone(),
-        bulk: class == Class::Bulk,
-        target: to.to_string(),
-        target_incarnation: incarnation,
-    };
+    let opening =
+        Opening { hello: ours.clone(), class, index, target: to.to_string(), target_incarnation: incarnation };
     let mut bytes = Vec::new();
     rpc::write_hello(&mut bytes, &opening, MAX_HANDSHAKE_FRAME).map_err(CloseReason::Frame)?;
+    let sent = Instant::now();
     send(&mut secured.stream, &bytes).await?;
     let mut input = ReadBuffer::default();
     let answer = input.frame(&mut secured.stream, MAX_HANDSHAKE_FRAME, |frame| match frame {
@@ -165,7 +180,7 @@ pub(super) async fn initiate(
         return Err(Mismatch::Version { ours: ours.versions, theirs: theirs.versions }.into());
     }
     let Secured { stream, certificate } = secured;
-    Ok(Established { stream, input, version: welcome.version, certificate })
+    Ok((Established { stream, input, version: welcome.version, certificate }, sent.elapsed()))
 }
 
 /// A validated inbound handshake that awaits this node's reply.

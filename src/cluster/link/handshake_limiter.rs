@@ -2,7 +2,8 @@
 //!
 //! At the global limit, the address with the most pending handshakes loses its oldest, so one address cannot crowd out
 //! the others. At the per-address limit, the oldest is evicted only after a grace period, so if several nodes behind
-//! one address connect at once, the first ones succeed. Member addresses are exempt from the global limit.
+//! one address connect at once, the first ones succeed. Member addresses are exempt from the global limit, and may
+//! open all connections of a link at once.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -12,6 +13,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
+
+use super::pool::MAX_CONNECTIONS;
 
 /// Minimum age before a handshake can be evicted by another from the same address.
 const EVICTION_GRACE_PERIOD: Duration = Duration::from_secs(1);
@@ -89,7 +92,8 @@ impl LimiterState {
     fn capacity(&self, network: IpAddr, now: Instant, total: usize, per_address: usize) -> Capacity {
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
         self.open.values().for_each(|open| *counts.entry(open.network).or_default() += 1);
-        if counts.get(&network).is_some_and(|count| *count >= per_address) {
+        let extra = if self.members.contains(&network) { 2 * usize::from(MAX_CONNECTIONS) } else { 0 };
+        if counts.get(&network).is_some_and(|count| *count >= per_address + extra) {
             let oldest = self.open.iter().find(|(_, open)| open.network == network);
             let slow = oldest.filter(|(_, open)| now.duration_since(open.since) >= EVICTION_GRACE_PERIOD);
             return slow.map_or(Capacity::Full, |(number, _)| Capacity::Evict(*number));
@@ -155,6 +159,14 @@ mod tests {
         assert_eq!(begin("192.0.2.1"), ((true, true), vec![1, 3, 4, 5]));
         drop(kept);
         assert_eq!(open(&handshakes), [0u64; 0]);
+    }
+
+    #[test]
+    fn member_may_open_all_connections_at_once() {
+        let handshakes = Arc::new(HandshakeLimiter::new(64, 8));
+        handshakes.set_members([ip("192.0.2.9")].into_iter());
+        let _kept: Vec<_> = (0..100).map(|_| handshakes.begin(ip("192.0.2.9"))).collect();
+        assert_eq!(open(&handshakes).len(), 72);
     }
 
     #[test]

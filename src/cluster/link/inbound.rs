@@ -19,6 +19,7 @@ use super::handshake::{self, Established, HandshakeError, Mismatch};
 use super::handshake_limiter::{HandshakeLimiter, HandshakePermit};
 use super::limits::Class;
 use super::net::{Listener, Stream};
+use super::pool::Pool;
 use super::server_side::{ReplySender, ServerSide};
 use super::service::Dispatch;
 use super::shared::Shared;
@@ -33,8 +34,8 @@ pub(super) struct Inbound {
     shared: Arc<Shared>,
     service: Arc<dyn Dispatch>,
     handshakes: Arc<HandshakeLimiter>,
-    /// Established connections, at most one per node and class.
-    established: Mutex<HashMap<(NodeId, Class), InboundConnection>>,
+    /// Established connections, at most one per node, class and index.
+    established: Mutex<HashMap<(NodeId, Class, u8), InboundConnection>>,
     /// Nodes that this node maintains links to.
     members: ArcSwap<HashSet<NodeId>>,
     connections: AtomicUsize,
@@ -75,6 +76,10 @@ impl Inbound {
     pub(super) fn set_members(&self, members: &[RemoteNode]) {
         self.handshakes.set_members(members.iter().map(|member| member.addr.ip()));
         self.members.store(Arc::new(members.iter().map(|member| member.id.clone()).collect()));
+    }
+
+    pub(super) fn nodes(&self) -> HashSet<NodeId> {
+        self.established.lock().keys().map(|key| key.0.clone()).collect()
     }
 
     pub(super) fn status(&self) -> InboundStatus {
@@ -127,7 +132,7 @@ impl Inbound {
             Err(error) => return self.record_rejection(&error, address),
         };
         drop(handshake);
-        let (from, class) = &established.key;
+        let (from, class, _) = &established.key;
         tracing::debug!(event = "inbound_link_accepted", node = %from, ?class, "inbound connection accepted");
         let end = self.run_connection(opened, from, *class).await;
         if matches!(end, CloseReason::Frame(_)) {
@@ -164,16 +169,21 @@ impl Inbound {
     /// incarnation. At the connection limit, a member evicts a non-member.
     fn register(&self, opening: &Opening, task: AbortHandle) -> Result<Registration<'_>, Mismatch> {
         let Hello { node, incarnation, .. } = &opening.hello;
-        let key = (NodeId::from(node.as_str()), if opening.bulk { Class::Bulk } else { Class::Request });
+        let key = (NodeId::from(node.as_str()), opening.class, opening.index);
         let mut established = self.established.lock();
         if let Some(before) = established.get(&key) {
             if before.incarnation > *incarnation {
                 return Err(Mismatch::Superseded(node.clone()));
             }
             before.task.abort();
+        } else if opening.index >= Pool::size(opening.class)
+            || opening.index > 0 && established.len() >= self.shared.limits.max_inbound / 2
+        {
+            self.over_limit.fetch_add(1, Relaxed);
+            return Err(Mismatch::TooManyExtra);
         } else if established.len() >= self.shared.limits.max_inbound {
             let members = self.members.load();
-            let non_member = || established.keys().find(|(id, _)| !members.contains(id)).cloned();
+            let non_member = || established.keys().find(|(id, ..)| !members.contains(id)).cloned();
             let Some(non_member) = members.contains(&key.0).then(non_member).flatten() else {
                 self.over_limit.fetch_add(1, Relaxed);
                 return Err(Mismatch::TooMany);
@@ -203,6 +213,7 @@ impl Inbound {
             idle_timeout: limits.inbound_idle_timeout,
             idle_check_at: Instant::now() + limits.inbound_idle_timeout,
             received_since_check: false,
+            ponged_at: Instant::now(),
         };
         let (outgoing, traffic) = (&connection.outgoing, &self.traffic);
         let connection = Connection { stream, input, limit: frame, outgoing, traffic, role };
@@ -240,7 +251,7 @@ impl Drop for CountedConnection {
 /// Unregisters a connection when dropped.
 struct Registration<'a> {
     inbound: &'a Inbound,
-    key: (NodeId, Class),
+    key: (NodeId, Class, u8),
     task: AbortHandle,
 }
 

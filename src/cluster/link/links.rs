@@ -1,6 +1,6 @@
 //! The set of links of a node, reconciled with cluster membership.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::{fmt, io};
@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tidings_common::clock::Clock;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -18,6 +18,7 @@ use super::inbound::Inbound;
 use super::limits::{Class, LinkLimits};
 use super::net::Net;
 use super::outbound::Link;
+use super::pool::Pool;
 use super::security::Security;
 use super::service::Dispatch;
 use super::shared::{LogLimiter, Shared};
@@ -106,7 +107,17 @@ impl Links {
         let LinkConfig { hello, security, limits } = config;
         let security = watch::Sender::new(security);
         let (log_limiter, unauthenticated_log_limiter) = (LogLimiter::new(clock.clone()), LogLimiter::new(clock));
-        let shared = Arc::new(Shared { hello, security, limits, net, log_limiter, unauthenticated_log_limiter });
+        let (extra_bulk, extra_deltas) = (Semaphore::new(limits.max_extra), Semaphore::new(limits.max_extra));
+        let shared = Arc::new(Shared {
+            hello,
+            security,
+            limits,
+            net,
+            extra_bulk,
+            extra_deltas,
+            log_limiter,
+            unauthenticated_log_limiter,
+        });
         let inbound = Arc::new(Inbound::new(shared.clone(), service));
         let mut accept = JoinSet::new();
         let panicked = CancellationToken::new();
@@ -179,9 +190,13 @@ impl Links {
     fn open(&self, remote: &RemoteNode) -> RunningLink {
         let link = Arc::new(Link::new(remote.clone(), &self.shared.limits));
         let mut workers = JoinSet::new();
-        for class in [Class::Request, Class::Bulk] {
+        for class in [Class::Request, Class::Bulk, Class::Deltas] {
             let task = link.clone().run_reconnect_loop(class, self.shared.clone());
             workers.spawn_on(signal_panic(task, self.panicked.clone()), &self.runtime);
+            for index in 1..Pool::size(class) {
+                let task = link.clone().run_on_demand(class, index, self.shared.clone());
+                workers.spawn_on(signal_panic(task, self.panicked.clone()), &self.runtime);
+            }
         }
         RunningLink { link, workers }
     }
@@ -201,6 +216,11 @@ impl Links {
         let mut status: Vec<_> = self.links.load().values().map(|link| link.status()).collect();
         status.sort_by(|a, b| a.target.id.cmp(&b.target.id));
         status
+    }
+
+    /// Returns the nodes that have a connection to this one.
+    pub fn inbound_nodes(&self) -> HashSet<NodeId> {
+        self.inbound.nodes()
     }
 
     /// Returns statistics of inbound connections.

@@ -18,18 +18,22 @@ use super::connection::{CloseReason, Connection};
 use super::handshake::{self, Established, HandshakeError, Mismatch};
 use super::limits::{Class, LinkLimits};
 use super::outgoing::PushError;
+use super::path::Path;
+use super::pool::Pool;
 use super::shared::Shared;
-use super::status::{ClassStatus, LinkState, LinkStatus};
+use super::status::{LinkState, LinkStatus};
 use crate::rpc::{self, RejectReason, Request};
 
 /// A connection that lasts this long resets the reconnect backoff.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(5);
 
-/// The outbound connections, one per [`Class`], to one incarnation of a remote node.
+/// The outbound connections to one incarnation of a remote node.
 pub struct Link {
     target: RemoteNode,
-    request: Channel,
-    bulk: Channel,
+    path: Arc<Path>,
+    request: Pool,
+    bulk: Pool,
+    deltas: Pool,
     version: AtomicU16,
     refusal: Mutex<Option<String>>,
     revoked: AtomicBool,
@@ -37,11 +41,14 @@ pub struct Link {
 
 impl Link {
     pub(super) fn new(target: RemoteNode, limits: &LinkLimits) -> Self {
-        let channel = |class| Channel::new(class, limits);
+        let path = Arc::new(Path::new(limits.distant_round_trip));
+        let pool = |class| Pool::new(class, limits, &path);
         Self {
             target,
-            request: channel(Class::Request),
-            bulk: channel(Class::Bulk),
+            request: pool(Class::Request),
+            bulk: pool(Class::Bulk),
+            deltas: pool(Class::Deltas),
+            path,
             version: AtomicU16::new(0),
             refusal: Mutex::default(),
             revoked: AtomicBool::new(false),
@@ -55,12 +62,28 @@ impl Link {
 
     /// Whether [`Class::Request`] is usable: connected to the expected incarnation, with the circuit breaker closed.
     pub fn is_routable(&self) -> bool {
-        self.request.pending.is_accepting()
+        self.request.permanent().pending.is_accepting()
     }
 
-    /// Whether the connection of `class` is established, regardless of the circuit breaker.
+    /// Whether the permanent connection of `class` is established, regardless of the circuit breaker.
     pub fn is_connected(&self, class: Class) -> bool {
-        self.channel(class).connected.load(Relaxed)
+        self.pool(class).permanent().connected.load(Relaxed)
+    }
+
+    /// Returns the lowest round-trip time of the last ten seconds. Zero until the first handshake has completed.
+    pub fn round_trip(&self) -> Duration {
+        self.path.round_trip()
+    }
+
+    /// Whether the round-trip time is at least [`LinkLimits::distant_round_trip`].
+    pub fn is_distant(&self) -> bool {
+        self.path.is_distant()
+    }
+
+    /// Returns `base` plus an allowance for the network: nothing for a nearby node, and six median round trips for
+    /// a distant one, which covers a packet that is lost twice. Does not lock.
+    pub fn timeout(&self, base: Duration) -> Duration {
+        self.path.timeout(base)
     }
 
     /// Returns the negotiated protocol version, or 0 before the first connection.
@@ -102,8 +125,8 @@ impl Link {
         timeout: Duration,
         completion: Box<impl Completion<Reply = R::Reply>>,
     ) {
-        let channel = self.channel(class);
-        let id = match channel.pending.insert(timeout, completion) {
+        let channel = self.pool(class).pick(request.size_hint());
+        let id = match channel.pending.insert(timeout, request.size_hint(), completion) {
             Ok(id) => id,
             Err((completion, error)) => {
                 channel.rejected.fetch_add(1, Relaxed);
@@ -145,6 +168,10 @@ impl Link {
         traces: &[(u16, TraceContext)],
         timeout: Duration,
     ) -> Result<R::Reply, LinkError> {
+        let began = Instant::now();
+        // After this wait, the request shares a busy connection.
+        let _ = tokio::time::timeout(timeout / 2, self.pool(class).ready(request.size_hint())).await;
+        let timeout = timeout.saturating_sub(began.elapsed());
         let (sender, receiver) = oneshot::channel();
         self.send_traced(class, request, traces, timeout, Box::new(Call(Some(sender))));
         receiver.await.unwrap_or(Err(LinkError::Broken))
@@ -155,24 +182,25 @@ impl Link {
         self.send(class, request, timeout, Box::new(Call(None)));
     }
 
-    fn channel(&self, class: Class) -> &Channel {
+    fn pool(&self, class: Class) -> &Pool {
         match class {
             Class::Request => &self.request,
             Class::Bulk => &self.bulk,
+            Class::Deltas => &self.deltas,
         }
     }
 
-    /// Keeps the connection of `class` open until aborted.
+    /// Keeps the permanent connection of `class` open until aborted.
     pub(super) async fn run_reconnect_loop(self: Arc<Self>, class: Class, shared: Arc<Shared>) {
-        let channel = self.channel(class);
+        let channel = self.pool(class).permanent();
         let limits = &shared.limits;
         let node = &self.target.id;
         let mut attempt = 0u32;
         loop {
             let began = Instant::now();
-            let wait = match self.open(class, &shared).await {
+            let wait = match self.open(channel, &shared).await {
                 Ok(opened) => {
-                    let end = self.run_connection(class, opened, &shared).await;
+                    let end = self.run_connection(channel, opened, &shared).await;
                     tracing::debug!(event = "link_closed", %node, ?class, "connection closed: {end}");
                     if began.elapsed() >= BACKOFF_RESET_AFTER {
                         attempt = 0;
@@ -192,28 +220,64 @@ impl Link {
         }
     }
 
-    async fn open(&self, class: Class, shared: &Shared) -> Result<Established, HandshakeError> {
+    /// Opens an extra connection whenever its pool asks for it, until aborted.
+    pub(super) async fn run_on_demand(self: Arc<Self>, class: Class, index: u8, shared: Arc<Shared>) {
+        let channel = self.pool(class).channel(index);
+        loop {
+            channel.demand.notified().await;
+            // Boxed, because most of these tasks never need the memory.
+            let backoff = Box::pin(self.run_extra(channel, &shared)).await;
+            channel.opening.store(false, Relaxed);
+            sleep(backoff).await;
+            channel.active.store(false, Relaxed);
+        }
+    }
+
+    /// Runs an extra connection until it closes, and returns the delay before it may be opened again.
+    async fn run_extra(&self, channel: &Channel, shared: &Shared) -> Duration {
+        let (node, class, limits) = (&self.target.id, channel.class, &shared.limits);
+        let permits = if class == Class::Deltas { &shared.extra_deltas } else { &shared.extra_bulk };
+        let Ok(_permit) = permits.try_acquire() else { return limits.max_backoff };
+        match self.open(channel, shared).await {
+            Ok(opened) => {
+                let end = self.run_connection(channel, opened, shared).await;
+                tracing::debug!(event = "link_closed", %node, ?class, "extra connection closed: {end}");
+                limits.min_backoff
+            }
+            Err(error) => {
+                tracing::debug!(event = "link_connect_failed", %node, ?class, "cannot add a connection: {error}");
+                if error.is_rejection() { limits.rejected_backoff } else { limits.max_backoff }
+            }
+        }
+    }
+
+    async fn open(&self, channel: &Channel, shared: &Shared) -> Result<Established, HandshakeError> {
         let limits = &shared.limits;
         let RemoteNode { id, incarnation, addr } = &self.target;
         let opening = async {
-            let stream = timeout(limits.connect_timeout, shared.net.connect(*addr))
+            let stream = timeout(self.timeout(limits.connect_timeout), shared.net.connect(*addr))
                 .await
                 .map_err(|_| HandshakeError::Timeout)?;
             let security = shared.security.borrow().clone();
-            handshake::initiate(&shared.hello, &security, stream.map_err(CloseReason::Io)?, id, *incarnation, class)
-                .await
+            let stream = stream.map_err(CloseReason::Io)?;
+            handshake::initiate(&shared.hello, &security, stream, id, *incarnation, channel.class, channel.index).await
         };
-        timeout(limits.handshake_timeout, opening).await.map_err(|_| HandshakeError::Timeout)?
+        let opened = timeout(self.timeout(limits.handshake_timeout), opening).await;
+        let (established, round_trip) = opened.map_err(|_| HandshakeError::Timeout)??;
+        if !channel.is_extra() {
+            self.path.add_sample(round_trip);
+        }
+        Ok(established)
     }
 
-    async fn run_connection(&self, class: Class, opened: Established, shared: &Shared) -> CloseReason {
-        let channel = self.channel(class);
+    async fn run_connection(&self, channel: &Channel, opened: Established, shared: &Shared) -> CloseReason {
+        let class = channel.class;
         let Established { stream, input, version, certificate } = opened;
         self.version.store(version, Relaxed);
         tracing::debug!(event = "link_connected", node = %self.target.id, ?class, version, "link connected");
         *self.refusal.lock() = None;
         self.revoked.store(false, Relaxed);
-        let client_side = ClientSide::new(channel, class == Class::Request);
+        let client_side = ClientSide::new(channel, &self.deltas.permanent().pending);
         let _connected = ConnectedGuard::new(channel);
         let (outgoing, traffic) = (&channel.outgoing, &channel.traffic);
         let connection = Connection { stream, input, limit: channel.frame, outgoing, traffic, role: client_side };
@@ -251,21 +315,10 @@ impl Link {
         wait - wait / 1000 * thousandths
     }
 
-    pub(super) fn status(&self) -> LinkStatus {
+    /// Returns a snapshot of the link.
+    pub fn status(&self) -> LinkStatus {
         let refusal = self.refusal.lock().clone();
-        let of = |class: Class, channel: &Channel| ClassStatus {
-            connected: channel.connected.load(Relaxed),
-            in_flight: channel.pending.len(),
-            in_flight_limit: channel.limits.max_in_flight,
-            queued_bytes: channel.outgoing.len(),
-            queued_bytes_limit: channel.limits.queue(class),
-            bytes_in: channel.traffic.bytes_in.load(Relaxed),
-            bytes_out: channel.traffic.bytes_out.load(Relaxed),
-            reconnects: channel.connects.load(Relaxed).saturating_sub(1),
-            timeouts: channel.timeouts.load(Relaxed),
-            rejected: channel.rejected.load(Relaxed),
-        };
-        let state = match (&refusal, self.request.connected.load(Relaxed), self.is_routable()) {
+        let state = match (&refusal, self.request.permanent().connected.load(Relaxed), self.is_routable()) {
             (_, true, true) => LinkState::Up,
             (_, true, false) => LinkState::BreakerOpen,
             (Some(_), false, _) => LinkState::Rejected,
@@ -275,10 +328,11 @@ impl Link {
             target: self.target.clone(),
             state,
             version: self.version(),
-            breaker_opened: self.request.breaker_opened.load(Relaxed),
-            round_trip: self.request.round_trips.summary(),
-            request: of(Class::Request, &self.request),
-            bulk: of(Class::Bulk, &self.bulk),
+            breaker_opened: self.request.permanent().breaker_opened.load(Relaxed),
+            round_trip: self.request.permanent().round_trips.summary(),
+            request: self.request.status(),
+            bulk: self.bulk.status(),
+            deltas: self.deltas.status(),
             refusal,
         }
     }

@@ -13,6 +13,7 @@ pub(super) struct Pending {
     table: Mutex<Table>,
     accepting: AtomicBool,
     len: AtomicUsize,
+    bytes: AtomicUsize,
     limit: usize,
 }
 
@@ -29,6 +30,7 @@ struct Slot {
     /// Incremented on reuse. A request id consists of the generation and the slot index.
     generation: u32,
     deadline: Instant,
+    size: usize,
     state: SlotState,
 }
 
@@ -46,6 +48,7 @@ impl Pending {
             table: Mutex::default(),
             accepting: AtomicBool::new(false),
             len: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
             limit: limit.min(u32::MAX as usize),
         }
     }
@@ -56,6 +59,16 @@ impl Pending {
 
     pub(super) fn len(&self) -> usize {
         self.len.load(Ordering::Relaxed)
+    }
+
+    /// Returns the sum of the requests' size hints.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns a lower bound on all deadlines.
+    pub(super) fn earliest(&self) -> Option<Instant> {
+        self.table.lock().earliest
     }
 
     /// Accepts requests from now on.
@@ -86,6 +99,7 @@ impl Pending {
     pub(super) fn insert(
         &self,
         timeout: Duration,
+        size: usize,
         completion: Box<dyn ErasedCompletion>,
     ) -> Result<u64, (Box<dyn ErasedCompletion>, LinkError)> {
         let now = Instant::now();
@@ -98,7 +112,7 @@ impl Pending {
             Some(at) => at as usize,
             None if table.slots.len() >= self.limit => return Err((completion, LinkError::Overloaded)),
             None => {
-                table.slots.push(Slot { generation: 0, deadline, state: SlotState::Free });
+                table.slots.push(Slot { generation: 0, deadline, size, state: SlotState::Free });
                 table.slots.len() - 1
             }
         };
@@ -106,8 +120,10 @@ impl Pending {
             table.earliest = Some(deadline);
         }
         self.len.fetch_add(1, Ordering::Relaxed);
+        self.bytes.fetch_add(size, Ordering::Relaxed);
         let slot = &mut table.slots[at];
         slot.deadline = deadline;
+        slot.size = size;
         slot.state = SlotState::Waiting(completion);
         Ok(u64::from(slot.generation) << 32 | at as u64)
     }
@@ -167,6 +183,7 @@ impl Pending {
                 slot.generation = slot.generation.wrapping_add(1);
                 table.free.push(at as u32);
                 self.len.fetch_sub(1, Ordering::Relaxed);
+                self.bytes.fetch_sub(slot.size, Ordering::Relaxed);
                 if let SlotState::Waiting(completion) = state { Some(completion) } else { None }
             }
         }

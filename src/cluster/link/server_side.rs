@@ -17,6 +17,9 @@ use super::service::Dispatch;
 use crate::NodeId;
 use crate::rpc::{self, Frame, FrameError, RejectReason, Request, RequestTraces, ServiceId};
 
+/// Interval between unsolicited pongs while pings are stuck behind a large request.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Answers the requests of one connection.
 pub(super) struct ServerSide<'a> {
     pub(super) connection: Arc<ReplySender>,
@@ -30,9 +33,21 @@ pub(super) struct ServerSide<'a> {
     pub(super) idle_timeout: Duration,
     pub(super) idle_check_at: Instant,
     pub(super) received_since_check: bool,
+    pub(super) ponged_at: Instant,
 }
 
 impl ServerSide<'_> {
+    fn pong(&mut self, id: u64) {
+        self.ponged_at = Instant::now();
+        let pushed = self.connection.outgoing.push(|out| {
+            rpc::write_pong(out, id);
+            Ok(())
+        });
+        if pushed == Err(PushError::Full) {
+            self.connection.cut_off();
+        }
+    }
+
     fn request(&self, id: u64, incarnation: u64, service: ServiceId, body: &[u8], traces: &[u8]) {
         if incarnation != self.incarnation && !faults::NO_FENCING.is_on() {
             return self.connection.reject(id, RejectReason::Incarnation);
@@ -76,23 +91,22 @@ impl IncomingRequest<'_> {
 
 impl Role for ServerSide<'_> {
     fn frame(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
-        self.received_since_check = true;
         match frame {
             Frame::Request { id, incarnation, service, body, traces } => {
                 self.request(id, incarnation, service, body, traces)
             }
-            Frame::Ping(id) => {
-                let pushed = self.connection.outgoing.push(|out| {
-                    rpc::write_pong(out, id);
-                    Ok(())
-                });
-                if pushed == Err(PushError::Full) {
-                    self.connection.cut_off();
-                }
-            }
+            Frame::Ping(id) => self.pong(id),
             _ => return Err(FrameError::Kind.into()),
         }
         Ok(())
+    }
+
+    fn received(&mut self, is_partial: bool) {
+        self.received_since_check = true;
+        if is_partial && self.ponged_at.elapsed() >= PROGRESS_INTERVAL {
+            // No ping has this id.
+            self.pong(0);
+        }
     }
 
     fn tick_at(&self) -> Instant {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use tidings_common::clock::Clock;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
 use super::connection::CloseReason;
@@ -23,6 +23,9 @@ pub(super) struct Shared {
     pub(super) security: watch::Sender<Security>,
     pub(super) limits: LinkLimits,
     pub(super) net: Arc<dyn Net>,
+    /// Permits for extra outbound connections. Separate, so that pulls cannot starve replication.
+    pub(super) extra_bulk: Semaphore,
+    pub(super) extra_deltas: Semaphore,
     /// Limits log lines about members.
     pub(super) log_limiter: LogLimiter,
     /// Separate, so that unauthenticated sources cannot fill the table and suppress log lines about members.

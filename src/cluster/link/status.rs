@@ -33,18 +33,19 @@ pub struct LinkStatus {
     pub round_trip: RoundTrip,
     pub request: ClassStatus,
     pub bulk: ClassStatus,
+    pub deltas: ClassStatus,
     /// Reason for the last rejected handshake. Cleared on connect.
     pub refusal: Option<String>,
 }
 
-/// Snapshot of one connection of a link. Counters are cumulative over the link's lifetime.
+/// Snapshot of the connections of one class. Counters are cumulative over the link's lifetime.
 #[derive(Clone, Copy, Debug)]
 pub struct ClassStatus {
     pub connected: bool,
     /// Requests awaiting their final reply.
     pub in_flight: usize,
     pub in_flight_limit: usize,
-    /// Bytes in the send queue.
+    /// Bytes in the fullest send queue.
     pub queued_bytes: usize,
     /// Send queue capacity, which the last frame may exceed.
     pub queued_bytes_limit: usize,

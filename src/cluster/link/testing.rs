@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidings_common::clock::SystemClock;
 
 use super::net::SystemNet;
-use super::{Class, Dispatch, LinkConfig, LinkLimits, Links, RemoteNode, Security, VERSIONS};
+use super::{Class, Dispatch, Link, LinkConfig, LinkLimits, Links, RemoteNode, Security, VERSIONS};
 use crate::rpc::Hello;
 
 pub fn hello(node: &str) -> Hello {
@@ -53,6 +53,10 @@ pub async fn connect(from: &Links, to: &[(&str, &Links)]) {
     let target =
         |(id, links): &(&str, &Links)| RemoteNode { id: (*id).into(), incarnation: 1, addr: links.local_addr() };
     from.set_remote_nodes(&to.iter().map(target).collect::<Vec<_>>());
-    until("the links are up", || from.all().iter().all(|link| link.is_routable() && link.is_connected(Class::Bulk)))
-        .await;
+    until("the links are up", || from.all().iter().all(|link| is_up(link))).await;
+}
+
+/// Whether all classes accept requests.
+pub fn is_up(link: &Link) -> bool {
+    link.is_routable() && link.is_connected(Class::Bulk) && link.is_connected(Class::Deltas)
 }

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidings_common::telemetry::trace::TraceContext;
 
-use super::message::{Hello, RejectReason, Request, ServiceId};
+use super::message::{Class, Hello, RejectReason, Request, ServiceId};
 
 /// Size of the length prefix in bytes.
 pub(crate) const PREFIX: usize = 4;
@@ -90,8 +90,9 @@ pub enum Frame<'a> {
 pub struct Opening {
     /// The node that opens the connection.
     pub hello: Hello,
-    /// The connection carries bulk transfers, not requests that clients wait for.
-    pub bulk: bool,
+    pub class: Class,
+    /// Position among the parallel connections of the class; 0 for the permanent one.
+    pub index: u8,
     /// ID of the target node.
     pub target: String,
     /// Incarnation of the target node.

@@ -7,12 +7,28 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServiceId(pub u8);
 
+/// Traffic class. Each class has its own connections, so that a handoff delays neither announces nor replication.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize)]
+pub enum Class {
+    /// Requests that a client waits for. Protected by the circuit breaker.
+    Request,
+    /// Background traffic: pulls, metadata and admin queries.
+    Bulk,
+    /// The replication stream.
+    Deltas,
+}
+
 /// The request type of a service, usually an enum with one variant per method.
 pub trait Request: Serialize + DeserializeOwned {
     /// The service that handles this type.
     const SERVICE: ServiceId;
     /// The type of partial and final replies.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Estimates the bytes of this request and its reply, for spreading load over parallel connections.
+    fn size_hint(&self) -> usize {
+        0
+    }
 
     /// Whether to accept this request on a connection whose certificate has been revoked since the handshake.
     fn is_allowed_after_revocation(&self) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! batch  = entry…                                               all numbers little-endian
-//! entry  = 4 or 6 · info hash (20) · completed (u32) · count (u32) · record…
+//! entry  = 4 or 6 · info hash (20) · completed (LEB128) · count (LEB128) · record…
 //! record = stamp (u64) · age in seconds (u16) · key (6 or 18)
 //! ```
 //!
@@ -15,10 +15,12 @@ use tidings_common::telemetry::trace::TraceContext;
 use tidings_protocol::{Family, InfoHash};
 use tidings_swarm::{AddressFamily, Record, Second, Stamp};
 
-/// Size of an entry header.
-const HEADER_LEN: usize = 29;
-/// Offset of the record count in an entry header.
-const COUNT_OFFSET: usize = 25;
+/// Maximum size of an entry header.
+const MAX_HEADER_LEN: usize = 31;
+/// Offset of the record count in an entry without a completed count.
+const COUNT_OFFSET: usize = 22;
+/// The greatest number that LEB128 encodes in one byte.
+const MAX_ONE_BYTE: u8 = 0x7F;
 
 /// Maximum spans linked to a batch; far more than fit into an RPC request.
 const MAX_CAUSES: usize = 64;
@@ -57,23 +59,19 @@ impl RecordBatch {
 
     /// Appends an entry for a swarm, with ages relative to `now`.
     pub fn push<F: AddressFamily>(&mut self, info_hash: &InfoHash, completed: u32, records: &[Record<F>], now: Second) {
-        self.bytes.reserve(HEADER_LEN + records.len() * stride(F::FAMILY));
+        self.bytes.reserve(MAX_HEADER_LEN + records.len() * stride(F::FAMILY));
         self.head(F::FAMILY, info_hash, completed, records.len());
         records.iter().for_each(|record| self.record(record, now));
     }
 
-    /// Appends one delta. Consecutive deltas of the same swarm share an entry.
+    /// Appends one delta. Up to 127 consecutive deltas of the same swarm share an entry.
     pub fn push_one<F: AddressFamily>(&mut self, info_hash: &InfoHash, record: &Record<F>, now: Second) {
         match self
             .open
             .filter(|at| self.bytes[*at] == family_tag(F::FAMILY) && self.bytes[at + 1..at + 21] == info_hash.0)
+            .filter(|at| self.bytes[at + COUNT_OFFSET] < MAX_ONE_BYTE)
         {
-            Some(at) => {
-                let count = self.bytes[at + COUNT_OFFSET..].first_chunk_mut();
-                if let Some(count) = count {
-                    *count = (u32::from_le_bytes(*count) + 1).to_le_bytes();
-                }
-            }
+            Some(at) => self.bytes[at + COUNT_OFFSET] += 1,
             None => {
                 let at = self.bytes.len();
                 self.head(F::FAMILY, info_hash, 0, 1);
@@ -111,8 +109,8 @@ impl RecordBatch {
     fn head(&mut self, family: Family, info_hash: &InfoHash, completed: u32, records: usize) {
         self.bytes.push(family_tag(family));
         self.bytes.extend_from_slice(&info_hash.0);
-        self.bytes.extend_from_slice(&completed.to_le_bytes());
-        self.bytes.extend_from_slice(&(records as u32).to_le_bytes());
+        write_varint(&mut self.bytes, completed);
+        write_varint(&mut self.bytes, records as u32);
         self.entries += 1;
         self.open = None;
     }
@@ -235,17 +233,12 @@ impl<'a> SwarmRecordsIter<'a> {
             _ => return None,
         };
         let (info_hash, rest) = rest.split_first_chunk()?;
-        let (completed, rest) = rest.split_first_chunk()?;
-        let (count, rest) = rest.split_first_chunk()?;
-        let length = usize::try_from(u32::from_le_bytes(*count)).ok()?.checked_mul(stride(family))?;
+        let (completed, rest) = read_varint(rest)?;
+        let (count, rest) = read_varint(rest)?;
+        let length = usize::try_from(count).ok()?.checked_mul(stride(family))?;
         let (records, rest) = rest.split_at_checked(length)?;
         self.0 = rest;
-        Some(SwarmRecords {
-            family,
-            info_hash: InfoHash(*info_hash),
-            completed: u32::from_le_bytes(*completed),
-            records,
-        })
+        Some(SwarmRecords { family, info_hash: InfoHash(*info_hash), completed, records })
     }
 }
 
@@ -262,6 +255,22 @@ impl<'a> Iterator for SwarmRecordsIter<'a> {
         }
         Some(entry.ok_or(Malformed))
     }
+}
+
+fn write_varint(out: &mut Vec<u8>, mut value: u32) {
+    while value > MAX_ONE_BYTE.into() {
+        out.push(value as u8 | !MAX_ONE_BYTE);
+        value >>= 7;
+    }
+    out.push(value as u8);
+}
+
+/// Reads a number in its shortest LEB128 encoding, and returns it with the remaining bytes.
+fn read_varint(bytes: &[u8]) -> Option<(u32, &[u8])> {
+    let last = bytes.iter().take(5).position(|byte| *byte <= MAX_ONE_BYTE)?;
+    let (number, rest) = bytes.split_at(last + 1);
+    let value = number.iter().rfold(0, |value, byte| value << 7 | u64::from(byte & MAX_ONE_BYTE));
+    (last == 0 || number[last] != 0).then_some((u32::try_from(value).ok()?, rest))
 }
 
 /// Encoded size of a record.
@@ -294,15 +303,14 @@ mod tests {
         fn decodes_or_rejects_arbitrary_bytes(
             bytes in prop::collection::vec(prop_oneof![Just(4u8), Just(6), Just(0), any::<u8>()], 0..400),
         ) {
-            let mut read = 0;
             let mut whole = RecordBatch::default();
             for part in swarms(&bytes) {
                 let Ok(part) = part else { break };
                 let records = part.records::<V4>().count() + part.records::<V6>().count();
                 prop_assert_eq!(records, part.len());
-                read += HEADER_LEN + part.records.len();
                 whole.push_swarm(&part);
             }
+            let read = whole.bytes().len();
             prop_assert_eq!(whole.bytes(), &bytes[..read]);
             prop_assert_eq!(check(&bytes).ok(), (read == bytes.len()).then_some(whole.records));
         }
@@ -343,19 +351,31 @@ mod tests {
     }
 
     #[test]
-    fn version_1_encoding_is_stable() {
+    fn varints_have_one_encoding() {
+        for value in [0, 127, 128, 16_383, 16_384, u32::MAX] {
+            let mut bytes = Vec::new();
+            write_varint(&mut bytes, value);
+            assert_eq!(read_varint(&bytes), Some((value, &[][..])));
+        }
+        for invalid in [&[][..], &[0x80], &[0x80, 0], &[0xFF, 0xFF, 0xFF, 0xFF, 0x10], &[0x80; 12]] {
+            assert_eq!(read_varint(invalid), None);
+        }
+    }
+
+    #[test]
+    fn long_run_of_deltas_spans_entries() {
+        let (now, mut batch) = (Second::new(300), RecordBatch::default());
+        (0..300).for_each(|stamp| batch.push_one(&InfoHash([9; 20]), &record::<V4>(stamp, 0, 1, now), now));
+        assert_eq!((check(batch.bytes()), batch.entries), (Ok(300), 3));
+    }
+
+    #[test]
+    fn encoding_is_stable() {
         let (now, mut batch) = (Second::new(300), RecordBatch::after(vec![0xAA]));
         batch.push(&InfoHash([9; 20]), 0x0102, &[record::<V4>(0x1122_3344, 258, 7, now)], now);
         assert!(!batch.is_empty());
-        let expected = [
-            &[0xAA, 4][..],
-            &[9; 20],
-            &[2, 1, 0, 0],
-            &[1, 0, 0, 0],
-            &[0x44, 0x33, 0x22, 0x11, 0, 0, 0, 0],
-            &[2, 1],
-            &[7; 6],
-        ];
+        let expected =
+            [&[0xAA, 4][..], &[9; 20], &[0x82, 2], &[1], &[0x44, 0x33, 0x22, 0x11, 0, 0, 0, 0], &[2, 1], &[7; 6]];
         assert_eq!(batch.into_bytes(), expected.concat());
     }
 

@@ -257,7 +257,7 @@ fn replication() -> Vec<Case> {
             .with(repair, &counter(&[(6, 240)]))
             .at(50, &[])
             .at(110, &[]),
-        Case::new("replication lag to a node").with(lag, "0x10 20x30 0x20").with(alive, "1x100").fires(
+        Case::new("replication lag to a node").with(lag, "1x10 3x30 1x20").with(alive, "1x100").fires(
             9,
             15,
             22,

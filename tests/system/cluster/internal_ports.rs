@@ -138,7 +138,8 @@ impl Insider {
                 peer_ttl: settings.announce.peer_ttl_secs(),
                 secret: Secret::load(&settings).unwrap().fingerprint(),
             },
-            bulk: false,
+            class: tidings_cluster::link::Class::Request,
+            index: 0,
             target: to.into(),
             target_incarnation: incarnation(&status, to),
         };

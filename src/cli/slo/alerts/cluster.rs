@@ -64,7 +64,7 @@ fn members() -> Vec<Alert> {
             "5m",
             "max by (node) (abs(tidings_cluster_clock_skew_seconds)) > 10",
             [
-                "Clock skew of {{ $labels.node }} exceeds 10s",
+                "Clock skew of {{ $labels.node }} exceeds 2s",
                 "Older announces may overwrite newer ones. Above 60s the node is excluded from the cluster.",
             ],
         ),
@@ -145,7 +145,7 @@ fn partitions() -> Vec<Alert> {
 }
 
 fn replication() -> Vec<Alert> {
-    let lag = "tidings_replication_lag_seconds > 10\nand on (instance, node) tidings_cluster_node_alive == 1";
+    let lag = "tidings_replication_lag_seconds > 2\nand on (instance, node) tidings_cluster_node_alive == 1";
     let hints = "tidings_replication_queue_bytes\n  \
                  > on (instance) group_left () 0.8 * tidings_replication_queue_limit_bytes\n\
                  or increase(tidings_replication_dropped_records_total[15m]) > 0";
@@ -158,7 +158,7 @@ fn replication() -> Vec<Alert> {
             "5m",
             lag,
             [
-                "Replication lag from {{ $labels.instance }} to {{ $labels.node }} exceeds 10s",
+                "Replication lag from {{ $labels.instance }} to {{ $labels.node }} exceeds 2s",
                 "Clients of different nodes or regions do not see each other's new peers.",
             ],
         ),

@@ -3,10 +3,10 @@
 use super::*;
 
 #[tokio::test]
-async fn both_classes_carry_requests() {
+async fn all_classes_carry_requests() {
     let (a, b) = (Node::start(config("a")).await, Node::start(config("b")).await);
     let link = up(&a.links, b.target("b")).await;
-    for class in [Class::Request, Class::Bulk] {
+    for class in [Class::Request, Class::Bulk, Class::Deltas] {
         assert_eq!(
             link.call(class, &announces(b"who"), TEST_TIMEOUT).await,
             Ok(TrackerReply::Announces(ByteBuf::from("a")))
@@ -18,7 +18,7 @@ async fn both_classes_carry_requests() {
         );
     }
     assert_eq!(link.version(), 1);
-    assert_eq!(b.links.inbound().connections, 2);
+    assert_eq!(b.links.inbound().connections, 3);
     let status = &a.links.status()[0];
     assert_eq!((status.state, status.request.in_flight, status.request.queued_bytes), (LinkState::Up, 0, 0));
     assert!(status.request.bytes_out > 700_000 && status.request.bytes_in > 700_000);

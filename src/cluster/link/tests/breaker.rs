@@ -12,30 +12,20 @@ use crate::link::client_side::{Channel, ClientSide, ConnectedGuard};
 use crate::link::connection::{CloseReason, Connection, ReadBuffer};
 use crate::rpc::{self, Frame};
 
-/// Links a node to an unresponsive remote node. Also returns the remote ends of the request and bulk connections.
-async fn unresponsive(config: LinkConfig) -> (Node, Arc<Link>, Raw, Raw) {
+/// Links a node to an unresponsive remote node. Also returns the remote ends of the request and other connections.
+async fn unresponsive(mut config: LinkConfig) -> (Node, Arc<Link>, Raw, [Raw; 2]) {
+    // The only samples are handshakes, which are slow on a busy machine.
+    config.limits.distant_round_trip = TEST_TIMEOUT;
     let node = Node::start(config).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     node.links.set_remote_nodes(&[target("b", listener.local_addr().unwrap())]);
     let link = node.links.link(&"b".into()).unwrap();
-    let (one, other) = tokio::join!(Raw::accept(&listener, "b"), Raw::accept(&listener, "b"));
-    until("the link is up", || link.is_routable() && link.is_connected(Class::Bulk)).await;
-    // Send a request to tell the two connections apart.
-    let recorder = Recorder::default();
-    link.send(Class::Request, &announces(b"first"), TEST_TIMEOUT, Box::new(recorder.clone()));
-    let (mut request, bulk) = {
-        let (mut one, mut other) = (one, other);
-        let first = tokio::select! {
-            first = first_request(&mut one) => (true, first),
-            first = first_request(&mut other) => (false, first),
-        };
-        let (mut request, bulk) = if first.0 { (one, other) } else { (other, one) };
-        answer(&mut request, first.1).await;
-        (request, bulk)
-    };
-    until("the reply arrives", || recorder.count() == 1).await;
-    close_breaker(&mut request, &link).await;
-    (node, link, request, bulk)
+    let accept = || Raw::accept(&listener, "b");
+    let mut accepted = [accept().await, accept().await, accept().await];
+    accepted.sort_by_key(|raw| raw.class != Class::Request);
+    let [request, others @ ..] = accepted;
+    until("the link is up", || testing::is_up(&link)).await;
+    (node, link, request, others)
 }
 
 async fn first_request(raw: &mut Raw) -> u64 {
@@ -135,7 +125,7 @@ async fn unanswered_pings_open_breaker_then_disconnect() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_reply_defers_idle_timeout() {
-    let channel = Channel::new(Class::Bulk, &LinkLimits::default());
+    let channel = Channel::new(Class::Bulk, 0, &LinkLimits::default(), Arc::new(path::Path::new(SECOND)));
     let _connected = ConnectedGuard::new(&channel);
     let (near, mut far) = tokio::io::duplex(1 << 20);
     let connection = Connection {
@@ -144,7 +134,7 @@ async fn slow_reply_defers_idle_timeout() {
         limit: channel.frame,
         outgoing: &channel.outgoing,
         traffic: &channel.traffic,
-        role: ClientSide::new(&channel, false),
+        role: ClientSide::new(&channel, &channel.pending),
     };
     let mut ended = pin!(connection.run());
     let mut reply = Vec::new();

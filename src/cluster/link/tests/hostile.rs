@@ -215,14 +215,16 @@ async fn client_survives_invalid_server_frames() {
     let to_nothing = [0, 0, 0, 11, 5, 1, 9, 9, 9, 9, 9, 9, 9, 9, 0xa0].to_vec();
     let unknown = [0, 0, 0, 10, 77, 0, 0, 0, 0, 0, 0, 0, 0, 1].to_vec();
     for bytes in [[to_nothing, unreadable].concat(), unknown, vec![255; 9], vec![0, 0, 0, 10, 5]] {
-        let (mut one, mut other) = tokio::join!(Raw::accept(&listener, "b"), Raw::accept(&listener, "b"));
-        until("the link is up", || link.is_routable() && link.is_connected(Class::Bulk)).await;
+        let accept = || Raw::accept(&listener, "b");
+        let mut accepted = [accept().await, accept().await, accept().await];
+        until("the link is up", || testing::is_up(&link)).await;
         let recorder = Recorder::default();
         link.send(Class::Request, &announces(b"x"), TEST_TIMEOUT, Box::new(recorder.clone()));
-        one.send(&bytes).await;
-        other.send(&bytes).await;
+        for raw in &mut accepted {
+            raw.send(&bytes).await;
+        }
         tokio::time::sleep(SECOND / 20).await;
-        drop((one, other));
+        drop(accepted);
         until("the request fails", || recorder.count() == 1).await;
         assert_eq!(*recorder.0.lock(), [Err(LinkError::Broken)]);
         until("the link is down", || !link.is_connected(Class::Request) && !link.is_connected(Class::Bulk)).await;

@@ -2,6 +2,7 @@
 
 mod basic;
 mod breaker;
+mod distant;
 mod handshakes;
 mod hostile;
 mod raw;
@@ -68,12 +69,12 @@ fn target(id: &str, addr: SocketAddr) -> RemoteNode {
     RemoteNode { id: id.into(), incarnation: 1, addr }
 }
 
-/// Opens a link and waits until both classes are connected.
+/// Opens a link and waits until all classes are connected.
 async fn up(from: &Links, to: RemoteNode) -> Arc<Link> {
     let id = to.id.clone();
     from.set_remote_nodes(&[to]);
     let link = from.link(&id).unwrap();
-    until("the link is up", || link.is_routable() && link.is_connected(Class::Bulk)).await;
+    until("the link is up", || testing::is_up(&link)).await;
     link
 }
 

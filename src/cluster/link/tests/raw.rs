@@ -8,12 +8,13 @@ use crate::rpc::{self, Frame, Opening, Parsed, Welcome};
 
 pub(crate) struct Raw {
     pub stream: TcpStream,
+    pub class: Class,
     bytes: Vec<u8>,
 }
 
 impl Raw {
     pub(crate) async fn connect(addr: SocketAddr) -> Self {
-        Self { stream: TcpStream::connect(addr).await.unwrap(), bytes: Vec::new() }
+        Self { stream: TcpStream::connect(addr).await.unwrap(), class: Class::Request, bytes: Vec::new() }
     }
 
     /// Connects and completes the handshake.
@@ -26,8 +27,12 @@ impl Raw {
 
     /// Accepts a connection and finishes its handshake as `node`.
     pub(crate) async fn accept(listener: &TcpListener, node: &str) -> Self {
-        let mut raw = Self { stream: listener.accept().await.unwrap().0, bytes: Vec::new() };
-        raw.frame(|frame| assert!(matches!(frame, Frame::Hello(_)), "{frame:?}")).await;
+        let mut raw = Self { stream: listener.accept().await.unwrap().0, class: Class::Request, bytes: Vec::new() };
+        let opening = raw.frame(|frame| match frame {
+            Frame::Hello(body) => rpc::decode::<Opening>(body).unwrap(),
+            frame => panic!("{frame:?}"),
+        });
+        raw.class = opening.await.class;
         let mut welcome = Vec::new();
         rpc::write_welcome(&mut welcome, &Welcome { hello: hello(node), version: 1 }, 4096).unwrap();
         raw.send(&welcome).await;
@@ -68,7 +73,8 @@ impl Raw {
 }
 
 pub(crate) fn opening(hello: &Hello, to: &str) -> Vec<u8> {
-    let opening = Opening { hello: hello.clone(), bulk: false, target: to.into(), target_incarnation: 1 };
+    let opening =
+        Opening { hello: hello.clone(), class: Class::Request, index: 0, target: to.into(), target_incarnation: 1 };
     let mut bytes = Vec::new();
     rpc::write_hello(&mut bytes, &opening, 4096).unwrap();
     bytes

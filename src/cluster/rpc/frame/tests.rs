@@ -5,7 +5,9 @@ use serde_bytes::ByteBuf;
 use tidings_swarm::Partition;
 
 use super::*;
-use crate::rpc::{ReplicationReply, ReplicationRequest, TrackerReply, TrackerRequest};
+use crate::rpc::{
+    PullReply, PullRequest, ReplicationReply, ReplicationRequest, Selection, TrackerReply, TrackerRequest,
+};
 
 const LIMIT: usize = 1 << 20;
 
@@ -26,16 +28,16 @@ fn hello() -> Hello {
 /// Version negotiation depends on this encoding never changing.
 #[test]
 fn hello_matches_golden_bytes() {
-    let opening = Opening { hello: hello(), bulk: true, target: "b".into(), target_incarnation: 7 };
+    let opening = Opening { hello: hello(), class: Class::Bulk, index: 3, target: "b".into(), target_incarnation: 7 };
     let mut bytes = Vec::new();
     write_hello(&mut bytes, &opening, LIMIT).unwrap();
     let golden = [
-        b"\x00\x00\x00\xab\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00".as_slice(),
-        b"\x84\xa5hello\x89\xa7cluster\xa7tracker\xa4node\xa1a\xa6region\xa2eu",
+        b"\x00\x00\x00\xb7\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00".as_slice(),
+        b"\x85\xa5hello\x89\xa7cluster\xa7tracker\xa4node\xa1a\xa6region\xa2eu",
         b"\xabincarnation\xcf\x00\x00\x01\x8b\xcf\xe5\x68\x00\xa8versions\x92\x01\x02",
         b"\xaapartitions\xcd\x01\x00\xa8replicas\x02\xa8peer_ttl\xcd\x09\x60",
         b"\xa6secret\xcf\xfe\xdc\xba\x98\x76\x54\x32\x10",
-        b"\xa4bulk\xc3\xa6target\xa1b\xb2target_incarnation\x07",
+        b"\xa5class\xa4Bulk\xa5index\x03\xa6target\xa1b\xb2target_incarnation\x07",
     ]
     .concat();
     assert_eq!(bytes, golden, "{}", bytes.escape_ascii());
@@ -106,13 +108,21 @@ fn skips_unknown_fields() {
     struct Later {
         colour: &'static str,
         hello: Hello,
-        bulk: bool,
+        class: Class,
+        index: u8,
         target: &'static str,
         target_incarnation: u64,
         nested: Vec<Vec<u8>>,
     }
-    let later =
-        Later { colour: "red", hello: hello(), bulk: false, target: "b", target_incarnation: 1, nested: vec![vec![1]] };
+    let later = Later {
+        colour: "red",
+        hello: hello(),
+        class: Class::Request,
+        index: 0,
+        target: "b",
+        target_incarnation: 1,
+        nested: vec![vec![1]],
+    };
     let opening: Opening = decode(&rmp_serde::to_vec_named(&later).unwrap()).unwrap();
     assert_eq!((opening.hello, opening.target), (hello(), "b".to_owned()));
 }
@@ -153,15 +163,11 @@ fn replication_request() -> impl Strategy<Value = ReplicationRequest> {
             waited,
             records
         }),
-        (any::<u16>(), any::<u64>(), any::<u64>()).prop_map(|(partition, from, to)| ReplicationRequest::Digest {
-            partition: Partition(partition),
-            from,
-            to
+        (any::<u16>(), any::<[u64; 2]>()).prop_map(|(partition, window)| {
+            ReplicationRequest::Pull(Partition(partition), PullRequest::Digest(vec![window.into()]))
         }),
-        (any::<u16>(), any::<u64>(), bytes()).prop_map(|(partition, buckets, cursor)| ReplicationRequest::Fetch {
-            partition: Partition(partition),
-            buckets,
-            cursor
+        bytes().prop_map(|cursor| {
+            ReplicationRequest::Pull(Partition(1), PullRequest::Fetch { selection: Selection::all(), cursor })
         }),
     ]
 }
@@ -176,8 +182,9 @@ fn tracker_reply() -> impl Strategy<Value = TrackerReply> {
 fn replication_reply() -> impl Strategy<Value = ReplicationReply> {
     prop_oneof![
         Just(ReplicationReply::Done),
-        prop::collection::vec(any::<u64>(), 0..70).prop_map(ReplicationReply::Digest),
-        (bytes(), bytes()).prop_map(|(records, next)| ReplicationReply::Chunk { records, next }),
+        (bytes(), bytes(), any::<bool>()).prop_map(|(records, next, backlogged)| {
+            ReplicationReply::Pull { reply: PullReply::Chunk { records, next }, backlogged }
+        }),
     ]
 }
 

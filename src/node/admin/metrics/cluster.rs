@@ -35,6 +35,10 @@ fn manager(out: &mut Exposition, context: &Context, cluster: &ClusterView) {
     };
     out.by_label(&metric::PULLS, both(&counts.pulls, &counts.comparisons));
     out.single(&metric::DIGEST_MISMATCHES, counts.digest_mismatches.load(Relaxed) as f64);
+    out.single(&metric::DIGEST_REBUILDS, counts.digest_rebuilds.load(Relaxed) as f64);
+    let merged = &context.router.owners().merged;
+    let results = [("new", &merged.new), ("redundant", &merged.redundant)];
+    out.by_label(&metric::MERGED_RECORDS, results.map(|(result, count)| ([result], count.load(Relaxed) as f64)));
     out.by_label(&metric::PULLED_RECORDS, both(&counts.pulled_records, &counts.repaired_records));
     out.by_label(&metric::PULLED_BYTES, both(&counts.pulled_bytes, &counts.repaired_bytes));
     let others = || now.members.iter().filter(|member| member.lag_seconds.is_some());
@@ -75,8 +79,11 @@ fn links(out: &mut Exposition, cluster: &ClusterView) {
         |value: fn(&LinkStatus) -> u64| links.iter().enumerate().map(move |(at, link)| (id(at), value(link) as f64));
     out.by_label(&metric::RPC_LINK_UP, by_node(|link| (link.state == LinkState::Up).into()));
     out.by_label(&metric::RPC_BREAKER_TRIPS, by_node(|link| link.breaker_opened));
-    out.by_label(&metric::RPC_TIMEOUTS, by_node(|link| link.request.timeouts + link.bulk.timeouts));
-    let classes = |link: &LinkStatus| [("request", link.request), ("bulk", link.bulk)];
+    out.by_label(
+        &metric::RPC_TIMEOUTS,
+        by_node(|link| link.request.timeouts + link.bulk.timeouts + link.deltas.timeouts),
+    );
+    let classes = |link: &LinkStatus| [("request", link.request), ("bulk", link.bulk), ("deltas", link.deltas)];
     let by_class = |value: fn(&ClassStatus) -> f64| {
         links.iter().flat_map(move |link| {
             classes(link).map(|(class, status)| ([link.target.id.to_string(), class.into()], value(&status)))
@@ -92,8 +99,10 @@ fn links(out: &mut Exposition, cluster: &ClusterView) {
     out.by_label(&metric::RPC_IN_FLIGHT_LIMIT, limits(|class| class.in_flight_limit as f64));
     out.by_label(&metric::RPC_QUEUE_LIMIT, limits(|class| class.queued_bytes_limit as f64));
     let bytes = links.iter().flat_map(|link| {
-        let directions =
-            [("in", link.request.bytes_in + link.bulk.bytes_in), ("out", link.request.bytes_out + link.bulk.bytes_out)];
+        let directions = [
+            ("in", link.request.bytes_in + link.bulk.bytes_in + link.deltas.bytes_in),
+            ("out", link.request.bytes_out + link.bulk.bytes_out + link.deltas.bytes_out),
+        ];
         directions.map(|(direction, bytes)| ([link.target.id.to_string(), direction.into()], bytes as f64))
     });
     out.by_label(&metric::RPC_BYTES, bytes);

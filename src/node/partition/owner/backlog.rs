@@ -8,8 +8,7 @@ use tidings_swarm::{AddressFamily, Store};
 use super::partitions::Partitions;
 use crate::partition::replication::RecordChange;
 
-/// Records per family and tick, rounded up to a whole swarm. Small because announces share the same connections,
-/// which may be long-distance.
+/// Records per family and tick, rounded up to a whole swarm. Small, so that the replay does not delay new deltas.
 const RECORDS_PER_TICK: usize = 32;
 
 /// The number of swarms of each family that have yet to be sent.

@@ -2,8 +2,10 @@
 //! region at every fifth tick.
 
 mod ack;
+mod coalesce;
 mod queue;
 mod routes;
+mod window;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -65,8 +67,9 @@ pub struct CrossRegion {
 
 /// Owner ticks between cross-region flushes: 100 ms at 20 ms per tick.
 const CROSS_REGION_TICKS: u32 = 5;
-/// Soft limit on the size of a batch, which the last record may exceed. Far below the RPC request limit of 1 MiB.
-const MAX_BATCH_BYTES: usize = 128 << 10;
+/// Soft limit on the size of a batch, which the last record may exceed. Small batches spread evenly over
+/// parallel connections, and merging one does not hold up announces.
+const MAX_BATCH_BYTES: usize = 8 << 10;
 
 /// Queues changes for the nodes that hold their partitions.
 pub struct Replication {

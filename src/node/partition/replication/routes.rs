@@ -52,6 +52,11 @@ impl Routes {
         self.remotes.get(node.index())?.as_ref()
     }
 
+    /// Returns whether deltas for `node` are backlogged.
+    pub(crate) fn is_backlogged(&self, node: &NodeId) -> bool {
+        self.table.index_of(node).and_then(|node| self.remote(node)).is_some_and(|remote| remote.queue.is_backlogged())
+    }
+
     /// Returns whether every partition has a reachable holder.
     pub(crate) fn all_partitions_reachable(&self) -> bool {
         self.table.partitions().iter().all(|partition| !matches!(self.next(partition, &[]), Route::NoHolder))

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::*;
 use crate::partition::record_codec::check;
+use crate::partition::replication::window::MIN_WINDOW;
 use crate::partition::testing::info_hash;
 
 /// Long enough never to expire in a passing test.
@@ -78,7 +79,7 @@ async fn linked_to(other: Arc<Links>) -> (Arc<Link>, [Arc<Links>; 2]) {
 async fn connected(nodes: [Arc<Links>; 2]) -> (Arc<Link>, [Arc<Links>; 2]) {
     nodes[0].set_remote_nodes(&[RemoteNode { id: "eu-2".into(), incarnation: 1, addr: nodes[1].local_addr() }]);
     let link = nodes[0].link(&"eu-2".into()).unwrap();
-    until("the link is up", || link.is_routable()).await;
+    until("the link is up", || testing::is_up(&link)).await;
     (link, nodes)
 }
 
@@ -238,5 +239,71 @@ async fn replaced_queue_forwards_to_successor() {
     before.push(batch(), false, Duration::ZERO, None);
     before.move_to(&after);
     before.push(batch(), false, Duration::ZERO, None);
-    assert_eq!((before.status().batches, after.status().batches), (0, 2));
+    assert_eq!((before.status().bytes, after.status().bytes), (0, 2 * batch().bytes().len()));
+}
+
+/// A batch with one change, made at `second`, for each of 200 peers.
+fn changes(second: u64) -> RecordBatch {
+    let stamp = Stamp::new(HlcTime::from_millis(second * 1_000), Role::Seeder, false);
+    let mut batch = RecordBatch::default();
+    for peer in 0..200 {
+        batch.push_one::<V4>(&info_hash(1), &Record { stamp, seen: Second::new(0), key: [peer; 6] }, Second::new(0));
+    }
+    batch
+}
+
+/// Returns a queue for a node that acknowledges only when the test does.
+async fn held(limit: usize) -> (Arc<DeltaQueue>, Arc<Hung>, [Arc<Links>; 2]) {
+    let ([near, far], hung) = (memory_net::pair(), Arc::<Hung>::default());
+    let nodes = [serving_in(near, "eu-1", hung.clone()).await, serving_in(far, "eu-2", hung.clone()).await];
+    let (link, nodes) = connected(nodes).await;
+    (DeltaQueue::new(link, limit, TEST_TIMEOUT, Arc::new(Paused(Instant::now())), Traces::off()), hung, nodes)
+}
+
+async fn push_every_second(queue: &Arc<DeltaQueue>, seconds: u64) {
+    for second in 0..seconds {
+        queue.push(changes(second), true, queue.clock.uptime(), None);
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn acknowledge_all(queue: &DeltaQueue, hung: &Hung) {
+    until("the queue is empty", || {
+        hung.0.lock().drain(..).for_each(|reply| reply.send(&ReplicationReply::Done, true));
+        queue.is_empty()
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_node_gets_one_window_and_no_resend() {
+    let (queue, hung, _nodes) = held(1 << 20).await;
+    push_every_second(&queue, 60).await;
+    assert_eq!(hung.0.lock().len(), MIN_WINDOW.div_ceil(changes(0).bytes().len()));
+    assert_eq!((queue.status().resent, queue.status().lag.as_secs()), (0, 60));
+    assert!(queue.link.is_routable() && queue.is_backlogged());
+    acknowledge_all(&queue, &hung).await;
+    assert_eq!((queue.status().delivered, queue.status().bytes), (60 * 200, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_keeps_latest_delta_of_each_peer() {
+    let (queue, hung, _nodes) = held(1 << 20).await;
+    push_every_second(&queue, 60).await;
+    queue.tick();
+    let queued: Vec<u8> = queue.state.lock().waiting.values().flat_map(|batch| batch.bytes.clone()).collect();
+    assert_eq!(queued, changes(59).bytes());
+    acknowledge_all(&queue, &hung).await;
+    assert_eq!((queue.status().dropped, queue.status().bytes, queue.take_gap()), (0, 0, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn overflow_drops_oldest_eighth_and_defers_repair() {
+    let (queue, hung, _nodes) = held(64 * changes(0).bytes().len()).await;
+    push_every_second(&queue, 65).await;
+    let queued: Vec<_> = queue.state.lock().waiting.keys().map(|position| position.0.as_secs() as usize).collect();
+    assert_eq!(queued, Vec::from_iter(hung.0.lock().len() + 9..65));
+    assert_eq!((queue.status().dropped, queue.take_gap()), (9 * 200, false));
+    acknowledge_all(&queue, &hung).await;
+    assert!(queue.take_gap());
 }

@@ -1,0 +1,99 @@
+//! Round-trip time and liveness of the network path that all connections of a link share.
+
+use std::collections::VecDeque;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidings_common::faults;
+use tokio::time::Instant;
+
+/// Number of samples kept: ten seconds of pings.
+const SAMPLES: usize = 40;
+/// Samples are capped at this value, which bounds all timeouts.
+const MAX_ROUND_TRIP: Duration = Duration::from_secs(2);
+/// Round trips added to timeouts on a distant path: one for the request, two for a tail loss probe (RFC 8985) and three
+/// for a retransmission timeout (RFC 6298).
+const TIMEOUT_ROUND_TRIPS: u32 = 6;
+
+/// Written by the tasks of the connections. The estimates are read without locking.
+pub(super) struct Path {
+    distant_round_trip: Duration,
+    samples: Mutex<VecDeque<Duration>>,
+    min_micros: AtomicU64,
+    median_micros: AtomicU64,
+    received_at: Mutex<Instant>,
+}
+
+impl Path {
+    pub(super) fn new(distant_round_trip: Duration) -> Self {
+        Self {
+            distant_round_trip,
+            samples: Mutex::default(),
+            min_micros: AtomicU64::new(0),
+            median_micros: AtomicU64::new(0),
+            received_at: Mutex::new(Instant::now()),
+        }
+    }
+
+    pub(super) fn add_sample(&self, round_trip: Duration) {
+        let mut samples = self.samples.lock();
+        if samples.len() == SAMPLES {
+            samples.pop_front();
+        }
+        samples.push_back(round_trip.min(MAX_ROUND_TRIP));
+        let mut sorted = Vec::from(samples.clone());
+        sorted.sort_unstable();
+        self.min_micros.store(sorted[0].as_micros() as u64, Relaxed);
+        self.median_micros.store(sorted[(sorted.len() - 1) / 2].as_micros() as u64, Relaxed);
+    }
+
+    pub(super) fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.min_micros.load(Relaxed))
+    }
+
+    pub(super) fn is_distant(&self) -> bool {
+        self.round_trip() >= self.distant_round_trip
+    }
+
+    /// The median follows queueing on a distant path. Nearby, slow pongs mean a slow node, which should fail over.
+    pub(super) fn timeout(&self, base: Duration) -> Duration {
+        if !self.is_distant() || faults::FIXED_TIMEOUTS.is_on() {
+            return base;
+        }
+        base.saturating_add(Duration::from_micros(self.median_micros.load(Relaxed)) * TIMEOUT_ROUND_TRIPS)
+    }
+
+    pub(super) fn received(&self, now: Instant) {
+        *self.received_at.lock() = now;
+    }
+
+    /// Returns the time since any connection received a byte.
+    pub(super) fn silence(&self, now: Instant) -> Duration {
+        now.duration_since(*self.received_at.lock())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_follows_distance_and_ignores_pauses() {
+        let timeout = |runs: &[(usize, u64)]| {
+            let path = Path::new(Duration::from_millis(10));
+            for &(count, millis) in runs {
+                (0..count).for_each(|_| path.add_sample(Duration::from_millis(millis)));
+            }
+            path.timeout(Duration::from_millis(250)).as_millis()
+        };
+        assert_eq!(timeout(&[]), 250);
+        assert_eq!(timeout(&[(1, 1), (30, 900)]), 250, "a slow neighbour");
+        assert_eq!(timeout(&[(1, 400)]), 2_650);
+        assert_eq!(timeout(&[(30, 400), (10, 1_500)]), 2_650, "retransmissions");
+        assert_eq!(timeout(&[(10, 100), (30, 400)]), 2_650, "queueing");
+        assert_eq!(timeout(&[(40, 1), (40, 400)]), 2_650, "a new route");
+        assert_eq!(timeout(&[(1, 60_000)]), 12_250);
+    }
+}
