@@ -130,9 +130,9 @@ pub struct SnapshotsReport {
 /// A complete snapshot.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 pub struct LastSnapshot {
-    /// Time since the snapshot started.
+    /// Time since all changes were last synced to disk.
     pub age_seconds: u64,
-    /// Time taken to write the snapshot.
+    /// Duration of the last compaction of a snapshot file.
     pub duration_millis: u64,
     /// Size on disk.
     pub bytes: u64,

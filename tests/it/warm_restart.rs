@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -124,13 +126,93 @@ async fn restart_with_different_layout_keeps_peers() {
     .await;
 }
 
-/// A wall clock one hour ahead, simulating an hour of downtime.
-struct HourLaterClock(SystemClock);
+/// The system clock, with offsets in seconds.
+struct ShiftedClock {
+    system: SystemClock,
+    uptime: AtomicI64,
+    wall: AtomicI64,
+}
 
-impl Clock for HourLaterClock {
+impl ShiftedClock {
+    fn new(wall: i64) -> Arc<Self> {
+        Arc::new(Self { system: SystemClock::start(), uptime: 0.into(), wall: wall.into() })
+    }
+}
+
+impl Clock for ShiftedClock {
     fn now(&self) -> Now {
-        let Now { uptime, wall_millis } = self.0.now();
-        Now { uptime, wall_millis: wall_millis + 3_600_000 }
+        let Now { uptime, wall_millis } = self.system.now();
+        let passed = self.uptime.load(Relaxed);
+        Now {
+            uptime: uptime + Duration::from_secs(passed.unsigned_abs()),
+            wall_millis: wall_millis.saturating_add_signed((passed + self.wall.load(Relaxed)) * 1_000),
+        }
+    }
+}
+
+/// Whether any snapshot file has the IPv4 peer with this port.
+fn is_on_disk(data_dir: &Path, port: u8) -> bool {
+    let read = |name| fs::read(data_dir.join("snapshot").join(name)).unwrap_or_default();
+    files(data_dir).into_iter().any(|name| read(name).windows(6).any(|bytes| bytes == [10, 0, 0, 1, 0, port]))
+}
+
+#[tokio::test]
+async fn expired_addresses_leave_the_disk() {
+    for (restarts, compaction_fails) in [(false, false), (true, false), (false, true)] {
+        let (dir, clock) = (TempDir::new().unwrap(), ShiftedClock::new(0));
+        let mut node = Node::start(settings(dir.path()), clock.clone(), None).await.unwrap();
+        announce(&node, 2).await;
+        snapshot(&node).await;
+        assert!(is_on_disk(dir.path(), 2));
+        if compaction_fails {
+            (0..4).for_each(|at| fs::create_dir(dir.path().join(format!("snapshot/owner-{at}.snap.tmp"))).unwrap());
+        }
+        if restarts {
+            node.stop().await;
+            node = Node::start(settings(dir.path()), ShiftedClock::new(3_000), None).await.unwrap();
+        }
+        clock.uptime.store(3_000, Relaxed);
+        eventually("the addresses are gone", async || {
+            clock.uptime.fetch_add(if compaction_fails { 100 } else { 0 }, Relaxed);
+            !is_on_disk(dir.path(), 2)
+        })
+        .await;
+        node.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn clock_step_while_running_does_not_age_peers() {
+    let (dir, clock) = (TempDir::new().unwrap(), ShiftedClock::new(0));
+    let node = Node::start(settings(dir.path()), clock.clone(), None).await.unwrap();
+    announce(&node, 2).await;
+    snapshot(&node).await;
+    clock.wall.store(2_800, Relaxed);
+    node.stop().await;
+    let node = Node::start(settings(dir.path()), clock, None).await.unwrap();
+    assert_eq!(totals(&node).await, (100, 100, 100));
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn torn_log_is_continued() {
+    for encrypted in [false, true] {
+        let dir = TempDir::new().unwrap();
+        let mut settings = settings(dir.path());
+        fs::write(dir.path().join("key"), "5a".repeat(32)).unwrap();
+        settings.node.snapshot_key_file = encrypted.then(|| dir.path().join("key"));
+        start(settings.clone()).await.stop().await;
+        for peers in 1..=3 {
+            let node = start(settings.clone()).await;
+            assert_eq!(node.context().snapshots.as_ref().unwrap().corrupt_files.load(Relaxed), 0);
+            assert_eq!(totals(&node).await.2, u32::from(peers - 1) * 100);
+            announce(&node, peers).await;
+            node.stop().await;
+            for name in files(dir.path()) {
+                let path = dir.path().join("snapshot").join(name);
+                fs::write(&path, [&fs::read(&path).unwrap()[..], b"half a head"].concat()).unwrap();
+            }
+        }
     }
 }
 
@@ -151,7 +233,7 @@ async fn emergency_peer_ttl_survives_restart() {
         let all = totals(&node).await;
         node.stop().await;
 
-        let clock = Arc::new(HourLaterClock(SystemClock::start()));
+        let clock = ShiftedClock::new(3_600);
         let node = Node::start(settings(dir.path()), clock, None).await.unwrap();
         assert_eq!(totals(&node).await, all, "{ended_early}");
         node.stop().await;
@@ -167,10 +249,11 @@ async fn corrupt_snapshots_are_quarantined_at_startup() {
     node.stop().await;
 
     let path = |owner: usize| dir.path().join(format!("snapshot/owner-{owner}.snap"));
+    // Cut within the base. A log may end anywhere.
     let torn = fs::read(path(0)).unwrap();
-    fs::write(path(0), &torn[..torn.len() - 1]).unwrap();
+    fs::write(path(0), &torn[..30]).unwrap();
     let mut newer = fs::read(path(1)).unwrap();
-    newer[8] = 2;
+    newer[8] = 3;
     fs::write(path(1), newer).unwrap();
     fs::write(path(2), "not a snapshot").unwrap();
 
@@ -311,6 +394,51 @@ fn sigkill_keeps_peers_of_last_snapshot() {
     let restored = count(&Client::new(second.udp[0]));
     let announced = 5_000 + u32::from(port - 1_000) * 10 + 50;
     assert!((5_000..=announced).contains(&restored), "{restored} peers of {announced}");
+}
+
+#[test]
+fn writes_follow_changes_across_a_restart() {
+    let dir = TempDir::new().unwrap();
+    let synced = |tracker: &TrackerProcess| {
+        let last = || tracker.metrics().sum("tidings_snapshot_last_timestamp_seconds", &[]);
+        for _ in 0..2 {
+            let before = last();
+            wait_until("a sync", || last() > before);
+        }
+        let paths = [0, 1, 2, 3].map(|owner| dir.path().join(format!("snapshot/owner-{owner}.snap")));
+        paths.map(|path| fs::File::open(path).unwrap())
+    };
+    let size = |files: &[fs::File]| files.iter().map(|file| file.metadata().unwrap().len()).sum::<u64>();
+    let first = tracker(dir.path());
+    let client = Client::new(first.udp[0]);
+    (0..SWARMS).for_each(|swarm| (1..=20).for_each(|port| _ = client.announce(&peer(swarm, port))));
+    let files = synced(&first);
+    let (before, is_replaced) = (size(&files), || files.iter().any(|file| file.metadata().unwrap().nlink() == 0));
+    assert_eq!((size(&synced(&first)), is_replaced()), (before, false), "an idle node writes nothing");
+    first.kill();
+
+    let second = tracker(dir.path());
+    let client = Client::new(second.udp[0]);
+    (0..10).for_each(|swarm| _ = client.announce(&peer(swarm, 99)));
+    let written = size(&synced(&second)) - before;
+    assert!((390..=590).contains(&written) && !is_replaced(), "{written} bytes");
+    assert_eq!(count(&client), 1_010);
+}
+
+#[test]
+fn sigkill_keeps_peers_that_were_not_synced() {
+    let dir = TempDir::new().unwrap();
+    let settings = ["node.snapshot_interval=1h".into(), format!("node.data_dir={}", dir.path().display())];
+    let first = TrackerProcess::start(&settings);
+    Client::new(first.udp[0]).announce(&peer(7, 1));
+    wait_until("the peer is written", || {
+        let read = |name| fs::read(dir.path().join("snapshot").join(name)).unwrap();
+        let mut published = files(dir.path()).into_iter().filter(|name| name.ends_with(".snap"));
+        published.any(|name| read(name).windows(6).any(|bytes| bytes == [127, 0, 0, 1, 0, 1]))
+    });
+    first.kill();
+    let second = TrackerProcess::start(&settings);
+    assert_eq!(count(&Client::new(second.udp[0])), 1);
 }
 
 #[test]

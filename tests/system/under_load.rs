@@ -201,8 +201,6 @@ fn sigkill_loses_no_snapshotted_peers() {
     let interval = choose(1, 30);
     let settings = settings([&format!("node.snapshot_interval={interval}s")], &dir);
     let tracker = TrackerProcess::start_with(cores[0], &settings, &[]);
-    // Small swarms are copied atomically. In a swarm of over 4,096 peers, a snapshot may miss one peer per concurrent
-    // insertion or role change (see `OwnerCopier`).
     let population = format!("--peers {peers} --swarms {} --distribution uniform", peers / 10);
     fill(cores[1], tracker.udp[0], &population, peers);
 

@@ -1,5 +1,8 @@
 //! Merges records from deltas, chunks and snapshots into an owner's partitions.
 
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
 use tidings_common::clock::Now;
 use tidings_common::faults;
 use tidings_protocol::{Family, InfoHash};
@@ -38,6 +41,22 @@ impl std::ops::AddAssign for MergeCounts {
         self.rejected += other.rejected;
         self.changed += other.changed;
         self.ahead += other.ahead;
+    }
+}
+
+/// Cumulative number of records received from other nodes.
+#[derive(Debug, Default)]
+pub struct MergeTotals {
+    /// Records that this node lacked.
+    pub new: AtomicU64,
+    /// Records that were already stored, superseded or expired.
+    pub redundant: AtomicU64,
+}
+
+impl MergeTotals {
+    pub(crate) fn add(&self, counts: &MergeCounts) {
+        self.new.fetch_add(counts.changed + counts.rejected, Relaxed);
+        self.redundant.fetch_add(counts.kept - counts.changed + counts.expired, Relaxed);
     }
 }
 
@@ -139,20 +158,51 @@ impl<'a> Merger<'a> {
         Self { partitions, now, waited, oldest, counts: MergeCounts::default() }
     }
 
-    /// Merges records from a chunk or snapshot, then the swarm's completed count.
-    pub(crate) fn merge_copy<F: StoredFamily>(
+    /// Merges records from a chunk, then the swarm's completed count.
+    fn merge_copy<F: StoredFamily>(
         &mut self,
         info_hash: &InfoHash,
         completed: u32,
         records: impl Iterator<Item = AgedRecord<F>>,
     ) {
         let second = self.second();
+        let mut changed = Vec::new();
         for record in records {
             let Some(record) = self.localize(record) else { continue };
             let merged = F::store_mut(self.partitions).merge(*info_hash, record, second);
             self.counts.add(merged.kept, merged.changed);
+            if merged.changed && self.partitions.log.is_enabled() {
+                changed.push(record);
+            }
+        }
+        if let Some(held) = self.completed_for_log::<F>(info_hash)
+            && (completed > held || !changed.is_empty())
+        {
+            self.partitions.log.push(info_hash, completed.max(held), &changed, self.now);
         }
         F::store_mut(self.partitions).merge_completed(info_hash, completed);
+    }
+
+    /// Merges an entry of a snapshot. Entries must be replayed in the order in which they were written.
+    pub(crate) fn replay<F: StoredFamily>(&mut self, info_hash: &InfoHash, completed: u32, records: &[AgedRecord<F>]) {
+        let second = self.second();
+        for saved in records {
+            let Some(record) = self.localize(*saved) else { continue };
+            let mut merged = F::store_mut(self.partitions).merge(*info_hash, record, second);
+            if merged.kept && !merged.changed && record.stamp != saved.stamp {
+                // Restamping has put this record before an earlier one of the same peer.
+                let stamp = self.clamp_stamp(saved.stamp, 0);
+                merged = F::store_mut(self.partitions).merge(*info_hash, Record { stamp, ..record }, second);
+            }
+            self.counts.add(merged.kept, merged.changed);
+        }
+        F::store_mut(self.partitions).merge_completed(info_hash, completed);
+    }
+
+    /// Returns a swarm's completed count; `None` if the swarm is unknown or changes are not logged.
+    fn completed_for_log<F: StoredFamily>(&self, info_hash: &InfoHash) -> Option<u32> {
+        let store = self.partitions.log.is_enabled().then(|| F::store(self.partitions))?;
+        store.swarm_of(store.hash(info_hash), info_hash).map(|(completed, _)| completed)
     }
 
     fn merge_delta<F: StoredFamily>(
@@ -167,6 +217,9 @@ impl<'a> Merger<'a> {
             self.counts.add(merged.kept, merged.changed);
             if merged.changed {
                 changed(&swarm.info_hash, F::any(record));
+                if let Some(completed) = self.completed_for_log::<F>(&swarm.info_hash) {
+                    self.partitions.log.push(&swarm.info_hash, completed, &[record], self.now);
+                }
             }
         }
     }

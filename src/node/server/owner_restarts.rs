@@ -25,10 +25,10 @@ impl OwnerRestarts {
         let restarts = self.clone();
         Arc::new(move |owner| {
             tracing::debug!(event = "owner_restarted", owner = owner.0, "refilling restarted owner");
-            restarts.refill.request();
+            let restore = restarts.refill.request();
             if let Some(manager) = restarts.manager.get() {
                 // Fails only while the node is stopping.
-                let _ = manager.cast(ManagerMessage::Replaced(owner));
+                let _ = manager.cast(ManagerMessage::Replaced(owner, restore));
             }
         })
     }

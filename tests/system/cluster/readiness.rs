@@ -47,7 +47,7 @@ fn free_tcp_addr() -> SocketAddr {
     TcpListener::bind(LOCALHOST).unwrap().local_addr().unwrap()
 }
 
-fn settings(dir: &Path, id: &str, seeds: &[SocketAddr]) -> Settings {
+pub(super) fn settings(dir: &Path, id: &str, seeds: &[SocketAddr]) -> Settings {
     let mut settings = Settings::default();
     settings.node.id = id.into();
     (settings.announce.udp_listen, settings.announce.http_listen) = (vec![LOCALHOST], vec![LOCALHOST]);

@@ -84,7 +84,7 @@ fn load() -> Vec<Alert> {
 }
 
 fn resources(settings: &Settings) -> Vec<Alert> {
-    // Writing a snapshot may take as long as the interval, and the first one begins an interval after the start.
+    // The timestamp advances once per interval, and stalls while an outdated file is compacted.
     let max_age = settings.node.snapshot_interval.as_secs().saturating_mul(5).max(600);
     // The timestamp is 0 until the first snapshot.
     let snapshot = format!(

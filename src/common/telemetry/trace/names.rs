@@ -44,7 +44,7 @@ pub mod span {
     pub const REPAIR: &str = "partition.repair";
     /// Partition handoff during a graceful shutdown.
     pub const LEAVE: &str = "cluster.leave";
-    /// Writing a snapshot of all swarms.
+    /// Compacting a snapshot file.
     pub const SNAPSHOT: &str = "snapshot";
 }
 

@@ -9,6 +9,7 @@ use tidings_swarm::{
 };
 
 use crate::partition::replication::Changes;
+use crate::partition::snapshot::ChangeLog;
 
 /// The stores and pending deltas of one owner.
 pub struct Partitions {
@@ -18,6 +19,8 @@ pub struct Partitions {
     pub v6: Store<V6>,
     /// Changes to be replicated at the next flush.
     pub changes: Changes,
+    /// Changes to be appended to the snapshot.
+    pub(crate) log: ChangeLog,
     /// Top swarms by announce rate.
     pub busiest: Busiest<InfoHash>,
     /// Chooses the announces that `busiest` counts.
@@ -33,6 +36,7 @@ impl Partitions {
             v4: Store::new(hash, partitions, peer_ttl, quota.clone()),
             v6: Store::new(hash, partitions, peer_ttl, quota.clone()),
             changes: Changes::default(),
+            log: ChangeLog::default(),
             busiest: Busiest::default(),
             sampler: Sampler::default(),
             hlc: Hlc::default(),

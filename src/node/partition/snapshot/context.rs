@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use tidings_common::clock::{Clock, Now};
+use tidings_swarm::Totals;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::dir::DataDir;
 use super::{SnapshotConfig, SnapshotStatus};
@@ -12,6 +14,8 @@ use crate::partition::{OwnerHandle, OwnerMessage, Owners, Partitions};
 
 /// Timeout after which a visited owner is considered failed.
 const VISIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Largest step of the wall clock across which a file is continued.
+pub(super) const MAX_CLOCK_STEP: Duration = Duration::from_secs(5);
 
 /// State shared by the snapshot writer and restorer.
 pub(crate) struct Context {
@@ -26,6 +30,20 @@ impl Context {
     pub(crate) fn uptime(&self) -> Duration {
         self.clock.uptime()
     }
+
+    pub(crate) fn peer_ttl(&self) -> Duration {
+        Duration::from_secs(self.config.emergency.peer_ttl(self.uptime()).into())
+    }
+}
+
+/// Returns the IPv4 and IPv6 totals of an owner.
+pub(super) fn totals(partitions: &Partitions) -> [Totals; 2] {
+    [partitions.v4.totals(), partitions.v6.totals()]
+}
+
+/// Returns the number of peers and tombstones.
+pub(super) fn records(totals: Totals) -> u64 {
+    (totals.leechers + totals.partial_seeds + totals.seeders + totals.stopped) as u64
 }
 
 /// Runs a closure on an owner and blocks for its result; `None` if the owner fails.
@@ -47,14 +65,16 @@ pub(crate) fn visit_blocking<T: Send + 'static>(
 /// Shutdown mode of the snapshot thread.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stop {
-    AfterLastRound,
+    AfterSync,
     Immediately,
 }
 
 #[derive(Default)]
 struct Requests {
     stop: Option<Stop>,
-    refill: bool,
+    refills: Vec<DropGuard>,
+    /// Cancelled when the thread exits; `None` if it was never started.
+    exited: Option<CancellationToken>,
 }
 
 /// Control channel to the snapshot thread.
@@ -68,11 +88,16 @@ pub(crate) struct Control {
 /// Requests that ended a wait. Neither field is set on timeout.
 pub(crate) struct Wakeup {
     pub stop: Option<Stop>,
-    /// An owner was replaced.
-    pub refill: bool,
+    /// One per replaced owner. Dropping them reports that the owners are restored.
+    pub refills: Vec<DropGuard>,
 }
 
 impl Control {
+    /// Accepts refill requests until `exited` is cancelled.
+    pub(crate) fn attach(&self, exited: CancellationToken) {
+        self.requests.lock().exited = Some(exited);
+    }
+
     pub(crate) fn stop(&self, stop: Stop) {
         self.requests.lock().stop = Some(stop);
         self.requested.notify_all();
@@ -81,10 +106,10 @@ impl Control {
     /// Waits up to `pause` for a request. A stop request is never cleared.
     pub(crate) fn wait(&self, pause: Duration) -> Wakeup {
         let mut requests = self.requests.lock();
-        if requests.stop.is_none() && !requests.refill {
+        if requests.stop.is_none() && requests.refills.is_empty() {
             self.requested.wait_for(&mut requests, pause);
         }
-        Wakeup { stop: requests.stop, refill: std::mem::take(&mut requests.refill) }
+        Wakeup { stop: requests.stop, refills: std::mem::take(&mut requests.refills) }
     }
 }
 
@@ -93,9 +118,13 @@ impl Control {
 pub struct RefillTrigger(pub(super) Arc<Control>);
 
 impl RefillTrigger {
-    /// Requests that restarted owners be restored from their snapshots.
-    pub fn request(&self) {
-        self.0.requests.lock().refill = true;
+    /// Requests that restarted owners be restored from their snapshots. Returns a token that is cancelled when that has
+    /// ended, or `None` if there is no snapshot thread.
+    pub fn request(&self) -> Option<CancellationToken> {
+        let mut requests = self.0.requests.lock();
+        let ended = requests.exited.as_ref().filter(|exited| !exited.is_cancelled())?.child_token();
+        requests.refills.push(ended.clone().drop_guard());
         self.0.requested.notify_all();
+        Some(ended)
     }
 }

@@ -76,32 +76,48 @@ impl DataDir {
         self.snapshots.join(format!("owner-{owner}.snap.tmp"))
     }
 
-    /// Lists all snapshots, sorted by owner index.
+    /// Lists the numbers of all snapshots in ascending order.
     ///
     /// # Errors
     /// Fails if the directory cannot be read.
-    pub fn list(&self) -> io::Result<Vec<(usize, PathBuf)>> {
-        self.numbered(".snap")
+    pub fn list(&self) -> io::Result<Vec<usize>> {
+        Ok(self.numbered(".snap")?.into_iter().map(|(number, _)| number).collect())
     }
 
-    /// Replaces the owners' snapshots with their temporary files, which must already be synced.
+    /// Replaces an owner's snapshot with its temporary file, which must already be synced.
     ///
     /// # Errors
-    /// Fails if a file cannot be renamed or the directory cannot be synced.
-    pub fn publish(&self, owners: &[usize]) -> io::Result<()> {
-        owners.iter().try_for_each(|owner| fs::rename(self.temporary(*owner), self.snapshot(*owner)))?;
+    /// Fails if the file cannot be renamed or the directory cannot be synced.
+    pub fn publish(&self, owner: usize) -> io::Result<()> {
+        fs::rename(self.temporary(owner), self.snapshot(owner))?;
         files::sync_dir(&self.snapshots)
     }
 
-    /// Removes temporary files. Errors are ignored, since the next round overwrites the files.
-    pub(crate) fn discard(&self, owners: impl IntoIterator<Item = usize>) {
-        owners.into_iter().for_each(|owner| _ = fs::remove_file(self.temporary(owner)));
+    /// Removes a temporary file. Errors are ignored, since the next compaction overwrites the file.
+    pub(crate) fn discard(&self, owner: usize) {
+        let _ = fs::remove_file(self.temporary(owner));
     }
 
-    /// Removes the snapshots of former owners with index `count` or higher.
-    pub(crate) fn remove_from(&self, count: usize) {
-        let surplus = self.list().unwrap_or_default().into_iter().filter(|(owner, _)| *owner >= count);
-        surplus.for_each(|(_, path)| _ = fs::remove_file(path));
+    /// Gives a snapshot, if it exists, a number beyond those of the `owners`, so that none of them replaces it.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be renamed or the directory cannot be read or synced.
+    pub(crate) fn retire(&self, number: usize, owners: usize) -> io::Result<()> {
+        let taken = self.list()?;
+        if number < owners
+            && taken.contains(&number)
+            && let Some(free) = (owners..usize::MAX).find(|free| !taken.contains(free))
+        {
+            fs::rename(self.snapshot(number), self.snapshot(free))?;
+            files::sync_dir(&self.snapshots)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the snapshots with the selected numbers. Errors are ignored, since callers repeat the removal.
+    pub(crate) fn remove(&self, selects: impl Fn(usize) -> bool) {
+        let selected = self.list().unwrap_or_default().into_iter().filter(|number| selects(*number));
+        selected.for_each(|number| _ = fs::remove_file(self.snapshot(number)));
     }
 
     /// Renames a corrupt snapshot for later inspection, and prunes older corrupt files. Returns the new path.

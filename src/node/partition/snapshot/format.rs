@@ -1,41 +1,41 @@
-//! Snapshot file format, version 1.
+//! Snapshot file format, version 2.
 //!
 //! ```text
-//! file    = magic (8 bytes) · version (u16) · frame…            all numbers little-endian
-//! frame   = length (u32) · CRC-32 of length and payload (u32) · payload
-//! payload = 0 · wall (u64) · node id                            header
-//!         | 1 · wall (u64) · batch                              data, repeated; see `record_codec`
-//!         | 2 · data frames (u64) · records (u64)               footer; missing in a truncated file
+//! file    = header · base frame… · empty frame · log frame…      all numbers little-endian
+//! header  = magic (8 bytes) · version (u16) · encrypted (u8) · created (u64) · random ID (u64)
+//! frame   = length (u32) · wall (u64) · CRC-32 of payload · CRC-32 of the file header and these fields · payload
+//! payload = batch | nonce (24 bytes) · encrypted batch · tag (16 bytes)      for batches, see `record_codec`
 //! ```
 //!
-//! `wall` is Unix time in milliseconds. Each data frame has its own, because its ages are relative to the time at which
-//! it was copied.
+//! Times are Unix milliseconds, and the ages in a batch are relative to `wall`. The second checksum tells a corrupt
+//! length from a frame that a crash cut short. A tag binds its frame to the file, the offset and `wall`.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 
-use tidings_protocol::{Family, InfoHash};
-use tidings_swarm::{AddressFamily, V4, V6};
-
-use crate::partition::record_codec::{self, AgedRecord, RecordBatch, SwarmRecords};
+use super::sealed::SnapshotKey;
 
 const MAGIC: [u8; 8] = *b"TIDSNAP\n";
-const VERSION: u16 = 1;
-/// Maximum payload size, which bounds the allocation caused by a corrupt length.
-const MAX_PAYLOAD: usize = 1 << 20;
-
-const KIND_HEADER: u8 = 0;
-const KIND_DATA: u8 = 1;
-const KIND_FOOTER: u8 = 2;
+/// The magic of encrypted files in version 1.
+const SEALED_V1_MAGIC: [u8; 8] = *b"TIDSEAL\n";
+const VERSION: u16 = 2;
+const HEADER_LEN: u64 = 27;
+const FRAME_HEAD_LEN: u64 = 20;
+/// Maximum payload size, which bounds allocations.
+const MAX_PAYLOAD: u32 = 1 << 20;
 
 /// Error while reading a snapshot file.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SnapshotError {
+pub(super) enum SnapshotError {
     #[error("read failed: {0}")]
     Io(#[source] io::Error),
     #[error("not a snapshot file")]
     NotASnapshot,
-    #[error("unsupported format version {0} (expected {VERSION})")]
+    #[error("written by another release of Tidings: format version {0}, expected {VERSION}")]
     Version(u16),
+    #[error("file is encrypted, but node.snapshot_key_file is not set")]
+    NoKey,
+    #[error("decryption failed: wrong node.snapshot_key_file or modified file")]
+    Decryption,
     #[error("file is truncated")]
     Truncated,
     #[error("checksum mismatch")]
@@ -45,196 +45,174 @@ pub(crate) enum SnapshotError {
     Malformed,
 }
 
-/// Encodes the magic, version and header frame.
-pub(crate) fn header(node_id: &str, wall: u64) -> Vec<u8> {
-    let payload = [&[KIND_HEADER][..], &wall.to_le_bytes(), node_id.as_bytes()].concat();
-    [&MAGIC[..], &VERSION.to_le_bytes(), &frame_head(&payload), &payload].concat()
-}
-
-/// Encodes the footer frame with the total data frames and records.
-pub(crate) fn footer(frames: u64, records: u64) -> Vec<u8> {
-    let payload = [&[KIND_FOOTER][..], &frames.to_le_bytes(), &records.to_le_bytes()].concat();
-    [&frame_head(&payload)[..], &payload].concat()
-}
-
-/// Encodes the length and checksum that precede a payload.
-pub(crate) fn frame_head(payload: &[u8]) -> [u8; 8] {
-    let length = (payload.len() as u32).to_le_bytes();
-    let mut head = [0; 8];
-    head[..4].copy_from_slice(&length);
-    head[4..].copy_from_slice(&checksum(length, payload).to_le_bytes());
-    head
-}
-
-/// Includes the length, so that a zero-filled region does not parse as empty frames.
-fn checksum(length: [u8; 4], payload: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&length);
-    hasher.update(payload);
-    hasher.finalize()
-}
-
-/// Starts the payload of a data frame whose ages are relative to `wall`.
-pub(crate) fn data_frame(wall: u64) -> RecordBatch {
-    RecordBatch::after([&[KIND_DATA][..], &wall.to_le_bytes()].concat())
-}
-
-/// A decoded entry: some or all records of a swarm.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SavedSwarm<F: AddressFamily> {
-    pub info_hash: InfoHash,
-    pub completed: u32,
-    pub records: Vec<AgedRecord<F>>,
-}
-
-impl<F: AddressFamily> From<SwarmRecords<'_>> for SavedSwarm<F> {
-    fn from(swarm: SwarmRecords<'_>) -> Self {
-        Self { info_hash: swarm.info_hash, completed: swarm.completed, records: swarm.records().collect() }
+impl From<io::Error> for SnapshotError {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::UnexpectedEof { Self::Truncated } else { Self::Io(error) }
     }
 }
 
-/// A [`SavedSwarm`] of either family.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AnySwarm {
-    V4(SavedSwarm<V4>),
-    V6(SavedSwarm<V6>),
+/// The end of the frames written or read so far, with everything needed to append to them.
+#[derive(Clone, Debug)]
+pub(super) struct Tail {
+    /// Creation of the file, as Unix time in milliseconds.
+    pub created: u64,
+    pub offset: u64,
+    id: u64,
+    key: Option<SnapshotKey>,
 }
 
-impl AnySwarm {
-    pub(crate) fn info_hash(&self) -> &InfoHash {
-        match self {
-            Self::V4(swarm) => &swarm.info_hash,
-            Self::V6(swarm) => &swarm.info_hash,
-        }
+impl Tail {
+    /// Writes the header of a new file.
+    pub(super) fn create(file: &mut impl Write, created: u64, id: u64, key: Option<&SnapshotKey>) -> io::Result<Self> {
+        let tail = Self { created, offset: HEADER_LEN, id, key: key.cloned() };
+        file.write_all(&tail.header())?;
+        Ok(tail)
     }
 
-    pub(crate) fn records(&self) -> usize {
-        match self {
-            Self::V4(swarm) => swarm.records.len(),
-            Self::V6(swarm) => swarm.records.len(),
-        }
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.key.is_some()
+    }
+
+    /// Writes a frame, unless `batch` is empty. After an error, nothing more may be appended.
+    pub(super) fn append(&mut self, file: &mut impl Write, wall: u64, batch: &[u8]) -> io::Result<()> {
+        if batch.is_empty() { Ok(()) } else { self.write(file, wall, batch) }
+    }
+
+    /// Marks the base as complete.
+    pub(super) fn end_base(&mut self, file: &mut impl Write, wall: u64) -> io::Result<()> {
+        self.write(file, wall, &[])
+    }
+
+    fn write(&mut self, file: &mut impl Write, wall: u64, batch: &[u8]) -> io::Result<()> {
+        let sealed = self.key.as_ref().map(|key| key.seal(batch, &self.associated_data(wall)));
+        let sealed = sealed.transpose().map_err(|_| io::Error::other("encryption failed"))?;
+        let payload = sealed.as_deref().unwrap_or(batch);
+        let head = FrameHead { length: payload.len() as u32, wall, checksum: crc32fast::hash(payload) };
+        let frame = [&head.bytes()[..], &self.checksum(head).to_le_bytes(), payload].concat();
+        file.write_all(&frame)?;
+        self.offset += frame.len() as u64;
+        Ok(())
+    }
+
+    fn header(&self) -> Vec<u8> {
+        let encrypted = [u8::from(self.is_encrypted())];
+        [&MAGIC[..], &VERSION.to_le_bytes(), &encrypted, &self.created.to_le_bytes(), &self.id.to_le_bytes()].concat()
+    }
+
+    fn checksum(&self, head: FrameHead) -> u32 {
+        crc32fast::hash(&[self.header(), head.bytes()].concat())
+    }
+
+    fn associated_data(&self, wall: u64) -> Vec<u8> {
+        [&self.header()[..], &self.offset.to_le_bytes(), &wall.to_le_bytes()].concat()
+    }
+}
+
+#[derive(Clone, Copy)]
+struct FrameHead {
+    length: u32,
+    wall: u64,
+    checksum: u32,
+}
+
+impl FrameHead {
+    fn bytes(self) -> Vec<u8> {
+        [&self.length.to_le_bytes()[..], &self.wall.to_le_bytes(), &self.checksum.to_le_bytes()].concat()
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DataFrame {
+pub(super) struct DataFrame {
     /// Reference time of the record ages, as Unix time in milliseconds.
     pub wall: u64,
-    pub swarms: Vec<AnySwarm>,
+    pub batch: Vec<u8>,
 }
 
-/// Reads the data frames of a file.
+/// Reads the frames of a file.
 #[derive(Debug)]
-pub(crate) struct FrameReader<R> {
+pub(super) struct FrameReader<R> {
     source: R,
-    offset: u64,
-    frames: u64,
-    records: u64,
-    ended: bool,
+    /// The end of the last intact frame.
+    pub tail: Tail,
+    in_log: bool,
 }
 
-impl<R: Read> FrameReader<R> {
-    /// Reads and validates the file header.
-    ///
-    /// # Errors
-    /// Fails on an I/O error, a corrupt header or an unsupported version.
-    pub(crate) fn open(mut source: R) -> Result<Self, SnapshotError> {
-        let magic: [u8; 8] = array(&mut source)?;
-        if magic != MAGIC {
-            return Err(SnapshotError::NotASnapshot);
-        }
-        let version = u16::from_le_bytes(array(&mut source)?);
+impl<R: Read + Seek> FrameReader<R> {
+    /// Reads the file header. `key` is ignored if the file is not encrypted.
+    pub(super) fn open(mut source: R, key: Option<&SnapshotKey>) -> Result<Self, SnapshotError> {
+        let version = match array(&mut source)? {
+            MAGIC => u16::from_le_bytes(array(&mut source)?),
+            SEALED_V1_MAGIC => 1,
+            _ => return Err(SnapshotError::NotASnapshot),
+        };
         if version != VERSION {
             return Err(SnapshotError::Version(version));
         }
-        let header = payload(&mut source)?;
-        // The header's time and node ID are only for manual inspection.
-        if header.first() != Some(&KIND_HEADER) || header.len() < 9 {
-            return Err(SnapshotError::Malformed);
+        let key = match array(&mut source)? {
+            [0] => None,
+            [1] => Some(key.ok_or(SnapshotError::NoKey)?.clone()),
+            _ => return Err(SnapshotError::NotASnapshot),
+        };
+        let (created, id) = (u64::from_le_bytes(array(&mut source)?), u64::from_le_bytes(array(&mut source)?));
+        Ok(Self { source, tail: Tail { created, offset: HEADER_LEN, id, key }, in_log: false })
+    }
+
+    /// Returns the time of the last frame, without reading payloads or advancing the reader.
+    pub(super) fn last_wall(&mut self) -> io::Result<u64> {
+        let mut wall = self.tail.created;
+        while let Ok(head) = self.head() {
+            wall = head.wall;
+            self.source.seek_relative(head.length.into())?;
         }
-        let offset = 10 + framed(&header);
-        Ok(Self { source, offset, frames: 0, records: 0, ended: false })
+        self.source.seek(SeekFrom::Start(self.tail.offset))?;
+        Ok(wall)
     }
 
-    /// Returns the offset after the last intact header or data frame.
-    pub(crate) fn offset(&self) -> u64 {
-        self.offset
-    }
-
-    /// Reads the next data frame; `None` at the end of a complete file.
+    /// Reads the next frame; `None` at the end of the log, which may be a partly written frame.
     ///
     /// # Errors
-    /// Fails on an I/O error or a truncated or corrupt frame. The reader must not be used afterwards.
-    pub(crate) fn read(&mut self) -> Result<Option<DataFrame>, SnapshotError> {
-        if self.ended {
-            return Ok(None);
-        }
-        let payload = payload(&mut self.source)?;
-        let mut rest = Rest(&payload);
-        match rest.take::<1>()? {
-            [KIND_DATA] => {
-                let wall = u64::from_le_bytes(rest.take()?);
-                let mut swarms = Vec::new();
-                for swarm in record_codec::swarms(rest.0) {
-                    let swarm = swarm.map_err(|record_codec::Malformed| SnapshotError::Malformed)?;
-                    let swarm = match swarm.family {
-                        Family::V4 => AnySwarm::V4(swarm.into()),
-                        Family::V6 => AnySwarm::V6(swarm.into()),
-                    };
-                    self.records += swarm.records() as u64;
-                    swarms.push(swarm);
-                }
-                self.frames += 1;
-                self.offset += framed(&payload);
-                Ok(Some(DataFrame { wall, swarms }))
+    /// Fails on an I/O error, a corrupt frame or an incomplete base. The reader must not be used afterwards.
+    pub(super) fn read(&mut self) -> Result<Option<DataFrame>, SnapshotError> {
+        loop {
+            match self.frame() {
+                Ok(frame) if frame.batch.is_empty() => self.in_log = true,
+                Err(SnapshotError::Truncated) if self.in_log => return Ok(None),
+                frame => return frame.map(Some),
             }
-            [KIND_FOOTER] => {
-                let totals = (u64::from_le_bytes(rest.take()?), u64::from_le_bytes(rest.take()?));
-                self.ended = true;
-                if totals == (self.frames, self.records) { Ok(None) } else { Err(SnapshotError::Malformed) }
-            }
-            _ => Err(SnapshotError::Malformed),
         }
+    }
+
+    fn frame(&mut self) -> Result<DataFrame, SnapshotError> {
+        let FrameHead { length, wall, checksum } = self.head()?;
+        let mut batch = vec![0; length as usize];
+        self.source.read_exact(&mut batch)?;
+        if crc32fast::hash(&batch) != checksum {
+            return Err(SnapshotError::Checksum);
+        }
+        if let Some(key) = &self.tail.key {
+            batch = key.open(&batch, &self.tail.associated_data(wall)).map_err(|_| SnapshotError::Decryption)?;
+        }
+        self.tail.offset += FRAME_HEAD_LEN + u64::from(length);
+        Ok(DataFrame { wall, batch })
+    }
+
+    fn head(&mut self) -> Result<FrameHead, SnapshotError> {
+        let bytes: [u8; FRAME_HEAD_LEN as usize] = array(&mut self.source)?;
+        let rest = &mut &bytes[..];
+        let head = FrameHead {
+            length: u32::from_le_bytes(array(rest)?),
+            wall: u64::from_le_bytes(array(rest)?),
+            checksum: u32::from_le_bytes(array(rest)?),
+        };
+        if u32::from_le_bytes(array(rest)?) != self.tail.checksum(head) {
+            return Err(SnapshotError::Checksum);
+        }
+        if head.length > MAX_PAYLOAD { Err(SnapshotError::Malformed) } else { Ok(head) }
     }
 }
 
-/// Size of a payload including its frame header.
-fn framed(payload: &[u8]) -> u64 {
-    8 + payload.len() as u64
-}
-
-fn array<const N: usize>(source: &mut impl Read) -> Result<[u8; N], SnapshotError> {
+fn array<const N: usize>(source: &mut impl Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    source.read_exact(&mut bytes).map_err(read_error)?;
+    source.read_exact(&mut bytes)?;
     Ok(bytes)
-}
-
-fn read_error(error: io::Error) -> SnapshotError {
-    if error.kind() == io::ErrorKind::UnexpectedEof { SnapshotError::Truncated } else { SnapshotError::Io(error) }
-}
-
-fn payload(source: &mut impl Read) -> Result<Vec<u8>, SnapshotError> {
-    let length: [u8; 4] = array(source)?;
-    let expected = u32::from_le_bytes(array(source)?);
-    let count = u32::from_le_bytes(length) as usize;
-    if count > MAX_PAYLOAD {
-        return Err(SnapshotError::Checksum);
-    }
-    let mut payload = vec![0; count];
-    source.read_exact(&mut payload).map_err(read_error)?;
-    if checksum(length, &payload) != expected {
-        return Err(SnapshotError::Checksum);
-    }
-    Ok(payload)
-}
-
-/// The unread rest of a payload.
-struct Rest<'a>(&'a [u8]);
-
-impl Rest<'_> {
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], SnapshotError> {
-        let (taken, rest) = self.0.split_first_chunk().ok_or(SnapshotError::Malformed)?;
-        self.0 = rest;
-        Ok(*taken)
-    }
 }

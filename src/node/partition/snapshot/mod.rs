@@ -1,14 +1,16 @@
 //! Snapshots for warm restarts: peers are written to disk while the node serves, and restored when the node or an owner
 //! restarts.
 //!
-//! A single thread copies one owner at a time in small steps, so only one step is held in memory. Steps are paced so
-//! that a round over all owners takes half the snapshot interval. The files of a round are renamed together once all
-//! are synced: after a change of thread count or placement key, one old file contains records of several owners, which
-//! must not be lost between two renames.
+//! Each owner has one file: a base with all its records, followed by a log of changes. Owners buffer their changes, and
+//! a single thread appends them and compacts the files. See `docs/design/snapshots.md`.
 
+mod base;
 mod context;
 mod dir;
+mod file;
 mod format;
+mod log;
+mod replay;
 mod restore;
 mod sealed;
 #[cfg(test)]
@@ -28,16 +30,18 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::context::RefillTrigger;
 use self::context::{Context, Control, Stop};
 pub(crate) use self::dir::{DataDir, DataDirError};
+pub(crate) use self::log::ChangeLog;
 pub(crate) use self::sealed::SnapshotKey;
-use self::writer::{FINAL_ROUND_TIMEOUT, SnapshotWriter};
+use self::writer::SnapshotWriter;
 use crate::access::Emergency;
 use crate::partition::Owners;
 
+/// Timeout for writing the last changes at shutdown.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
+
 #[derive(Clone, Debug)]
 pub struct SnapshotConfig {
-    /// Node ID written to file headers.
-    pub node_id: String,
-    /// Time between the starts of consecutive rounds.
+    /// Time between syncs, and between attempts after an error.
     pub interval: Duration,
     /// Source of the current peer TTL.
     pub emergency: Arc<Emergency>,
@@ -45,30 +49,30 @@ pub struct SnapshotConfig {
     pub key: Option<SnapshotKey>,
 }
 
-/// Snapshot counters since node startup, and statistics of the last round.
+/// Snapshot counters since node startup, and statistics of the last sync.
 #[derive(Debug, Default)]
 pub struct SnapshotStatus {
-    /// Start of the last published round, as Unix time in milliseconds; 0 before the first.
+    /// Unix time in milliseconds up to which all changes are synced; 0 before the first sync.
     pub last_millis: AtomicU64,
-    /// Duration of the last published round.
+    /// Duration of the last compaction.
     pub last_duration_millis: AtomicU64,
-    /// Bytes written by the last published round.
+    /// Size of the files at the last sync.
     pub last_bytes: AtomicU64,
-    /// Records written by the last published round.
+    /// Peers and tombstones at the last sync.
     pub last_records: AtomicU64,
-    /// Rounds that failed for at least one owner.
+    /// Failed writes of a file.
     pub errors: AtomicU64,
     /// Records restored at startup and after owner restarts.
     pub restored_records: AtomicU64,
     /// Corrupt files found during restores.
     pub corrupt_files: AtomicU64,
-    /// Size of the data directory's file system at the last round.
+    /// Size of the data directory's file system at the last sync.
     pub disk_bytes: AtomicU64,
-    /// Space available to this process on the data directory's file system at the last round.
+    /// Space available to this process on the data directory's file system at the last sync.
     pub disk_available_bytes: AtomicU64,
 }
 
-/// Handle to the snapshot thread. Dropping it stops the thread without a final snapshot.
+/// Handle to the snapshot thread. Dropping it stops the thread without writing the last changes.
 pub struct Snapshots {
     control: Arc<Control>,
     restored: Option<oneshot::Receiver<()>>,
@@ -90,10 +94,14 @@ impl Snapshots {
         let context = Context { config, dir, owners, clock, control: control.clone() };
         let (restored, restored_receiver) = oneshot::channel();
         let exited = CancellationToken::new();
+        control.attach(exited.clone());
         let exit_guard = exited.clone().drop_guard();
         std::thread::Builder::new().name("snapshot".into()).spawn(move || {
             let _exit_guard = exit_guard;
-            run(context, restored);
+            let writer = SnapshotWriter::restore(context);
+            // The receiver may be gone.
+            let _ = restored.send(());
+            writer.run();
         })?;
         Ok(Self { control, restored: Some(restored_receiver), exited })
     }
@@ -115,13 +123,13 @@ impl Snapshots {
         &self.control.status
     }
 
-    /// Writes a final snapshot and stops the thread. Times out after ten seconds.
+    /// Writes the last changes and stops the thread. Times out after ten seconds.
     pub async fn finish(self) {
         let errors = self.control.status.errors.load(Relaxed);
-        self.control.stop(Stop::AfterLastRound);
-        let ended = timeout(FINAL_ROUND_TIMEOUT, self.exited.cancelled()).await;
+        self.control.stop(Stop::AfterSync);
+        let ended = timeout(FINISH_TIMEOUT, self.exited.cancelled()).await;
         if ended.is_err() || self.control.status.errors.load(Relaxed) != errors {
-            tracing::warn!("no final snapshot was written; the next start will restore the previous snapshot");
+            tracing::warn!("cannot complete the snapshot; the next start will lack the latest changes");
         }
     }
 }
@@ -130,27 +138,4 @@ impl Drop for Snapshots {
     fn drop(&mut self) {
         self.control.stop(Stop::Immediately);
     }
-}
-
-/// Runs until a stop is requested. `restored` is notified once everything is restored.
-fn run(context: Context, restored: oneshot::Sender<()>) {
-    let context = Arc::new(context);
-    let interval = context.config.interval;
-    let mut writer = SnapshotWriter::new(context.clone());
-    writer.restorer.restore_all();
-    // The receiver may be gone.
-    let _ = restored.send(());
-
-    let mut pause = interval;
-    loop {
-        match writer.restorer.wait(pause) {
-            Some(Stop::Immediately) => return,
-            Some(Stop::AfterLastRound) => break,
-            None => {}
-        }
-        let began = context.uptime();
-        writer.write_round(interval / 2);
-        pause = interval.saturating_sub(context.uptime().saturating_sub(began));
-    }
-    writer.write_round(Duration::ZERO);
 }

@@ -1,6 +1,7 @@
 //! Snapshot round trips, including corrupt files and clock changes.
 
 use std::collections::BTreeMap;
+use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,10 +10,13 @@ use tidings_common::clock::Now;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, HlcTime, KeyedHash, PartitionCount, Quota, Role, Second, Stamp, Store};
 
-use super::format::{self, DataFrame, FrameReader};
-use super::restore::{ReadReport, merge_swarms, read_snapshot};
-use super::writer::{MAX_STEP, OwnerCopier};
-use crate::partition::Partitions;
+use super::SnapshotKey;
+use super::base::{BaseCursor, MAX_STEP};
+use super::format::{DataFrame, FrameReader, SnapshotError, Tail};
+use super::log::MAX_LOG_BUFFER;
+use super::replay::{FileClock, ReplayBatch};
+use crate::partition::record_codec::{self, CheckedBatch, RecordBatch};
+use crate::partition::{Partitions, merge, testing};
 
 const TTL: u16 = 2_700;
 const WALL: u64 = 1_700_000_000_000;
@@ -20,6 +24,7 @@ const WALL: u64 = 1_700_000_000_000;
 /// An owner's partitions with a manual clock.
 struct Tracker {
     partitions: Partitions,
+    count: PartitionCount,
     hash: KeyedHash,
     now: Now,
     announces: u64,
@@ -35,7 +40,7 @@ impl Tracker {
         let hash = KeyedHash::new(&[key; 16]);
         let quota = Arc::new(Quota::new(1 << 20, 1 << 20, 1 << 20));
         let now = Now { uptime: Duration::from_secs(uptime), wall_millis };
-        Self { partitions: Partitions::new(hash, partitions, TTL, &quota), hash, now, announces: 0 }
+        Self { partitions: Partitions::new(hash, partitions, TTL, &quota), count: partitions, hash, now, announces: 0 }
     }
 
     fn advance(&mut self, seconds: u64) {
@@ -65,33 +70,62 @@ impl Tracker {
 
     /// Encodes a snapshot, calling `between` after each step but the last.
     fn save(&mut self, budget: usize, mut between: impl FnMut(&mut Self)) -> Vec<u8> {
-        let mut file = format::header("node-1", self.now.wall_millis);
-        let (mut copier, mut frames, mut records) = (OwnerCopier::new(), 0, 0);
+        let mut file = Vec::new();
+        let mut tail = Tail::create(&mut file, self.now.wall_millis, 1, None).unwrap();
+        let mut cursor = BaseCursor::new(self.count);
         loop {
-            let step = copier.step(&self.partitions, self.now, budget);
-            assert!(step.frame.records <= MAX_STEP);
-            file.extend_from_slice(&format::frame_head(step.frame.bytes()));
-            file.extend_from_slice(step.frame.bytes());
-            frames += 1;
-            records += step.frame.records as u64;
-            if step.done {
-                break;
-            }
+            let (frame, next) = cursor.step(&self.partitions, self.now, budget);
+            assert!(frame.batch.records <= budget);
+            tail.append(&mut file, frame.at.wall_millis, frame.batch.bytes()).unwrap();
+            let Some(next) = next else { break };
+            cursor = next;
             between(self);
         }
-        file.extend(format::footer(frames, records));
+        tail.end_base(&mut file, self.now.wall_millis).unwrap();
         file
+    }
+
+    /// Appends the change log to a file, and enables it.
+    fn flush(&mut self, file: &mut Vec<u8>) {
+        let mut reader = FrameReader::open(Cursor::new(file.clone()), None).unwrap();
+        while reader.read().unwrap().is_some() {}
+        for frame in self.partitions.log.take().frames {
+            reader.tail.append(file, frame.at.wall_millis, frame.batch.bytes()).unwrap();
+        }
+    }
+
+    /// Returns an empty tracker with an enabled change log, and its file.
+    fn logging() -> (Self, Vec<u8>) {
+        let mut tracker = Self::new(1, PartitionCount::new(16), 0, WALL);
+        let mut file = tracker.save(1, |_| {});
+        tracker.flush(&mut file);
+        (tracker, file)
+    }
+
+    fn merge_deltas(&mut self, batch: &[u8]) {
+        merge::merge_deltas(CheckedBatch::new(batch).unwrap(), 0, &mut self.partitions, self.now, |_, _| {});
+    }
+
+    /// Merges a swarm of `other` as a chunk, with the given completed count.
+    fn merge_chunk(&mut self, other: &testing::Node, swarm: u32, completed: u32) {
+        let (mut batch, swarm) = (RecordBatch::default(), info_hash(swarm));
+        batch.push(&swarm, completed, other.partitions.v4.records(&swarm), other.second());
+        merge::merge_chunk(batch.bytes(), 0, &mut self.partitions, self.now).unwrap();
     }
 
     /// Loads a file; returns how many records had expired.
     fn load(&mut self, file: &[u8]) -> u64 {
-        let mut report = ReadReport::default();
-        let (partitions, now) = (&mut self.partitions, self.now);
-        read_snapshot(file, now.wall_millis, TTL, &mut report, |swarm| {
-            assert_eq!(merge_swarms(&[swarm], partitions, now).rejected, 0);
-        })
-        .unwrap();
-        report.expired
+        let mut reader = FrameReader::open(Cursor::new(file), None).unwrap();
+        let clock = FileClock::new(reader.last_wall().unwrap(), self.now);
+        let mut batch = ReplayBatch::default();
+        while let Some(frame) = reader.read().unwrap() {
+            for swarm in record_codec::swarms(&frame.batch).map(Result::unwrap) {
+                batch.push(self.hash.swarm_key(swarm.info_hash), &swarm, clock.age(frame.wall, self.now));
+            }
+        }
+        let counts = batch.merge(&mut self.partitions, self.now);
+        assert_eq!(counts.rejected, 0);
+        counts.expired
     }
 
     fn contents(&self) -> (Records, Completed) {
@@ -152,25 +186,46 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_content_does_not_panic(
-        payloads in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200), 0..4),
+    fn log_reproduces_merged_deltas_and_chunks(
+        steps in prop::collection::vec(
+            (any::<bool>(), 0u32..4, 0u32..8, event(), any::<bool>(), 0u64..9, 0u32..8),
+            0..200,
+        ),
     ) {
-        let mut file = format::header("node-1", WALL);
-        for mut payload in payloads {
-            if let Some(kind) = payload.first_mut() {
-                *kind %= 4;
+        let (mut before, mut file) = Tracker::logging();
+        let mut origin = testing::Node::new(PartitionCount::new(16), 0, WALL);
+        for (v6, swarm, peer, event, seeder, seconds, path) in steps {
+            before.advance(seconds);
+            origin.advance(seconds * 1_000);
+            let delta = origin.announce(v6, swarm, peer, event, seeder).unwrap_or_default();
+            match path {
+                0 => before.merge_chunk(&origin, swarm, peer),
+                1 => before.flush(&mut file),
+                _ => before.merge_deltas(&delta),
             }
-            file.extend_from_slice(&format::frame_head(&payload));
-            file.extend(payload);
         }
-        let (frames, failed) = read_all(&file);
-        prop_assert!(frames.len() < 5 && failed);
+        before.flush(&mut file);
+        let mut after = Tracker::new(2, PartitionCount::new(4), 77, before.now.wall_millis);
+        after.load(&file);
+        prop_assert_eq!(after.contents(), before.contents());
+    }
+
+    #[test]
+    fn arbitrary_tail_yields_no_frames(noise in prop::collection::vec(any::<u8>(), 0..200)) {
+        for key in KEYS {
+            let (file, _) = small_file(key, 1);
+            prop_assert_eq!(read_all(&[&file[..], &noise].concat(), key).0, read_all(&file, key).0);
+            prop_assert_eq!(read_all(&[&file[..10], &noise].concat(), key), (Vec::new(), true));
+        }
     }
 }
 
+const KEYS: [Option<&SnapshotKey>; 2] = [None, Some(&SnapshotKey([7; 32]))];
+
 /// Returns the intact frames, and whether reading ended in an error.
-fn read_all(file: &[u8]) -> (Vec<DataFrame>, bool) {
-    let Ok(mut reader) = FrameReader::open(file) else { return (Vec::new(), true) };
+fn read_all(file: &[u8], key: Option<&SnapshotKey>) -> (Vec<DataFrame>, bool) {
+    let Ok(mut reader) = FrameReader::open(Cursor::new(file), key) else { return (Vec::new(), true) };
+    reader.last_wall().unwrap();
     let mut frames = Vec::new();
     loop {
         match reader.read() {
@@ -181,76 +236,126 @@ fn read_all(file: &[u8]) -> (Vec<DataFrame>, bool) {
     }
 }
 
-fn small_file() -> Vec<u8> {
-    let mut tracker = Tracker::new(1, PartitionCount::new(16), 3, WALL);
-    for number in 0..12 {
-        tracker.announce(number % 3 == 0, number % 4, number, Event::Started, number % 2 == 0);
-        tracker.advance(1);
-    }
-    tracker.save(3, |_| {})
+/// Returns a file with two frames each in its base and its log, and the offsets at which all five frames end.
+fn small_file(key: Option<&SnapshotKey>, id: u64) -> (Vec<u8>, [usize; 5]) {
+    let mut file = Vec::new();
+    let mut tail = Tail::create(&mut file, WALL, id, key).unwrap();
+    let ends = [0, 1, 2, 3, 4].map(|frame| {
+        match frame {
+            2 => tail.end_base(&mut file, WALL).unwrap(),
+            _ => tail.append(&mut file, WALL, &[frame; 9]).unwrap(),
+        }
+        file.len()
+    });
+    (file, ends)
 }
 
 #[test]
-fn truncation_yields_intact_frames_then_error() {
-    let file = small_file();
-    let (all, failed) = read_all(&file);
-    assert!(!failed && all.len() > 3);
-    let mut max_frames = 0;
-    for end in 0..file.len() {
-        let (frames, failed) = read_all(&file[..end]);
-        assert!(failed && frames[..] == all[..frames.len()], "cut at {end}");
-        assert!(frames.len() >= max_frames, "cut at {end}");
-        max_frames = frames.len();
+fn truncation_is_an_error_only_in_the_base() {
+    for key in KEYS {
+        let (file, [first, second, base, third, fourth]) = small_file(key, 1);
+        let (all, _) = read_all(&file, key);
+        for cut in 0..=file.len() {
+            let intact = [first, second, third, fourth].iter().filter(|end| **end <= cut).count();
+            assert_eq!(read_all(&file[..cut], key), (all[..intact].to_vec(), cut < base), "cut at {cut}");
+        }
     }
-    assert_eq!(max_frames, all.len(), "only the footer is missing");
 }
 
 #[test]
 fn bit_flip_yields_intact_frames_then_error() {
-    let file = small_file();
-    let (all, _) = read_all(&file);
-    for bit in 0..file.len() * 8 {
-        let mut bad = file.clone();
-        bad[bit / 8] ^= 1 << (bit % 8);
-        let (frames, failed) = read_all(&bad);
-        assert!(failed && frames[..] == all[..frames.len()], "bit {bit}");
+    for key in KEYS {
+        let (file, [first, second, _, third, _]) = small_file(key, 1);
+        let (all, _) = read_all(&file, key);
+        for bit in 0..file.len() * 8 {
+            let mut bad = file.clone();
+            bad[bit / 8] ^= 1 << (bit % 8);
+            let intact = [first, second, third].iter().filter(|end| **end <= bit / 8).count();
+            assert_eq!(read_all(&bad, key), (all[..intact].to_vec(), true), "bit {bit}");
+        }
     }
-    let mut bad = file.clone();
-    *bad.last_mut().unwrap() ^= 1;
-    assert_eq!(read_all(&bad).0, all, "the last frame is the footer");
 }
 
 #[test]
 fn rejects_zero_filled_tail() {
     // Some file systems leave a zero-filled tail after a power failure.
-    let mut file = small_file();
-    let (all, _) = read_all(&file);
-    let end = file.len() - 25;
-    file[end..].fill(0);
+    let (mut file, _) = small_file(None, 1);
+    let (all, _) = read_all(&file, None);
     file.extend([0; 100]);
-    assert_eq!(read_all(&file), (all, true));
+    assert_eq!(read_all(&file, None), (all, true));
 }
 
 #[test]
-fn version_1_format_is_stable() {
-    let mut tracker = Tracker::new(1, PartitionCount::new(16), 10, 0x0102);
-    tracker.announce(false, 0x0102_0304, 0x0a00_0001, Event::Started, true);
-    tracker.announces = 0;
-    tracker.advance(2);
-    let file = tracker.save(100, |_| {});
-    let hash = [&[1, 2, 3, 4][..], &[7; 16]].concat();
-    let stamp = Stamp::new(HlcTime::from_millis(0x0103), Role::Seeder, false).to_bits().to_le_bytes();
-    let wall = (0x0102u64 + 2_000).to_le_bytes();
-    let payload =
-        [&[1][..], &wall, &[4], &hash, &[0; 4], &[1, 0, 0, 0], &stamp, &[2, 0], &[10, 0, 0, 1, 0, 80]].concat();
-    let start = format::header("node-1", 0x0102 + 2_000);
-    assert_eq!(start[..10], *b"TIDSNAP\n\x01\x00");
-    assert_eq!(start[18..], [&[0][..], &wall, b"node-1"].concat());
-    let length = (payload.len() as u32).to_le_bytes();
-    let at = start.len();
-    assert_eq!(file[at..at + 4], length);
-    assert_eq!(file[at + 4..at + 8], crc32fast::hash(&[&length[..], &payload].concat()).to_le_bytes());
-    assert_eq!(file[at + 8..at + 8 + payload.len()], payload);
+fn encrypted_frames_are_bound_to_key_file_and_offset() {
+    let key = KEYS[1];
+    let (file, [_, _, base, third, _]) = small_file(key, 1);
+    assert!(matches!(FrameReader::open(Cursor::new(&file), None), Err(SnapshotError::NoKey)));
+    assert_eq!(read_all(&file, Some(&SnapshotKey([8; 32]))), (Vec::new(), true));
+    for log in [&file[third..], &small_file(key, 2).0[base..]] {
+        let (frames, failed) = read_all(&[&file[..base], log].concat(), key);
+        assert_eq!((frames.len(), failed), (2, true));
+    }
+}
+
+#[test]
+fn version_1_files_are_recognised() {
+    for start in [b"TIDSNAP\n\x01\x00", b"TIDSEAL\n.."] {
+        assert!(matches!(FrameReader::open(Cursor::new(start), None), Err(SnapshotError::Version(1))));
+    }
+}
+
+#[test]
+fn version_2_format_is_stable() {
+    let mut file = Vec::new();
+    Tail::create(&mut file, 3, 4, None).unwrap().append(&mut file, 5, b"batch").unwrap();
+    let [created, id, wall] = [3u64, 4, 5].map(u64::to_le_bytes);
+    let checksum = |bytes: &[u8]| crc32fast::hash(bytes).to_le_bytes();
+    let start = [&b"TIDSNAP\n\x02\0\0"[..], &created, &id, &[5, 0, 0, 0], &wall, &checksum(b"batch")].concat();
+    assert_eq!(file, [&start[..], &checksum(&start), b"batch"].concat());
+}
+
+#[test]
+fn log_is_bounded_and_skips_known_records() {
+    let mut origin = testing::Node::new(PartitionCount::new(16), 0, WALL);
+    let deltas: Vec<_> = (0..3_000).filter_map(|peer| origin.announce(false, 1, peer, Event::Started, false)).collect();
+    let mut tracker = Tracker::new(1, PartitionCount::new(16), 0, WALL);
+    let logged = |tracker: &mut Tracker| {
+        let frames = tracker.partitions.log.take().frames;
+        frames.iter().map(|frame| frame.batch.records).reduce(|a, b| a + b)
+    };
+    tracker.merge_deltas(&deltas[0]);
+    assert_eq!(logged(&mut tracker), None, "disabled at first");
+    tracker.merge_chunk(&origin, 1, 5);
+    assert_eq!(logged(&mut tracker), Some(2_999));
+    tracker.merge_chunk(&origin, 1, 5);
+    tracker.merge_deltas(&deltas[1]);
+    assert_eq!(logged(&mut tracker), None);
+
+    let (log, records) = (&mut tracker.partitions.log, origin.partitions.v4.records(&info_hash(1)));
+    (0..400).for_each(|_| log.push(&info_hash(1), 0, records, tracker.now));
+    let full = log.take();
+    let bytes: usize = full.frames.iter().map(|frame| frame.batch.bytes().len()).sum();
+    assert!(full.has_gap && !log.has_gap && bytes < MAX_LOG_BUFFER + 20_000, "{bytes}");
+}
+
+#[test]
+fn clock_rollback_revives_no_stopped_or_expired_peer() {
+    let (mut before, mut file) = Tracker::logging();
+    let mut origin = testing::Node::new(PartitionCount::new(16), 0, WALL);
+    let (started, stopped) = (Event::Started, Event::Stopped);
+    for (seconds, peer, event) in [(0, 1, started), (2_000, 2, started), (100, 2, stopped), (700, 3, started)] {
+        before.advance(seconds);
+        origin.advance(seconds * 1_000);
+        before.merge_deltas(&origin.announce(false, 1, peer, event, false).unwrap());
+    }
+    before.flush(&mut file);
+    // At 800 s, the second peer's start is within the skew limit and its stop is not.
+    for back in [0, 30, 700, 800, 900, 100_000] {
+        let mut after = Tracker::new(1, PartitionCount::new(16), 0, before.now.wall_millis - back * 1_000);
+        after.load(&file);
+        let peers: Vec<_> = after.contents().0.values().map(|(stamp, age)| (stamp.role(), *age)).collect();
+        assert_eq!(peers, [(Role::Stopped, 700), (Role::Leecher, 0)], "{back} s");
+    }
 }
 
 #[test]
@@ -266,14 +371,14 @@ fn large_swarm_round_trips() {
 }
 
 #[test]
-fn missed_peers_are_bounded_by_concurrent_changes() {
+fn concurrent_changes_hide_no_peer_of_a_large_swarm() {
     let mut before = Tracker::new(1, PartitionCount::new(16), 0, WALL);
     for peer in 0..60_000 {
         before.announce(false, 0, peer, Event::Started, peer % 2 == 0);
     }
     let (old, _) = before.contents();
     let mut changes = 0;
-    let file = before.save(MAX_STEP, |tracker| {
+    let file = before.save(4_096, |tracker| {
         for peer in 0..500 {
             // New leechers, and leechers that become seeders.
             tracker.announce(false, 0, 100_000 + changes, Event::Started, false);
@@ -285,7 +390,7 @@ fn missed_peers_are_bounded_by_concurrent_changes() {
     after.load(&file);
     let (held, _) = after.contents();
     let missing = old.keys().filter(|peer| !held.contains_key(peer)).count();
-    assert!(changes >= 3_000 && missing <= changes as usize, "{missing} of {changes}");
+    assert!(changes >= 3_000 && missing == 0, "{missing} of {changes}");
 }
 
 #[test]

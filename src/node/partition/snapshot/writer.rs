@@ -1,370 +1,342 @@
-//! Writes snapshots in rounds. A round writes one file per owner and publishes the files together.
+//! The snapshot thread: appends each owner's changes to its file, and compacts one file at a time.
 //!
 //! Invariants:
-//! * An owner is not written until it is refilled, so no file is replaced before its records are restored.
-//! * Until a round has given every owner its own file, a round publishes all files or none.
+//! * Only a restored actor is written, so no file is replaced before its records are in memory.
+//! * During a compaction, changes go to both the old and the new file.
+//! * Nothing is appended after an error, so a partly written frame is always the last.
+//! * Files of an earlier layout are removed only when every owner has its own file.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_common::clock::Now;
 use tidings_common::telemetry::trace::names;
-use tidings_protocol::InfoHash;
-use tidings_swarm::{AddressFamily, Second, Store, Totals};
+use tidings_swarm::Totals;
 
-use super::context::{Context, visit_blocking};
-use super::format;
-use super::restore::Restorer;
-use super::sealed::Output;
-use crate::partition::record_codec::RecordBatch;
-use crate::partition::{OwnerHandle, Partitions};
+use super::base::{BaseCursor, MAX_STEP};
+use super::context::{Context, MAX_CLOCK_STEP, Stop, records, totals, visit_blocking};
+use super::file::SnapshotFile;
+use super::replay::RestoreCounts;
+use super::restore::{Restored, restore};
+use crate::partition::OwnerHandle;
 
-pub(crate) struct SnapshotWriter {
-    context: Arc<Context>,
-    pub restorer: Restorer,
-    /// Whether the last round failed and that has been logged.
-    failing: bool,
-}
+/// Interval at which changes are written, and so about the most that a crash of the process loses.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(200);
+/// Pause between the steps of a compaction, which leaves most of the owner's time to announces.
+const STEP_PAUSE: Duration = Duration::from_millis(1);
+/// Consecutive failed restores after which an owner starts empty, to break the crash loop.
+const MAX_FAILED_RESTORES: u8 = 3;
 
-/// Reason for an incomplete round.
 #[derive(Debug, thiserror::Error)]
-enum RoundError {
+enum WriteError {
     #[error("cannot write to node.data_dir: {0}")]
     Disk(#[from] io::Error),
     #[error("a partition owner failed or timed out")]
     Owner,
-    #[error("final snapshot timed out")]
-    TimedOut,
-    #[error("node is shutting down")]
-    Stopped,
 }
 
-/// Totals of a file or round.
-#[derive(Default)]
-struct Written {
-    bytes: u64,
-    records: u64,
+pub(super) struct SnapshotWriter {
+    context: Context,
+    /// Indexed by owner.
+    slots: Vec<Slot>,
+    compaction: Option<Compaction>,
+    /// The owner whose file was compacted last. Owners take turns.
+    last_compacted: usize,
+    last_flush: Now,
+}
+
+/// The snapshot of one owner.
+struct Slot {
+    /// The actor that was restored.
+    handle: OwnerHandle,
+    /// `None` until a compaction has written a file to which changes can be appended.
+    file: Option<SnapshotFile>,
+    /// IPv4 and IPv6 totals at the last flush.
+    totals: [Totals; 2],
+    /// Uptime of the first error since the last compaction.
+    failing_since: Option<Duration>,
+    /// Uptime before which no compaction starts.
+    retry_at: Duration,
+    failed_restores: u8,
+}
+
+impl Slot {
+    fn new(context: &Context, owner: usize, handle: OwnerHandle, restored: &mut Restored) -> Self {
+        let has_expired = restored.counts.expired + restored.counts.rejected > 0;
+        let tail = restored.tails.remove(&owner);
+        // If the file cannot be opened, a compaction replaces it or reports the error.
+        let file = tail.and_then(|tail| SnapshotFile::resume(context, owner, tail, has_expired).ok());
+        let (totals, failing_since, retry_at, failed_restores) = Default::default();
+        Self { handle, file, totals, failing_since, retry_at, failed_restores }
+    }
+}
+
+/// A new file in progress.
+struct Compaction {
+    owner: usize,
+    file: SnapshotFile,
+    cursor: BaseCursor,
+    began: Duration,
+    span: tracing::Span,
 }
 
 impl SnapshotWriter {
-    pub(crate) fn new(context: Arc<Context>) -> Self {
-        Self { restorer: Restorer::new(context.clone()), context, failing: false }
+    /// Restores all owners and enables their change logs.
+    pub(super) fn restore(context: Context) -> Self {
+        let (began, handles) = (context.clock.now(), Vec::clone(&context.owners.load()));
+        let mut restored = restore(&context, &handles, None);
+        if let Restored { counts: RestoreCounts { kept: peers, expired, rejected }, files: files @ 1.., .. } = restored
+        {
+            let took = context.uptime().saturating_sub(began.uptime);
+            tracing::info!(
+                event = "restore_finished",
+                peers,
+                expired,
+                rejected,
+                files,
+                ?took,
+                "restored the peers of the last run",
+            );
+        }
+        let slot = |(owner, handle)| Slot::new(&context, owner, handle, &mut restored);
+        let slots = handles.into_iter().enumerate().map(slot).collect();
+        let mut writer = Self { context, slots, compaction: None, last_compacted: 0, last_flush: began };
+        writer.flush();
+        writer
     }
 
-    /// Writes a snapshot of all owners within about `length`, or as fast as possible if that is zero.
-    pub(crate) fn write_round(&mut self, length: Duration) {
-        let _span = tracing::info_span!(target: names::TARGET, names::span::SNAPSHOT).entered();
-        let began = self.context.clock.now();
-        let handles = Vec::clone(&self.context.owners.load());
-        tracing::debug!(event = "snapshot_round_started", owners = handles.len(), "writing snapshots");
+    /// Runs until a stop is requested.
+    pub(super) fn run(mut self) {
+        let mut last_sync = self.context.uptime();
+        loop {
+            if self.compaction.is_none() {
+                self.start_due_compaction();
+            }
+            let woken = self.context.control.wait(if self.compaction.is_some() { STEP_PAUSE } else { FLUSH_INTERVAL });
+            if woken.stop == Some(Stop::Immediately) {
+                return self.abort_compaction();
+            }
+            self.refill_restarted();
+            drop(woken.refills);
+            if woken.stop.is_some() {
+                return self.finish();
+            }
 
-        let total = handles.iter().map(|handle| handle.status().totals.lock().map(units).iter().sum::<u64>()).sum();
-        let result = self.write_and_publish(handles.len(), Pace::new(began.uptime, length, total));
-        self.context.dir.discard(0..handles.len());
-        self.record_disk_usage();
-        match result {
-            Ok(written) => self.round_finished(handles.len(), began, written),
-            Err(error) => self.round_failed(&error),
+            let now = self.context.uptime();
+            if self.compaction.is_none() || now >= self.last_flush.uptime + FLUSH_INTERVAL {
+                self.flush();
+            }
+            if now >= last_sync + self.context.config.interval {
+                last_sync = now;
+                self.sync();
+            }
+            self.step();
         }
     }
 
-    fn record_disk_usage(&self) {
-        let status = &self.context.control.status;
-        if let Ok((all, available)) = self.context.dir.disk() {
+    /// Syncs the last changes, then replaces missing and outdated files without pauses.
+    fn finish(mut self) {
+        self.abort_compaction();
+        self.flush();
+        self.sync();
+        for owner in 0..self.slots.len() {
+            if self.slots[owner].file.as_ref().is_none_or(|file| file.is_outdated) {
+                self.start_compaction(owner);
+            }
+            while self.compaction.is_some() {
+                if self.context.control.wait(Duration::ZERO).stop == Some(Stop::Immediately) {
+                    return self.abort_compaction();
+                }
+                self.step();
+            }
+        }
+    }
+
+    fn refill_restarted(&mut self) {
+        let handles = std::sync::Arc::clone(&self.context.owners.load());
+        for owner in 0..self.slots.len() {
+            if handles[owner].actor().get_id() != self.slots[owner].handle.actor().get_id() {
+                self.refill(owner, &handles);
+            }
+        }
+    }
+
+    fn refill(&mut self, owner: usize, handles: &[OwnerHandle]) {
+        self.close(owner);
+        let (context, failures) = (&self.context, self.slots[owner].failed_restores);
+        let mut restored = if failures < MAX_FAILED_RESTORES {
+            let restored = restore(context, handles, Some(owner));
+            let peers = restored.counts.kept;
+            tracing::info!(event = "owner_refilled", owner, peers, "refilled a partition owner from its snapshot");
+            restored
+        } else {
+            tracing::error!(
+                event = "refill_abandoned",
+                owner,
+                "partition owner keeps crashing while loading its snapshot; starting empty",
+            );
+            // On failure, the next compaction overwrites the file.
+            let _ = context.dir.quarantine(owner, context.clock.now().wall_millis);
+            Restored::default()
+        };
+        let mut slot = Slot::new(context, owner, handles[owner].clone(), &mut restored);
+        slot.failed_restores = if restored.owner_failed { failures + 1 } else { 0 };
+        // The new actor has been serving without a change log.
+        slot.file.iter_mut().for_each(|file| file.is_outdated = true);
+        self.slots[owner] = slot;
+    }
+
+    /// Writes the buffered changes of all owners.
+    fn flush(&mut self) {
+        let now = self.context.clock.now();
+        let before = std::mem::replace(&mut self.last_flush, now);
+        let expected = Duration::from_millis(before.wall_millis) + now.uptime.saturating_sub(before.uptime);
+        if Duration::from_millis(now.wall_millis).abs_diff(expected) > MAX_CLOCK_STEP {
+            // The times in the files no longer give the ages of their records.
+            self.abort_compaction();
+            self.slots.iter_mut().flat_map(|slot| &mut slot.file).for_each(|file| file.is_outdated = true);
+        }
+        for owner in 0..self.slots.len() {
+            // Without an open file, the changes are discarded and nothing can be lost.
+            if let Err(error) = self.flush_owner(owner)
+                && (self.slots[owner].file.is_some() || self.is_compacting(owner))
+            {
+                self.fail(owner, &error);
+            }
+        }
+    }
+
+    fn flush_owner(&mut self, owner: usize) -> Result<(), WriteError> {
+        let slot = &mut self.slots[owner];
+        let taken = visit_blocking(&slot.handle, |partitions, now| (partitions.log.take(), totals(partitions), now));
+        let (log, totals, now) = taken.ok_or(WriteError::Owner)?;
+        slot.totals = totals;
+        let new = self.compaction.as_mut().filter(|it| it.owner == owner).map(|it| &mut it.file);
+        Ok(slot.file.iter_mut().chain(new).try_for_each(|file| file.append_log(&log, now))?)
+    }
+
+    /// Makes the files durable, enforces retention and publishes the status.
+    fn sync(&mut self) {
+        let (now, owners) = (self.context.clock.now(), self.slots.len());
+        for owner in 0..owners {
+            let (slot, dir) = (&mut self.slots[owner], &self.context.dir);
+            if slot.failing_since.is_some_and(|since| now.uptime > since + self.context.peer_ttl()) {
+                // Everything in these files has expired. Their space may be what the next compaction lacks.
+                dir.remove(|number| number == owner || number >= owners);
+            }
+            // Writes to a deleted file succeed, so look it up as well.
+            if let Some(Err(error)) = slot.file.as_mut().map(|file| file.sync().and(dir.snapshot(owner).metadata())) {
+                self.fail(owner, &error.into());
+            }
+        }
+
+        let (dir, status) = (&self.context.dir, &self.context.control.status);
+        // Retried at the next sync.
+        let _ = dir.remove_old_corrupt(now.wall_millis);
+        if let Ok((all, available)) = dir.disk() {
             status.disk_bytes.store(all, Relaxed);
             status.disk_available_bytes.store(available, Relaxed);
         }
+        if let Some(files) = self.slots.iter().map(|slot| slot.file.as_ref()).collect::<Option<Vec<_>>>() {
+            status.last_bytes.store(files.iter().map(|file| file.bytes()).sum(), Relaxed);
+            status.last_records.store(self.slots.iter().flat_map(|slot| slot.totals).map(records).sum(), Relaxed);
+            status.last_millis.store(files.iter().map(|file| file.complete_until).min().unwrap_or(0), Relaxed);
+        }
     }
 
-    fn write_and_publish(&mut self, owners: usize, mut pace: Pace) -> Result<Written, RoundError> {
-        let mut total = Written::default();
-        let mut complete = Vec::new();
-        let mut result = Ok(());
-        for number in 0..owners {
-            match self.write_owner(number, &mut pace) {
-                Ok(written) => {
-                    total.bytes += written.bytes;
-                    total.records += written.records;
-                    complete.push(number);
-                }
-                // Continue with the remaining owners.
-                Err(RoundError::Owner) => result = Err(RoundError::Owner),
-                Err(other) => {
-                    result = Err(other);
-                    break;
-                }
-            }
-        }
-
-        // Until every owner has its own file, the failed owner's records may be in other owners' files.
-        let publish = match &result {
-            Ok(()) => true,
-            Err(RoundError::Owner) => self.restorer.files_match_owners,
-            Err(_) => false,
+    fn start_due_compaction(&mut self) {
+        let (now, interval, ttl) = (self.context.clock.now(), self.context.config.interval, self.context.peer_ttl());
+        let is_due = |slot: &Slot| match &slot.file {
+            Some(file) => file.needs_compaction(slot.totals, now, interval, ttl),
+            None => now.uptime >= slot.retry_at,
         };
-        if publish {
-            self.context.dir.publish(&complete)?;
+        let mut turns = (1..=self.slots.len()).map(|turn| (self.last_compacted + turn) % self.slots.len());
+        if let Some(owner) = turns.find(|owner| is_due(&self.slots[*owner])) {
+            self.start_compaction(owner);
         }
-        result.map(|()| total)
     }
 
-    fn round_finished(&mut self, owners: usize, began: Now, written: Written) {
-        self.restorer.files_match_owners = true;
-        self.context.dir.remove_from(owners);
-        // Retried after the next round.
-        let _ = self.context.dir.remove_old_corrupt(began.wall_millis);
+    fn start_compaction(&mut self, owner: usize) {
+        self.last_compacted = owner;
+        // Earlier changes and gaps concern only the old file.
+        let flushed = self.flush_owner(owner);
+        match flushed.and_then(|()| Ok(SnapshotFile::create(&self.context, owner, self.slots[owner].totals)?)) {
+            Ok(file) => {
+                let span = tracing::info_span!(target: names::TARGET, names::span::SNAPSHOT);
+                let cursor = BaseCursor::new(self.context.owners.partitions());
+                self.compaction = Some(Compaction { owner, file, cursor, began: self.context.uptime(), span });
+            }
+            Err(error) => self.fail(owner, &error),
+        }
+    }
 
-        let took = self.context.uptime().saturating_sub(began.uptime);
-        let status = &self.context.control.status;
-        status.last_duration_millis.store(took.as_millis() as u64, Relaxed);
-        status.last_bytes.store(written.bytes, Relaxed);
-        status.last_records.store(written.records, Relaxed);
-        status.last_millis.store(began.wall_millis, Relaxed);
+    /// Advances the compaction, if there is one.
+    fn step(&mut self) {
+        let Some(compaction) = self.compaction.take() else { return };
+        let owner = compaction.owner;
+        match self.advance(compaction) {
+            Ok(unfinished) => self.compaction = unfinished,
+            Err(error) => self.fail(owner, &error),
+        }
+    }
 
-        let Written { bytes, records } = written;
-        tracing::debug!(event = "snapshot_round_finished", bytes, records, ?took, "snapshot round finished");
-        if std::mem::take(&mut self.failing) {
+    fn advance(&mut self, mut compaction: Compaction) -> Result<Option<Compaction>, WriteError> {
+        let Compaction { owner, cursor, .. } = compaction;
+        let slot = &mut self.slots[owner];
+        let copied = visit_blocking(&slot.handle, move |partitions, now| cursor.step(partitions, now, MAX_STEP));
+        let (frame, next) = copied.ok_or(WriteError::Owner)?;
+        compaction.file.append(&frame)?;
+        if let Some(cursor) = next {
+            return Ok(Some(Compaction { cursor, ..compaction }));
+        }
+
+        let Compaction { mut file, began, span, .. } = compaction;
+        let _span = span.entered();
+        file.end_base(frame.at)?;
+        self.context.dir.publish(owner)?;
+        let took = self.context.uptime().saturating_sub(began);
+        self.context.control.status.last_duration_millis.store(took.as_micros().div_ceil(1_000) as u64, Relaxed);
+        tracing::debug!(event = "snapshot_compacted", owner, bytes = file.bytes(), ?took, "compacted a snapshot");
+        slot.file = Some(file);
+        if slot.failing_since.take().is_some() && !self.is_failing() {
             tracing::info!("snapshot writes recovered");
         }
+        if self.slots.iter().all(|slot| slot.file.is_some()) {
+            self.context.dir.remove(|number| number >= self.slots.len());
+        }
+        Ok(None)
     }
 
-    fn round_failed(&mut self, error: &RoundError) {
-        tracing::debug!(event = "snapshot_round_failed", %error, "snapshot round failed");
-        // Interruption by shutdown is not an error; the final round follows if one was requested.
-        if matches!(error, RoundError::Stopped) {
-            return;
+    fn is_compacting(&self, owner: usize) -> bool {
+        self.compaction.as_ref().is_some_and(|compaction| compaction.owner == owner)
+    }
+
+    fn abort_compaction(&mut self) {
+        if let Some(compaction) = self.compaction.take() {
+            self.context.dir.discard(compaction.owner);
         }
+    }
+
+    /// Stops writing an owner's files. Its published file remains.
+    fn close(&mut self, owner: usize) {
+        self.slots[owner].file = None;
+        self.compaction.take_if(|compaction| compaction.owner == owner);
+        self.context.dir.discard(owner);
+    }
+
+    fn is_failing(&self) -> bool {
+        self.slots.iter().any(|slot| slot.failing_since.is_some())
+    }
+
+    fn fail(&mut self, owner: usize, error: &WriteError) {
+        self.close(owner);
         self.context.control.status.errors.fetch_add(1, Relaxed);
-        if !std::mem::replace(&mut self.failing, true) {
+        if !self.is_failing() {
             tracing::error!(failure = %error, "cannot write a snapshot; the node keeps serving and will retry");
         }
-    }
-
-    /// Writes the temporary file of an owner.
-    fn write_owner(&mut self, number: usize, pace: &mut Pace) -> Result<Written, RoundError> {
-        self.restorer.refill(number);
-        let handle = self.context.owners.load().get(number).cloned().ok_or(RoundError::Owner)?;
-        if !self.restorer.is_restored(number, &handle) {
-            return Err(RoundError::Owner);
-        }
-
-        let mut file = SnapshotFile::create(&self.context, number)?;
-        let mut copier = OwnerCopier::new();
-        loop {
-            let step = copy_step(&handle, copier, pace.budget(self.context.uptime())?)?;
-            copier = step.0;
-            let CopyStep { frame, done } = step.1;
-            if frame.entries > 0 {
-                file.write_frame(frame.bytes(), frame.records as u64)?;
-                pace.add((frame.entries + frame.records) as u64);
-            }
-            if done {
-                return Ok(file.finish()?);
-            }
-
-            // In the last round, a stop has already been requested.
-            let pause = pace.pause(self.context.uptime());
-            if !pace.is_last_round() && self.restorer.wait(pause).is_some() {
-                return Err(RoundError::Stopped);
-            }
-        }
-    }
-}
-
-/// Runs one copy step on the owner.
-fn copy_step(
-    handle: &OwnerHandle,
-    mut copier: OwnerCopier,
-    budget: usize,
-) -> Result<(OwnerCopier, CopyStep), RoundError> {
-    let step = visit_blocking(handle, move |partitions, now| {
-        let step = copier.step(partitions, now, budget);
-        (copier, step)
-    });
-    step.ok_or(RoundError::Owner)
-}
-
-/// The temporary file of an owner while it is written.
-struct SnapshotFile {
-    file: Output,
-    frames: u64,
-    written: Written,
-}
-
-impl SnapshotFile {
-    fn create(context: &Context, owner: usize) -> io::Result<Self> {
-        let output = Output::new(context.dir.create(owner)?, context.config.key.as_ref())?;
-        let mut file = Self { file: output, frames: 0, written: Written::default() };
-        file.put(&format::header(&context.config.node_id, context.clock.now().wall_millis))?;
-        Ok(file)
-    }
-
-    fn write_frame(&mut self, payload: &[u8], records: u64) -> io::Result<()> {
-        self.put(&format::frame_head(payload))?;
-        self.put(payload)?;
-        self.frames += 1;
-        self.written.records += records;
-        Ok(())
-    }
-
-    fn finish(mut self) -> io::Result<Written> {
-        self.put(&format::footer(self.frames, self.written.records))?;
-        self.file.finish()?;
-        Ok(self.written)
-    }
-
-    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.written.bytes += bytes.len() as u64;
-        self.file.put(bytes)
-    }
-}
-
-/// Timeout for the final round at shutdown.
-pub(crate) const FINAL_ROUND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay between steps.
-const STEP_INTERVAL: Duration = Duration::from_millis(20);
-/// Minimum swarms and records per step.
-const MIN_STEP: usize = 1_024;
-
-/// Spreads a round evenly over its duration, to avoid load spikes. A unit is a swarm or a record.
-struct Pace {
-    began: Duration,
-    /// Zero for the final round, which is not throttled.
-    length: Duration,
-    total: u64,
-    copied: u64,
-}
-
-impl Pace {
-    fn new(began: Duration, length: Duration, total: u64) -> Self {
-        Self { began, length, total, copied: 0 }
-    }
-
-    fn is_last_round(&self) -> bool {
-        self.length.is_zero()
-    }
-
-    fn add(&mut self, units: u64) {
-        self.copied += units;
-    }
-
-    /// Units that the next step should copy.
-    fn budget(&self, now: Duration) -> Result<usize, RoundError> {
-        let elapsed = now.saturating_sub(self.began);
-        if self.is_last_round() {
-            return if elapsed < FINAL_ROUND_TIMEOUT { Ok(MAX_STEP) } else { Err(RoundError::TimedOut) };
-        }
-        // Only data added during the round remains.
-        if elapsed >= self.length {
-            return Ok(MAX_STEP);
-        }
-        Ok((self.due(elapsed + STEP_INTERVAL).saturating_sub(self.copied) as usize).clamp(MIN_STEP, MAX_STEP))
-    }
-
-    /// The pause before the next step.
-    fn pause(&self, now: Duration) -> Duration {
-        let is_behind = self.due(now.saturating_sub(self.began)) > self.copied;
-        if is_behind { Duration::ZERO } else { STEP_INTERVAL }
-    }
-
-    /// Units that should have been copied after `elapsed`.
-    fn due(&self, elapsed: Duration) -> u64 {
-        let share = elapsed.as_secs_f64() / self.length.as_secs_f64();
-        (self.total as f64 * share.min(1.0)) as u64
-    }
-}
-
-/// Returns the number of swarms and records in a store.
-fn units(totals: Totals) -> u64 {
-    let Totals { swarms, leechers, partial_seeds, seeders, stopped, .. } = totals;
-    (swarms + leechers + partial_seeds + seeders + stopped) as u64
-}
-
-/// Maximum records per step: 64 KiB of IPv4 or 112 KiB of IPv6 peers. A step blocks the owner for about 0.5 ms.
-pub(crate) const MAX_STEP: usize = 4096;
-
-/// Incrementally copies all swarms of a running owner, one visit per step.
-///
-/// Iterates in descending order, so that concurrent removals skip no swarm ([`Store::swarm`]). A swarm of up to
-/// [`MAX_STEP`] records is copied atomically. A larger swarm takes several steps, between which its records may move.
-/// Expiry only moves records down, so at worst they are copied twice. An insertion or role change, however, moves one
-/// record across a role boundary, possibly past the cursor. The copy may therefore miss one peer per such change during
-/// the copy, which takes 20 ms per [`MAX_STEP`] records. A missed peer returns with its next announce, whereas logging
-/// moves would slow down every announce.
-#[derive(Debug)]
-pub(crate) struct OwnerCopier {
-    v4: FamilyCopier,
-    v6: FamilyCopier,
-}
-
-/// The copier of one family.
-#[derive(Debug)]
-struct FamilyCopier {
-    /// Swarms at this position and above are done.
-    left: usize,
-    /// The large swarm in progress, and its number of remaining records.
-    inside: Option<(InfoHash, usize)>,
-}
-
-/// The result of a step.
-#[derive(Debug)]
-pub(crate) struct CopyStep {
-    pub frame: RecordBatch,
-    /// Whether this was the last step.
-    pub done: bool,
-}
-
-impl OwnerCopier {
-    pub(crate) fn new() -> Self {
-        let [v4, v6] = [(); 2].map(|()| FamilyCopier { left: usize::MAX, inside: None });
-        Self { v4, v6 }
-    }
-
-    /// Copies about `budget` swarms and records, at most [`MAX_STEP`] records.
-    pub(crate) fn step(&mut self, partitions: &Partitions, now: Now, budget: usize) -> CopyStep {
-        let (mut frame, second) = (format::data_frame(now.wall_millis), Second::new(now.uptime.as_secs()));
-        let budget = budget.min(MAX_STEP);
-        let done = self.v4.step(&partitions.v4, second, budget, &mut frame)
-            && self.v6.step(&partitions.v6, second, budget, &mut frame);
-        CopyStep { frame, done }
-    }
-}
-
-impl FamilyCopier {
-    /// Returns true once all swarms are copied.
-    fn step<F: AddressFamily>(
-        &mut self,
-        store: &Store<F>,
-        now: Second,
-        budget: usize,
-        frame: &mut RecordBatch,
-    ) -> bool {
-        self.left = self.left.min(store.len());
-        while let Some(at) = self.left.checked_sub(1)
-            && let Some((info_hash, counts, records)) = store.swarm(at)
-        {
-            if frame.records + frame.entries >= budget {
-                return false;
-            }
-            // Start over if a different swarm has moved to this position.
-            let from = match self.inside {
-                Some((begun, left)) if begun == info_hash => left.min(records.len()),
-                _ => records.len(),
-            };
-            let room = MAX_STEP - frame.records;
-            if from > room && from <= MAX_STEP {
-                return false;
-            }
-            let next = from.saturating_sub(room);
-            frame.push(&info_hash, counts.completed, &records[next..from], now);
-            if next > 0 {
-                self.inside = Some((info_hash, next));
-                return false;
-            }
-            *self = Self { left: at, inside: None };
-        }
-        true
+        let (slot, now) = (&mut self.slots[owner], self.context.uptime());
+        slot.failing_since.get_or_insert(now);
+        slot.retry_at = now + self.context.config.interval;
     }
 }
