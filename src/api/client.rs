@@ -104,6 +104,12 @@ impl ApiClient {
         self.get("/api/v1/cluster").await
     }
 
+    /// Fetches the report of `/readyz`, whether or not the node is ready.
+    pub async fn readiness<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
+        let (_, body) = self.exchange(self.request(Method::GET, "/readyz").await?).await?;
+        serde_json::from_slice(&body).map_err(ClientError::Malformed)
+    }
+
     /// Fetches a summary of every node.
     pub async fn nodes(&self) -> Result<NodesReport, ClientError> {
         self.get("/api/v1/nodes").await
@@ -126,7 +132,8 @@ impl ApiClient {
 
     /// Fetches the spans of a trace from all nodes. `id` has 32 hex digits; an unknown trace is rejected with 404.
     pub async fn trace(&self, id: &str) -> Result<TraceReport, ClientError> {
-        self.get(&format!("/api/v1/traces/{id}")).await
+        // The node queries the cluster twice: for the trace, and for those that link to it.
+        self.clone().with_timeout(self.timeout * 2).get(&format!("/api/v1/traces/{id}")).await
     }
 
     /// Makes the node hand off its partitions and stop. Does not wait for the handoff.
@@ -210,11 +217,21 @@ impl ApiClient {
     }
 
     async fn send(&self, request: RequestBuilder) -> Result<Vec<u8>, ClientError> {
+        let (status, body) = self.exchange(request).await?;
+        if status == StatusCode::OK {
+            return Ok(body);
+        }
+        let problem = serde_json::from_slice::<Problem>(&body);
+        let detail = problem.map_or_else(|_| "no problem details in the response".into(), |problem| problem.detail);
+        Err(ClientError::Rejected { status, detail })
+    }
+
+    async fn exchange(&self, request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), ClientError> {
         timeout(self.timeout, exchange(request)).await.map_err(|_| ClientError::Timeout(self.timeout))?
     }
 }
 
-async fn exchange(request: RequestBuilder) -> Result<Vec<u8>, ClientError> {
+async fn exchange(request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), ClientError> {
     let mut response = request.send().await.map_err(ClientError::Transport)?;
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(ClientError::Transport)? {
@@ -223,13 +240,7 @@ async fn exchange(request: RequestBuilder) -> Result<Vec<u8>, ClientError> {
         }
         body.extend_from_slice(&chunk);
     }
-    let status = response.status();
-    if status == StatusCode::OK {
-        return Ok(body);
-    }
-    let problem = serde_json::from_slice::<Problem>(&body);
-    let detail = problem.map_or_else(|_| "no problem details in the response".into(), |problem| problem.detail);
-    Err(ClientError::Rejected { status, detail })
+    Ok((response.status(), body))
 }
 
 fn base_url(address: &str) -> Option<Url> {

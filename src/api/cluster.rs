@@ -17,6 +17,9 @@ pub struct ClusterStatus {
     pub region: String,
     /// Description of a conflict that keeps this or another node out of the cluster.
     pub conflict: Option<String>,
+    /// Lasting network faults between this node and others, most important first.
+    #[serde(default)]
+    pub network_faults: Vec<String>,
     /// Clock skew of every node seen in the last minute, member or not.
     pub clocks: Vec<ClockStatus>,
     /// The client with the highest request rate on the reporting node.
@@ -107,6 +110,9 @@ pub struct MemberStatus {
     pub id: String,
     /// The member's `node.region`.
     pub region: String,
+    /// The RPC address that the member advertises.
+    #[serde(default)]
+    pub address: String,
     /// Liveness of the member.
     pub state: MemberState,
     /// Data residency policy of the member's region.

@@ -12,6 +12,9 @@ pub struct NodesReport {
     pub node: String,
     /// Time of collection.
     pub time_unix_millis: u64,
+    /// Timeout for the most distant node. Each node's timeout grows with its round-trip time.
+    #[serde(default)]
+    pub timeout_millis: u64,
     /// Number of partitions in the cluster.
     pub partitions: u16,
     /// All nodes, sorted by region and id.
@@ -45,7 +48,7 @@ pub enum ReportStatus {
     Reported,
     /// Both nodes are gateway nodes, which have no links to each other.
     NotLinked,
-    /// The node is not connected, or did not respond within 250 ms.
+    /// The node is not connected, or did not respond in time.
     NotResponding,
     /// The node responded without a usable summary, for example because it is starting.
     NoReport,
@@ -96,6 +99,9 @@ pub struct NodeSummary {
     pub emergency_seconds: u64,
     /// Description of a conflict that keeps this or another node out of the cluster.
     pub conflict: Option<String>,
+    /// Lasting network faults between this node and others, most important first.
+    #[serde(default)]
+    pub network_faults: Vec<String>,
     /// Last report of the site's edge agent; null without an agent.
     pub site: Option<SiteReport>,
     /// Links to other nodes, at most 1,024.
@@ -193,6 +199,8 @@ pub enum WarningKind {
     ClockSkew,
     /// A conflict keeps a node out of the cluster.
     Conflict,
+    /// A node cannot reach its seeds, or traffic between two nodes is partly blocked.
+    NetworkFault,
     /// Emergency mode is active.
     Emergency,
     /// A site's clients are steered to other sites.

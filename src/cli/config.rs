@@ -1,12 +1,18 @@
 //! `tidings config`: prints the default settings or validates a file.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Subcommand;
 use tidings_common::config;
+use tidings_node::server::{AdvertisedAddrs, ClusterError};
+use tokio::time::timeout;
 
 use super::failure::Failure;
 use super::output::print;
+use super::runtime::block_on;
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -34,7 +40,13 @@ impl Args {
             return Ok(());
         };
         let settings = config::load(Some(&file), [], &[])?;
-        let advice: String = settings.advice().iter().map(|advice| format!("note: {advice}\n")).collect();
+        let mut advice: String = settings.advice().iter().map(|advice| format!("note: {advice}\n")).collect();
+        match block_on(async { timeout(LOOKUP_TIMEOUT, AdvertisedAddrs::resolve(&settings)).await })? {
+            Ok(Ok(Some(AdvertisedAddrs { notice: Some(notice), .. }))) => advice += &format!("note: {notice}\n"),
+            // The file may be meant for a host with another resolver.
+            Ok(Ok(_) | Err(ClusterError::Advertise { .. })) | Err(_) => {}
+            Ok(Err(error)) => return Err(Failure::Settings(error.into())),
+        }
         print(&format!("{} is valid\n{advice}", file.display()))?;
         Ok(())
     }

@@ -77,13 +77,15 @@ impl Args {
 
 fn is_healthy(status: &ClusterStatus) -> bool {
     status.conflict.is_none()
+        && status.network_faults.is_empty()
         && status.cluster.as_ref().is_none_or(|cluster| {
             cluster.under_replicated == 0 && cluster.members.iter().all(|member| member.state == MemberState::Up)
         })
 }
 
 fn table(status: &ClusterStatus) -> String {
-    let ClusterStatus { node, region, conflict, clocks, busiest_client, limits_reached, cluster } = status;
+    let ClusterStatus { node, region, conflict, network_faults, clocks, busiest_client, limits_reached, cluster } =
+        status;
     let busiest = busiest_client.as_ref().filter(|busiest| busiest.requests_per_second >= BUSY_CLIENT_RATE);
     let busiest = busiest.map_or(String::new(), |BusyClient { client, requests_per_second }| {
         format!("Busiest client of {node}: {client}, {requests_per_second:.0} requests/s.\n")
@@ -99,6 +101,9 @@ fn table(status: &ClusterStatus) -> String {
     for clock in clocks.iter().filter(|clock| clock.rejected) {
         let ClockStatus { node: other, skew_seconds, .. } = clock;
         out += &format!("\n{other} is rejected: clock skew of {skew_seconds:+.1} s relative to {node}.\n");
+    }
+    for fault in network_faults {
+        out += &format!("\nNetwork fault: {fault}.\n");
     }
     if let Some(conflict) = conflict {
         out += &format!("\nCluster conflict: {conflict}.\n");
@@ -134,7 +139,7 @@ fn restricted_regions(members: &[MemberStatus]) -> BTreeMap<&str, Replicate> {
 }
 
 fn members_table(members: &[MemberStatus], clocks: &[ClockStatus]) -> String {
-    let head = ["NODE", "REGION", "STATE", "OWNED", "HELD", "LAG", "SKEW", "QUEUED", "INCARNATION"];
+    let head = ["NODE", "REGION", "STATE", "OWNED", "HELD", "LAG", "SKEW", "QUEUED", "INCARNATION", "ADDRESS"];
     let clock = |id: &str| clocks.iter().find(|clock| clock.node == id);
     let rows = members.iter().map(|member| {
         [
@@ -147,6 +152,7 @@ fn members_table(members: &[MemberStatus], clocks: &[ClockStatus]) -> String {
             clock(&member.id).map_or("-".to_owned(), |clock| format!("{:+.1} s", clock.skew_seconds)),
             indicatif::HumanBytes(member.queued_bytes as u64).to_string(),
             member.incarnation.to_string(),
+            member.address.clone(),
         ]
     });
     columns(&head, &rows.collect::<Vec<_>>())

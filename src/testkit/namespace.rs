@@ -66,6 +66,12 @@ impl Namespace {
         fs::write(self.etc().join("hosts"), format!("127.0.0.1 localhost\n{}", lines.collect::<String>())).unwrap();
     }
 
+    /// Sets the contents of `/etc/resolv.conf` for subsequent commands.
+    pub fn set_resolver(&self, contents: &str) {
+        fs::create_dir_all(self.etc()).unwrap();
+        fs::write(self.etc().join("resolv.conf"), contents).unwrap();
+    }
+
     /// Files that `ip netns exec` mounts over those in `/etc`.
     fn etc(&self) -> PathBuf {
         Path::new("/etc/netns").join(&self.name)

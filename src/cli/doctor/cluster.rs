@@ -1,10 +1,11 @@
-//! Checks based on the admin API of running nodes: versions, settings, clock skew and snapshots.
+//! Checks based on the admin API of running nodes: membership, readiness, versions, settings, clock skew and snapshots.
 
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use serde::Deserialize;
-use tidings_api::{ApiClient, ClientError, ClusterStatus};
+use tidings_api::{ApiClient, ClientError, ClusterStatus, MemberState};
+use tidings_node::server::{AdvertisedAddrs, ClusterError};
 
 use super::report::{Check, Report};
 use crate::admin::AdminTarget;
@@ -17,6 +18,19 @@ const SKEW_ERROR_SECONDS: f64 = 30.0;
 pub(crate) struct NodeFacts {
     pub info: NodeInfo,
     pub status: ClusterStatus,
+    pub readiness: Readiness,
+}
+
+/// A subset of `/readyz`.
+#[derive(Debug, Default, Deserialize)]
+pub(crate) struct Readiness {
+    checks: Vec<ReadinessCheck>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ReadinessCheck {
+    target: String,
+    error: Option<String>,
 }
 
 /// A subset of `/api/v1/node`, kept minimal so that it also parses for nodes of other versions.
@@ -77,6 +91,8 @@ impl ClusterFacts {
             None => {
                 report.skip(Check::Clock, format!("skew between nodes: {}", self.local_error));
                 report.skip(Check::Settings, &self.local_error);
+                report.skip(Check::Membership, &self.local_error);
+                report.skip(Check::Readiness, &self.local_error);
                 report.skip(Check::Snapshot, &self.local_error);
             }
             Some(local) => check_snapshot(&local.info, snapshot_interval, report),
@@ -84,11 +100,64 @@ impl ClusterFacts {
         check_versions(&all, report);
         check_settings(&all, report);
         check_clocks(&all, report);
+        for node in all {
+            check_membership(&node.status, report);
+            check_readiness(node, report);
+        }
     }
 }
 
 async fn fetch(client: &ApiClient) -> Result<NodeFacts, ClientError> {
-    Ok(NodeFacts { info: client.get("/api/v1/node").await?, status: client.cluster().await? })
+    Ok(NodeFacts {
+        info: client.get("/api/v1/node").await?,
+        status: client.cluster().await?,
+        readiness: client.readiness().await?,
+    })
+}
+
+pub(super) fn check_advertised(addrs: Result<Option<AdvertisedAddrs>, ClusterError>, report: &mut Report) {
+    let action = "set cluster.advertise_host to the IP address at which other nodes reach this one".to_owned();
+    match addrs {
+        Ok(Some(AdvertisedAddrs { notice: Some(notice), .. })) => {
+            let effect = "Behind a NAT or with several networks, other nodes may not reach that address.";
+            report.warning(Check::Membership, notice, effect, action);
+        }
+        Ok(_) => {}
+        Err(error) => report.error(Check::Membership, error.to_string(), "The node cannot start.", action),
+    }
+}
+
+fn check_membership(status: &ClusterStatus, report: &mut Report) {
+    for fault in &status.network_faults {
+        report.error(
+            Check::Membership,
+            format!("{}: {fault}", status.node),
+            "Nodes that cannot exchange data return different peers.",
+            "on both hosts: tidings status; nft list ruleset; getent hosts for each name in [cluster]".into(),
+        );
+    }
+    let members = status.cluster.iter().flat_map(|cluster| &cluster.members).filter(|it| it.id != status.node);
+    for member in members.filter(|member| matches!(member.state, MemberState::Down | MemberState::Unreachable)) {
+        report.error(
+            Check::Membership,
+            format!("{} reports {} ({}) as {}", status.node, member.id, member.address, member.state.as_str()),
+            "The cluster has less capacity and redundancy.",
+            format!("on {}: systemctl status tidings; tidings doctor", member.id),
+        );
+    }
+}
+
+fn check_readiness(node: &NodeFacts, report: &mut Report) {
+    for ReadinessCheck { target, error } in &node.readiness.checks {
+        if let Some(error) = error {
+            report.error(
+                Check::Readiness,
+                format!("{} is not ready ({target}): {error}", node.status.node),
+                "Load balancers send no clients to the node.",
+                "journalctl -u tidings; tidings status".into(),
+            );
+        }
+    }
 }
 
 fn check_versions(all: &[&NodeFacts], report: &mut Report) {

@@ -15,6 +15,7 @@ mod tests;
 use anyhow::Context;
 use tidings_common::config::Settings;
 use tidings_node::frontend::http::HttpOptions;
+use tidings_node::server::AdvertisedAddrs;
 
 pub(crate) use self::args::Args;
 use self::cluster::ClusterFacts;
@@ -31,6 +32,7 @@ async fn diagnose(settings: &Settings, local: Option<AdminTarget>, others: &[Adm
     HostFacts::gather(settings).check(settings, &mut report);
     NetworkFacts::gather().check(settings, &mut report);
     FileFacts::gather(settings).check(settings, &mut report);
+    cluster::check_advertised(AdvertisedAddrs::resolve(settings).await, &mut report);
 
     let cluster = ClusterFacts::gather(local, others).await;
     match cluster.local {

@@ -19,6 +19,8 @@ pub(crate) enum Check {
     Certificates,
     Versions,
     Settings,
+    Membership,
+    Readiness,
     DataDirectory,
     Snapshot,
 }

@@ -209,7 +209,11 @@ fn node(name: &str, version: &str, change: impl FnOnce(&mut serde_json::Value)) 
     });
     change(&mut all);
     let [info, status] = ["info", "status"].map(|part| all[part].clone());
-    NodeFacts { info: serde_json::from_value(info).unwrap(), status: serde_json::from_value(status).unwrap() }
+    NodeFacts {
+        readiness: Default::default(),
+        info: serde_json::from_value(info).unwrap(),
+        status: serde_json::from_value(status).unwrap(),
+    }
 }
 
 #[test]
@@ -238,7 +242,11 @@ fn reports_cluster_problems() {
     let mut report = Report::default();
     let unreachable = ClusterFacts { local_error: "connection refused".into(), ..ClusterFacts::default() };
     unreachable.check(30, &mut report);
-    assert!(report.findings.is_empty() && report.text().contains("snapshot  connection refused"), "{}", report.text());
+    assert!(
+        report.findings.is_empty() && report.text().contains("snapshot    connection refused"),
+        "{}",
+        report.text()
+    );
 }
 
 #[test]

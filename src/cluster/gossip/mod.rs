@@ -2,6 +2,7 @@
 
 mod blocks;
 pub mod clocks;
+mod fragments;
 pub mod keyring;
 mod replay;
 pub mod seal;

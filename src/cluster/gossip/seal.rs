@@ -62,7 +62,8 @@ pub enum OpenError {
     /// The datagram is a duplicate or outside the replay window.
     #[error("replayed datagram")]
     Replayed,
-    #[error("sent by this node: expected after a restart; otherwise remove its own addresses from cluster.seeds")]
+    /// Normal after a restart, when gossip probes the previous incarnation at this node's own address.
+    #[error("sent by this node")]
     Own,
     #[error("more than {MAX_SENDERS} recent sender sessions")]
     TooManySenders,
@@ -189,13 +190,13 @@ impl Seal {
         opened
     }
 
-    /// Counts a rejected datagram and logs it, subject to [`LOG_INTERVAL`].
+    /// Counts a rejected datagram and, unless it is this node's own, logs it, subject to [`LOG_INTERVAL`].
     pub(super) fn record_rejection(&self, error: OpenError, from: SocketAddr) {
         let reason = &self.reasons[error.index()];
         let count = reason.count.fetch_add(1, Ordering::Relaxed) + 1;
         let now = u64::try_from(self.clock.uptime().as_millis()).unwrap_or(u64::MAX);
         let until = reason.quiet_until.load(Ordering::Relaxed);
-        if now < until {
+        if now < until || error == OpenError::Own {
             return;
         }
         let next = now.saturating_add(LOG_INTERVAL.as_millis() as u64);

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use chitchat::ChitchatEnvelope;
@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::gossip::blocks;
 use crate::gossip::clocks::Clocks;
+use crate::gossip::fragments::{self, Reassembler};
 use crate::gossip::keyring::KeyRing;
 use crate::gossip::seal::{MAX_DATAGRAM, OpenError, Seal, SealCounts};
 use crate::membership::member::NodeId;
@@ -76,6 +77,7 @@ impl Transport for SealedTransport {
             codec,
             relay,
             relay_addr,
+            reassembler: Reassembler::default(),
             decoding: None,
             failures: 0,
             buffer,
@@ -92,6 +94,7 @@ struct SealedSocket {
     /// The other end of `codec`.
     relay: UdpSocket,
     relay_addr: SocketAddr,
+    reassembler: Reassembler,
     /// Sender of the datagram currently in `codec`, so that a cancelled `recv` can resume.
     decoding: Option<SocketAddr>,
     /// Consecutive receive errors. A field, because chitchat cancels `recv` every round.
@@ -111,14 +114,16 @@ impl Socket for SealedSocket {
         self.codec.send(self.relay_addr, envelope).await?;
         let received = timeout(CODEC_TIMEOUT, self.relay.recv(&mut self.buffer)).await;
         let length = received.context("timed out encoding a message")?.context("loopback receive failed")?;
-        let Some(datagram) = self.seal.seal(&self.buffer[..length]) else {
-            bail!("a gossip message of {length} bytes is too large");
-        };
-        // Not an error: membership reports unreachable nodes once, instead of once per datagram.
-        if let Err(error) = self.outer.send_to(&datagram, self.reachable(to)).await {
-            tracing::debug!(%to, "cannot send gossip: {error}");
+        let (to, mut num_bytes_sent) = (self.reachable(to), 0);
+        for payload in fragments::split(&self.buffer[..length], rand::random()) {
+            let datagram = self.seal.seal(&payload).context("cannot seal a gossip datagram")?;
+            // Not an error: membership reports unreachable nodes once, instead of once per datagram.
+            if let Err(error) = self.outer.send_to(&datagram, to).await {
+                tracing::debug!(%to, "cannot send gossip: {error}");
+            }
+            num_bytes_sent += datagram.len();
         }
-        Ok(SendOutcome { num_bytes_sent: datagram.len() })
+        Ok(SendOutcome { num_bytes_sent })
     }
 
     async fn recv(&mut self) -> anyhow::Result<RecvOutcome> {
@@ -156,7 +161,7 @@ impl Socket for SealedSocket {
 }
 
 impl SealedSocket {
-    /// Receives a datagram, passes it to the codec and returns its sender, or `None` if it is dropped. Cancel safe.
+    /// Receives a datagram. If it completes a message, passes that to the codec and returns the sender. Cancel safe.
     async fn receive(&mut self) -> io::Result<Option<SocketAddr>> {
         let (length, from) = self.outer.recv_from(&mut self.buffer).await?;
         self.failures = 0;
@@ -170,13 +175,17 @@ impl SealedSocket {
             }
             Ok(_) | Err(_) => return Ok(None),
         };
-        if !blocks::is_valid(&payload) {
-            self.seal.record_rejection(OpenError::Malformed, from);
-            return Ok(None);
-        }
+        let message = match self.reassembler.push(payload) {
+            Ok(None) => return Ok(None),
+            Ok(Some(message)) if blocks::is_valid(&message) => message,
+            Ok(Some(_)) | Err(_) => {
+                self.seal.record_rejection(OpenError::Malformed, from);
+                return Ok(None);
+            }
+        };
         // Cancellation before the send is ordinary packet loss. There is no await point between the send and setting
         // `decoding`.
-        self.relay.send(&payload).await?;
+        self.relay.send(&message).await?;
         self.decoding = Some(from);
         Ok(self.decoding)
     }

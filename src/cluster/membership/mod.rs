@@ -13,4 +13,4 @@ pub mod view;
 pub use advertised::NodeDescriptor;
 pub use conflict::{Conflict, Difference, Disagreement};
 pub use member::{Member, Members, NodeId, PartitionSet, PartitionSetError, Region};
-pub use service::{Membership, MembershipConfig, MembershipError, MembershipStatus};
+pub use service::{Membership, MembershipConfig, MembershipError, MembershipStatus, Seed};

@@ -20,8 +20,10 @@ use crate::membership::member::{Members, PartitionSet};
 use crate::membership::revocations;
 
 mod gossiper;
+mod seeds;
 mod worker;
 
+pub use seeds::Seed;
 use worker::Worker;
 
 /// Maximum wait for the worker to exit.
@@ -41,7 +43,7 @@ impl Membership {
     /// Starts gossip, as a task on the caller's runtime.
     ///
     /// # Errors
-    /// Fails if the socket cannot be opened or seed resolution times out. Unreachable seeds are not an error.
+    /// Fails if the socket cannot be opened. Unresolvable and unreachable seeds are not an error.
     pub async fn start(
         config: MembershipConfig,
         transport: Arc<dyn Transport>,
@@ -56,6 +58,7 @@ impl Membership {
         let shared = Arc::new(SharedMembership {
             own: Mutex::new(own),
             changed: Notify::new(),
+            seeds: Mutex::new(config.seeds.iter().map(|name| Seed::new(name, &config)).collect()),
             revoked: watch::Sender::default(),
             status: Mutex::new(MembershipStatus { live: 1, last_update: clock.uptime(), ..Default::default() }),
         });
@@ -109,6 +112,11 @@ impl Membership {
         &self.clocks
     }
 
+    /// Returns the seeds that may refer to other nodes.
+    pub fn seeds(&self) -> Vec<Seed> {
+        self.shared.seeds.lock().iter().filter(|seed| !seed.is_own()).cloned().collect()
+    }
+
     pub fn status(&self) -> MembershipStatus {
         *self.shared.status.lock()
     }
@@ -149,8 +157,6 @@ pub enum MembershipError {
     /// The gossip socket could not be opened.
     #[error("{0:#}")]
     Gossip(anyhow::Error),
-    #[error("timed out resolving cluster.seeds: check the host names and the resolver, or use IP addresses")]
-    Seeds,
 }
 
 /// Membership statistics. Counters are cumulative since startup.
@@ -177,6 +183,8 @@ struct SharedMembership {
     own: Mutex<LocalState>,
     /// Wakes the task when `own` has changed.
     changed: Notify,
+    /// In the order of [`MembershipConfig::seeds`].
+    seeds: Mutex<Vec<Seed>>,
     /// Unverified CRLs advertised by other nodes.
     revoked: watch::Sender<BTreeSet<Vec<u8>>>,
     status: Mutex<MembershipStatus>,

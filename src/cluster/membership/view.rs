@@ -201,7 +201,12 @@ impl View {
             known.warned = true;
             self.ignored += 1;
             // The id is unvalidated, so it is not logged.
-            tracing::warn!(gossip = %observation.start.gossip, "ignoring a node: {error}");
+            let hint = match error {
+                // A node sends its state only in reply to a digest.
+                AdvertisedError::Missing(_) => "; it probably receives no gossip, so check that its UDP port is open",
+                AdvertisedError::Malformed(_) => "",
+            };
+            tracing::warn!(gossip = %observation.start.gossip, "ignoring a node: {error}{hint}");
         }
         None
     }

@@ -140,6 +140,8 @@ pub(super) static RANGES: &[Range] = &[
     range!(emergency.max_requests_per_second, Count, 0, 100_000_000),
     range!(cluster.partitions, Count, 1, 32_768),
     range!(cluster.replicas_per_region, Count, 1, 16),
+    range!(cluster.advertise_gossip_port, Count, 0, 65_535),
+    range!(cluster.advertise_rpc_port, Count, 0, 65_535),
     range!(cluster.weight, Count, 0, 100),
     range!(cluster.request_timeout, Millis, 10, 10_000),
     // Gossip retains a dead node for slightly more than three times the maximum.

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tidings_api::SiteReport;
 use tidings_cluster::gossip::clocks::Clocks;
@@ -84,4 +85,14 @@ pub struct ClusterView {
     pub conflict: watch::Receiver<Option<Conflict>>,
     /// Clock offsets of remote nodes.
     pub clocks: Arc<Clocks>,
+    pub connectivity: Arc<ArcSwap<Connectivity>>,
+}
+
+/// The state of the network between this node and the others.
+#[derive(Default)]
+pub struct Connectivity {
+    /// Set, with an explanation, while this node reaches other holders but no node reaches it.
+    pub unreachable: Option<String>,
+    /// Descriptions of lasting faults, most important first.
+    pub faults: Vec<String>,
 }

@@ -18,8 +18,8 @@ mod server;
 mod state;
 
 pub(crate) use api::nodes::gather as gather_nodes;
-pub(crate) use context::ClusterView;
 pub use context::{Addrs, Context};
+pub(crate) use context::{ClusterView, Connectivity};
 pub use fanout::ReportRequest;
 pub(crate) use fanout::TtlCache;
 pub(crate) use load::LoadMeter;

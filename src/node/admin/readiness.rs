@@ -4,15 +4,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use futures_util::future::{BoxFuture, join_all};
 use serde::Serialize;
-use tidings_cluster::Conflict;
+use tidings_api::MemberState;
+use tidings_cluster::link::Links;
+use tidings_cluster::{Conflict, NodeId};
 use tidings_common::clock::Clock;
 use tidings_common::config::Limits;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::context::Context;
+use super::context::{Connectivity, Context};
 use super::fanout::TtlCache;
 use super::metrics::{limits_reached, totals};
 use super::probe::{self, ProbeError, ProbeReply};
@@ -28,13 +31,15 @@ const REPORT_TTL: Duration = Duration::from_secs(1);
 /// gossip detects that in half this time, and this node must stay ready for their clients.
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(super) struct ReadinessReport {
     /// Whether every check passed.
     pub ready: bool,
     checks: Vec<Check>,
     /// Capacity limits that the node has reached. A full node still serves announces, so it stays ready.
     limits_reached: Vec<String>,
+    /// Faults between this node and others. They do not fail readiness by themselves: the last node must stay ready.
+    network_faults: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -71,6 +76,8 @@ impl Readiness {
             cluster: context.cluster.as_ref().map(|cluster| ClusterCheck {
                 conflict: cluster.conflict.clone(),
                 status: cluster.status.clone(),
+                links: cluster.links.clone(),
+                connectivity: cluster.connectivity.clone(),
                 contact: parking_lot::Mutex::default(),
             }),
             cache: TtlCache::new(REPORT_TTL),
@@ -82,7 +89,7 @@ impl Readiness {
         if stopping {
             let error = Some("the node is stopping".into());
             let check = Check { target: "node".into(), ok: false, duration_millis: 0.0, error };
-            return Arc::new(ReadinessReport { ready: false, checks: vec![check], limits_reached: Vec::new() });
+            return Arc::new(ReadinessReport { ready: false, checks: vec![check], ..Default::default() });
         }
         self.cache.get(&*self.clock, self.run_checks()).await
     }
@@ -107,7 +114,8 @@ impl Readiness {
         }
         let checks = join_all(checks).await;
         let limits_reached = limits_reached(&totals(&self.router.owners().load()), &self.limits);
-        ReadinessReport { ready: checks.iter().all(|check| check.ok), checks, limits_reached }
+        let network_faults = self.cluster.iter().flat_map(|it| it.connectivity.load().faults.clone()).collect();
+        ReadinessReport { ready: checks.iter().all(|check| check.ok), checks, limits_reached, network_faults }
     }
 
     /// A rejection counts as success if the access lists deny the probe's info hash.
@@ -121,7 +129,9 @@ impl Readiness {
 
     async fn check(&self, target: String, probe: impl Future<Output = Result<(), ProbeError>>) -> Check {
         let start = self.clock.uptime();
-        let result = timeout(CHECK_TIMEOUT, probe).await.unwrap_or(Err(ProbeError::Timeout(CHECK_TIMEOUT)));
+        // A probe's announces are forwarded like any others, possibly to another region.
+        let limit = CHECK_TIMEOUT + self.router.distance_allowance(&probe::INFO_HASH);
+        let result = timeout(limit, probe).await.unwrap_or(Err(ProbeError::Timeout(limit)));
         let elapsed = self.clock.uptime().saturating_sub(start);
         let duration_millis = elapsed.as_micros() as f64 / 1000.0;
         Check { target, ok: result.is_ok(), duration_millis, error: result.err().map(|error| error.to_string()) }
@@ -131,6 +141,8 @@ impl Readiness {
 struct ClusterCheck {
     conflict: watch::Receiver<Option<Conflict>>,
     status: Arc<SharedStatus>,
+    links: Arc<Links>,
+    connectivity: Arc<ArcSwap<Connectivity>>,
     contact: parking_lot::Mutex<Contact>,
 }
 
@@ -145,17 +157,27 @@ impl ClusterCheck {
         let alive = table.indexes().filter(|node| table.node(*node).alive);
         let mut others = alive.filter_map(|node| routes.remote(node)).peekable();
         let connected = others.peek().is_none() || others.any(|remote| remote.link.is_routable());
-        if self.contact.lock().is_isolated(connected, now) {
+        if self.contact.lock().is_isolated(connected || self.serves_all_others(), now) {
             return Some(
                 "gossip works, but no other node responds to RPCs: check cluster.rpc_listen and the network between \
                  the nodes"
                     .into(),
             );
         }
+        if let Some(reason) = &self.connectivity.load().unreachable {
+            return Some(reason.clone());
+        }
         let has_holder = |partition| !matches!(routes.next(partition, &[]), Route::NoHolder);
         let serves =
             if table.is_alone() { self.status.now.load().held > 0 } else { table.partitions().iter().any(has_holder) };
         (!serves).then(|| "this node holds no partitions yet and cannot reach a holder".into())
+    }
+
+    /// Whether all unreachable nodes hold nothing and forward their requests here, so that this node misses nothing.
+    fn serves_all_others(&self) -> bool {
+        let (status, inbound) = (self.status.now.load(), self.links.inbound_nodes());
+        let mut others = status.members.iter().filter(|member| member.state == MemberState::Unreachable).peekable();
+        others.peek().is_some() && others.all(|it| it.held == 0 && inbound.contains(&NodeId::from(it.id.as_str())))
     }
 }
 

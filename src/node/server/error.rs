@@ -86,6 +86,7 @@ impl StartError {
             Self::DataDir(DataDirError::InUse { .. })
             | Self::Metadata(MetadataError::InUse { .. })
             | Self::Cluster(ClusterError::Keys(KeyDirError::Clock { .. })) => true,
+            Self::Cluster(ClusterError::LocalAddress { .. }) => false,
             Self::Cluster(cluster) => {
                 !matches!(cluster, ClusterError::Keys(_) | ClusterError::Refused(_) | ClusterError::Manager(_))
             }

@@ -29,7 +29,7 @@ use tidings_common::config::Settings;
 use tidings_common::telemetry::event_loop::EventLoop;
 use tidings_common::telemetry::trace::{TraceExport, Traces};
 
-pub use self::cluster::{Cluster, ClusterError, ClusterParts, Identity, MemberSource};
+pub use self::cluster::{AdvertisedAddrs, Cluster, ClusterError, ClusterParts, Identity, MemberSource};
 pub use self::core::Core;
 use self::core::OWNER_TICK_INTERVAL;
 pub(crate) use self::error::ReloadError;
@@ -107,7 +107,8 @@ impl Node {
         background::spawn_process_workers(&background, &control_loop, files.tls);
         let supervisor = start_owners(&core, &threads, &restarts, &background).await?;
 
-        // Restore and join before serving, so that clients do not get empty swarms.
+        // Restore and join before serving, so that clients do not get empty swarms. Restore before joining, so that
+        // pulls fetch only what is not on disk.
         let snapshots = restore_snapshots(&settings, files.data_dir, &core, &restarts, &background).await?;
         let cluster = match (identity, core.routes.clone()) {
             (Some(identity), Some(routes)) => {
@@ -206,7 +207,7 @@ impl Node {
         }
     }
 
-    /// Shuts down gracefully: hands off partitions, drains the frontends, and writes a final snapshot.
+    /// Shuts down gracefully: hands off partitions, drains the frontends, and completes the snapshot.
     pub async fn stop(self) {
         if let Some(admin) = &self.admin {
             admin.stopping();
@@ -316,7 +317,6 @@ async fn restore_snapshots(
 ) -> Result<Option<Snapshots>, StartError> {
     let Some(dir) = dir else { return Ok(None) };
     let config = snapshot::SnapshotConfig {
-        node_id: settings.node.id.clone(),
         interval: settings.node.snapshot_interval,
         emergency: core.common.emergency.clone(),
         key: settings.node.snapshot_key_file.as_deref().map(secret::snapshot_key).transpose()?,

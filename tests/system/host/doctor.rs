@@ -47,14 +47,16 @@ fn changed(config: &Path, name: &str, from: &str, to: &str) -> PathBuf {
     path
 }
 
-/// Serves two requests as a node with a different version and conflicting settings.
+/// Serves three requests as a node with a different version and conflicting settings.
 fn other_version(listener: TcpListener) {
-    for stream in listener.incoming().take(2) {
+    for stream in listener.incoming().take(3) {
         let mut stream = stream.unwrap();
         let mut head = [0; 4096];
         let len = stream.read(&mut head).unwrap();
         let body = if head[..len].starts_with(b"GET /api/v1/node") {
             r#"{"version": "0.0.9", "snapshots": null}"#
+        } else if head[..len].starts_with(b"GET /readyz") {
+            r#"{"checks": []}"#
         } else {
             r#"{"node": "eu-7", "region": "eu", "clocks": [], "limits_reached": [], "conflict": "partition count"}"#
         };

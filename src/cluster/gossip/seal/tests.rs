@@ -141,6 +141,7 @@ fn rate_limits_logs_per_reason() {
         for _ in 0..100 {
             let _ = ours.open(b"junk", from());
             let _ = ours.open(&[VERSION; 100], from());
+            let _ = ours.open(&ours.seal(b"never logged").unwrap(), from());
         }
         assert_eq!(lines.count(), 2);
         clock.0.lock().uptime = LOG_INTERVAL - Duration::from_millis(1);
@@ -150,7 +151,7 @@ fn rate_limits_logs_per_reason() {
         let _ = ours.open(b"junk", from());
         assert_eq!(lines.count(), 3);
     });
-    assert_eq!(ours.counts(), SealCounts { malformed: 102, bad_key_or_cluster: 100, ..Default::default() });
+    assert_eq!(ours.counts(), SealCounts { malformed: 102, bad_key_or_cluster: 100, own: 100, ..Default::default() });
 }
 
 /// Counts log lines.

@@ -5,14 +5,11 @@ use std::time::Duration;
 
 use chitchat::transport::Transport;
 use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion, Version};
-use tokio::time::timeout;
 
 use super::{MembershipConfig, MembershipError};
 use crate::membership::advertised::Advertised;
 use crate::membership::view::{GossipId, ObservedNode};
 
-/// Startup is dominated by resolving the seeds' host names.
-const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// A node is dead after this many mean heartbeat intervals of silence. Healthy networks reach 6.5.
 const PHI_THRESHOLD: f64 = 8.0;
 /// Longer gaps are excluded from the mean heartbeat interval.
@@ -29,11 +26,11 @@ pub(super) struct Gossiper {
     written: Version,
 }
 
-/// Starts gossip with the configured seeds plus `more_seeds`. `generation` must exceed all earlier generations.
+/// Starts gossip with the nodes known from an earlier run. `generation` must exceed all earlier generations.
 pub(super) async fn start(
     config: &MembershipConfig,
     generation: u64,
-    more_seeds: &[SocketAddr],
+    known: &[SocketAddr],
     own: Vec<(String, String)>,
     transport: &dyn Transport,
 ) -> Result<Gossiper, MembershipError> {
@@ -42,7 +39,8 @@ pub(super) async fn start(
         cluster_id: config.cluster.clone(),
         gossip_interval: config.gossip_interval,
         listen_addr: config.listen,
-        seed_nodes: config.seeds.iter().cloned().chain(more_seeds.iter().map(SocketAddr::to_string)).collect(),
+        // The worker contacts the configured seeds.
+        seed_nodes: known.iter().map(SocketAddr::to_string).collect(),
         failure_detector_config: FailureDetectorConfig {
             phi_threshold: PHI_THRESHOLD,
             max_interval: MAX_INTERVAL,
@@ -54,14 +52,12 @@ pub(super) async fn start(
         marked_for_deletion_grace_period: DELETED_KEY_GRACE,
         catchup_callback: None,
         extra_liveness_predicate: None,
-        // V1 compresses the digest, which avoids IP fragmentation for a few dozen nodes. All nodes use this version.
+        // V1 compresses the digest, which keeps it in one datagram for a few dozen nodes. All nodes use this version.
         protocol_version: ProtocolVersion::V1,
     };
     // Each new key raises the version by one.
     let written = own.len() as Version;
-    let started = chitchat::spawn_chitchat(chitchat, own, transport);
-    let handle =
-        timeout(START_TIMEOUT, started).await.map_err(|_| MembershipError::Seeds)?.map_err(MembershipError::Gossip)?;
+    let handle = chitchat::spawn_chitchat(chitchat, own, transport).await.map_err(MembershipError::Gossip)?;
     Ok(Gossiper { handle, written })
 }
 

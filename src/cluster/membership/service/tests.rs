@@ -1,6 +1,7 @@
 //! Multi-node membership tests. Failure detection is timing-sensitive, so most use an in-memory transport and a paused
 //! clock. Tests of keys, wall clocks and pauses use loopback UDP.
 
+use std::collections::HashMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
@@ -10,6 +11,7 @@ use chitchat::ChitchatEnvelope;
 use chitchat::transport::{ChannelTransport, RecvOutcome, SendOutcome, Socket, TransportExt};
 use tidings_common::clock::{Now, SystemClock};
 use tidings_swarm::Partition;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::*;
@@ -138,6 +140,78 @@ async fn finds_only_live_seed_quickly() {
     second.seeds.push(first.advertise.to_string());
     let second_node = start(&second, network).await;
     until(3, "both nodes are alive", || alive(&first_node).len() == 2 && alive(&second_node).len() == 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn separate_groups_merge_through_late_seed() {
+    let (network, a, c) = (memory(), config("a", None, 500), config("c", None, 500));
+    let mut b = config("b", Some(a.advertise), 500);
+    b.seeds.extend(["10.0.0.1:7071".into(), c.advertise.to_string()]);
+    let mut nodes = vec![start(&a, network.clone()).await, start(&b, network.clone()).await];
+    sleep(Duration::from_secs(30)).await;
+    nodes.push(start(&config("d", Some(c.advertise), 500), network.clone()).await);
+    nodes.push(start(&c, network).await);
+    until(5, "all alive", || nodes.iter().all(|node| alive(node).len() == 4)).await;
+}
+
+/// An in-memory network with a round trip of 400 ms.
+#[derive(Clone, Default)]
+struct Distant(Arc<Mutex<HashMap<SocketAddr, mpsc::Sender<RecvOutcome>>>>);
+
+struct DistantSocket {
+    network: Distant,
+    addr: SocketAddr,
+    inbox: mpsc::Receiver<RecvOutcome>,
+}
+
+#[async_trait]
+impl Transport for Distant {
+    async fn open(&self, addr: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
+        let (sender, inbox) = mpsc::channel(1024);
+        self.0.lock().insert(addr, sender);
+        Ok(Box::new(DistantSocket { network: self.clone(), addr, inbox }))
+    }
+}
+
+#[async_trait]
+impl Socket for DistantSocket {
+    fn local_addr(&self) -> anyhow::Result<SocketAddr> {
+        Ok(self.addr)
+    }
+
+    async fn send(&mut self, to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
+        let (inbox, from_addr) = (self.network.0.lock()[&to].clone(), self.addr);
+        tokio::spawn(async move {
+            sleep(Duration::from_millis(200)).await;
+            let _ = inbox.try_send(RecvOutcome { from_addr, envelope, num_bytes_received: 0 });
+        });
+        Ok(SendOutcome { num_bytes_sent: 0 })
+    }
+
+    async fn recv(&mut self) -> anyhow::Result<RecvOutcome> {
+        Ok(self.inbox.recv().await.unwrap())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn distant_lossy_nodes_do_not_flap() {
+    for size in [2, 3, 6, 12] {
+        let network: Arc<dyn Transport> = Arc::from(Distant::default().drop_message(0.01));
+        let addr = |number: usize| SocketAddr::from(([10, 0, 0, number as u8], 7071));
+        let mut nodes = Vec::new();
+        for number in 1..=size {
+            let config = config(&format!("n{number}"), Some(addr(1)), 500);
+            let config = MembershipConfig { listen: addr(number), advertise: addr(number), ..config };
+            nodes.push(start_with(&config, network.clone()).await);
+            // Real nodes do not gossip in lockstep.
+            sleep(Duration::from_millis(130)).await;
+        }
+        until(10, "all alive", || nodes.iter().all(|node| alive(node).len() == size)).await;
+        let mut views: Vec<_> = nodes.iter().map(Membership::members).collect();
+        views.iter_mut().for_each(watch::Receiver::mark_unchanged);
+        sleep(Duration::from_secs(300)).await;
+        assert!(views.iter().all(|view| !view.has_changed().unwrap()), "one of {size} nodes flapped");
+    }
 }
 
 #[tokio::test]

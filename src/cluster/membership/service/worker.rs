@@ -13,7 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::gossiper::{Gossiper, observations, start};
-use super::{MembershipConfig, MembershipError, SharedMembership};
+use super::{MembershipConfig, MembershipError, SharedMembership, seeds};
 use crate::membership::conflict::Conflict;
 use crate::membership::events::diff;
 use crate::membership::member::Members;
@@ -45,6 +45,8 @@ pub(super) struct Worker {
     restarts: VecDeque<Duration>,
     /// The gossip addresses of the nodes that were alive at the last refresh.
     live_addrs: Vec<SocketAddr>,
+    /// Ticks since the start, which pace the gossip with seeds.
+    ticks: usize,
 }
 
 impl Worker {
@@ -72,10 +74,12 @@ impl Worker {
             generation,
             restarts,
             live_addrs,
+            ticks: 0,
         }
     }
 
     pub(super) async fn run(mut self, mut gossip: Gossiper, stop: CancellationToken) {
+        let _lookups = seeds::spawn_lookups(&self.config, &self.shared);
         while self.watch(&mut gossip, &stop).await {
             // Release the socket before binding it again.
             gossip.handle.abort();
@@ -108,8 +112,8 @@ impl Worker {
                 Ok(()) = live.changed() => false,
                 () = self.shared.changed.notified() => false,
             };
-            if ticked && self.live_addrs.is_empty() {
-                self.gossip_with_seeds(&gossip.handle).await;
+            if ticked {
+                self.gossip_with_seeds(&gossip.handle);
             }
             if !self.refresh(gossip).await {
                 tracing::error!(
@@ -122,14 +126,22 @@ impl Worker {
         }
     }
 
-    /// Contacts all seeds at once. chitchat tries one per round, so with mostly dead seeds a node could start serving
-    /// before it finds its cluster.
-    async fn gossip_with_seeds(&self, handle: &ChitchatHandle) {
-        let seeds = handle.chitchat().lock().await.seed_nodes();
-        for seed in seeds {
-            if seed != self.config.advertise {
+    /// Contacts the seeds that are not live members.
+    ///
+    /// A node that is alone contacts all at once, to find its cluster before it starts serving. Otherwise it takes them
+    /// in turn, so that groups that formed separately merge. A whole group contacts about one seed per tick.
+    fn gossip_with_seeds(&mut self, handle: &ChitchatHandle) {
+        self.ticks = self.ticks.wrapping_add(1);
+        let live = self.live_addrs.len() + 1;
+        if !self.ticks.is_multiple_of(live) {
+            return;
+        }
+        let mut seeds: Vec<_> = self.shared.seeds.lock().iter().flat_map(|seed| &seed.addrs).copied().collect();
+        seeds.retain(|seed| !self.live_addrs.contains(seed));
+        for (turn, seed) in seeds.iter().enumerate() {
+            if live == 1 || turn == self.ticks / live % seeds.len() {
                 // Fails only if gossip has terminated, which `watch` detects.
-                let _ = handle.gossip(seed);
+                let _ = handle.gossip(*seed);
             }
         }
     }

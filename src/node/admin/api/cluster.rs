@@ -47,6 +47,7 @@ fn status(context: &Context) -> ClusterStatus {
     let totals = metrics::totals(&context.router.owners().load());
     ClusterStatus {
         conflict: view.and_then(|view| view.conflict.borrow().as_ref().map(ToString::to_string)),
+        network_faults: view.map(|view| view.connectivity.load().faults.clone()).unwrap_or_default(),
         clocks: clocks.into_iter().map(clock_status).collect(),
         busiest_client: clients::busiest(context, 1).pop(),
         limits_reached: metrics::limits_reached(&totals, &context.settings.limits),

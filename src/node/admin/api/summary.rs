@@ -73,6 +73,7 @@ fn with_cluster(summary: NodeSummary, context: &Context, view: &ClusterView) -> 
         under_replicated: now.under_replicated as u64,
         transfers: now.transfers.clone(),
         conflict: view.conflict.borrow().as_ref().map(ToString::to_string),
+        network_faults: view.connectivity.load().faults.clone(),
         links: links.iter().take(MAX_LINKS).map(|link| link_summary(link, skew(link.target.id.as_str()))).collect(),
         ..summary
     }

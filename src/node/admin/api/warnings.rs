@@ -74,6 +74,10 @@ fn summary_warnings(node: &NodeRow) -> Vec<Warning> {
     if let Some(conflict) = &report.conflict {
         found.push((WarningKind::Conflict, format!("{id}: {conflict}")));
     }
+    // Only the most important one: a closed port would otherwise add a warning for every pair of nodes.
+    if let Some(fault) = report.network_faults.first() {
+        found.push((WarningKind::NetworkFault, format!("{id}: {fault}")));
+    }
     for worker in &report.failed_workers {
         let outcome = match worker.state {
             WorkerState::Running | WorkerState::Stopped => " and was restarted",

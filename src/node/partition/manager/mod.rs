@@ -18,7 +18,7 @@ mod status;
 mod testing;
 mod topology;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -32,6 +32,7 @@ use tidings_common::clock::Clock;
 use tidings_common::telemetry::trace::{Traces, names};
 use tidings_swarm::{Partition, PartitionCount};
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 
 use self::comparisons::Comparisons;
 use self::holdings::Holdings;
@@ -39,9 +40,10 @@ use self::pull_job::PullJob;
 pub use self::status::SharedStatus;
 use self::topology::{OwnState, Topology};
 use crate::access::Emergency;
-use crate::partition::anti_entropy::pull::PullReport;
+use crate::partition::anti_entropy::pull::{PullError, PullKind, PullReport};
 use crate::partition::owner::{OwnerIndex, Owners};
 use crate::partition::replication::SharedRoutes;
+use crate::partition::serving::OwnedCopy;
 
 /// The manager's interface to gossip.
 pub trait Gossip: Send + Sync + 'static {
@@ -89,20 +91,24 @@ const SETTLE_DELAY: Duration = Duration::from_secs(2);
 const ISOLATED_SETTLE_DELAY: Duration = Duration::from_secs(10);
 /// Time allowed for gossip to spread that a leaving node has released all partitions.
 const LEAVE_GRACE_PERIOD: Duration = Duration::from_millis(1500);
+/// Maximum time that a pull waits for a restarted owner to be restored from its snapshot.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub enum ManagerMessage {
     /// The membership has changed.
     Members(Arc<Members>),
     /// [`MANAGER_TICK_INTERVAL`] has passed.
     Tick,
-    /// A pull or a comparison has ended; `None` if it failed.
-    PullFinished(Partition, Option<PullReport>),
+    /// A pull or a comparison has ended.
+    PullFinished(Partition, PullKind, Result<PullReport, PullError>),
     /// The data of a released partition has been dropped.
     Dropped(Partition),
     /// Another node has dropped changes that it had queued for this one.
     Compare(NodeId),
-    /// An owner has failed and was replaced by an empty one.
-    Replaced(OwnerIndex),
+    /// An owner has failed and was replaced by an empty one. The token is cancelled once its snapshot is restored.
+    Replaced(OwnerIndex, Option<CancellationToken>),
+    /// Whether other nodes are unable to connect to this one.
+    Unreachable(bool),
     /// Starts a graceful leave. The sender is notified when the node may stop.
     Leave(oneshot::Sender<()>),
 }
@@ -116,10 +122,14 @@ pub(crate) struct ManagerState {
     topology: Topology,
     holdings: Holdings,
     comparisons: Comparisons,
+    /// For each restarted owner, a token that is cancelled once its snapshot is restored.
+    restores: BTreeMap<OwnerIndex, CancellationToken>,
     started: Duration,
     /// When the membership last changed.
     members_changed: Duration,
     leave: Option<PendingLeave>,
+    /// No deltas can arrive, so the held partitions are neither advertised nor served.
+    unreachable: bool,
 }
 
 /// The pending leave of this node.
@@ -146,9 +156,11 @@ impl Actor for PartitionManager {
             topology: Topology::new(arguments.clone()),
             holdings: Holdings::new(arguments.partitions),
             comparisons: Comparisons::default(),
+            restores: BTreeMap::new(),
             started: now,
             members_changed: now,
             leave: None,
+            unreachable: false,
             arguments,
         })
     }
@@ -167,10 +179,11 @@ impl Actor for PartitionManager {
                 state.refresh_routes();
             }
             ManagerMessage::Tick => state.tick(&myself).await,
-            ManagerMessage::PullFinished(partition, pulled) => state.pull_ended(partition, pulled),
+            ManagerMessage::PullFinished(partition, kind, pulled) => state.pull_ended(partition, kind, pulled),
             ManagerMessage::Dropped(partition) => state.holdings.drop_ended(partition),
             ManagerMessage::Compare(node) => state.comparisons.changes_dropped(node, state.now()),
-            ManagerMessage::Replaced(owner) => state.owner_replaced(owner),
+            ManagerMessage::Replaced(owner, restore) => state.owner_replaced(owner, restore),
+            ManagerMessage::Unreachable(unreachable) => state.set_unreachable(unreachable),
             ManagerMessage::Leave(done) => {
                 tracing::info!(event = "leave_started", "leaving the cluster, handing partitions to other nodes");
                 state.leave = Some(PendingLeave { done: Some(done), empty_since: None });
@@ -216,13 +229,13 @@ impl ManagerState {
 
         self.topology.redirect_hints();
         for remote in self.topology.remotes() {
-            remote.queue.pump();
+            remote.queue.tick();
             if remote.queue.take_gap() {
                 pull_job::request_comparison(&remote.link);
             }
         }
 
-        if let Some(held) = self.holdings.take_unadvertised() {
+        if let Some(held) = self.holdings.take_unadvertised().filter(|_| !self.unreachable) {
             self.arguments.gossip.set_held(held);
             self.refresh_routes();
         }
@@ -236,10 +249,30 @@ impl ManagerState {
         self.publish_status();
     }
 
+    /// Returns the partitions that this node advertises and serves.
+    fn served(&self) -> PartitionSet {
+        if self.unreachable { PartitionSet::default() } else { self.holdings.held().clone() }
+    }
+
+    /// Withdraws or restores the held partitions. Their data stays, in case the other holders fail.
+    fn set_unreachable(&mut self, unreachable: bool) {
+        self.unreachable = unreachable;
+        self.arguments.gossip.set_held(self.served());
+        self.refresh_routes();
+        if !unreachable && !self.holdings.held().is_empty() {
+            // Other nodes may have taken over partitions without being able to pull them from here.
+            let now = self.now();
+            for remote in self.topology.remotes() {
+                self.comparisons.node_reconnected(remote.link.target().id.clone(), now);
+                pull_job::request_comparison(&remote.link);
+            }
+        }
+    }
+
     /// Rebuilds the routes if their inputs changed, and schedules the resulting comparisons.
     fn refresh_routes(&mut self) {
         let now = self.now();
-        let own = OwnState { held: self.holdings.held(), leaving: self.leave.is_some() };
+        let own = OwnState { held: &self.served(), leaving: self.leave.is_some() };
         let changes = self.topology.refresh(&self.members, own, now);
         for node in changes.reconnected {
             self.comparisons.node_reconnected(node, now);
@@ -259,7 +292,7 @@ impl ManagerState {
         let now = self.now();
         let routes = self.arguments.routes.load_full();
         for (partition, link) in self.holdings.start_pulls(&routes, self.is_settled(now), now) {
-            self.spawn_pull(myself, partition, true, link);
+            self.spawn_pull(myself, partition, PullKind::Handoff, link);
         }
     }
 
@@ -269,38 +302,43 @@ impl ManagerState {
         !self.arguments.has_seeds || now.saturating_sub(self.members_changed.max(self.started)) >= settle
     }
 
-    fn spawn_pull(&self, myself: &ActorRef<ManagerMessage>, partition: Partition, handoff: bool, link: Arc<Link>) {
+    fn spawn_pull(&self, myself: &ActorRef<ManagerMessage>, partition: Partition, kind: PullKind, link: Arc<Link>) {
         let (myself, arguments) = (myself.clone(), &self.arguments);
         let routes = arguments.routes.load();
         let shareable_only =
             routes.table.index_of(&link.target().id).is_some_and(|node| routes.table.crosses_residency_boundary(node));
-        let job = PullJob {
-            partition,
-            handoff,
-            link,
-            shareable_only,
-            owners: arguments.owners.clone(),
-            clock: arguments.clock.clone(),
-            peer_ttl: arguments.emergency.peer_ttl(self.now()),
-        };
+        let local =
+            OwnedCopy { partition, owners: arguments.owners.clone(), clock: arguments.clock.clone(), shareable_only };
+        let peer_ttl = arguments.emergency.peer_ttl(self.now());
+        let job = PullJob { kind, local, link, routes: arguments.routes.clone(), peer_ttl };
+        let restore = self.restores.get(&arguments.owners.owner_of(partition, arguments.owners.load().len())).cloned();
         tokio::spawn(async move {
+            // An earlier pull would fetch what is on disk.
+            if let Some(restore) = restore {
+                let _ = tokio::time::timeout(RESTORE_TIMEOUT, restore.cancelled()).await;
+                // After a timeout, later pulls need not wait again.
+                restore.cancel();
+            }
             let pulled = job.run().await;
             // The manager stops only at node shutdown.
-            let _ = myself.cast(ManagerMessage::PullFinished(partition, pulled));
+            let _ = myself.cast(ManagerMessage::PullFinished(partition, kind, pulled));
         });
     }
 
-    fn pull_ended(&mut self, partition: Partition, pulled: Option<PullReport>) {
+    fn pull_ended(&mut self, partition: Partition, kind: PullKind, pulled: Result<PullReport, PullError>) {
         let now = self.now();
-        if let Some(pulled) = &pulled {
-            self.arguments.status.count_pull(pulled, self.holdings.is_pulling(partition));
+        if let Ok(pulled) = &pulled {
+            self.arguments.status.count_pull(pulled, kind == PullKind::Handoff);
         }
-        self.comparisons.finished(partition, pulled.as_ref(), now);
-        self.holdings.pull_ended(partition, pulled.as_ref(), now);
+        match kind {
+            PullKind::Handoff => self.holdings.pull_ended(partition, pulled.as_ref().ok(), now),
+            _ => self.comparisons.finished(partition, pulled.as_ref(), now),
+        }
     }
 
     /// Marks a failed owner's partitions as missing. Replicas serve them until they are pulled again.
-    fn owner_replaced(&mut self, owner: OwnerIndex) {
+    fn owner_replaced(&mut self, owner: OwnerIndex, restore: Option<CancellationToken>) {
+        self.restores.extend(restore.map(|restore| (owner, restore)));
         let owners = self.arguments.owners.load().len();
         self.holdings.lose(|partition| self.arguments.owners.owner_of(partition, owners) == owner);
         self.refresh_routes();
@@ -330,8 +368,9 @@ impl ManagerState {
     /// region to propagate the fetched records.
     fn start_comparisons(&mut self, myself: &ActorRef<ManagerMessage>) {
         let routes = self.arguments.routes.load_full();
-        for (partition, link) in self.comparisons.start_due(&routes, self.holdings.held(), self.now()) {
-            self.spawn_pull(myself, partition, false, link);
+        let records = self.arguments.owners.records();
+        for (partition, kind, link) in self.comparisons.start_due(&routes, self.holdings.held(), records, self.now()) {
+            self.spawn_pull(myself, partition, kind, link);
         }
 
         if self.comparisons.take_cross_region_done() {

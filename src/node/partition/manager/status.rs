@@ -28,6 +28,8 @@ pub struct SharedStatus {
     pub comparisons: AtomicU64,
     /// Comparisons that found a digest mismatch.
     pub digest_mismatches: AtomicU64,
+    /// Digests that were found corrupt and rebuilt.
+    pub digest_rebuilds: AtomicU64,
     /// Records received by handoff.
     pub pulled_records: AtomicU64,
     /// Bytes received by handoff.
@@ -49,7 +51,8 @@ impl SharedStatus {
         times.fetch_add(1, Relaxed);
         records.fetch_add(pulled.merged.kept, Relaxed);
         bytes.fetch_add(pulled.bytes, Relaxed);
-        if !handoff && pulled.buckets_differed > 0 {
+        self.digest_rebuilds.fetch_add(pulled.digest_rebuilt.into(), Relaxed);
+        if !handoff && pulled.differed() {
             self.digest_mismatches.fetch_add(1, Relaxed);
         }
     }
@@ -74,6 +77,7 @@ pub(super) fn member_statuses(routes: &Routes, members: &Members, owned: &[usize
         MemberStatus {
             id: node.id.to_string(),
             region: node.region.to_string(),
+            address: node.link.to_string(),
             state,
             replicate: node.replicate,
             incarnation: node.incarnation,

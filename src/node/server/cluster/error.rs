@@ -1,7 +1,7 @@
 //! Cluster startup errors.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use tidings_cluster::{Conflict, KeyDirError};
 
@@ -11,6 +11,16 @@ pub enum ClusterError {
     Keys(#[from] KeyDirError),
     #[error("cannot resolve cluster.advertise_host ({name}): {error}; use a resolvable name or an IP address")]
     Advertise { name: String, error: io::Error },
+    #[error(
+        "cluster.advertise_host ({name}) resolves to the loopback address {ip}, and there is no route to another host; \
+         correct /etc/hosts or use an IP address"
+    )]
+    LoopbackName { name: String, ip: IpAddr },
+    #[error(
+        "this node would advertise {ip}, which its seed {seed} cannot reach; use an address of this host's network in \
+         cluster.advertise_host, cluster.gossip_listen and cluster.rpc_listen"
+    )]
+    LocalAddress { ip: IpAddr, seed: IpAddr },
     #[error("cannot listen on TCP {addr}: {error}; stop the other program or change cluster.rpc_listen")]
     Link { addr: SocketAddr, error: io::Error },
     #[error("cannot start gossip on UDP {addr}: {reason}; stop the other program or change cluster.gossip_listen")]

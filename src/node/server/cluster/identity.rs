@@ -1,6 +1,5 @@
 //! A node's identity and cluster addresses.
 
-use std::io;
 use std::net::SocketAddr;
 
 use tidings_cluster::NodeDescriptor;
@@ -8,8 +7,8 @@ use tidings_cluster::link::VERSIONS;
 use tidings_cluster::rpc::Hello;
 use tidings_common::clock::Clock;
 use tidings_common::config::Settings;
-use tokio::net::lookup_host;
 
+use super::advertise::AdvertisedAddrs;
 use super::error::ClusterError;
 use crate::server::secret::Secret;
 
@@ -27,26 +26,19 @@ impl Identity {
     /// Builds the identity of this incarnation. Returns `None` for a standalone node.
     ///
     /// # Errors
-    /// If `cluster.advertise_host` cannot be resolved.
+    /// If the node has no address to advertise.
     pub async fn new(settings: &Settings, secret: &Secret, clock: &dyn Clock) -> Result<Option<Self>, ClusterError> {
         let cluster = &settings.cluster;
         let (Some(gossip), Some(link)) = (cluster.gossip_listen, cluster.rpc_listen) else { return Ok(None) };
-        let advertised = match &cluster.advertise_host {
-            None => None,
-            Some(name) => {
-                let failed = |error| ClusterError::Advertise { name: name.clone(), error };
-                let found = lookup_host((name.as_str(), 0)).await.map_err(failed)?;
-                let found = found.map(|addr| addr.ip()).find(|ip| ip.is_ipv4() == gossip.is_ipv4());
-                let none = || failed(io::Error::other("no address of the same family as cluster.gossip_listen"));
-                Some(found.ok_or_else(none)?)
-            }
-        };
-        let advertise = |addr: SocketAddr| SocketAddr::new(advertised.unwrap_or(addr.ip()), addr.port());
+        let Some(advertised) = AdvertisedAddrs::resolve(settings).await? else { return Ok(None) };
+        if let Some(notice) = &advertised.notice {
+            tracing::warn!("{notice}");
+        }
         let me = NodeDescriptor {
             id: settings.node.id.as_str().into(),
             region: settings.node.region.as_str().into(),
             incarnation: clock.now().wall_millis,
-            link: advertise(link),
+            link: advertised.rpc,
             weight: cluster.weight,
             replicate: cluster.replicate,
             partitions: cluster.partitions,
@@ -55,7 +47,7 @@ impl Identity {
             secret: secret.fingerprint(),
             versions: VERSIONS,
         };
-        Ok(Some(Self { me, gossip, gossip_advertised: advertise(gossip), link }))
+        Ok(Some(Self { me, gossip, gossip_advertised: advertised.gossip, link }))
     }
 
     /// Builds the handshake message for links.

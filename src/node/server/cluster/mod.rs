@@ -1,5 +1,7 @@
 //! The cluster components of a node: membership, links, RPC services and the partition manager.
 
+mod advertise;
+mod connectivity;
 mod error;
 mod identity;
 mod keys;
@@ -9,6 +11,8 @@ mod membership;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use advertise::AdvertisedAddrs;
+use arc_swap::ArcSwap;
 pub use error::ClusterError;
 pub use identity::Identity;
 pub(crate) use keys::Keys;
@@ -30,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::core::Core;
-use crate::admin::ClusterView;
+use crate::admin::{ClusterView, Connectivity};
 use crate::metadata::MetadataService;
 use crate::partition::{
     Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedRoutes, SharedStatus,
@@ -53,6 +57,7 @@ pub struct ClusterParts {
     pub keys: Option<Keys>,
     pub security: Security,
     pub net: Arc<dyn Net>,
+    pub limits: LinkLimits,
     pub members: MemberSource,
     /// Source of the gossip metrics; `None` if gossip is simulated.
     pub sealed: Option<Arc<SealedTransport>>,
@@ -82,6 +87,7 @@ impl ClusterParts {
             keys: keys.map(|(keys, _)| keys),
             security,
             net: Arc::new(SystemNet),
+            limits: LinkLimits::default(),
             members: MemberSource::Gossip(transport.clone()),
             sealed: Some(transport),
         }
@@ -94,6 +100,7 @@ pub struct Cluster {
     conflict: watch::Receiver<Option<Conflict>>,
     /// Clock offsets of other nodes.
     clocks: Arc<Clocks>,
+    connectivity: Arc<ArcSwap<Connectivity>>,
     links: Arc<Links>,
     services: Arc<Services>,
     workers: Workers,
@@ -113,14 +120,14 @@ impl Cluster {
     /// # Errors
     /// If a socket cannot be bound or the manager fails to start.
     pub async fn start(settings: &Settings, core: &Core, parts: ClusterParts) -> Result<Self, ClusterError> {
-        let ClusterParts { identity, routes, keys, security, net, members, sealed } = parts;
+        let ClusterParts { identity, routes, keys, security, net, limits, members, sealed } = parts;
         let clock = &core.common.clock;
 
         let (workers, router) = (core.workers.group(), core.router.clone());
         let services = Arc::new(Services::new(move |node| router.accepts_requests_from(node)));
         services.register(router::TrackerService::new(core.router.clone()));
         let hello = identity.hello(&settings.cluster.name);
-        let config = LinkConfig { hello, security, limits: LinkLimits::default() };
+        let config = LinkConfig { hello, security, limits };
         let addr = identity.link;
         let links = Links::start(addr, config, net, clock.clone(), services.clone()).await;
         let links = links.map_err(|error| ClusterError::Link { addr, error })?;
@@ -159,8 +166,9 @@ impl Cluster {
 
         let leave_timeout = settings.cluster.leave_timeout;
         let clock = clock.clone();
-        Ok(Self {
+        let cluster = Self {
             membership,
+            connectivity: Arc::default(),
             conflict,
             clocks,
             links,
@@ -174,7 +182,10 @@ impl Cluster {
             routes,
             leave_timeout,
             clock,
-        })
+        };
+        let state = (identity.me, Arc::new(cluster.view()), cluster.manager.clone());
+        cluster.workers.spawn("connectivity", state, |(me, view, manager)| connectivity::watch(me, view, manager));
+        Ok(cluster)
     }
 
     /// Waits until another member is discovered and every partition has a reachable holder, so that clients do not get
@@ -246,6 +257,7 @@ impl Cluster {
             certificate_expires: self.keys.as_ref().map(|keys| keys.expires.clone()),
             conflict: self.conflict.clone(),
             clocks: self.clocks.clone(),
+            connectivity: self.connectivity.clone(),
         }
     }
 
@@ -278,7 +290,7 @@ impl Cluster {
         tracing::debug!(event = "leave_finished", "handoff finished");
     }
 
-    /// Waits up to two seconds for pending deltas to be delivered to reachable nodes.
+    /// Waits up to two seconds, or longer on distant links, for pending deltas to be delivered to reachable nodes.
     pub async fn flush(&self) {
         const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
         // Owners queue changes for their region at each tick, those for other regions at every fifth.
@@ -296,7 +308,10 @@ impl Cluster {
                 tokio::time::sleep(MANAGER_TICK_INTERVAL / 5).await;
             }
         };
-        let flushed = timeout(FLUSH_TIMEOUT, flushed).await.is_ok();
+        let routes = self.routes.load_full();
+        let remotes = routes.table.indexes().filter_map(|node| routes.remote(node));
+        let limit = remotes.map(|remote| remote.link.timeout(FLUSH_TIMEOUT)).max().unwrap_or(FLUSH_TIMEOUT);
+        let flushed = timeout(limit, flushed).await.is_ok();
         tracing::debug!(event = "changes_flushed", flushed, "finished flushing deltas");
     }
 

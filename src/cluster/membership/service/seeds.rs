@@ -1,0 +1,105 @@
+//! Resolves seed names in the background.
+//!
+//! chitchat would resolve them one after another before it starts, and then only once a minute. Here each name has its
+//! own task, so a slow or missing name delays neither startup nor the other seeds.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::lookup_host;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::{MembershipConfig, SharedMembership};
+
+/// Interval between lookups of a name while no other node is alive.
+const MIN_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+/// In a cluster, the interval doubles up to this limit.
+const MAX_LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// An entry of `cluster.seeds` and its addresses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Seed {
+    name: String,
+    /// Result of the last successful lookup, without this node's own addresses. It outlasts resolver outages.
+    pub(super) addrs: Vec<SocketAddr>,
+    error: Option<SeedError>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum SeedError {
+    #[error("the DNS resolver has not responded")]
+    Pending,
+    #[error("cannot resolve the name: {0}")]
+    Lookup(String),
+    #[error("no address of the same family as cluster.gossip_listen")]
+    Family,
+}
+
+impl Seed {
+    pub(super) fn new(name: &str, config: &MembershipConfig) -> Self {
+        let mut seed = Self { name: name.into(), addrs: Vec::new(), error: Some(SeedError::Pending) };
+        if let Ok(addr) = name.parse() {
+            seed.set_addrs(vec![addr], config);
+        }
+        seed
+    }
+
+    /// Whether the seed refers only to this node.
+    pub(super) fn is_own(&self) -> bool {
+        self.addrs.is_empty() && self.error.is_none()
+    }
+
+    fn set_addrs(&mut self, mut addrs: Vec<SocketAddr>, config: &MembershipConfig) {
+        let MembershipConfig { listen, advertise, .. } = config;
+        // A wildcard IPv6 socket also reaches IPv4.
+        let dual_stack = listen.is_ipv6() && listen.ip().is_unspecified();
+        addrs.retain(|addr| dual_stack || addr.is_ipv4() == listen.is_ipv4());
+        self.error = addrs.is_empty().then_some(SeedError::Family);
+        addrs.retain(|addr| {
+            let loops_back = listen.ip().is_unspecified() && addr.ip().is_loopback() && addr.port() == listen.port();
+            addr != advertise && addr != listen && !loops_back
+        });
+        // Name servers rotate their answers.
+        addrs.sort_unstable();
+        self.addrs = addrs;
+    }
+}
+
+impl fmt::Display for Seed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.error, self.addrs.first()) {
+            (Some(error), _) => write!(f, "{} ({error})", self.name),
+            (None, Some(addr)) => write!(f, "{} (no reply from UDP {addr})", self.name),
+            (None, None) => f.write_str(&self.name),
+        }
+    }
+}
+
+/// Keeps the seeds in `shared` up to date until the returned tasks are dropped.
+pub(super) fn spawn_lookups(config: &MembershipConfig, shared: &Arc<SharedMembership>) -> JoinSet<()> {
+    let names = config.seeds.iter().enumerate().filter(|(_, name)| name.parse::<SocketAddr>().is_err());
+    names.map(|(index, _)| resolve(index, config.clone(), shared.clone())).collect()
+}
+
+async fn resolve(index: usize, config: MembershipConfig, shared: Arc<SharedMembership>) {
+    let name = &config.seeds[index];
+    let mut delay = MIN_LOOKUP_INTERVAL;
+    loop {
+        // The resolver applies its own timeout. A lookup cannot be cancelled, so a shorter one would pile up threads.
+        match lookup_host(name).await {
+            Ok(addrs) => shared.seeds.lock()[index].set_addrs(addrs.collect(), &config),
+            Err(error) => {
+                let before = shared.seeds.lock()[index].error.replace(SeedError::Lookup(error.to_string()));
+                if !matches!(before, Some(SeedError::Lookup(_))) {
+                    tracing::warn!(seed = %name, "cannot resolve a seed; retrying: {error}");
+                }
+            }
+        }
+        let is_alone = shared.status.lock().live <= 1;
+        delay = if is_alone { MIN_LOOKUP_INTERVAL } else { MAX_LOOKUP_INTERVAL.min(delay * 2) };
+        sleep(delay).await;
+    }
+}

@@ -1,0 +1,103 @@
+//! Chooses the addresses that a node advertises to other nodes.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tidings_common::config::Settings;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use super::error::ClusterError;
+
+/// Maximum wait for the address of a seed on another host.
+const SEED_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+// Documentation addresses (RFC 5737, RFC 3849), which match only the default route.
+const ELSEWHERE_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
+const ELSEWHERE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1));
+
+/// The addresses at which other nodes reach this one.
+#[derive(Debug)]
+pub struct AdvertisedAddrs {
+    pub gossip: SocketAddr,
+    pub rpc: SocketAddr,
+    /// Explanation for the operator if the addresses are not those of `cluster.advertise_host`.
+    pub notice: Option<String>,
+}
+
+impl AdvertisedAddrs {
+    /// Resolves the addresses on this host. Returns `None` for a standalone node.
+    ///
+    /// Debian and Ubuntu map a host's own name to 127.0.1.1. Such a name stands for the listen address or, if that is a
+    /// wildcard, for the source address of the route to the seeds, or else of the default route.
+    ///
+    /// # Errors
+    /// If `cluster.advertise_host` cannot be resolved, or if the seeds could not reach the result.
+    pub async fn resolve(settings: &Settings) -> Result<Option<Self>, ClusterError> {
+        let cluster = &settings.cluster;
+        let (Some(gossip), Some(rpc)) = (cluster.gossip_listen, cluster.rpc_listen) else { return Ok(None) };
+        let (mut ips, mut notice) = ([gossip.ip(), rpc.ip()], None);
+        if let Some(name) = &cluster.advertise_host {
+            let found = lookup(name, gossip).await;
+            let found = found.map_err(|error| ClusterError::Advertise { name: name.clone(), error })?;
+            let is_deliberate = name == "localhost" || name.parse::<IpAddr>().is_ok() || gossip.ip().is_loopback();
+            if found.is_loopback() && !is_deliberate {
+                let elsewhere = if gossip.is_ipv4() { ELSEWHERE_V4 } else { ELSEWHERE_V6 };
+                let source = source_ip(remote_seed(&cluster.seeds, gossip).await.unwrap_or(elsewhere));
+                for ip in ips.iter_mut().filter(|ip| ip.is_unspecified()) {
+                    *ip = source.ok_or_else(|| ClusterError::LoopbackName { name: name.clone(), ip: found })?;
+                }
+                notice = Some(format!(
+                    "cluster.advertise_host ({name}) resolves to the loopback address {found}, probably through \
+                     /etc/hosts; advertising {} instead",
+                    ips[0]
+                ));
+            } else {
+                ips = [found; 2];
+            }
+        }
+        if let Some(ip) = ips.into_iter().find(|ip| ip.is_loopback() || ip.is_unspecified())
+            && let Some(seed) = remote_seed(&cluster.seeds, gossip).await
+        {
+            return Err(ClusterError::LocalAddress { ip, seed });
+        }
+
+        let addr = |ip, port, listen: SocketAddr| SocketAddr::new(ip, if port == 0 { listen.port() } else { port });
+        Ok(Some(Self {
+            gossip: addr(ips[0], cluster.advertise_gossip_port, gossip),
+            rpc: addr(ips[1], cluster.advertise_rpc_port, rpc),
+            notice,
+        }))
+    }
+}
+
+/// Returns an address of `name` in the family of `listen`. Loopback is preferred only for a loopback listener.
+async fn lookup(name: &str, listen: SocketAddr) -> io::Result<IpAddr> {
+    let found = lookup_host((name, 0)).await?.map(|addr| addr.ip()).filter(|ip| ip.is_ipv4() == listen.is_ipv4());
+    let best = found.min_by_key(|ip| ip.is_loopback() != listen.ip().is_loopback());
+    best.ok_or_else(|| io::Error::other("no address of the same family as cluster.gossip_listen"))
+}
+
+/// Returns the first seed address to resolve that is on another host and in the family of `listen`.
+async fn remote_seed(seeds: &[String], listen: SocketAddr) -> Option<IpAddr> {
+    let is_remote = |ip: &IpAddr| ip.is_ipv4() == listen.is_ipv4() && !ip.is_loopback() && source_ip(*ip) != Some(*ip);
+    let mut lookups: FuturesUnordered<_> = seeds.iter().cloned().map(lookup_host).collect();
+    let first = async {
+        loop {
+            if let Some(ip) = lookups.next().await?.into_iter().flatten().map(|addr| addr.ip()).find(is_remote) {
+                return Some(ip);
+            }
+        }
+    };
+    timeout(SEED_LOOKUP_TIMEOUT, first).await.ok()?
+}
+
+/// Returns the local address of the route to `to`. Connecting a UDP socket sends nothing.
+fn source_ip(to: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((to, 1)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}

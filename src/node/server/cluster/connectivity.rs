@@ -1,0 +1,226 @@
+//! Detects network faults between nodes by comparing gossip, outbound links and inbound links.
+//!
+//! Time is counted in checks, so that a pause of this process does not look like silence of the others.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ractor::ActorRef;
+use tidings_api::{ManagerStatus, MemberState};
+use tidings_cluster::membership::Seed;
+use tidings_cluster::{NodeDescriptor, NodeId};
+use tokio::time::sleep;
+
+use crate::admin::{ClusterView, Connectivity};
+use crate::partition::ManagerMessage;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const CHECKS_PER_DIAGNOSIS: u32 = 10;
+/// Time for which a fault must last. Longer than failure detection or a reconnect takes, even between regions.
+const FAULT_DELAY: Duration = Duration::from_secs(10);
+/// Silence on all inbound links after which this node is unreachable. Shorter than the isolation timeout of readiness,
+/// so that the other one of two nodes stays ready.
+const INBOUND_TIMEOUT: Duration = Duration::from_secs(7);
+/// Maximum number of faults reported at a time.
+const MAX_FAULTS: usize = 16;
+
+/// A network fault. Variants are ordered by importance.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+enum Fault {
+    #[error(
+        "no other node connects to this node at TCP {0}, so it receives no replication: open that port, or correct \
+         cluster.advertise_host and cluster.advertise_rpc_port"
+    )]
+    Unreachable(SocketAddr),
+    #[error(
+        "found no other node through the seeds {0}: check that a seed resolves and is running, that UDP passes in both \
+         directions, and that cluster.name and the gossip keys match"
+    )]
+    NoSeed(String),
+    #[error(
+        "{node} advertises {addr}, which leads back to this host: correct its cluster.advertise_host and check its \
+         /etc/hosts"
+    )]
+    LoopsBack { node: NodeId, addr: SocketAddr },
+    #[error("the link to {node} at TCP {addr} is rejected: {reason}")]
+    Rejected { node: NodeId, addr: SocketAddr, reason: String },
+    #[error(
+        "{node} is gossiping, but does not respond at TCP {addr}: check firewalls, the path MTU, and its \
+         cluster.advertise_host and cluster.advertise_rpc_port"
+    )]
+    NoOutbound { node: NodeId, addr: SocketAddr },
+    #[error("{node} responds to RPCs, but does not connect to this node at TCP {addr}: check firewalls on both sides")]
+    NoInbound { node: NodeId, addr: SocketAddr },
+    #[error("{0} responds to RPCs, but its gossip is not arriving: open the UDP port of cluster.gossip_listen")]
+    NoGossip(NodeId),
+}
+
+/// Publishes and logs the node's connectivity, and tells the manager when its copies receive no deltas.
+pub(super) async fn watch(me: NodeDescriptor, view: Arc<ClusterView>, manager: ActorRef<ManagerMessage>) {
+    let (mut inbound, mut faults) = (InboundMonitor::default(), LastingFaults::default());
+    for check in (0..CHECKS_PER_DIAGNOSIS).cycle() {
+        sleep(CHECK_INTERVAL).await;
+        let status = view.status.now.load_full();
+        // A gateway node needs no deltas.
+        let unreachable = me.weight > 0 && inbound.is_unreachable(view.links.inbound().bytes_in, holders(&me, &status));
+        let changed = unreachable != view.connectivity.load().unreachable.is_some();
+        if changed {
+            // The manager stops only at node shutdown.
+            let _ = manager.cast(ManagerMessage::Unreachable(unreachable));
+        }
+        if check == 0 {
+            faults.update(diagnose(&me, &view, &status, unreachable));
+        }
+        if changed || check == 0 {
+            let unreachable = unreachable.then(|| Fault::Unreachable(me.link).to_string());
+            view.connectivity.store(Arc::new(Connectivity { unreachable, faults: faults.reported.clone() }));
+        }
+    }
+}
+
+/// The live nodes that hold partitions.
+#[derive(Clone, Copy)]
+enum Holders {
+    /// Another holder responds to this node's RPCs.
+    Reachable,
+    OnlyThisNode,
+    NoneReachable,
+}
+
+fn holders(me: &NodeDescriptor, status: &ManagerStatus) -> Holders {
+    let others = || status.members.iter().filter(|member| member.held > 0 && member.id != me.id.as_str());
+    if others().any(|member| member.state == MemberState::Up) {
+        Holders::Reachable
+    } else if status.held > 0 && others().all(|member| member.state == MemberState::Down) {
+        Holders::OnlyThisNode
+    } else {
+        Holders::NoneReachable
+    }
+}
+
+/// Detects that this node reaches a holder while no node reaches it. Links send pings, so they are never silent.
+#[derive(Default)]
+struct InboundMonitor {
+    bytes_in: u64,
+    /// Remaining tolerance for silence. A joining node has none until its first inbound link.
+    grace: Duration,
+}
+
+impl InboundMonitor {
+    /// Records one check. `bytes_in` is the total received on inbound links.
+    fn is_unreachable(&mut self, bytes_in: u64, holders: Holders) -> bool {
+        let received = std::mem::replace(&mut self.bytes_in, bytes_in) != bytes_in;
+        self.grace = match holders {
+            _ if received => INBOUND_TIMEOUT,
+            Holders::OnlyThisNode => INBOUND_TIMEOUT,
+            Holders::Reachable => self.grace.saturating_sub(CHECK_INTERVAL),
+            Holders::NoneReachable => return false,
+        };
+        self.grace.is_zero()
+    }
+}
+
+/// Returns the current fault of each node, including transient ones.
+fn diagnose(
+    me: &NodeDescriptor,
+    view: &ClusterView,
+    status: &ManagerStatus,
+    unreachable: bool,
+) -> BTreeMap<NodeId, Fault> {
+    let mut faults = BTreeMap::new();
+    let Some(membership) = view.membership.upgrade() else { return faults };
+    if unreachable {
+        faults.insert(me.id.clone(), Fault::Unreachable(me.link));
+    } else if status.members.len() <= 1 && view.conflict.borrow().is_none() {
+        let seeds: Vec<_> = membership.seeds().iter().map(Seed::to_string).collect();
+        if !seeds.is_empty() {
+            faults.insert(me.id.clone(), Fault::NoSeed(seeds.join(", ")));
+        }
+    }
+
+    let (members, inbound) = (membership.members().borrow().clone(), view.links.inbound_nodes());
+    for link in view.links.all() {
+        let (node, addr) = (link.target().id.clone(), link.target().addr);
+        let loops_back = addr == me.link || addr.ip().is_loopback() && !me.link.ip().is_loopback();
+        let fault = match (members.get(&node).is_some_and(|member| member.alive), link.is_routable()) {
+            (true, false) if loops_back => Fault::LoopsBack { node, addr },
+            (true, false) => match link.status().refusal {
+                Some(reason) => Fault::Rejected { node, addr, reason },
+                None => Fault::NoOutbound { node, addr },
+            },
+            (false, true) => Fault::NoGossip(node),
+            (true, true) if !unreachable && !inbound.contains(&node) => Fault::NoInbound { node, addr: me.link },
+            (true, true) | (false, false) => continue,
+        };
+        faults.insert(link.target().id.clone(), fault);
+    }
+    faults
+}
+
+/// Filters out the transient faults that accompany every join and crash.
+#[derive(Default)]
+struct LastingFaults {
+    /// Time for which each node has had any fault.
+    ages: BTreeMap<NodeId, Duration>,
+    reported: Vec<String>,
+}
+
+impl LastingFaults {
+    /// Records one diagnosis, and logs what has changed.
+    fn update(&mut self, faults: BTreeMap<NodeId, Fault>) {
+        self.ages.retain(|node, _| faults.contains_key(node));
+        let mut lasting = Vec::new();
+        for (node, fault) in faults {
+            let age = self.ages.entry(node).or_default();
+            *age += CHECK_INTERVAL * CHECKS_PER_DIAGNOSIS;
+            if *age >= FAULT_DELAY {
+                lasting.push(fault);
+            }
+        }
+        lasting.sort();
+        let lasting: Vec<_> = lasting.iter().take(MAX_FAULTS).map(Fault::to_string).collect();
+        for fault in lasting.iter().filter(|fault| !self.reported.contains(fault)) {
+            tracing::warn!(event = "network_fault_detected", "{fault}");
+        }
+        if lasting.is_empty() && !self.reported.is_empty() {
+            tracing::info!(event = "network_faults_cleared", "no network faults remain");
+        }
+        self.reported = lasting;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Holders::{NoneReachable, OnlyThisNode, Reachable};
+    use super::*;
+
+    #[test]
+    fn silence_counts_only_while_a_holder_is_reachable() {
+        let mut monitor = InboundMonitor::default();
+        let mut checks_until_unreachable = |bytes, holders| (0..1000).find(|_| monitor.is_unreachable(bytes, holders));
+        assert_eq!(checks_until_unreachable(0, Reachable), Some(0), "joining");
+        assert_eq!(checks_until_unreachable(1, Reachable), Some(70), "after the last ping");
+        assert_eq!(checks_until_unreachable(1, NoneReachable), None, "there is no node to forward to");
+        assert_eq!(checks_until_unreachable(1, Reachable), Some(0), "a reconnect proves nothing");
+        assert_eq!(checks_until_unreachable(1, OnlyThisNode), None, "a lone survivor");
+        assert_eq!(checks_until_unreachable(1, Reachable), Some(69), "returning nodes get time to connect");
+    }
+
+    #[test]
+    fn reports_only_lasting_faults() {
+        let mut faults = LastingFaults::default();
+        let mut reported_after = |seconds, nodes| {
+            let nodes = (0..nodes).map(|number| NodeId::from(format!("eu-{number}").as_str()));
+            for _ in 0..seconds {
+                faults.update(nodes.clone().map(|node| (node.clone(), Fault::NoGossip(node))).collect());
+            }
+            faults.reported.len()
+        };
+        for (seconds, nodes, expected) in [(9, 1, 0), (1, 0, 0), (9, 1, 0), (1, 99, 1), (9, 99, MAX_FAULTS), (1, 0, 0)]
+        {
+            assert_eq!(reported_after(seconds, nodes), expected);
+        }
+    }
+}
