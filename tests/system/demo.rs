@@ -10,7 +10,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tidings_testkit::binary::command;
 use tidings_testkit::http;
-use tidings_testkit::wait::{wait_for, wait_until};
+use tidings_testkit::wait::{assert_converges, wait_for, wait_until};
 
 /// A demo process with a private runtime directory.
 struct Demo {
@@ -133,6 +133,7 @@ fn survives_failures_and_cleans_up() {
     assert_eq!(children.len(), 4, "{}", demo.output());
 
     demo.wait_replicated(4000);
+    check_round_trips(&demo);
     let killed = demo.act(&["kill", "eu-1"]);
     assert_eq!(killed["action"], "eu-1 was killed.");
     wait_until("eu-1 is shown as down", || demo.state("eu-1") == "down");
@@ -165,6 +166,18 @@ fn survives_failures_and_cleans_up() {
     assert!(!children.iter().any(ProcessId::is_alive), "a node is left");
     assert!(!demo.dir().exists(), "files are left");
     assert!(demo.output().contains("Demo stopped after"), "{}", demo.output());
+}
+
+fn check_round_trips(demo: &Demo) {
+    assert!(demo.output().contains("Simulated round trips: eu-us 90 ms"), "{}", demo.output());
+    let status = demo.control(&["status"]);
+    let admin = status["admin_urls"][0].as_str().unwrap().trim_start_matches("http://").parse().unwrap();
+    assert_converges("whether eu-2, us-1 and us-2 are far from eu-1", [Some(false), Some(true), Some(true)], || {
+        let report: Value = serde_json::from_slice(&http::get(admin, "/api/v1/nodes").body).unwrap();
+        let links = report["nodes"][0]["report"]["links"].as_array().unwrap();
+        ["eu-2", "us-1", "us-2"]
+            .map(|id| Some(links.iter().find(|it| it["node"] == id)?["p50_millis"].as_f64()? >= 90.0))
+    });
 }
 
 /// Requires `us` to be cut off from `eu`.

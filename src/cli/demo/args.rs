@@ -20,6 +20,7 @@ h heal, j join, s status, ? help, q quit. Each action reports the convergence ti
 lost peers.
 
 Nodes connect through a built-in relay (127.x.101.1 for node 127.x.1.1), so network partitions do not require root.
+The relay also adds realistic round-trip times between regions, such as 90 ms between eu and us.
 Cutting a region blocks its traffic in both directions without closing connections. Clients use only their own
 region's nodes. Otherwise this is a real cluster: each node is a separate process with its own keys, and
 `tidings status --admin`, `tidings probe` and `tidings load` all work against it.
@@ -55,6 +56,9 @@ struct StartArgs {
     /// Exit after this time [default: never]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     duration: Option<Duration>,
+    /// Do not simulate the distance between regions
+    #[arg(long)]
+    no_latency: bool,
     /// Print plain lines and ignore the keyboard (implied without a terminal)
     #[arg(long)]
     no_input: bool,
@@ -62,14 +66,14 @@ struct StartArgs {
 
 impl StartArgs {
     fn options(self) -> anyhow::Result<Options> {
-        let Self { nodes, regions, rate, duration, no_input } = self;
+        let Self { nodes, regions, rate, duration, no_latency, no_input } = self;
         ensure!((1..=REGIONS.len()).contains(&regions), "--regions must be between 1 and {}", REGIONS.len());
         ensure!(
             (regions..=MAX_NODES).contains(&nodes),
             "--nodes must be between --regions ({regions}) and {MAX_NODES}"
         );
         ensure!(rate.get() <= 20_000, "--rate must be at most 20000; use `tidings load` for more");
-        Ok(Options { nodes, regions, rate, duration, no_input })
+        Ok(Options { nodes, regions, rate, duration, no_latency, no_input })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Userspace relay between the nodes, which simulates network partitions without root.
+//! Userspace relay between the nodes, which simulates distance and network partitions without root.
 //!
 //! Every node advertises a relay address. The relay forwards traffic unless either side's region is cut off.
 //! A datagram's source address identifies its sender. For TCP, the kernel picks the source address, so the relay
@@ -15,12 +15,12 @@ use procfs::process::{FDTarget, Process};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cuts::Cuts;
-use super::topology::{GOSSIP_PORT, NodeSpec, RPC_PORT};
+use super::topology::{GOSSIP_PORT, NodeSpec, RPC_PORT, round_trip};
 
 /// Further connections are closed immediately.
 const MAX_CONNECTIONS: usize = 1024;
@@ -30,6 +30,10 @@ const CUT_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CUT_TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const BUFFER_SIZE: usize = 64 << 10;
+/// Reads in transit per connection and direction. Beyond this, the sender is blocked as by a TCP window.
+const MAX_SEGMENTS: usize = 256;
+/// Datagrams in transit to one node. Further ones are dropped.
+const MAX_DATAGRAMS: usize = 256;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Runs on a dedicated thread until dropped.
@@ -40,6 +44,7 @@ pub(super) struct Relay {
 
 struct Shared {
     cuts: Cuts,
+    has_latency: bool,
     members: Mutex<Vec<Member>>,
     permits: Arc<Semaphore>,
 }
@@ -53,9 +58,10 @@ struct Member {
 }
 
 impl Relay {
-    pub(super) fn start(cuts: Cuts) -> anyhow::Result<Self> {
+    pub(super) fn start(cuts: Cuts, has_latency: bool) -> anyhow::Result<Self> {
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("relay").enable_all().build();
-        let shared = Shared { cuts, members: Mutex::default(), permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)) };
+        let shared =
+            Shared { cuts, has_latency, members: Mutex::default(), permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)) };
         Ok(Self { runtime: Some(runtime.context("cannot start the relay")?), shared: Arc::new(shared) })
     }
 
@@ -91,6 +97,11 @@ impl Drop for Relay {
 }
 
 impl Shared {
+    /// Returns the one-way delay between two regions. Traffic of unknown origin is not delayed.
+    fn delay(&self, from: Option<&str>, to: &str) -> Duration {
+        from.filter(|_| self.has_latency).map_or(Duration::ZERO, |from| round_trip(from, to) / 2)
+    }
+
     fn sender(&self, ip: IpAddr) -> Option<Member> {
         self.members.lock().iter().find(|member| ip == member.node.ip).cloned()
     }
@@ -111,6 +122,8 @@ impl Shared {
 
 /// Forwards gossip to a node, using the sender's advertised address as the source.
 async fn datagrams(shared: Arc<Shared>, to: Member) {
+    let in_transit = Arc::new(Semaphore::new(MAX_DATAGRAMS));
+    let target = SocketAddr::new(to.node.ip.into(), GOSSIP_PORT);
     let mut buffer = vec![0; BUFFER_SIZE];
     loop {
         let Ok((length, from)) = to.gossip.recv_from(&mut buffer).await else {
@@ -118,9 +131,16 @@ async fn datagrams(shared: Arc<Shared>, to: Member) {
             continue;
         };
         let Some(from) = shared.sender(from.ip()) else { continue };
-        if shared.cuts.connected(Some(from.node.region), to.node.region) {
-            // Gossip tolerates lost datagrams.
-            let _ = from.gossip.try_send_to(&buffer[..length], SocketAddr::new(to.node.ip.into(), GOSSIP_PORT));
+        if shared.cuts.connected(Some(from.node.region), to.node.region)
+            && let Ok(permit) = in_transit.clone().try_acquire_owned()
+        {
+            let (delay, datagram) = (shared.delay(Some(from.node.region), to.node.region), buffer[..length].to_vec());
+            tokio::spawn(async move {
+                sleep(delay).await;
+                // Gossip tolerates lost datagrams.
+                let _ = from.gossip.try_send_to(&datagram, target);
+                drop(permit);
+            });
         }
     }
 }
@@ -128,7 +148,7 @@ async fn datagrams(shared: Arc<Shared>, to: Member) {
 async fn connections(shared: Arc<Shared>, to: NodeSpec, links: TcpListener) {
     loop {
         let Ok((stream, from)) = links.accept().await else {
-            tokio::time::sleep(ACCEPT_BACKOFF).await;
+            sleep(ACCEPT_BACKOFF).await;
             continue;
         };
         let Ok(permit) = shared.permits.clone().try_acquire_owned() else { continue };
@@ -152,7 +172,7 @@ async fn connection(shared: &Arc<Shared>, stream: TcpStream, from: SocketAddr, t
     stream.set_nodelay(true)?;
     other.set_nodelay(true)?;
     let ((read, write), (other_read, other_write)) = (stream.into_split(), other.into_split());
-    let route = Route { cuts: &shared.cuts, from: region, to: to.region };
+    let route = Route { cuts: &shared.cuts, from: region, to: to.region, delay: shared.delay(region, to.region) };
     tokio::try_join!(route.forward(read, other_write), route.forward(other_read, write)).map(|_| ())
 }
 
@@ -161,21 +181,41 @@ struct Route<'a> {
     cuts: &'a Cuts,
     from: Option<&'static str>,
     to: &'static str,
+    /// One-way delay.
+    delay: Duration,
 }
 
 impl Route<'_> {
     async fn forward(&self, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
-        let mut buffer = vec![0; BUFFER_SIZE];
-        loop {
-            let length = from.read(&mut buffer).await?;
-            if !self.cuts.wait(self.from, self.to, CUT_TRANSFER_TIMEOUT).await {
-                return Err(io::ErrorKind::TimedOut.into());
+        // Reading continues while earlier data is in transit, so that delays do not add up.
+        let (sender, mut in_transit) = mpsc::channel(MAX_SEGMENTS);
+        let read = async {
+            let mut buffer = vec![0; BUFFER_SIZE];
+            loop {
+                let length = from.read(&mut buffer).await?;
+                let sent = sender.send((Instant::now() + self.delay, buffer[..length].to_vec())).await;
+                if sent.is_err() || length == 0 {
+                    return io::Result::Ok(());
+                }
             }
-            if length == 0 {
-                return to.shutdown().await;
+        };
+        let write = async {
+            while let Some((arrival, segment)) = in_transit.recv().await {
+                // A timer would round the delay within a region up to a millisecond.
+                if !self.delay.is_zero() {
+                    sleep_until(arrival).await;
+                }
+                if !self.cuts.wait(self.from, self.to, CUT_TRANSFER_TIMEOUT).await {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+                if segment.is_empty() {
+                    break;
+                }
+                to.write_all(&segment).await?;
             }
-            to.write_all(&buffer[..length]).await?;
-        }
+            to.shutdown().await
+        };
+        tokio::try_join!(read, write).map(|_| ())
     }
 }
 
@@ -189,7 +229,7 @@ mod tests {
         let topology = Topology::new(2, 2).unwrap();
         let [eu, us] = [&topology.nodes[0], &topology.nodes[1]];
         let cuts = Cuts::default();
-        let relay = Relay::start(cuts.clone()).unwrap();
+        let relay = Relay::start(cuts.clone(), true).unwrap();
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let second = Duration::from_secs(1);
         runtime.block_on(async {

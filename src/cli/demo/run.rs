@@ -21,7 +21,7 @@ use super::nodes::Nodes;
 use super::relay::Relay;
 use super::request::{Request, Response};
 use super::screen::{KeyAction, Keys, Screen};
-use super::topology::Topology;
+use super::topology::{Topology, round_trip};
 use super::workdir::{self, WorkDir};
 use crate::failure::Failure;
 use crate::output::print;
@@ -36,6 +36,7 @@ pub(super) struct Options {
     /// Total client requests per second.
     pub rate: NonZeroU32,
     pub duration: Option<Duration>,
+    pub no_latency: bool,
     pub no_input: bool,
 }
 
@@ -72,7 +73,7 @@ async fn run_async(options: &Options, workdir: &WorkDir) -> Result<(), Failure> 
     };
     let regions = demo.regions();
     *demo.clients.borrow_mut() = Some(Rc::new(Clients::start(&regions, options.rate.get())?));
-    print(&banner(&demo, ready))?;
+    print(&banner(&demo, options, ready))?;
     let polled = demo.clone();
     spawn_local(async move {
         loop {
@@ -101,7 +102,7 @@ async fn run_async(options: &Options, workdir: &WorkDir) -> Result<(), Failure> 
 /// Starts the nodes and the relay between them.
 async fn open(options: &Options, workdir: &WorkDir) -> Result<Demo, Failure> {
     let (topology, cuts) = (Topology::new(options.nodes, options.regions)?, Cuts::default());
-    let relay = Relay::start(cuts.clone())?;
+    let relay = Relay::start(cuts.clone(), !options.no_latency)?;
     for node in &topology.nodes {
         relay.add(node).await?;
     }
@@ -123,7 +124,7 @@ async fn failed_start(demo: &Demo) -> Failure {
     }
 }
 
-fn banner(demo: &Demo, ready: Duration) -> String {
+fn banner(demo: &Demo, options: &Options, ready: Duration) -> String {
     let status = demo.status();
     let mut text = format!(
         "{} nodes in {} regions are ready after {:.1} s. Announce URLs:\n",
@@ -133,6 +134,12 @@ fn banner(demo: &Demo, ready: Duration) -> String {
     );
     for urls in status.announce_urls.chunks(2) {
         text += &format!("  {}\n", urls.join("  "));
+    }
+    let regions = demo.topology.borrow().regions;
+    if regions.len() > 1 && !options.no_latency {
+        let pairs = regions.iter().enumerate().flat_map(|(at, a)| regions[at + 1..].iter().map(move |b| (a, b)));
+        let times: Vec<_> = pairs.map(|(a, b)| format!("{a}-{b} {} ms", round_trip(a, b).as_millis())).collect();
+        text += &format!("Simulated round trips: {}\n", times.join(", "));
     }
     if let Some(admin) = status.admin_urls.first() {
         text += &format!("Console: {admin}/console/\n");

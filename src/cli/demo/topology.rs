@@ -2,12 +2,17 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::time::Duration;
 
 use anyhow::anyhow;
 
 use crate::failure::Failure;
 
 pub(super) const REGIONS: [&str; 6] = ["eu", "us", "ap", "sa", "af", "oc"];
+/// Typical round-trip times in milliseconds from each region to those before it. The regions stand for Frankfurt,
+/// Virginia, Singapore, São Paulo, Cape Town and Sydney.
+const ROUND_TRIPS: [&[u64]; REGIONS.len()] =
+    [&[], &[90], &[160, 220], &[200, 120, 330], &[160, 230, 310, 340], &[280, 200, 90, 310, 400]];
 /// Maximum number of nodes, including ones added later.
 pub(super) const MAX_NODES: usize = 24;
 
@@ -80,6 +85,12 @@ impl Topology {
     pub(super) fn trackers(&self, region: &str) -> Vec<SocketAddr> {
         self.nodes.iter().filter(|node| node.region == region).map(NodeSpec::announce).collect()
     }
+}
+
+/// Returns the simulated round-trip time between two regions; zero within a region.
+pub(super) fn round_trip(a: &str, b: &str) -> Duration {
+    let [a, b] = [a, b].map(|region| REGIONS.iter().position(|name| *name == region).unwrap_or_default());
+    Duration::from_millis(ROUND_TRIPS[a.max(b)].get(a.min(b)).copied().unwrap_or_default())
 }
 
 /// Finds an unused network and returns it with the socket that reserves it.
