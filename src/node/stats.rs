@@ -156,8 +156,14 @@ mod tests {
         };
         let nodes =
             vec![row("eu-1", 100, 4), row("eu-2", 100, 4), row("eu-3", 100, 4), row("eu-9", 7, 0), row("us-1", 140, 4)];
-        let report =
-            NodesReport { node: "eu-1".into(), time_unix_millis: 0, partitions: 4, nodes, warnings: Vec::new() };
+        let report = NodesReport {
+            node: "eu-1".into(),
+            time_unix_millis: 0,
+            timeout_millis: 0,
+            partitions: 4,
+            nodes,
+            warnings: Vec::new(),
+        };
         let statistics = Statistics::new(&report, 2);
         let expected = Statistics {
             torrents: 150,

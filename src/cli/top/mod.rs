@@ -27,9 +27,6 @@ use crate::output::print;
 use crate::runtime::block_on;
 use crate::terminal::RawTerminal;
 
-/// Short, so that one hung node does not hold up the display of the others.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
-
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 One admin address is enough, as that node queries the others. With several, each node's state is the majority view,
@@ -103,13 +100,8 @@ impl Args {
     }
 
     async fn show(&self, nodes: Vec<AdminTarget>) -> Result<(), Failure> {
-        let source = |timeout: Option<Duration>| {
-            Source::new(nodes.iter().map(|node| {
-                let client = node.client.clone();
-                (node.address.clone(), timeout.map_or(client.clone(), |timeout| client.with_timeout(timeout)))
-            }))
-        };
-        let first = source(None).view().await;
+        let mut source = Source::new(nodes.iter().map(|node| (node.address.clone(), node.client.clone())));
+        let first = source.view().await;
         if first.nodes.is_empty() {
             let hint = nodes.first().map_or("", |node| &node.hint);
             let error = anyhow!("{}: {hint}", table::unreachable(&first).unwrap_or_default());
@@ -127,10 +119,10 @@ impl Args {
         }
         let mut screen = Screen::new(self.sort, self.filter.clone());
         screen.view = first;
-        self.live(screen, source(Some(REFRESH_TIMEOUT))).await
+        self.live(screen, source).await
     }
 
-    async fn live(&self, mut screen: Screen, source: Source) -> Result<(), Failure> {
+    async fn live(&self, mut screen: Screen, mut source: Source) -> Result<(), Failure> {
         let interval = self.interval;
         let (views, mut seen) = mpsc::channel::<View>(1);
         tokio::spawn(async move {

@@ -1,6 +1,7 @@
 //! Queries one or more nodes and merges their cluster reports.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidings_api::{ApiClient, Handoff, MemberState, NodeSummary, NodesReport};
@@ -8,23 +9,36 @@ use tidings_api::{ApiClient, Handoff, MemberState, NodeSummary, NodesReport};
 use super::view::{NodeView, UnreachableNode, View};
 use crate::admin::is_usage_error;
 
-/// The nodes to query, with their admin addresses.
-pub(crate) struct Source(Vec<(String, ApiClient)>);
+/// Time that a node gets beyond its own timeout for the others. Short, so that a hung node does not hold up the view.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The nodes to query.
+pub(crate) struct Source {
+    /// Clients by admin address.
+    nodes: Vec<(String, ApiClient)>,
+    /// Derived from the previous reports. Without any, the clients' own timeout applies.
+    timeout: Option<Duration>,
+}
 
 impl Source {
     pub(crate) fn new(nodes: impl IntoIterator<Item = (String, ApiClient)>) -> Self {
-        Self(nodes.into_iter().collect())
+        Self { nodes: nodes.into_iter().collect(), timeout: None }
     }
 
     pub(crate) fn add(&mut self, admin: String, client: ApiClient) {
-        self.0.push((admin, client));
+        self.nodes.push((admin, client));
     }
 
     /// Queries all nodes concurrently.
-    pub(crate) async fn view(&self) -> View {
-        let responses = join_all(self.0.iter().map(|(_, client)| client.nodes())).await;
+    pub(crate) async fn view(&mut self) -> View {
+        let with_timeout = |client: ApiClient| match self.timeout {
+            Some(timeout) => client.with_timeout(timeout),
+            None => client,
+        };
+        let clients: Vec<_> = self.nodes.iter().map(|(_, client)| with_timeout(client.clone())).collect();
+        let responses = join_all(clients.iter().map(ApiClient::nodes)).await;
         let (mut reports, mut unreachable) = (Vec::new(), Vec::new());
-        for ((admin, _), response) in self.0.iter().zip(responses) {
+        for ((admin, _), response) in self.nodes.iter().zip(responses) {
             match response {
                 Ok(report) => reports.push((admin.as_str(), report)),
                 Err(error) => unreachable.push(UnreachableNode {
@@ -34,6 +48,8 @@ impl Source {
                 }),
             }
         }
+        let longest = reports.iter().map(|(_, report)| report.timeout_millis).max();
+        self.timeout = longest.map(|millis| Duration::from_millis(millis) + REFRESH_TIMEOUT);
         view(&reports, unreachable)
     }
 }

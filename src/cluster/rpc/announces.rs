@@ -1,7 +1,7 @@
 //! Packed encoding of forwarded announces and their replies (protocol version 1).
 //!
 //! ```text
-//! request  = incarnation (u64) · sent (u64) · announce…
+//! request  = incarnation (u64) · sent (u64) · age (u16) · announce…
 //! announce = flags (u8) · num_want (u16) · info hash (20) · peer (6 or 18)      all numbers big-endian
 //! flags    = 1 IPv6 · 2 seeder · event in the four highest bits
 //! reply    = index (u16) · seeders, leechers, partial seeds, completed (u32 each) · length (u16) · compact peers
@@ -9,7 +9,7 @@
 //!
 //! The index of a reply is the position of its announce in the request. *Incarnation* is the sender's, and *sent* is in
 //! milliseconds on the sender's monotonic clock. They let a receiver that was paused tell queued requests from new
-//! ones.
+//! ones. *Age* is the time that the sender spent on earlier attempts, in milliseconds.
 
 use tidings_protocol::{Announce, Counts, Event, Family, InfoHash};
 use tidings_swarm::{AddressFamily, V4, V6};
@@ -27,13 +27,16 @@ pub struct Sent {
     pub incarnation: u64,
     /// Milliseconds since the sender's start.
     pub millis: u64,
+    /// Milliseconds since the sender received the announces.
+    pub age_millis: u16,
 }
 
 /// Starts a request, with capacity for this many announces.
 pub fn begin(sent: Sent, announces: usize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(16 + announces * 29);
+    let mut out = Vec::with_capacity(18 + announces * 29);
     out.extend_from_slice(&sent.incarnation.to_be_bytes());
     out.extend_from_slice(&sent.millis.to_be_bytes());
+    out.extend_from_slice(&sent.age_millis.to_be_bytes());
     out
 }
 
@@ -70,6 +73,7 @@ pub fn push_announce(out: &mut Vec<u8>, announce: &Announce) {
 /// If the encoding is invalid or has more than `MAX_ANNOUNCES` announces.
 pub fn announces(mut bytes: &[u8]) -> Result<(Sent, Vec<Announce>), Malformed> {
     let [incarnation, millis] = [take(&mut bytes)?, take(&mut bytes)?].map(|it| u64::from_be_bytes(*it));
+    let age_millis = u16::from_be_bytes(*take(&mut bytes)?);
     let mut announces = Vec::with_capacity((bytes.len() / 29).min(MAX_ANNOUNCES));
     while !bytes.is_empty() {
         let [flags] = *take(&mut bytes)?;
@@ -90,7 +94,7 @@ pub fn announces(mut bytes: &[u8]) -> Result<(Sent, Vec<Announce>), Malformed> {
         }
         announces.push(Announce { info_hash, peer, event, seeder: flags & SEEDER != 0, num_want });
     }
-    Ok((Sent { incarnation, millis }, announces))
+    Ok((Sent { incarnation, millis, age_millis }, announces))
 }
 
 /// Appends a reply. `select` must append its compact peers.
@@ -155,7 +159,7 @@ mod tests {
 
     use super::*;
 
-    const SENT: Sent = Sent { incarnation: 0x0102_0304_0506_0708, millis: 9 };
+    const SENT: Sent = Sent { incarnation: 0x0102_0304_0506_0708, millis: 9, age_millis: 10 };
 
     fn some_announce() -> impl Strategy<Value = Announce> {
         let events = [Event::None, Event::Started, Event::Completed, Event::Stopped, Event::Paused];
@@ -215,7 +219,7 @@ mod tests {
         };
         let mut bytes = begin(SENT, 1);
         push_announce(&mut bytes, &announce);
-        let head = [1, 2, 3, 4, 5, 6, 7, 8, 0, 0, 0, 0, 0, 0, 0, 9];
+        let head = [1, 2, 3, 4, 5, 6, 7, 8, 0, 0, 0, 0, 0, 0, 0, 9, 0, 10];
         let golden = [&head[..], &[0x12, 0, 50], &[0xab; 20], &[1, 2, 3, 4, 0x1a, 0x2b]].concat();
         assert_eq!(bytes, golden);
         let mut bytes = Vec::new();

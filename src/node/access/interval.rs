@@ -1,9 +1,40 @@
 //! Selection of the announce interval in replies.
 
+use tidings_protocol::{Announce, Event};
+
 /// Maximum interval that clients accept, in seconds.
 const MAX_INTERVAL: u32 = 10_800;
 /// Allowance for clients that announce after their jittered interval has passed, in seconds.
 const GRACE_PERIOD: u32 = 60;
+
+/// Ratio of the normal interval to that of an empty stale reply: two minutes by default, longer in emergency mode.
+const RETRY_DIVISOR: u32 = 15;
+/// Lower bound for the interval of an empty stale reply, in seconds, unless half the normal one is shorter.
+const MIN_RETRY_INTERVAL: u32 = 30;
+
+/// The quality of a reply, which determines how soon the client should announce again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    /// From a holder.
+    Fresh,
+    /// No holder was reachable, but the client has peers to work with or has stopped.
+    Stale,
+    /// No holder was reachable, and the client is left without peers.
+    StaleEmpty,
+}
+
+impl Freshness {
+    /// Classifies the reply to `announce`, given its peers in compact form.
+    pub fn of(stale: bool, announce: &Announce, peers: &[u8]) -> Self {
+        if !stale {
+            Self::Fresh
+        } else if peers.is_empty() && announce.event != Event::Stopped {
+            Self::StaleEmpty
+        } else {
+            Self::Stale
+        }
+    }
+}
 
 /// Announce intervals before jitter, in seconds.
 #[derive(Clone, Copy, Debug)]
@@ -21,14 +52,34 @@ impl AnnounceIntervals {
 
     /// Returns the interval for one reply, in seconds. `random` must be uniform over all of `u32`.
     ///
-    /// Jitter of ±10 % spreads out clients that started together (trap 27). It never raises the interval beyond the
-    /// maximum that clients accept.
+    /// Jitter of ±10 % spreads out clients that started together (trap 27), and of ±25 % those that retry after an
+    /// outage. It never raises the interval beyond the maximum that clients accept.
     #[inline]
-    pub fn choose(self, stale: bool, random: u32) -> u32 {
-        let interval = if stale { self.stale } else { self.normal };
-        let spread = u64::from(interval / 10);
+    pub fn choose(self, freshness: Freshness, random: u32) -> u32 {
+        let (interval, spread) = match freshness {
+            Freshness::Fresh => (self.normal, self.normal / 10),
+            Freshness::Stale => (self.stale, self.stale / 10),
+            Freshness::StaleEmpty => {
+                let retry = (self.normal / RETRY_DIVISOR).max(MIN_RETRY_INTERVAL).min(self.normal.div_ceil(2));
+                (retry, retry / 4)
+            }
+        };
+        let spread = u64::from(spread);
         let offset = (u64::from(random) * (2 * spread + 1)) >> 32;
         let jittered = (u64::from(interval) - spread + offset).try_into().unwrap_or(u32::MAX);
         jittered.min(interval.max(MAX_INTERVAL))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_stale_reply_has_short_interval() {
+        for (normal, range) in [(1800, [90, 150]), (3600, [180, 300]), (300, [23, 37]), (8, [3, 5]), (1, [1, 1])] {
+            let intervals = AnnounceIntervals::new(normal, 7200);
+            assert_eq!([0, u32::MAX].map(|random| intervals.choose(Freshness::StaleEmpty, random)), range, "{normal}");
+        }
     }
 }

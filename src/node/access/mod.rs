@@ -22,6 +22,7 @@ pub(crate) use admission::{Admitted, RawAnnounce};
 use arc_swap::{ArcSwap, Guard};
 pub(crate) use client_stats::ClientStats;
 pub use emergency::Emergency;
+pub use interval::Freshness;
 use ipnet::IpNet;
 pub(crate) use layered_hashes::LayeredHashes;
 pub(crate) use list_file::ListError;

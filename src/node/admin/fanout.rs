@@ -17,7 +17,10 @@ use tokio::sync::Mutex;
 
 use super::context::Context;
 
+/// Timeout for a remote node, before the allowance for its link.
 const REMOTE_TIMEOUT: Duration = Duration::from_millis(250);
+/// Ends a query before the API client times out, so that one bad link cannot hide the other nodes.
+const MAX_REMOTE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for a node's own threads. It is shorter than [`REMOTE_TIMEOUT`] to leave time for the reply.
 pub(super) const LOCAL_TIMEOUT: Duration = Duration::from_millis(150);
 const DEFAULT_TTL: Duration = Duration::from_millis(500);
@@ -80,9 +83,19 @@ pub(super) async fn query_members<T: DeserializeOwned>(
     join_all(requests).await
 }
 
+fn timeout(link: &Link) -> Duration {
+    link.timeout(REMOTE_TIMEOUT).min(MAX_REMOTE_TIMEOUT)
+}
+
+/// Returns how long [`query_members`] may wait for the most distant member.
+pub(super) fn max_timeout(context: &Context) -> Duration {
+    let Some(view) = &context.cluster else { return Duration::ZERO };
+    view.links.all().iter().map(|link| timeout(link)).max().unwrap_or_default()
+}
+
 /// Uses the bulk connection, which has no circuit breaker, so that a slow report cannot divert announces.
 async fn query<T: DeserializeOwned>(link: &Link, request: &ReportRequest) -> Result<T, ReportError> {
-    match link.call(Class::Bulk, request, REMOTE_TIMEOUT).await {
+    match link.call(Class::Bulk, request, timeout(link)).await {
         Ok(report) if report.len() <= MAX_REPORT_BYTES => {
             rpc::decode(&report).map_err(|_| ReportError::UnexpectedReply)
         }
@@ -95,7 +108,7 @@ async fn query<T: DeserializeOwned>(link: &Link, request: &ReportRequest) -> Res
 pub(super) async fn scrape(context: &Context, node: &str, family: Family, info_hash: &InfoHash) -> Option<[u32; 4]> {
     let link = context.cluster.as_ref()?.links.link(&NodeId::from(node))?;
     let request = TrackerRequest::Scrape { v6: family == Family::V6, info_hashes: ByteBuf::from(info_hash.0) };
-    match link.call(Class::Bulk, &request, REMOTE_TIMEOUT).await {
+    match link.call(Class::Bulk, &request, timeout(&link)).await {
         Ok(TrackerReply::Counts(counts)) => counts.first().copied(),
         _ => None,
     }

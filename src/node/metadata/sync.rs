@@ -22,7 +22,10 @@ use crate::workers::{Workers, run_blocking};
 const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Coalesces the digests of a burst of writes.
 const MIN_DIGEST_INTERVAL: Duration = Duration::from_millis(10);
+/// Time that a node may take to serve a request, not counting the transfer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Enough for a full page at 9 kB/s. A dead connection or a stalled disk fails the request much sooner.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(300);
 const MAX_PAGE_RETRIES: usize = 5;
 const PAGE_RETRY_DELAY: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -51,6 +54,10 @@ pub enum MetadataReply {
 impl Request for MetadataRequest {
     const SERVICE: ServiceId = ServiceId(3);
     type Reply = MetadataReply;
+
+    fn size_hint(&self) -> usize {
+        if matches!(self, Self::Digests(_)) { 0 } else { 100_000 }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -96,7 +103,7 @@ impl MetadataService {
         loop {
             let digests = self.metadata.tables.iter().map(|(name, table)| ((*name).to_owned(), table.digest()));
             let request = MetadataRequest::Digests(digests.collect());
-            links.all().iter().for_each(|link| link.notify(Class::Bulk, &request, REQUEST_TIMEOUT));
+            links.all().iter().for_each(|link| link.notify(Class::Bulk, &request, link.timeout(REQUEST_TIMEOUT)));
             sleep(MIN_DIGEST_INTERVAL).await;
             let _ = timeout(DIGEST_INTERVAL - MIN_DIGEST_INTERVAL, self.metadata.shared.changed.notified()).await;
         }
@@ -144,10 +151,13 @@ impl Service for MetadataService {
             return reply.send(&MetadataReply::Done, true);
         }
         let metadata = self.metadata.clone();
-        tokio::task::spawn_blocking(move || match read(&metadata, &request) {
-            Ok(page) => reply.send(&page, true),
-            Err(MetadataError::Malformed) => reply.reject(RejectReason::Malformed),
-            Err(_) => reply.reject(RejectReason::Overloaded),
+        let page = tokio::task::spawn_blocking(move || read(&metadata, &request));
+        tokio::spawn(async move {
+            match timeout(REQUEST_TIMEOUT, page).await {
+                Ok(Ok(Ok(page))) => reply.send(&page, true),
+                Ok(Ok(Err(MetadataError::Malformed))) => reply.reject(RejectReason::Malformed),
+                _ => reply.reject(RejectReason::Overloaded),
+            }
         });
     }
 }
@@ -175,13 +185,13 @@ impl Remote for Link {
         if let MetadataRequest::Changes { after: Some(_), .. } | MetadataRequest::Rows { after: Some(_), .. } = request
         {
             for _ in 0..MAX_PAGE_RETRIES {
-                if let Ok(reply) = self.call(Class::Bulk, &request, REQUEST_TIMEOUT).await {
+                if let Ok(reply) = self.call(Class::Bulk, &request, PAGE_TIMEOUT).await {
                     return Ok(reply);
                 }
                 sleep(PAGE_RETRY_DELAY).await;
             }
         }
-        Ok(self.call(Class::Bulk, &request, REQUEST_TIMEOUT).await?)
+        Ok(self.call(Class::Bulk, &request, PAGE_TIMEOUT).await?)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use arc_swap::Guard;
 use tidings_cluster::NodeIndex;
@@ -10,8 +11,9 @@ use tidings_common::telemetry::trace::{BatchTimes, RequestTrace};
 use tidings_protocol::{Announce, AnnounceReply, Source};
 use tokio::sync::oneshot;
 
+use super::budget::{Budget, MAX_TIMEOUTS, max_extension};
 use super::forward::Forwarding;
-use super::{FORWARD_BUDGET_FACTOR, OWNER_TIMEOUT, Router, Unavailable, receive};
+use super::{OWNER_TIMEOUT, Router, Unavailable, receive};
 use crate::net::outbox::Outbox;
 use crate::partition::{
     AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerHandle, OwnerIndex, OwnerMessage, Route, Routes, TracedReply,
@@ -155,7 +157,9 @@ impl Router {
                         _ => forwarding.answer_stale(),
                     }
                     // The last attempt may fall back to a local owner.
-                    cluster.request_timeout * FORWARD_BUDGET_FACTOR + OWNER_TIMEOUT
+                    cluster.request_timeout * MAX_TIMEOUTS
+                        + max_extension(routes, self.owners.partition(hash))
+                        + OWNER_TIMEOUT
                 }
                 // A standalone node has only local destinations.
                 _ => return Err(Unavailable),
@@ -168,15 +172,22 @@ impl Router {
         Ok((reply, trace))
     }
 
-    /// Sends announces to local owners, and returns the number shed.
-    pub(super) fn send_to_owners(&self, requests: Vec<AnnounceRequest>, times: BatchTimes) -> usize {
-        let groups = self.owners.group_by_owner(requests, |request| request.hash);
-        groups.map(|(owner, requests)| self.send_to_owner(Some(&owner), requests, times)).sum()
+    /// Sends announces that could not be forwarded to local owners.
+    pub(super) fn send_to_owners(&self, requests: Vec<AnnounceRequest>, times: BatchTimes, budget: &Budget) {
+        let (due, until) = (budget.due(), times.received + self.max_age() + budget.extension());
+        for (owner, requests) in self.owners.group_by_owner(requests, |request| request.hash) {
+            self.send_batch(Some(&owner), AnnounceBatch { requests, times, due, until, remote: None });
+        }
     }
 
     fn send_to_owner(&self, owner: Option<&OwnerHandle>, requests: Vec<AnnounceRequest>, times: BatchTimes) -> usize {
-        let count = requests.len();
-        let batch = AnnounceBatch { requests, times, until: times.received + self.max_age(), remote: None };
+        let until = times.received + self.max_age();
+        self.send_batch(owner, AnnounceBatch { requests, times, due: Duration::MAX, until, remote: None })
+    }
+
+    /// Returns the number of announces shed.
+    fn send_batch(&self, owner: Option<&OwnerHandle>, batch: AnnounceBatch) -> usize {
+        let count = batch.requests.len();
         if owner.is_some_and(|owner| owner.send(OwnerMessage::Announces(batch)).is_ok()) {
             return 0;
         }

@@ -14,8 +14,10 @@ use tidings_common::telemetry::trace::names::span;
 use tidings_common::telemetry::trace::{BatchTimes, ErrorType, ReplySource, Transport, Unsampled};
 use tidings_protocol::Source;
 
+use super::budget::{Budget, allowance};
 use super::stale::SwarmReply;
 use super::{ClusterRouting, Router};
+use crate::access::Freshness;
 use crate::net::outbox::Outbox;
 use crate::partition::{AnnounceReplyTo, AnnounceRequest, ReplyData, ReplyWriter, Route, Routes};
 
@@ -28,6 +30,7 @@ pub(super) struct Forwarding {
     /// `None` if the batch has no UDP announces.
     outbox: Option<Arc<Outbox>>,
     times: BatchTimes,
+    budget: Budget,
     /// Nodes already tried. Stored by ID, because a retry may use a newer routing table.
     tried: Vec<NodeId>,
 }
@@ -42,7 +45,8 @@ impl Forwarding {
     ) -> Option<Self> {
         let cluster = router.cluster.clone()?;
         let requests = requests.into_iter().map(Some).collect();
-        Some(Self { router: router.clone(), cluster, requests, outbox, times, tried: Vec::new() })
+        let budget = Budget::new(cluster.request_timeout, times.received);
+        Some(Self { router: router.clone(), cluster, requests, outbox, times, budget, tried: Vec::new() })
     }
 
     /// Creates the retry of a subset of this batch.
@@ -53,6 +57,7 @@ impl Forwarding {
             requests: requests.into_iter().map(Some).collect(),
             outbox: self.outbox.clone(),
             times: self.times,
+            budget: self.budget,
             tried: self.tried.clone(),
         }
     }
@@ -60,14 +65,14 @@ impl Forwarding {
     pub(super) fn send(mut self, routes: &Routes, node: NodeIndex) {
         // Read the clock once: an earlier pause exhausts the time budget, and the receiver detects a later pause.
         let now = self.cluster.clock.uptime();
-        let (Some(timeout), Some(remote)) = (self.cluster.time_left(self.times.received, now), routes.remote(node))
-        else {
+        let (Some(base), Some(remote)) = (self.budget.remaining(now), routes.remote(node)) else {
             return self.answer_stale();
         };
+        let timeout = self.budget.attempt(base, allowance(&remote.link));
         self.cluster.count_forwarded(routes, node, self.requests.len(), !self.tried.is_empty());
         self.tried.push(remote.link.target().id.clone());
 
-        let mut packed = announces::begin(self.cluster.sent(now), self.requests.len());
+        let mut packed = announces::begin(self.cluster.sent(self.times.received, now), self.requests.len());
         let mut spans = Vec::new();
         for (index, request) in self.requests.iter_mut().flatten().enumerate() {
             announces::push_announce(&mut packed, &request.announce);
@@ -91,7 +96,7 @@ impl Forwarding {
         }
         let routes = self.cluster.routes.load();
         let NextHops { by_node, here, no_holder } = NextHops::choose(&self.router, &routes, left, &self.tried);
-        self.router.send_to_owners(here, self.times);
+        self.router.send_to_owners(here, self.times, &self.budget);
         for (node, requests) in by_node {
             self.continued(requests).send(&routes, node);
         }
@@ -105,7 +110,7 @@ impl Forwarding {
     pub(super) fn answer_stale(mut self) {
         let now = self.cluster.clock.uptime();
         // This node was paused. The client has retried elsewhere, and may have sent newer announces there.
-        if now.saturating_sub(self.times.received) > self.router.max_age() {
+        if now.saturating_sub(self.times.received) > self.router.max_age() + self.budget.extension() {
             self.cluster.announce_metrics.count_late(self.requests.iter().flatten());
             return;
         }
@@ -125,13 +130,13 @@ impl Forwarding {
                 here.push(request);
                 continue;
             };
-            let interval = intervals.choose(true, rand::random());
+            let interval = intervals.choose(Freshness::of(true, &announce, &peers), rand::random());
             request.answer(&ReplyData { counts, peers: &peers, interval, from: ReplySource::Cache }, &mut out);
             let (source, reply_to, trace) = (Source::Stale, AnnounceReplyTo::Answered, None);
             here.push(AnnounceRequest { announce, hash, source, reply_to, trace });
         }
         out.finish(None, self.times, &self.cluster.announce_metrics, &self.cluster.traces);
-        self.router.send_to_owners(here, self.times);
+        self.router.send_to_owners(here, self.times, &self.budget);
     }
 
     /// Relays one part of the remote node's reply to the clients.
@@ -153,7 +158,7 @@ impl Forwarding {
             if let Some(trace) = &mut request.trace {
                 trace.end_call(None);
             }
-            let interval = intervals.choose(false, rand::random());
+            let interval = intervals.choose(Freshness::Fresh, rand::random());
             let from = ReplySource::Remote;
             request.answer(&ReplyData { counts: reply.counts, peers: reply.peers, interval, from }, &mut out);
         }

@@ -1,6 +1,6 @@
-//! Detects forwarded requests that were delayed by a pause of this node.
+//! Measures how long a forwarded request was delayed by retransmissions or by a pause of this node.
 //!
-//! The sender has already retried them elsewhere, and applying them could override the client's newer announces.
+//! Its clients may have sent newer announces elsewhere in the meantime, which it must not override.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -43,8 +43,10 @@ struct LateStreak {
 }
 
 impl Lateness {
-    /// Returns whether a request was delayed by more than `limit`.
-    pub(crate) fn is_late(&self, from: &NodeId, sent: Sent, now: Duration, limit: Duration) -> bool {
+    /// Returns how much longer a request took than the fastest ones from its sender.
+    ///
+    /// A steady delay above `limit` is attributed to the sender's clock, and becomes the new baseline.
+    pub(crate) fn delay(&self, from: &NodeId, sent: Sent, now: Duration, limit: Duration) -> Duration {
         let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
         let difference = millis(now).saturating_sub_unsigned(sent.millis);
         let mut nodes = self.nodes.lock();
@@ -55,22 +57,23 @@ impl Lateness {
                 sender.min_difference = difference.min(sender.min_difference.saturating_add(drift));
                 sender.at = now;
             }
-            return sender.is_late(difference, [now, Duration::from_millis(sent.millis)], millis(limit));
+            sender.track_streak(difference, [now, Duration::from_millis(sent.millis)], millis(limit));
+            return Duration::from_millis(difference.abs_diff(sender.min_difference));
         }
         nodes.insert(
             from.clone(),
             SenderClock { incarnation: sent.incarnation, min_difference: difference, at: now, late: None },
         );
-        false
+        Duration::ZERO
     }
 }
 
 impl SenderClock {
-    /// `uptimes` holds the local and sender uptime.
-    fn is_late(&mut self, difference: i64, uptimes: [Duration; 2], limit: i64) -> bool {
+    /// Rebases after a long run of late requests. `uptimes` holds the local and sender uptime.
+    fn track_streak(&mut self, difference: i64, uptimes: [Duration; 2], limit: i64) {
         if difference.saturating_sub(self.min_difference) <= limit {
             self.late = None;
-            return false;
+            return;
         }
         // The delay shrinks as a backlog drains, but stays constant if the sender's clock lost time.
         let late = match &mut self.late {
@@ -82,12 +85,11 @@ impl SenderClock {
             late.stepped = uptimes;
         }
         if late.steps < REBASE_STEPS {
-            return true;
+            return;
         }
         self.min_difference = late.difference.min(difference);
         self.at = uptimes[0];
         self.late = None;
-        difference.saturating_sub(self.min_difference) > limit
     }
 }
 
@@ -98,7 +100,8 @@ mod tests {
     const LIMIT: Duration = Duration::from_millis(250);
 
     fn late(lateness: &Lateness, sent: u64, now: u64) -> bool {
-        lateness.is_late(&"a".into(), Sent { incarnation: 1, millis: sent }, Duration::from_millis(now), LIMIT)
+        let sent = Sent { incarnation: 1, millis: sent, age_millis: 0 };
+        lateness.delay(&"a".into(), sent, Duration::from_millis(now), LIMIT) > LIMIT
     }
 
     #[test]
@@ -145,7 +148,7 @@ mod tests {
     fn new_incarnation_resets_baseline() {
         let lateness = Lateness::default();
         assert!(!late(&lateness, 1_000_000, 50_000));
-        let restarted = Sent { incarnation: 2, millis: 5 };
-        assert!(!lateness.is_late(&"a".into(), restarted, Duration::from_secs(60), LIMIT));
+        let restarted = Sent { incarnation: 2, millis: 5, age_millis: 0 };
+        assert!(lateness.delay(&"a".into(), restarted, Duration::from_secs(60), LIMIT).is_zero());
     }
 }

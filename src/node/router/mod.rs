@@ -3,6 +3,7 @@
 //! On timeout, a request fails over to the next holder, first within the region and then in other regions. As a last
 //! resort, this node replies from stale local data.
 
+mod budget;
 mod dispatch;
 mod forward;
 mod full_scrape;
@@ -35,13 +36,11 @@ use tokio::time::timeout;
 use crate::access::Emergency;
 use crate::net::yield_once;
 use crate::partition::{
-    AnnounceMetrics, Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, Routes, SharedRoutes,
+    AnnounceMetrics, Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, Route, Routes, SharedRoutes,
 };
 
 /// Timeout for requests to a local owner.
 pub(crate) const OWNER_TIMEOUT: Duration = Duration::from_millis(250);
-/// Total time budget for forwarding a request, as a multiple of the RPC timeout. The client then gets a stale reply.
-const FORWARD_BUDGET_FACTOR: u32 = 2;
 
 /// Older announces are dropped: this node was paused, and the client has retried elsewhere.
 const MAX_AGE: Duration = Duration::from_secs(1);
@@ -58,7 +57,7 @@ pub struct ClusterRouting {
     /// The incarnation of this node.
     pub incarnation: u64,
     pub routes: SharedRoutes,
-    /// Timeout for one request to a remote node.
+    /// Timeout for one request to a remote node, before the allowance for its link.
     pub request_timeout: Duration,
     /// Recent replies from remote nodes, served when no holder is reachable.
     pub stale: StaleCache,
@@ -154,7 +153,14 @@ impl Router {
         self.cluster.as_ref().map(|cluster| cluster.routes.load())
     }
 
-    /// Maximum time between receiving and applying an announce.
+    /// Returns the most that distant holders can add to the latency of an announce. Zero if this node serves it.
+    pub(crate) fn distance_allowance(&self, info_hash: &InfoHash) -> Duration {
+        let partition = self.owners.partition(self.owners.hash(info_hash));
+        let routes = self.routes().filter(|routes| matches!(routes.next(partition, &[]), Route::Node(..)));
+        routes.map_or(Duration::ZERO, |routes| budget::max_extension(&routes, partition))
+    }
+
+    /// Maximum time between receiving and applying an announce, not counting attempts on long links.
     fn max_age(&self) -> Duration {
         self.cluster.as_ref().map_or(MAX_AGE, |cluster| MAX_AGE.max(cluster.request_timeout * MAX_AGE_FACTOR))
     }
@@ -169,18 +175,11 @@ impl Router {
 }
 
 impl ClusterRouting {
-    /// Returns the timeout for the next attempt, or `None` if the time budget is spent. Both arguments are uptimes.
-    fn time_left(&self, received: Duration, now: Duration) -> Option<Duration> {
-        let spent = now.saturating_sub(received);
-        let left = (self.request_timeout * FORWARD_BUDGET_FACTOR).saturating_sub(spent).min(self.request_timeout);
-        // No node can reply in under a millisecond.
-        (left >= Duration::from_millis(1)).then_some(left)
-    }
-
-    /// Returns the send timestamp from which the receiver detects late requests.
-    fn sent(&self, now: Duration) -> Sent {
+    /// Returns the timestamps from which the receiver detects late requests. Both arguments are uptimes.
+    fn sent(&self, received: Duration, now: Duration) -> Sent {
         let millis = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-        Sent { incarnation: self.incarnation, millis }
+        let age_millis = u16::try_from(now.as_millis().saturating_sub(received.as_millis())).unwrap_or(u16::MAX);
+        Sent { incarnation: self.incarnation, millis, age_millis }
     }
 
     fn count_forwarded(&self, routes: &Routes, node: NodeIndex, announces: usize, is_retry: bool) {

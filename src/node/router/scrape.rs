@@ -1,10 +1,11 @@
 //! Scrapes, fanned out to local owners and remote nodes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidings_cluster::link::Class;
+use tidings_cluster::link::{Class, Link};
 use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
 use tidings_cluster::{NodeId, NodeIndex};
 use tidings_common::config::Replicate;
@@ -12,8 +13,9 @@ use tidings_protocol::{Counts, Family, InfoHash};
 use tidings_swarm::SwarmKey;
 use tokio::sync::oneshot;
 
+use super::budget::{Budget, allowance};
 use super::{ClusterRouting, OWNER_TIMEOUT, Router, Unavailable, receive};
-use crate::partition::{OwnerMessage, Route, Routes};
+use crate::partition::{OwnerMessage, Route};
 
 /// A requested swarm and its index in the scrape.
 type ScrapeItem = (usize, SwarmKey);
@@ -63,7 +65,8 @@ impl Router {
                 }
             }
             for (node, swarms) in by_node {
-                calls.extend(scrape_node(&routes, node, family, swarms, cluster.request_timeout));
+                let Some(link) = routes.remote(node).map(|remote| &remote.link) else { continue };
+                calls.push(scrape_node(link.clone(), family, swarms, link.timeout(cluster.request_timeout)));
             }
         }
         let own = counts.to_vec();
@@ -82,8 +85,9 @@ impl Router {
         mut pending: Vec<ScrapeItem>,
         counts: &mut [Counts],
     ) -> Vec<ScrapeItem> {
-        let (mut here, mut tried, began) = (Vec::new(), Vec::new(), cluster.clock.uptime());
-        while let Some(timeout) = cluster.time_left(began, cluster.clock.uptime()).filter(|_| !pending.is_empty()) {
+        let (mut here, mut tried) = (Vec::new(), Vec::new());
+        let mut budget = Budget::new(cluster.request_timeout, cluster.clock.uptime());
+        while let Some(base) = budget.remaining(cluster.clock.uptime()).filter(|_| !pending.is_empty()) {
             let mut by_node: BTreeMap<NodeIndex, Vec<ScrapeItem>> = BTreeMap::new();
             let mut calls = Vec::new();
             {
@@ -95,7 +99,8 @@ impl Router {
                     }
                 }
                 for (node, swarms) in by_node {
-                    calls.extend(scrape_node(&routes, node, family, swarms, timeout));
+                    let Some(link) = routes.remote(node).map(|remote| &remote.link) else { continue };
+                    calls.push(scrape_node(link.clone(), family, swarms, budget.attempt(base, allowance(link))));
                 }
             }
             for (node, swarms, received) in join_all(calls).await {
@@ -137,28 +142,24 @@ impl Router {
     }
 }
 
-/// Scrapes a remote node. The future yields no counts if the request fails.
-fn scrape_node(
-    routes: &Routes,
-    node: NodeIndex,
+/// Scrapes a remote node. Returns no counts if the request fails.
+async fn scrape_node(
+    link: Arc<Link>,
     family: Family,
     swarms: Vec<ScrapeItem>,
     timeout: Duration,
-) -> Option<impl Future<Output = (NodeId, Vec<ScrapeItem>, Option<Vec<Counts>>)> + use<>> {
-    let link = routes.remote(node)?.link.clone();
+) -> (NodeId, Vec<ScrapeItem>, Option<Vec<Counts>>) {
     let info_hashes: Vec<u8> = swarms.iter().flat_map(|(_, key)| key.info_hash.0).collect();
     let request = TrackerRequest::Scrape { v6: family == Family::V6, info_hashes: info_hashes.into() };
-    Some(async move {
-        let received = match link.call(Class::Request, &request, timeout).await {
-            Ok(TrackerReply::Counts(received)) if received.len() == swarms.len() => Some(received),
-            _ => None,
-        };
-        let counts = |[seeders, leechers, partial_seeds, completed]: [u32; 4]| Counts {
-            seeders,
-            leechers,
-            partial_seeds,
-            completed,
-        };
-        (link.target().id.clone(), swarms, received.map(|received| received.into_iter().map(counts).collect()))
-    })
+    let received = match link.call(Class::Request, &request, timeout).await {
+        Ok(TrackerReply::Counts(received)) if received.len() == swarms.len() => Some(received),
+        _ => None,
+    };
+    let counts = |[seeders, leechers, partial_seeds, completed]: [u32; 4]| Counts {
+        seeders,
+        leechers,
+        partial_seeds,
+        completed,
+    };
+    (link.target().id.clone(), swarms, received.map(|received| received.into_iter().map(counts).collect()))
 }

@@ -1,6 +1,7 @@
 //! The tracker and replication RPC services, which serve other nodes from the local owners.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use ractor::ActorRef;
 use tidings_cluster::NodeId;
@@ -16,8 +17,7 @@ use tidings_swarm::Partition;
 
 use super::lateness::Lateness;
 use super::{ClusterRouting, Router};
-use crate::partition::anti_entropy::chunk::Chunk;
-use crate::partition::anti_entropy::digest::Window;
+use crate::partition::anti_entropy::source;
 use crate::partition::{
     AnnounceBatch, AnnounceReplyTo, AnnounceRequest, ManagerMessage, OwnerMessage, PartialReplies, RemoteBatch,
     serving, summary,
@@ -62,13 +62,16 @@ impl TrackerService {
         let Ok((sent, announces)) = announces::announces(packed) else { return reply.reject(RejectReason::Malformed) };
         let now = cluster.clock.uptime();
         let mut traces = OpenTraces::start(cluster, &reply);
-        if self.lateness.is_late(from, sent, now, cluster.request_timeout) {
+        let routes = cluster.routes.load();
+        let delay = self.lateness.delay(from, sent, now, cluster.request_timeout);
+        // The link back to the sender has the same round trip, and so tells how long the sender waits.
+        let sender = routes.table.index_of(from).and_then(|node| routes.remote(node));
+        if delay > sender.map_or(cluster.request_timeout, |sender| sender.link.timeout(cluster.request_timeout)) {
             traces.fail(ErrorType::Late);
             return reply.reject(RejectReason::Overloaded);
         }
 
         let owners = &self.router.owners;
-        let routes = cluster.routes.load();
         let requests = announces.iter().enumerate().filter_map(|(index, announce)| {
             let (index, hash) = (index as u16, owners.hash(&announce.info_hash));
             let partition = owners.partition(hash);
@@ -91,10 +94,11 @@ impl TrackerService {
 
         let remote = RemoteBatch { replies: PartialReplies::new(reply, groups.len()) };
         let until = now + cluster.request_timeout;
+        let due = until.saturating_sub(delay + Duration::from_millis(sent.age_millis.into()));
         let times = BatchTimes { received: now, dispatched: now, began: now };
         for (owner, requests) in groups {
             let count = requests.len() as u64;
-            let batch = AnnounceBatch { requests, times, until, remote: Some(remote.clone()) };
+            let batch = AnnounceBatch { requests, times, due, until, remote: Some(remote.clone()) };
             // An overloaded owner sends an empty part.
             if self.router.send(&owner, OwnerMessage::Announces(batch)).is_ok() {
                 cluster.metrics.served.fetch_add(count, Relaxed);
@@ -179,25 +183,15 @@ impl Service for ReplicationService {
                     }
                 });
             }
-            ReplicationRequest::Digest { partition, .. } | ReplicationRequest::Fetch { partition, .. }
-                if !self.may_pull(cluster, partition, from) =>
-            {
+            ReplicationRequest::Pull(partition, _) if !self.may_pull(cluster, partition, from) => {
                 reply.reject(RejectReason::NotHeld);
             }
-            ReplicationRequest::Digest { partition, from, to } => {
+            ReplicationRequest::Pull(partition, request) => {
+                let copy = serving::OwnedCopy { partition, owners, clock: cluster.clock.clone(), shareable_only };
+                let backlogged = cluster.routes.load().is_backlogged(from);
                 tokio::spawn(async move {
-                    match serving::digest(&owners, partition, Window { from, to }, shareable_only).await {
-                        Some(digest) => reply.send(&ReplicationReply::Digest(digest), true),
-                        None => reply.reject(RejectReason::Overloaded),
-                    }
-                });
-            }
-            ReplicationRequest::Fetch { partition, buckets, cursor } => {
-                tokio::spawn(async move {
-                    match serving::chunk(&owners, partition, buckets, cursor.into_vec(), shareable_only).await {
-                        Ok(Chunk { batch, next }) => {
-                            reply.send(&ReplicationReply::Chunk { records: batch.into(), next: next.into() }, true);
-                        }
+                    match source::serve(&copy, request).await {
+                        Ok(served) => reply.send(&ReplicationReply::Pull { reply: served, backlogged }, true),
                         Err(reason) => reply.reject(reason),
                     }
                 });

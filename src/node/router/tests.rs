@@ -167,7 +167,7 @@ async fn forwarded_announces_count_as_shed_or_served() {
     let a = testing::start(testing::config("a"), services(&router)).await;
     let (b, _) = node("b").await;
     testing::connect(&b, &[("a", &a)]).await;
-    let mut packed = announces::begin(Sent { incarnation: 1, millis: 0 }, 3);
+    let mut packed = announces::begin(Sent { incarnation: 1, millis: 0, age_millis: 0 }, 3);
     (0..3).for_each(|_| announces::push_announce(&mut packed, &announce()));
     let request = TrackerRequest::Announces(packed.into());
     let cluster = router.cluster.as_ref().unwrap();

@@ -13,7 +13,7 @@ use crate::admin::fanout::{self, MemberReport, ReportError, ReportRequest};
 use crate::admin::response::ok;
 use crate::admin::state::AdminState;
 
-/// List all nodes with their summaries. Nodes that take longer than 250 ms are listed as not responding.
+/// List all nodes with their summaries. Nodes that time out are listed as not responding.
 #[utoipa::path(get, path = "/api/v1/nodes", responses((status = OK, body = NodesReport)))]
 pub(super) async fn list_nodes(State(state): State<Arc<AdminState>>) -> Response {
     ok(&*state.nodes().await)
@@ -38,6 +38,7 @@ pub(crate) async fn gather(context: &Context) -> NodesReport {
     NodesReport {
         node: own.id.clone(),
         time_unix_millis: context.clock.now().wall_millis,
+        timeout_millis: fanout::max_timeout(context).as_millis() as u64,
         partitions: context.settings.cluster.partitions,
         warnings: warnings::evaluate(&nodes),
         nodes,

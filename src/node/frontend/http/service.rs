@@ -24,7 +24,7 @@ use super::context::HttpContext;
 use super::failure::Failure;
 use super::forwarded::ProxyHeaderError;
 use super::metrics::{HttpAction, HttpOutcome};
-use crate::access::{Admission, ClientRequest, Operation, RawAnnounce};
+use crate::access::{Admission, ClientRequest, Freshness, Operation, RawAnnounce};
 use crate::frontend::unbatched::UnbatchedAnnounce;
 use crate::router;
 
@@ -208,10 +208,13 @@ impl Session {
 
         let mut out = Vec::new();
         let stale = reply.stale;
+        let freshness = Freshness::of(stale, &announce, &reply.peers.compact);
+        let interval = access.emergency().intervals(received).choose(freshness, random());
         let reply = bencode::AnnounceReply {
             counts: reply.counts,
-            interval: access.emergency().intervals(received).choose(stale, random()),
-            min_interval: options.min_interval,
+            interval,
+            // Clients wait for the longer of the two.
+            min_interval: options.min_interval.min(interval),
             external_ip: Some(external_ip),
             peers: &reply.peers,
             compact: query.compact,

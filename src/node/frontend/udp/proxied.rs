@@ -22,6 +22,7 @@ use tokio::time::sleep;
 use super::context::UdpContext;
 use super::handler::{Disposition, Handler, MAX_REQUEST_BYTES, PendingAnnounce};
 use super::metrics::{BatchCounts, UdpOutcome};
+use crate::access::Freshness;
 use crate::frontend::unbatched::UnbatchedAnnounce;
 use crate::partition::AnnounceMetrics;
 use crate::router::Unavailable;
@@ -110,7 +111,8 @@ impl ProxiedFrontend {
                 let request =
                     UnbatchedAnnounce { router, traces, announce_metrics, transport, client, received, announce };
                 let (reply, trace) = request.route(trace).await?;
-                let interval = access.emergency().intervals(received).choose(reply.stale, rand::random());
+                let freshness = Freshness::of(reply.stale, &announce, &reply.peers.compact);
+                let interval = access.emergency().intervals(received).choose(freshness, rand::random());
                 udp::write_announce(out, transaction_id, interval, &reply.counts);
                 out.extend_from_slice(&reply.peers.compact);
                 return Ok(trace);

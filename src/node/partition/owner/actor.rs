@@ -17,15 +17,17 @@ use tidings_protocol::{Counts, Family, Source, udp};
 use tidings_swarm::{AddressFamily, HlcTime, KeyedHash, PartitionCount, Quota, Second, Store};
 
 use super::backlog::Backlog;
+use super::clock_history::ClockHistory;
 use super::handle::OwnerStatus;
 use super::message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage};
 use super::metrics::AnnounceMetrics;
 use super::partitions::Partitions;
 use super::reply::{PendingAcks, ReplyContext, ReplyData, ReplyWriter, trace_slow};
 use super::sweep::Sweep;
-use crate::access::Emergency;
+use crate::access::{Emergency, Freshness};
 use crate::net::outbox::Outbox;
 use crate::partition::replication::{Cause, CrossRegion, RecordChange, Replication};
+use crate::partition::snapshot::ChangeLog;
 
 /// Configuration and services shared by all owners of a node.
 pub struct OwnerContext {
@@ -72,6 +74,7 @@ pub(crate) struct OwnerState {
     /// Deltas buffered for other regions.
     cross_region: CrossRegion,
     backlog: Backlog,
+    clock_history: ClockHistory,
     sweep: Sweep,
 }
 
@@ -91,6 +94,8 @@ impl Actor for Owner {
         if common.replication.is_some() {
             partitions.v4.keep_all_stops();
             partitions.v6.keep_all_stops();
+            partitions.v4.enable_digests();
+            partitions.v6.enable_digests();
         }
         if common.replicate != Replicate::Full {
             partitions.v4.keep_in_region();
@@ -107,6 +112,7 @@ impl Actor for Owner {
             peers: Vec::new(),
             cross_region: CrossRegion::default(),
             backlog: Backlog::default(),
+ clock_history: ClockHistory::default(),
             sweep,
         })
     }
@@ -163,6 +169,7 @@ impl OwnerState {
 
     fn tick(&mut self, now: Now) {
         if let Some(replication) = &self.common.replication {
+self.clock_history.push(now.uptime, self.partitions.tick(now));
             self.backlog.tick(replication.is_stranded(), &mut self.partitions);
         }
         self.flush(now, PendingAcks::default());
@@ -187,10 +194,20 @@ struct Applied {
     changed: bool,
 }
 
+/// The time at which a batch is applied.
+#[derive(Clone, Copy)]
+struct WriteTime {
+    now: Now,
+    /// How far to backdate its stamps; see [`AnnounceBatch::due`].
+    overdue_millis: u64,
+    /// Lower bound on its stamps.
+    earliest: HlcTime,
+}
+
 /// Time and randomness for applying one announce.
 #[derive(Clone, Copy)]
 struct ApplyContext {
-    second: Second,
+    now: Now,
     stamp: HlcTime,
     random: u64,
 }
@@ -202,7 +219,9 @@ impl OwnerState {
             self.common.announce_metrics.count_late(batch.requests.iter());
             return batch.shed(ErrorType::Late);
         }
-        let AnnounceBatch { mut requests, times, remote, .. } = batch;
+        let AnnounceBatch { mut requests, times, due, remote, .. } = batch;
+let overdue_millis = now.uptime.as_millis().saturating_sub(due.as_millis()) as u64;
+let time = WriteTime { now, overdue_millis, earliest: self.clock_history.at(due) };
         self.prefetch(&requests);
         for at in self.partitions.sampler.sample(requests.len()) {
             self.partitions.busiest.count(requests[at].announce.info_hash, now.uptime);
@@ -221,13 +240,14 @@ impl OwnerState {
         let waits_for_replica =
             self.common.replication.as_ref().is_some_and(|replication| replication.waits_for_replica());
         for (request, &random) in requests.iter_mut().zip(&randoms) {
-            let interval = intervals.choose(request.source == Source::Stale, self.random.next_u32());
-            // Fast path: with no trace and no acknowledgement to wait for, write straight into the outbox.
+            let (is_stale, jitter) = (request.source == Source::Stale, self.random.next_u32());
+            // Fast path: a fresh reply with no trace and no acknowledgement to wait for goes straight into the outbox.
             if let (AnnounceReplyTo::Udp(client), Some(writer), None, false) =
-                (&request.reply_to, &mut out.udp, &request.trace, waits_for_replica)
+                (&request.reply_to, &mut out.udp, &request.trace, waits_for_replica || is_stale)
             {
+                let interval = intervals.choose(Freshness::Fresh, jitter);
                 writer.reply(client.socket, &client.endpoint, |out| {
-                    self.apply(request, now, random, out, |counts, out| {
+                    self.apply(request, time, random, out, |counts, out| {
                         udp::write_announce(out, client.transaction_id, interval, &counts);
                     });
                 });
@@ -236,7 +256,8 @@ impl OwnerState {
             }
             let mut request = request.take();
             peers.clear();
-            let Applied { counts, changed } = self.apply_traced(&mut request, now, random, &mut peers);
+            let Applied { counts, changed } = self.apply_traced(&mut request, time, random, &mut peers);
+            let interval = intervals.choose(Freshness::of(is_stale, &request.announce, &peers), jitter);
             let answer = ReplyData { counts, peers: &peers, interval, from: ReplySource::Local };
             match self.replica_to_wait_for(&request, changed) {
                 None => {
@@ -296,11 +317,17 @@ impl OwnerState {
     }
 
     /// [`OwnerState::apply`], with a span if the announce is traced.
-    fn apply_traced(&mut self, request: &mut AnnounceRequest, now: Now, random: u64, peers: &mut Vec<u8>) -> Applied {
+    fn apply_traced(
+        &mut self,
+        request: &mut AnnounceRequest,
+        time: WriteTime,
+        random: u64,
+        peers: &mut Vec<u8>,
+    ) -> Applied {
         if let Some(trace) = &mut request.trace {
             trace.steps().step_if(span::QUEUE, MIN_QUEUE_SPAN);
         }
-        let applied = self.apply(request, now, random, peers, |_, _| {});
+        let applied = self.apply(request, time, random, peers, |_, _| {});
         if let Some(trace) = &mut request.trace {
             let context = trace.steps().step(span::PARTITION);
             if applied.changed {
@@ -314,18 +341,18 @@ impl OwnerState {
     fn apply(
         &mut self,
         request: &AnnounceRequest,
-        now: Now,
+        WriteTime { now, overdue_millis, earliest }: WriteTime,
         random: u64,
         out: &mut Vec<u8>,
         head: impl FnOnce(Counts, &mut Vec<u8>),
     ) -> Applied {
-        let Partitions { v4, v6, changes, hlc, .. } = &mut self.partitions;
-        let moment =
-            ApplyContext { second: Second::new(now.uptime.as_secs()), stamp: hlc.tick(now.wall_millis), random };
+        let Partitions { v4, v6, changes, log, hlc, .. } = &mut self.partitions;
+        let stamp = hlc.tick(now.wall_millis).minus(overdue_millis).max(earliest);
+        let moment = ApplyContext { now, stamp, random };
         let changes = self.common.replication.is_some().then_some(changes);
         match request.announce.peer.family() {
-            Family::V4 => apply_to(v4, request, moment, out, head, changes.map(|changes| &mut changes.v4)),
-            Family::V6 => apply_to(v6, request, moment, out, head, changes.map(|changes| &mut changes.v6)),
+            Family::V4 => apply_to(v4, request, moment, out, head, log, changes.map(|changes| &mut changes.v4)),
+            Family::V6 => apply_to(v6, request, moment, out, head, log, changes.map(|changes| &mut changes.v6)),
         }
     }
 
@@ -344,9 +371,10 @@ fn prefetch_peers<F: AddressFamily>(store: &Store<F>, request: &AnnounceRequest,
 fn apply_to<F: AddressFamily>(
     store: &mut Store<F>,
     request: &AnnounceRequest,
-    ApplyContext { second, stamp, random }: ApplyContext,
+    ApplyContext { now, stamp, random }: ApplyContext,
     out: &mut Vec<u8>,
     head: impl FnOnce(Counts, &mut Vec<u8>),
+    log: &mut ChangeLog,
     changes: Option<&mut Vec<RecordChange<F>>>,
 ) -> Applied {
     let AnnounceRequest { announce, hash, .. } = request;
@@ -355,9 +383,13 @@ fn apply_to<F: AddressFamily>(
         head(Counts::default(), out);
         return Applied { counts: Counts::default(), changed: false };
     }
+    let second = Second::new(now.uptime.as_secs());
     let outcome = store.announce(*hash, announce, key, second, stamp);
     head(outcome.counts, out);
     store.select(&outcome, announce.num_want.into(), second, random, out);
+    if let Some(record) = outcome.change {
+        log.push(&announce.info_hash, outcome.counts.completed, &[record], now);
+    }
     let changed = match (changes, outcome.change) {
         (Some(changes), Some(record)) => {
             changes.push(RecordChange { hash: *hash, info_hash: announce.info_hash, record, forwarded: false });

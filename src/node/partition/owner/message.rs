@@ -76,6 +76,9 @@ pub struct AnnounceBatch {
     pub requests: Vec<AnnounceRequest>,
     /// Receive and dispatch times.
     pub times: BatchTimes,
+    /// Latest time to stamp the announces with, as an uptime. A batch that is applied later is backdated, so that it
+    /// loses to announces that overtook it.
+    pub due: Duration,
     /// Deadline for applying the batch, as an uptime. After it, the client or forwarding node has retried elsewhere,
     /// and a late announce could override a newer one.
     pub until: Duration,

@@ -74,13 +74,22 @@ impl TestOwner {
 
     /// Announces a peer, and returns the leecher count and peers of the reply.
     async fn announce(&self, number: u32, event: Event) -> (u32, Vec<PeerAddr>) {
+        self.announce_due(number, event, Duration::MAX).await
+    }
+
+    async fn announce_due(&self, number: u32, event: Event, due: Duration) -> (u32, Vec<PeerAddr>) {
         let (info_hash, peer) = (info_hash(1), PeerAddr::new((0x0a00_0000 + number).to_be_bytes().into(), 80));
         let announce = Announce { info_hash, peer, event, seeder: false, num_want: 50 };
         let (reply, receiver) = oneshot::channel();
         let (hash, reply_to) = (self.hash.info_hash(&info_hash), AnnounceReplyTo::Channel(reply));
         let request = AnnounceRequest { announce, hash, source: Source::Owner, reply_to, trace: None };
-        let batch =
-            AnnounceBatch { requests: vec![request], times: BatchTimes::default(), until: Duration::MAX, remote: None };
+        let batch = AnnounceBatch {
+            requests: vec![request],
+            times: BatchTimes::default(),
+            due,
+            until: Duration::MAX,
+            remote: None,
+        };
         self.handle.send(OwnerMessage::Announces(batch)).unwrap();
         let (reply, _) = receiver.await.unwrap();
         let peers = reply.peers.compact.chunks(6).map(|key| V4::peer(key.try_into().unwrap()));
@@ -93,6 +102,27 @@ impl TestOwner {
         let visit = OwnerMessage::Visit(Box::new(move |partitions, _| _ = reply.send(partitions.v4.totals().leechers)));
         self.handle.send_beyond_limit(visit).unwrap();
         receiver.await.unwrap()
+    }
+}
+
+#[tokio::test]
+async fn overdue_announces_take_effect_in_their_original_order() {
+    let owner = TestOwner::start(16).await;
+    owner.announce(1, Event::Started).await;
+    owner.advance(2);
+    owner.announce(1, Event::Stopped).await;
+    owner.announce(2, Event::Started).await;
+    owner.advance(2);
+    for (number, event, due, leechers) in [
+        (1, Event::Started, 1_000, 1),
+        (2, Event::Stopped, 1_999, 1),
+        (3, Event::Started, 1_000, 2),
+        (3, Event::Stopped, 1_000, 1),
+        (3, Event::Started, 1_000, 2),
+        (1, Event::Started, 2_001, 3),
+    ] {
+        let (count, _) = owner.announce_due(number, event, Duration::from_millis(due)).await;
+        assert_eq!(count, leechers, "{event:?} of peer {number}, due at {due} ms");
     }
 }
 

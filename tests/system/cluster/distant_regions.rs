@@ -1,0 +1,223 @@
+//! A gateway node whose only holder is on another continent, with default settings.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::thread::{scope, sleep};
+use std::time::Duration;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tidings_protocol::client::read_announce;
+use tidings_testkit::binary::binary;
+use tidings_testkit::cluster::Cluster;
+use tidings_testkit::delay_line::Wan;
+use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::http;
+use tidings_testkit::network::Network;
+use tidings_testkit::udp_client::{Announce, Client, STOPPED, leecher};
+use tidings_testkit::wait::{wait_for, wait_until};
+
+use super::acl;
+
+const GATEWAY: &str = "eu-1";
+const HOLDER: &str = "us-1";
+const SEEDER_PORT: u16 = 6000;
+
+fn start(network: Network) -> Cluster {
+    let mut cluster = Cluster::new(network, &[]);
+    let data_dir = |node| format!("node.data_dir=\"{}\"", acl::data_dir(&cluster, node).display());
+    let [holder_dir, gateway_dir] = [HOLDER, GATEWAY].map(data_dir);
+    cluster.start_node_with(HOLDER, &[holder_dir]);
+    cluster.start_node_with(GATEWAY, &[gateway_dir, "cluster.weight=0".into()]);
+    cluster.wait_ready_at(&[HOLDER]);
+    wait_until("the gateway node has a holder for every partition", || {
+        let report = cluster.get(GATEWAY, "/readyz").and_then(|text| serde_json::from_str::<Value>(&text).ok());
+        report.is_some_and(|report| report["ready"] == true) && cluster.status(GATEWAY)["under_replicated"] == 0
+    });
+    // Gossip reports the holder's partitions a few rounds after it has them.
+    sleep(Duration::from_secs(3));
+    cluster
+}
+
+fn admin(cluster: &Cluster, node: &str) -> SocketAddr {
+    SocketAddr::new(cluster.network.ip(node).into(), 7070)
+}
+
+/// Sends an authenticated admin API request from the node's own region.
+fn call(cluster: &Cluster, node: &str, request: &str, body: &str) -> Value {
+    let token = fs::read_to_string(acl::data_dir(cluster, node).join("admin-token")).unwrap();
+    let (token, length) = (token.trim(), body.len());
+    let headers =
+        format!("authorization: Bearer {token}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n");
+    let send = || http::send_with_body(admin(cluster, node), request, &headers, body.as_bytes());
+    let reply = cluster.network.enter(&node[..2], send).unwrap();
+    serde_json::from_slice(&reply.body).unwrap_or_else(|_| panic!("{request}: {}", reply.text()))
+}
+
+/// Creates a swarm with one seeder at the holder, so that the gateway node has no cached reply for it.
+fn seed(cluster: &Cluster) -> [u8; 20] {
+    let seeder = Announce { info_hash: rand::random(), left: 0, ..leecher(SEEDER_PORT) };
+    cluster.network.enter("us", || Client::new(cluster.announce(HOLDER)).announce(&seeder));
+    seeder.info_hash
+}
+
+fn has_seeder(peers: &[SocketAddr]) -> bool {
+    peers.iter().any(|peer| peer.port() == SEEDER_PORT)
+}
+
+/// Returns whether `field` is set for both nodes of a report.
+fn has_both_nodes(report: &Value, field: &str) -> bool {
+    report["nodes"].as_array().is_some_and(|nodes| nodes.iter().filter(|node| !node[field].is_null()).count() == 2)
+}
+
+/// A named request to the gateway node, which returns whether the reply was complete.
+type Check<'a> = (&'a str, &'a (dyn Fn() -> bool + Sync));
+
+fn check_replies_and_views(wan: Wan) {
+    let cluster = &start(Network::wan(&[("eu", "us", wan)]));
+    let gateway = cluster.announce(GATEWAY);
+    let get = |path: &str| call(cluster, GATEWAY, &format!("GET {path}"), "");
+    let top = || {
+        let mut command = cluster.network.command("eu", &binary());
+        let output = command.args(["top", "--json", "--admin", &admin(cluster, GATEWAY).to_string()]).output().unwrap();
+        serde_json::from_slice::<Value>(&output.stdout).unwrap_or_default()
+    };
+    let checks: &[Check<'_>] = &[
+        ("UDP announces", &|| {
+            has_seeder(&Client::new(gateway).announce(&Announce { info_hash: seed(cluster), ..leecher(7000) }).peers)
+        }),
+        ("HTTP announces", &|| has_seeder(&http::compact_peers(&http::announce(gateway, &seed(cluster), 7000, "")))),
+        ("UDP scrapes", &|| Client::new(gateway).scrape(&[seed(cluster)]) == [[1, 0, 0]]),
+        ("HTTP scrapes", &|| http::scrape(gateway, &[seed(cluster)]) == [[1, 0, 0]]),
+        ("readiness checks", &|| get("/readyz")["ready"] == true),
+        ("node lists", &|| has_both_nodes(&get("/api/v1/nodes"), "report")),
+        ("event lists", &|| get("/api/v1/events")["missing"] == json!([])),
+        ("trace lists", &|| get("/api/v1/traces")["missing"] == json!([])),
+        ("swarm lists", &|| get("/api/v1/swarms")["missing"] == json!([])),
+        ("swarm lookups", &|| {
+            get(&format!("/api/v1/swarms/{}", hex::encode(seed(cluster))))["regions"][0]["counts"]["seeders"] == 1
+        }),
+        ("console pages", &|| {
+            let page = cluster.get(GATEWAY, "/console/").unwrap();
+            page.contains(HOLDER) && !page.contains("not responding")
+        }),
+        ("top views", &|| has_both_nodes(&top(), "peers")),
+    ];
+    let (mut figures, rounds) = (Figures::default(), choose(6, 40));
+    scope(|threads| {
+        let count_failures = move |(_, is_complete): &Check<'_>| {
+            // The pause outlasts the cache of cluster-wide queries.
+            let paced = (0..rounds).inspect(|_| sleep(Duration::from_millis(500)));
+            cluster.network.enter("eu", || paced.filter(|_| !is_complete()).count() as u64)
+        };
+        let running: Vec<_> = checks.iter().map(|check| threads.spawn(move || count_failures(check))).collect();
+        for ((name, _), failures) in checks.iter().zip(running) {
+            figures.zero(&format!("failed {name}, of {rounds}"), failures.join().unwrap());
+        }
+    });
+
+    let denied = [0xa1; 20];
+    acl::run_acl(cluster, GATEWAY, &["add", "denied-torrents", &hex::encode(denied), "--reason", "a notice"]);
+    figures.within("ACL propagation", acl::wait_until_denied(cluster, &[HOLDER], &denied), Duration::from_secs(5));
+    figures.assert_passed();
+
+    // The two steps of `tidings edge execute` that cross the link.
+    call(cluster, GATEWAY, "POST /api/v1/plans", r#"{"text": "drain", "author": "ann", "reason": "a test"}"#);
+    wait_until("the plan arrives", || call(cluster, HOLDER, "GET /api/v1/plans", "")["plans"][0]["text"] == "drain");
+    let digest = "ab".repeat(32);
+    call(cluster, HOLDER, "POST /api/v1/site", &json!({ "state_digest": digest }).to_string());
+    wait_until("the site confirms", || get("/api/v1/nodes")["nodes"][1]["report"]["site"]["state_digest"] == digest);
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn complete_at_280_ms() {
+    check_replies_and_views(Wan::round_trip_millis(280));
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn complete_at_280_ms_with_loss() {
+    check_replies_and_views(Wan::round_trip_millis(280).loss_percent(1.0));
+}
+
+#[test]
+#[ignore = "needs root, ip"]
+fn complete_at_400_ms() {
+    check_replies_and_views(Wan::round_trip_millis(400));
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn complete_at_400_ms_with_loss() {
+    check_replies_and_views(Wan::round_trip_millis(400).loss_percent(1.0));
+}
+
+#[test]
+#[ignore = "needs root, ip"]
+fn delayed_announce_is_served_but_cannot_override_newer() {
+    let wan = Wan::round_trip_millis(400);
+    let cluster = start(Network::wan(&[("eu", "us", wan)]));
+    let (namespaces, address) = (cluster.network.namespaces(), Ipv4Addr::new(10, 77, 9, 9));
+    let [far, near] = [("eu", GATEWAY), ("us", HOLDER)].map(|(region, node)| {
+        namespaces.add_address(region, address);
+        cluster.network.enter(region, || Client::from_address(cluster.announce(node), address))
+    });
+    let peer = Announce { info_hash: seed(&cluster), ..leecher(7000) };
+
+    // The announce takes 1.5 s to reach the holder, as if it had been lost twice.
+    namespaces.set_wan("eu", "us", Wan::round_trip_millis(3000));
+    let reply = scope(|threads| {
+        let delayed = threads.spawn(|| far.announce(&peer));
+        sleep(Duration::from_millis(100));
+        namespaces.set_wan("eu", "us", wan);
+        sleep(Duration::from_millis(1000));
+        near.announce(&Announce { event: STOPPED, ..peer });
+        delayed.join().unwrap()
+    });
+    assert!(has_seeder(&reply.peers), "{reply:?}");
+    assert_eq!(near.scrape(&[peer.info_hash]), [[1, 0, 0]], "the stopped peer is back");
+}
+
+#[test]
+#[ignore = "needs root, ip"]
+fn large_acl_crosses_slow_link() {
+    let cluster = start(Network::wan(&[("eu", "us", Wan::round_trip_millis(160).bandwidth(64_000))]));
+    // A single change, which takes over ten seconds to transfer.
+    let hashes: Vec<[u8; 20]> = (0..32_000).map(|_| rand::random()).collect();
+    let file = cluster.dir.path().join("denied.txt");
+    fs::write(&file, Vec::from_iter(hashes.iter().map(hex::encode)).join("\n")).unwrap();
+    acl::run_acl(&cluster, GATEWAY, &["import", "denied-torrents", file.to_str().unwrap(), "--reason", "a list"]);
+    let exported = || acl::run_acl(&cluster, HOLDER, &["export", "denied-torrents"]).lines().count();
+    acl::wait_until_denied(&cluster, &[HOLDER], &hashes[0]);
+    wait_until("the holder has the whole list", || exported() == hashes.len());
+}
+
+#[test]
+#[ignore = "slow"]
+fn stale_reply_without_peers_has_short_interval() {
+    let mut cluster = start(Network::loopback());
+    let gateway = cluster.announce(GATEWAY);
+    let client = Client::new(gateway);
+    let cached = wait_for("the gateway node forwards", || {
+        let announce = Announce { info_hash: seed(&cluster), ..leecher(7000) };
+        has_seeder(&client.announce(&announce).peers).then_some(announce)
+    });
+    cluster.signal(HOLDER, Signal::KILL);
+
+    let unknown = || Announce { info_hash: rand::random(), ..leecher(7000) };
+    let by_udp: BTreeSet<u32> = (0..20).map(|_| client.announce(&unknown()).interval).collect();
+    let by_http = (0..20).map(|_| {
+        let body = http::announce(gateway, &rand::random(), 7000, "").body;
+        let reply = read_announce(&body).unwrap();
+        assert!(reply.min_interval <= Some(reply.interval));
+        reply.interval
+    });
+    for intervals in [by_udp, by_http.collect()] {
+        assert!(intervals.len() > 5 && intervals.iter().all(|it| (90..=150).contains(it)), "{intervals:?}");
+    }
+    for satisfied in [cached, Announce { event: STOPPED, ..unknown() }] {
+        assert!(client.announce(&satisfied).interval > 1980, "a client that needs no peers must stay away longer");
+    }
+}
