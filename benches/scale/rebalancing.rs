@@ -12,6 +12,7 @@ use tidings_testkit::sim::World;
 use tidings_testkit::sim::chaos::Chaos;
 use tidings_testkit::sim::plan::{Event, NodeSpec, Plan, Profile};
 use tidings_testkit::sim::run::hosts;
+use tidings_testkit::sim::wan::Path;
 
 const REGIONS: usize = 3;
 const REPLICAS: u8 = 2;
@@ -111,7 +112,7 @@ pub fn rows(nodes: usize, partitions: u16) -> String {
     plan.nodes = (0..nodes).map(|node| NodeSpec { region: node % REGIONS, clock: 0 }).collect();
     (plan.partitions, plan.replicas, plan.gossip_loss) = (partitions, REPLICAS, 0.0);
     (plan.swarms, plan.clients) = (5_000, 50);
-    (plan.local_latency, plan.cross_region_latency) = (Duration::from_millis(2), Duration::from_millis(60));
+    (plan.local_latency, plan.wan) = (Duration::from_millis(2), Path::ideal(Duration::from_millis(60)));
     (plan.faults_end, plan.end) = (Duration::from_secs(3000), Duration::from_secs(3000));
     // Events are injected manually below.
     plan.events = Vec::new();

@@ -13,13 +13,17 @@
 //! A run has a fault phase, during which invariants are checked continuously, and a recovery phase, after which all
 //! copies must have converged.
 //!
+//! **Network.** The seed also selects the path between regions: a round trip of 120 to 400 ms, up to 1 % loss, and a
+//! bandwidth. Loss drops gossip, stalls streams until the retransmission, and limits the rate of each connection. These
+//! conditions are not faults: they last for the whole run and excuse neither lost data nor a link reported down.
+//!
 //! **Determinism.** A run uses one thread, virtual time and seeded randomness. chitchat uses system randomness, so most
 //! runs replace it with scripted gossip; the few runs that use it are not reproducible. The membership view, links,
 //! manager, owners and router are always production code, running over turmoil's TCP.
 //!
-//! **Limitations.** Threads, files, TLS and frontends are tested elsewhere. turmoil's TCP does not retransmit, so a cut
-//! connection stays broken until the link detects it. A stall delays a node's messages in both directions, but its
-//! timers keep running.
+//! **Limitations.** Threads, files, TLS and frontends are tested elsewhere. Nothing is retransmitted after a cut, so
+//! the connection stays broken until the link detects it. Otherwise a segment is lost at most twice, and a SYN never.
+//! Only stream payload uses bandwidth. A stall delays a node's messages in both directions, but its timers keep running.
 //!
 //! **Clocks.** Skew of up to a minute (`MAX_SKEW`) is tolerated. The `Regions` profile covers it, and adds a node with
 //! a larger skew that must not join. The `Clocks` profile has jumps of up to five minutes. It requires availability

@@ -6,9 +6,12 @@
 use std::collections::BTreeMap;
 
 use tidings_common::faults::{self, Fault};
-use tidings_testkit::sim::invariants::{convergence, durability, fencing, last_write_wins, no_spurious_repair};
+use tidings_testkit::sim::invariants::{
+    convergence, durability, exact_digests, fencing, last_write_wins, no_spurious_repair, stable_links,
+};
 use tidings_testkit::sim::plan::{Plan, Profile};
 use tidings_testkit::sim::run::run;
+use tidings_testkit::sim::wan::Path;
 
 /// Returns the number of seeds that violate each invariant.
 fn violations(fault: &Fault, on: bool, profile: Profile, seeds: &[u64]) -> BTreeMap<&'static str, usize> {
@@ -80,4 +83,31 @@ fn admitting_skewed_clock_violates_convergence() {
 #[ignore = "needs fault-injection"]
 fn late_announces_violate_last_write_wins() {
     assert_detected(&faults::APPLY_LATE, last_write_wins::NAME, Profile::Network, &[11, 142]);
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn fixed_timeouts_violate_stable_links() {
+    assert_detected(&faults::FIXED_TIMEOUTS, stable_links::NAME, Profile::Wan, &seeds_at_400_ms());
+}
+
+fn seeds_at_400_ms() -> Vec<u64> {
+    let is_worst = |wan: Path| wan.latency.as_millis() == 200 && wan.loss == 0.01;
+    (0..1_000).filter(|seed| is_worst(Plan::of(*seed, Profile::Wan).wan)).take(2).collect()
+}
+
+/// Exactly one rebuild shows that the corruption was found, and that later comparisons no longer find it.
+#[test]
+#[ignore = "needs fault-injection"]
+fn corrupt_digest_is_detected_and_rebuilt() {
+    for seed in 0..3 {
+        let plan = Plan { events: Vec::new(), ..Plan::of(seed, Profile::Nodes) };
+        let report = run(plan, |now| {
+            if now.as_secs() == 80 {
+                faults::CORRUPT_DIGEST.set(true);
+            }
+        });
+        let violated: Vec<_> = report.violations.iter().map(|violation| violation.invariant).collect();
+        assert_eq!(violated, [exact_digests::NAME], "seed {seed}: {:#?}", report.violations);
+    }
 }

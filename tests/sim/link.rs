@@ -83,7 +83,9 @@ async fn start(node: &str) -> Arc<Links> {
         peer_ttl: 2400,
         secret: 1,
     };
-    let config = LinkConfig { hello, security: Security::Plain, limits: LinkLimits::default() };
+    // Despite turmoil's default latency of up to 100 ms, the nodes are neighbours.
+    let limits = LinkLimits { distant_round_trip: Duration::MAX, ..LinkLimits::default() };
+    let config = LinkConfig { hello, security: Security::Plain, limits };
     let listen = SocketAddr::from(([0, 0, 0, 0], PORT));
     Links::start(listen, config, Arc::new(SimulatedNet), Arc::new(NoClock), Arc::new(Echo)).await.unwrap()
 }

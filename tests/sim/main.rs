@@ -3,4 +3,5 @@
 mod cluster;
 mod injected_bugs;
 mod link;
+mod model;
 mod repair_bugs;

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidings_cluster::rpc::PullRequest;
 use tidings_common::clock::Now;
 use tidings_common::faults;
 use tidings_node::partition::Partitions;
-use tidings_node::partition::anti_entropy::chunk::{Chunk, chunk};
-use tidings_node::partition::anti_entropy::digest::{DigestWalk, Window};
-use tidings_node::partition::anti_entropy::pull::{LocalCopy, PullError, PullOptions, PullReport, RemoteCopy, pull};
-use tidings_node::partition::anti_entropy::scan::ScanScope;
-use tidings_node::partition::merge::{MergeCounts, merge_chunk, merge_deltas};
+use tidings_node::partition::anti_entropy::copy::{LocalCopy, OwnerUnavailable};
+use tidings_node::partition::anti_entropy::pull::{PullError, PullKind, PullReport, RemoteCopy, Response, pull};
+use tidings_node::partition::anti_entropy::source;
+use tidings_node::partition::merge::merge_deltas;
 use tidings_node::partition::record_codec::{CheckedBatch, RecordBatch};
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, Hlc, KeyedHash, Partition, PartitionCount, Quota, Record, Role, Second, V4};
@@ -28,7 +28,8 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let quota = Arc::new(Quota::new(1_000, 1_000, 1_000));
-        let partitions = Partitions::new(KeyedHash::new(&[1; 16]), PartitionCount::new(1), TTL, &quota);
+        let mut partitions = Partitions::new(KeyedHash::new(&[1; 16]), PartitionCount::new(1), TTL, &quota);
+        partitions.v4.enable_digests();
         let now = Now { uptime: Duration::from_secs(9), wall_millis: 1_700_000_000_000 };
         Self { partitions: Mutex::new(partitions), clock: Mutex::default(), now: Mutex::new(now) }
     }
@@ -63,25 +64,25 @@ impl Node {
 }
 
 impl RemoteCopy for Node {
-    async fn digest(&self, partition: Partition, window: Window) -> Result<Vec<u64>, PullError> {
-        let mut walk = DigestWalk::new(partition, window);
-        while !walk.step(&self.partitions.lock(), *self.now.lock(), 10) {}
-        Ok(walk.digest().to_vec())
-    }
-
-    async fn fetch(&self, partition: Partition, buckets: u64, cursor: Vec<u8>) -> Result<Chunk, PullError> {
-        let scope = ScanScope { partition, buckets, budget: 10, shareable_only: false };
-        chunk(&self.partitions.lock(), *self.now.lock(), &cursor, scope).map_err(|_| PullError::Malformed)
+    async fn call(&self, request: PullRequest) -> Result<Response, PullError> {
+        Ok(Response { reply: source::serve(self, request).await?, backlogged: false })
     }
 }
 
 impl LocalCopy for Node {
-    async fn digest(&self, partition: Partition, window: Window) -> Result<Vec<u64>, PullError> {
-        RemoteCopy::digest(self, partition, window).await
+    fn partition(&self) -> Partition {
+        Partition(0)
     }
 
-    async fn merge(&self, batch: Vec<u8>, waited: u32) -> Result<MergeCounts, PullError> {
-        merge_chunk(&batch, waited, &mut self.partitions.lock(), *self.now.lock()).map_err(|_| PullError::Malformed)
+    fn shareable_only(&self) -> bool {
+        false
+    }
+
+    async fn visit<T: Send + 'static>(
+        &self,
+        visit: impl FnOnce(&mut Partitions, Now) -> T + Send + 'static,
+    ) -> Result<T, OwnerUnavailable> {
+        Ok(visit(&mut self.partitions.lock(), self.now()))
     }
 
     fn now(&self) -> Now {
@@ -93,7 +94,7 @@ impl LocalCopy for Node {
 
 fn run_pull(from: &Node, to: &Node) -> PullReport {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    runtime.block_on(pull(from, to, Partition(0), PullOptions::new(TTL))).unwrap()
+    runtime.block_on(pull(from, to, PullKind::Regular { thorough: true }, TTL)).unwrap()
 }
 
 #[test]
@@ -105,10 +106,10 @@ fn bugs_take_effect_only_when_enabled() {
         (0..50).for_each(|number| _ = a.announce(number, Event::Started));
         [&a, &b].into_iter().for_each(|node| node.advance(10));
         faults::LOSE_CHUNK.set(on);
-        assert!(run_pull(&a, &b).in_sync, "the pull reports success either way");
+        run_pull(&a, &b);
         assert_eq!(b.partitions.lock().v4.len() < 50, on);
         assert!(!faults::LOSE_CHUNK.is_on(), "one chunk only");
-        assert!(run_pull(&a, &b).in_sync);
+        assert_eq!(run_pull(&a, &b).differed(), on);
         assert_eq!(b.partitions.lock().v4.len(), 50, "the next pull repairs it");
 
         // A stopped peer stays live.
@@ -116,18 +117,23 @@ fn bugs_take_effect_only_when_enabled() {
         b.deliver(&a.announce(1, Event::Stopped));
         a.announce(2, Event::Stopped);
         [&a, &b].into_iter().for_each(|node| node.advance(10));
-        assert_eq!(run_pull(&a, &b).buckets_left > 0, on);
+        run_pull(&a, &b);
         for number in [1, 2] {
             assert_eq!(b.record(number).map(|it| it.role()), Some(if on { Role::Leecher } else { Role::Stopped }));
         }
         faults::DROP_TOMBSTONES_EARLY.set(false);
-        assert!(run_pull(&a, &b).in_sync);
+        assert_eq!(run_pull(&a, &b).differed(), on);
+
+        // A corrupt digest is rebuilt once.
+        faults::CORRUPT_DIGEST.set(on);
+        assert_eq!(run_pull(&a, &b).digest_rebuilt, on);
+        assert_eq!(run_pull(&a, &b), PullReport::default());
 
         // In-flight deltas cause a digest mismatch.
         faults::DIGEST_UNSTABLE.set(on);
         a.announce(200, Event::Started);
         [&a, &b].into_iter().for_each(|node| node.advance(1));
-        assert_eq!(run_pull(&a, &b).buckets_differed > 0, on);
+        assert_eq!(run_pull(&a, &b).differed(), on);
         faults::DIGEST_UNSTABLE.set(false);
     }
 }

@@ -187,12 +187,9 @@ impl Chaos {
             let a_name = plan::name(*a);
             for (b, region_b) in &nodes[at + 1..] {
                 let b_name = plan::name(*b);
-                let latency = if region_a == region_b {
-                    self.world.plan.local_latency
-                } else {
-                    self.world.plan.cross_region_latency
-                };
-                sim.set_link_latency(a_name.as_str(), b_name.as_str(), slow.unwrap_or(latency));
+                let latency =
+                    if region_a == region_b { self.world.plan.local_latency } else { self.world.plan.wan.latency };
+                sim.set_link_latency(a_name.as_str(), b_name.as_str(), latency.max(slow.unwrap_or_default()));
                 if stalled(*a) || stalled(*b) {
                     sim.hold(a_name.as_str(), b_name.as_str());
                     continue;
@@ -230,11 +227,13 @@ pub fn client_name(region: usize) -> String {
     format!("clients-{}", plan::region_name(region))
 }
 
-/// Adds a node's host.
+/// Adds a node's host, at its distance from the other regions.
 pub fn add_node(world: &Arc<World>, sim: &mut Sim<'_>, node: usize) {
-    let world = world.clone();
-    sim.host(plan::name(node), move || {
-        let world = world.clone();
-        async move { node::run(world, node).await }
-    });
+    let shared = world.clone();
+    sim.host(plan::name(node), move || node::run(shared.clone(), node));
+    let ip = sim.lookup(plan::name(node));
+    world.addresses.lock().insert(ip, node);
+    for other in (0..node).filter(|other| world.crossing(*other, ip).is_some()) {
+        sim.set_link_latency(plan::name(other), ip, world.plan.wan.latency);
+    }
 }

@@ -1,14 +1,14 @@
 //! Point-in-time dump of a node's state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidings_api::ManagerStatus;
 use tidings_cluster::PartitionSet;
-use tidings_node::partition::anti_entropy::digest::{DigestWalk, Window};
+use tidings_node::partition::anti_entropy::digest::{Window, checksum};
 use tidings_node::partition::{Owners, Partitions, SharedRoutes};
 use tidings_node::server::Cluster;
 use tidings_protocol::{Counts, InfoHash, PeerAddr};
-use tidings_swarm::{AddressFamily, Partition, PartitionCount, Record, Role, Second, Stamp, Store};
+use tidings_swarm::{AddressFamily, Checksum, Partition, PartitionCount, Record, Role, Second, Stamp, Store};
 
 use super::EPOCH;
 use super::plan::{Plan, TTL, info_hash};
@@ -26,8 +26,10 @@ pub struct StoredRecord {
 pub struct PartitionCopy {
     pub records: BTreeMap<(InfoHash, PeerAddr), StoredRecord>,
     pub counts: BTreeMap<(InfoHash, bool), Counts>,
-    /// Digest of the records stamped in the last half TTL of the run.
-    pub digest: Vec<u64>,
+    /// Incremental checksum of the records stamped in the last half TTL of the run.
+    pub digest: Checksum,
+    /// Nonzero completed counts of the swarms of those records.
+    pub completed: BTreeMap<InfoHash, u32>,
 }
 
 /// The partitions and status of one node.
@@ -66,9 +68,11 @@ pub async fn take(owners: &Owners, routes: &SharedRoutes, cluster: &Cluster, pla
             let mine = |info_hash: &InfoHash| count.partition(hash.info_hash(info_hash)) == Partition(partition);
             collect(&held.v4, &mut copy, second, mine);
             collect(&held.v6, &mut copy, second, mine);
-            let mut walk = DigestWalk::new(Partition(partition), Window { from, to: u64::MAX });
-            while !walk.step(held, now, DigestWalk::STEP) {}
-            copy.digest = walk.digest().to_vec();
+            copy.digest = checksum(held, Partition(partition), Window { from, to: u64::MAX }, false);
+            let recent = copy.records.iter().filter(|(_, it)| it.stamp.time().millis() >= from);
+            let swarms: BTreeSet<InfoHash> = recent.map(|((info_hash, _), _)| *info_hash).collect();
+            let completed = copy.counts.iter().map(|((info_hash, _), counts)| (*info_hash, counts.completed));
+            copy.completed = completed.filter(|(info_hash, count)| *count > 0 && swarms.contains(info_hash)).collect();
             copy
         });
         copies.insert(partition, copy.await?);

@@ -75,6 +75,7 @@ impl Gossip for ScriptedGossip {
 /// Starts gossip as a task of the current host.
 pub async fn start(
     world: &Arc<World>,
+    node: usize,
     me: NodeDescriptor,
     seeds: Vec<IpAddr>,
     seed: u64,
@@ -123,6 +124,9 @@ pub async fn start(
                 partners.retain(|ip| *ip != gossip.ip());
                 for _ in 0..FANOUT.min(partners.len()) {
                     let partner = partners.swap_remove(random.random_range(0..partners.len()));
+                    if world.loses_datagram(node, partner) {
+                        continue;
+                    }
                     let payload = Payload::GossipMessage(message.clone());
                     world.tickets.send(&socket, SocketAddr::new(partner, PORT), payload).await;
                 }

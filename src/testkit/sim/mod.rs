@@ -3,7 +3,7 @@
 pub mod chaos;
 mod clients;
 mod dump;
-mod faults;
+pub mod faults;
 mod gossip;
 pub mod invariants;
 mod net;
@@ -12,8 +12,10 @@ mod oracle;
 pub mod plan;
 pub mod run;
 mod tickets;
+pub mod wan;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -24,10 +26,12 @@ use oracle::Oracle;
 use parking_lot::Mutex;
 use plan::{NodeSpec, Plan};
 use tickets::Tickets;
+use tidings_cluster::link::Link;
 use tidings_common::clock::{Clock, Now};
 use tidings_node::partition::{Owners, SharedRoutes, SharedStatus};
 use tidings_swarm::MAX_SKEW;
 use tokio::sync::mpsc::UnboundedSender;
+use wan::Wan;
 
 /// The wall clock at the start of every simulation, in milliseconds since the Unix epoch.
 pub const EPOCH: u64 = 1_700_000_000_000;
@@ -40,7 +44,10 @@ pub struct World {
     trace: Mutex<Vec<String>>,
     violations: Mutex<Vec<Violation>>,
     pub nodes: Mutex<BTreeMap<usize, NodeState>>,
+    /// The node at each address.
+    addresses: Mutex<BTreeMap<IpAddr, usize>>,
     pub tickets: Tickets,
+    wan: Wan,
     pub oracle: Mutex<Oracle>,
     pub faults: Mutex<FaultLog>,
     nonce: AtomicU64,
@@ -74,6 +81,10 @@ pub struct NodeState {
     /// Nonces of the announces received directly from clients.
     pub nonces: BTreeSet<u16>,
     pub restarts: u64,
+    /// The time of each request forwarded over a long path, and what the link added to its timeout.
+    pub distant_forwards: Vec<(Duration, Duration)>,
+    /// Number of permanent outbound connections to each node that have closed.
+    pub disconnects: BTreeMap<usize, u64>,
 }
 
 /// The parts of a node that the driver inspects.
@@ -85,11 +96,23 @@ pub struct Running {
     pub status: Arc<SharedStatus>,
 }
 
+impl Running {
+    /// Returns the link to a node, and the number of batches resent on it.
+    fn remote(&self, name: &str) -> Option<(Arc<Link>, u64)> {
+        let routes = self.routes.load();
+        let mut remotes = routes.table.indexes().filter_map(|index| routes.remote(index));
+        let remote = remotes.find(|remote| remote.link.target().id.as_str() == name)?;
+        Some((remote.link.clone(), remote.queue.status().resent))
+    }
+}
+
 impl World {
     pub fn new(plan: Plan) -> Arc<Self> {
         let nodes = plan.nodes.iter().enumerate().map(|(at, spec)| (at, NodeState::new(at, *spec))).collect();
         Arc::new(Self {
             tickets: Tickets::new(plan.seed, plan.gossip_loss),
+            wan: Wan::new(plan.seed, plan.wan),
+            addresses: Mutex::default(),
             plan,
             time: Mutex::default(),
             trace: Mutex::default(),
@@ -110,6 +133,22 @@ impl World {
     /// Whether the process of a node is not paused.
     pub fn runs(&self, node: usize) -> bool {
         self.nodes.lock().get(&node).is_none_or(|node| node.paused_until <= self.now())
+    }
+
+    fn node_at(&self, ip: IpAddr) -> Option<usize> {
+        self.addresses.lock().get(&ip).copied()
+    }
+
+    /// Returns the regions of a node and of an address, if they differ.
+    fn crossing(&self, node: usize, remote: IpAddr) -> Option<wan::Direction> {
+        let (remote, nodes) = (self.node_at(remote)?, self.nodes.lock());
+        let (from, to) = (nodes[&node].region, nodes[&remote].region);
+        (from != to).then_some((from, to))
+    }
+
+    /// Decides whether the path between regions loses a node's next datagram.
+    fn loses_datagram(&self, node: usize, to: IpAddr) -> bool {
+        self.crossing(node, to).is_some() && self.wan.loses_packet()
     }
 
     pub fn trace(&self, line: impl AsRef<str>) {
@@ -171,6 +210,8 @@ impl NodeState {
             running: None,
             nonces: BTreeSet::new(),
             restarts: 0,
+            distant_forwards: Vec::new(),
+            disconnects: BTreeMap::new(),
         }
     }
 }

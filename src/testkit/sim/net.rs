@@ -1,5 +1,6 @@
-//! Link transport over turmoil's TCP. Inspects RPC frames for the single-hop and fencing invariants.
+//! Link transport over turmoil's TCP. Inspects RPC frames for the invariants.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -10,36 +11,54 @@ use std::task::{Context, Poll};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidings_cluster::link::net::{Listener, Net, Stream};
-use tidings_cluster::rpc::{Frame, Parsed, RejectReason, TrackerRequest, decode, parse};
+use tidings_cluster::rpc::{
+    Frame, Opening, Parsed, RejectReason, ReplicationRequest, Request, TrackerRequest, decode, parse,
+};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 
-use super::World;
-use super::invariants::{fencing, single_hop};
+use super::invariants::{availability, fencing, no_spurious_repair, single_hop};
+use super::{World, wan};
 
 pub const PORT: u16 = 7072;
 
 /// The transport of one node incarnation.
+#[derive(Clone)]
 pub struct SimNet {
     pub world: Arc<World>,
     pub node: usize,
     pub incarnation: u64,
 }
 
+impl SimNet {
+    /// Adds inspection to a connection, and the effects of the path if it leaves the region.
+    fn wrap(&self, stream: TcpStream, remote: SocketAddr, inbound: bool) -> Box<dyn Stream> {
+        let world = &self.world;
+        let stream: Box<dyn Stream> = match world.crossing(self.node, remote.ip()) {
+            Some(direction) if !world.plan.wan.is_ideal() => {
+                let (reader, writer) = stream.into_split();
+                Box::new(tokio::io::join(reader, wan::shape(world.clone(), direction, writer)))
+            }
+            _ => Box::new(stream),
+        };
+        let remote = world.node_at(remote.ip()).expect("only nodes have links");
+        Box::new(InspectedStream { stream, inspector: FrameInspector::new(self, remote, inbound) })
+    }
+}
+
 impl Net for SimNet {
     fn connect(&self, addr: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
-        let inspector = FrameInspector::new(self, false);
+        let net = self.clone();
         Box::pin(async move {
             let stream = TcpStream::connect(addr).await?;
-            Ok(Box::new(InspectedStream { stream, inspector }) as Box<dyn Stream>)
+            Ok(net.wrap(stream, addr, false))
         })
     }
 
     fn listen(&self, addr: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
-        let (world, node, incarnation) = (self.world.clone(), self.node, self.incarnation);
+        let net = self.clone();
         Box::pin(async move {
             let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, addr.port())).await?;
-            let net = SimNet { world, node, incarnation };
             Ok(Box::new(SimListener { listener, net }) as Box<dyn Listener>)
         })
     }
@@ -54,8 +73,7 @@ impl Listener for SimListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>> {
         Box::pin(async {
             let (stream, peer) = self.listener.accept().await?;
-            let inspector = FrameInspector::new(&self.net, true);
-            Ok((Box::new(InspectedStream { stream, inspector }) as Box<dyn Stream>, peer))
+            Ok((self.net.wrap(stream, peer, true), peer))
         })
     }
 
@@ -65,8 +83,19 @@ impl Listener for SimListener {
 }
 
 struct InspectedStream {
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
     inspector: FrameInspector,
+}
+
+impl Drop for InspectedStream {
+    fn drop(&mut self) {
+        let FrameInspector { world, node, remote, permanent, .. } = &self.inspector;
+        if permanent.get()
+            && let Some(node) = world.nodes.lock().get_mut(node)
+        {
+            *node.disconnects.entry(*remote).or_default() += 1;
+        }
+    }
 }
 
 /// The inspected state of a connection.
@@ -74,6 +103,9 @@ struct FrameInspector {
     world: Arc<World>,
     node: usize,
     incarnation: u64,
+    remote: usize,
+    /// Whether this node opened the connection and means to keep it.
+    permanent: Cell<bool>,
     /// Whether the remote node opened the connection.
     inbound: bool,
     read: Mutex<Vec<u8>>,
@@ -83,10 +115,10 @@ struct FrameInspector {
 }
 
 impl FrameInspector {
-    fn new(net: &SimNet, inbound: bool) -> Self {
+    fn new(net: &SimNet, remote: usize, inbound: bool) -> Self {
         let (world, node, incarnation) = (net.world.clone(), net.node, net.incarnation);
-        let (read, written, fenced) = Default::default();
-        Self { world, node, incarnation, inbound, read, written, fenced }
+        let (permanent, read, written, fenced) = Default::default();
+        Self { world, node, incarnation, remote, permanent, inbound, read, written, fenced }
     }
 
     fn feed(&self, bytes: &mut Vec<u8>, more: &[u8]) {
@@ -108,10 +140,17 @@ impl FrameInspector {
                 let refused = matches!(frame, Frame::Reject { .. }) && decode(body) == Ok(RejectReason::Incarnation);
                 fencing::check(&self.world, self.node, self.fenced.lock().contains(&id), refused);
             }
-            Frame::Request { body, .. } if !self.inbound => {
+            Frame::Hello(body) if !self.inbound => {
+                self.permanent.set(decode::<Opening>(body).is_ok_and(|opening| opening.index == 0));
+            }
+            Frame::Request { service, body, .. } if !self.inbound && service == TrackerRequest::SERVICE => {
+                availability::record_forward(&self.world, self.node, self.remote);
                 if let Ok(TrackerRequest::Announces(packed)) = decode::<TrackerRequest>(body) {
                     single_hop::check(&self.world, self.node, &packed);
                 }
+            }
+            Frame::Request { service, body, .. } if !self.inbound && service == ReplicationRequest::SERVICE => {
+                no_spurious_repair::check_request(&self.world, self.node, body);
             }
             _ => {}
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tidings_cluster::NodeDescriptor;
-use tidings_cluster::link::{Security, VERSIONS};
+use tidings_cluster::link::{LinkLimits, Security, VERSIONS};
 use tidings_common::clock::{Clock, Pauses};
 use tidings_common::config::Settings;
 use tidings_common::faults;
@@ -34,6 +34,8 @@ use super::{Running, SimClock, World, gossip};
 const OWNERS: usize = 2;
 /// Maximum requests in flight per owner.
 pub const MAX_IN_FLIGHT: usize = 512;
+/// Delays are rounded up to steps, so a round trip takes up to 80 ms even inside a region.
+const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(90);
 /// Port for client requests.
 pub const PORT: u16 = 6969;
 
@@ -123,9 +125,9 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
 
     let gossip_addr = SocketAddr::new(ip, gossip::PORT);
     let members = if world.plan.chitchat {
-        MemberSource::Gossip(Arc::new(TicketTransport(world.clone())))
+        MemberSource::Gossip(Arc::new(TicketTransport { world: world.clone(), node }))
     } else {
-        let (gossip, members) = gossip::start(&world, me.clone(), seeds, seed ^ 1, clock).await?;
+        let (gossip, members) = gossip::start(&world, node, me.clone(), seeds, seed ^ 1, clock).await?;
         MemberSource::Simulated { members, gossip }
     };
     let incarnation = me.incarnation;
@@ -135,6 +137,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
         keys: None,
         security: Security::Plain,
         net: Arc::new(SimNet { world: world.clone(), node, incarnation }),
+        limits: LinkLimits { distant_round_trip: DISTANT_ROUND_TRIP, ..LinkLimits::default() },
         members,
         sealed: None,
     };

@@ -9,6 +9,8 @@ use tidings_common::config::Ack;
 use tidings_protocol::{InfoHash, PeerAddr};
 use tidings_swarm::MAX_SKEW;
 
+use super::wan::Path;
+
 /// Peer TTL in seconds.
 pub const TTL: u16 = 120;
 /// Fault-free period at the start of a run.
@@ -35,6 +37,8 @@ pub enum Profile {
     Regions,
     /// Thousands of peers join at once. Repair must finish well before the next regular comparison.
     Bursts,
+    /// No faults, but bursts that saturate a long, lossy and narrow path between regions for seconds.
+    Wan,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -64,7 +68,7 @@ pub enum Event {
     Split { region: usize, time: Duration },
     /// One node is cut off from all others, but not from its clients.
     Isolate { node: usize, time: Duration },
-    /// All links between nodes have this latency.
+    /// All links between nodes have at least this latency.
     Slow { latency: Duration, time: Duration },
     /// A node's wall clock is temporarily offset by `millis`.
     Clock { node: usize, millis: i64, time: Duration },
@@ -87,9 +91,10 @@ pub struct Plan {
     pub replicas: u8,
     pub ack: Ack,
     pub hint_bytes: usize,
+    /// Probability that any gossip datagram is lost, in addition to the loss between regions.
     pub gossip_loss: f64,
     pub local_latency: Duration,
-    pub cross_region_latency: Duration,
+    pub wan: Path,
     pub swarms: u32,
     pub clients: u32,
     pub bursts: Vec<Burst>,
@@ -108,6 +113,7 @@ impl Plan {
     /// Generates a plan with scripted gossip. The seed also selects the profile.
     pub fn new(seed: u64) -> Self {
         let profile = match seed % 20 {
+            12 => Profile::Wan,
             13 => Profile::Regions,
             17 => Profile::Bursts,
             9 => Profile::Overflow,
@@ -128,7 +134,7 @@ impl Plan {
         let minimal = matches!(profile, Profile::Overflow | Profile::Steady);
         let regions = match profile {
             _ if minimal => 1,
-            Profile::Regions => random.random_range(2..4),
+            Profile::Regions | Profile::Wan => random.random_range(2..4),
             _ => [1, 1, 1, 2, 2, 3][random.random_range(0..6)],
         };
         let per_region = match (minimal, regions) {
@@ -158,7 +164,7 @@ impl Plan {
             hint_bytes: if random.random_bool(0.2) { 600 } else { 64 << 10 },
             gossip_loss: if random.random_bool(0.5) { 0.0 } else { 0.1 },
             local_latency: Duration::from_millis(random.random_range(2..40)),
-            cross_region_latency: Duration::from_millis(random.random_range(40..90)),
+            wan: Path::ideal(Duration::from_millis([60, 80, 140, 200][random.random_range(0..4_u64) as usize])),
             swarms: random.random_range(4..10),
             clients: random.random_range(8..16),
             bursts: Vec::new(),
@@ -191,7 +197,15 @@ impl Plan {
             }
             Profile::Regions => plan.paused_regions(&mut random),
             Profile::Bursts => plan.bursts(&mut random),
+            Profile::Wan => {
+                plan.bursts(&mut random);
+                plan.events.clear();
+            }
         }
+        // Bandwidths are scaled to the simulated load: a burst saturates the first two.
+        let choices = if profile == Profile::Wan { 0..2 } else { 0..4 };
+        plan.wan.loss = [0.01, 0.001, 0.0, 0.0][random.random_range(choices.clone())];
+        plan.wan.bandwidth = [Some(24_000), Some(64_000), Some(1_000_000), None][random.random_range(choices)];
         plan.events.sort_by_key(|(at, _)| *at);
         plan
     }
@@ -322,6 +336,13 @@ impl Plan {
         let region = self.nodes[node].region;
         let stay = (0..self.nodes.len()).filter(|at| self.nodes[*at].region == region && !left.contains(at)).count();
         stay > 2
+    }
+
+    /// Whether an [`Event::Slow`] is in effect at any point between two times.
+    pub fn has_slowdown(&self, from: Duration, to: Duration) -> bool {
+        self.events
+            .iter()
+            .any(|&(at, event)| matches!(event, Event::Slow { time, .. } if at <= to && at + time >= from))
     }
 
     /// Whether clock skew can affect stamps issued between two times.

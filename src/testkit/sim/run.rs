@@ -14,7 +14,7 @@ use super::plan::Plan;
 use super::{EPOCH, Violation, World, clients, invariants};
 
 /// Length of a simulation step. Timers within a host are exact; message delays are rounded up to a step.
-const STEP: Duration = Duration::from_millis(20);
+pub const STEP: Duration = Duration::from_millis(20);
 /// Steps between periodic invariant checks.
 const STEPS_PER_CHECK: u32 = 5;
 
@@ -56,6 +56,7 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
     let mut sim = hosts(&world);
     let mut chaos = Chaos::new(&world);
     let (mut steps, mut dumps) = (0, None);
+    let mut links = invariants::stable_links::History::default();
     loop {
         let now = sim.elapsed();
         *world.time.lock() = now;
@@ -70,7 +71,7 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
         *world.time.lock() = sim.elapsed();
         steps += 1;
         if u32::is_multiple_of(steps, STEPS_PER_CHECK) {
-            invariants::check_periodic(&world);
+            invariants::check_periodic(&world, &mut links);
         }
         if dumps.is_none() && now >= plan.end {
             dumps = Some(request_dumps(&world));

@@ -98,17 +98,21 @@ pub async fn bind(port: u16) -> io::Result<UdpSocket> {
 }
 
 /// The transport for the real chitchat.
-pub struct TicketTransport(pub Arc<World>);
+pub struct TicketTransport {
+    pub world: Arc<World>,
+    pub node: usize,
+}
 
 #[async_trait]
 impl Transport for TicketTransport {
     async fn open(&self, listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        Ok(Box::new(TicketSocket { world: self.0.clone(), socket: bind(listen.port()).await? }))
+        Ok(Box::new(TicketSocket { world: self.world.clone(), node: self.node, socket: bind(listen.port()).await? }))
     }
 }
 
 struct TicketSocket {
     world: Arc<World>,
+    node: usize,
     socket: UdpSocket,
 }
 
@@ -119,7 +123,9 @@ impl Socket for TicketSocket {
     }
 
     async fn send(&mut self, to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
-        self.world.tickets.send(&self.socket, to, Payload::Chitchat(envelope)).await;
+        if !self.world.loses_datagram(self.node, to.ip()) {
+            self.world.tickets.send(&self.socket, to, Payload::Chitchat(envelope)).await;
+        }
         Ok(SendOutcome { num_bytes_sent: 8 })
     }
 

@@ -39,20 +39,14 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
             let differs = [differ(copy, other), differ(other, copy)].concat();
             if !differs.is_empty() {
                 world.violated(NAME, format!("partition {partition} on n{first} and n{node}: {}", differs.join("; ")));
-            } else if copy.digest != other.digest {
-                let completed = [copy, other].map(completed);
+            } else if copy.digest != other.digest || copy.completed != other.completed {
+                let completed = [&copy.completed, &other.completed];
                 let message =
                     format!("the digests of partition {partition} on n{first} and n{node} differ: {completed:?}");
                 world.violated(NAME, message);
             }
         }
     }
-}
-
-/// The completed downloads of each swarm.
-fn completed(copy: &PartitionCopy) -> Vec<String> {
-    let counts = copy.counts.iter().filter(|(_, counts)| counts.completed > 0);
-    counts.map(|((info_hash, v6), counts)| format!("{info_hash} v6={v6} {}", counts.completed)).collect()
 }
 
 /// Describes the records and counts of `one` that are missing or different in `other`.

@@ -1,16 +1,28 @@
 //! No spurious repair: complete copies compare equal, regardless of how many new peers arrive. Checked in fault-free
 //! runs in which no existing record changes.
 //!
-//! **Known not to hold otherwise.** The digest window excludes records younger than three seconds, but not completed
-//! counts or records that an in-flight delta will replace. A bucket that changes ten times a second is therefore
-//! fetched at every comparison, which wastes bandwidth but does not affect correctness.
+//! A change of an existing record makes its old epoch differ while the delta is in flight. If a retransmission delays
+//! the delta, a comparison may fetch the record first, which is harmless.
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use tidings_cluster::rpc::{PullRequest, ReplicationRequest, decode};
+
 use crate::sim::World;
-use crate::sim::plan::Profile;
+use crate::sim::plan::{Profile, WARMUP_PERIOD};
 
 pub const NAME: &str = "no spurious repair";
+
+/// Checks an outgoing replication request. A repair that finds nothing is not counted as a mismatch, but costs a scan.
+pub fn check_request(world: &World, node: usize, body: &[u8]) {
+    if world.plan.profile == Profile::Steady
+        && world.now() > WARMUP_PERIOD
+        && let Ok(ReplicationRequest::Pull(partition, request)) = decode(body)
+        && !matches!(request, PullRequest::Digest(_))
+    {
+        world.violated(NAME, format!("n{node} repairs partition {partition} although nothing was lost"));
+    }
+}
 
 pub fn check(world: &World) {
     if world.plan.profile != Profile::Steady {

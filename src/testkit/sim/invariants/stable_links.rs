@@ -1,0 +1,77 @@
+//! Stable links: a link that is merely long, slow or lossy is never reported down, keeps its connections, and carries
+//! no delta twice.
+//!
+//! Checked for every pair of serving nodes, except during a fault that affects them and while they recover from it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidings_api::MemberState;
+
+use crate::sim::plan::Event;
+use crate::sim::{NodeState, World};
+
+pub const NAME: &str = "stable links";
+/// Time allowed for gossip to spread a node's start, and for all its links to connect.
+const CONNECT_PERIOD: Duration = Duration::from_secs(8);
+
+/// The counters of each undisturbed link at the previous check.
+#[derive(Default)]
+pub struct History(BTreeMap<(usize, usize), Counters>);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Counters {
+    resent: u64,
+    disconnects: u64,
+}
+
+pub fn check(world: &World, history: &mut History) {
+    let before = std::mem::take(&mut history.0);
+    let nodes = world.nodes.lock();
+    let undisturbed: Vec<_> = nodes.iter().filter(|(at, node)| is_undisturbed(world, **at, node)).collect();
+    for &(&from, node) in &undisturbed {
+        for &(&to, other) in undisturbed.iter().filter(|(to, _)| **to != from) {
+            world.checked(NAME);
+            let problem = match observe(node, to, other) {
+                Ok(now) => {
+                    history.0.insert((from, to), now);
+                    let changed = before.get(&(from, to)).filter(|before| **before != now);
+                    changed.map(|before| format!("went from {before:?} to {now:?}"))
+                }
+                Err(problem) => Some(problem),
+            };
+            if let Some(problem) = problem {
+                world.violated(NAME, format!("at {:?}, the link from n{from} to n{to} {problem}", world.now()));
+            }
+        }
+    }
+}
+
+fn is_undisturbed(world: &World, at: usize, node: &NodeState) -> bool {
+    let now = world.now();
+    let disturbs = |&(start, event): &(Duration, Event)| match event {
+        Event::Leave { node } => node == at && start <= now,
+        _ => false,
+    };
+    node.serving.is_some_and(|since| since + CONNECT_PERIOD <= now)
+        && !node.is_excluded()
+        && !world.faults.lock().net(node.region, now, now)
+        && !world.plan.has_excess_skew(now, now)
+        && !world.plan.events.iter().any(disturbs)
+}
+
+/// Returns the counters of the link from `node` to `other`, or why it is not up.
+fn observe(node: &NodeState, to: usize, other: &NodeState) -> Result<Counters, String> {
+    let running = node.running.as_ref().expect("a serving node runs");
+    let (link, resent) = running.remote(&other.name).ok_or("does not exist")?;
+    if !link.is_routable() {
+        return Err("is not routable".into());
+    }
+    let status = running.status.now.load();
+    let state = status.members.iter().find(|member| member.id == other.name).map(|member| member.state);
+    if state != Some(MemberState::Up) {
+        return Err(format!("is reported as {state:?}"));
+    }
+    let disconnects = node.disconnects.get(&to).copied().unwrap_or_default();
+    Ok(Counters { resent, disconnects })
+}

@@ -1,0 +1,147 @@
+//! Packet loss and limited bandwidth between regions. turmoil adds the propagation delay.
+//!
+//! A connection writes to a bounded send buffer, from which a task transmits one segment at a time. Connections from
+//! one region to another take turns on a shared path. A lost segment is delivered late, and holds up those behind it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
+use tokio::time::sleep;
+
+use super::World;
+use super::run::STEP;
+
+/// Maximum segment size in bytes.
+const MSS: usize = 1_448;
+/// Size of a connection's send buffer in bytes. Writes block while it is full.
+const SEND_BUFFER: usize = 16 << 10;
+/// Linux's retransmission timeout exceeds the round trip by at least this much (`TCP_RTO_MIN`).
+const MIN_RTO: Duration = Duration::from_millis(200);
+/// Maximum consecutive losses of one segment. Without a bound, no timeout could tell a lossy path from a cut.
+const MAX_LOSSES: u32 = 2;
+
+/// The properties of the network between any two regions, in each direction.
+#[derive(Clone, Copy, Debug)]
+pub struct Path {
+    /// One-way delay.
+    pub latency: Duration,
+    /// Probability that a segment or datagram is lost.
+    pub loss: f64,
+    /// Bytes per second, shared by all connections; `None` is unlimited.
+    pub bandwidth: Option<u32>,
+}
+
+impl Path {
+    /// Returns a path without loss or bandwidth limit.
+    pub fn ideal(latency: Duration) -> Self {
+        Self { latency, loss: 0.0, bandwidth: None }
+    }
+
+    pub(super) fn is_ideal(&self) -> bool {
+        self.loss == 0.0 && self.bandwidth.is_none()
+    }
+
+    /// The time that loss-based congestion control needs for `bytes` (Mathis et al., 1997, "The Macroscopic Behavior of
+    /// the TCP Congestion Avoidance Algorithm").
+    fn pacing(&self, bytes: usize) -> Duration {
+        (2 * self.latency).mul_f64(bytes as f64 / MSS as f64 * (self.loss / 1.5).sqrt())
+    }
+}
+
+/// The source and destination region.
+pub type Direction = (usize, usize);
+
+/// The state of all paths.
+pub(super) struct Wan {
+    path: Path,
+    random: Mutex<SmallRng>,
+    busy_until: Mutex<BTreeMap<Direction, Duration>>,
+}
+
+impl Wan {
+    pub(super) fn new(seed: u64, path: Path) -> Self {
+        Self { path, random: Mutex::new(SmallRng::seed_from_u64(seed ^ 0x1055)), busy_until: Mutex::default() }
+    }
+
+    /// Decides whether the next packet is lost.
+    pub(super) fn loses_packet(&self) -> bool {
+        self.random.lock().random_bool(self.path.loss)
+    }
+
+    /// Queues a segment on a path, and returns when it has been transmitted.
+    fn reserve(&self, direction: Direction, now: Duration, bytes: usize) -> Duration {
+        let Some(bandwidth) = self.path.bandwidth else { return now };
+        let mut paths = self.busy_until.lock();
+        let busy_until = paths.entry(direction).or_default();
+        *busy_until = now.max(*busy_until) + Duration::from_secs(bytes as u64) / bandwidth;
+        *busy_until
+    }
+
+    /// Decides how long retransmissions delay the next segment. The timeout doubles with each loss (RFC 6298).
+    fn retransmission_delay(&self) -> Duration {
+        let timeout = 2 * self.path.latency + MIN_RTO;
+        (0..MAX_LOSSES).take_while(|_| self.loses_packet()).map(|losses| timeout * (1 << losses)).sum()
+    }
+}
+
+/// Returns a send buffer whose contents reach `socket` as the path allows. Dropping it flushes and closes `socket`.
+pub fn shape(
+    world: Arc<World>,
+    direction: Direction,
+    socket: impl AsyncWrite + Unpin + Send + 'static,
+) -> DuplexStream {
+    let (writer, buffer) = duplex(SEND_BUFFER);
+    tokio::spawn(async move { transmit(&world, direction, buffer, socket).await });
+    writer
+}
+
+async fn transmit(
+    world: &World,
+    direction: Direction,
+    mut buffer: DuplexStream,
+    mut socket: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
+    let mut in_flight: VecDeque<(Duration, Vec<u8>)> = VecDeque::new();
+    let (mut segment, mut next_send, mut open) = ([0; MSS], Duration::ZERO, true);
+    while open || !in_flight.is_empty() {
+        let due = in_flight.front().map(|(due, _)| *due);
+        let read = async {
+            wait_for_step(world, next_send).await;
+            buffer.read(&mut segment).await
+        };
+        tokio::select! {
+            biased;
+            () = wait_for_step(world, due.unwrap_or_default()), if due.is_some() => {
+                let (_, bytes) = in_flight.pop_front().expect("a segment is due");
+                socket.write_all(&bytes).await?;
+            }
+            length = read, if open => {
+                let (length, now) = (length?, step_start(world.now()));
+                open = length > 0;
+                let sent = world.wan.reserve(direction, now, length);
+                next_send = sent.max(next_send.max(now) + world.wan.path.pacing(length));
+                in_flight.push_back((sent + world.wan.retransmission_delay(), segment[..length].to_vec()));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Rounds down to a step. Hosts run one after another within a step, so finer times are not ordered between them.
+fn step_start(time: Duration) -> Duration {
+    STEP * (time.as_millis() / STEP.as_millis()) as u32
+}
+
+/// Waits for the step that contains `time`.
+async fn wait_for_step(world: &World, time: Duration) {
+    let wait = step_start(time).saturating_sub(world.now());
+    if !wait.is_zero() {
+        sleep(wait).await;
+    }
+}
