@@ -78,13 +78,12 @@ fn apply(cluster: &mut Cluster, event: Event) {
     }
 }
 
-/// Waits for a metric to be zero on all nodes, and returns on how many it is not.
-fn wait_for_zero(cluster: &Cluster, metric: &str) -> u64 {
+/// Waits for all nodes to meet a condition, and returns how many do not.
+fn wait_for_all(condition: impl Fn(&str) -> bool) -> u64 {
     let deadline = Instant::now() + Duration::from_secs(25);
     loop {
         sleep(Duration::from_secs(2));
-        let pending = NODES.iter().filter(|node| scrape(cluster, node).is_none_or(|it| it.sum(metric, &[]) > 0.0));
-        let pending = pending.count() as u64;
+        let pending = NODES.iter().filter(|node| !condition(node)).count() as u64;
         if pending == 0 || Instant::now() > deadline {
             return pending;
         }
@@ -116,9 +115,12 @@ fn check_memory(figures: &mut Figures, samples: &Samples, node: &str) {
 }
 
 fn check_copies(figures: &mut Figures, cluster: &Cluster, population: &Population) {
-    figures.zero("nodes with queued changes", wait_for_zero(cluster, "tidings_replication_queue_bytes"));
+    let is_zero = |node: &str, metric| scrape(cluster, node).is_some_and(|it| it.sum(metric, &[]) == 0.0);
+    let unsettled = wait_for_all(|node| cluster.is_ready(node) && is_zero(node, "tidings_replication_queue_bytes"));
+    figures.zero("nodes with unfinished handoffs or queued changes", unsettled);
     separate_nodes(cluster);
-    let connected = wait_for_zero(cluster, "tidings_cluster_node_alive");
+    let connected =
+        wait_for_all(|node| is_zero(node, "tidings_cluster_node_alive") && is_zero(node, "tidings_rpc_link_up"));
     figures.zero("nodes still connected during the audit", connected);
     let start = Instant::now();
     for (node, audit) in NODES.iter().zip(population.audit(cluster, &NODES)) {
