@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use parking_lot::Mutex;
+use procfs::net::TcpNetEntry;
 use procfs::process::{FDTarget, Process};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -46,6 +47,8 @@ struct Shared {
     cuts: Cuts,
     has_latency: bool,
     members: Mutex<Vec<Member>>,
+    /// The host's TCP sockets, and when they were listed.
+    sockets: Mutex<(Option<Instant>, Vec<TcpNetEntry>)>,
     permits: Arc<Semaphore>,
 }
 
@@ -60,8 +63,13 @@ struct Member {
 impl Relay {
     pub(super) fn start(cuts: Cuts, has_latency: bool) -> anyhow::Result<Self> {
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("relay").enable_all().build();
-        let shared =
-            Shared { cuts, has_latency, members: Mutex::default(), permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)) };
+        let shared = Shared {
+            cuts,
+            has_latency,
+            members: Mutex::default(),
+            sockets: Mutex::default(),
+            permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+        };
         Ok(Self { runtime: Some(runtime.context("cannot start the relay")?), shared: Arc::new(shared) })
     }
 
@@ -107,9 +115,13 @@ impl Shared {
     }
 
     /// Returns the region of the node that opened the given connection.
-    fn region_of(&self, from: SocketAddr, to: SocketAddr) -> Option<&'static str> {
-        let entry = procfs::net::tcp().ok()?.into_iter();
-        let inode = entry.into_iter().find(|it| it.local_address == from && it.remote_address == to)?.inode;
+    fn region_of(&self, from: SocketAddr, to: SocketAddr, accepted: Instant) -> Option<&'static str> {
+        // Listing sockets is expensive, so a burst of connections shares one list.
+        let (listed, sockets) = &mut *self.sockets.lock();
+        if listed.is_none_or(|listed| listed <= accepted) {
+            (*listed, *sockets) = (Some(Instant::now()), procfs::net::tcp().ok()?);
+        }
+        let inode = sockets.iter().find(|it| it.local_address == from && it.remote_address == to)?.inode;
         let processes: Vec<(u32, &'static str)> =
             self.members.lock().iter().filter_map(|member| Some((member.pid?, member.node.region))).collect();
         let has = |pid: u32| {
@@ -162,8 +174,8 @@ async fn connections(shared: Arc<Shared>, to: NodeSpec, links: TcpListener) {
 }
 
 async fn connection(shared: &Arc<Shared>, stream: TcpStream, from: SocketAddr, to: &NodeSpec) -> io::Result<()> {
-    let (at, lookup) = (stream.local_addr()?, shared.clone());
-    let region = spawn_blocking(move || lookup.region_of(from, at)).await.ok().flatten();
+    let (at, lookup, accepted) = (stream.local_addr()?, shared.clone(), Instant::now());
+    let region = spawn_blocking(move || lookup.region_of(from, at, accepted)).await.ok().flatten();
     if !shared.cuts.wait(region, to.region, CUT_CONNECT_TIMEOUT).await {
         return Ok(());
     }
