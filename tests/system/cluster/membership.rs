@@ -179,10 +179,11 @@ fn joins_when_seed_name_resolves_late() {
         start(&mut cluster, node, "cluster.seeds=['seed.example.org:7071']");
         (node, server, first)
     });
-    wait_until("both nodes serve alone", || {
+    wait_until("both nodes query", || late.iter().all(|(_, server, _)| server.peek_from(&mut [0]).is_ok()));
+    wait_until("both nodes run alone", || {
         late.iter().for_each(|(_, server, first)| answer_queries(server, *first));
         // A request to a starting node would block this thread, and with it the name servers.
-        late.iter().all(|(node, ..)| cluster.log(node).contains("node_started"))
+        late.iter().all(|(node, ..)| cluster.log(node).contains("placement_changed"))
     });
     let published = Instant::now();
     wait_until("the cluster forms", || {
