@@ -15,6 +15,10 @@ pub static OVERFLOW_UNNOTICED: Fault = Fault::new();
 pub static NO_FENCING: Fault = Fault::new();
 /// Digests include recent changes that are still being replicated.
 pub static DIGEST_UNSTABLE: Fault = Fault::new();
+/// An incremental digest is corrupted at the start of a comparison. Triggers once.
+pub static CORRUPT_DIGEST: Fault = Fault::new();
+/// Link timeouts ignore the measured round trip.
+pub static FIXED_TIMEOUTS: Fault = Fault::new();
 /// Announces queued during a pause are applied as if they were fresh.
 pub static APPLY_LATE: Fault = Fault::new();
 

@@ -113,6 +113,9 @@ const REGION_LOCAL: usize = 1;
 /// Series of the completed counts. They have no stamp, so all are in epoch 0.
 const COMPLETED: usize = 2;
 
+/// Maximum epochs written during a scrub. Beyond it, the scrub counts as abandoned.
+const MAX_WRITTEN: usize = 4_096;
+
 /// The digest of one partition in one address family. Expired records count until they are swept.
 #[derive(Clone, Debug, Default)]
 pub struct Digest {
@@ -176,6 +179,7 @@ impl Digest {
         self.series[series].add(epoch, change);
         if let Some(written) = &mut self.written {
             written.insert((series, epoch));
+            self.written.take_if(|written| written.len() > MAX_WRITTEN);
         }
     }
 }

@@ -12,6 +12,9 @@ use tidings_node::access::{BlocklistEntry, parse_blocklist_line};
 use tidings_node::admin::ReportRequest;
 use tidings_node::frontend::http::read_client;
 use tidings_node::metadata::{Change, MetadataRequest, Schema};
+use tidings_node::partition::anti_entropy::scan::ScanCursor;
+use tidings_node::partition::anti_entropy::sketch::Sketch;
+use tidings_node::partition::record_codec;
 use tidings_node::tables::CertificateSchema;
 use tidings_node::tables::acl::{BlockedClients, BlockedNetworks, DeniedTorrents, normalize_entry};
 use tidings_protocol::fuzz::{bencode, http_query, udp_request, udp_response};
@@ -23,15 +26,28 @@ const MAX_FRAME_BYTES: usize = 1 << 20;
 pub type Target = fn(&[u8]);
 
 /// All targets, including the protocol crate's, by directory name in `fuzz/seeds/`.
-pub const TARGETS: [(&str, Target); 7] = [
+pub const TARGETS: [(&str, Target); 8] = [
     ("udp_request", udp_request),
     ("udp_response", udp_response),
     ("http_query", http_query),
     ("bencode", bencode),
     ("frame", frame),
+    ("replication", replication),
     ("proxy_header", proxy_header),
     ("access_list", access_list),
 ];
+
+/// Record batches, scan cursors and sketches decode or are rejected, and the last two round-trip.
+pub fn replication(input: &[u8]) {
+    let _ = record_codec::check(input);
+    if let Some(cursor) = ScanCursor::from_bytes(input) {
+        assert_eq!(ScanCursor::from_bytes(&cursor.to_bytes()), Some(cursor));
+    }
+    if let Some(sketch) = Sketch::from_bytes(input) {
+        assert_eq!(sketch.to_bytes(), input);
+        let _ = sketch.decode();
+    }
+}
 
 /// RPC frames round-trip.
 pub fn frame(input: &[u8]) {

@@ -144,6 +144,7 @@ pub(super) struct Established {
     pub(super) stream: Box<dyn Stream>,
     pub(super) input: ReadBuffer,
     pub(super) version: u16,
+    pub(super) same_region: bool,
     /// The remote node's certificate; `None` without TLS.
     pub(super) certificate: Option<CertificateDer<'static>>,
 }
@@ -180,7 +181,16 @@ pub(super) async fn initiate(
         return Err(Mismatch::Version { ours: ours.versions, theirs: theirs.versions }.into());
     }
     let Secured { stream, certificate } = secured;
-    Ok((Established { stream, input, version: welcome.version, certificate }, sent.elapsed()))
+    Ok((
+        Established {
+            stream,
+            input,
+            version: welcome.version,
+            same_region: welcome.hello.region == ours.region,
+            certificate,
+        },
+        sent.elapsed(),
+    ))
 }
 
 /// A validated inbound handshake that awaits this node's reply.
@@ -227,7 +237,13 @@ impl InboundHandshake {
         rpc::write_welcome(&mut bytes, &welcome, MAX_HANDSHAKE_FRAME).map_err(CloseReason::Frame)?;
         send(&mut self.secured.stream, &bytes).await?;
         let Secured { stream, certificate } = self.secured;
-        Ok(Established { stream, input: self.input, version: self.version, certificate })
+        Ok(Established {
+            stream,
+            input: self.input,
+            version: self.version,
+            same_region: self.opening.hello.region == ours.region,
+            certificate,
+        })
     }
 
     /// Sends the reason for the rejection and closes the connection.

@@ -197,7 +197,7 @@ impl Inbound {
     }
 
     async fn run_connection(&self, opened: Established, from: &NodeId, class: Class) -> CloseReason {
-        let Established { stream, input, version, certificate } = opened;
+        let Established { stream, input, version, certificate, .. } = opened;
         let limits = &self.shared.limits;
         let frame = limits.frame(class);
         let connection = Arc::new(ReplySender::new(limits.queue(class), version, frame, self.cut_off.clone()));

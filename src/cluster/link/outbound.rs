@@ -265,6 +265,7 @@ impl Link {
         let opened = timeout(self.timeout(limits.handshake_timeout), opening).await;
         let (established, round_trip) = opened.map_err(|_| HandshakeError::Timeout)??;
         if !channel.is_extra() {
+            self.path.set_same_region(established.same_region);
             self.path.add_sample(round_trip);
         }
         Ok(established)
@@ -272,7 +273,7 @@ impl Link {
 
     async fn run_connection(&self, channel: &Channel, opened: Established, shared: &Shared) -> CloseReason {
         let class = channel.class;
-        let Established { stream, input, version, certificate } = opened;
+        let Established { stream, input, version, certificate, .. } = opened;
         self.version.store(version, Relaxed);
         tracing::debug!(event = "link_connected", node = %self.target.id, ?class, version, "link connected");
         *self.refusal.lock() = None;

@@ -1,8 +1,8 @@
 //! Round-trip time and liveness of the network path that all connections of a link share.
 
 use std::collections::VecDeque;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -21,6 +21,9 @@ const TIMEOUT_ROUND_TRIPS: u32 = 6;
 pub(super) struct Path {
     distant_round_trip: Duration,
     samples: Mutex<VecDeque<Duration>>,
+    same_region: AtomicBool,
+    /// The node is in this region and has been nearby. If it responds slowly now, it is overloaded and not distant.
+    is_neighbour: AtomicBool,
     min_micros: AtomicU64,
     median_micros: AtomicU64,
     received_at: Mutex<Instant>,
@@ -31,13 +34,20 @@ impl Path {
         Self {
             distant_round_trip,
             samples: Mutex::default(),
+            same_region: AtomicBool::new(false),
+            is_neighbour: AtomicBool::new(false),
             min_micros: AtomicU64::new(0),
             median_micros: AtomicU64::new(0),
             received_at: Mutex::new(Instant::now()),
         }
     }
 
+    pub(super) fn set_same_region(&self, same_region: bool) {
+        self.same_region.store(same_region, Relaxed);
+    }
+
     pub(super) fn add_sample(&self, round_trip: Duration) {
+        self.is_neighbour.fetch_or(self.same_region.load(Relaxed) && round_trip < self.distant_round_trip, Relaxed);
         let mut samples = self.samples.lock();
         if samples.len() == SAMPLES {
             samples.pop_front();
@@ -54,7 +64,7 @@ impl Path {
     }
 
     pub(super) fn is_distant(&self) -> bool {
-        self.round_trip() >= self.distant_round_trip
+        !self.is_neighbour.load(Relaxed) && self.round_trip() >= self.distant_round_trip
     }
 
     /// The median follows queueing on a distant path. Nearby, slow pongs mean a slow node, which should fail over.
@@ -78,6 +88,15 @@ impl Path {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn overloaded_neighbour_stays_nearby() {
+        let path = Path::new(Duration::from_millis(10));
+        path.set_same_region(true);
+        path.add_sample(Duration::from_millis(1));
+        (0..2 * SAMPLES).for_each(|_| path.add_sample(Duration::from_millis(300)));
+        assert!(!path.is_distant());
+    }
 
     #[test]
     fn timeout_follows_distance_and_ignores_pauses() {

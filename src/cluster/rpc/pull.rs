@@ -45,8 +45,8 @@ pub struct Selection {
     pub buckets: u64,
     /// Stamps of the selected records: ascending and disjoint.
     pub windows: Vec<Window>,
-    /// If set, selects the completed counts too. The puller has, or is selecting, all records in this window. Completed
-    /// peers outside it accompany their count, or the puller would count them again when their deltas arrive.
+    /// If set, also selects the completed counts, and the completed peers in this window. Completed peers outside it
+    /// accompany their count. The puller would otherwise count them again when their deltas arrive.
     pub completed: Option<Window>,
 }
 
@@ -56,10 +56,11 @@ impl Selection {
         Self { buckets: u64::MAX, windows: vec![Window::ALL], completed: Some(Window::ALL) }
     }
 
-    /// Returns whether `stamp` is in one of the windows.
+    /// Returns whether `stamp` is selected.
     pub fn contains(&self, stamp: Stamp) -> bool {
         let at = self.windows.partition_point(|window| window.to <= stamp.time().millis());
         self.windows.get(at).is_some_and(|window| window.contains(stamp))
+            || stamp.counted() && self.completed.is_some_and(|window| window.contains(stamp))
     }
 }
 

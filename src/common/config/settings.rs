@@ -52,7 +52,8 @@ pub struct Node {
     /// Example: `"/var/lib/tidings"`
     #[serde(with = "off")]
     pub data_dir: Option<PathBuf>,
-    /// Interval between snapshots. A crash loses at most 1.5 intervals of announces.
+    /// Interval at which snapshots are synced to disk. A power failure loses at most this much; a crash of the process
+    /// loses less than a second.
     #[serde(with = "humantime_serde")]
     pub snapshot_interval: Duration,
     /// File with the snapshot encryption key (64 hex digits). Keep it on a different disk from `data_dir`. Without the
@@ -453,13 +454,19 @@ pub struct Cluster {
     /// Example: `"10.0.0.1:7072"`
     #[serde(with = "off")]
     pub rpc_listen: Option<SocketAddr>,
-    /// Host name or IP address advertised to other nodes, with the ports of `gossip_listen` and `rpc_listen`. Required
-    /// if either is a wildcard address. A name is resolved once, at startup.
+    /// Host name or IP address advertised to other nodes. Required if `gossip_listen` or `rpc_listen` is a wildcard
+    /// address. A name is resolved once, at startup. If it resolves only to loopback although the seeds are on other
+    /// hosts, the node advertises the local address of its route to them.
     ///
     /// Example: `"tidings-1.example.org"`
     #[serde(with = "off")]
     pub advertise_host: Option<String>,
-    /// Gossip addresses (`host:port`) through which a starting node discovers the cluster.
+    /// UDP port advertised for gossip, if a NAT or a container runtime maps it; 0 for the port of `gossip_listen`.
+    pub advertise_gossip_port: u16,
+    /// TCP port advertised for RPC, if a NAT or a container runtime maps it; 0 for the port of `rpc_listen`.
+    pub advertise_rpc_port: u16,
+    /// Gossip addresses (`host:port`) through which a node discovers the cluster. The list may include the node itself.
+    /// Names are resolved in the background, and again periodically.
     ///
     /// Example: `["tidings-1.example.org:7071"]`
     pub seeds: Vec<String>,
@@ -489,7 +496,8 @@ pub struct Cluster {
     pub replicate: Replicate,
     /// Acknowledge an announce once the owner has stored it (`"owner"`), or once a replica has too (`"replica"`).
     pub ack: Ack,
-    /// Timeout for a request forwarded to another node, after which the next holder is tried.
+    /// Timeout for a request forwarded to another node, after which the next holder is tried. Each link adds an
+    /// allowance for its measured round-trip time, so distant regions need no higher value.
     #[serde(with = "humantime_serde")]
     pub request_timeout: Duration,
     /// How long a node may be down before its partitions are reassigned.
@@ -507,6 +515,8 @@ impl Default for Cluster {
             gossip_listen: None,
             rpc_listen: None,
             advertise_host: None,
+            advertise_gossip_port: 0,
+            advertise_rpc_port: 0,
             seeds: Vec::new(),
             keys_dir: None,
             insecure: false,

@@ -181,16 +181,16 @@ pub const OWNER_IN_FLIGHT_LIMIT: Metric = gauge(
 pub const SNAPSHOT_TIMESTAMP: Metric = gauge(
     "tidings_snapshot_last_timestamp_seconds",
     &[],
-    "Start of the last complete snapshot as Unix time; 0 before the first.",
+    "Unix time up to which all changes are synced to the snapshot; 0 before the first sync.",
 );
 pub const SNAPSHOT_DURATION: Metric =
-    gauge("tidings_snapshot_last_duration_seconds", &[], "Duration of the last complete snapshot.");
+    gauge("tidings_snapshot_last_duration_seconds", &[], "Duration of the last compaction of a snapshot file.");
 pub const SNAPSHOT_SIZE: Metric =
-    gauge("tidings_snapshot_last_size_bytes", &[], "Size of the last complete snapshot, in bytes.");
+    gauge("tidings_snapshot_last_size_bytes", &[], "Size of the snapshot files at the last sync, in bytes.");
 pub const SNAPSHOT_RECORDS: Metric =
     gauge("tidings_snapshot_last_records", &[], "Peers and tombstones in the last complete snapshot.");
 pub const SNAPSHOT_ERRORS: Metric =
-    counter("tidings_snapshot_errors_total", &[], "Snapshots that failed for at least one owner.");
+    counter("tidings_snapshot_errors_total", &[], "Failed writes of a snapshot file.");
 pub const SNAPSHOT_RESTORED_RECORDS: Metric = counter(
     "tidings_snapshot_restored_records_total",
     &[],
@@ -240,6 +240,13 @@ pub const PULLS: Metric = counter(
 );
 pub const DIGEST_MISMATCHES: Metric =
     counter("tidings_cluster_digest_mismatches_total", &[], "Anti-entropy comparisons that found a digest mismatch.");
+pub const DIGEST_REBUILDS: Metric =
+    counter("tidings_cluster_digest_rebuilds_total", &[], "Incremental digests that were found corrupt and rebuilt.");
+pub const MERGED_RECORDS: Metric = counter(
+    "tidings_replication_merged_records_total",
+    &["result"],
+    "Records received by delta or pull, by whether they were new to this node or redundant.",
+);
 pub const PULLED_RECORDS: Metric =
     counter("tidings_cluster_pulled_records_total", &["purpose"], "Records received by pulls.");
 pub const PULLED_BYTES: Metric =
@@ -278,7 +285,7 @@ pub const REPLICATION_QUEUE_LIMIT: Metric = gauge(
     "Maximum size of each replication queue (limits.max_hint_queue_size).",
 );
 pub const REPLICATION_LAG: Metric =
-    gauge("tidings_replication_lag_seconds", &["node"], "Age of the oldest change queued for a remote node.");
+    gauge("tidings_replication_lag_seconds", &["node"], "Age of the oldest change that a node has not acknowledged.");
 pub const REPLICATION_DROPPED: Metric = counter(
     "tidings_replication_dropped_records_total",
     &["node"],

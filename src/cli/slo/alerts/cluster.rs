@@ -64,7 +64,7 @@ fn members() -> Vec<Alert> {
             "5m",
             "max by (node) (abs(tidings_cluster_clock_skew_seconds)) > 10",
             [
-                "Clock skew of {{ $labels.node }} exceeds 2s",
+                "Clock skew of {{ $labels.node }} exceeds 10s",
                 "Older announces may overwrite newer ones. Above 60s the node is excluded from the cluster.",
             ],
         ),

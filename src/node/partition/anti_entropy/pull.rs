@@ -79,14 +79,16 @@ pub struct Response {
 }
 
 /// The occasion of a pull, which determines what it covers.
+///
+/// Only a `thorough` comparison checks the completed counts of otherwise equal copies, and scrubs a suspect digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PullKind {
     /// This node does not hold the partition yet. Covers all records, including the newest.
     Handoff,
     /// A comparison after an event that may have caused divergence.
-    Urgent,
-    /// A periodic comparison. It covers whole epochs only, and the completed counts only if `completed` is set.
-    Regular { completed: bool },
+    Urgent { thorough: bool },
+    /// A periodic comparison. It covers whole epochs only.
+    Regular { thorough: bool },
 }
 
 /// The result of a pull.
@@ -123,7 +125,7 @@ pub async fn pull(
     let mut pull = Pull { remote, local, kind, settled, report: PullReport::default() };
     match kind {
         PullKind::Handoff => pull.hand_off().await?,
-        PullKind::Urgent | PullKind::Regular { .. } => pull.repair().await?,
+        PullKind::Urgent { thorough } | PullKind::Regular { thorough } => pull.repair(thorough).await?,
     }
     Ok(pull.report)
 }
@@ -134,7 +136,7 @@ fn settled_window(wall_millis: u64, peer_ttl: u16, kind: PullKind) -> Window {
     let from = wall_millis.saturating_sub(ttl - EXPIRY_MARGIN_MILLIS.min(ttl / 10)).next_multiple_of(EPOCH_MILLIS);
     let to = match kind {
         _ if faults::DIGEST_UNSTABLE.is_on() => wall_millis + LAG_MILLIS,
-        PullKind::Urgent => wall_millis.saturating_sub(LAG_MILLIS),
+        PullKind::Urgent { .. } => wall_millis.saturating_sub(LAG_MILLIS),
         _ => wall_millis.saturating_sub(LAG_MILLIS) / EPOCH_MILLIS * EPOCH_MILLIS,
     };
     Window { from: from.min(to), to }
@@ -171,13 +173,12 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
         Ok(())
     }
 
-    async fn repair(&mut self) -> Result<(), PullError> {
+    async fn repair(&mut self, thorough: bool) -> Result<(), PullError> {
         let (partition, Window { from, to }) = (self.local.partition(), self.settled);
         if faults::CORRUPT_DIGEST.take() {
             self.local.visit(move |partitions, _| digest::corrupt(partitions, partition, from.midpoint(to))).await?;
         }
-        let completed = self.kind != PullKind::Regular { completed: false };
-        let comparison = self.confirm(self.locate(vec![self.settled], completed).await?).await?;
+        let comparison = self.confirm(self.locate(vec![self.settled], thorough).await?).await?;
         if comparison.is_equal() {
             return Ok(());
         }
@@ -195,8 +196,8 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
         drop(span);
 
         // A difference that survives the transfer means that the remote copy is behind, or that a digest is wrong.
-        let rest = self.confirm(self.locate(windows, completed).await?).await?;
-        if rest.is_confirmed() && self.report.merged.changed + self.report.merged.rejected == 0 {
+        let rest = self.confirm(self.locate(windows, thorough).await?).await?;
+        if thorough && rest.is_confirmed() && self.report.merged.changed + self.report.merged.rejected == 0 {
             self.report.digest_rebuilt = digest::scrub(self.local).await?;
         }
         self.report.is_ahead = rest.is_ahead() && !self.report.digest_rebuilt;

@@ -26,7 +26,7 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(45);
 /// Maximum concurrent comparisons.
 const MAX_RUNNING: usize = 32;
 
-/// Records per node whose swarms' completed counts are compared in one [`COMPARISON_INTERVAL`]. Copies remove an empty
+/// Records per node that get a thorough comparison in one [`COMPARISON_INTERVAL`]. Copies remove an empty
 /// swarm up to a minute apart, so the counts of a large partition usually differ and comparing them takes a scan.
 const SCAN_BUDGET: usize = 1_000_000;
 
@@ -168,7 +168,7 @@ impl Comparisons {
     ) -> Vec<(Partition, PullKind, Arc<Link>)> {
         let mut started = Vec::new();
         self.collect_urgent(routes, held, now);
-        self.start_urgent(routes, &mut started);
+        self.start_urgent(routes, records < SCAN_BUDGET, &mut started);
         self.start_regular(routes, held, records, now, &mut started);
         started
     }
@@ -198,7 +198,7 @@ impl Comparisons {
         self.urgent.extend(postponed.filter(|(partition, _)| held.contains(*partition)));
     }
 
-    fn start_urgent(&mut self, routes: &Routes, started: &mut Vec<(Partition, PullKind, Arc<Link>)>) {
+    fn start_urgent(&mut self, routes: &Routes, thorough: bool, started: &mut Vec<(Partition, PullKind, Arc<Link>)>) {
         let table = &routes.table;
         for (partition, node) in std::mem::take(&mut self.urgent) {
             let Some(at) = table.index_of(&node).filter(|at| table.candidates(partition).contains(at)) else {
@@ -216,7 +216,7 @@ impl Comparisons {
             self.running.insert(partition);
             self.running_urgent.insert(partition, node);
             self.compared_cross_region |= !table.in_region(partition).contains(&at);
-            started.push((partition, PullKind::Urgent, remote.link.clone()));
+            started.push((partition, PullKind::Urgent { thorough }, remote.link.clone()));
         }
     }
 
@@ -246,8 +246,8 @@ impl Comparisons {
                     self.running_cross_region.insert(partition);
                 }
                 // Counted in whole rotations, so that the counts are compared with every partner.
-                let completed = (turn / partners.len()).is_multiple_of(1 + records / SCAN_BUDGET);
-                started.push((partition, PullKind::Regular { completed }, remote.link.clone()));
+                let thorough = (turn / partners.len()).is_multiple_of(1 + records / SCAN_BUDGET);
+                started.push((partition, PullKind::Regular { thorough }, remote.link.clone()));
             }
         }
     }

@@ -2,21 +2,19 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use tidings_protocol::Event;
-use tidings_swarm::{Partition, PartitionCount};
+use tidings_swarm::PartitionCount;
 
 use super::*;
-use crate::partition::anti_entropy::chunk::chunk;
 use crate::partition::anti_entropy::digest::Window;
-use crate::partition::anti_entropy::scan::ScanScope;
+use crate::partition::anti_entropy::scan::ScanCursor;
 use crate::partition::record_codec::RecordBatch;
 use crate::partition::testing::*;
 
 /// Encodes a node's entire partition as one chunk.
 fn copy(node: &Node) -> Vec<u8> {
-    let scope = ScanScope { partition: Partition(0), buckets: u64::MAX, budget: usize::MAX, shareable_only: false };
-    let chunk = chunk(&node.partitions, node.now, &[], scope).unwrap();
-    assert!(chunk.next.is_empty());
-    chunk.batch
+    let (batch, next) = node.chunk(ScanCursor::START, usize::MAX);
+    assert_eq!(next, None);
+    batch
 }
 
 #[derive(Clone, Debug)]

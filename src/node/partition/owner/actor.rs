@@ -112,7 +112,7 @@ impl Actor for Owner {
             peers: Vec::new(),
             cross_region: CrossRegion::default(),
             backlog: Backlog::default(),
- clock_history: ClockHistory::default(),
+            clock_history: ClockHistory::default(),
             sweep,
         })
     }
@@ -169,7 +169,7 @@ impl OwnerState {
 
     fn tick(&mut self, now: Now) {
         if let Some(replication) = &self.common.replication {
-self.clock_history.push(now.uptime, self.partitions.tick(now));
+            self.clock_history.push(now.uptime, self.partitions.tick(now));
             self.backlog.tick(replication.is_stranded(), &mut self.partitions);
         }
         self.flush(now, PendingAcks::default());
@@ -220,8 +220,8 @@ impl OwnerState {
             return batch.shed(ErrorType::Late);
         }
         let AnnounceBatch { mut requests, times, due, remote, .. } = batch;
-let overdue_millis = now.uptime.as_millis().saturating_sub(due.as_millis()) as u64;
-let time = WriteTime { now, overdue_millis, earliest: self.clock_history.at(due) };
+        let overdue_millis = now.uptime.as_millis().saturating_sub(due.as_millis()) as u64;
+        let time = WriteTime { now, overdue_millis, earliest: self.clock_history.at(due) };
         self.prefetch(&requests);
         for at in self.partitions.sampler.sample(requests.len()) {
             self.partitions.busiest.count(requests[at].announce.info_hash, now.uptime);

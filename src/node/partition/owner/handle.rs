@@ -16,9 +16,13 @@ use tokio::time::timeout;
 
 use super::message::OwnerMessage;
 use super::partitions::Partitions;
+use crate::partition::merge::MergeTotals;
 
 /// Timeout for [`Owners::visit`].
 const VISIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum wait behind other visits. Hundreds of pulls may share an owner after a network partition.
+const VISIT_QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Owner state that can be read without sending a message.
 #[derive(Default)]
@@ -29,6 +33,8 @@ pub struct OwnerStatus {
     pub(super) tick_pending: AtomicBool,
     /// IPv4 and IPv6 totals at the owner's last tick.
     pub totals: Mutex<[Totals; 2]>,
+    /// Held during [`Owners::visit`], so that an announce waits behind at most one step of background work.
+    visiting: tokio::sync::Mutex<()>,
 }
 
 /// Bounded sender to one owner. ractor mailboxes are unbounded, so the handle enforces an in-flight limit.
@@ -112,13 +118,15 @@ pub struct Owners {
     pub restarts: AtomicU64,
     /// Requests shed since node startup.
     pub shed: AtomicU64,
+    /// Records received from other nodes since node startup.
+    pub merged: Arc<MergeTotals>,
 }
 
 impl Owners {
     /// Creates an empty registry.
     pub fn new(hash: KeyedHash, partitions: PartitionCount) -> Self {
-        let (restarts, shed) = Default::default();
-        Self { handles: ArcSwap::default(), hash, partitions, restarts, shed }
+        let (restarts, shed, merged) = Default::default();
+        Self { handles: ArcSwap::default(), hash, partitions, restarts, shed, merged }
     }
 
     /// Returns the current owners. Load once per batch.
@@ -165,8 +173,7 @@ impl Owners {
 
     /// Runs a closure on a partition's owner. Returns `None` if the owner has stopped or takes over two seconds.
     ///
-    /// Bypasses the in-flight limit so that anti-entropy progresses under load. Callers must await each call before
-    /// making the next.
+    /// Bypasses the in-flight limit so that anti-entropy progresses under load. Concurrent calls take turns.
     pub async fn visit<T: Send + 'static>(
         &self,
         partition: Partition,
@@ -177,11 +184,18 @@ impl Owners {
             // The caller may have timed out.
             let _ = reply.send(visit(partitions, now));
         }));
-        {
-            let handles = self.load();
-            handles.get(self.owner_of(partition, handles.len()).0)?.send_beyond_limit(visit).ok()?;
-        }
+        let handles = self.handles.load_full();
+        let handle = handles.get(self.owner_of(partition, handles.len()).0)?;
+        let _turn = timeout(VISIT_QUEUE_TIMEOUT, handle.status.visiting.lock()).await.ok()?;
+        handle.send_beyond_limit(visit).ok()?;
         timeout(VISIT_TIMEOUT, receiver).await.ok()?.ok()
+    }
+
+    /// Returns the number of records, including tombstones, at the owners' last tick.
+    pub(crate) fn records(&self) -> usize {
+        let handles = self.load();
+        let totals = handles.iter().flat_map(|handle| *handle.status.totals.lock());
+        totals.map(|it| it.leechers + it.partial_seeds + it.seeders + it.stopped).sum()
     }
 
     /// Maps a partition to one of `count` owners.

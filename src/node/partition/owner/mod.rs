@@ -2,6 +2,7 @@
 
 mod actor;
 mod backlog;
+mod clock_history;
 mod handle;
 mod message;
 mod metrics;

@@ -11,7 +11,7 @@ use tidings_swarm::{AddressFamily, Second, Store, Totals};
 
 use super::partitions::Partitions;
 
-/// Duration of a full pass.
+/// Duration of a pass that has to examine every record.
 const PASS_DURATION: Duration = Duration::from_secs(60);
 /// Maximum elapsed time that one tick compensates for, so that catching up under load does not delay announces.
 const MAX_CATCH_UP: Duration = Duration::from_secs(1);

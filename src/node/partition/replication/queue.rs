@@ -312,9 +312,8 @@ impl DeltaQueue {
             records: records.into(),
         };
         let (class, timeout) = match batch.ack {
-            Some(_) => {
-                (Class::Request, self.link.timeout(self.ack_timeout).saturating_sub(waited).max(MIN_ACK_TIMEOUT))
-            }
+            // No allowance for distance: the router would give up on the owner first, and fail the announce.
+            Some(_) => (Class::Request, self.ack_timeout.saturating_sub(waited).max(MIN_ACK_TIMEOUT)),
             None => (Class::Deltas, STUCK_TIMEOUT),
         };
         let link = self.link.clone();

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ractor::ActorRef;
-use tidings_api::{ManagerStatus, MemberState};
+use tidings_api::{ManagerStatus, MemberState, MemberStatus};
 use tidings_cluster::membership::Seed;
 use tidings_cluster::{NodeDescriptor, NodeId};
+use tidings_common::config::Replicate;
 use tokio::time::sleep;
 
 use crate::admin::{ClusterView, Connectivity};
@@ -90,7 +91,10 @@ enum Holders {
 }
 
 fn holders(me: &NodeDescriptor, status: &ManagerStatus) -> Holders {
-    let others = || status.members.iter().filter(|member| member.held > 0 && member.id != me.id.as_str());
+    // Requests are never forwarded across a residency boundary.
+    let may_serve =
+        |it: &MemberStatus| it.region == me.region.as_str() || [it.replicate, me.replicate] == [Replicate::Full; 2];
+    let others = || status.members.iter().filter(|it| it.held > 0 && it.id != me.id.as_str() && may_serve(it));
     if others().any(|member| member.state == MemberState::Up) {
         Holders::Reachable
     } else if status.held > 0 && others().all(|member| member.state == MemberState::Down) {

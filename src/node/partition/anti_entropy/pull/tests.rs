@@ -55,7 +55,7 @@ impl World {
     }
 
     fn pull(&self, from: usize, to: usize) -> Result<PullReport, PullError> {
-        self.pull_as(PullKind::Urgent, from, to)
+        self.pull_as(PullKind::Urgent { thorough: true }, from, to)
     }
 
     fn pull_as(&self, kind: PullKind, from: usize, to: usize) -> Result<PullReport, PullError> {
@@ -121,7 +121,7 @@ impl LocalCopy for TestCopy<'_> {
 }
 
 fn window(node: &Node) -> Window {
-    settled_window(node.now.wall_millis, TTL, PullKind::Urgent)
+    settled_window(node.now.wall_millis, TTL, PullKind::Urgent { thorough: true })
 }
 
 const PEERS: u32 = 60_000;
@@ -312,7 +312,7 @@ fn renewals_in_flight_cause_no_scan() {
         }
     });
     for from in [0, 1] {
-        assert_eq!(world.pull_as(PullKind::Regular { completed: true }, from, 1 - from), Ok(PullReport::default()));
+        assert_eq!(world.pull_as(PullKind::Regular { thorough: true }, from, 1 - from), Ok(PullReport::default()));
         assert_eq!(world.cost().scans, 0);
     }
 }
@@ -358,6 +358,32 @@ fn repaired_count_does_not_count_a_delta_in_flight_twice() {
     world.pull(0, 1).unwrap();
     world.nodes[1].lock().merge_deltas(&in_flight, 0);
     assert_eq!(world.nodes[1].lock().counts(0).completed, 2);
+}
+
+#[test]
+fn hint_that_reaches_the_source_during_a_repair_counts_once() {
+    for arrival in 0..10 {
+        let mut nodes = [5, 9].map(|uptime| Node::new(PartitionCount::new(1), uptime, WALL));
+        let mut third = Node::new(PartitionCount::new(1), 5, WALL);
+        let started = start(&mut third, 3);
+        let hint = third.announce(false, 0, 3, Event::Completed, true).unwrap();
+        nodes.iter_mut().for_each(|node| _ = node.merge_deltas(&started, 0));
+        advance(&mut nodes, 200_000);
+        let delta = start(&mut nodes[0], 1);
+        nodes[1].merge_deltas(&delta, 0);
+        start(&mut nodes[0], 2);
+        advance(&mut nodes, 9_000);
+
+        let (mut visits, early) = (0.., hint.clone());
+        let world = World::new(nodes, 500, move |source, _| {
+            if visits.next() == Some(arrival) {
+                source.merge_deltas(&early, 209);
+            }
+        });
+        world.pull(0, 1).unwrap();
+        world.nodes[1].lock().merge_deltas(&hint, 209);
+        assert_eq!(world.nodes[1].lock().counts(0).completed, 1, "hint arrived at visit {arrival}");
+    }
 }
 
 #[test]
@@ -427,7 +453,12 @@ fn malformed_reply_aborts_pull() {
     ];
     let world = World::quiet(populated(|_| true));
     for fault in faults {
-        let result = block_on(pull(&Faulty(TestCopy(&world, 0), fault), &TestCopy(&world, 1), PullKind::Urgent, TTL));
+        let result = block_on(pull(
+            &Faulty(TestCopy(&world, 0), fault),
+            &TestCopy(&world, 1),
+            PullKind::Urgent { thorough: true },
+            TTL,
+        ));
         assert_eq!(result, Err(PullError::Malformed));
     }
 }
