@@ -459,13 +459,13 @@ groups:
       runbook_url: "https://github.com/tidings-tracker/tidings/blob/main/docs/guide/runbook.md#tidingsrepairnotconverging"
   - alert: TidingsReplicationLag
     expr: |-
-      tidings_replication_lag_seconds > 10
+      tidings_replication_lag_seconds > 2
       and on (instance, node) tidings_cluster_node_alive == 1
     for: 5m
     labels:
       severity: ticket
     annotations:
-      summary: "Replication lag from {{ $labels.instance }} to {{ $labels.node }} exceeds 10s"
+      summary: "Replication lag from {{ $labels.instance }} to {{ $labels.node }} exceeds 2s"
       description: "Clients of different nodes or regions do not see each other's new peers."
       runbook_url: "https://github.com/tidings-tracker/tidings/blob/main/docs/guide/runbook.md#tidingsreplicationlag"
   - alert: TidingsHintQueueOverflow
