@@ -157,6 +157,9 @@ const BACKLOG_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum pauses before a handoff starts regardless of a backlog, so that a saturated link cannot prevent it.
 const MAX_BACKLOG_PAUSES: u32 = 10;
 
+/// A handoff does not wait for a larger difference to vanish.
+const MAX_IN_FLIGHT_DIFFERENCES: usize = 128;
+
 impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
     async fn hand_off(&mut self) -> Result<(), PullError> {
         // Hints for a restarted node would otherwise be transferred twice.
@@ -166,7 +169,11 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
             }
             self.local.pause(BACKLOG_PAUSE).await;
         }
-        let comparison = self.locate(vec![Window::ALL], true).await?;
+        let mut comparison = self.locate(vec![Window::ALL], true).await?;
+        // A snapshot and hints often leave nothing to transfer, and waiting for the deltas in flight saves the scans.
+        if comparison.min_differences() <= MAX_IN_FLIGHT_DIFFERENCES {
+            comparison = self.confirm(comparison).await?;
+        }
         if !comparison.is_equal() {
             self.transfer(comparison, Window::ALL).await?;
         }

@@ -15,6 +15,9 @@ const FAN_OUT: u64 = 32;
 /// Interval between samples of a difference.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Shorter, because the partition is not served meanwhile. Covers two flushes of deltas within a region.
+const HANDOFF_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+
 /// A difference that keeps changing for this many samples is treated as real.
 const MAX_SAMPLES: u32 = 8;
 
@@ -115,7 +118,8 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
             if comparison.is_equal() || comparison.is_confirmed() || faults::DIGEST_UNSTABLE.is_on() {
                 break;
             }
-            self.local.pause(SAMPLE_INTERVAL).await;
+            let is_handoff = self.kind == PullKind::Handoff;
+            self.local.pause(if is_handoff { HANDOFF_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL }).await;
             let mut next = self.sample(comparison.windows(), comparison.completed.is_some()).await?;
             for (window, sides) in &mut next.records {
                 if let Ok(at) = comparison.records.binary_search_by_key(window, |(window, _)| *window) {

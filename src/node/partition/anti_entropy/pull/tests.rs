@@ -318,6 +318,22 @@ fn renewals_in_flight_cause_no_scan() {
 }
 
 #[test]
+fn restored_copy_is_handed_off_without_a_scan() {
+    let (mut visits, mut late) = (0, None::<Vec<u8>>);
+    // A renewal is in flight during each of the first samples.
+    let world = World::new(populated(|_| false), 500, move |a, b| {
+        late.take().into_iter().for_each(|delta| _ = b.merge_deltas(&delta, 0));
+        visits += 1;
+        if visits < 12 {
+            late = Some(start(a, visits * 1_000));
+            a.merge_deltas(&start(b, visits * 1_000 + 1), 0);
+        }
+    });
+    assert_eq!((world.pull_as(PullKind::Handoff, 0, 1), world.cost().scans), (Ok(PullReport::default()), 0));
+    world.assert_equal();
+}
+
+#[test]
 fn only_handoffs_cover_recent_and_expiring_records() {
     for (seconds, compared) in [(0, 0), (3, 0), (4, 1), (2_635, 1), (2_641, 0), (2_700, 0)] {
         let mut nodes = [5, 9].map(|uptime| Node::new(PartitionCount::new(1), uptime, WALL));
