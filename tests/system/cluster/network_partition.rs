@@ -78,9 +78,9 @@ fn regions_converge_after_partition() {
         assert!(cost > 0.0, "the hint queues did not overflow");
         repair_costs.push(cost);
     }
-    // A record takes 40 bytes with its info hash, but repair sends whole buckets, so sparse differences cost more.
+    // A record takes 39 bytes with its info hash, and each of the four nodes may have to pull it.
     let sparse = repair_costs[0];
-    figures.check("repair bytes per diverged peer", format!("{sparse:.0}"), "≤ 1000", sparse <= 1000.0);
+    figures.check("repair bytes per diverged peer", format!("{sparse:.0}"), "≤ 200", sparse <= 200.0);
     if let Some(&dense) = repair_costs.get(1) {
         let (name, bound) = ("repair bytes per diverged peer at 4 times the rate", 1.5 * sparse);
         figures.check(name, format!("{dense:.0}"), format!("≤ {bound:.0}"), dense <= bound);

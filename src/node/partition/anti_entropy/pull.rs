@@ -162,16 +162,17 @@ const MAX_IN_FLIGHT_DIFFERENCES: usize = 128;
 
 impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
     async fn hand_off(&mut self) -> Result<(), PullError> {
+        let mut comparison = self.locate(vec![Window::ALL], true).await?;
         // Hints for a restarted node would otherwise be transferred twice.
         for _ in 0..MAX_BACKLOG_PAUSES {
-            if !self.remote.call(PullRequest::Digest(Vec::new())).await?.backlogged {
+            if !comparison.backlogged || comparison.is_small() {
                 break;
             }
             self.local.pause(BACKLOG_PAUSE).await;
+            comparison = self.locate(vec![Window::ALL], true).await?;
         }
-        let mut comparison = self.locate(vec![Window::ALL], true).await?;
         // A snapshot and hints often leave nothing to transfer, and waiting for the deltas in flight saves the scans.
-        if comparison.min_differences() <= MAX_IN_FLIGHT_DIFFERENCES {
+        if !comparison.is_small() && comparison.min_differences() <= MAX_IN_FLIGHT_DIFFERENCES {
             comparison = self.confirm(comparison).await?;
         }
         if !comparison.is_equal() {

@@ -24,6 +24,9 @@ const VISIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum wait behind other visits. Hundreds of pulls may share an owner after a network partition.
 const VISIT_QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Visits to an owner with at most this many records are short, so they skip the thread switches of taking turns.
+const MAX_UNQUEUED_RECORDS: usize = 50_000;
+
 /// Owner state that can be read without sending a message.
 #[derive(Default)]
 pub struct OwnerStatus {
@@ -35,6 +38,12 @@ pub struct OwnerStatus {
     pub totals: Mutex<[Totals; 2]>,
     /// Held during [`Owners::visit`], so that an announce waits behind at most one step of background work.
     visiting: tokio::sync::Mutex<()>,
+}
+
+impl OwnerStatus {
+    fn records(&self) -> usize {
+        self.totals.lock().iter().map(|it| it.leechers + it.partial_seeds + it.seeders + it.stopped).sum()
+    }
 }
 
 /// Bounded sender to one owner. ractor mailboxes are unbounded, so the handle enforces an in-flight limit.
@@ -186,16 +195,17 @@ impl Owners {
         }));
         let handles = self.handles.load_full();
         let handle = handles.get(self.owner_of(partition, handles.len()).0)?;
-        let _turn = timeout(VISIT_QUEUE_TIMEOUT, handle.status.visiting.lock()).await.ok()?;
+        let _turn = match handle.status.records() {
+            ..=MAX_UNQUEUED_RECORDS => None,
+            _ => Some(timeout(VISIT_QUEUE_TIMEOUT, handle.status.visiting.lock()).await.ok()?),
+        };
         handle.send_beyond_limit(visit).ok()?;
         timeout(VISIT_TIMEOUT, receiver).await.ok()?.ok()
     }
 
     /// Returns the number of records, including tombstones, at the owners' last tick.
     pub(crate) fn records(&self) -> usize {
-        let handles = self.load();
-        let totals = handles.iter().flat_map(|handle| *handle.status.totals.lock());
-        totals.map(|it| it.leechers + it.partial_seeds + it.seeders + it.stopped).sum()
+        self.load().iter().map(|handle| handle.status.records()).sum()
     }
 
     /// Maps a partition to one of `count` owners.

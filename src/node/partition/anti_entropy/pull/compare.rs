@@ -12,6 +12,9 @@ use super::{LocalCopy, Pull, PullError, PullKind, RemoteCopy, Response, digest};
 /// Parts into which a differing window is split. Two levels reach single epochs with the default TTL.
 const FAN_OUT: u64 = 32;
 
+/// Up to this many records, reconciling all of them is quicker than further round trips.
+const MAX_SMALL_RECORDS: u64 = 512;
+
 /// Interval between samples of a difference.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -53,6 +56,10 @@ pub(super) struct Comparison {
     completed: Option<Sides>,
     /// Number of nonzero completed counts in the remote copy.
     remote_counts: u32,
+    /// Number of remote records in the compared windows, whether or not they differ.
+    remote_records: u64,
+    /// See [`Response::backlogged`].
+    pub backlogged: bool,
 }
 
 impl Comparison {
@@ -66,6 +73,10 @@ impl Comparison {
 
     pub(super) fn is_equal(&self) -> bool {
         self.sides().next().is_none()
+    }
+
+    pub(super) fn is_small(&self) -> bool {
+        self.remote_records <= MAX_SMALL_RECORDS
     }
 
     pub(super) fn is_confirmed(&self) -> bool {
@@ -89,13 +100,16 @@ impl Comparison {
 }
 
 impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
-    /// Narrows `windows` down to differing windows that are lopsided or a single epoch long. Also compares the
-    /// completed counts if `completed` is set.
-    pub(super) async fn locate(&self, mut windows: Vec<Window>, mut completed: bool) -> Result<Comparison, PullError> {
-        let mut records = Vec::new();
+    /// Narrows `windows` down to differing windows that are lopsided or a single epoch long, unless they are small.
+    /// Also compares the completed counts if `completed` is set.
+    pub(super) async fn locate(&self, windows: Vec<Window>, completed: bool) -> Result<Comparison, PullError> {
+        let mut sample = self.sample(windows, completed).await?;
+        if sample.is_small() {
+            return Ok(sample);
+        }
+        let (mut records, remote_records) = (Vec::new(), sample.remote_records);
         loop {
-            let sample = self.sample(std::mem::take(&mut windows), completed).await?;
-            completed = sample.completed.is_some();
+            let mut windows = Vec::new();
             for &(window, sides) in &sample.records {
                 match split(window, self.settled) {
                     parts if parts.len() > 1 && !sides.is_lopsided() => windows.extend(parts),
@@ -104,8 +118,9 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
             }
             if windows.is_empty() {
                 records.sort_unstable_by_key(|(window, _)| *window);
-                return Ok(Comparison { records, ..sample });
+                return Ok(Comparison { records, remote_records, ..sample });
             }
+            sample = self.sample(windows, sample.completed.is_some()).await?;
         }
     }
 
@@ -146,11 +161,14 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
         if theirs.len() != windows.len() {
             return Err(PullError::Malformed);
         }
+        let remote_records = theirs.iter().map(|checksum| u64::from(checksum.count())).sum();
         let sides = ours.into_iter().zip(theirs).map(|(ours, theirs)| Sides::differing(ours, theirs));
         Ok(Comparison {
             records: windows.into_iter().zip(sides).filter_map(|(window, sides)| Some((window, sides?))).collect(),
             completed: Sides::differing(our_completed, completed).filter(|_| with_completed),
             remote_counts: completed.count(),
+            remote_records,
+            backlogged,
         })
     }
 }

@@ -384,6 +384,10 @@ fn hint_that_reaches_the_source_during_a_repair_counts_once() {
         let started = start(&mut third, 3);
         let hint = third.announce(false, 0, 3, Event::Completed, true).unwrap();
         nodes.iter_mut().for_each(|node| _ = node.merge_deltas(&started, 0));
+        // Enough records for the comparison to single out epochs.
+        for delta in (10..1_000).map(|number| start(&mut third, number)) {
+            nodes.iter_mut().for_each(|node| _ = node.merge_deltas(&delta, 0));
+        }
         advance(&mut nodes, 200_000);
         let delta = start(&mut nodes[0], 1);
         nodes[1].merge_deltas(&delta, 0);
