@@ -178,7 +178,8 @@ impl Role for ClientSide<'_> {
         // Packet loss stalls single connections, whereas a failure silences all of them.
         let silent = stalled.min(path.silence(now));
         let idle_timeout = path.timeout(limits.idle_timeout);
-        let stall_timeout = if path.is_distant() { limits.inbound_idle_timeout } else { idle_timeout };
+        let may_recover = path.is_distant() && self.probe_ping.is_none();
+        let stall_timeout = if may_recover { limits.inbound_idle_timeout } else { idle_timeout };
         if silent >= idle_timeout || stalled >= stall_timeout {
             return Err(CloseReason::IdleTimeout);
         }
@@ -190,7 +191,9 @@ impl Role for ClientSide<'_> {
         self.channel.timeouts.fetch_add(expired as u64, Relaxed);
         let ping_timeout = path.timeout(limits.ping_timeout);
         let may_be_loss = path.is_distant() && silent < ping_timeout / 2;
-        if (expired > 0 && !may_be_loss) || (silent >= ping_timeout && self.is_awaited()) {
+        // A NAT or one of several equal-cost routes can drop this connection alone.
+        let is_black_holed = stalled >= ping_timeout && expired + pending.len() > 0;
+        if is_black_holed || (expired > 0 && !may_be_loss) || (silent >= ping_timeout && self.is_awaited()) {
             self.open_breaker(now);
         }
 

@@ -181,15 +181,15 @@ async fn slow_request_outlasts_idle_timeouts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_stalled_connection_is_replaced_without_opening_breaker() {
+async fn stalled_request_connection_opens_breaker_and_is_replaced() {
     let pair = Pair::start(ROUND_TRIP, LinkLimits::default()).await;
     let gate = pair.net.gates.lock()[0].clone();
     let _stalled = gate.write().await;
-    for _ in 0..5 {
-        assert_eq!(pair.request().await, Err(LinkError::Timeout));
-        assert!(pair.link.is_routable());
-    }
-    sleep(20 * SECOND).await;
+    assert_eq!(pair.request().await, Err(LinkError::Timeout));
+    assert!(pair.link.is_routable(), "one timeout may be packet loss");
+    assert_eq!(pair.request().await, Err(LinkError::Timeout));
+    assert_eq!(pair.request().await, Err(LinkError::NotConnected));
+    sleep(10 * SECOND).await;
     assert_eq!(pair.request().await, Ok(()));
 }
 
