@@ -65,7 +65,7 @@ fn check_overload(figures: &mut Figures, cluster: &Cluster, recording: &Recordin
 #[test]
 #[ignore = "acceptance"]
 fn half_the_bandwidth_is_used_well() {
-    let (rate, calibration_seconds, seconds) = choose((5_000, 5, 30), (20_000, 10, 240));
+    let (rate, calibration_seconds, seconds) = choose((5_000, 5, 30), (20_000, 10, 360));
     let load = |seconds, seed| format!("--mode open --rate {rate} --duration {seconds}s --seed {seed} {POPULATION}");
     let wan = Wan::round_trip_millis(160);
     let cluster = start_cluster(wan, choose(&["limits.max_hint_queue_size=2MiB"][..], &[]));

@@ -14,6 +14,8 @@ use crate::sim::{NodeState, World};
 pub const NAME: &str = "stable links";
 /// Time allowed for gossip to spread a node's start, and for all its links to connect.
 const CONNECT_PERIOD: Duration = Duration::from_secs(8);
+/// Time allowed for a circuit breaker to close after a slowdown.
+const RECOVERY_PERIOD: Duration = Duration::from_secs(1);
 
 /// The counters of each undisturbed link at the previous check.
 #[derive(Default)]
@@ -31,6 +33,11 @@ pub fn check(world: &World, history: &mut History) {
     let undisturbed: Vec<_> = nodes.iter().filter(|(at, node)| is_undisturbed(world, **at, node)).collect();
     for &(&from, node) in &undisturbed {
         for &(&to, other) in undisturbed.iter().filter(|(to, _)| **to != from) {
+            // Timeouts within a region are fixed: a neighbour that turns slow is meant to be failed over.
+            let now = world.now();
+            if node.region == other.region && world.plan.has_slowdown(now.saturating_sub(RECOVERY_PERIOD), now) {
+                continue;
+            }
             world.checked(NAME);
             let problem = match observe(node, to, other) {
                 Ok(now) => {
