@@ -78,7 +78,13 @@ fn clients_fail_over_and_back() {
     back(&mut figures, &mut sites, "BIRD was killed", Site::restart_bird);
     let (elapsed, _) = gap(&clients, &mut sites, 2, |sites| sites.sites[0].bird.signal(Signal::STOP));
     figures.within("longest gap, BIRD paused", elapsed, MAX_BGP_FAILOVER);
+    // The router has replaced its BFD sessions by now, and BIRD finds their first packets when it resumes.
+    sleep(Duration::from_millis(1200));
+    let router_log = sites.dir().join("router.bird.log");
+    let mismatches = || fs::read_to_string(&router_log).unwrap().matches("mismatched remote id").count() as u64;
+    let before = mismatches();
     back(&mut figures, &mut sites, "BIRD hung", |site| site.bird.signal(Signal::CONT));
+    figures.zero("BFD packets that the router rejected after BIRD hung", mismatches() - before);
 
     // An agent restart must not move traffic. It also resets flap damping, which would otherwise hold the site down
     // for two minutes after the next failure.
