@@ -1,10 +1,11 @@
 //! Safe wrappers for system calls without a suitable crate: `recvmmsg`, `sendmmsg`, socket options, `adjtimex`,
-//! `madvise` and inherited descriptors. This is the only module with `unsafe` code.
+//! `madvise`, `malloc_trim` and inherited descriptors. This is the only module with `unsafe` code.
 
 #![allow(unsafe_code, reason = "system calls that take pointers")]
 
 use std::mem::{MaybeUninit, zeroed};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -91,11 +92,22 @@ pub(crate) fn allow_fragments(socket: BorrowedFd<'_>, ipv6: bool) -> io::Result<
     if ipv6 { set_int(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU, 1280) } else { v4() }
 }
 
-/// Requests transparent huge pages for an address range, and returns whether the kernel accepted. This never changes
-/// memory contents, so any range is safe to pass.
-pub(crate) fn advise_huge_pages(start: usize, len: usize) -> bool {
-    // SAFETY: MADV_HUGEPAGE alters neither the contents nor the validity of the range; the kernel checks its bounds.
-    unsafe { libc::madvise(ptr::without_provenance_mut(start), len, libc::MADV_HUGEPAGE) == 0 }
+/// Allows or forbids new transparent huge pages in an address range. Errors are ignored: the kernel may lack them, and
+/// the range may have been unmapped.
+pub(crate) fn advise_huge_pages(range: &Range<u64>, allowed: bool) {
+    let advice = if allowed { libc::MADV_HUGEPAGE } else { libc::MADV_NOHUGEPAGE };
+    let (start, len) = (ptr::without_provenance_mut(range.start as usize), (range.end - range.start) as usize);
+    // SAFETY: this advice alters neither the contents nor the validity of the range; the kernel checks its bounds.
+    unsafe { libc::madvise(start, len, advice) };
+}
+
+/// Returns the free pages of the heap to the kernel (malloc_trim(3)). Only glibc needs this.
+pub(crate) fn trim_heap() {
+    // SAFETY: the call takes no pointer and is thread-safe.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0)
+    };
 }
 
 /// Takes over the file descriptors that a service manager has passed to this process (sd_listen_fds(3)). Later calls

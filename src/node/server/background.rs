@@ -6,8 +6,8 @@ use std::time::Duration;
 use tidings_common::telemetry::event_loop::EventLoop;
 use tokio::time::sleep;
 
-use super::core::OWNER_TICK_INTERVAL;
-use super::huge_pages;
+use super::core::{Core, OWNER_TICK_INTERVAL};
+use super::heap;
 use super::scrape_files::write_scrapes;
 use crate::admin::{self, Context};
 use crate::frontend::http::Tls;
@@ -18,8 +18,13 @@ use crate::workers::Workers;
 const CLIENT_DATA_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Spawns the workers that already run while the node restores its snapshots and joins the cluster.
-pub(crate) fn spawn_process_workers(workers: &Workers, control_loop: &Arc<EventLoop>, tls: Option<Arc<Tls>>) {
-    workers.spawn("huge-pages", (), |()| huge_pages::run());
+pub(crate) fn spawn_process_workers(
+    workers: &Workers,
+    core: &Core,
+    control_loop: &Arc<EventLoop>,
+    tls: Option<Arc<Tls>>,
+) {
+    workers.spawn("heap", core.routes.clone(), heap::run);
     workers.spawn("control-lag", control_loop.clone(), |event_loop| async move {
         event_loop.watch(OWNER_TICK_INTERVAL).await
     });

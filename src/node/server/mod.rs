@@ -9,7 +9,7 @@ pub mod core;
 mod error;
 mod files;
 pub mod frontends;
-mod huge_pages;
+mod heap;
 mod memory;
 mod owner_restarts;
 mod scrape_files;
@@ -104,7 +104,7 @@ impl Node {
 
         let (mut threads, restarts) = (Threads::start(sockets, &core.workers)?, OwnerRestarts::default());
         let (background, control_loop) = (core.workers.group(), Arc::new(EventLoop::new("control".into())));
-        background::spawn_process_workers(&background, &control_loop, files.tls);
+        background::spawn_process_workers(&background, &core, &control_loop, files.tls);
         let supervisor = start_owners(&core, &threads, &restarts, &background).await?;
 
         // Restore and join before serving, so that clients do not get empty swarms. Restore before joining, so that

@@ -57,6 +57,11 @@ impl Routes {
         self.table.index_of(node).and_then(|node| self.remote(node)).is_some_and(|remote| remote.queue.is_backlogged())
     }
 
+    /// Returns the size of the unacknowledged deltas for all nodes.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.remotes.iter().flatten().map(|remote| remote.queue.status().bytes).sum()
+    }
+
     /// Returns whether every partition has a reachable holder.
     pub(crate) fn all_partitions_reachable(&self) -> bool {
         self.table.partitions().iter().all(|partition| !matches!(self.next(partition, &[]), Route::NoHolder))

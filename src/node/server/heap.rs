@@ -1,0 +1,88 @@
+//! Heap tuning: huge pages for the store, and the release of free memory after a replication backlog.
+//!
+//! Store access is random, so with 4 KiB pages nearly every announce misses the TLB several times, and in a virtual
+//! machine each miss costs two page walks. Most systems provide huge pages only on request and the allocator does not
+//! request them, so this worker calls `madvise` on heap mappings as they appear.
+//!
+//! A backlog and the connections that carry it take tens of megabytes. glibc keeps them once they are freed, because
+//! long-lived allocations lie in between. The worker trims the heap, and withdraws huge pages from mappings that this
+//! leaves sparse, whose holes `khugepaged` would fill again.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use procfs::ProcResult;
+use procfs::process::{MMPermissions, MMapPath, MemoryMap, Process};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use crate::net::{advise_huge_pages, trim_heap};
+use crate::partition::SharedRoutes;
+
+/// Memory touched before its mapping is found stays on small pages until the kernel collapses them.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// Skips mappings smaller than two huge pages, such as stacks.
+const MIN_MAPPING_BYTES: u64 = 4 << 20;
+/// Queued deltas from which a backlog is worth a trim, which briefly blocks allocations.
+const MIN_BACKLOG_BYTES: usize = 2 << 20;
+/// Time from the end of a backlog to the trim. Extra connections stay open for a minute.
+const TRIM_DELAY: Duration = Duration::from_secs(80);
+/// Interval at which sparse mappings are checked for having filled up.
+const SPARSE_CHECK_INTERVAL: Duration = Duration::from_secs(300);
+
+/// Never returns. Missing `/proc` or huge pages are not a failure.
+pub(crate) async fn run(routes: Option<SharedRoutes>) {
+    let mut ticks = interval(SCAN_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut advised, mut sparse) = (Vec::new(), Vec::new());
+    let (mut trim_at, mut check_at) = (None, None);
+    loop {
+        let now = ticks.tick().await;
+        if routes.as_ref().is_some_and(|routes| routes.load().queued_bytes() >= MIN_BACKLOG_BYTES) {
+            trim_at = Some(now + TRIM_DELAY);
+        }
+        let trim = trim_at.take_if(|at| *at <= now).is_some();
+        if trim || check_at.is_some_and(|at| at <= now) {
+            let task = spawn_blocking(move || {
+                if trim {
+                    let began = Instant::now();
+                    trim_heap();
+                    tracing::debug!(event = "heap_trimmed", took = ?began.elapsed(), "released free memory");
+                }
+                advise_by_density()
+            });
+            sparse = task.await.ok().and_then(Result::ok).unwrap_or_default();
+            check_at = (!sparse.is_empty()).then_some(now + SPARSE_CHECK_INTERVAL);
+        }
+        advised = advise_new(&advised, &sparse).unwrap_or_default();
+    }
+}
+
+/// Requests huge pages for mappings that are new or have grown, unless they are `sparse`. Returns all mappings.
+fn advise_new(advised: &[Range<u64>], sparse: &[Range<u64>]) -> ProcResult<Vec<Range<u64>>> {
+    let mappings: Vec<_> = Process::myself()?.maps()?.iter().filter_map(heap_range).collect();
+    let is_sparse = |mapping: &Range<u64>| sparse.iter().any(|it| it.start < mapping.end && mapping.start < it.end);
+    let new = mappings.iter().filter(|mapping| !advised.contains(mapping) && !is_sparse(mapping));
+    new.for_each(|mapping| advise_huge_pages(mapping, true));
+    Ok(mappings)
+}
+
+/// Allows huge pages only in mappings that are at least seven eighths resident. Returns the others.
+fn advise_by_density() -> ProcResult<Vec<Range<u64>>> {
+    let mut sparse = Vec::new();
+    for map in Process::myself()?.smaps()?.iter().filter(|map| map.perms.contains(MMPermissions::WRITE)) {
+        let (Some(range), Some(resident)) = (heap_range(map), map.extension.map.get("Rss")) else { continue };
+        let is_dense = *resident >= (range.end - range.start) / 8 * 7;
+        advise_huge_pages(&range, is_dense);
+        sparse.extend((!is_dense).then_some(range));
+    }
+    Ok(sparse)
+}
+
+/// Returns the addresses of a mapping of the allocator. Includes inaccessible ones, because arenas grow into them.
+fn heap_range(map: &MemoryMap) -> Option<Range<u64>> {
+    let (start, end) = map.address;
+    let is_private_data = !map.perms.intersects(MMPermissions::EXECUTE | MMPermissions::SHARED);
+    let is_anonymous = matches!(map.pathname, MMapPath::Anonymous | MMapPath::Heap);
+    (is_anonymous && is_private_data && end - start >= MIN_MAPPING_BYTES).then_some(start..end)
+}
