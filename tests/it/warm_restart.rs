@@ -182,6 +182,26 @@ async fn expired_addresses_leave_the_disk() {
 }
 
 #[tokio::test]
+async fn failed_compaction_keeps_the_log() {
+    let (dir, clock) = (TempDir::new().unwrap(), ShiftedClock::new(0));
+    let node = Node::start(settings(dir.path()), clock.clone(), None).await.unwrap();
+    announce(&node, 2).await;
+    snapshot(&node).await;
+    let obstacles = [0, 1, 2, 3].map(|at| dir.path().join(format!("snapshot/owner-{at}.snap.tmp")));
+    obstacles.iter().for_each(|path| fs::create_dir(path).unwrap());
+    // The peers expire, which makes every file due for compaction.
+    clock.uptime.store(10_000, Relaxed);
+    let errors = &node.context().snapshots.as_ref().unwrap().errors;
+    eventually("all compactions fail twice", async || errors.load(Relaxed) >= 8).await;
+    announce(&node, 3).await;
+    node.stop().await;
+    obstacles.iter().for_each(|path| fs::remove_dir(path).unwrap());
+    let node = Node::start(settings(dir.path()), clock, None).await.unwrap();
+    assert_eq!(totals(&node).await, (200, 100, 100));
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn clock_step_while_running_does_not_age_peers() {
     let (dir, clock) = (TempDir::new().unwrap(), ShiftedClock::new(0));
     let node = Node::start(settings(dir.path()), clock.clone(), None).await.unwrap();

@@ -10,7 +10,7 @@
 //! Times are Unix milliseconds, and the ages in a batch are relative to `wall`. The second checksum tells a corrupt
 //! length from a frame that a crash cut short. A tag binds its frame to the file, the offset and `wall`.
 
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 
 use super::sealed::SnapshotKey;
 
@@ -157,18 +157,19 @@ impl<R: Read + Seek> FrameReader<R> {
         Ok(Self { source, tail: Tail { created, offset: HEADER_LEN, id, key }, in_log: false })
     }
 
-    /// Returns the time of the last frame, without reading payloads or advancing the reader.
-    pub(super) fn last_wall(&mut self) -> io::Result<u64> {
+    /// Returns the latest time in the file, without reading payloads or advancing the reader. If the clock was set back,
+    /// that is not the time of the last frame.
+    pub(super) fn latest_wall(&mut self) -> io::Result<u64> {
         let mut wall = self.tail.created;
         while let Ok(head) = self.head() {
-            wall = head.wall;
+            wall = wall.max(head.wall);
             self.source.seek_relative(head.length.into())?;
         }
         self.source.seek(SeekFrom::Start(self.tail.offset))?;
         Ok(wall)
     }
 
-    /// Reads the next frame; `None` at the end of the log, which may be a partly written frame.
+    /// Reads the next frame; `None` at the end of the log, which may be a partly written frame or zeros.
     ///
     /// # Errors
     /// Fails on an I/O error, a corrupt frame or an incomplete base. The reader must not be used afterwards.
@@ -177,9 +178,17 @@ impl<R: Read + Seek> FrameReader<R> {
             match self.frame() {
                 Ok(frame) if frame.batch.is_empty() => self.in_log = true,
                 Err(SnapshotError::Truncated) if self.in_log => return Ok(None),
+                Err(SnapshotError::Checksum) if self.in_log && self.has_only_zeros_left()? => return Ok(None),
                 frame => return frame.map(Some),
             }
         }
+    }
+
+    /// After a power failure, some file systems keep the length of unsynced appends but not their contents.
+    fn has_only_zeros_left(&mut self) -> io::Result<bool> {
+        let mut rest = BufReader::new(&mut self.source).bytes().peekable();
+        let is_empty = rest.peek().is_none();
+        Ok(!is_empty && rest.find(|byte| !matches!(byte, Ok(0))).transpose()?.is_none())
     }
 
     fn frame(&mut self) -> Result<DataFrame, SnapshotError> {

@@ -34,13 +34,13 @@ impl std::ops::AddAssign for RestoreCounts {
 /// Computes the ages of a file's frames.
 #[derive(Clone, Copy)]
 pub(super) struct FileClock {
-    /// Milliseconds by which the file's last frame lies in the future, because the clock was set back.
+    /// Milliseconds by which the file's latest frame lies in the future, because the clock was set back.
     pub ahead: u64,
 }
 
 impl FileClock {
-    pub(super) fn new(last_wall: u64, now: Now) -> Self {
-        Self { ahead: last_wall.saturating_sub(now.wall_millis) }
+    pub(super) fn new(latest_wall: u64, now: Now) -> Self {
+        Self { ahead: latest_wall.saturating_sub(now.wall_millis) }
     }
 
     /// Seconds since a frame was written, rounded up so that restarts do not extend a peer's life.

@@ -94,7 +94,7 @@ impl<'a> Loader<'a> {
     fn read(&mut self) -> Result<(), SnapshotError> {
         let Context { config, dir, owners, clock, control } = self.context;
         let mut frames = FrameReader::open(File::open(dir.snapshot(self.number))?, config.key.as_ref())?;
-        let file_clock = FileClock::new(frames.last_wall()?, clock.now());
+        let file_clock = FileClock::new(frames.latest_wall()?, clock.now());
         let step = if self.only.is_some() { REFILL_STEP } else { STARTUP_STEP };
         let mut last_progress = clock.uptime();
         while let Some(frame) = frames.read()? {

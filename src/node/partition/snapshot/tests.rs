@@ -116,7 +116,7 @@ impl Tracker {
     /// Loads a file; returns how many records had expired.
     fn load(&mut self, file: &[u8]) -> u64 {
         let mut reader = FrameReader::open(Cursor::new(file), None).unwrap();
-        let clock = FileClock::new(reader.last_wall().unwrap(), self.now);
+        let clock = FileClock::new(reader.latest_wall().unwrap(), self.now);
         let mut batch = ReplayBatch::default();
         while let Some(frame) = reader.read().unwrap() {
             for swarm in record_codec::swarms(&frame.batch).map(Result::unwrap) {
@@ -225,7 +225,7 @@ const KEYS: [Option<&SnapshotKey>; 2] = [None, Some(&SnapshotKey([7; 32]))];
 /// Returns the intact frames, and whether reading ended in an error.
 fn read_all(file: &[u8], key: Option<&SnapshotKey>) -> (Vec<DataFrame>, bool) {
     let Ok(mut reader) = FrameReader::open(Cursor::new(file), key) else { return (Vec::new(), true) };
-    reader.last_wall().unwrap();
+    reader.latest_wall().unwrap();
     let mut frames = Vec::new();
     loop {
         match reader.read() {
@@ -277,12 +277,38 @@ fn bit_flip_yields_intact_frames_then_error() {
 }
 
 #[test]
-fn rejects_zero_filled_tail() {
+fn zero_filled_tail_is_an_error_only_in_the_base() {
     // Some file systems leave a zero-filled tail after a power failure.
-    let (mut file, _) = small_file(None, 1);
-    let (all, _) = read_all(&file, None);
-    file.extend([0; 100]);
-    assert_eq!(read_all(&file, None), (all, true));
+    for key in KEYS {
+        let (file, [first, second, base, third, fourth]) = small_file(key, 1);
+        let (all, _) = read_all(&file, key);
+        for cut in [first, first + 7, base, base + 3, third - 4, third, fourth] {
+            let intact = [first, second, third, fourth].iter().filter(|end| **end <= cut).count();
+            let zeroed = [&file[..cut], &[0; 4_096]].concat();
+            assert_eq!(read_all(&zeroed, key), (all[..intact].to_vec(), cut < base), "zeros from {cut}");
+            assert!(read_all(&[&zeroed[..], &[1]].concat(), key).1, "a hole at {cut} is corruption");
+        }
+    }
+}
+
+#[test]
+fn crash_after_clock_rollback_does_not_rejuvenate_peers() {
+    for back in [10, 60, 1_000, 3_000, 100_000] {
+        let (mut before, mut file) = Tracker::logging();
+        let mut origin = testing::Node::new(PartitionCount::new(16), 0, WALL);
+        for (peer, seconds) in [(1, 0), (2, 2_000)] {
+            before.advance(seconds);
+            before.merge_deltas(&origin.announce(false, 1, peer, Event::Started, false).unwrap());
+        }
+        before.advance(1);
+        before.now.wall_millis -= back * 1_000;
+        let mut origin = testing::Node::new(PartitionCount::new(16), 0, before.now.wall_millis);
+        before.merge_deltas(&origin.announce(false, 1, 3, Event::Started, false).unwrap());
+        before.flush(&mut file);
+        let mut after = Tracker::new(1, PartitionCount::new(16), 0, before.now.wall_millis);
+        after.load(&file);
+        assert_eq!(after.contents().0.values().next().map(|(_, age)| *age), Some(2_000), "{back} s");
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Invariants:
 //! * Only a restored actor is written, so no file is replaced before its records are in memory.
 //! * During a compaction, changes go to both the old and the new file.
-//! * Nothing is appended after an error, so a partly written frame is always the last.
+//! * Nothing is appended to a file after an error in it, so a partly written frame is always the last.
 //! * Files of an earlier layout are removed only when every owner has its own file.
 
 use std::io;
@@ -32,6 +32,9 @@ const MAX_FAILED_RESTORES: u8 = 3;
 enum WriteError {
     #[error("cannot write to node.data_dir: {0}")]
     Disk(#[from] io::Error),
+    /// Only the new file is affected, for example because the disk has no room for a second copy.
+    #[error("cannot write to node.data_dir: {0}")]
+    Compaction(io::Error),
     #[error("a partition owner failed or timed out")]
     Owner,
 }
@@ -213,7 +216,8 @@ impl SnapshotWriter {
         let (log, totals, now) = taken.ok_or(WriteError::Owner)?;
         slot.totals = totals;
         let new = self.compaction.as_mut().filter(|it| it.owner == owner).map(|it| &mut it.file);
-        Ok(slot.file.iter_mut().chain(new).try_for_each(|file| file.append_log(&log, now))?)
+        slot.file.as_mut().map_or(Ok(()), |file| file.append_log(&log, now))?;
+        new.map_or(Ok(()), |file| file.append_log(&log, now)).map_err(WriteError::Compaction)
     }
 
     /// Makes the files durable, enforces retention and publishes the status.
@@ -222,7 +226,7 @@ impl SnapshotWriter {
         for owner in 0..owners {
             let (slot, dir) = (&mut self.slots[owner], &self.context.dir);
             if slot.failing_since.is_some_and(|since| now.uptime > since + self.context.peer_ttl()) {
-                // Everything in these files has expired. Their space may be what the next compaction lacks.
+                // These files must not keep expired addresses any longer. Their space may be what compaction lacks.
                 dir.remove(|number| number == owner || number >= owners);
             }
             // Writes to a deleted file succeed, so look it up as well.
@@ -248,8 +252,8 @@ impl SnapshotWriter {
     fn start_due_compaction(&mut self) {
         let (now, interval, ttl) = (self.context.clock.now(), self.context.config.interval, self.context.peer_ttl());
         let is_due = |slot: &Slot| match &slot.file {
-            Some(file) => file.needs_compaction(slot.totals, now, interval, ttl),
-            None => now.uptime >= slot.retry_at,
+            Some(file) if slot.failing_since.is_none() => file.needs_compaction(slot.totals, now, interval, ttl),
+            _ => now.uptime >= slot.retry_at,
         };
         let mut turns = (1..=self.slots.len()).map(|turn| (self.last_compacted + turn) % self.slots.len());
         if let Some(owner) = turns.find(|owner| is_due(&self.slots[*owner])) {
@@ -261,7 +265,8 @@ impl SnapshotWriter {
         self.last_compacted = owner;
         // Earlier changes and gaps concern only the old file.
         let flushed = self.flush_owner(owner);
-        match flushed.and_then(|()| Ok(SnapshotFile::create(&self.context, owner, self.slots[owner].totals)?)) {
+        let create = |()| SnapshotFile::create(&self.context, owner, self.slots[owner].totals);
+        match flushed.map(create).and_then(|created| created.map_err(WriteError::Compaction)) {
             Ok(file) => {
                 let span = tracing::info_span!(target: names::TARGET, names::span::SNAPSHOT);
                 let cursor = BaseCursor::new(self.context.owners.partitions());
@@ -286,14 +291,14 @@ impl SnapshotWriter {
         let slot = &mut self.slots[owner];
         let copied = visit_blocking(&slot.handle, move |partitions, now| cursor.step(partitions, now, MAX_STEP));
         let (frame, next) = copied.ok_or(WriteError::Owner)?;
-        compaction.file.append(&frame)?;
+        compaction.file.append(&frame).map_err(WriteError::Compaction)?;
         if let Some(cursor) = next {
             return Ok(Some(Compaction { cursor, ..compaction }));
         }
 
         let Compaction { mut file, began, span, .. } = compaction;
         let _span = span.entered();
-        file.end_base(frame.at)?;
+        file.end_base(frame.at).map_err(WriteError::Compaction)?;
         self.context.dir.publish(owner)?;
         let took = self.context.uptime().saturating_sub(began);
         self.context.control.status.last_duration_millis.store(took.as_micros().div_ceil(1_000) as u64, Relaxed);
@@ -321,6 +326,10 @@ impl SnapshotWriter {
     /// Stops writing an owner's files. Its published file remains.
     fn close(&mut self, owner: usize) {
         self.slots[owner].file = None;
+        self.discard_new_file(owner);
+    }
+
+    fn discard_new_file(&mut self, owner: usize) {
         self.compaction.take_if(|compaction| compaction.owner == owner);
         self.context.dir.discard(owner);
     }
@@ -330,7 +339,10 @@ impl SnapshotWriter {
     }
 
     fn fail(&mut self, owner: usize, error: &WriteError) {
-        self.close(owner);
+        match error {
+            WriteError::Compaction(_) => self.discard_new_file(owner),
+            WriteError::Disk(_) | WriteError::Owner => self.close(owner),
+        }
         self.context.control.status.errors.fetch_add(1, Relaxed);
         if !self.is_failing() {
             tracing::error!(failure = %error, "cannot write a snapshot; the node keeps serving and will retry");
