@@ -358,9 +358,10 @@ impl DeltaQueue {
         self.link.is_routable() && !self.is_backlogged() && std::mem::take(&mut self.state.lock().gap)
     }
 
-    /// Whether the oldest unacknowledged delta is older than 2 s.
+    /// Whether deltas are being delivered more than 2 s late. Hints for an unreachable node do not count: if only this
+    /// direction has failed, that node's repairs are the only way for it to get the changes.
     pub fn is_backlogged(&self) -> bool {
-        self.status().lag > BACKLOG_LAG
+        self.link.is_routable() && self.status().lag > BACKLOG_LAG
     }
 
     /// Whether everything has been delivered.

@@ -15,27 +15,42 @@ const FAN_OUT: u64 = 32;
 /// Up to this many records, reconciling all of them is quicker than further round trips.
 const MAX_SMALL_RECORDS: u64 = 512;
 
-/// Interval between samples of a difference.
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// How a difference is told from deltas in flight.
+struct Sampling {
+    interval: Duration,
+    /// A difference is real once this many further samples show it unchanged.
+    repeats: u32,
+    /// A difference that keeps changing for this many samples is treated as real.
+    max_samples: u32,
+}
 
-/// Shorter, because the partition is not served meanwhile. Covers two flushes of deltas within a region.
-const HANDOFF_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
-
-/// A difference that keeps changing for this many samples is treated as real.
-const MAX_SAMPLES: u32 = 8;
+impl Sampling {
+    fn of(kind: PullKind) -> Self {
+        let (millis, repeats, max_samples) = match kind {
+            // The partition is not served meanwhile. The interval covers two flushes of deltas within a region.
+            PullKind::Handoff => (50, 1, 8),
+            PullKind::Urgent { .. } => (500, 1, 8),
+            // Outlasts retransmissions, which delay deltas by up to 2 s before they count as a backlog.
+            PullKind::Regular { .. } => (500, 5, 24),
+        };
+        Self { interval: Duration::from_millis(millis), repeats, max_samples }
+    }
+}
 
 /// The differing checksums of the two copies.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sides {
     pub ours: Checksum,
     pub theirs: Checksum,
-    /// The previous sample showed the same difference.
+    /// Consecutive earlier samples that showed the same difference.
+    repeats: u32,
+    /// The difference has lasted too long to be in flight.
     stable: bool,
 }
 
 impl Sides {
     fn differing(ours: Checksum, theirs: Checksum) -> Option<Self> {
-        (ours != theirs).then_some(Self { ours, theirs, stable: false })
+        (ours != theirs).then_some(Self { ours, theirs, repeats: 0, stable: false })
     }
 
     /// Whether the copies can share so few records that fetching all costs less than a sketch of the difference.
@@ -43,8 +58,11 @@ impl Sides {
         self.ours.count().min(self.theirs.count()) <= self.ours.count().abs_diff(self.theirs.count()) / 4
     }
 
-    fn follow(&mut self, before: &Self) {
-        self.stable = self.ours - self.theirs == before.ours - before.theirs;
+    fn follow(&mut self, before: &Self, sampling: &Sampling) {
+        if self.ours - self.theirs == before.ours - before.theirs {
+            self.repeats = before.repeats + 1;
+            self.stable = self.repeats >= sampling.repeats;
+        }
     }
 }
 
@@ -129,20 +147,20 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
     /// An announce removes the peer's previous record from its epoch, so even old epochs differ while deltas are in
     /// flight. A window is in sync once any sample finds it equal.
     pub(super) async fn confirm(&self, mut comparison: Comparison) -> Result<Comparison, PullError> {
-        for _ in 0..MAX_SAMPLES {
+        let sampling = Sampling::of(self.kind);
+        for _ in 0..sampling.max_samples {
             if comparison.is_equal() || comparison.is_confirmed() || faults::DIGEST_UNSTABLE.is_on() {
                 break;
             }
-            let is_handoff = self.kind == PullKind::Handoff;
-            self.local.pause(if is_handoff { HANDOFF_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL }).await;
+            self.local.pause(sampling.interval).await;
             let mut next = self.sample(comparison.windows(), comparison.completed.is_some()).await?;
             for (window, sides) in &mut next.records {
                 if let Ok(at) = comparison.records.binary_search_by_key(window, |(window, _)| *window) {
-                    sides.follow(&comparison.records[at].1);
+                    sides.follow(&comparison.records[at].1, &sampling);
                 }
             }
             if let (Some(sides), Some(before)) = (&mut next.completed, &comparison.completed) {
-                sides.follow(before);
+                sides.follow(before, &sampling);
             }
             comparison = next;
         }

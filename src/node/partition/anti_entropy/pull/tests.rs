@@ -318,6 +318,29 @@ fn renewals_in_flight_cause_no_scan() {
 }
 
 #[test]
+fn retransmitted_renewal_causes_no_scan() {
+    // A sample takes three visits. The longest delay covers the lag that does not yet count as a backlog.
+    for delay in [10, 13, 16, 19] {
+        let mut nodes = populated(|_| false);
+        let (delta, mut visits) = (start(&mut nodes[0], 1_000), 1..);
+        let world = World::new(nodes, 500, move |_, b| {
+            if visits.next() == Some(delay) {
+                b.merge_deltas(&delta, 0);
+            }
+        });
+        assert_eq!(world.pull_as(PullKind::Regular { thorough: true }, 0, 1), Ok(PullReport::default()));
+        assert_eq!(world.cost().scans, 0, "delivered at visit {delay}");
+    }
+}
+
+#[test]
+fn regular_comparison_repairs_a_lasting_difference() {
+    let world = World::quiet(populated(|number| number == 1_000));
+    assert_eq!(world.pull_as(PullKind::Regular { thorough: true }, 0, 1).unwrap().merged.changed, 1);
+    world.assert_equal();
+}
+
+#[test]
 fn restored_copy_is_handed_off_without_a_scan() {
     let (mut visits, mut late) = (0, None::<Vec<u8>>);
     // A renewal is in flight during each of the first samples.

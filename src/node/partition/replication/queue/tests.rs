@@ -287,6 +287,25 @@ async fn slow_node_gets_one_window_and_no_resend() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn undeliverable_hints_do_not_defer_repair() {
+    let (link, _links) = unreachable().await;
+    let queue = queue(&link, 1 << 20);
+    let now = queue.clock.uptime();
+    queue.push(batch(), false, now, None);
+    let queue = DeltaQueue { clock: Arc::new(At(now + 2 * BACKLOG_LAG)), ..Arc::into_inner(queue).unwrap() };
+    assert!(queue.status().lag > BACKLOG_LAG && !queue.is_backlogged());
+}
+
+/// A clock that stands still at an uptime.
+struct At(Duration);
+
+impl Clock for At {
+    fn now(&self) -> Now {
+        Now { uptime: self.0, wall_millis: 0 }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn backlog_keeps_latest_delta_of_each_peer() {
     let (queue, hung, _nodes) = held(1 << 20).await;
     push_every_second(&queue, 60).await;
