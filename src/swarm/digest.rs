@@ -89,11 +89,20 @@ impl Series {
 
     fn add(&mut self, epoch: u64, change: Checksum) {
         match self.find(epoch) {
-            Err(at) => self.0.insert(at, (epoch, change)),
+            Err(at) => {
+                // Doubling would waste a third of the memory of thousands of partitions.
+                if self.0.len() == self.0.capacity() {
+                    self.0.reserve_exact(self.0.len() / 8 + 4);
+                }
+                self.0.insert(at, (epoch, change));
+            }
             Ok(at) => {
                 self.0[at].1 = self.0[at].1 + change;
                 if self.0[at].1 == Checksum::default() {
                     self.0.remove(at);
+                    if self.0.len() < self.0.capacity() / 8 {
+                        self.0.shrink_to_fit();
+                    }
                 }
             }
         }

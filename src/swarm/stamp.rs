@@ -112,6 +112,11 @@ impl HlcTime {
         self.0 >> COUNTER_BITS
     }
 
+    /// Returns the smallest later reading.
+    pub(crate) fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+
     /// Subtracts milliseconds, saturating at the epoch.
     pub fn minus(self, millis: u64) -> Self {
         Self(self.0.saturating_sub(Self::from_millis(millis).0))
@@ -136,7 +141,7 @@ pub struct ClockAhead {
 impl Hlc {
     /// Returns a reading greater than all previous ones. `wall` is in milliseconds since the Unix epoch and may jump.
     pub fn tick(&mut self, wall: u64) -> HlcTime {
-        self.last = HlcTime(self.last.0 + 1).max(HlcTime::from_millis(wall));
+        self.last = self.last.next().max(HlcTime::from_millis(wall));
         self.last
     }
 

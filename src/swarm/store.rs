@@ -168,6 +168,8 @@ impl<F: AddressFamily> Store<F> {
         // Partial seeds send `paused` with every announce (BEP 21), so that is a renewal too.
         let renews = matches!(announce.event, Event::None | Event::Paused);
         let unchanged = alive.filter(|old| renews && old.role() == role && !old.renewal_due(now, time, self.ttl));
+        // Backdated announces may share a time, and replicas would then keep the greater state instead of the later.
+        let time = known.map_or(time, |known| time.max(known.stamp.time().next()));
         let stamp = unchanged.map_or_else(
             || Stamp::new(time, role, counted || completes).with_region_local(self.keeps_in_region),
             |old| old.stamp,
