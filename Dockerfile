@@ -1,10 +1,13 @@
-# An image that contains only the static binary.
+# An image that contains only the static binary, and a keepalived image for docker-compose.yml.
 #
-#   docker/build                                  builds on the host and pulls no image; needs Rust and a C compiler
-#   docker build --target upstream -t tidings .   builds in the upstream Rust image
+# docker/build builds both from files on the host and pulls no image. To build from upstream images instead:
+#
+#   docker build --target upstream -t tidings .
+#   docker build --target keepalived-upstream -t tidings-keepalived .
 ARG RUST_IMAGE=rust:1.95-bookworm
+ARG DEBIAN_IMAGE=debian:bookworm-slim
 
-# The legacy builder runs every stage before the target, so no stage before `prebuilt` may pull an image.
+# The legacy builder runs every stage before the target, so the prebuilt stages precede all that pull an image.
 FROM scratch AS base
 # An unprivileged UID that is normally unused on hosts.
 USER 65532:65532
@@ -20,6 +23,12 @@ FROM base AS prebuilt
 COPY tidings /usr/bin/tidings
 # Empty mount points, from which volumes inherit their owner.
 COPY --chown=65532:65532 owned/ /
+
+FROM scratch AS keepalived-prebuilt
+COPY keepalived/ /
+
+FROM ${DEBIAN_IMAGE} AS keepalived-upstream
+RUN apt-get update && apt-get install -y --no-install-recommends keepalived wget && rm -rf /var/lib/apt/lists/*
 
 FROM ${RUST_IMAGE} AS build
 WORKDIR /src

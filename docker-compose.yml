@@ -3,12 +3,13 @@
 #   docker/build && docker-compose up -d
 #
 # Each region has a network for its clients and announces. Cluster traffic and the admin API use only the backbone.
+# The announce addresses 10.83.1.10 (eu), 10.83.2.20 (us) and 10.83.3.30 (ap) float between the nodes of their region.
 # Settings come from cluster-configs/, with container-specific overrides below.
 #
 # `--profile observability` adds a prober, and Prometheus, Alertmanager, Grafana and Jaeger from upstream images.
 #
 # Variables, from the environment or .env:
-#   CLUSTER_IMAGE  image name
+#   CLUSTER_IMAGE  image name, and prefix of the keepalived image's name
 #   CLUSTER_NAME   prefix of container and network names
 #   CLUSTER_NET    first two octets of all addresses
 #   CLUSTER_PORTS  leading digits of the published announce ports
@@ -49,6 +50,23 @@ x-node: &node
     driver: json-file
     options: {max-size: 10m, max-file: "3"}
 
+# Each node joins the network namespace of its keepalived container, as in a Kubernetes pod. The other way round,
+# keepalived would be left in a disconnected namespace whenever the node restarts.
+x-keepalived: &keepalived
+  image: ${CLUSTER_IMAGE:-tidings}-keepalived
+  entrypoint: [/bin/sh, /entrypoint]
+  volumes: ["./docker/keepalived-entrypoint:/entrypoint:ro", "./cluster-configs/keepalived.conf:/etc/keepalived.conf:ro"]
+  restart: unless-stopped
+  read_only: true
+  tmpfs: [/run, /tmp]
+  cap_drop: [ALL]
+  # The last three are for running the health checks as an unprivileged user.
+  cap_add: [NET_ADMIN, NET_RAW, SETUID, SETGID, KILL]
+  security_opt: ["no-new-privileges:true"]
+  logging:
+    driver: json-file
+    options: {max-size: 10m, max-file: "3"}
+
 x-observer: &observer
   profiles: [observability]
   restart: unless-stopped
@@ -83,104 +101,128 @@ services:
   eu-1:
     <<: *node
     container_name: ${CLUSTER_NAME:-tidings}-eu-1
-    hostname: eu-1
+    network_mode: service:eu-1-keepalived
     environment:
       <<: *settings
       TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.11:7071
       TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.11:7072
       TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.11:7070
     volumes: ["./cluster-configs/eu-1.toml:/etc/tidings.toml:ro", "eu-1-keys:/keys:ro", "eu-1:/data"]
+
+  eu-1-keepalived:
+    <<: *keepalived
+    container_name: ${CLUSTER_NAME:-tidings}-eu-1-keepalived
+    hostname: eu-1
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.1.10", ADMIN: "${CLUSTER_NET:-10.83}.0.11:7070"}
     ports: ["${CLUSTER_PORTS:-69}11:6969/udp", "${CLUSTER_PORTS:-69}11:6969/tcp"]
     networks:
-      eu:
-        ipv4_address: ${CLUSTER_NET:-10.83}.1.11
-      backbone:
-        ipv4_address: ${CLUSTER_NET:-10.83}.0.11
+      eu: {ipv4_address: "${CLUSTER_NET:-10.83}.1.11", aliases: [eu-1]}
+      backbone: {ipv4_address: "${CLUSTER_NET:-10.83}.0.11", aliases: [eu-1]}
 
   eu-2:
     <<: *node
     container_name: ${CLUSTER_NAME:-tidings}-eu-2
-    hostname: eu-2
+    network_mode: service:eu-2-keepalived
     environment:
       <<: *settings
       TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.12:7071
       TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.12:7072
       TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.12:7070
     volumes: ["./cluster-configs/eu-2.toml:/etc/tidings.toml:ro", "eu-2-keys:/keys:ro", "eu-2:/data"]
+
+  eu-2-keepalived:
+    <<: *keepalived
+    container_name: ${CLUSTER_NAME:-tidings}-eu-2-keepalived
+    hostname: eu-2
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.1.10", ADMIN: "${CLUSTER_NET:-10.83}.0.12:7070"}
     ports: ["${CLUSTER_PORTS:-69}12:6969/udp", "${CLUSTER_PORTS:-69}12:6969/tcp"]
     networks:
-      eu:
-        ipv4_address: ${CLUSTER_NET:-10.83}.1.12
-      backbone:
-        ipv4_address: ${CLUSTER_NET:-10.83}.0.12
+      eu: {ipv4_address: "${CLUSTER_NET:-10.83}.1.12", aliases: [eu-2]}
+      backbone: {ipv4_address: "${CLUSTER_NET:-10.83}.0.12", aliases: [eu-2]}
 
   us-1:
     <<: *node
     container_name: ${CLUSTER_NAME:-tidings}-us-1
-    hostname: us-1
+    network_mode: service:us-1-keepalived
     environment:
       <<: *settings
       TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.21:7071
       TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.21:7072
       TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.21:7070
     volumes: ["./cluster-configs/us-1.toml:/etc/tidings.toml:ro", "us-1-keys:/keys:ro", "us-1:/data"]
+
+  us-1-keepalived:
+    <<: *keepalived
+    container_name: ${CLUSTER_NAME:-tidings}-us-1-keepalived
+    hostname: us-1
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.2.20", ADMIN: "${CLUSTER_NET:-10.83}.0.21:7070"}
     ports: ["${CLUSTER_PORTS:-69}21:6969/udp", "${CLUSTER_PORTS:-69}21:6969/tcp"]
     networks:
-      us:
-        ipv4_address: ${CLUSTER_NET:-10.83}.2.21
-      backbone:
-        ipv4_address: ${CLUSTER_NET:-10.83}.0.21
+      us: {ipv4_address: "${CLUSTER_NET:-10.83}.2.21", aliases: [us-1]}
+      backbone: {ipv4_address: "${CLUSTER_NET:-10.83}.0.21", aliases: [us-1]}
 
   us-2:
     <<: *node
     container_name: ${CLUSTER_NAME:-tidings}-us-2
-    hostname: us-2
+    network_mode: service:us-2-keepalived
     environment:
       <<: *settings
       TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.22:7071
       TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.22:7072
       TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.22:7070
     volumes: ["./cluster-configs/us-2.toml:/etc/tidings.toml:ro", "us-2-keys:/keys:ro", "us-2:/data"]
+
+  us-2-keepalived:
+    <<: *keepalived
+    container_name: ${CLUSTER_NAME:-tidings}-us-2-keepalived
+    hostname: us-2
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.2.20", ADMIN: "${CLUSTER_NET:-10.83}.0.22:7070"}
     ports: ["${CLUSTER_PORTS:-69}22:6969/udp", "${CLUSTER_PORTS:-69}22:6969/tcp"]
     networks:
-      us:
-        ipv4_address: ${CLUSTER_NET:-10.83}.2.22
-      backbone:
-        ipv4_address: ${CLUSTER_NET:-10.83}.0.22
+      us: {ipv4_address: "${CLUSTER_NET:-10.83}.2.22", aliases: [us-2]}
+      backbone: {ipv4_address: "${CLUSTER_NET:-10.83}.0.22", aliases: [us-2]}
 
   ap-1:
     <<: *node
     container_name: ${CLUSTER_NAME:-tidings}-ap-1
-    hostname: ap-1
+    network_mode: service:ap-1-keepalived
     environment:
       <<: *settings
       TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.31:7071
       TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.31:7072
       TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.31:7070
     volumes: ["./cluster-configs/ap-1.toml:/etc/tidings.toml:ro", "ap-1-keys:/keys:ro", "ap-1:/data"]
+
+  ap-1-keepalived:
+    <<: *keepalived
+    container_name: ${CLUSTER_NAME:-tidings}-ap-1-keepalived
+    hostname: ap-1
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.3.30", ADMIN: "${CLUSTER_NET:-10.83}.0.31:7070"}
     ports: ["${CLUSTER_PORTS:-69}31:6969/udp", "${CLUSTER_PORTS:-69}31:6969/tcp"]
     networks:
-      ap:
-        ipv4_address: ${CLUSTER_NET:-10.83}.3.31
-      backbone:
-        ipv4_address: ${CLUSTER_NET:-10.83}.0.31
+      ap: {ipv4_address: "${CLUSTER_NET:-10.83}.3.31", aliases: [ap-1]}
+      backbone: {ipv4_address: "${CLUSTER_NET:-10.83}.0.31", aliases: [ap-1]}
 
   ap-2:
     <<: *node
     container_name: ${CLUSTER_NAME:-tidings}-ap-2
-    hostname: ap-2
+    network_mode: service:ap-2-keepalived
     environment:
       <<: *settings
       TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.32:7071
       TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.32:7072
       TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.32:7070
     volumes: ["./cluster-configs/ap-2.toml:/etc/tidings.toml:ro", "ap-2-keys:/keys:ro", "ap-2:/data"]
+
+  ap-2-keepalived:
+    <<: *keepalived
+    container_name: ${CLUSTER_NAME:-tidings}-ap-2-keepalived
+    hostname: ap-2
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.3.30", ADMIN: "${CLUSTER_NET:-10.83}.0.32:7070"}
     ports: ["${CLUSTER_PORTS:-69}32:6969/udp", "${CLUSTER_PORTS:-69}32:6969/tcp"]
     networks:
-      ap:
-        ipv4_address: ${CLUSTER_NET:-10.83}.3.32
-      backbone:
-        ipv4_address: ${CLUSTER_NET:-10.83}.0.32
+      ap: {ipv4_address: "${CLUSTER_NET:-10.83}.3.32", aliases: [ap-2]}
+      backbone: {ipv4_address: "${CLUSTER_NET:-10.83}.0.32", aliases: [ap-2]}
 
   # Probes the nodes as a client on every Prometheus scrape.
   prober:
@@ -239,6 +281,8 @@ networks:
   backbone:
     name: ${CLUSTER_NAME:-tidings}-backbone
     internal: true
+    # Leaves the name eth0, which keepalived uses, to the region network.
+    driver_opts: {com.docker.network.container_iface_prefix: backbone}
     ipam:
       config:
         - subnet: ${CLUSTER_NET:-10.83}.0.0/24

@@ -104,6 +104,29 @@ impl Cluster {
         format!("{}-{node}", self.name)
     }
 
+    /// Returns the name of the container that runs a node's keepalived and owns its network namespace.
+    pub fn keepalived(&self, node: &str) -> String {
+        format!("{}-keepalived", self.container(node))
+    }
+
+    /// Returns a region's floating announce address.
+    pub fn floating(&self, region: &str) -> SocketAddr {
+        let network = host(&format!("{region}-0")) / 10;
+        SocketAddr::new(self.ip(network, network * 10).into(), 6969)
+    }
+
+    /// Waits until exactly one node holds the floating address of a region, and returns it.
+    pub fn holder(&self, region: &str) -> &'static str {
+        let pattern = format!("/ {}$/p", self.floating(region).ip());
+        let holds = |node: &&str| {
+            !docker(&["exec", &self.keepalived(node), "sed", "-n", &pattern, "/proc/net/fib_trie"]).is_empty()
+        };
+        wait_for_ok(&format!("one node holds the address of {region}"), || {
+            let holders: Vec<_> = NODES.into_iter().filter(|node| node.starts_with(region)).filter(holds).collect();
+            if let [holder] = holders[..] { Ok(holder) } else { Err(format!("{holders:?}")) }
+        })
+    }
+
     /// Returns the Docker network name for a region or `backbone`.
     pub fn network(&self, network: &str) -> String {
         format!("{}-{network}", self.name)

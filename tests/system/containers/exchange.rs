@@ -1,11 +1,14 @@
-//! A file transfer between real clients in two regions, which can find each other only through the cluster.
+//! A file transfer between real clients in two regions, which can find each other only through the cluster. They
+//! use the floating addresses, whose holders are killed after the seeder has announced.
 //!
 //! The clients are host programs mounted into containers of the image under test. Docker does not route between
 //! networks, so an extra network stands in for the Internet and carries a route from each client to the other.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
+use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http;
 use tidings_testkit::torrent::{self, Torrent};
 use tidings_testkit::torrent_clients::{aria2_options, transmission_settings};
@@ -27,16 +30,17 @@ const LEECHER: (u8, u8) = (2, 102);
 
 #[test]
 #[ignore = "needs root, docker, transmission-daemon, aria2c, ip"]
-fn clients_exchange_a_file_across_regions() {
+fn clients_exchange_a_file_across_regions_after_failover() {
     let cluster = &Cluster::start();
     let directory = TempDir::new().unwrap();
     let [seeds, downloads, config] = ["seeds", "downloads", "config"].map(|name| directory.path().join(name));
     let watched = config.join("watched");
     [&seeds, &downloads, &watched].iter().for_each(|path| std::fs::create_dir_all(path).unwrap());
     // Not private, because aria2 uses UDP trackers only with its DHT on. It finds no other DHT node.
-    let torrent = Torrent::new("udp://eu-1:6969/announce", false);
+    let url = |region| format!("udp://{}/announce", cluster.floating(region));
+    let torrent = Torrent::new(&url("eu"), false);
     torrent.write(&watched.join("it.torrent"));
-    torrent.write_for("udp://us-2:6969/announce", &directory.path().join("us.torrent"));
+    torrent.write_for(&url("us"), &directory.path().join("us.torrent"));
     std::fs::write(seeds.join(torrent::NAME), &torrent.content).unwrap();
     let settings = transmission_settings(&seeds, &watched, 6881);
     std::fs::write(config.join("settings.json"), settings.to_string()).unwrap();
@@ -49,9 +53,15 @@ fn clients_exchange_a_file_across_regions() {
     let transmission = format!("transmission-daemon --foreground --config-dir {}", config.display());
     let seeder = start(cluster, "transmission", ["eu", &internet], SEEDER, LEECHER, directory.path(), &transmission);
     wait_until("the seeder announces", || counts() == [1, 0, 0]);
+    // Paused until the leecher has announced, so that another announce cannot mask the loss of the first.
+    docker(&["pause", &seeder]);
+    let mut figures = Figures::default();
+    let mut killed = ["eu", "us"].map(|region| kill_holder(cluster, region, &torrent, 1, &mut figures));
     let aria2 = aria2_options(directory.path(), &downloads, 6882).join(" ");
     let aria2 = format!("aria2c {aria2} {}", directory.path().join("us.torrent").display());
     let downloader = start(cluster, "aria2", ["us", &internet], LEECHER, SEEDER, directory.path(), &aria2);
+    wait_until("the leecher announces", || counts() == [1, 0, 1]);
+    docker(&["unpause", &seeder]);
     let file = downloads.join(torrent::NAME);
     wait_until("the download completes", || std::fs::read(&file).is_ok_and(|found| found == torrent.content));
     wait_until("the leecher has become a seeder", || counts() == [2, 1, 0]);
@@ -61,10 +71,37 @@ fn clients_exchange_a_file_across_regions() {
     let peers = client.announce(&Announce { info_hash: torrent.info_hash, ..leecher(7) }).peers;
     let addresses = [SEEDER, LEECHER].map(|(network, host)| cluster.ip(network, host));
     assert!(addresses.iter().all(|ip| peers.iter().any(|peer| peer.ip() == *ip)), "{peers:?} are not {addresses:?}");
+
+    // The addresses must also move back to restarted nodes.
+    for _ in 0..choose(1, 5) {
+        killed.iter().for_each(|node| _ = docker(&["start", &cluster.container(node)]));
+        cluster.wait_ready();
+        killed = ["eu", "us"].map(|region| kill_holder(cluster, region, &torrent, 2, &mut figures));
+    }
     for container in [seeder, downloader] {
         docker(&["rm", "--force", &container]);
     }
     docker(&["network", "rm", &internet]);
+    figures.assert_passed();
+}
+
+/// Kills the node that holds a region's address, and waits until the address reports `seeders` again. Returns the node.
+fn kill_holder(
+    cluster: &Cluster,
+    region: &str,
+    torrent: &Torrent,
+    seeders: u32,
+    figures: &mut Figures,
+) -> &'static str {
+    let answers =
+        || http::try_scrape(cluster.floating(region), &[torrent.info_hash]).is_ok_and(|counts| counts[0][0] == seeders);
+    wait_until("the address answers", answers);
+    let (holder, start) = (cluster.holder(region), Instant::now());
+    docker(&["kill", &cluster.container(holder)]);
+    wait_until("the address answers again", answers);
+    figures.within(&format!("docker kill {holder}: address answers again"), start.elapsed(), Duration::from_secs(4));
+    assert_ne!(cluster.holder(region), holder);
+    holder
 }
 
 /// Starts a client container whose primary network is its region, and returns its name.

@@ -31,7 +31,7 @@ fn isolated_region_serves_and_catches_up() {
     let mut loads = Loads::start(cluster, &spec);
     sleep(Duration::from_secs(2));
     for node in ISOLATED {
-        docker(&["network", "disconnect", &cluster.network("backbone"), &cluster.container(node)]);
+        docker(&["network", "disconnect", &cluster.network("backbone"), &cluster.keepalived(node)]);
     }
     let disconnected = Instant::now();
     wait_until("the other nodes see the region down", || is_down(cluster));
@@ -41,7 +41,7 @@ fn isolated_region_serves_and_catches_up() {
         loads.end();
     }
     for node in ISOLATED {
-        let (ip, container) = (cluster.backbone(node).to_string(), cluster.container(node));
+        let (ip, container) = (cluster.backbone(node).to_string(), cluster.keepalived(node));
         docker(&["network", "connect", "--ip", &ip, &cluster.network("backbone"), &container]);
     }
     let healed = Instant::now();
