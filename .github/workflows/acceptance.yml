@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [node, cluster, wan, scale, soak, containers, edge, fuzz]
+        suite: [node, cluster, wan, scale, soak, containers, clients, edge, fuzz]
     steps:
       - uses: actions/checkout@v4
       - run: apt-get update && apt-get install -y docker.io docker-compose && service docker start

@@ -18,6 +18,7 @@ pub enum Client {
     Aria2,
     /// The library behind qBittorrent and Deluge, driven by a script.
     Libtorrent,
+    Rtorrent,
 }
 
 impl Client {
@@ -30,8 +31,8 @@ impl Client {
             assert!(remote.output().unwrap().status.success());
             return;
         }
-        // On SIGTERM, aria2 exits without a `stopped` announce.
-        process.stop(if self == Self::Aria2 { Signal::INT } else { Signal::TERM });
+        // On SIGTERM, aria2 and rtorrent exit without a `stopped` announce.
+        process.stop(if self == Self::Libtorrent { Signal::TERM } else { Signal::INT });
     }
 
     /// Starts the client on `address` with the torrent in `directory`. It seeds from or downloads to `content`.
@@ -57,7 +58,15 @@ impl Client {
                 let mut command = host.command(Path::new(PYTHON));
                 command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/real_clients/libtorrent_client.py"));
                 command.arg(torrent).arg(content).arg(SocketAddr::new(ip, port).to_string());
+                command.env("SSL_CERT_FILE", directory.join("ca.pem"));
                 ("libtorrent", command)
+            }
+            Self::Rtorrent => {
+                let config = directory.join(format!("rtorrent-{port}.rc"));
+                configure_rtorrent(&config, directory, content, port);
+                let mut command = host.command(Path::new("rtorrent"));
+                command.args(["-n", "-o", &format!("import={}", config.display())]);
+                ("rtorrent", command)
             }
         };
         Process::start(&format!("{name}-{port}"), command, directory)
@@ -70,4 +79,22 @@ fn configure_transmission(config: &Path, torrent: &Path, content: &Path, port: u
     std::fs::copy(torrent, watched.join("it.torrent")).unwrap();
     let settings = transmission_settings(content, &watched, port);
     std::fs::write(config.join("settings.json"), settings.to_string()).unwrap();
+}
+
+fn configure_rtorrent(config: &Path, directory: &Path, content: &Path, port: u16) {
+    let (directory, content) = (directory.display(), content.display());
+    let settings = format!(
+        "system.daemon.set = true
+        directory.default.set = {content}
+        network.port_range.set = {port}-{port}
+        network.http.cacert.set = {directory}/ca.pem
+        dht.mode.set = disable
+        protocol.pex.set = no
+        trackers.use_udp.set = yes
+        log.open_file = log, /dev/stdout
+        log.add_output = info, log
+        schedule2 = load, 0, 0, \"load.start={directory}/it.torrent\"
+"
+    );
+    std::fs::write(config, settings).unwrap();
 }

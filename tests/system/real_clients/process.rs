@@ -23,16 +23,23 @@ impl Process {
         Self { name: name.into(), child: command.spawn().unwrap(), log }
     }
 
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
     /// Sends a signal and waits for the process to exit.
     pub fn stop(&mut self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        self.signal(signal);
         wait::wait_for(&format!("{} stops", self.name), || self.child.try_wait().unwrap());
+    }
+
+    pub fn output(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
     /// The last lines of its output.
     fn tail(&self) -> String {
-        let log = std::fs::read(&self.log).unwrap_or_default();
-        let log = String::from_utf8_lossy(&log);
+        let log = self.output();
         let lines: Vec<_> = log.lines().collect();
         format!("--- {}\n{}\n", self.name, lines[lines.len().saturating_sub(25)..].join("\n"))
     }

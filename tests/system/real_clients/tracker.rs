@@ -100,7 +100,7 @@ impl<'a> Tracker<'a> {
 }
 
 /// Creates a CA and issues the tracker's certificate.
-fn issue_certificate(directory: &Path) {
+pub fn issue_certificate(directory: &Path) {
     let mut authority = CertificateParams::new([]).unwrap();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     // By default both have the same name, so that the certificate looks self-signed.

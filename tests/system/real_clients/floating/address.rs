@@ -1,0 +1,120 @@
+//! When the address moves, and how long that takes.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::thread::{scope, sleep};
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tidings_testkit::figures::Figures;
+
+use super::MAX_OUTAGE;
+use super::region::{CONFIG, Fault, Region};
+use super::requests::Requests;
+
+const ROUNDS: u32 = 5;
+
+#[test]
+#[ignore = "acceptance"]
+fn moves_after_each_fault_and_does_not_fail_back() {
+    scope(|scope| {
+        for fault in [Fault::Kill, Fault::Pause, Fault::Cut] {
+            scope.spawn(move || repeat(fault));
+        }
+    });
+}
+
+fn repeat(fault: Fault) {
+    let (mut region, mut figures) = (Region::start(CONFIG, &[]), Figures::default());
+    for round in 0..ROUNDS {
+        // Varies the time until the next health check.
+        sleep(Duration::from_secs(1) * round / ROUNDS);
+        let (holder, takeovers) = (region.holder(), region.takeovers());
+        let outage = Requests::around(&mut region, |region| region.inject(fault, holder)).expect_outage();
+        figures.within(&format!("{fault:?} {round}: outage"), outage, MAX_OUTAGE);
+        let repair = Requests::around(&mut region, |region| region.repair(fault, holder));
+        region.settle();
+        if fault == Fault::Cut {
+            // Both hosts hold the address, and VRRP keeps it on the one whose own address is higher.
+            figures.within(&format!("{fault:?} {round}: outage on return"), repair.outage(), MAX_OUTAGE);
+        } else {
+            let failed = repair.failed().iter().sum::<usize>() as u64;
+            figures.zero(&format!("{fault:?} {round}: failed requests on return"), failed);
+            assert_eq!((region.holder(), region.takeovers()), (1 - holder, takeovers + 1), "the address failed back");
+        }
+    }
+    figures.assert_passed();
+}
+
+/// Stops the holder gracefully and restarts it.
+fn stop_holder(region: &mut Region) -> Requests {
+    let holder = region.holder();
+    let requests = Requests::around(region, |region| region.nodes[holder].stop(Signal::TERM));
+    assert_eq!(region.holder(), 1 - holder);
+    region.restart(holder);
+    region.settle();
+    requests
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn planned_stop_gives_up_the_address_first() {
+    let (mut region, mut figures) = (Region::start(CONFIG, &["node.shutdown_delay=5s"]), Figures::default());
+    for round in 0..ROUNDS {
+        let requests = stop_holder(&mut region);
+        let failed = requests.failed().iter().sum::<usize>();
+        let value = format!("{failed} of {}", requests.sent());
+        figures.check(&format!("planned stop {round}: failed requests"), value, 0, failed == 0);
+    }
+    let undelayed = stop_holder(&mut Region::start(CONFIG, &[])).expect_outage();
+    figures.note("planned stop without node.shutdown_delay: outage", format!("{undelayed:.1?}"));
+    figures.assert_passed();
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn prefers_ready_nodes_but_always_has_a_holder() {
+    let (mut region, mut figures) = (Region::start(CONFIG, &[]), Figures::default());
+    // Blocks only the node's checks of its own listener, so that it keeps serving clients.
+    let make_unready = |region: &Region, node: usize| {
+        region.hosts[node].iptables(&["-A", "INPUT", "-i", "lo", "-p", "udp", "--dport", "6969", "-j", "DROP"]);
+        region.wait_until("the node is unready", || !region.is_ready(node));
+    };
+    let first = region.holder();
+    let second = 1 - first;
+    make_unready(&region, first);
+    region.wait_until("the address leaves the unready node", || region.holds(first) == [false; 2]);
+
+    let requests = Requests::around(&mut region, |region| make_unready(region, second));
+    figures.zero("no node is ready: failed requests", requests.failed().iter().sum::<usize>() as u64);
+    assert_eq!(region.holder(), second);
+
+    let outage = Requests::around(&mut region, |region| region.inject(Fault::Kill, second)).expect_outage();
+    figures.within("the holder is killed and the other node is unready: outage", outage, MAX_OUTAGE);
+    assert_eq!(region.holder(), first);
+    figures.assert_passed();
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn works_with_unicast_peers_and_notifies_the_provider() {
+    let directory = tempfile::tempdir().unwrap();
+    let [config, script, claims] = ["keepalived.conf", "claim", "claims"].map(|name| directory.path().join(name));
+    fs::write(&script, format!("#!/bin/sh\nip netns identify >>{}\n", claims.display())).unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o700)).unwrap();
+    let mut text = fs::read_to_string(CONFIG).unwrap();
+    for option in ["unicast_peer", "    @", "}", "notify_master"] {
+        text = text.replace(&format!("# {option}"), option);
+    }
+    fs::write(&config, text.replace("/etc/keepalived/claim-address", script.to_str().unwrap())).unwrap();
+
+    let (mut region, mut figures) = (Region::start(config.to_str().unwrap(), &[]), Figures::default());
+    region.hosts.iter().for_each(|host| host.iptables(&["-A", "INPUT", "-d", "224.0.0.0/4", "-j", "DROP"]));
+    region.settle();
+    let holder = region.holder();
+    fs::write(&claims, "").unwrap();
+    let outage = Requests::around(&mut region, |region| region.inject(Fault::Kill, holder)).expect_outage();
+    figures.within("unicast: outage", outage, MAX_OUTAGE);
+    assert_eq!(fs::read_to_string(&claims).unwrap().trim(), region.hosts[1 - holder].name());
+    figures.assert_passed();
+}
