@@ -28,18 +28,13 @@ pub enum ProbeError {
     Kind(&'static str),
     #[error("refused: {0}")]
     Refused(String),
-    /// The announce interval, in seconds, is outside the range that clients accept.
-    #[error("interval: {0} s is not within 1 to 10800 s")]
-    Interval(u32),
+    #[error("interval: the announce interval is zero")]
+    ZeroInterval,
     /// Seeder, leecher or download counts differ from the announced swarm.
     #[error("wrong counts: {0}")]
     Counts(String),
     #[error("unexpected peer: {0:?} was returned, but never announced to this swarm")]
     Unexpected(PeerAddr),
-    #[error("repeated peer: {0:?} was returned twice")]
-    Repeated(PeerAddr),
-    #[error("own address: {0:?} was returned to itself")]
-    Own(PeerAddr),
     /// A returned peer has the announced port but an implausible address.
     #[error("wrong address: {returned:?} was returned, but announced from {ip}")]
     Address {
@@ -79,11 +74,9 @@ impl ProbeError {
             Self::TransactionId(_) => "transaction_id",
             Self::Kind(_) => "wrong_kind",
             Self::Refused(_) => "refused",
-            Self::Interval(_) => "interval",
+            Self::ZeroInterval => "interval",
             Self::Counts(_) => "counts",
             Self::Unexpected(_) => "unexpected_peer",
-            Self::Repeated(_) => "repeated_peer",
-            Self::Own(_) => "own_address",
             Self::Address { .. } => "wrong_address",
             Self::Missing(_) => "missing_peer",
             Self::Stale => "stale",

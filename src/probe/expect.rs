@@ -11,13 +11,11 @@ use crate::session::Reply;
 
 /// Public tracker checkers reject intervals outside this range, in seconds. The probe only warns.
 const USUAL_INTERVALS: RangeInclusive<u32> = 300..=10_800;
-/// Announce intervals that clients accept, in seconds.
-const VALID_INTERVALS: RangeInclusive<u32> = 1..=10_800;
 
 /// Constraints on an announce response.
 #[derive(Clone, Debug)]
 pub(crate) struct Expected {
-    /// The port of the announcing peer, which must not be returned.
+    /// The port of the announcing peer. No BEP forbids returning it, and opentracker does.
     pub own_port: u16,
     /// Port and source address of a peer that must be returned.
     pub required: Option<(u16, IpAddr)>,
@@ -35,20 +33,11 @@ impl Expected {
         if reply.stale && !self.allow_stale {
             return Err(ProbeError::Stale);
         }
-        // A min interval of zero is the same as none.
-        for interval in std::iter::once(reply.interval).chain(reply.min_interval.filter(|min| *min > 0)) {
-            if !VALID_INTERVALS.contains(&interval) {
-                return Err(ProbeError::Interval(interval));
-            }
+        if reply.interval == 0 {
+            return Err(ProbeError::ZeroInterval);
         }
         let mut found = None;
-        for (at, peer) in reply.peers.iter().enumerate() {
-            if peer.port() == self.own_port {
-                return Err(ProbeError::Own(*peer));
-            }
-            if reply.peers[..at].contains(peer) {
-                return Err(ProbeError::Repeated(*peer));
-            }
+        for peer in reply.peers.iter().filter(|peer| peer.port() != self.own_port) {
             match self.required {
                 Some((port, ip)) if port == peer.port() => {
                     if !may_be_seen_as(ip, peer.ip()) {
@@ -88,8 +77,14 @@ pub(crate) fn validate_counts(counts: &Counts, expected: &Counts) -> Result<(), 
 }
 
 /// Lists anomalies that do not fail the probe.
-pub(crate) fn warnings(reply: &Reply) -> Vec<String> {
+pub(crate) fn warnings(reply: &Reply, own_port: u16) -> Vec<String> {
     let mut warnings = Vec::new();
+    if reply.peers.iter().any(|peer| peer.port() == own_port) {
+        warnings.push("the announcing peer is returned to itself".into());
+    }
+    if reply.peers.iter().enumerate().any(|(at, peer)| reply.peers[..at].contains(peer)) {
+        warnings.push("a peer is returned twice".into());
+    }
     if !USUAL_INTERVALS.contains(&reply.interval) {
         warnings.push(format!("interval of {} s is outside the usual 300 to 10800 s", reply.interval));
     }
@@ -154,9 +149,10 @@ mod tests {
         assert_eq!(validate(&["127.0.0.1:3", "127.0.0.1:1"]), Ok(Some(peer("127.0.0.1:1"))));
         assert_eq!(validate(&[]), Err("missing_peer"));
         assert_eq!(validate(&["127.0.0.1:3"]), Err("missing_peer"));
-        assert_eq!(validate(&["127.0.0.1:1", "127.0.0.1:2"]), Err("own_address"));
+        assert_eq!(validate(&["127.0.0.1:1", "127.0.0.1:2"]), Ok(Some(peer("127.0.0.1:1"))));
+        assert_eq!(validate(&["127.0.0.1:2"]), Err("missing_peer"));
         assert_eq!(validate(&["127.0.0.1:1", "127.0.0.1:4"]), Err("unexpected_peer"));
-        assert_eq!(validate(&["127.0.0.1:1", "127.0.0.1:1"]), Err("repeated_peer"));
+        assert_eq!(validate(&["127.0.0.1:1", "127.0.0.1:1"]), Ok(Some(peer("127.0.0.1:1"))));
         assert_eq!(validate(&["127.0.0.2:1"]), Err("wrong_address"));
     }
 
@@ -165,15 +161,17 @@ mod tests {
         let validate = |change: fn(&mut Reply)| {
             let mut reply = reply(&["127.0.0.1:1"]);
             change(&mut reply);
-            expected().validate(&reply).map(|_| warnings(&reply).len()).map_err(|reason| reason.code())
+            expected().validate(&reply).map(|_| warnings(&reply, 2).len()).map_err(|reason| reason.code())
         };
         assert_eq!(validate(|_| {}), Ok(0));
         assert_eq!(validate(|reply| reply.seeders = Some(0)), Err("counts"));
         assert_eq!(validate(|reply| reply.leechers = Some(2)), Err("counts"));
         assert_eq!(validate(|reply| (reply.seeders, reply.leechers) = (None, None)), Ok(0));
         assert_eq!(validate(|reply| reply.interval = 0), Err("interval"));
-        assert_eq!(validate(|reply| reply.interval = 10_801), Err("interval"));
-        assert_eq!(validate(|reply| reply.min_interval = Some(20_000)), Err("interval"));
+        assert_eq!(validate(|reply| reply.interval = 10_801), Ok(1));
+        assert_eq!(validate(|reply| reply.peers.push(peer("127.0.0.1:1"))), Ok(1));
+        assert_eq!(validate(|reply| reply.peers.push(peer("127.0.0.1:2"))), Ok(1));
+        assert_eq!(validate(|reply| reply.min_interval = Some(20_000)), Ok(1));
         assert_eq!(validate(|reply| reply.min_interval = Some(0)), Ok(0));
         assert_eq!(validate(|reply| reply.min_interval = Some(1801)), Ok(1));
         assert_eq!(validate(|reply| reply.interval = 299), Ok(1));

@@ -143,7 +143,7 @@ impl Report {
             Ok((reply, found))
         };
         let (reply, found) = self.phase(clock, name, announce).await?;
-        for warning in warnings(&reply) {
+        for warning in warnings(&reply, expected.own_port) {
             if !self.warnings.contains(&warning) {
                 self.warnings.push(warning);
             }

@@ -7,10 +7,12 @@ use std::{fs, io};
 
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use serde::Serialize;
-use tidings_protocol::bencode::{self, Value};
+use torrust_bencode::{BDecodeOpt, BRefAccess, BencodeParseError, BencodeRef};
 
 /// A torrent with a million pieces takes 20 MB.
 const MAX_FILE_BYTES: u64 = 64 << 20;
+/// The nesting limit of libtorrent. The file tree of a v2 torrent nests once per directory.
+const MAX_DEPTH: usize = 100;
 const DEFAULT_PORTS: [(&str, u16); 2] = [("http", 80), ("https", 443)];
 
 /// Failure to load a torrent file.
@@ -21,7 +23,7 @@ pub enum TorrentError {
     #[error("torrent file exceeds {MAX_FILE_BYTES} bytes")]
     TooLarge,
     #[error("invalid torrent")]
-    Bencode(#[from] bencode::Error),
+    Bencode(#[from] BencodeParseError),
     #[error("invalid torrent: missing info dictionary")]
     MissingInfo,
 }
@@ -32,9 +34,13 @@ struct Torrent {
     name: String,
     /// The v1 info hash if there is one, otherwise the v2 hash truncated to 20 bytes (BEP 52).
     info_hash: String,
+    /// The truncated v2 hash of a hybrid torrent, under which v2 clients announce a second swarm.
+    hybrid_info_hash: Option<String>,
     private: bool,
     /// The announce URLs by tier (BEP 12).
     tiers: Vec<Vec<String>>,
+    /// Defects of the file that some clients tolerate.
+    warnings: Vec<String>,
 }
 
 /// Effect of losing one tracker host.
@@ -52,30 +58,44 @@ struct Outage {
 pub struct TorrentReport {
     torrent: Torrent,
     outages: Vec<Outage>,
-    /// Suggested announce list, with one tier per transport.
+    /// Suggested announce list, with one tier per URL.
     suggested: Vec<Vec<String>>,
     dns: Vec<String>,
 }
 
 impl Torrent {
     fn parse(bytes: &[u8]) -> Result<Self, TorrentError> {
-        let value = bencode::parse(bytes)?;
-        let info = value.get("info").ok_or(TorrentError::MissingInfo)?;
-        let raw = bencode::raw_value(bytes, b"info")?.ok_or(TorrentError::MissingInfo)?;
-        let algorithm = if info.get("pieces").is_some() { &SHA1_FOR_LEGACY_USE_ONLY } else { &SHA256 };
-        let text = |value: &Value<'_>| Some(String::from_utf8_lossy(value.as_bytes()?).into_owned());
-        let tier = |tier: &Value<'_>| tier.as_list().unwrap_or_default().iter().filter_map(text).collect::<Vec<_>>();
-        let lists = value.get("announce-list").and_then(Value::as_list).unwrap_or_default();
-        let mut tiers: Vec<Vec<String>> = lists.iter().map(tier).filter(|tier| !tier.is_empty()).collect();
+        let decode = |sorted| BencodeRef::decode(bytes, BDecodeOpt::new(MAX_DEPTH, sorted, false));
+        let value = decode(false)?;
+        let info = get(&value, "info").filter(|info| info.dict().is_some()).ok_or(TorrentError::MissingInfo)?;
+        let tier = |tier| list(tier).filter_map(text).collect::<Vec<_>>();
+        let lists = get(&value, "announce-list").into_iter().flat_map(list);
+        let mut tiers: Vec<Vec<String>> = lists.map(tier).filter(|tier| !tier.is_empty()).collect();
         // Clients ignore `announce` if there is a list (BEP 12).
         if tiers.is_empty() {
-            tiers.extend(value.get("announce").and_then(text).map(|url| vec![url]));
+            tiers.extend(get(&value, "announce").and_then(text).map(|url| vec![url]));
         }
+
+        let mut warnings = Vec::new();
+        if decode(true).is_err() {
+            warnings
+                .push("keys are not sorted (BEP 3); clients may reject the file or compute another info hash".into());
+        }
+        if let trailing @ 1.. = bytes.len() - value.buffer().len() {
+            warnings.push(format!("the torrent is followed by {trailing} B of other data"));
+        }
+        let unusable = tiers.iter().flatten().filter(|url| parts(url).is_none());
+        warnings.extend(unusable.map(|url| format!("{url:?} is not a UDP or HTTP announce URL")));
+
+        let hash = |algorithm| hex::encode(&digest(algorithm, info.buffer()).as_ref()[..20]);
+        let (is_v1, is_v2) = (get(info, "pieces").is_some(), get(info, "file tree").is_some());
         Ok(Self {
-            name: info.get("name").and_then(text).unwrap_or_default(),
-            info_hash: hex::encode(&digest(algorithm, raw).as_ref()[..20]),
-            private: info.get("private").and_then(Value::as_int) == Some(1),
+            name: get(info, "name").and_then(text).unwrap_or_default(),
+            info_hash: hash(if is_v1 { &SHA1_FOR_LEGACY_USE_ONLY } else { &SHA256 }),
+            hybrid_info_hash: (is_v1 && is_v2).then(|| hash(&SHA256)),
+            private: get(info, "private").and_then(BRefAccess::int) == Some(1),
             tiers,
+            warnings,
         })
     }
 
@@ -95,7 +115,19 @@ impl Torrent {
     }
 }
 
-/// The scheme, host and port of an announce URL.
+fn get<'a, 'b>(dictionary: &'a BencodeRef<'b>, key: &str) -> Option<&'a BencodeRef<'b>> {
+    dictionary.dict()?.lookup(key.as_bytes())
+}
+
+fn list<'a, 'b>(value: &'a BencodeRef<'b>) -> impl Iterator<Item = &'a BencodeRef<'b>> {
+    value.list().into_iter().flatten()
+}
+
+fn text(value: &BencodeRef<'_>) -> Option<String> {
+    Some(String::from_utf8_lossy(value.bytes()?).into_owned())
+}
+
+/// The scheme, host and port of a UDP or HTTP announce URL.
 fn parts(url: &str) -> Option<(String, String, u16)> {
     let (scheme, rest) = url.trim().split_once("://")?;
     let scheme = scheme.to_ascii_lowercase();
@@ -105,7 +137,8 @@ fn parts(url: &str) -> Option<(String, String, u16)> {
             Some((host, port)) => (host, port.parse().ok()?),
             None => (authority, DEFAULT_PORTS.iter().find(|(of, _)| *of == scheme)?.1),
         };
-    (!host.is_empty()).then(|| (scheme, host.to_ascii_lowercase(), port))
+    let is_usable = matches!(&*scheme, "udp" | "http" | "https") && !host.is_empty() && port != 0;
+    is_usable.then(|| (scheme, host.to_ascii_lowercase(), port))
 }
 
 /// Builds a BEP 34 TXT record for each tracker host name, with ports in order of preference.
@@ -128,15 +161,21 @@ impl TorrentReport {
     /// Analyzes the torrent at `path` and suggests an announce list for `hosts`, if any, on `port`.
     ///
     /// # Errors
-    /// Fails if the file is unreadable, larger than 64 MiB, or not a canonically encoded torrent.
+    /// Fails if the file is unreadable, larger than 64 MiB, or not a torrent.
     pub fn analyze(path: &Path, hosts: &[String], port: u16) -> Result<Self, TorrentError> {
         if fs::metadata(path)?.len() > MAX_FILE_BYTES {
             return Err(TorrentError::TooLarge);
         }
         let torrent = Torrent::parse(&fs::read(path)?)?;
-        let tier = |scheme| hosts.iter().map(|host| format!("{scheme}://{host}:{port}/announce")).collect();
-        let suggested = if hosts.is_empty() { Vec::new() } else { vec![tier("udp"), tier("http")] };
+        // Within one tier, clients take a minute or more to leave a dead URL. Most try the next tier within seconds.
+        let tiers = |scheme| hosts.iter().map(move |host| vec![format!("{scheme}://{host}:{port}/announce")]);
+        let suggested: Vec<_> = tiers("udp").chain(tiers("http")).collect();
         Ok(Self { outages: torrent.outages(), dns: dns_records(&torrent, &suggested), torrent, suggested })
+    }
+
+    /// Whether clients cannot find peers even now: the torrent is private and has no usable tracker.
+    pub fn lacks_peer_discovery(&self) -> bool {
+        self.torrent.private && self.outages.is_empty()
     }
 
     /// Returns a tracker host whose loss would stop peer discovery.
@@ -146,11 +185,13 @@ impl TorrentReport {
 
     /// Renders the report for a terminal.
     pub fn text(&self) -> String {
-        let Torrent { name, info_hash, private, tiers } = &self.torrent;
+        let Torrent { name, info_hash, hybrid_info_hash, private, tiers, warnings } = &self.torrent;
         let private = if *private { "yes: DHT and peer exchange are disabled (BEP 27)" } else { "no" };
         // The name comes from an untrusted file.
         let name: String = name.chars().filter(|char| !char.is_control()).collect();
-        let mut out = format!("Torrent    {name}\nInfo hash  {info_hash}\nPrivate    {private}\n");
+        let hybrid = hybrid_info_hash.as_ref().map(|v2| format!(" (v1)\n           {v2} (v2)")).unwrap_or_default();
+        let mut out = format!("Torrent    {name}\nInfo hash  {info_hash}{hybrid}\nPrivate    {private}\n");
+        warnings.iter().for_each(|warning| out += &format!("Warning    {warning}\n"));
         let list = |out: &mut String, tiers: &[Vec<String>]| {
             for (number, tier) in tiers.iter().enumerate() {
                 // Writing to a string cannot fail.
@@ -168,7 +209,7 @@ impl TorrentReport {
             let _ = writeln!(out, "If {} is down, {then}.", host.escape_debug());
         }
         if !self.suggested.is_empty() {
-            out += "\nSuggested trackers:\n";
+            out += "\nSuggested trackers (some clients announce to every tier):\n";
             list(&mut out, &self.suggested);
         }
         if !self.dns.is_empty() {
@@ -206,5 +247,62 @@ mod tests {
         assert_eq!(dns_records(&torrent("", more), &[])[1], "b.example. IN TXT \"BITTORRENT UDP:2\"");
         // Computed with sha1sum.
         assert_eq!(torrent("", "").info_hash, "6c75d6c2b65879af45f5faa2f1fac2fa0a570384");
+    }
+
+    fn report(content: &str, hosts: &[&str]) -> Result<TorrentReport, TorrentError> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(file.path(), content).unwrap();
+        TorrentReport::analyze(file.path(), &Vec::from_iter(hosts.iter().map(|host| host.to_string())), 1)
+    }
+
+    #[test]
+    fn defects_that_clients_tolerate_are_warnings() {
+        let info = "d6:lengthi1e4:name1:a12:piece lengthi1e6:pieces20:aaaaaaaaaaaaaaaaaaaae";
+        for (content, warning) in [
+            (format!("d4:info{info}1:a0:e"), "not sorted"),
+            (format!("d4:info{info}e\n"), "followed by 1 B"),
+            (format!("d4:info{info}e\r\n"), "followed by 2 B"),
+            (format!("d8:announce9:wss://a:14:info{info}e"), "not a UDP or HTTP"),
+        ] {
+            let report = report(&content, &[]).unwrap();
+            assert_eq!(report.torrent.info_hash, "6c75d6c2b65879af45f5faa2f1fac2fa0a570384");
+            assert!(report.torrent.warnings.len() == 1 && report.text().contains(warning), "{}", report.text());
+        }
+        for invalid in ["", "<html>", "d4:infoi1ee", "d4:infod"] {
+            assert!(report(invalid, &[]).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn hybrid_has_both_hashes_of_the_info_as_written() {
+        // Computed with sha1sum and sha256sum.
+        let torrent = report("d4:infod6:pieces0:9:file treedeee", &[]).unwrap().torrent;
+        assert_eq!(torrent.info_hash, "0ce995af0a4772da65c24c5a26aa2773a8f84cb8");
+        assert_eq!(torrent.hybrid_info_hash.as_deref(), Some("1e629e47d335f70f5c5bc9889915e7707e724568"));
+    }
+
+    #[test]
+    fn private_torrent_needs_a_usable_tracker() {
+        for (url, is_usable) in [
+            ("", false),
+            ("udp://a", false),
+            ("wss://a:1", false),
+            ("http://a:0", false),
+            ("a", false),
+            ("http://a", true),
+        ] {
+            let lacks = |private| {
+                let content = format!("d8:announce{}:{url}4:infod7:privatei{private}eee", url.len());
+                report(&content, &[]).unwrap().lacks_peer_discovery()
+            };
+            assert_eq!([lacks(0), lacks(1)], [false, !is_usable], "{url}");
+        }
+        assert!(report("d4:infod7:privatei1eee", &[]).unwrap().lacks_peer_discovery());
+    }
+
+    #[test]
+    fn suggests_one_tier_per_url() {
+        let expected = ["udp://a", "udp://b", "http://a", "http://b"].map(|url| [format!("{url}:1/announce")]);
+        assert_eq!(report("d4:infodee", &["a", "b"]).unwrap().suggested, expected);
     }
 }

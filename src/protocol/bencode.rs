@@ -16,7 +16,7 @@
 mod reader;
 mod reply;
 
-pub use reader::{Error, MAX_DEPTH, Value, parse, raw_value};
+pub use reader::{Error, MAX_DEPTH, Value, parse};
 pub use reply::{
     AnnounceReply, RetryIn, write_announce, write_failure, write_scrape, write_scrape_begin, write_scrape_end,
     write_scrape_entry,

@@ -43,6 +43,9 @@ impl TorrentArgs {
         } else {
             print(&report.text())?;
         }
+        if report.lacks_peer_discovery() {
+            return Err(anyhow!("the torrent is private and has no usable tracker").into());
+        }
         match report.single_point_of_failure() {
             Some(host) => Err(anyhow!("{} is a single point of failure", host.escape_debug()).into()),
             None => Ok(()),

@@ -85,26 +85,6 @@ pub fn parse(input: &[u8]) -> Result<Value<'_>, Error> {
     }
 }
 
-/// Returns the still-encoded value of `key` in the dictionary at the start of `input`, as needed for info hashes.
-///
-/// # Errors
-/// Fails if the input is not a dictionary, or is malformed before the end of that value.
-pub fn raw_value<'a>(input: &'a [u8], key: &[u8]) -> Result<Option<&'a [u8]>, Error> {
-    let mut reader = Reader { rest: input };
-    match reader.peek()? {
-        b'd' => reader.skip(),
-        byte => return Err(Error::UnexpectedByte(byte)),
-    }
-    while !reader.at_end()? {
-        let (found, start) = (reader.bytes()?, reader.rest);
-        reader.value(MAX_DEPTH - 1)?;
-        if found == key {
-            return Ok(Some(&start[..start.len() - reader.rest.len()]));
-        }
-    }
-    Ok(None)
-}
-
 struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -207,13 +187,6 @@ mod tests {
         let dict = parse(b"d4:spaml1:a1:bee").unwrap();
         assert_eq!(dict.get("spam"), Some(&Value::List(vec![Value::Bytes(b"a"), Value::Bytes(b"b")])));
         assert_eq!(dict.get("eggs"), None);
-    }
-
-    #[test]
-    fn raw_value_returns_encoded_bytes() {
-        assert_eq!(raw_value(b"d1:ai1e4:infod1:xleee", b"info"), Ok(Some(&b"d1:xlee"[..])));
-        assert_eq!(raw_value(b"d1:ai1ee", b"info"), Ok(None));
-        assert_eq!(raw_value(b"le", b"info"), Err(Error::UnexpectedByte(b'l')));
     }
 
     #[test]

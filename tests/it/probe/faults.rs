@@ -143,13 +143,26 @@ fn detects_wrong_udp_peers() {
     fails_udp("announce", "unexpected_peer", |_, reply| Some([&reply[..], &[10, 9, 8, 7, 1, 2]].concat()));
     fails_udp("re-announce", "unexpected_peer", |_, reply| Some([&reply[..], &[10, 9, 8, 7, 1, 2]].concat()));
     fails_udp("re-announce", "unexpected_peer", |_, reply| Some([&reply[..20], &[10, 9, 8, 7, 1, 2]].concat()));
-    fails_udp("re-announce", "own_address", |request, reply| Some([&reply[..20], &request.me].concat()));
-    fails_udp("re-announce", "own_address", |request, reply| Some([&reply[..], &request.me].concat()));
-    fails_udp("announce", "own_address", |request, reply| Some([&reply[..20], &request.me].concat()));
-    fails_udp("re-announce", "repeated_peer", |_, reply| Some([&reply[..], &reply[20..]].concat()));
+    fails_udp("re-announce", "missing_peer", |request, reply| Some([&reply[..20], &request.me].concat()));
     fails_udp("re-announce", "missing_peer", |_, reply| Some(reply[..20].to_vec()));
     fails_udp("re-announce", "wrong_address", |_, reply| Some([&reply[..20], &[127, 0, 0, 9], &reply[24..]].concat()));
-    report_detected("wrong, missing, repeated or own peers");
+    report_detected("wrong or missing peers");
+}
+
+#[test]
+fn only_warns_about_what_no_bep_forbids() {
+    type Change = fn(&Received, Vec<u8>) -> RawReply;
+    let changes: [(&str, Change); 3] = [
+        ("returned to itself", |request, reply| Some([&reply[..], &request.me].concat())),
+        ("returned twice", |_, reply| Some([&reply[..], &reply[20..]].concat())),
+        ("outside the usual", |_, reply| Some([&reply[..8], &10_801u32.to_be_bytes(), &reply[12..]].concat())),
+    ];
+    for (warning, change) in changes {
+        let responder = UdpResponder::start(at("re-announce", change));
+        let output =
+            tidings_testkit::binary::command(None).args(["probe", "--target", &responder.url()]).output().unwrap();
+        assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains(warning), "{output:?}");
+    }
 }
 
 #[test]
@@ -161,7 +174,6 @@ fn detects_wrong_counts_and_intervals() {
         }
     };
     fails_udp("announce", "interval", with(8, 0));
-    fails_udp("announce", "interval", with(8, 10_801));
     fails_udp("re-announce", "counts", with(12, 7));
     fails_udp("re-announce", "counts", with(16, 0));
     fails_udp("scrape", "counts", with(8, 0));
@@ -203,11 +215,11 @@ fn detects_wrong_http_peers() {
         Some(response(&[head.as_bytes(), &peers, b"e"].concat()))
     };
     fails_http("re-announce", "unexpected_peer", move |_, _| with(vec![10, 9, 8, 7, 1, 2]));
-    fails_http("re-announce", "own_address", move |request, _| with(request.me.clone()));
+    fails_http("re-announce", "missing_peer", move |request, _| with(request.me.clone()));
     fails_http("re-announce", "missing_peer", move |_, _| with(Vec::new()));
     fails_http("re-announce", "malformed", move |_, _| with(vec![0; 5]));
     fails_http("scrape", "counts", |_, _| Some(response(b"d5:filesdee")));
-    report_detected("wrong, missing or own peers by HTTP");
+    report_detected("wrong or missing peers by HTTP");
 }
 
 #[test]

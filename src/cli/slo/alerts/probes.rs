@@ -26,7 +26,7 @@ pub(crate) fn alerts() -> Vec<Alert> {
     );
     let wrong = "sum by (vantage, module, target, reason) \
                  (count_over_time(tidings_probe_failure{reason=~\"malformed|transaction_id|\
-                 wrong_kind|interval|counts|unexpected_peer|repeated_peer|own_address|wrong_address|missing_peer|\
+                 wrong_kind|interval|counts|unexpected_peer|wrong_address|missing_peer|\
                  not_replicated\"}[15m])) >= 2";
     let expiry = "min by (target) (tidings_probe_certificate_expiry_timestamp_seconds) - time()";
     vec![
