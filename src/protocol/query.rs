@@ -223,7 +223,7 @@ const HEX_DIGITS: [u8; 256] = {
 };
 
 /// Percent-decodes the first 20 bytes of `text` and returns them with their encoded length; `None` if it is too short.
-/// A `%` without two hex digits is literal.
+/// A `%` without two hex digits is literal, and `+` is a space, as in forms (trap 30).
 ///
 /// Branchless, unlike [`percent_decode`], whose branches are mispredicted on the random bytes of an info hash.
 fn decode_20(text: &[u8]) -> Option<([u8; 20], usize)> {
@@ -232,7 +232,7 @@ fn decode_20(text: &[u8]) -> Option<([u8; 20], usize)> {
     for slot in &mut decoded {
         let (byte, high, low) = (*text.get(at)?, digit(at + 1), digit(at + 2));
         let is_escape = (byte == b'%') & (high | low < 16);
-        *slot = select_unpredictable(is_escape, high << 4 | low, byte);
+        *slot = select_unpredictable(is_escape, high << 4 | low, select_unpredictable(byte == b'+', b' ', byte));
         at += select_unpredictable(is_escape, 3, 1);
     }
     Some((decoded, at))

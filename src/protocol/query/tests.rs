@@ -107,7 +107,7 @@ fn trap_29_compact_is_default() {
 fn trap_30_info_hash_is_raw_bytes() {
     let hash =
         |value: &[u8]| AnnounceQuery::parse(&[b"port=1&info_hash=", value].concat()).map(|query| query.info_hash.0);
-    assert_eq!(hash(b"%aB%Abcdef+++%26%3d%3B%00%ff\xff\xc3%zz%"), Ok(*b"\xab\xabcdef+++&=;\0\xff\xff\xc3%zz%"));
+    assert_eq!(hash(b"%aB%Abcdef+%2b%20%26%3d%3B%00%ff\xff\xc3%zz%"), Ok(*b"\xab\xabcdef + &=;\0\xff\xff\xc3%zz%"));
     assert_eq!(hash(&[b'%'; 20]), Ok([b'%'; 20]));
     assert_eq!(hash(b"aaaaaaaaaaaaaaaaaaa="), Ok(*b"aaaaaaaaaaaaaaaaaaa="));
     assert_eq!(hash(b"0123456789abcdefABCD0123456789abcdef0123"), Err(QueryError::HexInfoHash));
@@ -165,7 +165,8 @@ fn last_duplicate_key_wins() {
 /// Encodes each byte as a literal, in upper or in lower hexadecimal, as different clients do.
 fn encode(bytes: &[u8], style: &[u8]) -> Vec<u8> {
     let escape = |(&byte, style): (&u8, &u8)| match style % 3 {
-        0 if !matches!(byte, b'&' | b'%') => vec![byte],
+        0 if byte == b' ' => vec![b'+'],
+        0 if !matches!(byte, b'&' | b'%' | b'+') => vec![byte],
         1 => format!("%{byte:02x}").into_bytes(),
         _ => format!("%{byte:02X}").into_bytes(),
     };
