@@ -56,6 +56,7 @@ fn http(c: &mut Criterion) {
             min_interval: 900,
             external_ip: Some([192, 0, 2, 1].into()),
             peers: &peers,
+            ipv4_peers: &[],
             compact,
             warning: None,
             stale: false,

@@ -71,6 +71,8 @@ pub struct NodeSummary {
     pub objectives: Vec<ObjectiveSummary>,
     /// Number of swarms in both address families, as of the owners' last tick.
     pub swarms: u64,
+    /// Number of torrents with peers in either address family. Estimated from a sample if there are thousands.
+    pub torrents: u64,
     /// Number of peers in both address families, excluding stopped peers.
     pub peers: u64,
     /// Number of peers that are seeders.

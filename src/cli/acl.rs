@@ -1,5 +1,6 @@
 //! `tidings acl`: shows and edits the cluster-wide access control lists.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use anyhow::anyhow;
 use clap::Subcommand;
 use indicatif::ProgressIterator;
 use tidings_api::{AclAction, AclName, AclRequest, AclResponse, MAX_ACL_PAGE};
-use tidings_node::access::{read_list, read_networks};
+use tidings_node::access::{first_field, read_list, read_networks, without_comment};
 use tidings_node::metadata::MAX_CHANGE_ROWS;
 use tidings_node::tables::acl::normalize_entry;
 
@@ -25,6 +26,7 @@ All commands require the API token (admin.token_file); see `tidings leave --help
 Examples:
   tidings acl show
   tidings acl add denied-torrents 0123456789abcdef0123456789abcdef01234567 --reason \"notice 4711\"
+  tidings acl add blocked-clients -XX0012- --reason \"corrupts pieces\"
   tidings acl import blocked-networks blocklist.p2p --replace --reason \"December update\"
   tidings acl export denied-torrents > denied.txt
   tidings acl history denied-torrents")]
@@ -58,7 +60,7 @@ enum Action {
     Remove(EditArgs),
     /// Add the entries of a file to a list
     ///
-    /// The file has one entry per line; # starts a comment. Networks may also be address ranges or PeerGuardian lines.
+    /// The file has one entry per line and may be gzipped; # starts a comment. Networks may also be address ranges or PeerGuardian lines.
     /// An interrupted import is safe to repeat.
     Import(Import),
 }
@@ -100,6 +102,20 @@ struct ChangeOptions {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
+}
+
+/// Moves peer ID prefixes such as `-XX0012-` behind `--`, so that they are not taken for flags.
+///
+/// clap's `allow_hyphen_values` would also take the flags that follow for entries, and block `--dry-run` as a client.
+pub(crate) fn escape_peer_id_prefixes(mut args: Vec<OsString>) -> Vec<OsString> {
+    let list = args.iter().position(|arg| arg == "blocked-clients");
+    let Some(list) = list.filter(|_| args.get(1).is_some_and(|command| command == "acl")) else { return args };
+    let end = args.iter().position(|arg| arg == "--").unwrap_or(args.len()).max(list);
+    let escaped: Vec<_> = args.drain(end..).skip(1).collect();
+    // The only short flags are -h and -V.
+    let is_prefix = |arg: &mut OsString| matches!(arg.as_encoded_bytes(), [b'-', second, _, ..] if *second != b'-');
+    let prefixes: Vec<_> = args.extract_if(list.., is_prefix).collect();
+    args.into_iter().chain(["--".into()]).chain(prefixes).chain(escaped).collect()
 }
 
 impl Args {
@@ -222,7 +238,9 @@ fn read(list: AclName, file: &Path) -> Result<Vec<String>, Failure> {
     let mut texts = Vec::new();
     let expected = if list == AclName::BlockedClients { "a peer id prefix" } else { "an info hash" };
     read_list(file, "the file", expected, |line| {
-        let text = std::str::from_utf8(line).ok().filter(|text| normalize_entry(list, text).is_ok());
+        // A user agent prefix may contain spaces.
+        let entry = if list == AclName::BlockedClients { without_comment(line) } else { first_field(line) };
+        let text = std::str::from_utf8(entry).ok().filter(|text| normalize_entry(list, text).is_ok());
         texts.extend(text.map(str::to_owned));
         text.is_some()
     })

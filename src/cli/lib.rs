@@ -137,7 +137,7 @@ pub fn command() -> clap::Command {
 
 /// Parses the process arguments and runs the subcommand.
 pub fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = Cli::parse_from(acl::escape_peer_id_prefixes(std::env::args_os().collect()));
     tidings_common::faults::init_from_env();
     let done = match cli.command {
         None => cli.serve.run(),
@@ -172,6 +172,21 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
+
+    #[test]
+    fn peer_id_prefixes_are_entries_in_any_position() {
+        for (arguments, entries) in [
+            ("-XX0012- --reason spam --dry-run", r#"["-XX0012-"]"#),
+            ("--dry-run --reason spam -XX0012- -hl01", r#"["-XX0012-", "-hl01"]"#),
+            ("agent:Bad -XX --dry-run --reason spam", r#"["agent:Bad", "-XX"]"#),
+            ("--dry-run --reason spam -- -XX0012- -h", r#"["-XX0012-", "-h"]"#),
+            ("M7- --dry-run --reason spam", r#"["M7-"]"#),
+        ] {
+            let args = format!("tidings acl add blocked-clients {arguments}").split(' ').map(Into::into).collect();
+            let parsed = format!("{:?}", Cli::try_parse_from(acl::escape_peer_id_prefixes(args)).unwrap());
+            assert!(parsed.contains(&format!("entries: {entries}")) && parsed.contains("dry_run: true"), "{parsed}");
+        }
+    }
 
     #[test]
     fn command_definition_is_valid() {

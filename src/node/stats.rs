@@ -63,7 +63,7 @@ impl Statistics {
             };
             let copies = replicas.min(holders().count() as u64).max(1);
             let sum = |count: fn(&NodeSummary) -> u64| holders().map(count).sum::<u64>() / copies;
-            totals.torrents = totals.torrents.max(sum(|report| report.swarms));
+            totals.torrents = totals.torrents.max(sum(|report| report.torrents));
             let peers = sum(|report| report.peers);
             if peers >= totals.peers {
                 totals.peers = peers;
@@ -144,7 +144,8 @@ mod tests {
             report_status: ReportStatus::Reported,
             latency_millis: None,
             report: Some(NodeSummary {
-                swarms,
+                swarms: 2 * swarms,
+                torrents: swarms,
                 peers: 10 * swarms,
                 seeders: 4 * swarms,
                 held,

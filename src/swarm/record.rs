@@ -10,7 +10,7 @@ use super::stamp::{HlcTime, Role, Stamp};
 /// A compile-time address family. Each store holds one family, which keeps its records minimal.
 pub trait AddressFamily: Copy + Debug + Send + Sync + 'static {
     /// A peer's compact form (BEP 23, BEP 7), which doubles as its key.
-    type Key: Copy + Eq + Debug + Send + Sync + AsRef<[u8]> + 'static;
+    type Key: Copy + Default + Eq + Debug + Send + Sync + AsRef<[u8]> + 'static;
     /// The run-time equivalent of this type.
     const FAMILY: Family;
 

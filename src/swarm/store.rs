@@ -12,7 +12,6 @@ pub use replicated::Merged;
 use tidings_protocol::{Announce, Counts, Event, InfoHash};
 
 use self::expiry::SweepCursor;
-use super::PartitionCount;
 use super::digest::Digest;
 use super::hash::KeyedHash;
 use super::index::{Index, MAX_POSITIONS};
@@ -21,6 +20,7 @@ use super::quota::{Quota, Totals};
 use super::record::{AddressFamily, Record, Second};
 use super::slab::Slab;
 use super::stamp::{HlcTime, Role, Stamp};
+use super::{PartitionCount, SwarmKey};
 
 /// One swarm: 64 bytes for IPv4 as long as it has no more than two peers.
 #[derive(Debug)]
@@ -200,6 +200,17 @@ impl<F: AddressFamily> Store<F> {
                 self.expire_where_selected(at, random, now);
             }
         }
+    }
+
+    /// Returns up to `want` peers in compact form, for a client with `role` that is not in the swarm.
+    pub fn sample(&self, key: &SwarmKey, role: Role, want: usize, now: Second, random: u64) -> Vec<u8> {
+        let mut out = Vec::new();
+        if let Some(at) = self.find(key.hash, &key.info_hash) {
+            // No peer has port 0.
+            let selection = PeerSelection { requester: F::Key::default(), role, want, now, ttl: self.ttl, random };
+            self.swarms[at].peers.select(&selection, &mut out);
+        }
+        out
     }
 
     /// Returns a swarm's counts, or zeros for an unknown swarm.

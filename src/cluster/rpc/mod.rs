@@ -22,4 +22,4 @@ pub use frame::{
 pub use message::{Class, Hello, RejectReason, Request, ServiceId};
 pub use pull::{BUCKETS, PullReply, PullRequest, Selection, Window};
 pub use replication::{ReplicationReply, ReplicationRequest};
-pub use tracker::{TrackerReply, TrackerRequest};
+pub use tracker::{ListCursor, TrackerReply, TrackerRequest};

@@ -1,7 +1,7 @@
 //! Messages of the tracker service, which serves client requests forwarded by other nodes.
 
 use serde::{Deserialize, Serialize};
-use serde_bytes::ByteBuf;
+use serde_bytes::{ByteArray, ByteBuf};
 
 use super::message::{Request, ServiceId};
 
@@ -17,6 +17,19 @@ pub enum TrackerRequest {
         /// Concatenated 20-byte info hashes.
         info_hashes: ByteBuf,
     },
+    /// Selects IPv4 peers of a swarm without joining it. Yields [`TrackerReply::Peers`].
+    Ipv4Peers {
+        info_hash: ByteArray<20>,
+        /// The client is a seeder or a partial seed, and wants only leechers.
+        uploader: bool,
+        num_want: u16,
+    },
+    /// Lists the node's swarms, one page at a time. Yields [`TrackerReply::InfoHashes`].
+    InfoHashes {
+        /// Selects the IPv6 swarms instead of the IPv4 swarms.
+        v6: bool,
+        cursor: ListCursor,
+    },
 }
 
 /// The reply to a [`TrackerRequest`].
@@ -26,6 +39,29 @@ pub enum TrackerReply {
     Announces(ByteBuf),
     /// Seeders, leechers, partial seeds and completed downloads of each info hash, in request order.
     Counts(Vec<[u32; 4]>),
+    /// Peers in compact form (BEP 23).
+    Peers(ByteBuf),
+    /// A page of swarms.
+    InfoHashes {
+        /// Concatenated 20-byte info hashes.
+        info_hashes: ByteBuf,
+        /// The cursor of the next page; `None` after the last.
+        next: Option<ListCursor>,
+    },
+}
+
+/// A position in the swarms of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct ListCursor {
+    /// Index of the owner actor.
+    pub owner: usize,
+    /// The owner's swarms below this position have yet to be listed.
+    pub end: usize,
+}
+
+impl ListCursor {
+    /// The cursor of the first page.
+    pub const START: Self = Self { owner: 0, end: usize::MAX };
 }
 
 impl Request for TrackerRequest {

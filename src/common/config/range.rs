@@ -104,6 +104,7 @@ macro_rules! range {
 pub(super) static RANGES: &[Range] = &[
     range!(node.snapshot_interval, Seconds, 1, 3600),
     range!(node.startup_timeout, Seconds, 0, 3600),
+    range!(node.shutdown_delay, Seconds, 0, 3600),
     range!(announce.interval, WholeSeconds, 1, 28_000),
     range!(announce.min_interval, WholeSeconds, 1, 28_000),
     range!(announce.max_numwant, Count, 1, 10_000),

@@ -66,6 +66,10 @@ pub struct Node {
     /// address, a port or data directory in use, a full disk or an unset clock.
     #[serde(with = "humantime_serde")]
     pub startup_timeout: Duration,
+    /// Minimum time for which a stopping node keeps answering clients after `/readyz` has begun to fail. Set it to the
+    /// time that a floating address or load balancer needs to move away.
+    #[serde(with = "humantime_serde")]
+    pub shutdown_delay: Duration,
 }
 
 impl Default for Node {
@@ -77,6 +81,7 @@ impl Default for Node {
             snapshot_interval: Duration::from_secs(30),
             snapshot_key_file: None,
             startup_timeout: Duration::from_secs(10),
+            shutdown_delay: Duration::ZERO,
         }
     }
 }
@@ -108,6 +113,7 @@ pub struct Announce {
     /// Number of peers per reply if the client does not send `numwant`. Must not exceed `max_numwant`.
     pub default_numwant: u16,
     /// Time after its last announce at which a peer expires. Must cover `interval`, its jitter and a grace period.
+    /// The default also covers `min_interval`, for which some clients wait after a failed announce.
     #[serde(with = "humantime_serde")]
     pub peer_ttl: Duration,
     /// Number of threads serving announces; 0 means one per CPU core.
@@ -132,7 +138,7 @@ pub struct Announce {
     /// Return every swarm for an HTTP scrape without an info hash. Expensive with many swarms.
     pub full_scrape: bool,
     /// Directory to which a full scrape is exported every ten minutes, as `scrape-ipv4.zst` and `scrape-ipv6.zst`, for
-    /// a web server to publish. Each node exports the torrents that it holds.
+    /// a web server to publish. The files cover the whole cluster.
     ///
     /// Example: `"/var/www/scrapes"`
     #[serde(with = "off")]
@@ -159,7 +165,7 @@ impl Default for Announce {
             min_interval: Duration::from_mins(15),
             max_numwant: 200,
             default_numwant: 50,
-            peer_ttl: Duration::from_mins(45),
+            peer_ttl: Duration::from_mins(60),
             threads: 0,
             trusted_proxies: Vec::new(),
             proxy_header: "x-forwarded-for".into(),
@@ -326,13 +332,14 @@ pub struct RateLimit {
     /// UDP connects and TLS handshakes per second per client; 0 disables the limit.
     pub connects_per_second: u32,
     /// Announces per second per client; 0 disables the limit. A client announces each torrent separately, and many
-    /// clients may share an address.
+    /// clients may share an address. `stopped` announces have a separate allowance of the same size.
     pub announces_per_second: u32,
     /// Scrapes per second per client; 0 disables the limit.
     pub scrapes_per_second: u32,
     /// Announces per second per torrent, across all clients; 0 disables the limit. Popular torrents receive thousands.
     pub torrent_announces_per_second: u32,
-    /// Burst size, as time at the allowed rate: 10s at 100 per second allows 1000 requests at once.
+    /// Burst size, as time at the allowed rate: 5m at 100 per second allows 30,000 requests at once. libtorrent
+    /// announces all its torrents at once when it starts. The limit per torrent uses at most 10s.
     #[serde(with = "humantime_serde")]
     pub burst: Duration,
     /// Length of the IPv4 prefix that identifies a client.
@@ -350,7 +357,7 @@ impl Default for RateLimit {
             announces_per_second: 100,
             scrapes_per_second: 100,
             torrent_announces_per_second: 0,
-            burst: Duration::from_secs(10),
+            burst: Duration::from_mins(5),
             ipv4_prefix_length: 32,
             ipv6_prefix_length: 64,
             exempt_networks: private_networks(),

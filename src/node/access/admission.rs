@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::Guard;
-use tidings_protocol::{InfoHash, query, udp};
+use tidings_protocol::{Event, InfoHash, query, udp};
 
 use super::rate_limits::RequestKind;
 use super::{Access, AccessLists};
@@ -27,6 +27,7 @@ pub enum Operation<'a> {
     Scrape,
     Announce {
         info_hash: &'a InfoHash,
+        event: Event,
         raw: RawAnnounce<'a>,
     },
 }
@@ -91,8 +92,9 @@ impl<'a> Admission<'a> {
     pub fn check(&self, request: &ClientRequest<'_>) -> Result<Admitted, Rejection> {
         let ClientRequest { ip, operation } = *request;
         self.check_address(ip, operation.kind())?;
-        if let Operation::Announce { info_hash, raw } = operation {
-            if !self.access.rates.allow_torrent(info_hash, self.uptime) && !self.access.exempt.contains(ip) {
+        if let Operation::Announce { info_hash, event, raw } = operation {
+            let is_limited = event != Event::Stopped && !self.access.rates.allow_torrent(info_hash, self.uptime);
+            if is_limited && !self.access.exempt.contains(ip) {
                 return Err(Rejection::TorrentRateLimit);
             }
             if !self.lists.permits_peer_id(|| raw.peer_id())
@@ -134,6 +136,7 @@ impl Operation<'_> {
             Self::Connect => RequestKind::Connect,
             Self::TlsHandshake => RequestKind::Handshake,
             Self::Scrape => RequestKind::Scrape,
+            Self::Announce { event: Event::Stopped, .. } => RequestKind::Stop,
             Self::Announce { .. } => RequestKind::Announce,
         }
     }

@@ -43,8 +43,8 @@ impl Emergency {
         Self {
             end: AtomicI64::new(i64::MIN),
             intervals: [
-                AnnounceIntervals::new(announce.interval_secs(), peer_ttls[0]),
-                AnnounceIntervals::new(longer, peer_ttls[1]),
+                AnnounceIntervals::new(announce.interval_secs(), announce.min_interval_secs(), peer_ttls[0]),
+                AnnounceIntervals::new(longer, announce.min_interval_secs(), peer_ttls[1]),
             ],
             peer_ttls,
             rate_limit_divisor: emergency.rate_limit_divisor,
@@ -128,15 +128,15 @@ mod tests {
         let emergency = Emergency::new(&Settings::default());
         assert_eq!(
             (emergency.intervals(at(5)).normal, emergency.peer_ttl(at(5)), emergency.remaining(at(5))),
-            (1800, 2700, at(0))
+            (1800, 3600, at(0))
         );
         end(&emergency, 100, 10);
         assert_eq!(
             (emergency.intervals(at(99)).normal, emergency.peer_ttl(at(99)), emergency.remaining(at(99))),
-            (3600, 5340, at(1))
+            (3600, 6240, at(1))
         );
         assert_eq!((emergency.intervals(at(100)).normal, emergency.remaining(at(101))), (1800, at(0)));
-        assert_eq!([5439, 5440].map(|second| emergency.peer_ttl(at(second))), [5340, 2700]);
+        assert_eq!([6339, 6340].map(|second| emergency.peer_ttl(at(second))), [6240, 3600]);
     }
 
     #[test]
@@ -144,7 +144,7 @@ mod tests {
         let emergency = Emergency::new(&Settings::default());
         end(&emergency, -10, 0);
         assert!(!emergency.is_on(at(0)));
-        assert_eq!([0, 5329, 5330].map(|second| emergency.peer_ttl(at(second))), [5340, 5340, 2700]);
+        assert_eq!([0, 6229, 6230].map(|second| emergency.peer_ttl(at(second))), [6240, 6240, 3600]);
     }
 
     #[test]
@@ -156,6 +156,8 @@ mod tests {
             let [normal, stale] = [emergency.intervals(uptime).normal, emergency.intervals(uptime).stale];
             let ttl = u32::from(emergency.peer_ttl(uptime));
             assert!(normal < stale && stale + stale / 10 < ttl, "{stale} s, and a lifetime of {ttl} s");
+            let min_interval = Settings::default().announce.min_interval_secs();
+            assert!(stale + stale / 10 + min_interval + 59 <= ttl, "a client may wait this long after one failure");
             assert!(normal + normal / 10 <= ttl * 3 / 4, "replicas may lag by a quarter of the TTL");
         }
         // Right after expiry the TTL is still extended, but it may shrink before the next announce.

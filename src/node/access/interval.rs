@@ -40,13 +40,14 @@ impl Freshness {
 #[derive(Clone, Copy, Debug)]
 pub struct AnnounceIntervals {
     pub(super) normal: u32,
-    /// Twice `normal`, capped so that clients accept it and the peer does not expire before its next announce.
+    /// Twice `normal`, capped so that clients accept it and the peer does not expire before its next announce, even if
+    /// that fails once.
     pub(super) stale: u32,
 }
 
 impl AnnounceIntervals {
-    pub(super) fn new(normal: u32, peer_ttl: u16) -> Self {
-        let max = u32::from(peer_ttl).saturating_sub(GRACE_PERIOD) * 10 / 11;
+    pub(super) fn new(normal: u32, min_interval: u32, peer_ttl: u16) -> Self {
+        let max = u32::from(peer_ttl).saturating_sub(min_interval + GRACE_PERIOD) * 10 / 11;
         Self { normal, stale: (normal * 2).min(max).min(MAX_INTERVAL).max(normal) }
     }
 
@@ -78,7 +79,7 @@ mod tests {
     #[test]
     fn empty_stale_reply_has_short_interval() {
         for (normal, range) in [(1800, [90, 150]), (3600, [180, 300]), (300, [23, 37]), (8, [3, 5]), (1, [1, 1])] {
-            let intervals = AnnounceIntervals::new(normal, 7200);
+            let intervals = AnnounceIntervals::new(normal, normal / 2, 7200);
             assert_eq!([0, u32::MAX].map(|random| intervals.choose(Freshness::StaleEmpty, random)), range, "{normal}");
         }
     }

@@ -26,7 +26,7 @@ pub use interval::Freshness;
 use ipnet::IpNet;
 pub(crate) use layered_hashes::LayeredHashes;
 pub(crate) use list_file::ListError;
-pub use list_file::read_list;
+pub use list_file::{first_field, read_list, without_comment};
 pub(crate) use networks::Networks;
 pub use networks::{BlocklistEntry, parse_blocklist_line, read_networks};
 use rate_limits::RateLimits;
@@ -187,8 +187,11 @@ mod tests {
 
     use super::*;
 
-    const ANNOUNCE: Operation<'_> =
-        Operation::Announce { info_hash: &InfoHash([7; 20]), raw: RawAnnounce::Udp { datagram: &[] } };
+    const ANNOUNCE: Operation<'_> = Operation::Announce {
+        info_hash: &InfoHash([7; 20]),
+        event: tidings_protocol::Event::None,
+        raw: RawAnnounce::Udp { datagram: &[] },
+    };
     const NOW: Now = Now { uptime: Duration::from_secs(5), wall_millis: 5_000 };
 
     fn check(access: &Access, operation: Operation<'_>, ip: &str) -> Result<(), Rejection> {

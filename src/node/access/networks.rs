@@ -19,7 +19,8 @@ type AddrRange = (IpAddr, IpAddr);
 
 impl Networks {
     /// Loads a blocklist. Each line is a network (`203.0.113.0/24`), an address, a range (`203.0.113.1-203.0.113.9`),
-    /// or an entry in a PeerGuardian text format (`name:first-last`, `first - last , level , name`).
+    /// or an entry in a PeerGuardian text format (`name:first-last`, `first - last , level , name`). A comment or further
+    /// columns may follow.
     ///
     /// # Errors
     /// Fails if the file is unreadable or has an invalid line.
@@ -124,25 +125,82 @@ const MIN_ALLOWED_LEVEL: u16 = 128;
 /// Parses a blocklist line; `None` if it is invalid. Names may use any encoding.
 pub fn parse_blocklist_line(line: &[u8]) -> Option<BlocklistEntry> {
     let text = String::from_utf8_lossy(line);
-    if let Ok(net) = text.parse::<IpNet>() {
-        return Some(BlocklistEntry::Blocked((net.network(), net.broadcast())));
-    }
-    if let Some(range) = parse_range(&text) {
-        return Some(BlocklistEntry::Blocked(range));
-    }
-    // The name may have colons and commas, too.
-    parse_with_level(&text).or_else(|| parse_range(text.rsplit_once(':')?.1).map(BlocklistEntry::Blocked))
+    // Names may contain anything, including addresses and comment marks, so the whole line is tried first.
+    let uncommented = text.split(['#', ';']).next()?.trim();
+    let entry = parse_with_level(&text).or_else(|| {
+        let range = parse_range(uncommented).or_else(|| parse_named(&text)).or_else(|| parse_named(uncommented));
+        range.or_else(|| parse_columns(uncommented)).map(BlocklistEntry::Blocked)
+    });
+    entry.map(|entry| match entry {
+        // Client addresses are canonical, so a range of IPv4-mapped addresses would never match.
+        BlocklistEntry::Blocked((first, last)) if first.to_canonical().is_ipv4() && last.to_canonical().is_ipv4() => {
+            BlocklistEntry::Blocked((first.to_canonical(), last.to_canonical()))
+        }
+        entry => entry,
+    })
 }
 
+/// Parses `first - last , level , name` or `first , last , level , name`.
 fn parse_with_level(text: &str) -> Option<BlocklistEntry> {
-    let (range, rest) = text.split_once(',')?;
-    let range = parse_range(range)?;
-    let level = rest.split(',').next()?.trim().parse::<u16>().ok()?;
-    Some(if level < MIN_ALLOWED_LEVEL { BlocklistEntry::Blocked(range) } else { BlocklistEntry::Allowed })
+    let mut fields = text.split(',').map(str::trim);
+    let (first, second) = (fields.next()?, fields.next()?);
+    let (range, level) = match parse_bounds(first, second) {
+        Some(range) => (range, fields.next()?),
+        // In `address,number`, the number is a score.
+        None => (parse_range(first).filter(|_| first.contains('-'))?, second),
+    };
+    Some(if level.parse::<u16>().ok()? < MIN_ALLOWED_LEVEL {
+        BlocklistEntry::Blocked(range)
+    } else {
+        BlocklistEntry::Allowed
+    })
 }
 
+/// Parses `name:first-last` or `name:address`. The name and IPv6 addresses both contain colons, so the first split that
+/// leaves a range is taken.
+fn parse_named(text: &str) -> Option<AddrRange> {
+    if parse_columns(text).is_some_and(|(first, _)| first.is_ipv6()) {
+        return None;
+    }
+    // Before an IPv4 range, the name may itself end in something like an IPv6 address.
+    let ipv4 = parse_range(text.rsplit_once(':')?.1).filter(|(first, _)| first.is_ipv4());
+    let is_name = |name: &str| !name.chars().all(|char| char.is_ascii_hexdigit() || ":.-/ ".contains(char));
+    let splits = text.match_indices(':').map(|(at, _)| (&text[..at], &text[at + 1..]));
+    let mut ranges = splits.filter_map(|(name, rest)| Some((name, rest, parse_range(rest)?)));
+    // A name of hexadecimal digits may really be the start of an invalid IPv6 entry.
+    ipv4.or_else(|| {
+        ranges
+            .find(|(name, rest, _)| is_name(name) || rest.split_once('-').is_some_and(is_same_network))
+            .map(|(.., range)| range)
+    })
+}
+
+/// Whether two IPv6 addresses begin with the same group.
+fn is_same_network((first, last): (&str, &str)) -> bool {
+    first.trim().split(':').next() == last.trim().split(':').next()
+}
+
+/// Parses a range in the first column, or in the first two as in DShield's list, and ignores the other columns.
+fn parse_columns(text: &str) -> Option<AddrRange> {
+    let mut columns = text.split([' ', '\t', ',']).filter(|column| !column.is_empty());
+    match (columns.next()?, columns.next()?) {
+        (first, "-") => parse_bounds(first, columns.next()?),
+        (first, second) if parse_address(second).is_some() => parse_bounds(first, second),
+        (first, second) => parse_range(first).filter(|_| !second.starts_with('-')),
+    }
+}
+
+/// Parses a network, an address or `first-last`.
 fn parse_range(text: &str) -> Option<AddrRange> {
+    if let Some((address, length)) = text.split_once('/') {
+        let net = IpNet::new(parse_address(address.trim())?, length.trim().parse().ok()?).ok()?;
+        return Some((net.network(), net.broadcast()));
+    }
     let (first, last) = text.split_once('-').unwrap_or((text, text));
+    parse_bounds(first, last)
+}
+
+fn parse_bounds(first: &str, last: &str) -> Option<AddrRange> {
     let (first, last) = (parse_address(first.trim())?, parse_address(last.trim())?);
     (first.is_ipv4() == last.is_ipv4() && first <= last).then_some((first, last))
 }
@@ -180,6 +238,28 @@ mod tests {
             ("Some: Company, Ltd.:203.0.113.1-203.0.113.9", range("203.0.113.1", "203.0.113.9")),
             ("203.000.113.001 - 203.000.113.009 , 000 , Some Company", range("203.0.113.1", "203.0.113.9")),
             ("203.000.113.001 - 203.000.113.009 , 200 , Friends", Some(BlocklistEntry::Allowed)),
+            ("Example:2001:db8::-2001:db8::ffff", range("2001:db8::", "2001:db8::ffff")),
+            ("Some: Company:2001:db8::1-2001:db8::9", range("2001:db8::1", "2001:db8::9")),
+            ("Ace:2001:db8:0:0:0:0:0:1-2001:db8:0:0:0:0:0:9", range("2001:db8::1", "2001:db8::9")),
+            ("Host #1; rack 2:203.0.113.1-203.0.113.9", range("203.0.113.1", "203.0.113.9")),
+            ("198.51.100.1 and others:203.0.113.1-203.0.113.9", range("203.0.113.1", "203.0.113.9")),
+            ("Someone:203.0.113.1-203.0.113.9 # noted", range("203.0.113.1", "203.0.113.9")),
+            ("203.0.113.0/24 ; SBL1", range("203.0.113.0", "203.0.113.255")),
+            ("2001:db8::/126 ; SBL2", range("2001:db8::", "2001:db8::3")),
+            ("203.0.113.7 # see:198.51.100.1", range("203.0.113.7", "203.0.113.7")),
+            ("203.0.113.7\t9", range("203.0.113.7", "203.0.113.7")),
+            ("203.0.113.7,200", range("203.0.113.7", "203.0.113.7")),
+            ("2001:db8::7 some host", range("2001:db8::7", "2001:db8::7")),
+            ("203.0.113.0\t203.0.113.255\t24\t99\tName\tXX", range("203.0.113.0", "203.0.113.255")),
+            ("203.000.113.001 , 203.000.113.009 , 100 , Some", range("203.0.113.1", "203.0.113.9")),
+            ("203.000.113.001 , 203.000.113.009 , 200 , Some", Some(BlocklistEntry::Allowed)),
+            ("203.0.113.1 - 203.0.113.9 some range", range("203.0.113.1", "203.0.113.9")),
+            ("203.000.113.000/24", range("203.0.113.0", "203.0.113.255")),
+            ("::ffff:203.0.113.0/120", range("203.0.113.0", "203.0.113.255")),
+            ("2001:db8::9-2001:db8::1", None),
+            ("2001:db8::/129", None),
+            ("203.0.113.9 - 203.0.113.1 , 000 , Reversed", None),
+            ("203.0.113.1 -203.0.113.", None),
             ("203.0.113.9-203.0.113.1", None),
             ("203.0.113.1-2001:db8::1", None),
             ("203.0.113.256", None),

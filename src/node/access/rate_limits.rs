@@ -27,6 +27,9 @@ const TICK_BITS: u32 = 12;
 /// The low bits of a slot hold a time in ticks, enough for 36 years. The high bits hold the fingerprint.
 const TIME_MASK: u64 = (1 << 48) - 1;
 
+/// Long bursts are meant for clients that start many torrents. They would defeat the limit of a single torrent.
+const MAX_TORRENT_BURST: Duration = Duration::from_secs(10);
+
 /// Request types, each with its own rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -37,6 +40,9 @@ pub(crate) enum RequestKind {
     Scrape,
     /// A TLS handshake. Uses the connect rate but is counted separately, because TCP has verified the address.
     Handshake,
+    /// A `stopped` announce. Uses the announce rate but is counted separately: clients do not repeat it, so a peer whose
+    /// stop is rejected stays until it expires.
+    Stop,
 }
 
 /// Lock-free rate limiter. Concurrent updates of one slot may leave a request uncounted.
@@ -46,7 +52,7 @@ pub(crate) struct RateLimits {
     /// Prefix masks for an IPv4 address and for the upper half of an IPv6 address.
     masks: [u64; 2],
     /// Indexed by `RequestKind`; `None` if unlimited.
-    quotas: [Option<Quota>; 4],
+    quotas: [Option<Quota>; 5],
     /// A separate table, so that spoofed addresses cannot affect verified clients.
     connects: Table,
     others: Table,
@@ -71,9 +77,9 @@ struct Table {
 impl RateLimits {
     /// `seed` keys the hash that maps clients to buckets.
     pub(crate) fn new(settings: &RateLimit, seed: u64) -> Self {
-        let quota = |rate: u32| {
+        let quota = |rate: u32, burst: Duration| {
             let cost = (1_000_000_000 >> TICK_BITS) / u64::from(rate).max(1);
-            (rate > 0).then_some(Quota { cost, tolerance: cost * u64::from(rate) * settings.burst.as_secs() })
+            (rate > 0).then_some(Quota { cost, tolerance: cost * u64::from(rate) * burst.as_secs() })
         };
         let mask = |bits: u8, of: u8| u64::MAX.checked_shl(u32::from(of - bits.min(of))).unwrap_or(0);
         Self {
@@ -84,11 +90,13 @@ impl RateLimits {
                 settings.announces_per_second,
                 settings.scrapes_per_second,
                 settings.connects_per_second,
+                settings.announces_per_second,
             ]
-            .map(quota),
+            .map(|rate| quota(rate, settings.burst)),
             connects: Table::new(),
             others: Table::new(),
-            torrents: quota(settings.torrent_announces_per_second).map(|quota| (quota, Table::new())),
+            torrents: quota(settings.torrent_announces_per_second, settings.burst.min(MAX_TORRENT_BURST))
+                .map(|quota| (quota, Table::new())),
         }
     }
 
@@ -225,6 +233,22 @@ mod tests {
         assert!(limits.allow(RequestKind::Announce, host("2001:db8::1"), now, 1));
         assert!(!limits.allow(RequestKind::Announce, host("2001:db8::ffff:1"), now, 1));
         assert!(limits.allow(RequestKind::Announce, host("2001:db8:0:1::1"), now, 1));
+    }
+
+    /// The default emergency divisor is applied in the second case.
+    #[test]
+    fn seedbox_starts_and_stops_but_cannot_flood() {
+        for divisor in [1, tidings_common::config::Emergency::default().rate_limit_divisor] {
+            let limits = limits(RateLimit::default());
+            let allowed = |kind, second, count| {
+                (0..count).filter(|_| limits.allow(kind, v4(1), Duration::from_secs(second), divisor)).count()
+            };
+            for kind in [RequestKind::Connect, RequestKind::Handshake, RequestKind::Announce, RequestKind::Stop] {
+                assert_eq!(allowed(kind, 1, 5_000), 5_000, "{kind:?}");
+                assert!(allowed(kind, 1, 100_000) <= 25_000, "{kind:?}");
+                assert!(allowed(kind, 11, 100_000) <= 1_001 / divisor as usize + 1, "{kind:?}");
+            }
+        }
     }
 
     #[test]

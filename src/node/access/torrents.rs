@@ -6,7 +6,7 @@ use tidings_common::config::{AccessMode, Acl};
 use tidings_protocol::InfoHash;
 
 use super::info_hashes::InfoHashes;
-use super::list_file::{ListError, read_list};
+use super::list_file::{ListError, first_field, read_list};
 
 /// An allow list or deny list of info hashes.
 #[derive(Clone, Debug, Default)]
@@ -21,7 +21,7 @@ pub enum TorrentList {
 }
 
 impl TorrentList {
-    /// Loads the configured file, which has one hexadecimal info hash per line.
+    /// Loads the configured file, which has one hexadecimal info hash per line, optionally followed by a name.
     ///
     /// # Errors
     /// Fails if the file is unreadable or has an invalid line.
@@ -55,7 +55,7 @@ impl TorrentList {
 fn load(path: &Path) -> Result<InfoHashes, ListError> {
     let mut hashes: Vec<InfoHash> = Vec::new();
     read_list(path, "acl.torrents_file", "an info hash of 40 hexadecimal digits", |line| {
-        let hash = std::str::from_utf8(line).ok().and_then(|text| text.parse::<InfoHash>().ok());
+        let hash = std::str::from_utf8(first_field(line)).ok().and_then(|text| text.parse::<InfoHash>().ok());
         hashes.extend(hash);
         hash.is_some()
     })?;
@@ -87,6 +87,13 @@ mod tests {
         // An empty list permits nothing, or everything.
         assert!(!list(AccessMode::Allow, b"").unwrap().permits(&OTHER));
         assert!(list(AccessMode::Deny, b"").unwrap().permits(&OTHER));
+    }
+
+    #[test]
+    fn accepts_names_after_hashes() {
+        for name in [" Some name", "\tSome #1", ",name", ";name", "#name"] {
+            assert!(list(AccessMode::Allow, format!("{LISTED}{name}").as_bytes()).unwrap().permits(&LISTED), "{name}");
+        }
     }
 
     #[test]

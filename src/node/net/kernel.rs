@@ -12,6 +12,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::{io, ptr};
 
 use libc::{c_int, iovec, mmsghdr, sockaddr_in6};
+use socket2::{SockAddr, Socket};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 /// Size of the largest supported socket address.
 const NAME_LEN: usize = size_of::<sockaddr_in6>();
@@ -90,6 +93,28 @@ pub(crate) fn set_receive_buffer(socket: BorrowedFd<'_>, bytes: c_int) -> io::Re
 pub(crate) fn allow_fragments(socket: BorrowedFd<'_>, ipv6: bool) -> io::Result<()> {
     let v4 = || set_int(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_OMIT);
     if ipv6 { set_int(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU, 1280) } else { v4() }
+}
+
+/// A listener that, unlike tokio's, does not register the connections it accepts with the I/O driver.
+pub(crate) struct Acceptor(AsyncFd<Socket>);
+
+impl Acceptor {
+    /// Registers a non-blocking listener with the current runtime.
+    pub(crate) fn new(listener: Socket) -> io::Result<Self> {
+        // SAFETY: a `Socket` owns one open descriptor for its whole life, and `Acceptor` never replaces the socket.
+        Ok(Self(unsafe { AsyncFd::register_with_interest(listener, Interest::READABLE) }?))
+    }
+
+    /// Returns a non-blocking connection and its remote address.
+    pub(crate) async fn accept(&self) -> io::Result<(Socket, SockAddr)> {
+        let accept = |listener: &Socket| listener.accept4(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC);
+        self.0.async_io(Interest::READABLE, accept).await
+    }
+}
+
+/// Makes a listener accept a connection only once it has data, or after a second without any (tcp(7)).
+pub(crate) fn defer_accept(listener: BorrowedFd<'_>) -> io::Result<()> {
+    set_int(listener, libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT, 1)
 }
 
 /// Allows or forbids new transparent huge pages in an address range. Errors are ignored: the kernel may lack them, and
@@ -210,20 +235,22 @@ impl Receiver {
         usize::try_from(received).map_err(|_| io::Error::last_os_error())
     }
 
-    /// Returns a datagram from the last [`Receiver::receive`]; `None` if it was truncated.
+    /// Returns a datagram from the last [`Receiver::receive`], truncated to the size of its buffer.
     ///
     /// # Panics
     /// Panics if `at` is not less than [`Receiver::capacity`].
-    pub fn datagram(&self, at: usize) -> Option<(&[u8], Endpoint)> {
+    pub fn datagram(&self, at: usize) -> (&[u8], Endpoint) {
         let header = &self.headers[at];
-        if header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0 {
-            return None;
-        }
         let start = at * self.datagram_len;
         let len = (header.msg_len as usize).min(self.datagram_len);
         let name_len = (header.msg_hdr.msg_namelen as usize).min(NAME_LEN) as u8;
         let local = if self.with_packet_info { self.local(at) } else { None };
-        Some((&self.data[start..start + len], Endpoint { name: self.names[at], name_len, local }))
+        (&self.data[start..start + len], Endpoint { name: self.names[at], name_len, local })
+    }
+
+    /// Whether a datagram from the last [`Receiver::receive`] was longer than its buffer.
+    pub fn is_truncated(&self, at: usize) -> bool {
+        self.headers.get(at).is_some_and(|header| header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0)
     }
 
     /// Reads the destination address from the first control message; no other message type is enabled.

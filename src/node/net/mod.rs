@@ -8,6 +8,6 @@ pub(crate) mod kernel_queue;
 pub mod outbox;
 mod yield_once;
 
-pub(crate) use kernel::{Endpoint, advise_huge_pages, trim_heap};
+pub(crate) use kernel::{Acceptor, Endpoint, advise_huge_pages, defer_accept, trim_heap};
 pub use kernel::{Receiver, is_clock_synchronised};
 pub(crate) use yield_once::yield_once;

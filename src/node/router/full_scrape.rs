@@ -1,18 +1,26 @@
-//! Full scrapes: streams the counts of all local swarms in batches.
+//! Full scrapes: streams the counts of all swarms in the cluster, in batches.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tidings_cluster::link::{Class, Link};
+use tidings_cluster::rpc::{ListCursor, TrackerReply, TrackerRequest};
+use tidings_cluster::{NodeIndex, PartitionSet};
 use tidings_protocol::{Counts, Family, InfoHash};
 use tidings_swarm::{AddressFamily, Store};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 
 use super::{Router, Unavailable};
-use crate::partition::{OwnerIndex, Partitions};
+use crate::partition::{OwnerIndex, Partitions, Route};
 
 /// Swarms per batch; takes owners a few dozen microseconds.
 const BATCH_SIZE: usize = 512;
+/// Info hashes from which a page of a node's list is complete.
+const PAGE_SIZE: usize = 16 * BATCH_SIZE;
+/// Timeout for a page from another node, before the allowance for its link.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum batches buffered for a slow reader.
 const MAX_BUFFERED_BATCHES: usize = 2;
 /// Maximum concurrent full scrapes per node.
@@ -64,12 +72,12 @@ impl FullScrapes {
         Self { router, readers: Arc::new(Semaphore::new(MAX_CONCURRENT)), lists: Default::default() }
     }
 
-    /// Streams all non-empty local swarms of a family, sorted by info hash as bencoded dictionaries require (BEP 3).
+    /// Streams all non-empty swarms of a family, sorted by info hash as bencoded dictionaries require (BEP 3).
     ///
     /// Stops when the receiver is dropped, or with an error after ten minutes.
     ///
     /// # Errors
-    /// Fails if too many full scrapes are running or an owner is unavailable.
+    /// Fails if too many full scrapes are running or an owner or holder is unavailable.
     pub async fn start(&self, family: Family) -> Result<mpsc::Receiver<FullScrapeBatch>, FullScrapeError> {
         let permit = self.readers.clone().try_acquire_owned().map_err(|_| FullScrapeError::Busy)?;
         let list = self.list(family).await?;
@@ -99,7 +107,7 @@ impl FullScrapes {
                 return Err(FullScrapeError::Busy);
             }
         }
-        let info_hashes = self.router.info_hashes(family).await?;
+        let info_hashes = timeout(SCRAPE_TIMEOUT, self.router.info_hashes(family)).await.unwrap_or(Err(Unavailable))?;
         let list = Arc::new(List { info_hashes, created: Instant::now() });
         // Rotate only now, because building the list may fail.
         if lists.older.strong_count() == 0 {
@@ -128,16 +136,19 @@ async fn walk(
 }
 
 impl Router {
+    /// Lists each partition at the node that would serve it.
     async fn info_hashes(&self, family: Family) -> Result<Vec<InfoHash>, Unavailable> {
         let mut info_hashes = Vec::new();
-        for owner in (0..self.owners.load().len()).map(OwnerIndex) {
-            // Descending order, so that concurrent removals skip no swarm (`Store::swarm`).
-            let mut end = usize::MAX;
-            while end > 0 {
-                let list_page = move |partitions: &mut Partitions, _| list_page(partitions, family, end);
-                let (found, next) = self.visit_owner(owner, list_page).await?;
-                info_hashes.extend(found);
-                end = next;
+        for (link, partitions) in self.list_sources() {
+            let mut next = Some(ListCursor::START);
+            while let Some(cursor) = next {
+                let page;
+                (page, next) = match &link {
+                    Some(link) => remote_page(link, family, cursor).await?,
+                    None => self.local_page(family, cursor).await?,
+                };
+                let is_wanted = |it: &InfoHash| partitions.contains(self.owners.partition(self.owners.hash(it)));
+                info_hashes.extend(page.into_iter().filter(is_wanted));
             }
         }
         info_hashes.sort_unstable();
@@ -147,6 +158,39 @@ impl Router {
         Ok(info_hashes)
     }
 
+    /// Groups the partitions by the link to their first reachable holder; `None` stands for this node.
+    fn list_sources(&self) -> Vec<(Option<Arc<Link>>, PartitionSet)> {
+        let routes = self.routes();
+        let mut sources = BTreeMap::<Option<NodeIndex>, (_, PartitionSet)>::new();
+        for partition in self.owners.partitions().iter() {
+            let (node, link) = match routes.as_ref().map(|routes| routes.next(partition, &[])) {
+                Some(Route::Node(node, link, _)) => (Some(node), Some(link.clone())),
+                _ => (None, None),
+            };
+            sources.entry(node).or_insert((link, PartitionSet::default())).1.insert(partition);
+        }
+        sources.into_values().collect()
+    }
+
+    /// Returns a page of this node's swarms, and the cursor of the next one.
+    pub(super) async fn local_page(&self, family: Family, mut cursor: ListCursor) -> Result<Page, Unavailable> {
+        let mut page = Vec::new();
+        while cursor.owner < self.owners.load().len() {
+            if page.len() >= PAGE_SIZE {
+                return Ok((page, Some(cursor)));
+            }
+            // Descending order, so that concurrent removals skip no swarm (`Store::swarm`).
+            let list = move |partitions: &mut Partitions, _| list_batch(partitions, family, cursor.end);
+            let (found, end) = self.visit_owner(OwnerIndex(cursor.owner), list).await?;
+            page.extend(found);
+            cursor = match end {
+                0 => ListCursor { owner: cursor.owner + 1, ..ListCursor::START },
+                end => ListCursor { end, ..cursor },
+            };
+        }
+        Ok((page, None))
+    }
+
     async fn walk(
         &self,
         family: Family,
@@ -154,8 +198,7 @@ impl Router {
         batches: &mpsc::Sender<FullScrapeBatch>,
     ) -> Result<(), Unavailable> {
         for info_hashes in info_hashes.chunks(BATCH_SIZE) {
-            let keys: Vec<_> = info_hashes.iter().map(|info_hash| self.owners.key(*info_hash)).collect();
-            let counts = self.scrape_local(family, &keys).await?;
+            let counts = self.scrape(family, info_hashes).await?;
             let swarms = info_hashes.iter().copied().zip(counts);
             // Hide swarms that contain only tombstones.
             let live = swarms.filter(|(_, counts)| counts.seeders + counts.leechers > 0);
@@ -167,8 +210,21 @@ impl Router {
     }
 }
 
+/// Info hashes, and the cursor at which more follow.
+type Page = (Vec<InfoHash>, Option<ListCursor>);
+
+async fn remote_page(link: &Link, family: Family, cursor: ListCursor) -> Result<Page, Unavailable> {
+    let request = TrackerRequest::InfoHashes { v6: family == Family::V6, cursor };
+    match link.call(Class::Bulk, &request, link.timeout(PAGE_TIMEOUT)).await {
+        Ok(TrackerReply::InfoHashes { info_hashes, next }) => {
+            Ok((info_hashes.as_chunks().0.iter().copied().map(InfoHash).collect(), next))
+        }
+        _ => Err(Unavailable),
+    }
+}
+
 /// The info hashes of up to [`BATCH_SIZE`] swarms below the position `end`, and where to continue.
-fn list_page(partitions: &Partitions, family: Family, end: usize) -> (Vec<InfoHash>, usize) {
+fn list_batch(partitions: &Partitions, family: Family, end: usize) -> (Vec<InfoHash>, usize) {
     fn of<F: AddressFamily>(store: &Store<F>, end: usize) -> (Vec<InfoHash>, usize) {
         let end = end.min(store.len());
         let start = end.saturating_sub(BATCH_SIZE);

@@ -8,6 +8,7 @@ mod dispatch;
 mod forward;
 mod full_scrape;
 mod lateness;
+mod sample;
 mod scrape;
 mod service;
 mod stale;

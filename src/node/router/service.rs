@@ -16,7 +16,7 @@ use tidings_protocol::{Family, InfoHash, Source};
 use tidings_swarm::Partition;
 
 use super::lateness::Lateness;
-use super::{ClusterRouting, Router};
+use super::{ClusterRouting, Router, Unavailable};
 use crate::partition::anti_entropy::source;
 use crate::partition::{
     AnnounceBatch, AnnounceReplyTo, AnnounceRequest, ManagerMessage, OwnerMessage, PartialReplies, RemoteBatch,
@@ -39,8 +39,12 @@ impl Service for TrackerService {
         let Some(cluster) = self.router.cluster.as_ref() else { return };
         let is_restricted = crosses_residency_boundary(cluster, from);
         match request {
-            // Announces never cross a residency boundary, and counts only if this region shares them.
-            TrackerRequest::Announces(_) if is_restricted => reply.reject(RejectReason::NotHeld),
+            // Peers and swarm lists never cross a residency boundary, and counts only if this region shares them.
+            TrackerRequest::Announces(_) | TrackerRequest::Ipv4Peers { .. } | TrackerRequest::InfoHashes { .. }
+                if is_restricted =>
+            {
+                reply.reject(RejectReason::NotHeld);
+            }
             TrackerRequest::Scrape { .. }
                 if is_restricted && cluster.routes.load().table.replicate() == Replicate::None =>
             {
@@ -48,6 +52,17 @@ impl Service for TrackerService {
             }
             TrackerRequest::Announces(packed) => self.announces(cluster, from, &packed, reply),
             TrackerRequest::Scrape { v6, info_hashes } => self.scrape(v6, &info_hashes, reply),
+            TrackerRequest::Ipv4Peers { info_hash, uploader, num_want } => {
+                self.respond(reply, move |router| async move {
+                    let peers = router.local_ipv4_peers(InfoHash(info_hash.into_array()), uploader, num_want).await?;
+                    Ok(TrackerReply::Peers(peers.into()))
+                })
+            }
+            TrackerRequest::InfoHashes { v6, cursor } => self.respond(reply, move |router| async move {
+                let (page, next) = router.local_page(family(v6), cursor).await?;
+                let info_hashes: Vec<u8> = page.iter().flat_map(|info_hash| info_hash.0).collect();
+                Ok(TrackerReply::InfoHashes { info_hashes: info_hashes.into(), next })
+            }),
         }
     }
 }
@@ -113,18 +128,30 @@ impl TrackerService {
         }
         let info_hashes = info_hashes.iter().map(|bytes| InfoHash(*bytes));
         let keys: Vec<_> = info_hashes.map(|info_hash| self.router.owners.key(info_hash)).collect();
-        let router = self.router.clone();
+        self.respond(reply, move |router| async move {
+            let counts = router.scrape_local(family(v6), &keys).await?;
+            let counts = counts.iter().map(|it| [it.seeders, it.leechers, it.partial_seeds, it.completed]);
+            Ok(TrackerReply::Counts(counts.collect()))
+        });
+    }
+
+    /// Replies with the result of a query of the local owners.
+    fn respond<F>(&self, reply: ReplyTo<TrackerReply>, query: impl FnOnce(Router) -> F)
+    where
+        F: Future<Output = Result<TrackerReply, Unavailable>> + Send + 'static,
+    {
+        let query = query(self.router.clone());
         tokio::spawn(async move {
-            let family = if v6 { Family::V6 } else { Family::V4 };
-            match router.scrape_local(family, &keys).await {
-                Err(_) => reply.reject(RejectReason::Overloaded),
-                Ok(counts) => {
-                    let counts = counts.iter().map(|it| [it.seeders, it.leechers, it.partial_seeds, it.completed]);
-                    reply.send(&TrackerReply::Counts(counts.collect()), true);
-                }
+            match query.await {
+                Ok(result) => reply.send(&result, true),
+                Err(Unavailable) => reply.reject(RejectReason::Overloaded),
             }
         });
     }
+}
+
+fn family(v6: bool) -> Family {
+    if v6 { Family::V6 } else { Family::V4 }
 }
 
 /// Merges deltas and serves pulls.

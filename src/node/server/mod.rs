@@ -207,11 +207,13 @@ impl Node {
         }
     }
 
-    /// Shuts down gracefully: hands off partitions, drains the frontends, and completes the snapshot.
+    /// Shuts down gracefully: turns unready, hands off partitions, drains the frontends, and completes the snapshot.
     pub async fn stop(self) {
         if let Some(admin) = &self.admin {
             admin.stopping();
         }
+        // Before the handoff, so that the remaining clients are still served from this node's partitions.
+        tokio::time::sleep(self.context.settings.node.shutdown_delay).await;
         if let Some(cluster) = &self.cluster {
             cluster.leave().await;
         }

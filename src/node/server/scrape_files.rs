@@ -31,7 +31,7 @@ enum ScrapeFileError {
     Write { path: PathBuf, error: io::Error },
 }
 
-/// Writes the counts of all local swarms as a Zstandard-compressed scrape response (BEP 48), one file per address
+/// Writes the counts of all swarms as a Zstandard-compressed scrape response (BEP 48), one file per address
 /// family. Never returns.
 pub(crate) async fn write_scrapes(dir: PathBuf, scrapes: FullScrapes, access: Arc<Access>, clock: Arc<dyn Clock>) {
     loop {

@@ -23,6 +23,8 @@ pub struct AnnounceReply<'a> {
     pub external_ip: Option<IpAddr>,
     /// The peers selected for the client.
     pub peers: &'a PeerList,
+    /// Further IPv4 peers in compact form, for a client whose `peers` are IPv6 (BEP 7); otherwise empty.
+    pub ipv4_peers: &'a [u8],
     /// Peers as one string (BEP 23, BEP 7) instead of a list of dictionaries.
     pub compact: bool,
     /// A non-fatal `warning message` for the user.
@@ -36,7 +38,7 @@ pub struct AnnounceReply<'a> {
 /// Non-compact peers have `ip` and `port` but no `peer id`, which the tracker does not store. `peers` is always
 /// present, even if all peers are in `peers6`, because clients reject a reply without it.
 pub fn write_announce(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
-    out.reserve(192 + reply.peers.compact.len());
+    out.reserve(192 + reply.peers.compact.len() + reply.ipv4_peers.len());
     out.extend_from_slice(b"d8:complete");
     write_int(out, reply.counts.seeders);
     out.extend_from_slice(b"10:downloaded");
@@ -62,10 +64,11 @@ pub fn write_announce(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
     match (reply.compact, reply.peers.family) {
         (true, Family::V4) => write_bytes(out, &reply.peers.compact),
         (true, Family::V6) => {
-            out.extend_from_slice(b"0:6:peers6");
+            write_bytes(out, reply.ipv4_peers);
+            out.extend_from_slice(b"6:peers6");
             write_bytes(out, &reply.peers.compact);
         }
-        (false, _) => write_peer_dictionaries(out, reply.peers),
+        (false, _) => write_peer_dictionaries(out, reply),
     }
     if reply.stale {
         out.extend_from_slice(b"13:tracker stalei1e");
@@ -77,9 +80,12 @@ pub fn write_announce(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
     out.push(b'e');
 }
 
-fn write_peer_dictionaries(out: &mut Vec<u8>, peers: &PeerList) {
+fn write_peer_dictionaries(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
     out.push(b'l');
-    for peer in Peers::from_compact(peers.family, &peers.compact).iter().flat_map(Peers::iter) {
+    let lists = [(reply.peers.family, &reply.peers.compact[..]), (Family::V4, reply.ipv4_peers)];
+    for peer in
+        lists.map(|(family, compact)| Peers::from_compact(family, compact)).iter().flatten().flat_map(Peers::iter)
+    {
         let mut text = [0; MAX_IP_TEXT_LEN];
         let mut rest = &mut text[..];
         // Cannot fail, as every address fits.
@@ -97,8 +103,8 @@ fn write_peer_dictionaries(out: &mut Vec<u8>, peers: &PeerList) {
 /// The `retry in` value of a failure response (BEP 31).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryIn {
-    /// Retry after this many **minutes**; 0 is written as 1.
-    Minutes(u32),
+    /// Retry after this many seconds. `retry in` is in minutes, so it is rounded up, to at least one.
+    Seconds(u32),
     /// The failure is permanent.
     Never,
 }
@@ -109,12 +115,12 @@ pub fn write_failure(out: &mut Vec<u8>, reason: &str, retry_in: Option<RetryIn>)
     out.extend_from_slice(b"d14:failure reason");
     write_bytes(out, reason.as_bytes());
     match retry_in {
-        Some(RetryIn::Minutes(minutes)) => {
+        Some(RetryIn::Seconds(seconds)) => {
             // libtorrent ignores `retry in`, and waits 30 minutes unless there is an interval.
             out.extend_from_slice(b"8:interval");
-            write_int(out, minutes.max(1) * 60);
+            write_int(out, seconds.max(1));
             out.extend_from_slice(b"8:retry in");
-            write_int(out, minutes.max(1));
+            write_int(out, seconds.div_ceil(60).max(1));
         }
         Some(RetryIn::Never) => out.extend_from_slice(b"8:retry in5:never"),
         None => {}
@@ -175,6 +181,7 @@ mod tests {
             min_interval: 900,
             external_ip,
             peers,
+            ipv4_peers: &[],
             compact,
             warning,
             stale: false,
@@ -231,6 +238,7 @@ mod tests {
                     min_interval: 1,
                     external_ip,
                     peers: &peers,
+                    ipv4_peers: &[],
                     compact,
                     warning,
                     stale: false,
@@ -253,7 +261,7 @@ mod tests {
             out
         };
         assert_eq!(failure(None), b"d14:failure reason4:fulle");
-        assert_eq!(failure(Some(RetryIn::Minutes(15))), b"d14:failure reason4:full8:intervali900e8:retry ini15ee");
+        assert_eq!(failure(Some(RetryIn::Seconds(900))), b"d14:failure reason4:full8:intervali900e8:retry ini15ee");
         assert_eq!(failure(Some(RetryIn::Never)), b"d14:failure reason4:full8:retry in5:nevere");
     }
 
@@ -304,6 +312,7 @@ mod tests {
             };
             let list = PeerList { family, compact: bytes };
             let reply = AnnounceReply {
+                ipv4_peers: &[],
                 counts, interval, min_interval: interval, external_ip: ip, peers: &list, compact,
                 warning: warning.as_deref(),
                 stale: false,

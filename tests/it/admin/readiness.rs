@@ -1,6 +1,7 @@
 //! Health and readiness.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use serde_json::Value;
 use tidings_common::config::AccessMode;
@@ -15,6 +16,19 @@ async fn ready(admin: SocketAddr) -> Value {
     let (status, report) = get_json(admin, "/readyz").await;
     assert_eq!(status, 200, "{report:#}");
     report
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopping_node_serves_for_the_shutdown_delay() {
+    let mut settings = settings();
+    settings.node.shutdown_delay = Duration::from_secs(3);
+    let (node, admin) = node(settings).await;
+    let tracker = node.addrs().http[0];
+    let stopping = tokio::spawn(node.stop());
+    eventually("the node is not ready", async || get(admin, "/readyz").await.0 == 503).await;
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert!(tokio::task::block_in_place(|| http::announce(tracker, &[7; 20], 1, "")).contains(b"5:peers"));
+    stopping.await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -36,6 +36,16 @@ fn trap_16_scrape_ignores_partial_hash() {
 }
 
 #[test]
+fn oversized_scrape_gets_the_first_counts() {
+    let node = Node::start(settings());
+    let client = node.v4();
+    client.announce(&leecher(1));
+    for count in [101, 102, 103, 500, 3_000] {
+        assert_eq!(client.scrape(&vec![HASH; count]), [[0, 0, 1]; 101], "{count} info hashes");
+    }
+}
+
+#[test]
 fn trap_17_scrape_keeps_order_across_partitions() {
     let node = Node::start(settings());
     let client = node.v4();

@@ -2,6 +2,7 @@
 
 use tidings_node::access::{FileLists, TorrentList};
 use tidings_node::frontend::http::{HttpAction, HttpOutcome};
+use tidings_node::router::FullScrapeError;
 use tidings_protocol::bencode;
 use tidings_protocol::{Counts, InfoHash};
 
@@ -16,7 +17,7 @@ fn two_peers_find_each_other() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     let first = announce(&mut client, "port=6881&event=started");
-    assert_eq!((first.status, first.header("content-type")), (200, Some("text/plain")));
+    assert_eq!(first.head, format!("http/1.1 200 ok\r\ncontent-length: {}\r\n\r\n", first.body.len()));
     assert_eq!(first.bytes("peers"), b"");
     let second = announce(&mut client, "port=6882");
     assert_eq!(second.bytes("peers"), b"\x7f\x00\x00\x01\x1a\xe1");
@@ -48,6 +49,35 @@ fn trap_09_ignores_ip_parameter() {
 fn forwarded(client: &mut Client, header: &str, port: u16) -> Reply {
     client.send(format!("GET /announce?info_hash={HASH}&port={port}&left=1 HTTP/1.1\r\nhost: a\r\n{header}\r\n"));
     client.reply()
+}
+
+#[test]
+fn ipv6_clients_also_receive_ipv4_peers() {
+    let mut options = options();
+    options.proxies.trusted = vec!["127.0.0.0/8".parse().unwrap()];
+    let tracker = Tracker::with(context(options));
+    let mut client = tracker.connect();
+    let mut from = |ip: &str, rest: &str| {
+        client.send(format!("GET /announce?info_hash={HASH}&{rest} HTTP/1.1\r\nx-forwarded-for: {ip}\r\n\r\n"));
+        client.reply()
+    };
+    (1..=20).for_each(|port| _ = from("198.51.100.1", &format!("port={port}&left={}", u8::from(port <= 3))));
+    (1..=8).for_each(|port| _ = from("2001:db8::1", &format!("port={port}&left=1")));
+    for (rest, expected) in [
+        ("left=1", [20, 8]),
+        ("left=1&numwant=20", [12, 8]),
+        ("left=1&numwant=9", [4, 5]),
+        ("left=1&numwant=1", [0, 1]),
+        ("left=1&numwant=0", [0, 0]),
+        ("left=0&numwant=10", [3, 7]),
+        ("left=1&event=stopped", [0, 0]),
+    ] {
+        let reply = from("2001:db8::2", &format!("port=1&{rest}"));
+        assert_eq!([reply.bytes("peers").len() / 6, reply.bytes("peers6").len() / 18], expected, "{rest}");
+    }
+    let list = String::from_utf8_lossy(&from("2001:db8::2", "port=1&left=1&compact=0").body).into_owned();
+    assert_eq!(["198.51.100.1", "2001:db8::1"].map(|ip| list.matches(ip).count()), [20, 8]);
+    assert_eq!(from("198.51.100.1", "port=1&left=1").int("incomplete"), 3, "no IPv6 client joined the IPv4 swarm");
 }
 
 #[test]
@@ -173,11 +203,23 @@ fn trap_28_overload_sets_retry_delay() {
     let mut client = tracker.connect();
     let reply = announce(&mut client, "port=6881");
     reply.failure();
-    assert_eq!(reply.int("retry in"), 5, "BEP 31, in minutes");
-    assert_eq!(reply.int("interval"), 300, "for libtorrent, in seconds");
+    assert_eq!(reply.int("retry in"), 8, "BEP 31, in minutes");
+    assert_eq!(reply.int("interval"), 450, "for libtorrent, in seconds");
     client.get(&format!("/scrape?info_hash={HASH}")).failure();
     assert_eq!(tracker.context.metrics.requests(HttpAction::Announce, HttpOutcome::Unavailable), 1);
     assert_eq!(tracker.context.metrics.requests(HttpAction::Scrape, HttpOutcome::Unavailable), 1);
+}
+
+#[test]
+fn retry_delays_are_spread() {
+    let randoms: [(fn() -> u32, _); 2] = [(|| 0, (300, 5)), (|| u32::MAX, (599, 10))];
+    for (random, expected) in randoms {
+        let mut context = context(options());
+        context.random = random;
+        context.full_scrape = Some(Box::new(|_| Box::pin(async { Err(FullScrapeError::Busy) })));
+        let reply = Tracker::with(context).get("/scrape");
+        assert_eq!((reply.int("interval"), reply.int("retry in")), expected);
+    }
 }
 
 #[test]

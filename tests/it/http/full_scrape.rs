@@ -131,7 +131,7 @@ fn emergency_mode_limits_full_scrapes() {
 fn assert_limited(tracker: &Tracker) {
     let rejected = tracker.get("/scrape");
     assert!(rejected.failure().contains("try again later"));
-    assert_eq!(rejected.int("retry in"), 5, "BEP 31, in minutes");
+    assert_eq!(rejected.int("retry in"), 8, "BEP 31, in minutes");
     let count = |outcome| tracker.context.metrics.requests(HttpAction::Scrape, outcome);
     assert_eq!([HttpOutcome::Limited, HttpOutcome::Unavailable].map(count), [1, 0]);
 }

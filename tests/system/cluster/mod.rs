@@ -27,3 +27,4 @@ mod regions;
 mod revocation;
 mod snapshots;
 mod under_attack;
+mod whole_cluster;

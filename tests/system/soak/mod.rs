@@ -57,7 +57,7 @@ fn start_cluster(schedule: &Schedule) -> Cluster {
         "cluster.ack=replica",
         // The cut would start emergency mode, which extends the TTL beyond the end of the run.
         "emergency.region_loss_delay=0s",
-        // At full scale, these are the defaults.
+        // At full scale, the intervals are the defaults. The TTL is shorter, so that peers expire within the hour.
         &format!("announce.interval={}s", schedule.interval.as_secs()),
         &format!("announce.min_interval={}s", schedule.interval.as_secs() / 2),
         &format!("announce.peer_ttl={}s", schedule.ttl.as_secs()),

@@ -36,6 +36,7 @@ pub(in crate::admin) fn local(context: &Context) -> NodeSummary {
             .map(|(objective, [bad, total])| ObjectiveSummary { slo: objective.id.into(), bad, total })
             .collect(),
         swarms: sum(|totals| totals.swarms),
+        torrents: context.router.owners().load().iter().map(|it| it.status().torrents.load(Relaxed) as u64).sum(),
         seeders: sum(|totals| totals.seeders),
         failed_workers: context.workers.status().into_iter().filter(|worker| worker.failures > 0).collect(),
         limits_reached: metrics::limits_reached(&totals, &context.settings.limits),

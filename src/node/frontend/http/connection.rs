@@ -12,7 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulConnection;
 use tidings_common::clock::Pauses;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
@@ -21,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 use super::activity::Activity;
 use super::context::HttpContext;
 use super::failure::Failure;
-use super::listener::Stream;
 use super::metrics::HttpAction;
 use super::paced::Paced;
 use super::proxy_protocol::read_client;
@@ -29,6 +28,8 @@ use super::request_line::RepairedStream;
 use super::service::Session;
 use crate::access::{Admission, ClientRequest, Operation};
 
+/// Size of the first read, which detects the protocol. A whole announce fits.
+const FIRST_READ_BYTES: usize = 1024;
 /// First byte of a TLS connection: the handshake record type (RFC 8446 §5.1).
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The first byte of an HTTP/2 connection, which begins with `PRI * HTTP/2.0` (RFC 9113 §3.4).
@@ -56,6 +57,8 @@ impl Protocols {
         http1.header_read_timeout(None).max_header_size(head).max_buf_size(buffer).half_close(true);
         // Head and body are a few hundred bytes: copying them together costs less than `writev`.
         http1.writev(false);
+        // Announce replies are never cached, so a date would only make them larger.
+        http1.auto_date_header(false);
         let mut auto_detect = auto::Builder::new(TokioExecutor::new());
         auto_detect.http1().header_read_timeout(None).max_buf_size(buffer).half_close(true);
         auto_detect
@@ -74,11 +77,12 @@ impl Protocols {
     /// Serves `stream` until it closes, times out or the node stops. `remote` is `None` on a Unix socket.
     pub(super) async fn run(
         &self,
-        mut stream: impl Stream,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         remote: Option<IpAddr>,
         activity: Arc<Activity>,
         shutdown: CancellationToken,
     ) {
+        let mut stream = BufReader::with_capacity(FIRST_READ_BYTES, stream);
         let proxies = &self.context.options.proxies;
         let mut proxied_client = None;
         if proxies.proxy_protocol && remote.is_none_or(|remote| proxies.is_proxy(remote)) {
@@ -94,11 +98,12 @@ impl Protocols {
             Arc::new(Session::new(self.context.clone(), remote, proxied_client, activity, self.pauses.clone()));
         let deadline = self.deadline(&session);
         let first = tokio::select! {
-            first = timeout_at(deadline, stream.first_byte()) => first,
+            biased;
+            first = timeout_at(deadline, stream.fill_buf()) => first,
             () = shutdown.cancelled() => return,
         };
         let first = match first {
-            Ok(Ok(Some(first))) => first,
+            Ok(Ok([first, ..])) => *first,
             Ok(_) => return,
             Err(_) => {
                 self.context.metrics.connections_timed_out.fetch_add(1, Relaxed);

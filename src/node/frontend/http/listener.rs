@@ -1,38 +1,46 @@
 //! Abstraction over TCP and Unix listeners.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, TcpListener};
+use std::os::fd::AsFd;
 
+use socket2::Socket;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{UnixListener, UnixStream};
+
+use super::stream::LazyStream;
+use crate::net::{Acceptor, defer_accept};
 
 pub(super) trait Listener: Send {
-    type Stream: Stream;
+    type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 
     /// Accepts a connection. The remote address is `None` on a Unix socket.
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Option<IpAddr>)>> + Send;
 }
 
-pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
-    /// Peeks at the first byte; `None` if the client has closed the connection.
-    fn first_byte(&self) -> impl Future<Output = io::Result<Option<u8>>> + Send;
-}
+/// A TCP listener that accepts a connection once its first data has arrived, or else after a second.
+pub(super) struct DeferredListener(Acceptor);
 
-impl Listener for TcpListener {
-    type Stream = TcpStream;
-
-    async fn accept(&self) -> io::Result<(TcpStream, Option<IpAddr>)> {
-        let (stream, remote) = Self::accept(self).await?;
-        // Responses are small and written at once, so Nagle's algorithm would only delay them.
-        let _ = stream.set_nodelay(true);
-        Ok((stream, Some(remote.ip())))
+impl DeferredListener {
+    pub(super) fn new(listener: TcpListener) -> io::Result<Self> {
+        let socket = Socket::from(listener);
+        socket.set_nonblocking(true)?;
+        // Both are optimisations, which Linux emulations may lack. Connections inherit the second: their reply then
+        // acknowledges the request.
+        let _ = defer_accept(socket.as_fd());
+        let _ = socket.set_tcp_quickack(false);
+        Acceptor::new(socket).map(Self)
     }
 }
 
-impl Stream for TcpStream {
-    async fn first_byte(&self) -> io::Result<Option<u8>> {
-        let mut first = [0];
-        Ok((self.peek(&mut first).await? == 1).then_some(first[0]))
+impl Listener for DeferredListener {
+    type Stream = LazyStream;
+
+    async fn accept(&self) -> io::Result<(LazyStream, Option<IpAddr>)> {
+        let (socket, remote) = self.0.accept().await?;
+        // Without an address, the client would pass for a local proxy.
+        let remote = remote.as_socket().ok_or(io::ErrorKind::ConnectionAborted)?;
+        Ok((LazyStream::new(socket), Some(remote.ip())))
     }
 }
 
@@ -41,13 +49,5 @@ impl Listener for UnixListener {
 
     async fn accept(&self) -> io::Result<(UnixStream, Option<IpAddr>)> {
         Ok((Self::accept(self).await?.0, None))
-    }
-}
-
-impl Stream for UnixStream {
-    /// Always `G`, as in `GET`: only proxies connect here, and they use plain HTTP/1.
-    async fn first_byte(&self) -> io::Result<Option<u8>> {
-        self.readable().await?;
-        Ok(Some(b'G'))
     }
 }

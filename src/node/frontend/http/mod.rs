@@ -15,6 +15,7 @@ mod proxy_protocol;
 mod request_line;
 mod service;
 mod shared_certificate;
+mod stream;
 mod tls;
 
 use std::io;
@@ -29,7 +30,7 @@ use connection::Protocols;
 pub(crate) use connections::Connections;
 pub(crate) use context::{FullScrape, StatisticsPages};
 pub use context::{HttpContext, HttpOptions};
-use listener::Listener;
+use listener::{DeferredListener, Listener};
 pub(crate) use metrics::HttpMetrics;
 pub use metrics::{HttpAction, HttpOutcome};
 pub use proxy_protocol::read_client;
@@ -80,10 +81,7 @@ pub async fn serve(
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     match listener {
-        HttpListener::Tcp(listener) => {
-            listener.set_nonblocking(true)?;
-            accept_loop(tokio::net::TcpListener::from_std(listener)?, context, pauses, shutdown).await;
-        }
+        HttpListener::Tcp(listener) => accept_loop(DeferredListener::new(listener)?, context, pauses, shutdown).await,
         HttpListener::Unix(listener) => {
             listener.set_nonblocking(true)?;
             accept_loop(tokio::net::UnixListener::from_std(listener)?, context, pauses, shutdown).await;

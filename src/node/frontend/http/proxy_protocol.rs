@@ -4,7 +4,7 @@
 use std::io;
 use std::net::IpAddr;
 
-use ppp::{v1, v2};
+use ppp::v2;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// Maximum size of a v1 header, in bytes (§2.1).
@@ -51,11 +51,13 @@ async fn read_v1(stream: &mut (impl AsyncRead + Unpin), mut header: Vec<u8>) -> 
         }
         header.push(stream.read_u8().await?);
     }
-    Ok(match v1::Header::try_from(header.as_slice()).map_err(invalid)?.addresses {
-        v1::Addresses::Tcp4(addresses) => Some(addresses.source_address.into()),
-        v1::Addresses::Tcp6(addresses) => Some(addresses.source_address.into()),
-        v1::Addresses::Unknown => None,
-    })
+    // nginx names the family of the client only, and writes its own address in any form. Strict parsers reject that.
+    let fields: Vec<_> = std::str::from_utf8(&header).map_err(invalid)?.trim_end().split(' ').collect();
+    match fields[..] {
+        ["PROXY", "UNKNOWN", ..] => Ok(None),
+        ["PROXY", "TCP4" | "TCP6", source, _destination, _, _] => source.parse().map(Some).map_err(invalid),
+        _ => Err(io::ErrorKind::InvalidData.into()),
+    }
 }
 
 fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
@@ -80,6 +82,11 @@ mod tests {
         for (header, client) in [
             (&b"PROXY TCP4 198.51.100.7 192.0.2.1 56324 443\r\n"[..], Some("198.51.100.7")),
             (b"PROXY TCP6 2001:db8::7 2001:db8::1 4124 443\r\n", Some("2001:db8::7")),
+            // nginx behind another balancer, on a Unix socket and on a dual-stack socket.
+            (b"PROXY TCP6 2001:db8::5 127.0.0.1 4000 80\r\n", Some("2001:db8::5")),
+            (b"PROXY TCP4 198.51.100.7 2001:db8::1 4000 80\r\n", Some("198.51.100.7")),
+            (b"PROXY TCP4 198.51.100.7 unix:/run/nginx.sock 0 0\r\n", Some("198.51.100.7")),
+            (b"PROXY TCP6 ::ffff:198.51.100.7 ::ffff:192.0.2.1 4000 80\r\n", Some("::ffff:198.51.100.7")),
             (b"PROXY UNKNOWN\r\n", None),
             (b"PROXY UNKNOWN ffff::1 ffff::2 1 2\r\n", None),
             // Version 2: PROXY over TCP and IPv4, with a TLV of two bytes; then LOCAL.
@@ -99,7 +106,8 @@ mod tests {
     #[test]
     fn rejects_invalid_headers() {
         for bytes in [
-            &b"GET /announce HTTP/1.1\r\nhost: tracker\r\n\r\n"[..],
+            &b"PROXY UDP4 198.51.100.7 192.0.2.1 1 2\r\n"[..],
+            b"GET /announce HTTP/1.1\r\nhost: tracker\r\n\r\n",
             b"PROXY TCP4 198.51.100.7\r\n",
             b"PROXY TCP4 example.org 192.0.2.1 1 2\r\n",
             b"\r\n\r\n\0\r\nQUIT\n\x21\x11\xff\xff",

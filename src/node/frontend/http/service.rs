@@ -1,11 +1,13 @@
 //! HTTP request routing, and the announce and scrape handlers.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join;
 use hyper::body::{Body, Incoming};
 use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT};
 use hyper::{Method, Request, Response, StatusCode, Version};
@@ -30,8 +32,9 @@ use crate::router;
 
 /// Body of `GET /`.
 const WELCOME: &str = "This is a BitTorrent tracker. Its announce URL is /announce on this host.\n";
-/// Retry delay for rate-limited requests and unavailable owners (BEP 31).
-const RETRY_IN: RetryIn = RetryIn::Minutes(5);
+/// Retry delay for rate-limited requests and unavailable owners (BEP 31), in seconds. libtorrent ignores shorter ones.
+/// It is spread, or the rejected torrents of a client would all return at once and be rejected again.
+const RETRY_SECONDS: Range<u32> = 300..600;
 
 /// Parsed once instead of with each request.
 static PROBE: HeaderName = HeaderName::from_static(PROBE_HEADER);
@@ -144,12 +147,17 @@ impl Session {
         let failure = match result {
             Ok(body) => {
                 self.count(action, HttpOutcome::Ok);
-                return with_content_type("text/plain", body);
+                // Clients do not look at the type, and announce replies make up nearly all traffic.
+                let is_announce = action == HttpAction::Announce;
+                return if is_announce { Response::new(body) } else { with_content_type("text/plain", body) };
             }
             Err(failure) => failure,
         };
         self.count(action, failure.outcome());
-        let retry = matches!(failure.outcome(), HttpOutcome::Unavailable | HttpOutcome::Limited).then_some(RETRY_IN);
+        let retry = matches!(failure.outcome(), HttpOutcome::Unavailable | HttpOutcome::Limited).then(|| {
+            let jitter = (u64::from((self.context.random)()) * RETRY_SECONDS.len() as u64) >> 32;
+            RetryIn::Seconds(RETRY_SECONDS.start + jitter as u32)
+        });
         let mut out = Vec::with_capacity(128);
         bencode::write_failure(&mut out, &failure.to_string(), retry);
         text(out.into())
@@ -180,7 +188,8 @@ impl Session {
             access.stats().count(client, raw.peer_id().as_ref(), announce_metrics.clock().now());
         }
 
-        let request = ClientRequest { ip: client, operation: Operation::Announce { info_hash: &query.info_hash, raw } };
+        let operation = Operation::Announce { info_hash: &query.info_hash, event: query.event, raw };
+        let request = ClientRequest { ip: client, operation };
         let admitted = Admission::new(access, received).check(&request).inspect_err(|rejection| {
             if !rejection.is_flood_control()
                 && let Some(mut trace) = self.sample_trace(headers, client, received)
@@ -204,7 +213,16 @@ impl Session {
         };
         let transport = Transport::Http;
         let request = UnbatchedAnnounce { router, traces, announce_metrics, transport, client, received, announce };
-        let (reply, trace) = request.route(self.sample_trace(headers, client, received)).await?;
+        let routed = request.route(self.sample_trace(headers, client, received));
+        // aria2 1.37, Transmission 3 and rtorrent 0.9 announce only over IPv6 if they can, but connect to IPv4 peers.
+        let (routed, mut ipv4_peers) = match announce.peer.family() {
+            Family::V6 if announce.num_want > 0 => join(routed, Box::pin(router.ipv4_peers(&announce))).await,
+            _ => (routed.await, Vec::new()),
+        };
+        let (mut reply, trace) = routed?;
+        if !ipv4_peers.is_empty() {
+            share_num_want(announce.num_want.into(), &mut ipv4_peers, &mut reply.peers.compact);
+        }
 
         let mut out = Vec::new();
         let stale = reply.stale;
@@ -217,6 +235,7 @@ impl Session {
             min_interval: options.min_interval.min(interval),
             external_ip: Some(external_ip),
             peers: &reply.peers,
+            ipv4_peers: &ipv4_peers,
             compact: query.compact,
             warning: None,
             stale,
@@ -294,6 +313,14 @@ impl Session {
     fn client(&self, headers: &HeaderMap) -> Result<IpAddr, ProxyHeaderError> {
         if self.behind_proxy { self.context.options.proxies.client_ip(headers) } else { Ok(self.remote) }
     }
+}
+
+/// Truncates two compact peer lists to `num_want` peers in total. Each family gets half, plus what the other leaves.
+fn share_num_want(num_want: usize, ipv4: &mut Vec<u8>, ipv6: &mut Vec<u8>) {
+    let ipv4_count = ipv4.len() / Family::V4.stride();
+    let ipv6_count = (ipv6.len() / Family::V6.stride()).min(num_want - ipv4_count.min(num_want / 2));
+    ipv6.truncate(ipv6_count * Family::V6.stride());
+    ipv4.truncate(ipv4_count.min(num_want - ipv6_count) * Family::V4.stride());
 }
 
 fn text(body: Bytes) -> Response<ReplyBody> {

@@ -147,7 +147,7 @@ impl UdpFrontend {
         let handler = Handler::new(&context, now, late, context.reply_bytes);
         if handler.lists().filters_torrents() {
             self.info_hashes.clear();
-            let datagrams = (0..count).filter_map(|at| self.receiver.datagram(at));
+            let datagrams = (0..count).map(|at| self.receiver.datagram(at));
             self.info_hashes.extend(datagrams.filter_map(|(data, _)| udp::announced_hash(data)));
             handler.lists().prefetch(&self.info_hashes);
         }
@@ -158,7 +158,7 @@ impl UdpFrontend {
             let outcome = self.handle_datagram(at, &handler, &snapshot, &mut writer);
             counts.count(outcome, 1);
             if sample.next_if_eq(&at).is_some()
-                && let Some((data, from)) = self.receiver.datagram(at)
+                && let (data, from) = self.receiver.datagram(at)
                 && let Some(remote) = from.remote()
             {
                 handler.count_client(data, remote.ip(), outcome);
@@ -184,7 +184,10 @@ impl UdpFrontend {
         snapshot: &RoutingSnapshot<'_>,
         writer: &mut Writer<'_>,
     ) -> UdpOutcome {
-        let Some((data, from)) = self.receiver.datagram(at) else { return UdpOutcome::Unanswerable };
+        let (data, from) = self.receiver.datagram(at);
+        if self.receiver.is_truncated(at) && !matches!(udp::parse_request(data), Ok(udp::Request::Scrape { .. })) {
+            return UdpOutcome::Unanswerable;
+        }
         let Some(remote) = from.remote().filter(|remote| remote.port() != 0) else { return UdpOutcome::Unanswerable };
         let socket = self.index as u8;
         match handler.handle(data, remote.ip(), &mut self.countdown) {

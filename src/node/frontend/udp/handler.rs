@@ -16,7 +16,8 @@ use super::context::UdpContext;
 use super::metrics::UdpOutcome;
 use crate::access::{AccessLists, Admission, Admitted, ClientRequest, Operation, RawAnnounce};
 
-/// Receive buffer size for one request; larger than an Ethernet frame.
+/// Receive buffer size for one request; larger than an Ethernet frame. A longer scrape gets the counts of its
+/// first torrents.
 pub(super) const MAX_REQUEST_BYTES: usize = 2048;
 
 const BAD_CONNECTION_ID: &str = "connection id expired, connect again";
@@ -124,7 +125,8 @@ impl<'a> Handler<'a> {
         countdown: &mut Countdown,
     ) -> Disposition {
         let transaction_id = request.transaction_id;
-        let operation = Operation::Announce { info_hash: &request.info_hash, raw: RawAnnounce::Udp { datagram } };
+        let raw = RawAnnounce::Udp { datagram };
+        let operation = Operation::Announce { info_hash: &request.info_hash, event: request.event, raw };
         match self.admission.check(&ClientRequest { ip, operation }) {
             Ok(client) => Disposition::Announce(PendingAnnounce {
                 transaction_id,

@@ -20,8 +20,9 @@ fn echo(listen: &str, destination: &str) {
 
     let (mut receiver, mut sender) = (Receiver::new(16, 80, true), Sender::new(16));
     assert_eq!(receiver.receive(server.as_fd()).unwrap(), 9);
-    assert!(receiver.datagram(8).is_none(), "the last one is longer than the buffer");
-    let received: Vec<_> = (0..8).map(|at| receiver.datagram(at).unwrap()).collect();
+    assert_eq!(receiver.datagram(8).0, [9; 80], "the last one is longer than the buffer");
+    assert_eq!([7, 8].map(|at| receiver.is_truncated(at)), [false, true]);
+    let received: Vec<_> = (0..8).map(|at| receiver.datagram(at)).collect();
     for ((data, from), sent) in received.iter().zip(&sent) {
         assert_eq!(data, sent);
         assert_eq!(from.remote().unwrap(), client.local_addr().unwrap());

@@ -24,6 +24,7 @@ use super::metrics::AnnounceMetrics;
 use super::partitions::Partitions;
 use super::reply::{PendingAcks, ReplyContext, ReplyData, ReplyWriter, trace_slow};
 use super::sweep::Sweep;
+use super::torrent_count::TorrentCount;
 use crate::access::{Emergency, Freshness};
 use crate::net::outbox::Outbox;
 use crate::partition::replication::{Cause, CrossRegion, RecordChange, Replication};
@@ -76,6 +77,7 @@ pub(crate) struct OwnerState {
     backlog: Backlog,
     clock_history: ClockHistory,
     sweep: Sweep,
+    torrents: TorrentCount,
 }
 
 impl Actor for Owner {
@@ -114,6 +116,7 @@ impl Actor for Owner {
             backlog: Backlog::default(),
             clock_history: ClockHistory::default(),
             sweep,
+            torrents: TorrentCount::default(),
         })
     }
 
@@ -178,6 +181,7 @@ impl OwnerState {
         }
         self.partitions.set_peer_ttl(self.common.emergency.peer_ttl(now.uptime));
         self.sweep.tick(&mut self.partitions, now);
+        self.status.torrents.store(self.torrents.get(&self.partitions, now.uptime), Relaxed);
         let Partitions { v4, v6, .. } = &self.partitions;
         *self.status.totals.lock() = [v4.totals(), v6.totals()];
     }

@@ -36,6 +36,8 @@ pub struct OwnerStatus {
     pub(super) tick_pending: AtomicBool,
     /// IPv4 and IPv6 totals at the owner's last tick.
     pub totals: Mutex<[Totals; 2]>,
+    /// Torrents with peers in either address family; an estimate if there are thousands.
+    pub torrents: AtomicUsize,
     /// Held during [`Owners::visit`], so that an announce waits behind at most one step of background work.
     visiting: tokio::sync::Mutex<()>,
 }

@@ -12,6 +12,7 @@ mod supervisor;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod torrent_count;
 
 pub(crate) use actor::OwnerContext;
 #[cfg(test)]

@@ -1,0 +1,82 @@
+//! A TCP stream for clients that send one request per connection.
+//!
+//! The listener defers accepting until data has arrived, so the first read succeeds at once, and the reply fits into the
+//! empty send buffer. Such a connection needs no registration with the I/O driver, and its reply and FIN share one
+//! segment. Any further operation turns it into an ordinary tokio stream.
+
+use std::io::{self, Read};
+use std::net::Shutdown;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use socket2::Socket;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+pub(super) struct LazyStream {
+    /// The non-blocking socket, until it is registered.
+    socket: Option<Socket>,
+    registered: Option<TcpStream>,
+    /// Only one read and one write bypass the driver, whose budget keeps a client from monopolising the thread.
+    has_read: bool,
+    has_written: bool,
+}
+
+impl LazyStream {
+    pub(super) fn new(socket: Socket) -> Self {
+        Self { socket: Some(socket), registered: None, has_read: false, has_written: false }
+    }
+
+    fn register(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+        if let Some(socket) = self.socket.take() {
+            // Sends what the first write has held back. Later responses are small, so Nagle would only delay them.
+            socket.set_tcp_nodelay(true)?;
+            // The client may wait for an ACK before it sends the rest of its request.
+            let _ = socket.set_tcp_quickack(true);
+            self.registered = Some(TcpStream::from_std(socket.into())?);
+        }
+        self.registered.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+}
+
+/// Returns `None` if the operation has to wait.
+fn unless_blocked<T>(result: io::Result<T>) -> Option<io::Result<T>> {
+    Some(result).filter(|result| !matches!(result, Err(error) if error.kind() == io::ErrorKind::WouldBlock))
+}
+
+impl AsyncRead for LazyStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if !std::mem::replace(&mut self.has_read, true)
+            && let Some(socket) = &mut self.socket
+            && let Some(read) = unless_blocked(socket.read(buf.initialize_unfilled()))
+        {
+            return Poll::Ready(read.map(|length| buf.advance(length)));
+        }
+        self.register()?.poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for LazyStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        // The kernel holds the bytes back until the shutdown or the next read, which follow immediately.
+        if !std::mem::replace(&mut self.has_written, true)
+            && let Some(socket) = &self.socket
+            && let Some(sent) = unless_blocked(socket.send_with_flags(bytes, libc::MSG_MORE | libc::MSG_NOSIGNAL))
+        {
+            return Poll::Ready(sent);
+        }
+        self.register()?.poll_write(cx, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match &self.socket {
+            // Closing alone would discard the reply if the client has sent more than was read.
+            Some(socket) => Poll::Ready(socket.shutdown(Shutdown::Write)),
+            None => self.register()?.poll_shutdown(cx),
+        }
+    }
+}
