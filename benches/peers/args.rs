@@ -7,7 +7,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 
 use crate::subject::Subject;
 
-/// Compares Tidings with aquatic and with a bare responder on pinned cores.
+/// Compares Tidings with aquatic, opentracker and a bare responder on pinned cores.
 #[derive(Debug, Parser)]
 pub struct Args {
     /// Number of rounds. Results are medians, so prefer an odd number.
@@ -20,7 +20,7 @@ pub struct Args {
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Subject::DEFAULT)]
     only: Vec<Subject>,
     /// Measurements to run.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Udp, Part::Http, Part::Memory])]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Udp, Part::Http, Part::Connections, Part::Memory])]
     parts: Vec<Part>,
     /// Also measure another build of Tidings, such as the last release, and report the ratio.
     #[arg(long, value_name = "BINARY")]
@@ -49,6 +49,8 @@ pub enum Part {
     Udp,
     /// HTTP keep-alive announces from `wrk`.
     Http,
+    /// One HTTP or HTTPS connection per announce, against Debian's opentracker. Ignores `--only`.
+    Connections,
     /// Resident memory with a million swarms.
     Memory,
 }

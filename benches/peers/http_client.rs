@@ -1,4 +1,4 @@
-//! The HTTP announce workload and a minimal keep-alive client.
+//! The HTTP announce workload and a minimal client.
 
 use std::collections::HashSet;
 use std::fmt::Write as _;
@@ -12,31 +12,44 @@ use rand::{Rng, SeedableRng};
 
 /// Number of distinct peers. All share one address, so they differ by swarm and port.
 pub const ANNOUNCES: usize = 100_000;
-/// Gives 20 peers per swarm on average, about the same as the UDP workload.
-const SWARMS: usize = 5_000;
-/// Three of four peers are seeders, as in the UDP mix.
-const SEEDERS_IN_FOUR: u64 = 3;
+/// The `numwant` of every announce.
+pub const PEERS_WANTED: usize = 30;
+
+/// The peers of a workload, and how they connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Population {
+    /// As in the UDP workload: 20 peers per swarm on average, three quarters of them seeders. Uses keep-alive.
+    Mixed,
+    /// 100 leechers per swarm on average, so that every tracker returns [`PEERS_WANTED`]. One connection per announce.
+    Leechers,
+}
+
+/// Generates the info hashes of a population.
+pub fn info_hashes(population: Population) -> Vec<[u8; 20]> {
+    let mut random = StdRng::seed_from_u64(0x7469_6469_6e67_7300);
+    let swarms = if population == Population::Mixed { 5_000 } else { 1_000 };
+    let info_hash = |_| {
+        let mut hash = [0; 20];
+        random.fill_bytes(&mut hash);
+        hash
+    };
+    (0..swarms).map(info_hash).collect()
+}
 
 /// Generates a deterministic list of request targets (`/announce?...`).
-pub fn announces() -> Vec<String> {
-    let mut random = StdRng::seed_from_u64(0x7469_6469_6e67_7300);
-    let hashes: Vec<String> = (0..SWARMS)
-        .map(|_| {
-            let mut hash = [0; 20];
-            random.fill_bytes(&mut hash);
-            percent_encode(&hash)
-        })
-        .collect();
+pub fn announces(population: Population) -> Vec<String> {
+    let mut random = StdRng::seed_from_u64(0x7469_6469_6e67_7301);
+    let hashes: Vec<String> = info_hashes(population).iter().map(|hash| percent_encode(hash)).collect();
     let mut seen = HashSet::new();
     let mut announces = Vec::with_capacity(ANNOUNCES);
     while announces.len() < ANNOUNCES {
-        let swarm = (random.next_u64() % SWARMS as u64) as usize;
+        let swarm = (random.next_u64() % hashes.len() as u64) as usize;
         let port = 1024 + random.next_u64() % (65_536 - 1024);
-        let left = if random.next_u64() % 4 < SEEDERS_IN_FOUR { 0 } else { 50 };
+        let left = if population == Population::Mixed && random.next_u64() % 4 < 3 { 0 } else { 50 };
         if seen.insert((swarm, port)) {
             announces.push(format!(
                 "/announce?info_hash={}&peer_id=-TI0100-{:012}&port={port}&uploaded=50&downloaded=50&left={left}\
-                 &event=started&numwant=30&compact=1",
+                 &event=started&numwant={PEERS_WANTED}&compact=1",
                 hashes[swarm],
                 announces.len(),
             ));

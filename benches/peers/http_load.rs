@@ -1,4 +1,4 @@
-//! HTTP load from `wrk`: distinct announces over 64 keep-alive connections.
+//! HTTP load from `wrk`: distinct announces over 64 concurrent connections.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -9,10 +9,11 @@ use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 use tidings_testkit::pinned::{LOAD_CORE, Pinned};
 
-use crate::http_client::{self, ANNOUNCES, Client};
+use crate::http_client::{self, ANNOUNCES, Client, Population};
 use crate::install::Tools;
 use crate::report::Sample;
 use crate::servers::Server;
+use crate::subject::Subject;
 
 /// Body size of the bare responder if no tracker is measured. Equivalent to a reply with about 20 peers.
 pub const DEFAULT_BODY: usize = 180;
@@ -32,7 +33,7 @@ local next_request = 0
 
 function init(arguments)
     for target in io.lines("announces.txt") do
-        requests[#requests + 1] = "GET " .. target .. " HTTP/1.1\r\nHost: tracker\r\n\r\n"
+        requests[#requests + 1] = "GET " .. target .. " HTTP/1.1\r\nHost: tracker\r\nHEADERS\r\n"
     end
 end
 
@@ -64,12 +65,23 @@ struct Summary {
 }
 
 impl HttpLoad {
-    /// Writes the script and its announces.
-    pub fn new(tools: &Tools) -> Result<Self> {
-        let announces = http_client::announces();
+    /// Writes the script, its announces and the list of their info hashes.
+    pub fn new(tools: &Tools, population: Population) -> Result<Self> {
+        let (announces, keep_alive) = (http_client::announces(population), population == Population::Mixed);
         std::fs::write(tools.work.join("announces.txt"), announces.join("\n") + "\n")?;
-        std::fs::write(tools.work.join("announces.lua"), SCRIPT)?;
+        let headers = if keep_alive { "" } else { r"Connection: close\r\n" };
+        std::fs::write(tools.work.join("announces.lua"), SCRIPT.replace("HEADERS", headers))?;
+        let lines = http_client::info_hashes(population).into_iter().map(|hash| hex::encode(hash) + "\n");
+        std::fs::write(tools.work.join("whitelist.txt"), lines.collect::<String>())?;
         Ok(Self { work: tools.work.clone(), announces })
+    }
+
+    /// Sends one announce. opentracker closes the connection after each.
+    fn get(&self, server: &Server, client: &mut Option<Client>, target: &str) -> Result<Vec<u8>> {
+        let mut connection = client.take().map_or_else(|| Client::connect(server.address), Ok)?;
+        let body = connection.get(target)?;
+        *client = (server.subject != Subject::Opentracker).then_some(connection);
+        Ok(body)
     }
 
     /// Announces every peer once and measures the reply size. Returns a sample with zero duration.
@@ -96,7 +108,11 @@ impl HttpLoad {
             format!("--connections={CONNECTIONS}"),
             "--duration=1s".to_owned(),
             "--script=announces.lua".to_owned(),
-            format!("http://{}/announce", server.address),
+            format!(
+                "{}://{}/announce",
+                if server.subject == Subject::TidingsTls { "https" } else { "http" },
+                server.address
+            ),
         ];
         let cpu = server.process.cpu_seconds()?;
         let mut wrk = Pinned::spawn(LOAD_CORE, "wrk", &self.work, "wrk".as_ref(), args, Stdio::piped())?;
@@ -119,12 +135,12 @@ impl HttpLoad {
     fn announce_all(&self, server: &Server) -> Result<bool> {
         let deadline = Instant::now() + FILL_TIMEOUT;
         let fill_part = &|targets: &[String]| -> Result<bool> {
-            let mut client = Client::connect(server.address)?;
+            let mut client = None;
             for target in targets {
                 if Instant::now() > deadline {
                     return Ok(false);
                 }
-                client.get(target)?;
+                self.get(server, &mut client, target)?;
             }
             Ok(true)
         };
@@ -139,10 +155,10 @@ impl HttpLoad {
 
     /// Returns the mean body size and the mean peers per reply.
     fn probe(&self, server: &Server) -> Result<(f64, f64)> {
-        let mut client = Client::connect(server.address)?;
+        let mut client = None;
         let (mut bytes, mut peers) = (0, 0);
         for target in self.announces.iter().step_by(ANNOUNCES / PROBES) {
-            let body = client.get(target)?;
+            let body = self.get(server, &mut client, target)?;
             ensure!(
                 !body.windows(14).any(|window| window == b"failure reason"),
                 "the tracker rejected an announce: {}",

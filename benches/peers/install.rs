@@ -50,6 +50,11 @@ impl Tools {
         if aquatic && (args.includes(Part::Udp) || args.includes(Part::Memory)) {
             tools.install("aquatic_udp", &root)?;
         }
+        if args.includes(Part::Connections) {
+            check_wrk()?;
+            let found = Command::new("opentracker").arg("-h").output().is_ok();
+            ensure!(found, "opentracker is missing: install it (apt-get install opentracker) or pass --parts");
+        }
         if args.includes(Part::Http) {
             check_wrk()?;
             if aquatic {

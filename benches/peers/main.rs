@@ -1,4 +1,4 @@
-//! `cargo bench --bench peers`: compares Tidings with aquatic and a bare responder on pinned cores.
+//! `cargo bench --bench peers`: compares Tidings with aquatic, opentracker and a bare responder on pinned cores.
 //!
 //! Each round restarts all servers on core 0 and fills them. They then take one-second turns under load from core 1,
 //! because machine speed varies within seconds. `docs/results/performance.md` explains the results.
@@ -9,6 +9,7 @@ mod args;
 mod bare_http;
 mod bare_udp;
 mod chart;
+mod connections;
 mod docs;
 mod http_client;
 mod http_load;
@@ -27,6 +28,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Parser;
 
 use crate::args::{Args, Bare, Part};
+use crate::http_client::Population;
 use crate::http_load::HttpLoad;
 use crate::install::Tools;
 use crate::report::{Report, Rows, Sample};
@@ -67,11 +69,14 @@ fn bench(args: &Args) -> Result<()> {
     if args.includes(Part::Http) {
         report.http = http_rounds(args, &tools)?;
     }
+    if args.includes(Part::Connections) {
+        report.connections = connections::rounds(args, &tools)?;
+    }
     if args.includes(Part::Memory) {
         report.memory = memory::measure(args, &tools)?;
     }
 
-    println!("\n{}", report.markdown());
+    println!("\n{}\n{}", report.markdown(), report.connections_table());
     if let Some(path) = &args.json {
         let json = serde_json::to_string_pretty(&report)?;
         std::fs::write(path, json).with_context(|| format!("cannot write {}", path.display()))?;
@@ -111,7 +116,7 @@ fn udp_rounds(args: &Args, tools: &Tools) -> Result<Rows> {
 
 fn http_rounds(args: &Args, tools: &Tools) -> Result<Rows> {
     let mut rows = Rows::default();
-    let load = HttpLoad::new(tools)?;
+    let load = HttpLoad::new(tools, Population::Mixed)?;
     for round in 1..=args.rounds {
         let mut loads: Vec<(Server, Sample)> = Vec::new();
         for subject in args.subjects().filter(|subject| !subject.is_wildcard()) {

@@ -92,6 +92,7 @@ pub struct Report {
     pub machine: Machine,
     pub udp: Rows,
     pub http: Rows,
+    pub connections: Rows,
     pub memory: Vec<Memory>,
 }
 
@@ -103,6 +104,7 @@ impl Report {
             machine: Machine::detect(),
             udp: Rows::default(),
             http: Rows::default(),
+            connections: Rows::default(),
             memory: Vec::new(),
         }
     }
@@ -115,12 +117,10 @@ impl Report {
             let cells = subjects.map(|subject| cell(subject).unwrap_or_else(|| "–".to_owned()));
             text += &format!("| {label} | {} |\n", cells.join(" | "));
         };
-        for (transport, rows) in [("UDP", &self.udp), ("HTTP", &self.http)] {
-            add_row(format!("{transport} replies per CPU second"), &|subject| {
-                rows.get(subject).map(|row| thousands(row.median(Sample::per_cpu_second) as u32))
-            });
-            add_row(format!("{transport} peers per reply"), &|subject| rows.get(subject).map(peers));
-        }
+        add_row("UDP replies per CPU second".into(), &|subject| {
+            self.udp.get(subject).map(|row| thousands(row.median(Sample::per_cpu_second) as u32))
+        });
+        add_row("UDP peers per reply".into(), &|subject| self.udp.get(subject).map(peers));
         let label = format!("Memory for {} swarms and {} peers", thousands(memory::SWARMS), thousands(memory::PEERS));
         add_row(label, &|subject| {
             self.memory.iter().find(|row| row.subject == subject).map(|row| megabytes(row.growth() as f64))
@@ -128,7 +128,22 @@ impl Report {
         text
     }
 
-    /// Renders all result tables as Markdown.
+    /// Renders the results with one connection per announce; empty if there are none.
+    pub fn connections_table(&self) -> String {
+        let rows = self.connections.0.iter().map(|row| {
+            let ratio = self.connections.ratio(row.subject, Subject::Opentracker, Sample::per_cpu_second);
+            let speed = thousands(row.median(Sample::per_cpu_second) as u32);
+            format!("| {} | {speed} | {:.2} | {} |\n", row.subject, ratio.unwrap_or(f64::NAN), peers(row))
+        });
+        let head = "| Server | Announces per CPU second | of opentracker | Peers per reply |\n|---|---:|---:|---:|\n";
+        if self.connections.0.is_empty() {
+            String::new()
+        } else {
+            rows.fold(head.to_owned(), |text, row| text + &row) + &problems(&self.connections)
+        }
+    }
+
+    /// Renders the other result tables as Markdown.
     pub fn markdown(&self) -> String {
         let mut text = format!("{}\nMedians of {} rounds, windows of {} s.\n", self.machine, self.rounds, self.seconds);
         for (title, rows) in [("UDP", &self.udp), ("HTTP", &self.http)] {
@@ -183,6 +198,11 @@ fn table(rows: &Rows) -> String {
     if let Some(ratio) = rows.ratio(Subject::Tidings, Subject::Reference, Sample::per_cpu_second) {
         text += &format!("\nReplies per server CPU second of {}: {ratio:.3} of the reference.\n", Subject::Tidings);
     }
+    text + &problems(rows)
+}
+
+fn problems(rows: &Rows) -> String {
+    let mut text = String::new();
     for row in &rows.0 {
         let errors: f64 = row.samples.iter().map(|sample| sample.errors).sum();
         if errors >= 1.0 {

@@ -51,6 +51,8 @@ impl Server {
             Subject::Reference => {
                 (tools.reference.clone().context("--reference is not set")?, tidings_args(transport, bind)?)
             }
+            Subject::TidingsTls => (tools.tidings.clone(), [tidings_args(transport, bind)?, tls_args(tools)?].concat()),
+            Subject::Opentracker => ("opentracker".into(), opentracker_args(bind)),
             Subject::Bare | Subject::BareWildcard => (tools.bench.clone(), bare_args(bare, bind)),
         };
         let name = subject.name().replace(' ', "-");
@@ -134,6 +136,19 @@ fn tidings_args(transport: Transport, bind: SocketAddrV4) -> Result<Vec<String>>
     let mut args = vec!["serve".to_owned()];
     args.extend(settings.into_iter().flat_map(|setting| ["--set".to_owned(), setting]));
     Ok(args)
+}
+
+/// Writes a self-signed ECDSA P-256 certificate.
+fn tls_args(tools: &Tools) -> Result<Vec<String>> {
+    let pair = rcgen::generate_simple_self_signed(["localhost".into()])?;
+    std::fs::write(tools.work.join("cert.pem"), pair.cert.pem())?;
+    std::fs::write(tools.work.join("key.pem"), pair.signing_key.serialize_pem())?;
+    Ok(["--set=tls.cert_file=cert.pem", "--set=tls.key_file=key.pem"].map(str::to_owned).into())
+}
+
+/// Debian's build serves only the torrents of a whitelist, which [`HttpLoad`](crate::http_load::HttpLoad) writes.
+fn opentracker_args(bind: SocketAddrV4) -> Vec<String> {
+    format!("-i {} -p {} -d . -w whitelist.txt", bind.ip(), bind.port()).split(' ').map(str::to_owned).collect()
 }
 
 fn bare_args(reply: BareReply, bind: SocketAddrV4) -> Vec<String> {

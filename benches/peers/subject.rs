@@ -22,6 +22,12 @@ pub enum Subject {
     /// The `--reference` build of Tidings on 127.0.0.1.
     #[value(skip)]
     Reference,
+    /// Tidings with TLS on 127.0.0.1.
+    #[value(skip)]
+    TidingsTls,
+    /// opentracker on 127.0.0.1.
+    #[value(skip)]
+    Opentracker,
     /// The bare responder on 127.0.0.1.
     Bare,
     /// The bare responder on 0.0.0.0.
@@ -29,7 +35,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// All subjects, in measurement order.
+    /// The subjects of `--only`, in measurement order.
     pub const ALL: [Self; 7] = [
         Self::Aquatic,
         Self::AquaticWildcard,
@@ -60,6 +66,8 @@ impl Subject {
             Self::Tidings => "tidings",
             Self::TidingsWildcard => "tidings wildcard",
             Self::Reference => "reference",
+            Self::TidingsTls => "tidings tls",
+            Self::Opentracker => "opentracker",
             Self::Bare => "bare",
             Self::BareWildcard => "bare wildcard",
         }
