@@ -261,7 +261,7 @@ groups:
       runbook_url: "https://github.com/tidings-tracker/tidings/blob/main/docs/guide/runbook.md#tidingsprobefailing"
   - alert: TidingsProbeInvalidResponse
     expr: |-
-      sum by (vantage, module, target, reason) (count_over_time(tidings_probe_failure{reason=~"malformed|transaction_id|wrong_kind|interval|counts|unexpected_peer|repeated_peer|own_address|wrong_address|missing_peer|not_replicated"}[15m])) >= 2
+      sum by (vantage, module, target, reason) (count_over_time(tidings_probe_failure{reason=~"malformed|transaction_id|wrong_kind|interval|counts|unexpected_peer|wrong_address|missing_peer|not_replicated"}[15m])) >= 2
     labels:
       severity: page
     annotations:

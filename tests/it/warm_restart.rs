@@ -169,9 +169,9 @@ async fn expired_addresses_leave_the_disk() {
         }
         if restarts {
             node.stop().await;
-            node = Node::start(settings(dir.path()), ShiftedClock::new(3_000), None).await.unwrap();
+            node = Node::start(settings(dir.path()), ShiftedClock::new(4_000), None).await.unwrap();
         }
-        clock.uptime.store(3_000, Relaxed);
+        clock.uptime.store(4_000, Relaxed);
         eventually("the addresses are gone", async || {
             clock.uptime.fetch_add(if compaction_fails { 100 } else { 0 }, Relaxed);
             !is_on_disk(dir.path(), 2)
@@ -207,7 +207,7 @@ async fn clock_step_while_running_does_not_age_peers() {
     let node = Node::start(settings(dir.path()), clock.clone(), None).await.unwrap();
     announce(&node, 2).await;
     snapshot(&node).await;
-    clock.wall.store(2_800, Relaxed);
+    clock.wall.store(3_700, Relaxed);
     node.stop().await;
     let node = Node::start(settings(dir.path()), clock, None).await.unwrap();
     assert_eq!(totals(&node).await, (100, 100, 100));
@@ -253,7 +253,7 @@ async fn emergency_peer_ttl_survives_restart() {
         let all = totals(&node).await;
         node.stop().await;
 
-        let clock = ShiftedClock::new(3_600);
+        let clock = ShiftedClock::new(4_500);
         let node = Node::start(settings(dir.path()), clock, None).await.unwrap();
         assert_eq!(totals(&node).await, all, "{ended_early}");
         node.stop().await;
