@@ -19,6 +19,8 @@ x-settings: &settings
   TIDINGS_ANNOUNCE__UDP_LISTEN: '["0.0.0.0:6969"]'
   TIDINGS_ANNOUNCE__HTTP_LISTEN: '["0.0.0.0:6969"]'
   TIDINGS_NODE__DATA_DIR: /data
+  # Gives keepalived time to move the floating address before the node stops answering.
+  TIDINGS_NODE__SHUTDOWN_DELAY: 5s
   TIDINGS_CLUSTER__KEYS_DIR: /keys
   # The backbone is reachable only from the host and the monitoring containers.
   TIDINGS_ADMIN__TRUSTED_READERS: '["${CLUSTER_NET:-10.83}.0.0/24"]'
@@ -32,7 +34,7 @@ x-node: &node
     keys:
       condition: service_completed_successfully
   restart: unless-stopped
-  # Covers cluster.leave_timeout, draining HTTP requests and the final snapshot.
+  # Covers node.shutdown_delay, cluster.leave_timeout, draining HTTP requests and the final snapshot.
   stop_grace_period: 60s
   healthcheck:
     test: [CMD, /usr/bin/tidings, probe, --target, "udp://127.0.0.1:6969", --quiet]

@@ -30,6 +30,11 @@ impl Process {
     /// Sends a signal and waits for the process to exit.
     pub fn stop(&mut self, signal: Signal) {
         self.signal(signal);
+        self.wait();
+    }
+
+    /// Waits for the process to exit.
+    pub fn wait(&mut self) {
         wait::wait_for(&format!("{} stops", self.name), || self.child.try_wait().unwrap());
     }
 

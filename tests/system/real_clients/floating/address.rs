@@ -13,6 +13,8 @@ use super::region::{CONFIG, Fault, Region};
 use super::requests::Requests;
 
 const ROUNDS: u32 = 5;
+/// Time from SIGTERM until the address has moved, well before the node stops.
+const MAX_HANDOVER_TIME: Duration = Duration::from_secs(3);
 
 #[test]
 #[ignore = "acceptance"]
@@ -49,7 +51,13 @@ fn repeat(fault: Fault) {
 /// Stops the holder gracefully and restarts it.
 fn stop_holder(region: &mut Region) -> Requests {
     let holder = region.holder();
-    let requests = Requests::around(region, |region| region.nodes[holder].stop(Signal::TERM));
+    let requests = Requests::around(region, |region| {
+        region.nodes[holder].signal(Signal::TERM);
+        sleep(MAX_HANDOVER_TIME);
+        assert_eq!(region.holds(holder), [false; 2], "the stopping node still holds the address");
+        assert!(region.get(holder, "/healthz").is_some(), "the node did not delay its shutdown");
+        region.nodes[holder].wait();
+    });
     assert_eq!(region.holder(), 1 - holder);
     region.restart(holder);
     region.settle();
@@ -62,12 +70,13 @@ fn planned_stop_gives_up_the_address_first() {
     let (mut region, mut figures) = (Region::start(CONFIG, &["node.shutdown_delay=5s"]), Figures::default());
     for round in 0..ROUNDS {
         let requests = stop_holder(&mut region);
-        let failed = requests.failed().iter().sum::<usize>();
-        let value = format!("{failed} of {}", requests.sent());
-        figures.check(&format!("planned stop {round}: failed requests"), value, 0, failed == 0);
+        // VRRP does not drain: once the address has moved, the old holder cannot reply to a request in flight.
+        let (failed, sent, last) = (requests.failed(), requests.sent(), requests.outage());
+        let value = format!("{failed:?} of {sent}, none after {last:.1?}");
+        let only_in_flight = failed.iter().all(|count| *count <= 1) && last <= MAX_HANDOVER_TIME;
+        let bound = format!("one in flight per transport and family, none after {MAX_HANDOVER_TIME:?}");
+        figures.check(&format!("planned stop {round}: failed requests"), value, bound, only_in_flight);
     }
-    let undelayed = stop_holder(&mut Region::start(CONFIG, &[])).expect_outage();
-    figures.note("planned stop without node.shutdown_delay: outage", format!("{undelayed:.1?}"));
     figures.assert_passed();
 }
 

@@ -121,7 +121,8 @@ impl Region {
         self.get(node, "/readyz").is_some_and(|reply| reply.status == 200)
     }
 
-    fn get(&self, node: usize, path: &str) -> Option<http::Reply> {
+    /// Returns a response of the admin API, or `None` if the node is unreachable.
+    pub fn get(&self, node: usize, path: &str) -> Option<http::Reply> {
         self.hosts[node].enter(|| http::send(([127, 0, 0, 1], 7070).into(), &format!("GET {path}"), "").ok())
     }
 

@@ -14,9 +14,9 @@ use super::region::Region;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for which requests are sent before and after the event.
+/// Time for which requests are sent before and after the event. The latter outlasts a planned stop.
 const BEFORE: Duration = Duration::from_millis(500);
-const AFTER: Duration = Duration::from_secs(7);
+const AFTER: Duration = Duration::from_secs(9);
 
 /// The outcomes over UDP and HTTP, for IPv4 and IPv6.
 pub struct Requests {
