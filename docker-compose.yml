@@ -57,7 +57,9 @@ x-node: &node
 x-keepalived: &keepalived
   image: ${CLUSTER_IMAGE:-tidings}-keepalived
   entrypoint: [/bin/sh, /entrypoint]
-  volumes: ["./docker/keepalived-entrypoint:/entrypoint:ro", "./cluster-configs/keepalived.conf:/etc/keepalived.conf:ro"]
+  volumes:
+    - ./docker/keepalived-entrypoint:/entrypoint:ro
+    - ./cluster-configs/keepalived.conf:/etc/keepalived.conf:ro
   restart: unless-stopped
   read_only: true
   tmpfs: [/run, /tmp]

@@ -35,8 +35,8 @@ announce() {
     mkdir "$1" && cd "$1"
     ip link set lo up && ip addr add "$1" dev lo
     echo "$1 tracker.test" >hosts && mount --bind hosts /etc/hosts
-    printf 'd8:announce23:udp://tracker.test:69694:infod6:lengthi1e4:name1:a12:piece lengthi16384e6:pieces20:%020dee' 0 \
-        >a.torrent
+    printf 'd8:announce23:udp://tracker.test:69694:infod6:lengthi1e4:name1:a12:piece lengthi16384e6:pieces20:%020dee' \
+        0 >a.torrent
     printf '%s\n' "system.daemon.set = true" "trackers.use_udp.set = yes" "log.open_file = log, $PWD/log" \
         "log.add_output = tracker_info, log" 'schedule2 = load, 1, 0, "load.start=a.torrent"' >rc
     timeout 4 python3 ../tracker.py "$2" &
