@@ -93,8 +93,8 @@ impl<'a> Admission<'a> {
         let ClientRequest { ip, operation } = *request;
         self.check_address(ip, operation.kind())?;
         if let Operation::Announce { info_hash, event, raw } = operation {
-            let is_limited = event != Event::Stopped && !self.access.rates.allow_torrent(info_hash, self.uptime);
-            if is_limited && !self.access.exempt.contains(ip) {
+            let is_allowed = self.access.rates.allow_torrent(info_hash, event == Event::Stopped, self.uptime);
+            if !is_allowed && !self.access.exempt.contains(ip) {
                 return Err(Rejection::TorrentRateLimit);
             }
             if !self.lists.permits_peer_id(|| raw.peer_id())

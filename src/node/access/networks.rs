@@ -125,11 +125,11 @@ const MIN_ALLOWED_LEVEL: u16 = 128;
 /// Parses a blocklist line; `None` if it is invalid. Names may use any encoding.
 pub fn parse_blocklist_line(line: &[u8]) -> Option<BlocklistEntry> {
     let text = String::from_utf8_lossy(line);
-    // Names may contain anything, including addresses and comment marks, so the whole line is tried first.
     let uncommented = text.split(['#', ';']).next()?.trim();
-    let entry = parse_with_level(&text).or_else(|| {
-        let range = parse_range(uncommented).or_else(|| parse_named(&text)).or_else(|| parse_named(uncommented));
-        range.or_else(|| parse_columns(uncommented)).map(BlocklistEntry::Blocked)
+    let entry = parse_with_level(uncommented).or_else(|| {
+        let range = parse_range(uncommented).or_else(|| parse_named(uncommented));
+        // A comment mark may also be part of a name.
+        range.or_else(|| parse_columns(uncommented)).or_else(|| parse_named(&text)).map(BlocklistEntry::Blocked)
     });
     entry.map(|entry| match entry {
         // Client addresses are canonical, so a range of IPv4-mapped addresses would never match.
@@ -156,36 +156,33 @@ fn parse_with_level(text: &str) -> Option<BlocklistEntry> {
     })
 }
 
-/// Parses `name:first-last` or `name:address`. The name and IPv6 addresses both contain colons, so the first split that
-/// leaves a range is taken.
+/// Parses `name:first-last` or `name:address`.
+///
+/// Names and IPv6 addresses both contain colons and hexadecimal digits, and a wrong split would block a huge range. So
+/// an IPv6 entry starts at the first group that can begin a unicast address, and both bounds must share that group.
 fn parse_named(text: &str) -> Option<AddrRange> {
-    if parse_columns(text).is_some_and(|(first, _)| first.is_ipv6()) {
-        return None;
+    if let Some(range) = parse_range(text.rsplit_once(':')?.1) {
+        return Some(range);
     }
-    // Before an IPv4 range, the name may itself end in something like an IPv6 address.
-    let ipv4 = parse_range(text.rsplit_once(':')?.1).filter(|(first, _)| first.is_ipv4());
-    let is_name = |name: &str| !name.chars().all(|char| char.is_ascii_hexdigit() || ":.-/ ".contains(char));
-    let splits = text.match_indices(':').map(|(at, _)| (&text[..at], &text[at + 1..]));
-    let mut ranges = splits.filter_map(|(name, rest)| Some((name, rest, parse_range(rest)?)));
-    // A name of hexadecimal digits may really be the start of an invalid IPv6 entry.
-    ipv4.or_else(|| {
-        ranges
-            .find(|(name, rest, _)| is_name(name) || rest.split_once('-').is_some_and(is_same_network))
-            .map(|(.., range)| range)
-    })
+    let first_group = |rest: &str| rest.split_once(':').and_then(|(group, _)| u16::from_str_radix(group, 16).ok());
+    let starts = text.match_indices([':', ' ']).map(|(at, _)| &text[at + 1..]);
+    let entry = std::iter::once(text)
+        .chain(starts)
+        .find(|rest| matches!(first_group(rest), Some(0x2000..=0x3fff | 0xfc00..)))?;
+    let last = entry.split_once('-').map_or(entry, |(_, last)| last.trim());
+    parse_range(entry).filter(|_| first_group(last) == first_group(entry))
 }
 
-/// Whether two IPv6 addresses begin with the same group.
-fn is_same_network((first, last): (&str, &str)) -> bool {
-    first.trim().split(':').next() == last.trim().split(':').next()
-}
-
-/// Parses a range in the first column, or in the first two as in DShield's list, and ignores the other columns.
+/// Parses a range in the first column and ignores the others. DShield's list has the first and last address and the
+/// prefix length instead; any other pair of addresses is ambiguous.
 fn parse_columns(text: &str) -> Option<AddrRange> {
     let mut columns = text.split([' ', '\t', ',']).filter(|column| !column.is_empty());
     match (columns.next()?, columns.next()?) {
         (first, "-") => parse_bounds(first, columns.next()?),
-        (first, second) if parse_address(second).is_some() => parse_bounds(first, second),
+        (first, second) if parse_address(second).is_some() => {
+            let network = parse_range(&format!("{first}/{}", columns.next()?));
+            parse_bounds(first, second).filter(|range| Some(*range) == network)
+        }
         (first, second) => parse_range(first).filter(|_| !second.starts_with('-')),
     }
 }
@@ -257,6 +254,15 @@ mod tests {
             ("203.000.113.000/24", range("203.0.113.0", "203.0.113.255")),
             ("::ffff:203.0.113.0/120", range("203.0.113.0", "203.0.113.255")),
             ("2001:db8::9-2001:db8::1", None),
+            ("Some:DE:2001:db8::-2001:db8::9", range("2001:db8::", "2001:db8::9")),
+            ("deny 2001:db8::/126", range("2001:db8::", "2001:db8::3")),
+            ("Someone:203.0.113.1-203.0.113.9 # was:198.51.100.1", range("203.0.113.1", "203.0.113.9")),
+            ("203.0.113.1 - 203.0.113.9 , 200 # friends", Some(BlocklistEntry::Allowed)),
+            ("Example:2001:db8::9-2001:db8::1", None),
+            ("Year:2000:2001:db8::-2001:db8::9", None),
+            ("203.0.113.0 255.255.255.0", None),
+            ("0.0.0.0 203.0.113.7", None),
+            ("192.0.2.1,203.0.113.7", None),
             ("2001:db8::/129", None),
             ("203.0.113.9 - 203.0.113.1 , 000 , Reversed", None),
             ("203.0.113.1 -203.0.113.", None),

@@ -27,8 +27,10 @@ const TICK_BITS: u32 = 12;
 /// The low bits of a slot hold a time in ticks, enough for 36 years. The high bits hold the fingerprint.
 const TIME_MASK: u64 = (1 << 48) - 1;
 
-/// Long bursts are meant for clients that start many torrents. They would defeat the limit of a single torrent.
-const MAX_TORRENT_BURST: Duration = Duration::from_secs(10);
+/// Maximum burst of scrapes and of the announces of one torrent. Longer ones are only for starting many torrents.
+const MAX_SHORT_BURST: Duration = Duration::from_secs(10);
+/// Maximum burst of TLS handshakes, which take CPU time from all other clients.
+const MAX_HANDSHAKE_BURST: Duration = Duration::from_secs(120);
 
 /// Request types, each with its own rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,16 +88,15 @@ impl RateLimits {
             hasher: SeedableRandomState::with_seed(seed, SharedSeed::global_random()),
             masks: [mask(settings.ipv4_prefix_length, 32), mask(settings.ipv6_prefix_length, 64)],
             quotas: [
-                settings.connects_per_second,
-                settings.announces_per_second,
-                settings.scrapes_per_second,
-                settings.connects_per_second,
-                settings.announces_per_second,
-            ]
-            .map(|rate| quota(rate, settings.burst)),
+                quota(settings.connects_per_second, settings.burst),
+                quota(settings.announces_per_second, settings.burst),
+                quota(settings.scrapes_per_second, settings.burst.min(MAX_SHORT_BURST)),
+                quota(settings.connects_per_second, settings.burst.min(MAX_HANDSHAKE_BURST)),
+                quota(settings.announces_per_second, settings.burst),
+            ],
             connects: Table::new(),
             others: Table::new(),
-            torrents: quota(settings.torrent_announces_per_second, settings.burst.min(MAX_TORRENT_BURST))
+            torrents: quota(settings.torrent_announces_per_second, settings.burst.min(MAX_SHORT_BURST))
                 .map(|quota| (quota, Table::new())),
         }
     }
@@ -124,11 +125,12 @@ impl RateLimits {
         self.hasher.hash_one((network, family << 8 | request as u64))
     }
 
-    /// Charges an announce to its torrent. Returns `false` if it exceeds the per-torrent rate.
+    /// Charges an announce to its torrent. Returns `false` if it exceeds the per-torrent rate. Stops are counted
+    /// separately, as for clients.
     #[inline]
-    pub(crate) fn allow_torrent(&self, info_hash: &InfoHash, uptime: Duration) -> bool {
+    pub(crate) fn allow_torrent(&self, info_hash: &InfoHash, is_stop: bool, uptime: Duration) -> bool {
         let Some((quota, table)) = &self.torrents else { return true };
-        table.try_acquire(self.hasher.hash_one(info_hash.0), quota, ticks(uptime))
+        table.try_acquire(self.hasher.hash_one((info_hash.0, is_stop)), quota, ticks(uptime))
     }
 }
 
@@ -243,7 +245,9 @@ mod tests {
             let allowed = |kind, second, count| {
                 (0..count).filter(|_| limits.allow(kind, v4(1), Duration::from_secs(second), divisor)).count()
             };
-            for kind in [RequestKind::Connect, RequestKind::Handshake, RequestKind::Announce, RequestKind::Stop] {
+            let bursts = [RequestKind::Handshake, RequestKind::Scrape].map(|kind| allowed(kind, 1, 100_000));
+            assert_eq!(bursts, [12_000, 1_000].map(|burst| burst / divisor as usize));
+            for kind in [RequestKind::Connect, RequestKind::Announce, RequestKind::Stop] {
                 assert_eq!(allowed(kind, 1, 5_000), 5_000, "{kind:?}");
                 assert!(allowed(kind, 1, 100_000) <= 25_000, "{kind:?}");
                 assert!(allowed(kind, 11, 100_000) <= 1_001 / divisor as usize + 1, "{kind:?}");
@@ -258,9 +262,12 @@ mod tests {
             burst: Duration::from_secs(1),
             ..RateLimit::default()
         });
-        let allowed =
-            |hash: u8| (0..500).filter(|_| limits.allow_torrent(&InfoHash([hash; 20]), Duration::from_secs(9))).count();
+        let allowed = |hash: u8| {
+            (0..500).filter(|_| limits.allow_torrent(&InfoHash([hash; 20]), false, Duration::from_secs(9))).count()
+        };
         assert_eq!([allowed(1), allowed(2), allowed(1)], [100, 100, 0]);
+        let stops = (0..500).filter(|_| limits.allow_torrent(&InfoHash([1; 20]), true, Duration::from_secs(9)));
+        assert_eq!(stops.count(), 100);
     }
 
     /// A flood from many addresses must neither reset exhausted quotas nor cause false rejections.

@@ -59,10 +59,17 @@ use crate::workers::run_blocking;
 const FILE_NAME: &str = "metadata.redb";
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+fn open_remedy(error: &redb::Error) -> &'static str {
+    match error {
+        redb::Error::Io(error) if error.kind() == std::io::ErrorKind::StorageFull => "free some disk space",
+        _ => "move the file away to start empty and sync from other nodes",
+    }
+}
+
 /// Failure to open, write or merge a table.
 #[derive(Debug, thiserror::Error)]
 pub enum MetadataError {
-    #[error("cannot open {}: {error}; move the file away to start empty and sync from other nodes", path.display())]
+    #[error("cannot open {}: {error}; {}", path.display(), open_remedy(error))]
     Open { path: PathBuf, error: Box<redb::Error> },
     #[error("{} is in use by another node; stop that node or change node.data_dir", path.display())]
     InUse { path: PathBuf },

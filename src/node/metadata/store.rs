@@ -49,7 +49,7 @@ impl Store {
             let mut builder = Database::builder();
             builder.set_cache_size(CACHE_BYTES);
             match &path {
-                Some(path) => create_private(path).and_then(|()| builder.create(path)),
+                Some(path) => open_private(&builder, path),
                 None => builder.create_with_backend(InMemoryBackend::new()),
             }
         }))
@@ -177,9 +177,15 @@ impl Store {
     }
 }
 
-fn create_private(path: &Path) -> std::result::Result<(), DatabaseError> {
-    let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path);
-    file.map(drop).map_err(|error| DatabaseError::Storage(error.into()))
+fn open_private(builder: &redb::Builder, path: &Path) -> std::result::Result<Database, DatabaseError> {
+    let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path)?;
+    let is_new = file.metadata()?.len() == 0;
+    builder.create(path).inspect_err(|error| {
+        // On a full disk, redb leaves a file without a header, which it would refuse from then on.
+        if is_new && !matches!(error, DatabaseError::DatabaseAlreadyOpen) {
+            let _ = file.set_len(0);
+        }
+    })
 }
 
 fn storage(error: impl Into<redb::Error>) -> MetadataError {

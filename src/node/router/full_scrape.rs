@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use tidings_cluster::link::{Class, Link};
 use tidings_cluster::rpc::{ListCursor, TrackerReply, TrackerRequest};
 use tidings_cluster::{NodeIndex, PartitionSet};
@@ -14,6 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Router, Unavailable};
 use crate::partition::{OwnerIndex, Partitions, Route};
+use crate::workers::run_blocking;
 
 /// Swarms per batch; takes owners a few dozen microseconds.
 const BATCH_SIZE: usize = 512;
@@ -21,6 +23,8 @@ const BATCH_SIZE: usize = 512;
 const PAGE_SIZE: usize = 16 * BATCH_SIZE;
 /// Timeout for a page from another node, before the allowance for its link.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Batches requested at once, so that distant holders cost one round trip for all of them.
+const CONCURRENT_BATCHES: usize = 16;
 /// Maximum batches buffered for a slow reader.
 const MAX_BUFFERED_BATCHES: usize = 2;
 /// Maximum concurrent full scrapes per node.
@@ -138,6 +142,7 @@ async fn walk(
 impl Router {
     /// Lists each partition at the node that would serve it.
     async fn info_hashes(&self, family: Family) -> Result<Vec<InfoHash>, Unavailable> {
+        self.require_holders()?;
         let mut info_hashes = Vec::new();
         for (link, partitions) in self.list_sources() {
             let mut next = Some(ListCursor::START);
@@ -151,11 +156,15 @@ impl Router {
                 info_hashes.extend(page.into_iter().filter(is_wanted));
             }
         }
-        info_hashes.sort_unstable();
-        // A swarm that moved during the walk was seen twice.
-        info_hashes.dedup();
-        info_hashes.shrink_to_fit();
-        Ok(info_hashes)
+        // Sorting millions of hashes would stall the announces of this thread.
+        let sorted = run_blocking(move || {
+            info_hashes.sort_unstable();
+            // A swarm that moved during the walk was seen twice.
+            info_hashes.dedup();
+            info_hashes.shrink_to_fit();
+            info_hashes
+        });
+        Ok(sorted.await)
     }
 
     /// Groups the partitions by the link to their first reachable holder; `None` stands for this node.
@@ -197,16 +206,25 @@ impl Router {
         info_hashes: &[InfoHash],
         batches: &mpsc::Sender<FullScrapeBatch>,
     ) -> Result<(), Unavailable> {
-        for info_hashes in info_hashes.chunks(BATCH_SIZE) {
-            let counts = self.scrape(family, info_hashes).await?;
-            let swarms = info_hashes.iter().copied().zip(counts);
-            // Hide swarms that contain only tombstones.
-            let live = swarms.filter(|(_, counts)| counts.seeders + counts.leechers > 0);
-            if batches.send(Ok(live.collect())).await.is_err() {
-                return Ok(());
+        // Groups complete before anything is sent, because timeouts would expire while a slow client stalls the stream.
+        for group in info_hashes.chunks(BATCH_SIZE * CONCURRENT_BATCHES) {
+            let counts = try_join_all(group.chunks(BATCH_SIZE).map(|chunk| self.scrape(family, chunk))).await?;
+            self.require_holders()?;
+            for (info_hashes, counts) in group.chunks(BATCH_SIZE).zip(counts) {
+                let swarms = info_hashes.iter().copied().zip(counts);
+                // Hide swarms that contain only tombstones.
+                let live = swarms.filter(|(_, counts)| counts.seeders + counts.leechers > 0);
+                if batches.send(Ok(live.collect())).await.is_err() {
+                    return Ok(());
+                }
             }
         }
         Ok(())
+    }
+
+    /// Without a holder, the swarms of a partition would be missing from a result that looks complete.
+    fn require_holders(&self) -> Result<(), Unavailable> {
+        self.routes().is_none_or(|routes| routes.all_partitions_reachable()).then_some(()).ok_or(Unavailable)
     }
 }
 

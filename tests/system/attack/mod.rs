@@ -183,7 +183,10 @@ fn connection_limit_evicts_only_idle_connections() {
     // Together with the client above, these exceed the limit by 50.
     let mut idle = Vec::new();
     while idle.len() < LIMIT + 49 {
-        idle.push(http::connect(tracker.http[0], &mut forge));
+        let mut stream = http::connect(tracker.http[0], &mut forge);
+        // Silent connections would all be accepted a second later.
+        std::io::Write::write_all(&mut stream, b"G").unwrap();
+        idle.push(stream);
         // The active connection must outlive the idle ones.
         if idle.len() % 20 == 0 {
             http.keep_alive_round();

@@ -265,6 +265,21 @@ fn node_with_closed_rpc_port_forwards_and_is_not_ready() {
 
 #[test]
 #[ignore = "needs root, ip, iptables"]
+fn reports_mtu_black_hole() {
+    let mut cluster = cluster();
+    NODES[..2].iter().for_each(|node| start(&mut cluster, node, SEED));
+    wait_until_healthy(&cluster, &NODES[..2]);
+    iptables(&cluster, "us-1", "-A INPUT -p tcp --dport 7072 -m length --length 600:65535 -j DROP");
+    (1..=10).for_each(|port| _ = announce(&cluster, "eu-1", port));
+    assert_diagnosed(&cluster, "eu-1", "us-1 responds to pings, but replication to it is stalled");
+
+    iptables(&cluster, "us-1", "-F");
+    wait_until("us-1 has all peers", || announce(&cluster, "us-1", 11) == 200);
+    wait_until_healthy(&cluster, &NODES[..2]);
+}
+
+#[test]
+#[ignore = "needs root, ip, iptables"]
 fn one_of_two_nodes_stays_ready_when_rpc_port_closes() {
     let mut cluster = cluster();
     NODES[..2].iter().for_each(|node| start(&mut cluster, node, SEED));

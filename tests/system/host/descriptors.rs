@@ -33,7 +33,9 @@ fn serves_udp_without_free_descriptors() {
     let tracker = TrackerProcess::start(&["announce.threads=1".into()]);
     tracker.exhaust_descriptors();
     // These wait in the backlog and consume any descriptor that is freed.
-    let _idle: Vec<TcpStream> = (0..8).map(|_| TcpStream::connect(tracker.http[0]).unwrap()).collect();
+    let idle: Vec<TcpStream> = (0..8).map(|_| TcpStream::connect(tracker.http[0]).unwrap()).collect();
+    // A connection enters the backlog with its first byte.
+    idle.iter().for_each(|mut stream| std::io::Write::write_all(&mut stream, b"G").unwrap());
 
     for port in 1..=5 {
         tracker.signal(Signal::STOP);

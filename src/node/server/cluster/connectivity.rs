@@ -24,6 +24,8 @@ const FAULT_DELAY: Duration = Duration::from_secs(10);
 /// Silence on all inbound links after which this node is unreachable. Shorter than the isolation timeout of readiness,
 /// so that the other one of two nodes stays ready.
 const INBOUND_TIMEOUT: Duration = Duration::from_secs(7);
+/// Replication lag, in seconds, from which a lack of progress is a fault.
+const STALL_LAG: f64 = 10.0;
 /// Maximum number of faults reported at a time.
 const MAX_FAULTS: usize = 16;
 
@@ -56,11 +58,17 @@ enum Fault {
     NoInbound { node: NodeId, addr: SocketAddr },
     #[error("{0} responds to RPCs, but its gossip is not arriving: open the UDP port of cluster.gossip_listen")]
     NoGossip(NodeId),
+    #[error(
+        "{0} responds to pings, but replication to it is stalled: check for an MTU black hole, which \
+         net.ipv4.tcp_mtu_probing=1 works around, and for a saturated link"
+    )]
+    Stalled(NodeId),
 }
 
 /// Publishes and logs the node's connectivity, and tells the manager when its copies receive no deltas.
 pub(super) async fn watch(me: NodeDescriptor, view: Arc<ClusterView>, manager: ActorRef<ManagerMessage>) {
     let (mut inbound, mut faults) = (InboundMonitor::default(), LastingFaults::default());
+    let mut previous = view.status.now.load_full();
     for check in (0..CHECKS_PER_DIAGNOSIS).cycle() {
         sleep(CHECK_INTERVAL).await;
         let status = view.status.now.load_full();
@@ -72,13 +80,28 @@ pub(super) async fn watch(me: NodeDescriptor, view: Arc<ClusterView>, manager: A
             let _ = manager.cast(ManagerMessage::Unreachable(unreachable));
         }
         if check == 0 {
-            faults.update(diagnose(&me, &view, &status, unreachable));
+            let stalled = stalled(&previous, &status).map(|node| (node.clone(), Fault::Stalled(node)));
+            // Any other fault of a node is the cause of its stall, and replaces it.
+            faults.update(stalled.chain(diagnose(&me, &view, &status, unreachable)).collect());
+            previous = status;
         }
         if changed || check == 0 {
             let unreachable = unreachable.then(|| Fault::Unreachable(me.link).to_string());
             view.connectivity.store(Arc::new(Connectivity { unreachable, faults: faults.reported.clone() }));
         }
     }
+}
+
+/// Returns the reachable nodes whose oldest unacknowledged delta has not changed since the previous diagnosis.
+fn stalled(previous: &ManagerStatus, status: &ManagerStatus) -> impl Iterator<Item = NodeId> {
+    // The status is published at the manager's ticks, so the lag grows by slightly more or less than the interval.
+    let min_growth = 0.75 * (CHECK_INTERVAL * CHECKS_PER_DIAGNOSIS).as_secs_f64();
+    let is_stalled = move |member: &&MemberStatus| {
+        let before = previous.members.iter().find(|it| it.id == member.id).and_then(|it| it.lag_seconds);
+        let lags = before.zip(member.lag_seconds).filter(|_| member.state == MemberState::Up);
+        lags.is_some_and(|(before, lag)| lag >= STALL_LAG && lag - before >= min_growth)
+    };
+    status.members.iter().filter(is_stalled).map(|member| NodeId::from(member.id.as_str()))
 }
 
 /// The live nodes that hold partitions.
