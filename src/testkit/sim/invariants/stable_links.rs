@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidings_api::MemberState;
+use tidings_cluster::link::LinkLimits;
 
+use crate::sim::faults::REPAIR_PERIOD;
 use crate::sim::plan::Event;
 use crate::sim::{NodeState, World};
 
@@ -38,6 +40,9 @@ pub fn check(world: &World, history: &mut History) {
             if node.region == other.region && world.plan.has_slowdown(now.saturating_sub(RECOVERY_PERIOD), now) {
                 continue;
             }
+            if may_close_dead_connection(world, [node, other]) {
+                continue;
+            }
             world.checked(NAME);
             let problem = match observe(node, to, other) {
                 Ok(now) => {
@@ -52,6 +57,14 @@ pub fn check(world: &World, history: &mut History) {
             }
         }
     }
+}
+
+/// turmoil does not retransmit, so even a brief cut kills the connections that sent during it. A distant link waits
+/// for retransmissions for longer than the repair period before it replaces such a connection.
+fn may_close_dead_connection(world: &World, [a, b]: [&NodeState; 2]) -> bool {
+    let (now, limits) = (world.now(), LinkLimits::default());
+    let since = now.saturating_sub(limits.inbound_idle_timeout + limits.idle_timeout - REPAIR_PERIOD);
+    a.region != b.region && [a, b].iter().any(|node| world.faults.lock().net(node.region, since, now))
 }
 
 fn is_undisturbed(world: &World, at: usize, node: &NodeState) -> bool {
