@@ -20,7 +20,8 @@ fn owner_panic_is_isolated_and_counted() {
     let owner_of = |number| router.owners().owner_of_swarm(router.owners().hash(&InfoHash(swarm(number).info_hash)));
     (0..64).for_each(|number| _ = client.announce(&swarm(number)));
 
-    let visit = router.visit_owner(OwnerIndex(0), |_, _| -> () { panic!("injected panic") });
+    // Bypasses the panic hook: with RUST_BACKTRACE set, it would block the serving thread while it resolves symbols.
+    let visit = router.visit_owner(OwnerIndex(0), |_, _| -> () { std::panic::resume_unwind(Box::new("injected")) });
     assert!(node.runtime.block_on(visit).is_err());
 
     // The others still have their peers.
