@@ -19,10 +19,26 @@ const RESUME_WINDOW: Duration = Duration::from_millis(1_000 + 60);
 /// Time for which a slowdown affects the measured round trip: the last delayed pong, then the next ping.
 const REMEASURE_PERIOD: Duration = Duration::from_secs(2);
 
+/// Returns the earliest time at which a slowdown may still determine the round trip to `node`. A link is remeasured
+/// only while the node responds, so a fault that follows a slowdown preserves the slow measurement.
+fn measured_since(world: &World, node: usize, region: usize) -> Duration {
+    let faults = world.faults.lock();
+    let last_crash = faults.crashes.iter().rfind(|crash| crash.node == node);
+    let is_down = world.nodes.lock()[&node].running.is_none();
+    let last_seen = last_crash.filter(|_| is_down).map_or(world.now(), |crash| crash.at);
+    let in_region = faults.net.iter().rev().filter(|fault| fault.regions[region]);
+    in_region.fold(last_seen.saturating_sub(REMEASURE_PERIOD), |since, fault| match fault.until {
+        Some(until) if until < since => since,
+        _ => since.min(fault.from.saturating_sub(REMEASURE_PERIOD)),
+    })
+}
+
 /// Records that a node is forwarding a request.
 pub fn record_forward(world: &World, from: usize, to: usize) {
-    let (mut nodes, now) = (world.nodes.lock(), world.now());
-    if nodes[&from].region == nodes[&to].region && !world.plan.has_slowdown(now.saturating_sub(REMEASURE_PERIOD), now) {
+    let (region, now) = (world.nodes.lock()[&to].region, world.now());
+    let is_slowed = world.plan.has_slowdown(measured_since(world, to, region), now);
+    let mut nodes = world.nodes.lock();
+    if nodes[&from].region == region && !is_slowed {
         return;
     }
     let node = nodes.get_mut(&from).expect("registered");
