@@ -356,6 +356,16 @@ impl Plan {
             })
     }
 
+    /// Whether two clocks, each within [`MAX_SKEW`] of true time, are further apart than that between two times.
+    pub fn has_opposed_clocks(&self, from: Duration, to: Duration) -> bool {
+        let offsets = self.events.iter().filter_map(|&(at, event)| match event {
+            Event::Clock { node, millis, time } if at <= to && at + time >= from => Some((node, millis)),
+            _ => None,
+        });
+        let is_opposed = |(a, b): (i64, i64)| Duration::from_millis(a.abs_diff(b)) + secs(1) > MAX_SKEW;
+        offsets.clone().any(|(node, a)| offsets.clone().any(|(other, b)| node != other && is_opposed((a, b))))
+    }
+
     /// Whether skew beyond [`MAX_SKEW`] can affect records between two times. Such records remain for up to a TTL.
     pub fn has_excess_skew(&self, from: Duration, to: Duration) -> bool {
         self.profile == Profile::Clocks && self.has_skew(from.saturating_sub(secs(TTL.into())), to)

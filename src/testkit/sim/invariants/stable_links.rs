@@ -77,6 +77,7 @@ fn is_undisturbed(world: &World, at: usize, node: &NodeState) -> bool {
         && !node.is_excluded()
         && !world.faults.lock().net(node.region, now, now)
         && !world.plan.has_excess_skew(now, now)
+        && !world.plan.has_opposed_clocks(now.saturating_sub(CONNECT_PERIOD), now)
         && !world.plan.events.iter().any(disturbs)
 }
 
