@@ -36,8 +36,8 @@ pub(super) struct Inbound {
     handshakes: Arc<HandshakeLimiter>,
     /// Established connections, at most one per node, class and index.
     established: Mutex<HashMap<(NodeId, Class, u8), InboundConnection>>,
-    /// Nodes that this node maintains links to.
-    members: ArcSwap<HashSet<NodeId>>,
+    /// Nodes that this node maintains links to, with their current incarnations.
+    members: ArcSwap<HashMap<NodeId, u64>>,
     connections: AtomicUsize,
     over_limit: AtomicU64,
     refused: AtomicU64,
@@ -75,7 +75,7 @@ impl Inbound {
     /// Sets the members, which are admitted even when non-members have exhausted the limits.
     pub(super) fn set_members(&self, members: &[RemoteNode]) {
         self.handshakes.set_members(members.iter().map(|member| member.addr.ip()));
-        self.members.store(Arc::new(members.iter().map(|member| member.id.clone()).collect()));
+        self.members.store(Arc::new(members.iter().map(|member| (member.id.clone(), member.incarnation)).collect()));
     }
 
     pub(super) fn nodes(&self) -> HashSet<NodeId> {
@@ -172,7 +172,9 @@ impl Inbound {
         let key = (NodeId::from(node.as_str()), opening.class, opening.index);
         let mut established = self.established.lock();
         if let Some(before) = established.get(&key) {
-            if before.incarnation > *incarnation {
+            // A node that restarts after its clock was set back has a lower incarnation than its half-open connections.
+            let is_current = self.members.load().get(&key.0) == Some(incarnation);
+            if before.incarnation > *incarnation && !is_current {
                 return Err(Mismatch::Superseded(node.clone()));
             }
             before.task.abort();
@@ -183,8 +185,8 @@ impl Inbound {
             return Err(Mismatch::TooManyExtra);
         } else if established.len() >= self.shared.limits.max_inbound {
             let members = self.members.load();
-            let non_member = || established.keys().find(|(id, ..)| !members.contains(id)).cloned();
-            let Some(non_member) = members.contains(&key.0).then(non_member).flatten() else {
+            let non_member = || established.keys().find(|(id, ..)| !members.contains_key(id)).cloned();
+            let Some(non_member) = members.contains_key(&key.0).then(non_member).flatten() else {
                 self.over_limit.fetch_add(1, Relaxed);
                 return Err(Mismatch::TooMany);
             };
