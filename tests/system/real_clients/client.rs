@@ -10,7 +10,7 @@ use tidings_testkit::torrent_clients::{aria2_options, rpc_port, transmission_set
 use super::process::Process;
 
 /// Debian's Python, which finds Debian's libtorrent.
-const PYTHON: &str = "/usr/bin/python3";
+pub const PYTHON: &str = "/usr/bin/python3";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Client {

@@ -8,6 +8,7 @@ mod floating;
 mod namespace;
 mod paths;
 mod process;
+mod seedbox;
 mod tracker;
 
 use std::net::IpAddr;

@@ -1,0 +1,88 @@
+//! A seedbox starts and stops thousands of torrents at once, under the default rate limits.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tidings_testkit::binary::binary;
+use tidings_testkit::figures::Figures;
+use tidings_testkit::tracker::TrackerProcess;
+
+use super::client::PYTHON;
+use super::process::{Process, wait_until};
+
+const TORRENTS: u32 = 5_000;
+const TIME_LIMIT: Duration = Duration::from_secs(60);
+/// Python with libtorrent 2.1, from `tests/setup clients`.
+const PYTHON_LIBTORRENT_2_1: &str = "libtorrent_python";
+
+#[test]
+#[ignore = "needs libtorrent"]
+fn debian_libtorrent_over_http() {
+    start_and_stop(PYTHON, "http", false);
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn over_http() {
+    start_and_stop(PYTHON_LIBTORRENT_2_1, "http", false);
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn over_udp() {
+    start_and_stop(PYTHON_LIBTORRENT_2_1, "udp", false);
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn over_udp_in_emergency_mode() {
+    start_and_stop(PYTHON_LIBTORRENT_2_1, "udp", true);
+}
+
+fn start_and_stop(python: &str, scheme: &str, emergency: bool) {
+    let directory = tempfile::tempdir().unwrap();
+    let token = directory.path().join("admin-token");
+    let settings = ["rate_limit.exempt_networks=[]".into(), format!("admin.token_file={}", token.display())];
+    let tracker = TrackerProcess::start(&settings);
+    if emergency {
+        start_emergency_mode(&tracker, &token);
+    }
+    let address = if scheme == "udp" { tracker.udp[0] } else { tracker.http[0] };
+    let mut command = Command::new(python);
+    command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/real_clients/seedbox.py"));
+    command.arg(format!("{scheme}://{address}/announce")).arg(TORRENTS.to_string()).arg(directory.path());
+    let client = Process::start("seedbox", command, directory.path());
+
+    let mut figures = Figures::default();
+    check_peers(&mut figures, &tracker, "peers after the start", TORRENTS);
+    let has_all_replies = || client.output().contains(&format!("acknowledged {TORRENTS}\n"));
+    wait_until("the client has all replies; UDP needs net.core.rmem_max of 4 MiB", has_all_replies, &[&client]);
+    figures.note("client", client.output().lines().next().unwrap());
+    client.signal(Signal::TERM);
+    check_peers(&mut figures, &tracker, "peers after the stop", 0);
+    figures.assert_passed();
+}
+
+fn start_emergency_mode(tracker: &TrackerProcess, token: &Path) {
+    let mut command = Command::new(binary());
+    command.args(["emergency", "start", "--for", "10m", "--reason", "a test", "--admin", &tracker.admin.to_string()]);
+    assert!(command.arg("--token-file").arg(token).output().unwrap().status.success());
+    assert_eq!(tracker.metrics().sum("tidings_emergency_mode", &[]), 1.0);
+}
+
+/// Checks that the tracker has `expected` peers within [`TIME_LIMIT`].
+fn check_peers(figures: &mut Figures, tracker: &TrackerProcess, name: &str, expected: u32) {
+    let start = Instant::now();
+    let peers = loop {
+        let peers = tracker.metrics().sum("tidings_peers", &[]) as u32;
+        if peers == expected || start.elapsed() >= TIME_LIMIT {
+            break peers;
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    };
+    let (value, bound) =
+        (format!("{peers} after {:.1?}", start.elapsed()), format!("{expected} within {TIME_LIMIT:?}"));
+    figures.check(name, value, bound, peers == expected);
+}
