@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -47,6 +47,12 @@ pub(super) struct Protocols {
     tls: Option<TlsAcceptor>,
 }
 
+/// Creates a large future on the heap, without enlarging the caller's stack frame.
+#[inline(never)]
+fn boxed<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::pin(create())
+}
+
 impl Protocols {
     pub(super) fn new(context: Arc<HttpContext>, pauses: Arc<Pauses>) -> Self {
         let head = context.options.max_header_bytes;
@@ -75,6 +81,9 @@ impl Protocols {
     }
 
     /// Serves `stream` until it closes, times out or the node stops. `remote` is `None` on a Unix socket.
+    ///
+    /// TLS and HTTP/2 are boxed. Spawning copies this future several times, which took a tenth of the CPU time per
+    /// connection while it had room for their state.
     pub(super) async fn run(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -115,17 +124,28 @@ impl Protocols {
         }
         let stream = Paced::new(stream);
         match (first, &self.tls) {
-            (TLS_HANDSHAKE, Some(tls)) => match timeout_at(deadline, tls.accept(stream)).await {
-                Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
-                    self.auto_detect(stream, session, shutdown).await;
-                }
-                Ok(Ok(stream)) => self.http1(stream, session, shutdown).await,
-                Ok(Err(_)) | Err(_) => {
-                    self.context.metrics.tls_handshake_failures.fetch_add(1, Relaxed);
-                }
-            },
-            (HTTP_2_PREFACE, _) => self.auto_detect(stream, session, shutdown).await,
+            (TLS_HANDSHAKE, Some(tls)) => boxed(move || self.tls(tls, stream, deadline, session, shutdown)).await,
+            (HTTP_2_PREFACE, _) => boxed(move || self.auto_detect(stream, session, shutdown)).await,
             _ => self.http1(stream, session, shutdown).await,
+        }
+    }
+
+    async fn tls<S>(
+        &self,
+        tls: &TlsAcceptor,
+        stream: S,
+        deadline: Instant,
+        session: Arc<Session>,
+        shutdown: CancellationToken,
+    ) where
+        S: AsyncRead + AsyncWrite + Unpin + 'static,
+    {
+        match timeout_at(deadline, tls.accept(stream)).await {
+            Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
+                self.auto_detect(stream, session, shutdown).await;
+            }
+            Ok(Ok(stream)) => self.http1(stream, session, shutdown).await,
+            Ok(Err(_)) | Err(_) => _ = self.context.metrics.tls_handshake_failures.fetch_add(1, Relaxed),
         }
     }
 
@@ -164,7 +184,7 @@ impl Protocols {
     {
         let handler = session.clone();
         let service = service_fn(move |request| handler.clone().handle(request));
-        let connection = self.http1.serve_connection(TokioIo::new(RepairedStream::new(stream)), service);
+        let connection = pin!(self.http1.serve_connection(TokioIo::new(RepairedStream::new(stream)), service));
         let error = self.drive(connection, &session, shutdown).await;
         if error.is_some_and(|error| error.is_parse()) {
             self.context.metrics.connections_malformed.fetch_add(1, Relaxed);
@@ -177,7 +197,7 @@ impl Protocols {
     {
         let handler = session.clone();
         let service = service_fn(move |request| handler.clone().handle(request));
-        let connection = self.auto_detect.serve_connection(TokioIo::new(stream), service);
+        let connection = pin!(self.auto_detect.serve_connection(TokioIo::new(stream), service));
         if self.drive(connection, &session, shutdown).await.is_some() {
             self.context.metrics.connections_malformed.fetch_add(1, Relaxed);
         }
@@ -197,11 +217,10 @@ impl Protocols {
     /// Drives `connection` to completion and returns its error, if any.
     async fn drive<C: GracefulConnection>(
         &self,
-        connection: C,
+        mut connection: Pin<&mut C>,
         session: &Session,
         shutdown: CancellationToken,
     ) -> Option<C::Error> {
-        let mut connection = pin!(connection);
         let mut deadline = pin!(sleep_until(self.deadline(session)));
         let mut stop = pin!(shutdown.cancelled());
         let mut stopping = false;

@@ -46,6 +46,8 @@ struct Connection {
 
 /// A connection's share of the limits, released on drop.
 pub(super) struct Slot {
+    /// Whether this connection has reached a limit, so that the next one may cause an eviction.
+    pub is_last: bool,
     connections: Arc<Connections>,
     connection: Arc<Connection>,
     metrics: Arc<HttpMetrics>,
@@ -78,7 +80,9 @@ impl Connections {
         open.insert(connection.clone());
         metrics.connections_open.fetch_add(1, Relaxed);
         metrics.connections_accepted.fetch_add(1, Relaxed);
-        Some(Slot { connections: self.clone(), connection, metrics: metrics.clone() })
+        let own = address.and_then(|address| open.by_client.get(&address)).map_or(0, Vec::len);
+        let is_last = open.by_use.len() >= self.max || own >= self.max_per_client;
+        Some(Slot { is_last, connections: self.clone(), connection, metrics: metrics.clone() })
     }
 }
 

@@ -47,6 +47,8 @@ use crate::net::yield_once;
 
 /// Grace period for in-flight requests at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum connections accepted in a row. Their announces then reach an owner together, while its code is in the cache.
+const ACCEPT_BATCH: usize = 16;
 
 /// A bound listening socket.
 pub enum HttpListener {
@@ -99,7 +101,7 @@ async fn accept_loop(
     // Every poll of a connection locks its token, so threads must not share one.
     let shutdown = shutdown.child_token();
     let protocols = Arc::new(Protocols::new(context.clone(), pauses));
-    let mut connections = JoinSet::new();
+    let (mut connections, mut batch) = (JoinSet::new(), 0);
     loop {
         let (stream, remote) = tokio::select! {
             accepted = accept_with_backoff(|| accept(&listener, &context.metrics)) => accepted,
@@ -115,12 +117,17 @@ async fn accept_loop(
             continue;
         };
         let (protocols, stop, registration) = (protocols.clone(), shutdown.clone(), slot.registration());
+        let is_full = slot.is_last;
         let task = connections.spawn(async move {
             protocols.run(stream, remote, slot.activity(), stop).await;
         });
         registration.set(task);
-        // Lets an evicted connection close its descriptor before another one is accepted.
-        yield_once().await;
+        // At a limit, an evicted connection must close its descriptor before another one is accepted.
+        batch += 1;
+        if batch == ACCEPT_BATCH || is_full {
+            batch = 0;
+            yield_once().await;
+        }
     }
     drop(listener);
     let drained = async {
