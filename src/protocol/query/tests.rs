@@ -210,7 +210,7 @@ proptest! {
 proptest! {
     #[test]
     fn decoding_matches_percent_encoding_crate(text in "(%[0-9a-fA-F]{2}|%[0-9a-gG%]?|[ -~\\x80]){14,24}") {
-        let expected = <[u8; 20]>::try_from(percent_decode(text.as_bytes()).collect::<Vec<u8>>()).ok();
+        let expected = <[u8; 20]>::try_from(percent_decode(text.replace('+', " ").as_bytes()).collect::<Vec<u8>>()).ok();
         prop_assert_eq!(parse_info_hash(text.as_bytes()).ok(), expected.map(InfoHash));
     }
 }
