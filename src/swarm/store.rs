@@ -164,7 +164,8 @@ impl<F: AddressFamily> Store<F> {
         }
         let before = if role == Role::Stopped { known.filter(|record| !record.expired(now, self.ttl)) } else { alive };
         let counted = before.is_some_and(|old| old.stamp.counted());
-        let completes = role == Role::Seeder && !counted && alive.is_some_and(|old| old.role() != Role::Seeder);
+        // A client that exits when it finishes, as aria2 1.37 can, reports the download only with `stopped`.
+        let completes = announce.seeder && !counted && alive.is_some_and(|old| old.role() != Role::Seeder);
         // Partial seeds send `paused` with every announce (BEP 21), so that is a renewal too.
         let renews = matches!(announce.event, Event::None | Event::Paused);
         let unchanged = alive.filter(|old| renews && old.role() == role && !old.renewal_due(now, time, self.ttl));

@@ -60,7 +60,7 @@ impl Model {
         }
         let swarm = self.swarms.entry(swarm).or_default();
         let mut counted = alive.is_some_and(|old| old.stamp.counted());
-        if role == Role::Seeder && !counted && alive.is_some_and(|old| old.stamp.role() != Role::Seeder) {
+        if seeder && !counted && alive.is_some_and(|old| old.stamp.role() != Role::Seeder) {
             swarm.completed += 1;
             counted = true;
         }

@@ -66,6 +66,10 @@ fn trap_22_completed_is_counted_once() {
         // `completed` with bytes left does not count.
         tracker.leecher(0, 4);
         assert_eq!(tracker.announce(0, 4, Event::Completed, false, 0).0.completed, 2);
+        // A leecher may finish and stop at once. A retransmission or an unknown peer adds nothing.
+        for number in [4, 4, 5] {
+            assert_eq!(tracker.announce(0, number, Event::Stopped, true, 0).0.completed, 3);
+        }
     }
 }
 
