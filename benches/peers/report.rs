@@ -205,7 +205,11 @@ fn problems(rows: &Rows) -> String {
     let mut text = String::new();
     for row in &rows.0 {
         let errors: f64 = row.samples.iter().map(|sample| sample.errors).sum();
-        if errors >= 1.0 {
+        if errors >= 1.0 && row.subject == Subject::Opentracker {
+            text += &format!(
+                "\nwrk counted {errors:.0} errors for opentracker, which closes each connection without `Connection: close`.\n"
+            );
+        } else if errors >= 1.0 {
             text += &format!("\n{} returned {errors:.0} errors.\n", row.subject);
         }
         let unfilled = row.samples.iter().filter(|sample| !sample.filled).count();

@@ -47,11 +47,11 @@ impl Server {
             if subject.is_wildcard() { SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, address.port()) } else { address };
         let (program, args) = match subject {
             Subject::Aquatic | Subject::AquaticWildcard => aquatic(tools, transport, bind)?,
-            Subject::Tidings | Subject::TidingsWildcard => (tools.tidings.clone(), tidings_args(transport, bind)?),
+            Subject::Tidings | Subject::TidingsWildcard => (tools.tidings.clone(), tidings_args(transport, bind)),
             Subject::Reference => {
-                (tools.reference.clone().context("--reference is not set")?, tidings_args(transport, bind)?)
+                (tools.reference.clone().context("--reference is not set")?, tidings_args(transport, bind))
             }
-            Subject::TidingsTls => (tools.tidings.clone(), [tidings_args(transport, bind)?, tls_args(tools)?].concat()),
+            Subject::TidingsTls => (tools.tidings.clone(), [tidings_args(transport, bind), tls_args(tools)?].concat()),
             Subject::Opentracker => ("opentracker".into(), opentracker_args(bind)),
             Subject::Bare | Subject::BareWildcard => (tools.bench.clone(), bare_args(bare, bind)),
         };
@@ -120,7 +120,7 @@ fn aquatic(tools: &Tools, transport: Transport, bind: SocketAddrV4) -> Result<(P
     Ok((program, vec!["-c".to_owned(), path.display().to_string()]))
 }
 
-fn tidings_args(transport: Transport, bind: SocketAddrV4) -> Result<Vec<String>> {
+fn tidings_args(transport: Transport, bind: SocketAddrV4) -> Vec<String> {
     let (on, off) = match transport {
         Transport::Udp => ("udp", "http"),
         Transport::Http => ("http", "udp"),
@@ -129,13 +129,13 @@ fn tidings_args(transport: Transport, bind: SocketAddrV4) -> Result<Vec<String>>
         format!("announce.{on}_listen=[\"{bind}\"]"),
         format!("announce.{off}_listen=[]"),
         "announce.threads=1".to_owned(),
-        format!("admin.listen=\"127.0.0.1:{}\"", free_port(Transport::Http)?),
+        "admin.listen=127.0.0.1:0".to_owned(),
         // All load comes from one host, which the default limit would cap at 2 % of the node's capacity.
         "limits.max_peers_per_host=1000000000".to_owned(),
     ];
     let mut args = vec!["serve".to_owned()];
     args.extend(settings.into_iter().flat_map(|setting| ["--set".to_owned(), setting]));
-    Ok(args)
+    args
 }
 
 /// Writes a self-signed ECDSA P-256 certificate.
