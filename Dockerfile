@@ -1,6 +1,6 @@
 # An image that contains only the static binary, and a keepalived image for docker-compose.yml.
 #
-# docker/build builds both from files on the host and pulls no image. To build from upstream images instead:
+# deploy/docker/build builds both from files on the host and pulls no image. To build from upstream images instead:
 #
 #   docker build --target upstream -t tidings .
 #   docker build --target keepalived-upstream -t tidings-keepalived .
@@ -14,11 +14,11 @@ USER 65532:65532
 EXPOSE 6969/tcp 6969/udp
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
-    CMD ["/usr/bin/tidings", "probe", "--target", "udp://127.0.0.1:6969", "--quiet"]
+    CMD ["/usr/bin/tidings", "probe", "--target", "udp://127.0.0.1:6969", "--health", "--quiet"]
 ENTRYPOINT ["/usr/bin/tidings"]
 CMD ["serve"]
 
-# Uses the files that docker/build writes to target/image/.
+# Uses the files that deploy/docker/build writes to target/image/.
 FROM base AS prebuilt
 COPY tidings /usr/bin/tidings
 # Empty mount points, from which volumes inherit their owner.
@@ -33,7 +33,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends keepalived wget
 FROM ${RUST_IMAGE} AS build
 WORKDIR /src
 COPY . .
-RUN docker/build --files
+RUN deploy/docker/build --files
 
 FROM base AS upstream
 COPY --from=build /src/target/image/tidings /usr/bin/tidings

@@ -1,6 +1,6 @@
 # Six nodes in three regions, on one machine. See docs/guide/containers.md.
 #
-#   docker/build && docker-compose up -d
+#   deploy/docker/build && docker-compose up -d
 #
 # Each region has a network for its clients and announces. Cluster traffic and the admin API use only the backbone.
 # The announce addresses 10.83.1.10 (eu), 10.83.2.20 (us) and 10.83.3.30 (ap) float between the nodes of their region.
@@ -29,7 +29,7 @@ x-settings: &settings
 
 x-node: &node
   image: ${CLUSTER_IMAGE:-tidings}
-  command: [serve, --config, /etc/tidings.toml]
+  command: [serve, --config, /etc/tidings/tidings.toml]
   depends_on:
     keys:
       condition: service_completed_successfully
@@ -37,7 +37,7 @@ x-node: &node
   # Covers node.shutdown_delay, cluster.leave_timeout, draining HTTP requests and the final snapshot.
   stop_grace_period: 60s
   healthcheck:
-    test: [CMD, /usr/bin/tidings, probe, --target, "udp://127.0.0.1:6969", --quiet]
+    test: [CMD, /usr/bin/tidings, probe, --target, "udp://127.0.0.1:6969", --health, --quiet]
     interval: 10s
     timeout: 5s
     retries: 3
@@ -58,7 +58,7 @@ x-keepalived: &keepalived
   image: ${CLUSTER_IMAGE:-tidings}-keepalived
   entrypoint: [/bin/sh, /entrypoint]
   volumes:
-    - ./docker/keepalived-entrypoint:/entrypoint:ro
+    - ./deploy/docker/keepalived-entrypoint:/entrypoint:ro
     - ./cluster-configs/keepalived.conf:/etc/keepalived.conf:ro
   restart: unless-stopped
   read_only: true
@@ -92,7 +92,7 @@ services:
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
-    # A new volume inherits the owner of its directory in the image. docker/build creates one per node.
+    # A new volume inherits the owner of its directory in the image. deploy/docker/build creates one per node.
     volumes:
       - keys:/all-keys
       - eu-1-keys:/all-keys/eu-1
@@ -111,7 +111,7 @@ services:
       TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.11:7071
       TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.11:7072
       TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.11:7070
-    volumes: ["./cluster-configs/eu-1.toml:/etc/tidings.toml:ro", "eu-1-keys:/keys:ro", "eu-1:/data"]
+    volumes: ["./cluster-configs/eu-1.toml:/etc/tidings/tidings.toml:ro", "eu-1-keys:/keys:ro", "eu-1:/data"]
 
   eu-1-keepalived:
     <<: *keepalived
@@ -132,7 +132,7 @@ services:
       TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.12:7071
       TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.12:7072
       TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.12:7070
-    volumes: ["./cluster-configs/eu-2.toml:/etc/tidings.toml:ro", "eu-2-keys:/keys:ro", "eu-2:/data"]
+    volumes: ["./cluster-configs/eu-2.toml:/etc/tidings/tidings.toml:ro", "eu-2-keys:/keys:ro", "eu-2:/data"]
 
   eu-2-keepalived:
     <<: *keepalived
@@ -153,7 +153,7 @@ services:
       TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.21:7071
       TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.21:7072
       TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.21:7070
-    volumes: ["./cluster-configs/us-1.toml:/etc/tidings.toml:ro", "us-1-keys:/keys:ro", "us-1:/data"]
+    volumes: ["./cluster-configs/us-1.toml:/etc/tidings/tidings.toml:ro", "us-1-keys:/keys:ro", "us-1:/data"]
 
   us-1-keepalived:
     <<: *keepalived
@@ -174,7 +174,7 @@ services:
       TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.22:7071
       TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.22:7072
       TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.22:7070
-    volumes: ["./cluster-configs/us-2.toml:/etc/tidings.toml:ro", "us-2-keys:/keys:ro", "us-2:/data"]
+    volumes: ["./cluster-configs/us-2.toml:/etc/tidings/tidings.toml:ro", "us-2-keys:/keys:ro", "us-2:/data"]
 
   us-2-keepalived:
     <<: *keepalived
@@ -195,7 +195,7 @@ services:
       TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.31:7071
       TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.31:7072
       TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.31:7070
-    volumes: ["./cluster-configs/ap-1.toml:/etc/tidings.toml:ro", "ap-1-keys:/keys:ro", "ap-1:/data"]
+    volumes: ["./cluster-configs/ap-1.toml:/etc/tidings/tidings.toml:ro", "ap-1-keys:/keys:ro", "ap-1:/data"]
 
   ap-1-keepalived:
     <<: *keepalived
@@ -216,7 +216,7 @@ services:
       TIDINGS_CLUSTER__GOSSIP_LISTEN: ${CLUSTER_NET:-10.83}.0.32:7071
       TIDINGS_CLUSTER__RPC_LISTEN: ${CLUSTER_NET:-10.83}.0.32:7072
       TIDINGS_ADMIN__LISTEN: ${CLUSTER_NET:-10.83}.0.32:7070
-    volumes: ["./cluster-configs/ap-2.toml:/etc/tidings.toml:ro", "ap-2-keys:/keys:ro", "ap-2:/data"]
+    volumes: ["./cluster-configs/ap-2.toml:/etc/tidings/tidings.toml:ro", "ap-2-keys:/keys:ro", "ap-2:/data"]
 
   ap-2-keepalived:
     <<: *keepalived
@@ -243,8 +243,9 @@ services:
     container_name: ${CLUSTER_NAME:-tidings}-prometheus
     command: [--config.file=/etc/prometheus/prometheus.yml, --storage.tsdb.retention.time=31d, --enable-feature=exemplar-storage]
     volumes:
-      - ./docker/observability/prometheus.yml:/etc/prometheus/prometheus.yml:ro
-      - ./docker/observability/tidings.rules.yml:/etc/prometheus/tidings.rules.yml:ro
+      - ./deploy/observability/prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ./deploy/observability/tidings.rules.yml:/etc/prometheus/tidings.rules.yml:ro
+      - ./deploy/observability/targets:/etc/prometheus/targets:ro
       - prometheus:/prometheus
     ports: ["127.0.0.1:9090:9090"]
     networks: [backbone, observability]
@@ -254,7 +255,7 @@ services:
     image: prom/alertmanager:v0.27.0
     container_name: ${CLUSTER_NAME:-tidings}-alertmanager
     command: [--config.file=/etc/alertmanager.yml, --storage.path=/alertmanager]
-    volumes: ["./docker/observability/alertmanager.yml:/etc/alertmanager.yml:ro"]
+    volumes: ["./deploy/observability/alertmanager.yml:/etc/alertmanager.yml:ro"]
     ports: ["127.0.0.1:9093:9093"]
     networks: [observability]
 
@@ -264,9 +265,9 @@ services:
     container_name: ${CLUSTER_NAME:-tidings}-grafana
     environment: {GF_AUTH_ANONYMOUS_ENABLED: "true"}
     volumes:
-      - ./docker/observability/grafana/datasource.yml:/etc/grafana/provisioning/datasources/tidings.yml:ro
-      - ./docker/observability/grafana/dashboards.yml:/etc/grafana/provisioning/dashboards/tidings.yml:ro
-      - ./docker/observability/dashboards:/var/lib/grafana/dashboards:ro
+      - ./deploy/observability/grafana/datasource.yml:/etc/grafana/provisioning/datasources/tidings.yml:ro
+      - ./deploy/observability/grafana/dashboards.yml:/etc/grafana/provisioning/dashboards/tidings.yml:ro
+      - ./deploy/observability/dashboards:/var/lib/grafana/dashboards:ro
     ports: ["127.0.0.1:3000:3000"]
     networks: [observability]
 

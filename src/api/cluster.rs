@@ -26,6 +26,9 @@ pub struct ClusterStatus {
     pub busiest_client: Option<BusyClient>,
     /// Capacity limits that the reporting node has reached: `swarms`, `peers` or both.
     pub limits_reached: Vec<String>,
+    /// Time until emergency mode expires; 0 if inactive.
+    #[serde(default)]
+    pub emergency_seconds: u64,
     /// Membership and placement; absent on a standalone node.
     #[serde(flatten)]
     #[schema(schema_with = all_or_none)]

@@ -152,6 +152,9 @@ pub struct LinkSummary {
     pub p95_millis: Option<f64>,
     /// Fraction of pings lost, from 0 to 1.
     pub loss_ratio: Option<f64>,
+    /// Age of the oldest change that the remote node has not acknowledged.
+    #[serde(default)]
+    pub lag_seconds: Option<f64>,
     /// Offset of the remote clock, positive if ahead; null if the node was not seen in the last minute.
     pub skew_seconds: Option<f64>,
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::Subcommand;
 use indicatif::ProgressIterator;
-use tidings_api::{AclAction, AclName, AclRequest, AclResponse, MAX_ACL_PAGE};
+use tidings_api::{AclAction, AclName, AclRequest, AclResponse, MAX_ACL_PAGE, NodeReport};
 use tidings_node::access::{first_field, read_list, read_networks, without_comment};
 use tidings_node::metadata::MAX_CHANGE_ROWS;
 use tidings_node::tables::acl::normalize_entry;
@@ -181,7 +181,9 @@ impl EditArgs {
         for entry in &entries {
             normalize_entry(list, entry).map_err(|error| Failure::Settings(anyhow!(error)))?;
         }
-        report(&send(node, list, &options.request(action, entries, None))?, action, options.json)
+        report(&send(node, list, &options.request(action, entries, None))?, action, options.json)?;
+        warn_if_volatile(node);
+        Ok(())
     }
 }
 
@@ -217,7 +219,9 @@ impl Import {
             })?;
             total = AclResponse { changed: total.changed + done.changed, ..done };
         }
-        report(&AclResponse { replacement: None, ..total }, last_action, options.json)
+        report(&AclResponse { replacement: None, ..total }, last_action, options.json)?;
+        warn_if_volatile(node);
+        Ok(())
     }
 }
 
@@ -250,6 +254,14 @@ fn read(list: AclName, file: &Path) -> Result<Vec<String>, Failure> {
 
 fn send(node: &AdminArgs, list: AclName, request: &AclRequest) -> Result<AclResponse, Failure> {
     node.call(async |client| client.clone().with_timeout(UPDATE_TIMEOUT).update_acl(list, request).await)
+}
+
+/// The change has been applied, so a failure of this query is not an error.
+fn warn_if_volatile(node: &AdminArgs) {
+    let report = node.call(async |client| client.get::<NodeReport>("/api/v1/node").await);
+    if let Ok(NodeReport { id, snapshots: None, .. }) = report {
+        eprintln!("warning: {id} has no node.data_dir; the lists are lost if all nodes without one restart together");
+    }
 }
 
 fn report(response: &AclResponse, action: AclAction, json: bool) -> Result<(), Failure> {

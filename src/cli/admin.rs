@@ -17,7 +17,7 @@ pub(super) struct AdminArgs {
     /// Admin API of the node: HOST:PORT, or an http:// or https:// URL
     #[arg(long, value_name = "ADDRESS", conflicts_with = "config", global = true)]
     pub admin: Option<String>,
-    /// Read the admin address and the token path from the node's settings file
+    /// Read the admin address and the token path from this settings file [default: /etc/tidings/tidings.toml]
     #[arg(long, value_name = "FILE", global = true)]
     pub config: Option<PathBuf>,
     /// File with the API token, required for changes and remote access (a copy of admin.token_file)
@@ -57,12 +57,12 @@ impl AdminArgs {
                 token_hint,
             });
         }
-        let settings = config::load(self.config.as_deref(), std::env::vars_os(), &[])?;
+        let settings = crate::settings::load(self.config.as_deref(), &[])?;
         let (address, hint) = self.address(&settings)?;
         // A token from the settings is only sent to that node. An unreadable one is not fatal: most reads need none.
         let (token, token_hint) = match (explicit, settings.admin_token_file().map(|file| Token::read(&file))) {
             (Some(token), _) | (None, Some(Ok(token))) => (Some(token), "the token does not match".to_owned()),
-            (None, Some(Err(error))) => (None, format!("{error}, or pass a file with --token-file")),
+            (None, Some(Err(error))) => (None, format!("{error}, run this as root, or pass --token-file")),
             (None, None) => (None, "pass that file with --token-file, or the node's settings with --config".to_owned()),
         };
         Ok(AdminTarget { client: ApiClient::new(&address, token), address, hint, token_hint })
@@ -74,7 +74,7 @@ impl AdminArgs {
                 "admin.listen is off on this node: select another with --admin HOST:PORT"
             )));
         };
-        let hint = match &self.config {
+        let hint = match crate::settings::file(self.config.as_deref()) {
             Some(file) => format!("check that the node with the settings in {} is running", file.display()),
             None => "start a node, or select a running one with --admin HOST:PORT or --config FILE".into(),
         };

@@ -4,13 +4,16 @@
 
 mod acl;
 mod admin;
+mod cluster;
 mod config;
 mod demo;
 mod descriptors;
 mod doctor;
 mod edge;
 mod emergency;
+mod enrollment;
 mod failure;
+mod generate;
 mod keys;
 mod load;
 mod output;
@@ -18,6 +21,7 @@ mod pki;
 mod probe;
 mod runtime;
 mod serve;
+mod settings;
 pub mod slo;
 mod status;
 mod terminal;
@@ -31,7 +35,8 @@ use clap::{Parser, Subcommand};
 
 /// A clustered BitTorrent tracker
 ///
-/// Without a subcommand, serves UDP and HTTP announces on port 6969 and the admin API on 127.0.0.1:7070.
+/// Without a subcommand, serves UDP and HTTP announces on port 6969 and the admin API on 127.0.0.1:7070. Commands read
+/// /etc/tidings/tidings.toml if it exists, or the file named by --config or TIDINGS_CONFIG.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true, after_help = EXAMPLES)]
 struct Cli {
@@ -49,11 +54,13 @@ enum Command {
     Serve(serve::Args),
     /// Print the default settings or check a settings file
     Config(config::Args),
+    /// Create or join a cluster, and manage join tokens
+    Cluster(cluster::Args),
     /// Show cluster members, partitions and handoffs
     Status(status::Args),
     /// Hand off a node's partitions and shut it down
     Leave(status::LeaveArgs),
-    /// Create, renew, revoke and rotate cluster keys
+    /// Manage cluster keys with an offline CA, and rotate shared keys
     ///
     /// Keep DIR on a secure machine that is not a node. It holds the cluster's certificate authority (ca.pem, ca.key)
     /// and one directory to copy to each node:
@@ -62,9 +69,13 @@ enum Command {
     ///   node.pem, node.key   node certificate and private key
     ///   gossip.keys          gossip encryption keys, the same on all nodes
     ///   secret               placement and connection ID keys, the same on all nodes
+    ///   read-token           grants read access to the admin API, the same on all nodes
     ///   crl.pem              certificate revocation list, if any
     ///
     /// Anyone with ca.key can issue node certificates, so never copy it out of DIR.
+    ///
+    /// In a cluster from `tidings cluster init`, DIR is the issuer's cluster.authority_dir, and nodes fetch changed
+    /// files within a minute.
     #[command(verbatim_doc_comment)]
     Keys(keys::Args),
     /// Show and edit the cluster-wide access lists
@@ -104,6 +115,8 @@ enum Command {
     /// The anycast agent runs next to the tracker and probes it through the anycast address. While the tracker is
     /// healthy, BIRD advertises the site's preferred routes. The fallback route is never withdrawn.
     Edge(edge::Args),
+    /// Generate shell completions and man pages
+    Generate(generate::Args),
 }
 
 const EXAMPLES: &str = "\
@@ -115,6 +128,7 @@ Examples:
   tidings serve --config tidings.toml                    serve with it
   tidings --set announce.interval=15m                    override a setting
   TIDINGS_ADMIN__LISTEN=off tidings                      override a setting from the environment
+  tidings cluster init --region eu                       create a cluster on this host
   tidings status                                         show the cluster
   tidings probe --target udp://HOST:6969                 test a tracker
   tidings doctor                                         report configuration problems
@@ -143,6 +157,8 @@ pub fn main() -> ExitCode {
         None => cli.serve.run(),
         Some(Command::Serve(args)) => args.run(),
         Some(Command::Config(args)) => args.run(),
+        Some(Command::Cluster(args)) => args.run(),
+        Some(Command::Generate(args)) => args.run(),
         Some(Command::Status(args)) => args.run(),
         Some(Command::Leave(args)) => args.run(),
         Some(Command::Keys(args)) => args.run(),

@@ -17,6 +17,7 @@ use tokio::signal::unix::SignalKind;
 use tokio::signal::{self};
 
 use super::descriptors::{fit_connections, raise_limit};
+use super::enrollment;
 use super::failure::Failure;
 use super::output::print;
 
@@ -35,11 +36,11 @@ Exit codes:
   2  invalid arguments or settings
 
 Examples:
-  tidings serve --config /etc/tidings.toml
+  tidings serve --config tidings.toml
   tidings serve --set 'announce.udp_listen=[\"0.0.0.0:7000\"]' --set limits.max_peers=1000000
   TIDINGS_NODE__DATA_DIR=/var/lib/tidings tidings serve")]
 pub(crate) struct Args {
-    /// Settings file (TOML)
+    /// Settings file (TOML) [default: /etc/tidings/tidings.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Override a setting; can be repeated. VALUE is TOML, but strings need no quotes
@@ -50,7 +51,7 @@ pub(crate) struct Args {
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let logs = Logs::from_env().map_err(|error| Failure::Settings(error.into()))?;
-        let settings = config::load(self.config.as_deref(), std::env::vars_os(), &self.set)?;
+        let settings = crate::settings::load(self.config.as_deref(), &self.set)?;
         let variable = |name: &str| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned());
         let options = TraceOptions::new(&settings, variable);
         let traces = options.and_then(|options| options.map(TraceExport::start).transpose());
@@ -77,6 +78,7 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
             let more = others.len();
             tracing::info!("ignoring Kubernetes service link variables: {first} and {more} more");
         }
+        enrollment::add_remembered_seeds(&mut settings);
         let lowered = fit_connections(&mut settings, raise_limit());
         for advice in settings.advice().iter().chain(&lowered).chain(traces.iter().flat_map(TraceExport::advice)) {
             tracing::warn!("{advice}");
@@ -88,6 +90,15 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
             () = signals.stop() => return Ok(()),
             node = Node::start(settings, clock, traces.as_ref()) => node.map_err(|error| startup_failure(error, has_keys))?,
         };
+        // Bound after the node, which waits for a predecessor to release the data directory.
+        let join_listener = match enrollment::bind(&node.context().settings).await {
+            Ok(listener) => listener,
+            Err(error) => {
+                node.stop().await;
+                return Err(Failure::Run(anyhow::Error::new(error).context("cannot listen on cluster.join_listen")));
+            }
+        };
+        let enrollment = enrollment::start(&node, join_listener);
         // A broken standard output must not stop the tracker.
         if let Err(error) = print(&banner(node.addrs(), node.context().http.tls.is_some())) {
             tracing::warn!("{error}");
@@ -104,6 +115,7 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
             let _ = writeln!(io::stderr(), "error: forced exit before graceful shutdown completed");
             std::process::exit(1);
         });
+        enrollment.stop().await;
         node.stop().await;
         tracing::debug!(event = "node_stopped", "node stopped");
         if let Some(traces) = traces {

@@ -1,8 +1,10 @@
 //! `tidings status` and `tidings leave`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::anyhow;
+use humantime::format_duration;
 use tidings_api::{ApiClient, BusyClient, ClockStatus, ClusterStatus, MemberState, MemberStatus};
 use tidings_common::config::Replicate;
 
@@ -16,8 +18,7 @@ const BUSY_CLIENT_RATE: f64 = 10.0;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Shows one node's view of the cluster. Without --admin or --config, the address is TIDINGS_ADMIN__LISTEN or the
-default, 127.0.0.1:7070.
+Shows one node's view of the cluster. Without --admin, that is the node on this host.
 
 Exit codes: 0 all members are up and all partitions are fully replicated; 1 the cluster is degraded or the node is
 unreachable; 2 invalid usage, settings or token.
@@ -37,8 +38,7 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Equivalent to SIGTERM or Ctrl-C. The command returns immediately; the node stops once its partitions are handed off,
-or after cluster.leave_timeout. Run `tidings status` against another node to follow the progress. Without --admin or
---config, the address is TIDINGS_ADMIN__LISTEN or the default, 127.0.0.1:7070.
+or after cluster.leave_timeout. Run `tidings status` against another node to follow the progress.
 
 Requires the API token, which the node writes to admin.token_file on its first start. The default is the file
 admin-token in node.data_dir or, if that is unset, in cluster.keys_dir. Without --token-file, the path comes from the
@@ -84,8 +84,9 @@ fn is_healthy(status: &ClusterStatus) -> bool {
 }
 
 fn table(status: &ClusterStatus) -> String {
-    let ClusterStatus { node, region, conflict, network_faults, clocks, busiest_client, limits_reached, cluster } =
-        status;
+    let ClusterStatus {
+        node, region, conflict, network_faults, clocks, busiest_client, limits_reached, cluster, ..
+    } = status;
     let busiest = busiest_client.as_ref().filter(|busiest| busiest.requests_per_second >= BUSY_CLIENT_RATE);
     let busiest = busiest.map_or(String::new(), |BusyClient { client, requests_per_second }| {
         format!("Busiest client of {node}: {client}, {requests_per_second:.0} requests/s.\n")
@@ -94,8 +95,14 @@ fn table(status: &ClusterStatus) -> String {
         [] => String::new(),
         limits => format!("{node} has reached its limit of {}.\n", limits.join(" and ")),
     };
+    let notices = match status.emergency_seconds {
+        0 => full,
+        seconds => {
+            format!("{full}Emergency mode is active for another {}.\n", format_duration(Duration::from_secs(seconds)))
+        }
+    };
     let Some(cluster) = cluster else {
-        return format!("{node} is a standalone node.\n{full}{busiest}");
+        return format!("{node} is a standalone node.\n{notices}{busiest}");
     };
     let mut out = members_table(&cluster.members, clocks);
     for clock in clocks.iter().filter(|clock| clock.rejected) {
@@ -129,7 +136,7 @@ fn table(status: &ClusterStatus) -> String {
     if cluster.leaving {
         out += &format!("{node} is leaving the cluster.\n");
     }
-    out + &full + &busiest
+    out + &notices + &busiest
 }
 
 /// Returns the regions that have a data residency policy.

@@ -7,8 +7,9 @@
 //! | `gossip.keys` | cluster-wide gossip keys ([`KeyRing`]) |
 //! | `crl.pem` | certificate revocation lists signed by the CA; optional |
 //! | `secret` | cluster-wide secret for placement and connection ids |
+//! | `read-token` | cluster-wide token for read access to the admin API; optional |
 //!
-//! `tidings keys init` creates the directory. Private files must not be world-readable.
+//! `tidings cluster` or `tidings keys` creates the directory. Private files must not be world-readable.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -41,6 +42,8 @@ pub const GOSSIP_KEYS: &str = "gossip.keys";
 pub const CRL: &str = "crl.pem";
 /// File name of the cluster secret.
 pub const SECRET: &str = "secret";
+/// File name of the token for read access to the admin API.
+pub const READ_TOKEN: &str = "read-token";
 
 /// Credentials loaded from a key directory.
 #[derive(Clone, Debug)]
@@ -58,7 +61,7 @@ pub struct KeyDir {
 /// Failure to load a key directory.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyDirError {
-    #[error("cannot read {}: {error}; copy the whole directory that tidings keys made for this node", path.display())]
+    #[error("cannot read {}: {error}; {}", path.display(), read_hint(error))]
     Read { path: PathBuf, error: io::Error },
     #[error("{0} is world-accessible: run chmod o= {0}", path.display())]
     Exposed { path: PathBuf },
@@ -150,6 +153,13 @@ impl KeyDir {
             .map_err(tls)?;
         let gossip = KeyRing::load(&gossip)?;
         Ok(Self { server: Arc::new(server), client: Arc::new(client), verifier: Arc::new(verifier), gossip, secret })
+    }
+}
+
+fn read_hint(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => "make the user that runs the node the owner of the key directory",
+        _ => "copy the whole directory that tidings keys made for this node",
     }
 }
 

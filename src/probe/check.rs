@@ -39,16 +39,10 @@ impl Checker {
         // The certificate is issued for the public name, which these URLs may not use. `tidings probe` verifies it.
         let any_https = targets.iter().any(|target| target.scheme == Scheme::Https);
         let spec = Spec {
-            only_scrape: true,
-            // A full tracker still serves clients, and all sites of a cluster can be full at once.
-            may_be_full: true,
-            independent: true,
-            // For clients, a stale response is better than none.
-            allow_stale: true,
             tls: any_https.then(|| client_config(None, true)).transpose()?,
             ..Spec::new(targets, Limits { timeout, slow: timeout, replication: timeout })
         };
-        Ok(Self { spec, random })
+        Ok(Self { spec: spec.into_health_check(), random })
     }
 
     /// Checks all URLs concurrently.

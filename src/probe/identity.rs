@@ -3,7 +3,7 @@
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tidings_protocol::client::AnnounceParams;
-use tidings_protocol::{Event, InfoHash};
+use tidings_protocol::{Event, InfoHash, health_check};
 
 /// Start of the dynamic port range (RFC 6335), which has no assigned services.
 const FIRST_PORT: u16 = 49_152;
@@ -21,6 +21,14 @@ pub(crate) struct Identities {
     pub source: AnnounceParams,
     /// Polls this target for the sources of the others, using their info hashes.
     pub observer: AnnounceParams,
+}
+
+impl Identities {
+    /// Moves the seeder to a reserved swarm.
+    pub(crate) fn use_health_check_swarm(&mut self, random: &mut StdRng) {
+        let info_hash = health_check::info_hash(random.random());
+        self.seeder = AnnounceParams { info_hash, ..self.seeder };
+    }
 }
 
 /// Generates identities for `targets` targets. All ports are distinct.

@@ -23,6 +23,8 @@ pub(crate) struct ProbeResult {
     addresses: Vec<(SocketAddr, bool)>,
     /// Unix time in seconds.
     certificate_expires: Option<u64>,
+    /// In seconds.
+    certificate_lifetime: Option<u64>,
 }
 
 impl ProbeResult {
@@ -41,6 +43,7 @@ impl ProbeResult {
         if let Some(session) = &probe.session {
             outcome.nodes = session.nodes.iter().map(|node| [node.node.clone(), node.region.clone()]).collect();
             outcome.certificate_expires = session.certificate_expires();
+            outcome.certificate_lifetime = session.certificate_lifetime();
         }
         outcome
     }
@@ -81,6 +84,7 @@ impl ProbeResult {
         self.reasons.extend(other.reasons);
         self.nodes.extend(other.nodes);
         self.certificate_expires = self.certificate_expires.into_iter().chain(other.certificate_expires).min();
+        self.certificate_lifetime = self.certificate_lifetime.max(other.certificate_lifetime);
     }
 
     /// A failure before the first phase.
@@ -133,6 +137,8 @@ pub(crate) fn exposition(
     out.by_label(&metric::ADDRESS_SUCCESS, addresses);
     let expiries = all().filter_map(|(labels, outcome)| Some((labels, outcome.certificate_expires? as f64)));
     out.by_label(&metric::CERTIFICATE_EXPIRY, expiries);
+    let lifetimes = all().filter_map(|(labels, outcome)| Some((labels, outcome.certificate_lifetime? as f64)));
+    out.by_label(&metric::CERTIFICATE_LIFETIME, lifetimes);
     out
 }
 

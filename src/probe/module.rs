@@ -100,8 +100,8 @@ impl Module {
         }
         Ok(Spec {
             targets,
-            independent: self != Self::Replication,
-            only_scrape: self == Self::Scrape,
+            independent: template.health_check || self != Self::Replication,
+            only_scrape: template.health_check || self == Self::Scrape,
             only_connect: self == Self::Certificate,
             ..template.clone()
         })

@@ -47,7 +47,10 @@ impl<'a> Round<'a> {
 
     pub(crate) fn new(spec: &'a Spec, clock: &'a dyn Clock, random: &mut StdRng) -> Self {
         let trace = spec.trace.then(|| Trace::new(random));
-        let identities = identities(spec.targets.len(), random);
+        let mut identities = identities(spec.targets.len(), random);
+        if spec.health_check {
+            identities.iter_mut().for_each(|identities| identities.use_health_check_swarm(random));
+        }
         let probes = spec.targets.iter().zip(identities).map(|(url, identities)| TargetProbe {
             url,
             identities,
@@ -74,10 +77,11 @@ impl<'a> Round<'a> {
         let peers = |it: &Identities| [it.seeder, it.leecher, it.source, it.observer];
         let ports: Vec<u16> =
             self.probes.iter().flat_map(|probe| peers(&probe.identities)).map(|params| params.port).collect();
-        let max_leechers = self.probes.len() as u32;
+        let (max_seeders, max_leechers) =
+            if self.spec.health_check { (u32::MAX, u32::MAX) } else { (1, self.probes.len() as u32) };
         let (clock, allow_stale) = (self.clock, self.spec.allow_stale);
         let validate = |params: &AnnounceParams, reply: &Reply| {
-            let (seeders, leechers) = (0..=1, 0..=max_leechers);
+            let (seeders, leechers) = (0..=max_seeders, 0..=max_leechers);
             let allowed = ports.clone();
             let expected = Expected { own_port: params.port, required: None, allowed, seeders, leechers, allow_stale };
             expected.validate(reply).map(|_| ())

@@ -123,6 +123,15 @@ impl<'a> Session<'a> {
         client.certificate_expired().or_else(|| client.certificates().iter().filter_map(expiry).min())
     }
 
+    /// Length of the validity period of the server's certificate, in seconds. `None` without a TLS connection.
+    pub(crate) fn certificate_lifetime(&self) -> Option<u64> {
+        let Transport::Http(client) = &self.transport else { return None };
+        let chain = client.certificates();
+        let (_, certificate) = parse_x509_certificate(chain.first()?).ok()?;
+        let validity = certificate.validity();
+        u64::try_from(validity.not_after.timestamp() - validity.not_before.timestamp()).ok()
+    }
+
     /// Obtains a connection id (UDP), or connects and completes any TLS handshake (HTTP).
     ///
     /// # Errors

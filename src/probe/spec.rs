@@ -29,8 +29,8 @@ pub struct Spec {
     pub only_connect: bool,
     /// Skip the re-announce phase: announce one seeder, then scrape.
     pub only_scrape: bool,
-    /// Accept an empty scrape, which a tracker at its peer limit returns.
-    pub may_be_full: bool,
+    /// Use the swarms reserved for health checks, and accept any counts, because other checks share them.
+    pub health_check: bool,
     pub limits: Limits,
     /// Skip the replication check between targets.
     pub independent: bool,
@@ -52,7 +52,7 @@ impl Spec {
             address: None,
             only_connect: false,
             only_scrape: false,
-            may_be_full: false,
+            health_check: false,
             limits,
             independent: false,
             allow_stale: false,
@@ -60,5 +60,11 @@ impl Spec {
             tls: None,
             trace: false,
         }
+    }
+
+    /// Reduces the probe to a health check: one announce and one scrape per target, which also pass on a tracker that
+    /// is full, serves stale replies or has an allow list.
+    pub fn into_health_check(self) -> Self {
+        Self { only_scrape: true, health_check: true, independent: true, allow_stale: true, ..self }
     }
 }

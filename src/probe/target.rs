@@ -82,8 +82,8 @@ impl<'a> TargetProbe<'a> {
             own_port: seeder.port,
             required: None,
             allowed: Vec::new(),
-            seeders: 0..=1,
-            leechers: 0..=0,
+            seeders: 0..=if spec.health_check { u32::MAX } else { 1 },
+            leechers: 0..=if spec.health_check { u32::MAX } else { 0 },
             allow_stale,
         };
         report.announce(clock, "announce", session, &seeder, &alone).await?;
@@ -100,7 +100,7 @@ impl<'a> TargetProbe<'a> {
         }
         let scrape = async {
             let counts = session.scrape(seeder.info_hash).await?;
-            if spec.may_be_full && counts == Counts::default() {
+            if spec.health_check {
                 return Ok(());
             }
             validate_counts(&counts, &Counts { seeders: 1, leechers, ..Counts::default() })

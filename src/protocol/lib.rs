@@ -34,6 +34,7 @@ pub mod bencode;
 pub mod client;
 #[doc(hidden)]
 pub mod fuzz;
+pub mod health_check;
 pub mod query;
 pub mod spp;
 pub mod udp;

@@ -20,7 +20,8 @@ pub fn command(core: Option<u64>) -> Command {
         None => Command::new(binary()),
     };
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-    command.stdin(std::process::Stdio::null());
+    // Ignores the settings of a node that is installed on this host.
+    command.env("TIDINGS_CONFIG", "").stdin(std::process::Stdio::null());
     command
 }
 

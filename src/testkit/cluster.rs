@@ -26,6 +26,8 @@ pub struct Cluster {
     settings: Vec<String>,
     /// Environment variables for nodes started from now on.
     pub environment: Vec<(&'static str, &'static str)>,
+    /// The binary of nodes started from now on.
+    pub binary: PathBuf,
     pub dir: TempDir,
     /// Dropped last, because that releases the addresses to other clusters.
     pub network: Network,
@@ -50,7 +52,8 @@ impl Cluster {
         // Tests in a namespace reach the admin API from non-loopback addresses.
         let readers = matches!(network, Network::Namespaces(_)).then_some("admin.trusted_readers=[\"10.77.0.0/16\"]");
         let settings = settings.iter().copied().chain(readers).map(str::to_owned).collect();
-        let cluster = Self { nodes: BTreeMap::new(), settings, environment: Vec::new(), dir, network };
+        let cluster =
+            Self { nodes: BTreeMap::new(), settings, environment: Vec::new(), binary: binary(), dir, network };
         cluster.init_keys(&cluster.dir.path().join("keys"));
         cluster
     }
@@ -97,7 +100,7 @@ impl Cluster {
     pub fn start_node_with(&mut self, node: &str, settings: &[String]) {
         let region = node.split_once('-').unwrap().0;
         let log = self.dir.path().join(format!("{node}.log"));
-        let mut command = self.network.command(region, &binary());
+        let mut command = self.network.command(region, &self.binary);
         command.arg("serve").arg("--config").arg(self.config(node)).envs(self.environment.iter().copied());
         self.settings.iter().chain(settings).for_each(|setting| _ = command.args(["--set", setting]));
         let output = File::options().create(true).append(true).open(&log).unwrap();

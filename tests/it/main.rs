@@ -10,6 +10,7 @@ mod console;
 mod docs;
 mod fuzz;
 mod http;
+mod install;
 mod load;
 mod probe;
 mod reload;

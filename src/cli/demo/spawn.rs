@@ -24,6 +24,7 @@ pub(super) fn command(args: &[&str]) -> Command {
             command.env_remove(&name);
         }
     }
+    command.env("TIDINGS_CONFIG", "");
     command
 }
 

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use anyhow::anyhow;
-use tidings_common::config;
 
 use super::diagnose;
 use super::report::Check;
@@ -18,7 +17,7 @@ If the node is not running, the checks that need it are listed as skipped. Run t
 and permissions depend on the user.
 
 Examples:
-  tidings doctor --config /etc/tidings/tidings.toml
+  tidings doctor
   tidings doctor --config eu-1.toml --admin 10.0.0.2:7070 --admin 10.0.0.3:7070
   tidings doctor --config eu-1.toml --skip clock --json
 
@@ -30,7 +29,7 @@ Exit codes:
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(crate) struct Args {
-    /// The node's settings file
+    /// The node's settings file [default: /etc/tidings/tidings.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Admin API address of another node to compare with; can be repeated
@@ -49,7 +48,7 @@ pub(crate) struct Args {
 
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let settings = config::load(self.config.as_deref(), std::env::vars_os(), &[])?;
+        let settings = crate::settings::load(self.config.as_deref(), &[])?;
         let target = |admin, config| AdminArgs { admin, config, token_file: self.token_file.clone() }.node();
         let local = settings.admin.listen.map(|_| target(None, self.config.clone())).transpose()?;
         let others = self.admin.iter().map(|addr| target(Some(addr.clone()), None)).collect::<Result<Vec<_>, _>>()?;

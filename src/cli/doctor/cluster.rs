@@ -100,6 +100,14 @@ impl ClusterFacts {
         check_versions(&all, report);
         check_settings(&all, report);
         check_clocks(&all, report);
+        if let Some(seconds) = all.iter().map(|node| node.status.emergency_seconds).max().filter(|left| *left > 0) {
+            report.warning(
+                Check::Emergency,
+                format!("emergency mode is active for another {seconds} s"),
+                "Clients announce less often, and rate limits are stricter.",
+                "see why with `tidings emergency show`; end it with `tidings emergency stop --reason TEXT`".into(),
+            );
+        }
         for node in all {
             check_membership(&node.status, report);
             check_readiness(node, report);

@@ -21,6 +21,7 @@ pub(crate) enum Check {
     Settings,
     Membership,
     Readiness,
+    Emergency,
     DataDirectory,
     Snapshot,
 }

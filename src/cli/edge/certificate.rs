@@ -31,7 +31,7 @@ pub(crate) struct CertificateArgs {
     #[command(subcommand)]
     command: Command,
     /// DNS settings file
-    #[arg(long, value_name = "FILE", default_value = "/etc/tidings-dns.toml", global = true)]
+    #[arg(long, value_name = "FILE", default_value = "/etc/tidings/dns.toml", global = true)]
     config: PathBuf,
 }
 

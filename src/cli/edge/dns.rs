@@ -17,7 +17,7 @@ use crate::runtime::block_on;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  tidings edge dns config > /etc/tidings-dns.toml    create a settings file
+  tidings edge dns config > /etc/tidings/dns.toml    create a settings file
   tidings edge dns plan                              preview the changes
   tidings edge dns apply                             update all servers once
   tidings edge dns run --interval 15s                update continuously, removing unhealthy addresses
@@ -27,7 +27,7 @@ pub(crate) struct DnsArgs {
     #[command(subcommand)]
     command: Command,
     /// DNS settings file
-    #[arg(long, value_name = "FILE", default_value = "/etc/tidings-dns.toml", global = true)]
+    #[arg(long, value_name = "FILE", default_value = "/etc/tidings/dns.toml", global = true)]
     config: PathBuf,
     /// Modify existing records even if their managed-by marker is missing or different
     #[arg(long, global = true)]

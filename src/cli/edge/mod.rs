@@ -8,21 +8,26 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use clap::Subcommand;
+use indicatif::ProgressBar;
 use tidings_common::clock::SystemClock;
 use tidings_common::telemetry::logs::Logs;
+use tidings_edge::plans::Routes;
+use tidings_edge::site::SiteStatus;
 use tidings_edge::{EXAMPLE, EdgeSettings, Webhook, site};
 use tokio_util::sync::CancellationToken;
 
 use crate::failure::Failure;
-use crate::output::print;
+use crate::output::{print, print_json};
 use crate::runtime::{block_on, shutdown_token};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  tidings edge config > /etc/tidings-edge.toml    create a settings file
+  tidings edge config > /etc/tidings/edge.toml    create a settings file
   tidings edge run                                run the agent; stopping it leaves routes unchanged
+  tidings edge status                             show the site's health and routes
   tidings edge drain                              move traffic to other sites before maintenance
   tidings edge resume                             return this site to service
 
@@ -38,6 +43,15 @@ enum Command {
     Config,
     /// Run the site agent: check the local tracker and control the anycast routes
     Run(ConfigArg),
+    /// Show whether this site attracts traffic, and if not, why
+    #[command(after_help = "Exit codes: 0 the site is preferred, 1 it is not or the agent is unreachable.")]
+    Status {
+        #[command(flatten)]
+        config: ConfigArg,
+        /// Print the status as JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Depreference this site and wait for its traffic to stop
     Drain {
         #[command(flatten)]
@@ -58,7 +72,7 @@ enum Command {
 #[derive(Debug, clap::Args)]
 struct ConfigArg {
     /// Edge settings file
-    #[arg(long, value_name = "FILE", default_value = "/etc/tidings-edge.toml")]
+    #[arg(long, value_name = "FILE", default_value = "/etc/tidings/edge.toml")]
     config: PathBuf,
 }
 
@@ -79,13 +93,18 @@ impl Args {
                 })
             }
             Command::Drain { config, wait } => {
-                block_on(site::drain(&config.load()?, wait))?.map_err(failed)?;
+                // Drawn only on a terminal.
+                let spinner = ProgressBar::new_spinner().with_message("Waiting for the routes to change");
+                spinner.enable_steady_tick(Duration::from_millis(100));
+                let progress =
+                    |rate| spinner.set_message(format!("Waiting for traffic to stop: {rate:.0} announces/s"));
+                let drained = block_on(site::drain(&config.load()?, wait, progress));
+                spinner.finish_and_clear();
+                drained?.map_err(failed)?;
                 print("Site drained. Run `tidings edge resume` to return it to service.\n").map(drop)
             }
-            Command::Resume(config) => {
-                site::resume(&config.load()?).map_err(failed)?;
-                print("Drain removed. Traffic returns once health checks pass.\n").map(drop)
-            }
+            Command::Status { config, json } => status(&config.load()?, json),
+            Command::Resume(config) => resume(&config.load()?),
             Command::Plan(args) => args.run(),
             Command::Execute(args) => args.run(),
             Command::Audit(args) => args.run(),
@@ -93,6 +112,40 @@ impl Args {
             Command::Certificate(args) => args.run(),
         }
     }
+}
+
+fn status(settings: &EdgeSettings, json: bool) -> Result<(), Failure> {
+    let status = block_on(site::status(settings))?.map_err(failed)?;
+    let routes = match (status.preferred, status.planned_routes) {
+        (None, _) => "unknown",
+        (Some(true), _) => "preferred",
+        (Some(false), Routes::Withdrawn) => "withdrawn",
+        (Some(false), _) => "depreferenced",
+    };
+    if json {
+        print_json(&status)?;
+    } else {
+        let health = status.healthy.map_or("unknown", |healthy| if healthy { "healthy" } else { "unhealthy" });
+        print(&format!("Tracker: {health}\nRoutes:  {routes}\n{}", bullets(&status.obstacles())))?;
+    }
+    if status.preferred == Some(true) { Ok(()) } else { Err(failed(anyhow!("the site is not preferred"))) }
+}
+
+fn resume(settings: &EdgeSettings) -> Result<(), Failure> {
+    site::resume(settings).map_err(failed)?;
+    let text = match block_on(site::status(settings))? {
+        // The agent notices the removal in its next round.
+        Ok(status) => match &(SiteStatus { drained_locally: false, ..status }).obstacles()[..] {
+            [] => "Drain removed. Traffic is returning.\n".to_owned(),
+            obstacles => format!("Drain removed, but traffic does not return yet:\n{}", bullets(obstacles)),
+        },
+        Err(error) => format!("Drain removed, but {error}.\n"),
+    };
+    print(&text).map(drop)
+}
+
+fn bullets(lines: &[String]) -> String {
+    lines.iter().map(|line| format!("  - {line}\n")).collect()
 }
 
 /// Runs an agent with logging, notifications and signal handling.

@@ -196,8 +196,9 @@ fn format_record(record: &AuditRecord) -> String {
         Approvals::By(approvers) => approvers.iter().cloned().collect::<Vec<_>>().join(", "),
         Approvals::Invalid(_) => String::new(),
     };
-    let (author, reason) = record.plan().map(|plan| (plan.author, plan.reason)).unwrap_or_default();
-    format!("{time}  {author}: {reason}  approved by [{approvers}]  {outcome}\n")
+    let (changes, author, reason) =
+        record.plan().map(|plan| (plan.summary(), plan.author, plan.reason)).unwrap_or_default();
+    format!("{time}  {author}: {reason}  ({changes})  approved by [{approvers}]  {outcome}\n")
 }
 
 impl From<PlanError> for Failure {

@@ -151,12 +151,25 @@ impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         match self.action {
             Action::Renew(renew) if renew.watch => renew.watch(),
-            action => print(&action.run()?).map(drop),
+            action => {
+                let dir = action.dir().to_owned();
+                print(&pki::with_dir(&dir, || action.run())?).map(drop)
+            }
         }
     }
 }
 
 impl Action {
+    fn dir(&self) -> &Path {
+        match self {
+            Self::Init(Init { nodes: Nodes { dir, .. }, .. })
+            | Self::Add(Nodes { dir, .. })
+            | Self::Renew(Renew { dir, .. })
+            | Self::Revoke(Revoke { dir, .. })
+            | Self::Rotate(Rotate { dir, .. }) => dir,
+        }
+    }
+
     /// Returns the text to print.
     fn run(self) -> Result<String, Failure> {
         Ok(match self {
@@ -176,7 +189,7 @@ impl Action {
 
 impl Renew {
     fn watch(&self) -> Result<(), Failure> {
-        let renew_due = || pki::renew_due(&self.dir, &self.nodes, self.validity.duration);
+        let renew_due = || pki::with_dir(&self.dir, || pki::renew_due(&self.dir, &self.nodes, self.validity.duration));
         // Only an error in the first round is fatal; later ones are retried.
         let mut renewed = Ok(renew_due()?);
         loop {

@@ -436,7 +436,7 @@ fn fills_existing_directories_in_place() {
         assert!(a.gossip == b.gossip && verify(&a, &dir, "c").is_err(), "{line:?}");
     }
     assert_eq!(inodes(), before);
-    assert_eq!(fs::read_dir(path("a")).unwrap().count(), 6, "temporary files left behind");
+    assert_eq!(fs::read_dir(path("a")).unwrap().count(), 7, "temporary files left behind");
 }
 
 #[test]

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevocationReason, RevokedCertParams,
-    SerialNumber, date_time_ymd,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PublicKeyData, RevocationReason,
+    RevokedCertParams, SerialNumber, date_time_ymd,
 };
 use tidings_cluster::NodeId;
 use tidings_cluster::key_dir::CA;
@@ -15,6 +15,7 @@ use tidings_common::clock::{Clock, SystemClock};
 
 use super::error::PkiError;
 use super::files::read;
+use super::pin::{self, Pin};
 
 /// File name of the CA's private key.
 pub(super) const CA_KEY: &str = "ca.key";
@@ -23,6 +24,8 @@ pub(super) const CA_NEXT_KEY: &str = "ca.next.key";
 /// File name of the outgoing CA's private key during a rotation.
 pub(super) const CA_OLD_KEY: &str = "ca.old.key";
 
+/// The PKCS #8 encoding of an Ed25519 private key, up to its seed (RFC 8410, section 10.3).
+const ED25519_PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 const CA_VALIDITY_DAYS: u32 = 20 * 365;
 /// Tolerated lag of a node's clock behind the issuing host's. Certificates are backdated by this much.
 pub(super) const MAX_CLOCK_SKEW: Duration = DAY;
@@ -40,7 +43,15 @@ pub(super) struct Authority {
 impl Authority {
     /// Generates a self-signed CA. `now` is the time since the Unix epoch.
     pub(super) fn new(now: Duration) -> Result<Self, PkiError> {
-        let key = KeyPair::generate()?;
+        Self::with_key(KeyPair::generate()?, now)
+    }
+
+    /// Derives an Ed25519 CA from 32 bytes. Only its name and key identify a CA, so `now` need not match between hosts.
+    pub(super) fn from_seed(seed: &[u8], now: Duration) -> Result<Self, PkiError> {
+        Self::with_key(KeyPair::try_from([ED25519_PKCS8_PREFIX, seed].concat())?, now)
+    }
+
+    fn with_key(key: KeyPair, now: Duration) -> Result<Self, PkiError> {
         let mut certificate = params();
         set_validity(&mut certificate, now, DAY * CA_VALIDITY_DAYS);
         let (certificate, text) = (certificate.self_signed(&key)?.pem(), key.serialize_pem());
@@ -57,14 +68,38 @@ impl Authority {
 
     /// Returns a new node certificate and its private key, both PEM-encoded.
     pub(super) fn issue(&self, id: &NodeId, now: Duration, validity: Duration) -> Result<(String, String), PkiError> {
+        let key = KeyPair::generate()?;
+        Ok((self.sign(id, &key, now, validity)?, key.serialize_pem()))
+    }
+
+    /// Returns a PEM-encoded node certificate for an existing key.
+    pub(super) fn sign(
+        &self,
+        id: &NodeId,
+        key: &impl PublicKeyData,
+        now: Duration,
+        validity: Duration,
+    ) -> Result<String, PkiError> {
         let mut params = CertificateParams::new([node_name(id)])?;
         set_validity(&mut params, now, validity);
         params.serial_number = Some(serial());
         params.distinguished_name = name(id.as_str());
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        Ok(params.signed_by(key, &self.issuer)?.pem())
+    }
+
+    /// Returns a short-lived TLS server certificate and its private key, both PEM-encoded.
+    pub(super) fn issue_server(&self, host: &str, now: Duration) -> Result<(String, String), PkiError> {
+        let mut params = CertificateParams::new([host.to_owned()])?;
+        set_validity(&mut params, now, MAX_CLOCK_SKEW);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let key = KeyPair::generate()?;
         Ok((params.signed_by(&key, &self.issuer)?.pem(), key.serialize_pem()))
+    }
+
+    pub(super) fn pin(&self) -> Pin {
+        pin::of_key(&self.issuer.key().subject_public_key_info())
     }
 
     /// Returns a PEM-encoded CRL. It never expires: revocation is permanent, and availability must not depend on

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use tidings_cluster::gossip::keyring::MAX_KEYS;
 use tidings_cluster::key_dir::{CERT, KeyDirError};
 
+use super::issuer::Refusal;
 use super::rotation::Step;
 
 #[derive(Debug, thiserror::Error)]
@@ -49,4 +50,10 @@ pub(crate) enum PkiError {
     AmbiguousStep,
     #[error("the file already has the maximum of {MAX_KEYS} keys; remove old ones with --step drop")]
     TooManyKeys,
+    #[error("no join token has the ID {0:?}; see `tidings cluster token list`")]
+    UnknownToken(String),
+    #[error("the secret must have at least {0} characters; generate one with `openssl rand -hex 32`")]
+    ShortSecret(usize),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
 }

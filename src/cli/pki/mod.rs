@@ -1,17 +1,22 @@
-//! Offline management of a cluster's certificate authority, node certificates and shared keys.
+//! Management of a cluster's certificate authority, node certificates and shared keys.
 //!
 //! All state lives in one directory: the CA, ledgers of issued and revoked certificates, and a subdirectory per node
 //! in the format of [`tidings_cluster::key_dir`]. Each file is replaced atomically.
 
+mod access;
 mod authority;
 mod authority_rotation;
 mod error;
 mod files;
+mod install;
+mod issuer;
 mod ledger;
 mod node_dirs;
+pub(crate) mod pin;
 mod renewal;
 mod revocation;
 mod rotation;
+mod tokens;
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,14 +24,20 @@ use std::time::Duration;
 use tidings_cluster::key_dir::{CA, CERT};
 use tidings_common::files::Staged;
 
+pub(crate) use self::access::with_dir;
 pub(crate) use self::authority::DAY;
 use self::authority::{Authority, CA_KEY, now};
 pub(crate) use self::authority_rotation::rotate_authority;
 pub(crate) use self::error::PkiError;
+pub(crate) use self::install::{bootstrap, renew_own};
+pub(crate) use self::issuer::{Credentials, ISSUER_NAME, Refusal, current_pin, enroll, issuer_identity, refresh};
 use self::node_dirs::SharedFiles;
+pub(crate) use self::node_dirs::check_id;
+pub(crate) use self::pin::Pin;
 pub(crate) use self::renewal::{not_after, renew, renew_due};
 pub(crate) use self::revocation::revoke;
 pub(crate) use self::rotation::{Rotation, SharedKey, Step, replace_placement_key, rotate_shared_key};
+pub(crate) use self::tokens::{TokenRecord, TokenSecret, create_token, read_tokens, revoke_token};
 
 /// The result of creating keys.
 pub(crate) struct Created {

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use serde::{Deserialize, Serialize};
 use tidings_cluster::NodeId;
-use tidings_cluster::key_dir::{CA, CERT, CRL, GOSSIP_KEYS, KEY, KeyDir, SECRET};
+use tidings_cluster::key_dir::{CA, CERT, CRL, GOSSIP_KEYS, KEY, KeyDir, READ_TOKEN, SECRET};
 use tidings_cluster::node_verifier::server_name;
 use tidings_common::clock::SystemClock;
 use tidings_common::files::{Staged, TEMPORARY};
@@ -16,22 +17,41 @@ use super::files::{io_error, publish, read, stage};
 use super::ledger::{ISSUED, LedgerEntry, REVOKED, read_ledger, record_issued};
 
 /// The files that all nodes share.
+#[derive(Clone, Deserialize, Serialize)]
 pub(super) struct SharedFiles {
     gossip: String,
     secret: String,
+    /// Empty if the operator has removed it.
+    read_token: String,
     /// Empty if no certificate was ever revoked.
     revoked: String,
 }
 
 impl SharedFiles {
     pub(super) fn random() -> Self {
-        let line = || format!("{}\n", hex::encode(rand::random::<[u8; 32]>()));
-        Self { gossip: line(), secret: line(), revoked: String::new() }
+        Self::generate(|_| rand::random::<[u8; 32]>())
+    }
+
+    /// `key` returns 32 bytes for each file name.
+    pub(super) fn generate<K: AsRef<[u8]>>(key: impl Fn(&str) -> K) -> Self {
+        let line = |name| format!("{}\n", hex::encode(key(name)));
+        Self { gossip: line(GOSSIP_KEYS), secret: line(SECRET), read_token: line(READ_TOKEN), revoked: String::new() }
     }
 
     /// Loads the files from the existing nodes.
     pub(super) fn load(dir: &Path) -> Result<Self, PkiError> {
-        Ok(Self { gossip: shared(dir, GOSSIP_KEYS)?, secret: shared(dir, SECRET)?, revoked: revoked(dir)? })
+        let read_token = match shared(dir, READ_TOKEN) {
+            Err(PkiError::NotFound(_)) => String::new(),
+            token => token?,
+        };
+        Ok(Self { gossip: shared(dir, GOSSIP_KEYS)?, secret: shared(dir, SECRET)?, read_token, revoked: revoked(dir)? })
+    }
+
+    /// Returns the name and contents of each file that exists.
+    pub(super) fn files(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        let Self { gossip, secret, read_token, revoked } = self;
+        let files = [(GOSSIP_KEYS, gossip), (SECRET, secret), (READ_TOKEN, read_token), (CRL, revoked)];
+        files.into_iter().map(|(name, text)| (name, text.as_str())).filter(|(_, text)| !text.is_empty())
     }
 
     /// Like [`Self::load`], but generates new keys if no node directory exists and `new` includes every node that was
@@ -51,15 +71,18 @@ fn revoked(dir: &Path) -> Result<String, PkiError> {
     if path.exists() { read(&path) } else { Ok(String::new()) }
 }
 
+/// Rejects an ID that cannot be part of a certificate's DNS name.
+pub(crate) fn check_id(id: &str) -> Result<(), PkiError> {
+    server_name(&NodeId::from(id)).map(drop).ok_or_else(|| PkiError::InvalidNodeId(id.to_owned()))
+}
+
 /// Rejects invalid IDs, duplicates and IDs whose directory is in use.
 pub(super) fn check_new(dir: &Path, nodes: &[String]) -> Result<(), PkiError> {
     let mut taken: Vec<String> =
         node_dirs(dir).unwrap_or_default().iter().filter_map(|path| lower_name(path)).collect();
     for id in nodes {
         let path = dir.join(id);
-        if server_name(&NodeId::from(id.as_str())).is_none() {
-            return Err(PkiError::InvalidNodeId(id.clone()));
-        }
+        check_id(id)?;
         if !is_free(&path) {
             return Err(PkiError::NodeExists(path));
         }
@@ -75,7 +98,7 @@ pub(super) fn check_new(dir: &Path, nodes: &[String]) -> Result<(), PkiError> {
 /// Whether `path` is absent, an empty directory (such as a new container volume), or left over from a run that was
 /// interrupted before it wrote the certificate.
 fn is_free(path: &Path) -> bool {
-    const UNFINISHED: [&str; 7] = [CA, KEY, GOSSIP_KEYS, SECRET, CRL, TEMPORARY, "lost+found"];
+    const UNFINISHED: [&str; 8] = [CA, KEY, GOSSIP_KEYS, SECRET, READ_TOKEN, CRL, TEMPORARY, "lost+found"];
     let is_unfinished = |entry: io::Result<fs::DirEntry>| {
         entry.is_ok_and(|entry| UNFINISHED.iter().any(|name| entry.file_name() == *name))
     };
@@ -109,11 +132,8 @@ pub(super) fn stage_node(
     let (path, name) = (dir.join(id), NodeId::from(id));
     let (certificate, key) = authority.issue(&name, now(), validity)?;
     record_issued(dir, id, &certificate)?;
-    let mut files: Vec<(&str, &str)> =
-        vec![(CA, &authority.certificate), (KEY, &key), (GOSSIP_KEYS, &shared.gossip), (SECRET, &shared.secret)];
-    if !shared.revoked.is_empty() {
-        files.push((CRL, &shared.revoked));
-    }
+    let mut files: Vec<(&str, &str)> = vec![(CA, &authority.certificate), (KEY, &key)];
+    files.extend(shared.files());
     // Written last: the certificate marks the directory as complete.
     files.push((CERT, &certificate));
     let made = staged.dir(&path, &files).map_err(io_error("write", &path))?;
@@ -134,8 +154,8 @@ pub(super) fn renew_node(dir: &Path, id: &str, authority: &Authority, validity: 
     let mut staged = Staged::default();
     stage(&mut staged, &path.join(CERT), &certificate)?;
     stage(&mut staged, &path.join(KEY), &key)?;
-    if let Some(SharedFiles { gossip, secret, .. }) = &shared {
-        for (name, text) in [(CA, &authority.certificate), (GOSSIP_KEYS, gossip), (SECRET, secret)] {
+    if let Some(shared) = &shared {
+        for (name, text) in shared.files().chain([(CA, &*authority.certificate)]) {
             stage(&mut staged, &path.join(name), text)?;
         }
     }

@@ -42,7 +42,7 @@ Examples:
     tidings probe --target udp://eu.example.org:6969 --target udp://us.example.org:6969 --replication 2s
 
   Container health check, silent on success:
-    tidings probe --target udp://127.0.0.1:6969 --quiet
+    tidings probe --target udp://127.0.0.1:6969 --health --quiet
 
   Repeat every 30 seconds, printing one JSON object per line:
     tidings probe --target udp://tracker.example.org:6969 --interval 30s --json
@@ -74,6 +74,9 @@ pub(crate) struct Args {
     /// Maximum time for a peer announced to one target to be returned by the others
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = humantime::parse_duration)]
     replication: Duration,
+    /// Run only a health check: one announce and one scrape, which also pass on a full tracker or with an allow list
+    #[arg(long)]
+    health: bool,
     /// Skip the replication check between targets
     #[arg(long)]
     independent: bool,
@@ -211,14 +214,15 @@ impl Args {
         let tls = tls.filter(|config| any_https || self.ca.is_some() || config.is_ok()).transpose();
         // The UDP retransmission, at half of `slow`, must precede the timeout.
         let limits = Limits { timeout: self.timeout, slow: self.slow.min(self.timeout), replication: self.replication };
-        Ok(Spec {
+        let spec = Spec {
             independent: self.independent,
             allow_stale: self.allow_stale,
             family: if self.ipv4 { Some(Family::V4) } else { self.ipv6.then_some(Family::V6) },
             tls: tls.context("no usable CA certificates (see --ca)")?,
             trace: self.trace,
             ..Spec::new(targets, limits)
-        })
+        };
+        Ok(if self.health { spec.into_health_check() } else { spec })
     }
 }
 

@@ -11,7 +11,7 @@ use anyhow::Context;
 use clap::Subcommand;
 pub use dashboards::dashboards;
 pub use rules::rules;
-use tidings_common::{config, slo};
+use tidings_common::slo;
 
 use super::failure::Failure;
 use super::output::print;
@@ -56,7 +56,7 @@ impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         match self.action {
             Action::Rules { config, runbook } => {
-                let settings = config::load(config.as_deref(), std::env::vars_os(), &[])?;
+                let settings = crate::settings::load(config.as_deref(), &[])?;
                 print(&rules(&settings, &runbook))?;
             }
             Action::Dashboards { dir } => {

@@ -7,7 +7,7 @@ use ratatui::style::{Modifier, Style};
 use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Row, Table, TableState};
 
-use super::table::{HEADER, cells, full, handoffs, millis, or_dash, regions, unreachable};
+use super::table::{HEADER, cells, emergency, fit_columns, full, handoffs, millis, or_dash, regions, unreachable};
 use super::view::{NodeView, Order, View};
 
 const MAX_HANDOFF_LINES: usize = 4;
@@ -80,9 +80,9 @@ impl Screen {
 
     pub(super) fn draw(&self, frame: &mut Frame<'_>) {
         let regions = regions(&self.view);
-        let warnings = unreachable(&self.view).into_iter().chain(full(&self.view));
+        let warnings = emergency(&self.view).into_iter().chain(unreachable(&self.view)).chain(full(&self.view));
         let lines_below: Vec<String> = warnings.chain(handoffs(&self.view).take(MAX_HANDOFF_LINES)).collect();
-        let heights = [regions.len() as u16 + 1, 0, lines_below.len() as u16, 1];
+        let heights = [regions.len() as u16 + 1, 0, lines_below.len() as u16, 2];
         let [top, main, below, keys] = Layout::vertical([
             Constraint::Length(heights[0]),
             Constraint::Min(3),
@@ -97,18 +97,20 @@ impl Screen {
             None => self.draw_table(frame, main),
         }
         frame.render_widget(Paragraph::new(lines(lines_below)), below);
-        frame.render_widget(Line::styled(self.keys(), DIM), keys);
+        frame.render_widget(Paragraph::new(self.keys()).style(DIM), keys);
     }
 
     fn draw_table(&self, frame: &mut Frame<'_>, area: Rect) {
         let nodes = self.order.rows(&self.view, &self.filter);
-        let row = |node: &&NodeView| {
+        let rows: Vec<_> = nodes.iter().map(|node| cells(&self.view, node)).collect();
+        let columns = fit_columns(&rows, area.width.into());
+        let row = |(node, cells): (&&NodeView, &[String; 12])| {
             let style = if node.is_up() { Style::new() } else { BOLD };
-            Row::new(cells(&self.view, node)).style(style)
+            Row::new(columns.iter().map(|(column, _)| cells[*column].clone())).style(style)
         };
-        let widths = [10, 7, 16, 11, 8, 8, 8, 8, 9, 6, 9, 8].map(Constraint::Length);
-        let table = Table::new(nodes.iter().map(row), widths)
-            .header(Row::new(HEADER).style(BOLD))
+        let widths = columns.iter().map(|(_, width)| Constraint::Length(*width as u16));
+        let table = Table::new(nodes.iter().zip(&rows).map(row), widths)
+            .header(Row::new(columns.iter().map(|(column, _)| HEADER[*column])).style(BOLD))
             .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));
         let mut state = TableState::default().with_selected(self.position(&nodes));
         frame.render_stateful_widget(table, area, &mut state);
@@ -120,8 +122,8 @@ impl Screen {
         }
         let filter = if self.filter.is_empty() { String::new() } else { format!("  only {:?}", self.filter) };
         format!(
-            "sort: n node s state a announces l p99 e errors p peers h held (now {})  / filter  ↑↓ Enter details  \
-             q quit{filter}",
+            "sort: n node s state a announces l p99 e errors p peers h held (now {})\n\
+             / filter  ↑↓ Enter details  q quit{filter}",
             self.order.key()
         )
     }
@@ -213,6 +215,7 @@ mod tests {
                 reason: "timed out after 1s".into(),
                 is_usage_error: false,
             }],
+            emergency_seconds: 90,
         };
         Screen { view, ..Screen::default() }
     }
@@ -237,10 +240,11 @@ mod tests {
         for part in [
             "eu: 2/2 up, 350 announces/s, 0.0 errors/s, under-replicated partitions: 1",
             "us: 0/1 up",
-            "NODE       REGION  STATE",
-            "eu-2       eu      up               250         0.3 ms   3.0 ms",
+            "NODE  REGION  STATE",
+            "eu-2  eu      up        250          0.3 ms  3.0 ms",
             "255/256",
-            "us-1       us      down 1/2         -",
+            "us-1  us      down 1/2  -",
+            "emergency mode is active for another 1m 30s",
             "partition 7 from eu-1 to eu-2 for 1.2 s",
             "cannot query 127.0.2.1:7070",
             "full: eu-2 (no new peers)",
@@ -275,6 +279,18 @@ mod tests {
         screen.press(KeyCode::Esc);
         assert_eq!(order(&screen).len(), 3);
         assert!(!screen.press(KeyCode::Char('q')));
+    }
+
+    #[test]
+    fn fits_80_columns_without_truncating() {
+        let mut screen = screen();
+        (screen.view.nodes[0].id, screen.view.nodes[0].peers) = ("tracker-eu-1".into(), Some(30_000_000));
+        let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
+        terminal.draw(|frame| screen.draw(frame)).unwrap();
+        let text = terminal.backend().to_string();
+        for part in ["tracker-eu-1", "30000000", "255/256", "12 ms", "h held (now", "q quit"] {
+            assert!(text.contains(part), "{part} is not in\n{text}");
+        }
     }
 
     #[test]

@@ -92,7 +92,8 @@ fn view(reports: &[(&str, NodesReport)], unreachable: Vec<UnreachableNode>) -> V
             elapsed_seconds: transfer.elapsed_seconds,
         }));
     }
-    View { nodes: nodes.into_values().collect(), handoffs, unreachable }
+    let emergency_seconds = summaries.values().map(|summary| summary.emergency_seconds).max().unwrap_or_default();
+    View { nodes: nodes.into_values().collect(), handoffs, unreachable, emergency_seconds }
 }
 
 fn apply_summary(node: &mut NodeView, summary: &NodeSummary) {

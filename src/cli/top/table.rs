@@ -18,6 +18,22 @@ pub(super) const HEADER: [&str; 12] = [
     "HANDOFFS",
 ];
 
+/// Indexes into [`HEADER`], in the order in which a narrow terminal omits them. The details show them all.
+const OPTIONAL_COLUMNS: [usize; 9] = [11, 4, 7, 9, 1, 8, 10, 6, 5];
+
+/// Returns the index and width of each column that fits in `width`. No value is truncated.
+pub(super) fn fit_columns(rows: &[[String; 12]], width: usize) -> Vec<(usize, usize)> {
+    let widest =
+        |column: usize| rows.iter().map(|row| row[column].chars().count()).fold(HEADER[column].len(), usize::max);
+    let mut columns: Vec<_> = (0..HEADER.len()).map(|column| (column, widest(column) + 1)).collect();
+    for optional in OPTIONAL_COLUMNS {
+        if columns.iter().map(|(_, width)| width + 1).sum::<usize>() > width + 1 {
+            columns.retain(|(column, _)| *column != optional);
+        }
+    }
+    columns
+}
+
 pub(super) fn cells(view: &View, node: &NodeView) -> [String; 12] {
     let number = |value: Option<u64>| or_dash(value.map(|value| value.to_string()));
     let handoffs = view.handoffs.iter().filter(|handoff| handoff.to == node.id).count();
@@ -57,7 +73,13 @@ pub(super) fn text(view: &View, order: Order, filter: &str) -> String {
     let rows: Vec<_> = order.rows(view, filter).into_iter().map(|node| cells(view, node)).collect();
     let mut out = columns(&HEADER, &rows);
     out.push('\n');
-    for line in regions(view).into_iter().chain(full(view)).chain(handoffs(view)).chain(unreachable(view)) {
+    for line in regions(view)
+        .into_iter()
+        .chain(emergency(view))
+        .chain(full(view))
+        .chain(handoffs(view))
+        .chain(unreachable(view))
+    {
         out += &line;
         out.push('\n');
     }
@@ -68,6 +90,11 @@ pub(super) fn handoffs(view: &View) -> impl Iterator<Item = String> {
     view.handoffs
         .iter()
         .map(|it| format!("partition {} from {} to {} for {:.1} s", it.partition, it.from, it.to, it.elapsed_seconds))
+}
+
+pub(super) fn emergency(view: &View) -> Option<String> {
+    let remaining = humantime::format_duration(std::time::Duration::from_secs(view.emergency_seconds));
+    (view.emergency_seconds > 0).then(|| format!("emergency mode is active for another {remaining}"))
 }
 
 /// Lists the nodes that have reached a capacity limit, if any.

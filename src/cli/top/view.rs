@@ -11,6 +11,8 @@ pub(crate) struct View {
     pub nodes: Vec<NodeView>,
     pub handoffs: Vec<Handoff>,
     pub unreachable: Vec<UnreachableNode>,
+    /// Time until emergency mode expires; 0 if inactive.
+    pub emergency_seconds: u64,
 }
 
 /// An admin address whose query failed.

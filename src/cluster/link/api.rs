@@ -7,8 +7,8 @@ use serde::de::DeserializeOwned;
 use crate::NodeId;
 use crate::rpc::{self, FrameError, RejectReason};
 
-/// Lowest and highest RPC protocol version that this build supports.
-pub const VERSIONS: [u16; 2] = [2, 2];
+/// Lowest and highest RPC protocol version that this build supports. Version 3 adds history reports.
+pub const VERSIONS: [u16; 2] = [2, 3];
 
 /// Identity and address of the node at the other end of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,7 +22,7 @@ pub(super) struct Assignment {
 }
 
 /// `TIDINGS_*` variables that are not settings.
-const OTHER_VARIABLES: [&str; 2] = ["TIDINGS_LOG", "TIDINGS_LOG_FORMAT"];
+const OTHER_VARIABLES: [&str; 3] = ["TIDINGS_CONFIG", "TIDINGS_LOG", "TIDINGS_LOG_FORMAT"];
 
 /// Reads a configuration file into assignments, in file order.
 pub(super) fn file(path: &Path) -> Result<Vec<Assignment>, Error> {

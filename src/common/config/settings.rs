@@ -3,13 +3,13 @@
 //! The doc comments are user documentation: `tidings config` and `docs/reference/settings.md` are generated from them.
 //! Ranges are appended from the validation table. The comment of an optional key ends with an `Example:`.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use documented::{Documented, DocumentedFields};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use utoipa::ToSchema;
 
 use super::{off, size};
@@ -36,6 +36,17 @@ impl Settings {
     pub fn admin_token_file(&self) -> Option<PathBuf> {
         let dir = self.node.data_dir.as_ref().or(self.cluster.keys_dir.as_ref());
         self.admin.token_file.clone().or_else(|| dir.map(|dir| dir.join("admin-token")))
+    }
+
+    /// Returns the path of the read-only token: `admin.read_token_file`, or `read-token` in the keys directory.
+    pub fn read_token_file(&self) -> Option<PathBuf> {
+        self.admin.read_token_file.clone().or_else(|| Some(self.cluster.keys_dir.as_ref()?.join("read-token")))
+    }
+
+    /// Returns the value of `section.key` as it would be written in a file, or `None` if there is no such setting.
+    pub fn get(&self, name: &str) -> Option<toml::Value> {
+        let (section, key) = name.split_once('.')?;
+        toml::Table::try_from(self).ok()?.get(section)?.get(key).cloned()
     }
 }
 
@@ -121,6 +132,7 @@ pub struct Announce {
     /// Networks of trusted reverse proxies. `proxy_header` is ignored in requests from other sources.
     ///
     /// Example: `["10.0.0.0/8", "fd00::/8"]`
+    #[serde(deserialize_with = "networks")]
     pub trusted_proxies: Vec<IpNet>,
     /// Header that carries the client address: `forwarded` (RFC 7239) or any header with a list of addresses. The
     /// rightmost address that is not a trusted proxy is used.
@@ -201,6 +213,13 @@ fn default_listen() -> Vec<SocketAddr> {
     vec![(Ipv4Addr::UNSPECIFIED, 6969).into(), (Ipv6Addr::UNSPECIFIED, 6969).into()]
 }
 
+/// Accepts a bare address as the network of that single address.
+fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>, D::Error> {
+    let parse =
+        |text: &String| text.parse().or_else(|error| text.parse::<IpAddr>().map(IpNet::from).map_err(|_| error));
+    Vec::<String>::deserialize(deserializer)?.iter().map(parse).collect::<Result<_, _>>().map_err(de::Error::custom)
+}
+
 fn saturating_secs(duration: Duration) -> u32 {
     duration.as_secs().try_into().unwrap_or(u32::MAX)
 }
@@ -240,6 +259,7 @@ pub struct Admin {
     /// always have read access. `/healthz` and `/readyz` need no authentication.
     ///
     /// Example: `["10.0.0.0/8"]`
+    #[serde(deserialize_with = "networks")]
     pub trusted_readers: Vec<IpNet>,
     /// File with the API token, which is required for remote access and for all writes. Created on first start.
     /// Defaults to `admin-token` in `node.data_dir` or, if that is unset, in `cluster.keys_dir`.
@@ -247,6 +267,12 @@ pub struct Admin {
     /// Example: `"/etc/tidings/admin-token"`
     #[serde(with = "off")]
     pub token_file: Option<PathBuf>,
+    /// File with a token that grants only read access, for Prometheus. Defaults to `read-token` in `cluster.keys_dir`,
+    /// which is the same on all nodes.
+    ///
+    /// Example: `"/etc/tidings/read-token"`
+    #[serde(with = "off")]
+    pub read_token_file: Option<PathBuf>,
 }
 
 impl Default for Admin {
@@ -256,6 +282,7 @@ impl Default for Admin {
             allowed_hosts: Vec::new(),
             trusted_readers: Vec::new(),
             token_file: None,
+            read_token_file: None,
         }
     }
 }
@@ -347,6 +374,7 @@ pub struct RateLimit {
     /// Length of the IPv6 prefix that identifies a client.
     pub ipv6_prefix_length: u8,
     /// Networks that are never rate-limited or blocked.
+    #[serde(deserialize_with = "networks")]
     pub exempt_networks: Vec<IpNet>,
 }
 
@@ -425,6 +453,9 @@ pub struct Emergency {
     /// time, so that the other regions can absorb its clients. `"0s"` disables the automatic start.
     #[serde(with = "humantime_serde")]
     pub region_loss_delay: Duration,
+    /// Minimum announces per second at a surviving node for emergency mode to start automatically. A cluster with less
+    /// load can absorb the clients of a lost region.
+    pub region_loss_min_rate: u32,
 }
 
 impl Default for Emergency {
@@ -434,6 +465,7 @@ impl Default for Emergency {
             rate_limit_divisor: 4,
             max_requests_per_second: 0,
             region_loss_delay: Duration::from_mins(2),
+            region_loss_min_rate: 1000,
         }
     }
 }
@@ -477,11 +509,32 @@ pub struct Cluster {
     ///
     /// Example: `["tidings-1.example.org:7071"]`
     pub seeds: Vec<String>,
-    /// Directory with the node certificate and cluster keys, as created by `tidings keys init`.
+    /// Directory with the node certificate and cluster keys, as created by `tidings cluster` or `tidings keys`.
     ///
     /// Example: `"/etc/tidings/keys"`
     #[serde(with = "off")]
     pub keys_dir: Option<PathBuf>,
+    /// Directory with the cluster's CA, whose subdirectory for this node is `keys_dir`. The node then renews its own
+    /// certificate.
+    ///
+    /// Example: `"/var/lib/tidings/authority"`
+    #[serde(with = "off")]
+    pub authority_dir: Option<PathBuf>,
+    /// TCP listen address at which this node, as the issuer, admits nodes with a join token and renews their
+    /// certificates. Requires `authority_dir`.
+    ///
+    /// Example: `"10.0.0.1:7073"`
+    #[serde(with = "off")]
+    pub join_listen: Option<SocketAddr>,
+    /// Address (`host:port`) of the issuer, from which this node fetches renewed certificates and rotated keys.
+    ///
+    /// Example: `"10.0.0.1:7073"`
+    #[serde(with = "off")]
+    pub issuer: Option<String>,
+    /// Validity of the certificates from `authority_dir`. Joined nodes renew theirs after a tenth of it, so the cluster
+    /// outlasts an outage of the issuer for the remaining nine tenths.
+    #[serde(with = "humantime_serde")]
+    pub certificate_validity: Duration,
     /// Allow unauthenticated cluster traffic on non-loopback addresses. Any host that can reach them then has full read
     /// and write access.
     pub insecure: bool,
@@ -526,6 +579,10 @@ impl Default for Cluster {
             advertise_rpc_port: 0,
             seeds: Vec::new(),
             keys_dir: None,
+            authority_dir: None,
+            join_listen: None,
+            issuer: None,
+            certificate_validity: Duration::from_secs(31_557_600),
             insecure: false,
             secret_file: None,
             partitions: 256,
@@ -603,6 +660,7 @@ pub struct Telemetry {
     /// tracing of all their announces.
     ///
     /// Example: `["192.0.2.0/24", "2001:db8::/32"]`
+    #[serde(deserialize_with = "networks")]
     pub trusted_probes: Vec<IpNet>,
 }
 
@@ -614,7 +672,7 @@ impl Default for Telemetry {
             sample_ratio: 1e-4,
             slow_threshold: Duration::from_millis(250),
             max_slow_traces_per_second: 10,
-            trusted_probes: Vec::new(),
+            trusted_probes: vec![IpAddr::from(Ipv4Addr::LOCALHOST).into(), IpAddr::from(Ipv6Addr::LOCALHOST).into()],
         }
     }
 }

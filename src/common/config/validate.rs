@@ -191,7 +191,36 @@ impl Settings {
                 "cluster.seeds cannot contain {seed:?}: expected host:port, such as 10.0.0.2:7071"
             );
         }
+        self.check_issuer()?;
         self.check_cluster_ttl()
+    }
+
+    fn check_issuer(&self) -> Result<(), ValidationError> {
+        let cluster = &self.cluster;
+        ensure!(
+            cluster.join_listen.is_none() || (cluster.authority_dir.is_some() && cluster.gossip_listen.is_some()),
+            ["cluster.join_listen"],
+            "cluster.join_listen needs cluster.authority_dir and cluster.gossip_listen: run `tidings cluster init`"
+        );
+        ensure!(
+            cluster.authority_dir.as_ref().is_none_or(|dir| cluster.keys_dir == Some(dir.join(&self.node.id))),
+            ["cluster.authority_dir", "cluster.keys_dir", "node.id"],
+            "cluster.keys_dir must be the subdirectory {} of cluster.authority_dir",
+            self.node.id
+        );
+        if let Some(issuer) = &cluster.issuer {
+            ensure!(
+                is_host_and_port(issuer),
+                ["cluster.issuer"],
+                "cluster.issuer cannot be {issuer:?}: expected host:port, such as 10.0.0.1:7073"
+            );
+            ensure!(
+                cluster.keys_dir.is_some() && cluster.authority_dir.is_none(),
+                ["cluster.issuer"],
+                "cluster.issuer needs cluster.keys_dir and conflicts with cluster.authority_dir"
+            );
+        }
+        Ok(())
     }
 
     /// Other nodes must be able to reach the listener, and only nodes may use it.
@@ -284,6 +313,7 @@ impl Settings {
             listeners(&["announce.http_listen"], &announce.http_listen),
             listeners(&["admin.listen"], admin.listen.as_slice()),
             listeners(&["cluster.rpc_listen"], cluster.rpc_listen.as_slice()),
+            listeners(&["cluster.join_listen"], cluster.join_listen.as_slice()),
         ];
         check_distinct(&udp.concat())?;
         check_distinct(&tcp.concat())

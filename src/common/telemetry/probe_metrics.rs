@@ -40,6 +40,11 @@ pub const CERTIFICATE_EXPIRY: Metric = gauge(
     &["vantage", "module", "target"],
     "Earliest expiry in the target's certificate chain, as Unix time.",
 );
+pub const CERTIFICATE_LIFETIME: Metric = gauge(
+    "tidings_probe_certificate_lifetime_seconds",
+    &["vantage", "module", "target"],
+    "Length of the validity period of the target's certificate.",
+);
 pub const ROUNDS: Metric =
     counter("tidings_probe_rounds_total", &["vantage", "module", "target", "outcome"], "Probes by outcome.");
 }

@@ -9,6 +9,31 @@ use super::records::{RecordKey, RecordSet, RecordType};
 /// Record sets by name and type.
 pub type Records = BTreeMap<RecordKey, RecordSet>;
 
+/// First word of the TXT record that lists a tracker's ports (BEP 34).
+pub(super) const SERVICES_PREFIX: &str = "BITTORRENT";
+
+/// Adds to `desired` the records of `current` that belong to others: TXT values at the tracker's name other than the
+/// BEP 34 record, such as SPF policies, and addresses at the marker's name.
+pub(super) fn keep_foreign(mut desired: Records, current: &Records, marker: &RecordKey) -> Records {
+    for (record, set) in current {
+        let foreign: Vec<_> = set.values.iter().filter(|value| !is_managed(record, value, marker)).collect();
+        if !foreign.is_empty() {
+            let merged = desired.entry(record.clone()).or_insert_with(|| set.clone());
+            merged.values.extend(foreign.into_iter().cloned());
+            // All records of a set share one TTL (RFC 2181, section 5.2).
+            merged.ttl = set.ttl;
+        }
+    }
+    desired
+}
+
+fn is_managed(record: &RecordKey, value: &str, marker: &RecordKey) -> bool {
+    if record.name == marker.name {
+        return record == marker;
+    }
+    record.kind != RecordType::Txt || value.split([' ', '"']).next() == Some(SERVICES_PREFIX)
+}
+
 /// A record set before and after an update. `None` means absent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordChange {
@@ -78,10 +103,16 @@ impl ChangeSet {
         let (marker, own) = limits.marker;
         let before = self.changes.iter().find(|change| change.record == *marker).map(|change| change.from.as_ref());
         let found = before.flatten().and_then(|set| set.values.first());
-        let records_exist = !self.unchanged.is_empty() || self.changes.iter().any(|change| change.from.is_some());
-        if before.is_some() && records_exist && !limits.adopt && found.is_none_or(|found| found != own) {
+        let changed = self.changes.iter().filter_map(|change| Some((&change.record, change.from.as_ref()?)));
+        let mut existing = changed.chain(&self.unchanged);
+        let managed = existing.rfind(|(record, set)| set.values.iter().any(|value| is_managed(record, value, marker)));
+        if let Some((record, _)) = managed
+            && before.is_some()
+            && !limits.adopt
+            && found.is_none_or(|found| found != own)
+        {
             let manager = found.cloned().unwrap_or_else(|| "an unknown party".into());
-            return Err(UnsafeChange::Foreign { name: self.changes[0].record.name.clone(), manager });
+            return Err(UnsafeChange::Foreign { name: record.name.clone(), manager });
         }
         for name in self.changes.iter().map(|change| &change.record.name).collect::<BTreeSet<_>>() {
             self.check_addresses(name, limits)?;
@@ -244,6 +275,21 @@ mod tests {
         unknown.remove(&marker());
         assert!(matches!(check(&unknown, &records(2, 0, "us"), false), Err(UnsafeChange::Foreign { .. })));
         assert!(check(&unknown, &records(2, 0, "us"), true).is_ok());
+    }
+
+    #[test]
+    fn other_txt_values_are_kept_and_need_no_adoption() {
+        let spf = "v=spf1 mx -all".to_owned();
+        let current = Records::from([(record(RecordType::Txt), RecordSet::new(3600, [spf.clone()]))]);
+        let mut desired = records(1, 0, "us");
+        desired.insert(record(RecordType::Txt), set(["BITTORRENT UDP:1".to_owned()]));
+        let merged = keep_foreign(desired.clone(), &current, &marker());
+        assert_eq!(merged[&record(RecordType::Txt)], RecordSet::new(3600, ["BITTORRENT UDP:1".into(), spf.clone()]));
+        assert!(check(&current, &merged, false).is_ok());
+
+        desired.insert(record(RecordType::Txt), set(["BITTORRENT UDP:2".to_owned()]));
+        let replaced = keep_foreign(desired, &merged, &marker());
+        assert_eq!(replaced[&record(RecordType::Txt)], RecordSet::new(3600, ["BITTORRENT UDP:2".into(), spf]));
     }
 
     proptest! {

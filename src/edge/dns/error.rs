@@ -28,6 +28,14 @@ pub enum DnsError {
     Signature(ValidationError),
     #[error("query failed with {0}")]
     Query(Rcode),
+    #[error("{0} is a CNAME or alias, which cannot coexist with other records; remove it or choose another name")]
+    Alias(String),
+    #[error("the server is not authoritative for {0}; check `zone` and the zone's delegations")]
+    NotAuthoritative(String),
+    #[error("weights require {0}=yes in pdns.conf; publishing the addresses without weights")]
+    LuaDisabled(&'static str),
+    #[error("the name has LUA records, which cannot be changed without enable-lua-record-updates=yes in pdns.conf")]
+    LuaReadOnly,
     #[error("update was acknowledged but not applied")]
     Ignored,
     #[error("records were modified concurrently")]

@@ -11,6 +11,7 @@ mod route53;
 mod selection;
 mod server;
 mod settings;
+mod txt;
 
 pub use changeset::{ChangeSet, RecordChange, Records, UnsafeChange};
 pub use error::DnsError;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use reqwest::{Client, Method, RequestBuilder};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -11,9 +12,14 @@ use super::changeset::{ChangeSet, RecordChange, Records};
 use super::error::{DnsError, REQUEST_TIMEOUT};
 use super::records::{RecordKey, RecordSet, RecordType};
 use super::server::DnsServer;
+use super::txt;
 use crate::http::{self, HttpError};
 
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
+/// Enables the evaluation of LUA records. Zone metadata can enable it too.
+const LUA_SETTING: &str = "enable-lua-records";
+/// Allows changing LUA records through the API. PowerDNS 4.9 does not have this setting, and 5.1 has it off by default.
+const LUA_UPDATES_SETTING: &str = "enable-lua-record-updates";
 
 /// One zone on a PowerDNS server.
 pub(crate) struct PowerDns {
@@ -31,7 +37,7 @@ struct Zone {
 }
 
 /// An RRset in the API's JSON format.
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Debug, PartialEq, Deserialize, Serialize)]
 struct RrSet {
     name: String,
     #[serde(rename = "type")]
@@ -43,9 +49,31 @@ struct RrSet {
     records: Vec<Content>,
 }
 
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 struct Content {
     content: String,
+    #[serde(default)]
+    disabled: bool,
+}
+
+/// An entry of pdns.conf, or its default.
+#[derive(Deserialize)]
+struct Setting {
+    name: String,
+    value: String,
+}
+
+/// An item of a zone's metadata.
+#[derive(Deserialize)]
+struct Metadata {
+    kind: String,
+    metadata: Vec<String>,
+}
+
+impl RrSet {
+    fn is_at(&self, name: &str) -> bool {
+        self.name.trim_end_matches('.').eq_ignore_ascii_case(name)
+    }
 }
 
 impl PowerDns {
@@ -55,12 +83,16 @@ impl PowerDns {
     }
 
     async fn zone(&self) -> Result<Zone, DnsError> {
-        let response = Self::send(self.request(Method::GET)).await?;
+        self.get(&format!("zones/{}", self.zone)).await
+    }
+
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, DnsError> {
+        let response = Self::send(self.request(Method::GET, path)).await?;
         serde_json::from_slice(&response).map_err(|_| DnsError::Malformed)
     }
 
-    fn request(&self, method: Method) -> RequestBuilder {
-        let url = format!("{}/api/v1/servers/localhost/zones/{}", self.url, self.zone);
+    fn request(&self, method: Method, path: &str) -> RequestBuilder {
+        let url = format!("{}/api/v1/servers/localhost/{path}", self.url);
         self.client.request(method, url).header("x-api-key", &self.key)
     }
 
@@ -97,15 +129,29 @@ impl DnsServer for PowerDns {
         false
     }
 
-    async fn read(&self, names: &[String]) -> Result<Records, DnsError> {
-        let mut records = Records::new();
-        for set in self.zone().await?.rrsets {
-            let Some(name) = names.iter().find(|name| set.name.trim_end_matches('.').eq_ignore_ascii_case(name)) else {
-                continue;
-            };
-            records.extend(read_set(name, set));
+    /// PowerDNS stores LUA records even if it does not evaluate them, and then answers without any address.
+    async fn check_weights(&self) -> Result<(), DnsError> {
+        let settings: Vec<Setting> = self.get("config").await?;
+        let setting = |name: &str| settings.iter().find(|setting| setting.name == name).map(|it| it.value.as_str());
+        let is_on = |value: &str| !matches!(value, "no" | "off");
+        if !setting(LUA_SETTING).is_some_and(is_on) {
+            let metadata: Vec<Metadata> = self.get(&format!("zones/{}/metadata", self.zone)).await?;
+            if !metadata.iter().any(|item| item.kind == "ENABLE-LUA-RECORDS" && item.metadata == ["1"]) {
+                return Err(DnsError::LuaDisabled(LUA_SETTING));
+            }
         }
-        Ok(records)
+        match setting(LUA_UPDATES_SETTING) {
+            Some(value) if !is_on(value) => Err(DnsError::LuaDisabled(LUA_UPDATES_SETTING)),
+            _ => Ok(()),
+        }
+    }
+
+    async fn read(&self, names: &[String]) -> Result<Records, DnsError> {
+        let zone = self.zone().await?;
+        names.iter().try_fold(Records::new(), |mut records, name| {
+            records.extend(read_name(name, &zone.rrsets)?);
+            Ok(records)
+        })
     }
 
     async fn serial(&self) -> Result<u32, DnsError> {
@@ -116,90 +162,123 @@ impl DnsServer for PowerDns {
     async fn update(&self, change_set: &ChangeSet, _serial: u32) -> Result<(), DnsError> {
         let changed = change_set.changes.iter().map(|RecordChange { record, from, .. }| (record, from.as_ref()));
         let expected = || changed.clone().chain(change_set.unchanged.iter().map(|(record, set)| (record, Some(set))));
-        let names: BTreeSet<String> = expected().map(|(record, _)| record.name.clone()).collect();
-        let mut current = self.read(&names.iter().cloned().collect::<Vec<_>>()).await?;
-        if expected().any(|(record, set)| current.get(record) != set) {
-            return Err(DnsError::Conflict);
-        }
-        for RecordChange { record, to, .. } in &change_set.changes {
-            match to {
-                Some(set) => _ = current.insert(record.clone(), set.clone()),
-                None => _ = current.remove(record),
+        let (zone, mut rrsets) = (self.zone().await?, Vec::new());
+        for name in expected().map(|(record, _)| &record.name).collect::<BTreeSet<_>>() {
+            let before = read_name(name, &zone.rrsets)?;
+            if expected().any(|(record, set)| record.name == *name && before.get(record) != set) {
+                return Err(DnsError::Conflict);
             }
+            let mut after = before.clone();
+            for RecordChange { record, to, .. } in change_set.changes.iter().filter(|it| it.record.name == *name) {
+                match to {
+                    Some(set) => _ = after.insert(record.clone(), set.clone()),
+                    None => _ = after.remove(record),
+                }
+            }
+            rrsets.extend(patch(name, &before, &after, &zone.rrsets));
         }
-        // Rewrite all types of each name, because addresses can move between A/AAAA and LUA records.
-        let changed: BTreeSet<&String> = change_set.changes.iter().map(|change| &change.record.name).collect();
-        let rrsets: Vec<RrSet> = changed.into_iter().flat_map(|name| sets(name, &current)).collect();
-        let body = serde_json::json!({ "rrsets": rrsets });
-        Self::send(self.request(Method::PATCH).json(&body)).await.map(|_| ())
+        let request = self.request(Method::PATCH, &format!("zones/{}", self.zone));
+        match Self::send(request.json(&serde_json::json!({ "rrsets": rrsets }))).await {
+            Err(DnsError::Api(_, text)) if text.contains("Lua records is not allowed") => Err(DnsError::LuaReadOnly),
+            result => result.map(drop),
+        }
     }
 }
 
-/// Encodes all records of `name` as RRset changes.
+/// Returns the RRsets that differ between two states of `name`, including the records in them that we do not manage.
+///
+/// Unchanged sets are left out, because PowerDNS 5.1 by default rejects any request that mentions the LUA set.
+fn patch(name: &str, before: &Records, after: &Records, zone: &[RrSet]) -> Vec<RrSet> {
+    let differing = sets(name, before).into_iter().zip(sets(name, after)).filter(|(before, after)| before != after);
+    let complete = |(_, mut set): (RrSet, RrSet)| {
+        if let Some(stored) = zone.iter().find(|stored| stored.is_at(name) && stored.kind == set.kind) {
+            let is_foreign = |record: &&Content| {
+                let is_other_lua = set.kind == "LUA" && read_lua(0, &record.content).is_none();
+                is_other_lua || record.disabled && set.records.iter().all(|own| own.content != record.content)
+            };
+            let foreign: Vec<_> = stored.records.iter().filter(is_foreign).cloned().collect();
+            if set.records.is_empty() {
+                set.ttl = stored.ttl;
+            }
+            set.records.extend(foreign);
+        }
+        set.changetype = if set.records.is_empty() { "DELETE" } else { "REPLACE" }.into();
+        set
+    };
+    differing.map(complete).collect()
+}
+
+/// Encodes the records of `name` as its A, AAAA, TXT and LUA sets, which may be empty.
 fn sets(name: &str, records: &Records) -> Vec<RrSet> {
     let get = |kind| records.get(&RecordKey { name: name.to_owned(), kind });
-    let is_weighted = |kind: &RecordType| get(*kind).is_some_and(|set| !set.weights.is_empty());
-    let [mut plain, lua]: [Vec<RecordType>; 2] =
-        [false, true].map(|lua| RecordType::ALL.into_iter().filter(|kind| is_weighted(kind) == lua).collect());
-    plain.retain(|kind| get(*kind).is_some());
-    let set = |kind: String, ttl, contents: Vec<String>| RrSet {
+    let rrset = |kind: String, ttl: Option<u32>, contents: Vec<String>| RrSet {
         name: format!("{name}."),
         kind,
-        ttl,
-        changetype: if contents.is_empty() { "DELETE" } else { "REPLACE" }.into(),
-        records: contents.into_iter().map(|content| Content { content }).collect(),
+        ttl: ttl.unwrap_or_default(),
+        changetype: String::new(),
+        records: contents.into_iter().map(|content| Content { content, disabled: false }).collect(),
     };
-    let ttl = |kinds: &[RecordType]| kinds.iter().filter_map(|kind| get(*kind)).map(|set| set.ttl).min().unwrap_or(0);
-    let mut sets = Vec::new();
+    let (mut sets, mut lua, mut lua_ttl) = (Vec::new(), Vec::new(), None);
     for kind in RecordType::ALL {
-        let values = get(kind).filter(|_| plain.contains(&kind)).map(|set| set.values.iter());
-        let text = |value: &String| if kind == RecordType::Txt { format!("{value:?}") } else { value.clone() };
-        sets.push(set(kind.to_string(), ttl(&[kind]), values.into_iter().flatten().map(text).collect()));
+        let mut plain = get(kind);
+        if let Some(set) = plain.take_if(|set| !set.weights.is_empty()) {
+            lua.push(format!("{kind} {}", lua_code(set)));
+            lua_ttl = Some(set.ttl);
+        }
+        let text = |value: &String| if kind == RecordType::Txt { format!("\"{value}\"") } else { value.clone() };
+        let contents = plain.iter().flat_map(|set| &set.values).map(text).collect();
+        sets.push(rrset(kind.to_string(), plain.map(|set| set.ttl), contents));
     }
-    let choice = |kind: &RecordType| {
-        let set = get(*kind)?;
-        let weight = |value: &String| set.weights.get(value).copied().unwrap_or_default();
-        let choices: Vec<_> = set.values.iter().map(|value| format!("{{{},'{value}'}}", weight(value))).collect();
-        Some(format!("{kind} \"pickwrandom({{{}}})\"", choices.join(",")))
-    };
-    sets.push(set("LUA".into(), ttl(&lua), lua.iter().filter_map(choice).collect()));
+    sets.push(rrset("LUA".into(), lua_ttl, lua));
     sets
 }
 
-fn read_set(name: &str, set: RrSet) -> Vec<(RecordKey, RecordSet)> {
-    let record = |kind| RecordKey { name: name.to_owned(), kind };
-    let contents = set.records.into_iter().map(|record| record.content);
-    match &*set.kind {
-        "A" => vec![(record(RecordType::A), RecordSet::new(set.ttl, contents))],
-        "AAAA" => vec![(record(RecordType::Aaaa), RecordSet::new(set.ttl, contents))],
-        "TXT" => {
-            let texts = contents.map(|text| text.trim_matches('"').replace("\" \"", "").replace("\\\"", "\""));
-            vec![(record(RecordType::Txt), RecordSet::new(set.ttl, texts))]
-        }
-        "LUA" => {
-            contents.filter_map(|content| read_lua(set.ttl, &content)).map(|(kind, set)| (record(kind), set)).collect()
-        }
-        _ => Vec::new(),
+fn lua_code(set: &RecordSet) -> String {
+    if let Some(code) = set.values.iter().find(|value| value.starts_with('"')) {
+        return code.clone();
     }
+    let choices: Vec<_> = set.weights.iter().map(|(value, weight)| format!("{{{weight},'{value}'}}")).collect();
+    format!("\"pickwrandom({{{}}})\"", choices.join(","))
 }
 
-/// Parses a LUA record written by [`sets`]. Other code becomes a plain value, so that it appears in the diff.
+/// Extracts the records of `name`. Disabled records are not served, so they do not count.
+fn read_name(name: &str, zone: &[RrSet]) -> Result<Records, DnsError> {
+    let mut records = Records::new();
+    for set in zone.iter().filter(|set| set.is_at(name)) {
+        for Content { content, .. } in set.records.iter().filter(|record| !record.disabled) {
+            let plain = |kind, value: &str| Some((kind, RecordSet::new(set.ttl, [value.to_owned()])));
+            let found = match &*set.kind {
+                "A" => plain(RecordType::A, content),
+                "AAAA" => plain(RecordType::Aaaa, content),
+                "TXT" => plain(RecordType::Txt, txt::unquote(content)),
+                "LUA" => read_lua(set.ttl, content),
+                "CNAME" | "ALIAS" => return Err(DnsError::Alias(name.to_owned())),
+                _ => None,
+            };
+            if let Some((kind, found)) = found {
+                let key = RecordKey { name: name.to_owned(), kind };
+                let merged = records.entry(key).or_insert_with(|| RecordSet::new(found.ttl, []));
+                merged.values.extend(found.values);
+                merged.weights.extend(found.weights);
+            }
+        }
+    }
+    Ok(records)
+}
+
+/// Parses a LUA record that returns addresses. Code that [`sets`] did not write becomes a single value of weight 0, so
+/// that it appears in the diff.
 fn read_lua(ttl: u32, content: &str) -> Option<(RecordType, RecordSet)> {
     let (kind, code) = content.split_once(' ')?;
-    let kind = RecordType::ALL.into_iter().find(|other| other.to_string() == kind)?;
+    let kind = [RecordType::A, RecordType::Aaaa].into_iter().find(|other| other.to_string() == kind)?;
     let choices = code.strip_prefix("\"pickwrandom({{").and_then(|code| code.strip_suffix("}})\""));
     let choice = |text: &str| {
         let (weight, value) = text.split_once(',')?;
         Some((value.trim_matches('\'').to_owned(), weight.parse().ok()?))
     };
     let weights = choices.and_then(|choices| choices.split("},{").map(choice).collect::<Option<BTreeMap<_, _>>>());
-    Some((
-        kind,
-        match weights {
-            Some(weights) => RecordSet { ttl, values: weights.keys().cloned().collect(), weights },
-            None => RecordSet::new(ttl, [code.to_owned()]),
-        },
-    ))
+    let weights = weights.unwrap_or_else(|| [(code.to_owned(), 0)].into());
+    Some((kind, RecordSet { ttl, values: weights.keys().cloned().collect(), weights }))
 }
 
 #[cfg(test)]
@@ -221,10 +300,30 @@ mod tests {
         let sets = sets(name, &records);
         let lua = sets.iter().find(|set| set.kind == "LUA").unwrap();
         assert_eq!(lua.records[0].content, "A \"pickwrandom({{90,'192.0.2.1'},{10,'192.0.2.2'}})\"");
-        let read: Records =
-            sets.into_iter().filter(|set| !set.records.is_empty()).flat_map(|set| read_set(name, set)).collect();
-        assert_eq!(read, records);
+        assert_eq!(read_name(name, &sets).unwrap(), records);
         let (kind, other) = read_lua(30, "A \"ifportup(443, {'192.0.2.1'})\"").unwrap();
         assert!(kind == RecordType::A && other.values.iter().any(|value| value.contains("ifportup")), "{other:?}");
+    }
+
+    #[test]
+    fn patch_has_only_changed_sets_and_keeps_foreign_records() {
+        let zone: Vec<RrSet> = serde_json::from_value(serde_json::json!([
+            {"name": "t.", "type": "A", "ttl": 30, "records": [
+                {"content": "192.0.2.1"}, {"content": "192.0.2.9", "disabled": true},
+            ]},
+            {"name": "t.", "type": "LUA", "ttl": 60, "records": [{"content": "LOC \"latlonloc()\""}]},
+        ]))
+        .unwrap();
+        let before = read_name("t", &zone).unwrap();
+        let patched = |weights: &[(&str, u8)]| {
+            let mut set = RecordSet::new(30, ["192.0.2.2".to_owned()]);
+            set.weights = weights.iter().map(|(value, weight)| ((*value).to_owned(), *weight)).collect();
+            let after = Records::from([(RecordKey { name: "t".into(), kind: RecordType::A }, set)]);
+            let records = patch("t", &before, &after, &zone).into_iter().flat_map(|set| set.records);
+            records.map(|record| record.content).collect::<Vec<_>>()
+        };
+        assert_eq!(patched(&[]), ["192.0.2.2", "192.0.2.9"]);
+        let weighted = ["192.0.2.9", "A \"pickwrandom({{5,'192.0.2.2'}})\"", "LOC \"latlonloc()\""];
+        assert_eq!(patched(&[("192.0.2.2", 5)]), weighted);
     }
 }

@@ -11,8 +11,9 @@ use tidings_probe::{Checker, TrustError};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::changeset::{ChangeSet, SafetyLimits, UnsafeChange};
+use super::changeset::{ChangeSet, SafetyLimits, UnsafeChange, keep_foreign};
 use super::error::DnsError;
+use super::records::RecordType;
 use super::selection::select_addresses;
 use super::server::{DnsServer, next_serial};
 use super::settings::DnsSettings;
@@ -117,11 +118,34 @@ impl Reconciler<'_> {
         state: &DesiredState,
         apply: bool,
     ) -> Result<ChangeSet, ReconcileError> {
+        let drained = self.settings.drained(state);
+        let active: Vec<_> = self.settings.addresses().filter(|address| !drained.contains(address)).collect();
+        let desired = self.settings.records(&active, state, server.supports_weights());
+        let weighted = desired.values().any(|set| !set.weights.is_empty());
+        if weighted && let Err(error) = server.check_weights().await {
+            // Failover continues on a server that cannot serve weights.
+            let is_forbidden = matches!(error, DnsError::Api(status, _) if status.is_client_error());
+            if is_forbidden || matches!(error, DnsError::LuaDisabled(_)) {
+                self.update(server, failing, state, false, apply).await?;
+            }
+            return Err(error.into());
+        }
+        self.update(server, failing, state, weighted, apply).await
+    }
+
+    async fn update(
+        &self,
+        server: &dyn DnsServer,
+        failing: &BTreeSet<IpAddr>,
+        state: &DesiredState,
+        weighted: bool,
+        apply: bool,
+    ) -> Result<ChangeSet, ReconcileError> {
         let Self { settings, max_remove_percent, adopt, .. } = *self;
-        let (names, drained) = (settings.names(), settings.drained(state));
+        let (names, marker, drained) = (settings.names(), settings.marker_record(), settings.drained(state));
         let configured: Vec<_> = settings.addresses().collect();
         let limits = SafetyLimits {
-            marker: (&settings.marker_record(), &settings.managed_by),
+            marker: (&marker, &settings.managed_by),
             max_remove_percent,
             configured: &configured,
             drained: &drained.iter().map(IpAddr::to_string).collect(),
@@ -129,10 +153,12 @@ impl Reconciler<'_> {
         };
         for _ in 0..MAX_ATTEMPTS {
             let current = server.read(&names).await?;
-            let published =
-                current.values().flat_map(|set| &set.values).filter_map(|value| value.parse().ok()).collect();
+            let own =
+                current.iter().filter(|(record, _)| record.name == settings.name && record.kind != RecordType::Txt);
+            let published = own.flat_map(|(_, set)| &set.values).filter_map(|value| value.parse().ok()).collect();
             let addresses = select_addresses(&configured, &published, failing, &drained, max_remove_percent);
-            let changes = ChangeSet::new(&current, &settings.records(&addresses, state, server.supports_weights()));
+            let desired = keep_foreign(settings.records(&addresses, state, weighted), &current, &marker);
+            let changes = ChangeSet::new(&current, &desired);
             changes.check(limits).map_err(ReconcileError::Unsafe)?;
             if !apply || changes.is_empty() {
                 return Ok(changes);

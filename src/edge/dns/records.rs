@@ -23,7 +23,8 @@ pub struct RecordKey {
 pub struct RecordSet {
     /// In seconds.
     pub ttl: u32,
-    /// IP addresses or TXT strings.
+    /// IP addresses, or TXT data in zone file syntax without the outermost quotes (RFC 1035, section 5.1), which
+    /// preserves the escapes and string boundaries of foreign records.
     pub values: BTreeSet<String>,
     /// Relative weight of each value. Empty if all weights are equal.
     pub weights: BTreeMap<String, u8>,

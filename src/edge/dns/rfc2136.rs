@@ -5,10 +5,10 @@ use std::str::FromStr;
 
 use async_trait::async_trait;
 use domain::base::iana::{Class, Opcode, Rcode, Rtype};
-use domain::base::message_builder::PushError;
+use domain::base::message_builder::{AdditionalBuilder, PushError};
 use domain::base::{Message, MessageBuilder, Name, Serial, ToName, Ttl, UnknownRecordData};
+use domain::rdata::Soa;
 use domain::rdata::tsig::Time48;
-use domain::rdata::{A, Aaaa, Soa, Txt};
 use domain::tsig::{ClientTransaction, Key};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -18,6 +18,7 @@ use super::changeset::{ChangeSet, RecordChange, Records};
 use super::error::{DnsError, REQUEST_TIMEOUT};
 use super::records::{RecordKey, RecordSet, RecordType};
 use super::server::DnsServer;
+use super::txt;
 
 type DnsName = Name<Vec<u8>>;
 type Builder = domain::base::message_builder::AnswerBuilder<Vec<u8>>;
@@ -41,28 +42,79 @@ impl Rfc2136Server {
         Ok(Self { address, zone: name(zone)?, key })
     }
 
-    async fn read_set(&self, record: &RecordKey) -> Result<Option<RecordSet>, DnsError> {
-        let owner = name(&record.name)?;
-        let response = self.query(&owner, rtype(record.kind)).await?;
-        let section = || response.answer().map_err(|_| DnsError::Malformed);
-        let mut found: Vec<(u32, String)> = Vec::new();
-        macro_rules! collect {
-            ($data:ty, $text:expr) => {
-                for record in section()?.limit_to_in::<$data>() {
-                    let record = record.map_err(|_| DnsError::Malformed)?;
-                    found.push((record.ttl().as_secs(), $text(record.data())));
+    /// Reads the records of one name.
+    async fn read_name(&self, text: &str) -> Result<Records, DnsError> {
+        let (owner, mut records, mut is_alias) = (name(text)?, Records::new(), false);
+        for kind in RecordType::ALL {
+            let response = self.query(&owner, rtype(kind)).await?;
+            if !response.header().aa() && response.header_counts().ancount() == 0 {
+                return Err(DnsError::NotAuthoritative(text.to_owned()));
+            }
+            let answer = response.answer().map_err(|_| DnsError::Malformed)?;
+            for record in answer.limit_to_in::<UnknownRecordData<_>>() {
+                let record = record.map_err(|_| DnsError::Malformed)?;
+                // The answer continues with the records of a CNAME's target.
+                if !record.owner().name_eq(&owner) {
+                    continue;
                 }
-            };
-        }
-        match record.kind {
-            RecordType::A => collect!(A, |data: &A| data.addr().to_string()),
-            RecordType::Aaaa => collect!(Aaaa, |data: &Aaaa| data.addr().to_string()),
-            RecordType::Txt => {
-                collect!(Txt<_>, |data: &Txt<_>| String::from_utf8_lossy(&data.text::<Vec<u8>>()).into_owned())
+                is_alias |= record.rtype() == Rtype::CNAME;
+                if record.rtype() == rtype(kind) {
+                    let (key, ttl) = (RecordKey { name: text.to_owned(), kind }, record.ttl().as_secs());
+                    let set = records.entry(key).or_insert_with(|| RecordSet::new(ttl, []));
+                    set.values.insert(decode(kind, record.data().data()).ok_or(DnsError::Malformed)?);
+                    set.ttl = set.ttl.min(ttl);
+                }
             }
         }
-        let ttl = found.iter().map(|(ttl, _)| *ttl).min();
-        Ok(ttl.map(|ttl| RecordSet::new(ttl, found.into_iter().map(|(_, value)| value))))
+        if (is_alias || !records.is_empty()) && self.is_synthesized(text).await? {
+            return Ok(Records::new());
+        }
+        if is_alias { Err(DnsError::Alias(text.to_owned())) } else { Ok(records) }
+    }
+
+    /// Whether the answers for a name come from a wildcard (RFC 4592). Queries cannot tell, but the prerequisites of an
+    /// update ignore wildcards (RFC 2136, section 1.1.3).
+    async fn is_synthesized(&self, text: &str) -> Result<bool, DnsError> {
+        let owner = name(text)?;
+        let Some((_, parent)) = text.split_once('.').filter(|_| owner != self.zone) else { return Ok(false) };
+        // Servers log every update, so one is sent only if a wildcard covers the name's siblings.
+        let sibling = self.query(&name(&format!("{:016x}.{parent}", rand::random::<u64>()))?, Rtype::A).await?;
+        if sibling.header().rcode() == Rcode::NXDOMAIN && sibling.header_counts().ancount() == 0 {
+            return Ok(false);
+        }
+        // "Name is in use" (section 2.4.4), without any change.
+        let mut message = self.start_update()?;
+        message.push((owner, Class::ANY, 0, empty_rdata(Rtype::ANY)?))?;
+        match self.send_update(message.additional()).await {
+            Err(DnsError::Conflict) => Ok(true),
+            result => result.map(|()| false),
+        }
+    }
+
+    /// Returns an update message for the zone, positioned at its prerequisites.
+    fn start_update(&self) -> Result<Builder, DnsError> {
+        let mut message = MessageBuilder::new_vec();
+        message.header_mut().set_id(rand::random());
+        message.header_mut().set_opcode(Opcode::UPDATE);
+        let mut message = message.question();
+        message.push((&self.zone, Rtype::SOA))?;
+        Ok(message.answer())
+    }
+
+    /// Signs and sends an update. A failed prerequisite is a [`DnsError::Conflict`].
+    async fn send_update(&self, mut message: AdditionalBuilder<Vec<u8>>) -> Result<(), DnsError> {
+        let transaction = ClientTransaction::request(&self.key, &mut message, Time48::now())?;
+        let mut response = self.exchange(message.finish()).await?;
+        // A server that does not know the key cannot sign its response.
+        match response.header().rcode() {
+            Rcode::NOTAUTH | Rcode::REFUSED => return Err(DnsError::Rejected(response.header().rcode())),
+            _ => transaction.answer(&mut response, Time48::now()).map_err(DnsError::Signature)?,
+        }
+        match response.header().rcode() {
+            Rcode::NOERROR => Ok(()),
+            Rcode::NXRRSET | Rcode::YXRRSET | Rcode::NXDOMAIN | Rcode::YXDOMAIN => Err(DnsError::Conflict),
+            rcode => Err(DnsError::Rejected(rcode)),
+        }
     }
 
     async fn soa(&self) -> Result<(Soa<DnsName>, Ttl), DnsError> {
@@ -119,12 +171,7 @@ impl DnsServer for Rfc2136Server {
     async fn read(&self, names: &[String]) -> Result<Records, DnsError> {
         let mut records = Records::new();
         for name in names {
-            for kind in RecordType::ALL {
-                let record = RecordKey { name: name.clone(), kind };
-                if let Some(set) = self.read_set(&record).await? {
-                    records.insert(record, set);
-                }
-            }
+            records.extend(self.read_name(name).await?);
         }
         Ok(records)
     }
@@ -144,43 +191,26 @@ impl DnsServer for Rfc2136Server {
             soa.expire(),
             soa.minimum(),
         );
-        let mut message = MessageBuilder::new_vec();
-        message.header_mut().set_id(rand::random());
-        message.header_mut().set_opcode(Opcode::UPDATE);
-        let mut message = message.question();
-        message.push((&self.zone, Rtype::SOA))?;
 
         // Prerequisites make the update a compare-and-swap (RFC 2136, section 2.4).
-        let mut message = message.answer();
+        let mut message = self.start_update()?;
         let changed = change_set.changes.iter().map(|RecordChange { record, from, .. }| (record, from.as_ref()));
         for (record, set) in changed.chain(change_set.unchanged.iter().map(|(record, set)| (record, Some(set)))) {
             match set {
                 Some(set) => push_set(&mut message, record, set, 0)?,
-                None => message.push((name(&record.name)?, Class::NONE, 0, empty_rdata(record.kind)?))?,
+                None => message.push((name(&record.name)?, Class::NONE, 0, empty_rdata(rtype(record.kind))?))?,
             }
         }
         let mut message = message.authority();
         // Setting the serial explicitly keeps it comparable across independent servers.
         message.push((&self.zone, Class::IN, soa_ttl, soa))?;
         for RecordChange { record, to, .. } in &change_set.changes {
-            message.push((name(&record.name)?, Class::ANY, 0, empty_rdata(record.kind)?))?;
+            message.push((name(&record.name)?, Class::ANY, 0, empty_rdata(rtype(record.kind))?))?;
             for (owner, ttl, data) in to.iter().flat_map(|set| values(record, set)).collect::<Result<Vec<_>, _>>()? {
                 message.push((owner, Class::IN, ttl, data))?;
             }
         }
-        let mut message = message.additional();
-        let transaction = ClientTransaction::request(&self.key, &mut message, Time48::now())?;
-        let mut response = self.exchange(message.finish()).await?;
-        // A server that does not know the key cannot sign its response.
-        match response.header().rcode() {
-            Rcode::NOTAUTH | Rcode::REFUSED => return Err(DnsError::Rejected(response.header().rcode())),
-            _ => transaction.answer(&mut response, Time48::now()).map_err(DnsError::Signature)?,
-        }
-        match response.header().rcode() {
-            Rcode::NOERROR => Ok(()),
-            Rcode::NXRRSET | Rcode::YXRRSET | Rcode::NXDOMAIN | Rcode::YXDOMAIN => Err(DnsError::Conflict),
-            rcode => Err(DnsError::Rejected(rcode)),
-        }
+        self.send_update(message.additional()).await
     }
 }
 
@@ -197,8 +227,17 @@ fn rtype(kind: RecordType) -> Rtype {
 }
 
 /// Empty RDATA, which denotes a whole RRset in prerequisites and deletions.
-fn empty_rdata(kind: RecordType) -> Result<UnknownRecordData<Vec<u8>>, DnsError> {
-    UnknownRecordData::from_octets(rtype(kind), Vec::new()).map_err(|_| DnsError::Malformed)
+fn empty_rdata(kind: Rtype) -> Result<UnknownRecordData<Vec<u8>>, DnsError> {
+    UnknownRecordData::from_octets(kind, Vec::new()).map_err(|_| DnsError::Malformed)
+}
+
+/// Decodes RDATA into a value of a [`RecordSet`].
+fn decode(kind: RecordType, data: &[u8]) -> Option<String> {
+    match kind {
+        RecordType::A => Some(Ipv4Addr::from_octets(data.try_into().ok()?).to_string()),
+        RecordType::Aaaa => Some(Ipv6Addr::from_octets(data.try_into().ok()?).to_string()),
+        RecordType::Txt => txt::decode(data),
+    }
 }
 
 fn push_set(message: &mut Builder, record: &RecordKey, set: &RecordSet, ttl: u32) -> Result<(), DnsError> {
@@ -219,10 +258,7 @@ fn values<'a>(
         let data = match record.kind {
             RecordType::A => value.parse::<Ipv4Addr>().map_err(|_| malformed())?.octets().to_vec(),
             RecordType::Aaaa => value.parse::<Ipv6Addr>().map_err(|_| malformed())?.octets().to_vec(),
-            // Length-prefixed strings of up to 255 bytes.
-            RecordType::Txt => {
-                value.as_bytes().chunks(255).flat_map(|part| [&[part.len() as u8], part].concat()).collect()
-            }
+            RecordType::Txt => txt::encode(value).ok_or_else(malformed)?,
         };
         let data = UnknownRecordData::from_octets(rtype(record.kind), data).map_err(|_| malformed())?;
         Ok((name(&record.name)?, set.ttl, data))

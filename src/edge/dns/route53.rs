@@ -22,6 +22,7 @@ use super::changeset::{ChangeSet, RecordChange, Records};
 use super::error::{DnsError, REQUEST_TIMEOUT};
 use super::records::{RecordKey, RecordSet, RecordType};
 use super::server::DnsServer;
+use super::txt;
 use crate::error_chain;
 
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(180);
@@ -61,7 +62,11 @@ impl Route53 {
         let response = timeout(REQUEST_TIMEOUT, request.send()).await.map_err(|_| DnsError::Timeout)?;
         let response = response.map_err(|error| service_error(&error))?;
         let is_of_name = |set: &ResourceRecordSet| set.name.trim_end_matches('.').eq_ignore_ascii_case(name);
-        Ok(response.resource_record_sets.into_iter().filter(is_of_name).collect())
+        let sets: Vec<_> = response.resource_record_sets.into_iter().filter(is_of_name).collect();
+        if sets.iter().any(|set| set.r#type == RrType::Cname || set.alias_target.is_some()) {
+            return Err(DnsError::Alias(name.to_owned()));
+        }
+        Ok(sets)
     }
 
     /// Lists the record sets of several names, each paired with the caller's spelling of its name.
@@ -81,7 +86,7 @@ fn records(sets: &[(String, ResourceRecordSet)]) -> Records {
         let found = records.entry(RecordKey { name: name.clone(), kind }).or_insert_with(|| RecordSet::new(0, []));
         found.ttl = set.ttl.unwrap_or_default().try_into().unwrap_or_default();
         let values = set.resource_records.iter().flatten();
-        let values: Vec<String> = values.map(|record| record.value.trim_matches('"').replace("\\\"", "\"")).collect();
+        let values: Vec<String> = values.map(|record| txt::unquote(&record.value).to_owned()).collect();
         if let Some(weight) = set.weight {
             let weight = u8::try_from(weight).unwrap_or(u8::MAX);
             found.weights.extend(values.iter().map(|value| (value.clone(), weight)).collect::<BTreeMap<_, _>>());
@@ -113,7 +118,7 @@ fn to_sets(record: &RecordKey, set: &RecordSet) -> Result<Vec<ResourceRecordSet>
         ResourceRecordSet::builder().name(format!("{}.", record.name)).r#type(rr_type(record.kind)).ttl(set.ttl.into())
     };
     let value = |value: &String| {
-        let text = if record.kind == RecordType::Txt { format!("{value:?}") } else { value.clone() };
+        let text = if record.kind == RecordType::Txt { format!("\"{value}\"") } else { value.clone() };
         ResourceRecord::builder().value(text).build()
     };
     if set.weights.is_empty() {

@@ -15,10 +15,21 @@ pub trait DnsServer: Send + Sync {
     /// Whether the server supports weighted responses.
     fn supports_weights(&self) -> bool;
 
+    /// Checks that the server is configured to serve weighted records.
+    ///
+    /// # Errors
+    /// Returns [`DnsError::LuaDisabled`] if it would store them but answer without any address.
+    async fn check_weights(&self) -> Result<(), DnsError> {
+        Ok(())
+    }
+
     /// Whether updates are an atomic compare-and-swap.
     fn supports_cas(&self) -> bool;
 
-    /// Reads the A, AAAA and TXT records of `names`.
+    /// Reads the A, AAAA and TXT records of `names`. Answers synthesized from a wildcard are not records.
+    ///
+    /// # Errors
+    /// Returns [`DnsError::Alias`] if one of the names is a CNAME.
     async fn read(&self, names: &[String]) -> Result<Records, DnsError>;
 
     /// Reads the zone's SOA serial, or returns 0 if the provider does not maintain one.

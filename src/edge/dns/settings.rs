@@ -14,7 +14,7 @@ use reqwest::Url;
 use serde::Deserialize;
 use tidings_protocol::client::{TrackerUrl, is_private};
 
-use super::changeset::Records;
+use super::changeset::{Records, SERVICES_PREFIX};
 use super::error::DnsError;
 use super::powerdns::PowerDns;
 use super::records::{RecordKey, RecordSet, RecordType};
@@ -26,6 +26,9 @@ use crate::settings::{self, SettingsError, check_duration};
 
 /// Annotated example of the DNS settings file.
 pub const EXAMPLE: &str = include_str!("example.toml");
+
+/// Keeps the BEP 34 record within one TXT string of 255 bytes.
+const MAX_SERVICES: usize = 24;
 
 /// The DNS settings file, documented in [`EXAMPLE`].
 #[derive(Clone, Debug, Deserialize)]
@@ -101,6 +104,13 @@ impl DnsSettings {
         if self.addresses().next().is_none() || self.server.is_empty() {
             return Err("at least one region address and one server are required".into());
         }
+        let is_plain = |byte: u8| (byte == b' ' || byte.is_ascii_graphic()) && !b"\"\\".contains(&byte);
+        if !(1..=255).contains(&self.managed_by.len()) || !self.managed_by.bytes().all(is_plain) {
+            return Err("managed_by must be 1 to 255 printable ASCII characters, without quotes or backslashes".into());
+        }
+        if self.services.len() > MAX_SERVICES {
+            return Err(format!("services must not contain more than {MAX_SERVICES} entries"));
+        }
         if let Some(certificate) = &self.certificate {
             certificate.check()?;
             if self.server.iter().all(|server| server.powerdns.is_some()) {
@@ -158,7 +168,7 @@ impl DnsSettings {
     pub fn records(&self, addresses: &[IpAddr], state: &DesiredState, supports_weights: bool) -> Records {
         let ttl = self.ttl.as_secs() as u32;
         let own = |kind| RecordKey { name: self.name.clone(), kind };
-        let services = format!("BITTORRENT {}", self.services.join(" "));
+        let services = format!("{SERVICES_PREFIX} {}", self.services.join(" "));
         let addresses = |kind, is_kind: fn(&IpAddr) -> bool| {
             let addresses = addresses.iter().filter(|address| is_kind(address));
             let weights: BTreeMap<String, u8> =

@@ -11,7 +11,6 @@ use axum::response::Response;
 use axum::routing::get;
 use axum::{Json, Router};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tidings_api::ApiClient;
 use tidings_common::clock::Clock;
 use tidings_common::http::{self, metrics_response};
@@ -26,6 +25,7 @@ use tokio_util::task::TaskTracker;
 
 use super::bird::{Bird, BirdError};
 use super::health::Health;
+use super::status::SiteStatus;
 use super::steering::Steering;
 use crate::plans::{FollowerHandle, PlanError};
 use crate::settings::{BirdSettings, EdgeSettings};
@@ -46,19 +46,9 @@ pub enum AgentError {
     Plans(#[from] PlanError),
 }
 
-/// Response of `GET /state`.
-#[derive(Deserialize, Serialize)]
-pub(super) struct RouteStatus {
-    /// Whether BIRD has confirmed that the preferred routes are disabled.
-    pub depreferenced: bool,
-}
-
 #[derive(Default)]
 struct AgentStatus {
-    healthy: bool,
-    drained: bool,
-    /// State of the preferred routes, if confirmed by BIRD.
-    preferred: Option<bool>,
+    site: SiteStatus,
     checks_passed: u64,
     checks_failed: u64,
     route_changes: u64,
@@ -95,13 +85,17 @@ pub async fn run(
                 Ok(()) => tracing::info!(event = "site_healthy", "tracker is healthy"),
                 Err(error) => {
                     readiness = ReadinessGate::new(settings, now);
-                    tracing::warn!(event = "site_unhealthy", reason = error.to_string(), "tracker is unhealthy");
+                    let (reason, hold_down_seconds) = (error.to_string(), health.hold_down(now).as_secs());
+                    tracing::warn!(event = "site_unhealthy", reason, hold_down_seconds, "tracker is unhealthy");
                 }
             }
         }
         let desired = plans.desired_state(clock.now().wall_millis);
-        let steering =
-            Steering::new(health.verdict(), settings.drain_file.exists(), desired.site(&settings.node).routes);
+        let (drained_locally, planned_routes) = (settings.drain_file.exists(), desired.site(&settings.node).routes);
+        let steering = Steering::new(health.verdict(), drained_locally, planned_routes);
+        if steering.drained {
+            health.reset_damping();
+        }
         report_transition(&settings.node, previous, steering, &check, webhook);
         // Sent in every round, because BIRD resets its protocols when it restarts or reloads.
         let applied = set_routes(&settings.bird, steering).await;
@@ -113,9 +107,15 @@ pub async fn run(
         bird_failing = applied.is_err();
         {
             let mut status = status.lock();
-            status.healthy = health.verdict() == Some(true);
-            status.drained = steering.drained;
-            status.preferred = steering.preferred.filter(|_| !bird_failing);
+            status.site = SiteStatus {
+                healthy: health.verdict(),
+                check_error: check.as_ref().err().map(ToString::to_string),
+                hold_down_seconds: health.hold_down(now).as_secs(),
+                drained_locally,
+                planned_routes,
+                preferred: steering.preferred.filter(|_| !bird_failing),
+                bird_error: applied.as_ref().err().map(ToString::to_string),
+            };
             status.checks_passed += u64::from(check.is_ok());
             status.checks_failed += u64::from(check.is_err());
             status.route_changes += u64::from(previous.is_some() && steering.preferred != previous);
@@ -204,17 +204,17 @@ fn router(status: Arc<Mutex<AgentStatus>>) -> Router {
         .with_state(status)
 }
 
-async fn get_state(State(status): State<Arc<Mutex<AgentStatus>>>) -> Json<RouteStatus> {
-    Json(RouteStatus { depreferenced: status.lock().preferred == Some(false) })
+async fn get_state(State(status): State<Arc<Mutex<AgentStatus>>>) -> Json<SiteStatus> {
+    Json(status.lock().site.clone())
 }
 
 async fn get_metrics(State(status): State<Arc<Mutex<AgentStatus>>>, headers: HeaderMap) -> Response {
     metrics_response(&headers, |format| {
         let status = status.lock();
         let mut out = Exposition::new(format);
-        out.single(&metric::HEALTHY, f64::from(status.healthy));
-        out.single(&metric::PREFERRED, f64::from(status.preferred == Some(true)));
-        out.single(&metric::DRAINED, f64::from(status.drained));
+        out.single(&metric::HEALTHY, f64::from(status.site.healthy == Some(true)));
+        out.single(&metric::PREFERRED, f64::from(status.site.preferred == Some(true)));
+        out.single(&metric::DRAINED, f64::from(status.site.is_drained()));
         let checks = [(["passed"], status.checks_passed as f64), (["failed"], status.checks_failed as f64)];
         out.by_label(&metric::CHECKS, checks);
         out.single(&metric::CHANGES, status.route_changes as f64);

@@ -7,13 +7,13 @@ use std::{fs, io};
 use tidings_api::{ApiClient, ClientError};
 use tokio::time::{sleep, timeout};
 
-use super::agent::RouteStatus;
+use super::status::status;
 use crate::settings::EdgeSettings;
 
 /// A site counts as drained at this fraction of its peak announce rate.
 const DRAINED_FRACTION: f64 = 0.01;
-/// Announces per second attributed to health checks, which continue on a drained site.
-const HEALTH_CHECK_RATE: f64 = 5.0;
+/// Announces per second attributed to external monitoring, which continues on a drained site.
+const MONITORING_RATE: f64 = 5.0;
 /// The tracker averages its rates over five seconds.
 const TRACKER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const AGENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,12 +35,13 @@ pub enum DrainError {
 
 /// Creates the drain file, then waits up to `wait` for the routes to change and up to `wait` for traffic to stop.
 ///
-/// The drain stays in effect if either wait times out.
-pub async fn drain(settings: &EdgeSettings, wait: Duration) -> Result<(), DrainError> {
+/// `progress` receives the remaining announces per second. The drain stays in effect if either wait times out.
+pub async fn drain(settings: &EdgeSettings, wait: Duration, progress: impl FnMut(f64)) -> Result<(), DrainError> {
     let path = &settings.drain_file;
-    fs::write(path, "").map_err(|error| DrainError::File { path: path.clone(), error })?;
+    let created = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(path, ""));
+    created.map_err(|error| DrainError::File { path: path.clone(), error })?;
     timeout(wait, wait_depreferenced(settings)).await.map_err(|_| DrainError::NotDepreferenced)?;
-    timeout(wait, wait_idle(settings)).await.map_err(|_| DrainError::TrafficRemains)?
+    timeout(wait, wait_idle(settings, progress)).await.map_err(|_| DrainError::TrafficRemains)?
 }
 
 /// Removes the drain file, if it exists.
@@ -53,22 +54,26 @@ pub fn resume(settings: &EdgeSettings) -> Result<(), DrainError> {
 }
 
 async fn wait_depreferenced(settings: &EdgeSettings) {
-    let Some(agent) = settings.metrics_listen else { return sleep(AGENT_GRACE_PERIOD).await };
-    let client = ApiClient::new(&agent.to_string(), None);
-    while !client.get::<RouteStatus>("/state").await.is_ok_and(|status| status.depreferenced) {
+    if settings.metrics_listen.is_none() {
+        return sleep(AGENT_GRACE_PERIOD).await;
+    }
+    while !status(settings).await.is_ok_and(|status| status.preferred == Some(false)) {
         sleep(AGENT_POLL_INTERVAL).await;
     }
 }
 
-async fn wait_idle(settings: &EdgeSettings) -> Result<(), DrainError> {
+async fn wait_idle(settings: &EdgeSettings, mut progress: impl FnMut(f64)) -> Result<(), DrainError> {
+    // Each check announces a peer to every target and stops it again.
+    let own_rate = 2.0 * settings.targets.len() as f64 / settings.health_policy().interval.as_secs_f64();
     let client = ApiClient::new(&settings.admin, None);
     let mut peak: f64 = 0.0;
     loop {
         let nodes = client.nodes().await?.nodes;
         let local = nodes.iter().find(|node| node.id == settings.node).and_then(|node| node.report.as_ref());
-        let rate = local.map_or(0.0, |report| report.load.announces_per_second);
+        let rate = local.map_or(0.0, |report| (report.load.announces_per_second - own_rate).max(0.0));
+        progress(rate);
         peak = peak.max(rate);
-        if rate <= (peak * DRAINED_FRACTION).max(HEALTH_CHECK_RATE) {
+        if rate <= (peak * DRAINED_FRACTION).max(MONITORING_RATE) {
             return Ok(());
         }
         sleep(TRACKER_POLL_INTERVAL).await;

@@ -63,6 +63,16 @@ impl Health {
         self.last.1 = 0;
     }
 
+    /// Forgets past failures and ends a hold-down. Restarts during maintenance are not flapping.
+    pub(crate) fn reset_damping(&mut self) {
+        self.falls.clear();
+    }
+
+    /// Returns the remaining time for which flap damping keeps the target unhealthy.
+    pub(crate) fn hold_down(&self, now: Duration) -> Duration {
+        self.held_until().saturating_sub(now)
+    }
+
     /// Returns the delay before the next check.
     pub fn next_check(&self, now: Duration) -> Duration {
         let changes = self.verdict != Some(self.last.0) && now >= self.held_until();
@@ -139,6 +149,17 @@ mod tests {
         assert!(!fails(&mut health) && health.observe(false, Duration::ZERO));
         (0..5).for_each(|_| health.observe_not_ready());
         assert_eq!(health.verdict(), Some(false));
+    }
+
+    #[test]
+    fn maintenance_does_not_count_as_flapping() {
+        let mut health = Health::new(POLICY);
+        let observe = |health: &mut Health, passed| (0..3).any(|_| health.observe(passed, Duration::ZERO));
+        assert!(observe(&mut health, false) && observe(&mut health, true) && observe(&mut health, false));
+        assert_eq!(health.hold_down(Duration::ZERO), HOLD_DOWNS[1]);
+        assert!(!observe(&mut health, true));
+        health.reset_damping();
+        assert!(observe(&mut health, true));
     }
 
     proptest! {

@@ -4,9 +4,11 @@ mod agent;
 mod bird;
 mod drain;
 mod health;
+mod status;
 mod steering;
 
 pub use agent::{AgentError, run};
 pub use drain::{DrainError, drain, resume};
 pub use health::{Health, HealthPolicy};
+pub use status::{SiteStatus, StatusError, status};
 pub use steering::Steering;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::Guard;
-use tidings_protocol::{Event, InfoHash, query, udp};
+use tidings_protocol::{Event, InfoHash, health_check, query, udp};
 
 use super::rate_limits::RequestKind;
 use super::{Access, AccessLists};
@@ -94,7 +94,8 @@ impl<'a> Admission<'a> {
         self.check_address(ip, operation.kind())?;
         if let Operation::Announce { info_hash, event, raw } = operation {
             let is_allowed = self.access.rates.allow_torrent(info_hash, event == Event::Stopped, self.uptime);
-            if !is_allowed && !self.access.exempt.contains(ip) {
+            // Otherwise anyone could fail the health checks by flooding their swarms.
+            if !is_allowed && !self.access.exempt.contains(ip) && !health_check::is_reserved(info_hash) {
                 return Err(Rejection::TorrentRateLimit);
             }
             if !self.lists.permits_peer_id(|| raw.peer_id())

@@ -84,7 +84,11 @@ impl AccessLists {
     #[inline]
     pub fn permits(&self, info_hash: &InfoHash) -> bool {
         let is_allowed = || match &self.files.torrents {
-            TorrentList::Allow(hashes) => hashes.contains(info_hash) || self.replicated.allowed.contains(info_hash),
+            TorrentList::Allow(hashes) => {
+                hashes.contains(info_hash)
+                    || self.replicated.allowed.contains(info_hash)
+                    || tidings_protocol::health_check::is_reserved(info_hash)
+            }
             torrents => torrents.permits(info_hash),
         };
         !self.replicated.denied.contains(info_hash) && is_allowed()

@@ -24,7 +24,15 @@ pub(super) struct Auth {
     hosts: Vec<String>,
     /// Networks that may read without a token.
     readers: Vec<IpNet>,
-    token: Option<Token>,
+    tokens: Tokens,
+}
+
+/// Without a token, all requests that require it are rejected.
+#[derive(Default)]
+pub(crate) struct Tokens {
+    pub admin: Option<Token>,
+    /// Grants only read access.
+    pub read: Option<Token>,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -65,10 +73,10 @@ impl AuthError {
 }
 
 impl Auth {
-    pub(super) fn new(settings: &Settings, token: Option<Token>) -> Self {
+    pub(super) fn new(settings: &Settings, tokens: Tokens) -> Self {
         let own = [Some(&settings.node.id), settings.cluster.advertise_host.as_ref()].into_iter().flatten();
         let hosts = settings.admin.allowed_hosts.iter().chain(own).map(|host| host.to_ascii_lowercase()).collect();
-        Self { hosts, readers: settings.admin.trusted_readers.clone(), token }
+        Self { hosts, readers: settings.admin.trusted_readers.clone(), tokens }
     }
 
     /// Applies the checks that every request must pass before it is routed.
@@ -87,7 +95,7 @@ impl Auth {
         }
         match host {
             Some(host) if !self.is_allowed_host(host.host()) => Err(AuthError::Host),
-            _ if self.is_trusted(addrs) => Ok(()),
+            _ if self.is_trusted(addrs) || self.has_read_token(headers) => Ok(()),
             _ => self.check_token(headers),
         }
     }
@@ -98,8 +106,14 @@ impl Auth {
         remote.is_loopback() || remote == local || self.readers.iter().any(|net| net.contains(&remote))
     }
 
+    fn has_read_token(&self, headers: &HeaderMap) -> bool {
+        let header = headers.get(AUTHORIZATION);
+        self.tokens.read.as_ref().zip(header).is_some_and(|(token, header)| token.verify(header.as_bytes()))
+    }
+
+    /// Checks for the admin token, which writes require.
     pub(super) fn check_token(&self, headers: &HeaderMap) -> Result<(), AuthError> {
-        let token = self.token.as_ref().ok_or(AuthError::NoTokenFile)?;
+        let token = self.tokens.admin.as_ref().ok_or(AuthError::NoTokenFile)?;
         let header = headers.get(AUTHORIZATION).ok_or(AuthError::InvalidToken)?;
         if token.verify(header.as_bytes()) { Ok(()) } else { Err(AuthError::InvalidToken) }
     }
@@ -155,7 +169,7 @@ mod tests {
         let builder = Request::builder().method(if path == "/api/v1/leave" { "POST" } else { "GET" }).uri(path);
         let request = headers.iter().fold(builder, |builder, (name, value)| builder.header(*name, *value));
         let addrs = connection("127.0.0.1", "127.0.0.1");
-        Auth::new(&settings, None).check(&request.body(()).unwrap(), addrs)
+        Auth::new(&settings, Tokens::default()).check(&request.body(()).unwrap(), addrs)
     }
 
     #[test]
@@ -166,7 +180,7 @@ mod tests {
         settings.admin.token_file = Some(dir.path().join("token"));
         let token = Token::for_node(&settings, [1; 32]).unwrap().unwrap();
         let authorization = token.authorization();
-        let auth = Auth::new(&settings, Some(token));
+        let auth = Auth::new(&settings, Tokens { admin: Some(token), read: None });
         let check = |client: &str, path: &str, authorization: Option<&str>| {
             let builder = Request::builder().uri(path).header("host", "10.2.0.1:7070");
             let request =

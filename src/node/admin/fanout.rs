@@ -39,6 +39,15 @@ pub enum ReportRequest {
     Spans(Vec<[u8; 16]>),
     /// The busiest swarms.
     Swarms,
+    /// The load of the last hour.
+    History,
+}
+
+impl ReportRequest {
+    /// The RPC protocol version that introduced the request.
+    const fn min_version(&self) -> u16 {
+        if matches!(self, Self::History) { 3 } else { 0 }
+    }
 }
 
 impl Request for ReportRequest {
@@ -95,6 +104,9 @@ pub(super) fn max_timeout(context: &Context) -> Duration {
 
 /// Uses the bulk connection, which has no circuit breaker, so that a slow report cannot divert announces.
 async fn query<T: DeserializeOwned>(link: &Link, request: &ReportRequest) -> Result<T, ReportError> {
+    if link.is_proven() && link.version() < request.min_version() {
+        return Err(ReportError::UnexpectedReply);
+    }
     match link.call(Class::Bulk, request, timeout(link)).await {
         Ok(report) if report.len() <= MAX_REPORT_BYTES => {
             rpc::decode(&report).map_err(|_| ReportError::UnexpectedReply)

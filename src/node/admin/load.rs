@@ -1,4 +1,4 @@
-//! Recent request rates, latencies and SLO counts.
+//! Recent request rates, latencies and SLO counts, and their history.
 //!
 //! They are computed from periodic readings of the node's counters, so they add no cost to requests.
 
@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidings_api::{HISTORY_POINTS, HISTORY_STEP_SECONDS, HistoryPoint, MemberState};
 use tidings_common::telemetry::histogram::{BOUNDS_MICROS, HistogramSnapshot};
 use tidings_common::telemetry::trace::Transport;
 use tidings_protocol::{Family, Source};
@@ -32,6 +33,41 @@ const MAX_OBJECTIVE_READINGS: usize = 61;
 pub struct LoadMeter {
     readings: Mutex<VecDeque<Reading>>,
     objectives: Mutex<VecDeque<ObjectiveCounts>>,
+    history: Mutex<History>,
+}
+
+/// Points are aligned to the wall clock, so that those of different nodes can be combined.
+#[derive(Debug, Default)]
+struct History {
+    points: VecDeque<HistoryPoint>,
+    /// The first reading of the current step, and the step's start in Unix seconds.
+    first: Option<(Reading, u64)>,
+    /// Maximum within the current step.
+    lag_seconds: Option<f64>,
+}
+
+impl History {
+    fn add(&mut self, reading: Reading, unix_seconds: u64) {
+        self.lag_seconds = self.lag_seconds.into_iter().chain(reading.lag_seconds).reduce(f64::max);
+        let step = unix_seconds - unix_seconds % HISTORY_STEP_SECONDS;
+        let (first, start) = *self.first.get_or_insert((reading, step));
+        if step == start || reading.uptime <= first.uptime {
+            return;
+        }
+        let load = reading.since(&first);
+        let point = HistoryPoint {
+            time_unix_seconds: step,
+            announces_per_second: load.announces,
+            errors_per_second: load.errors,
+            p99_millis: load.p99.map(|p99| p99.as_secs_f64() * 1e3),
+            lag_seconds: self.lag_seconds.take(),
+            failover: reading.failovers > first.failovers,
+        };
+        // If the clock was set back, the times would otherwise occur twice.
+        self.points.retain(|point| point.time_unix_seconds < step);
+        push(&mut self.points, point, HISTORY_POINTS);
+        self.first = Some((reading, step));
+    }
 }
 
 /// Cumulative `[bad, total]` event counts, in the order of [`objectives`](tidings_common::slo::objectives).
@@ -49,6 +85,10 @@ struct Reading {
     pub errors: u64,
     /// Errors caused by a full owner queue.
     pub shed: u64,
+    /// Partitions taken over from failed owners.
+    pub failovers: u64,
+    /// Not a counter: the current maximum towards any live node.
+    pub lag_seconds: Option<f64>,
 }
 
 /// Per-second rates and latency quantiles over the window.
@@ -70,6 +110,11 @@ impl LoadMeter {
 
     fn add_objectives(&self, counts: ObjectiveCounts) {
         push(&mut self.objectives.lock(), counts, MAX_OBJECTIVE_READINGS);
+    }
+
+    /// Returns the points of the last hour, oldest first.
+    pub(super) fn history(&self) -> Vec<HistoryPoint> {
+        self.history.lock().points.iter().copied().collect()
     }
 
     /// Returns the event counts of the last ten minutes, or zeros until there are two readings.
@@ -119,7 +164,9 @@ pub async fn measure(context: Weak<Context>) {
     for reading in 0u64.. {
         ticks.tick().await;
         let Some(context) = context.upgrade() else { return };
-        context.load.add(read(&context));
+        let counters = read(&context);
+        context.load.add(counters);
+        context.load.history.lock().add(counters, context.clock.now().wall_millis / 1000);
         if reading.is_multiple_of(OBJECTIVES_STRIDE) {
             context.load.add_objectives(read_objectives(&context));
         }
@@ -135,6 +182,12 @@ fn read(context: &Context) -> Reading {
     }
     reading.errors = failed_requests(context);
     reading.shed = context.router.owners().shed.load(Relaxed);
+    if let Some(cluster) = &context.cluster {
+        reading.failovers = cluster.status.failovers.load(Relaxed);
+        let status = cluster.status.now.load();
+        let live = status.members.iter().filter(|member| member.state == MemberState::Up);
+        reading.lag_seconds = live.filter_map(|member| member.lag_seconds).reduce(f64::max);
+    }
     reading
 }
 
@@ -206,6 +259,25 @@ mod tests {
         assert_eq!((load.announces, load.errors, load.stale, load.shed), (100.0, 3.0, 0.0, 0.0));
         assert!(load.p99.unwrap() < Duration::from_millis(3), "{load:?}");
         assert_eq!(meter.readings.lock().len(), MAX_READINGS);
+    }
+
+    #[test]
+    fn history_covers_last_hour() {
+        let mut history = History::default();
+        let mut add = |second: u64, unix_seconds| {
+            let lag_seconds = Some(if second == 3_995 { 9.0 } else { 0.5 });
+            let (uptime, failovers) = (Duration::from_secs(second), u64::from(second >= 3_995));
+            history.add(
+                Reading { uptime, errors: second * 2, failovers, lag_seconds, ..Reading::default() },
+                unix_seconds,
+            );
+            history.points.clone()
+        };
+        let points = (3..=4_000).map(|second| add(second, second)).last().unwrap();
+        let [before, last] = [2, 1].map(|back| points[HISTORY_POINTS - back]);
+        assert_eq!((points.len(), last.time_unix_seconds, last.errors_per_second), (HISTORY_POINTS, 4_000, 2.0));
+        assert_eq!([before, last].map(|it| (it.lag_seconds, it.failover)), [(Some(0.5), false), (Some(9.0), true)]);
+        assert!(add(4_001, 3_000).iter().is_sorted_by(|a, b| a.time_unix_seconds < b.time_unix_seconds));
     }
 
     #[test]

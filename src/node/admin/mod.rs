@@ -17,6 +17,7 @@ mod response;
 mod server;
 mod state;
 
+pub(crate) use self::auth::Tokens;
 pub(crate) use api::nodes::gather as gather_nodes;
 pub use context::{Addrs, Context};
 pub(crate) use context::{ClusterView, Connectivity};

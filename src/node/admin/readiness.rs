@@ -159,8 +159,8 @@ impl ClusterCheck {
         let connected = others.peek().is_none() || others.any(|remote| remote.link.is_routable());
         if self.contact.lock().is_isolated(connected || self.serves_all_others(), now) {
             return Some(
-                "gossip works, but no other node responds to RPCs: check cluster.rpc_listen and the network between \
-                 the nodes"
+                "gossip works, but no other node responds to RPCs: check cluster.rpc_listen, the network between \
+                 the nodes, and whether this node's certificate is revoked"
                     .into(),
             );
         }

@@ -10,6 +10,7 @@ use tidings_cluster::rpc::RejectReason;
 use tidings_common::telemetry::trace::TraceFilter;
 
 use super::api::events::LocalEvents;
+use super::api::history::LocalHistory;
 use super::api::summary;
 use super::api::swarms::LocalSwarms;
 use super::api::traces::{LocalSpans, LocalTraces};
@@ -47,6 +48,7 @@ async fn report(context: &Context, request: ReportRequest) -> Option<ByteBuf> {
             encode(&LocalTraces::find(context, TraceFilter { slow, failed, limit: limit.into() }).await?)
         }
         ReportRequest::Spans(ids) => encode(&LocalSpans::find(context, ids).await?),
+        ReportRequest::History => encode(&LocalHistory::new(context)),
         ReportRequest::Swarms => encode(&LocalSwarms::find(context).await?),
     }
 }

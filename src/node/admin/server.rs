@@ -12,11 +12,11 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Router};
-use tidings_api::Token;
 use tidings_common::http::{self, ConnectionAddrs};
 use tidings_common::telemetry::exposition::Format;
 use tokio_util::sync::CancellationToken;
 
+use super::auth::Tokens;
 use super::context::Context;
 use super::response::{self, json, text, uncached};
 use super::state::AdminState;
@@ -33,15 +33,15 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts serving on the current runtime. Without a `token`, all requests that require one are rejected.
+    /// Starts serving on the current runtime.
     ///
     /// # Errors
     /// Fails if the listener cannot be registered with the runtime.
-    pub(crate) fn start(listener: TcpListener, context: Arc<Context>, token: Option<Token>) -> io::Result<Self> {
+    pub(crate) fn start(listener: TcpListener, context: Arc<Context>, tokens: Tokens) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         let listener = tokio::net::TcpListener::from_std(listener)?;
         let worker = context.workers.group();
-        let state = Arc::new(AdminState::new(context, token, worker.stop_token()));
+        let state = Arc::new(AdminState::new(context, tokens, worker.stop_token()));
         let stopping = state.stopping.clone();
         worker.spawn_graceful("admin-server", |shutdown| {
             http::serve(listener, router(state), CONNECTION_TIMEOUT, shutdown)

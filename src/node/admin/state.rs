@@ -1,13 +1,14 @@
 //! State shared by all admin handlers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use tidings_api::{EventsReport, NodesReport, SwarmsReport, Token, TracesReport};
+use tidings_api::{EventsReport, HISTORY_STEP_SECONDS, HistoryReport, NodesReport, SwarmsReport, TracesReport};
 use tokio_util::sync::CancellationToken;
 
 use super::api::traces::{self, TracesError};
-use super::api::{events, nodes, swarms};
-use super::auth::Auth;
+use super::api::{events, history, nodes, swarms};
+use super::auth::{Auth, Tokens};
 use super::context::Context;
 use super::fanout::TtlCache;
 use super::readiness::Readiness;
@@ -23,21 +24,23 @@ pub(super) struct AdminState {
     pub(super) shutdown: CancellationToken,
     nodes: TtlCache<NodesReport>,
     events: TtlCache<EventsReport>,
+    history: TtlCache<HistoryReport>,
     swarms: TtlCache<SwarmsReport>,
     /// One slot for each combination of the `slow` and `failed` filters.
     traces: [TtlCache<TracesReport>; 4],
 }
 
 impl AdminState {
-    pub(super) fn new(context: Arc<Context>, token: Option<Token>, shutdown: CancellationToken) -> Self {
+    pub(super) fn new(context: Arc<Context>, tokens: Tokens, shutdown: CancellationToken) -> Self {
         Self {
-            auth: Auth::new(&context.settings, token),
+            auth: Auth::new(&context.settings, tokens),
             readiness: Readiness::new(&context),
             context,
             stopping: shutdown.child_token(),
             shutdown,
             nodes: TtlCache::default(),
             events: TtlCache::default(),
+            history: TtlCache::new(Duration::from_secs(HISTORY_STEP_SECONDS)),
             swarms: TtlCache::default(),
             traces: Default::default(),
         }
@@ -49,6 +52,10 @@ impl AdminState {
 
     pub(super) async fn events(&self) -> Arc<EventsReport> {
         self.events.get(&*self.context.clock, events::gather(&self.context)).await
+    }
+
+    pub(super) async fn history(&self) -> Arc<HistoryReport> {
+        self.history.get(&*self.context.clock, history::gather(&self.context)).await
     }
 
     pub(super) async fn swarms(&self) -> Arc<SwarmsReport> {

@@ -23,13 +23,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ractor::ActorRef;
+use tidings_api::Token;
 use tidings_cluster::Conflict;
 use tidings_common::clock::Clock;
 use tidings_common::config::Settings;
 use tidings_common::telemetry::event_loop::EventLoop;
 use tidings_common::telemetry::trace::{TraceExport, Traces};
 
-pub use self::cluster::{AdvertisedAddrs, Cluster, ClusterError, ClusterParts, Identity, MemberSource};
+pub use self::cluster::{
+    AdvertisedAddrs, Cluster, ClusterError, ClusterParts, Identity, MemberSource, default_route_ip,
+};
 pub use self::core::Core;
 use self::core::OWNER_TICK_INTERVAL;
 pub(crate) use self::error::ReloadError;
@@ -85,7 +88,8 @@ impl Node {
         let retry = StartupRetry::new(settings.node.startup_timeout);
         let files = retry.attempt(async || Files::load(&settings, &*clock)).await?;
         let identity = retry.attempt(async || Ok(Identity::new(&settings, &files.secret, &*clock).await?)).await?;
-        let token = tidings_api::Token::for_node(&settings, rand::random())?;
+        let tokens =
+            admin::Tokens { admin: Token::for_node(&settings, rand::random())?, read: Token::for_readers(&settings)? };
         tracing::debug!(event = "files_loaded", "files loaded");
 
         let (sockets, admin_listener) = bind_sockets(&settings, identity.as_ref(), &retry).await?;
@@ -151,7 +155,7 @@ impl Node {
             cluster.services().register(admin::ReportService::new(&context));
         }
         let admin =
-            admin_listener.map(|listener| admin::Server::start(listener, context.clone(), token)).transpose()?;
+            admin_listener.map(|listener| admin::Server::start(listener, context.clone(), tokens)).transpose()?;
         tracing::debug!(event = "admin_started", addr = ?context.addrs.admin, "admin server started");
 
         Ok(Self { context, frontends, supervisor, snapshots, threads, cluster, admin, background })
@@ -303,7 +307,7 @@ async fn join_cluster(
 ) -> Result<Cluster, StartError> {
     let cluster = Cluster::start(settings, core, parts).await?;
     restarts.set_manager(cluster.manager().clone());
-    cluster.attach_tables(tables, settings);
+    cluster.attach_tables(tables, settings, &core.common.announce_metrics);
     cluster.wait_until_joined().await?;
     tracing::debug!(event = "cluster_built", "cluster components started");
     Ok(cluster)

@@ -83,6 +83,14 @@ fn console_shows_cluster_and_failures() {
     wait_until("the events page shows the failure", || {
         http::get(admin, "/console/events").text().contains("member_down")
     });
+    let page = |view: &str| http::get(admin, &format!("/console/{view}")).text();
+    let filtered = page("events?event=member_down");
+    assert!(filtered.contains("member_down") && !filtered.contains("member_joined"), "{filtered}");
+    assert!(page("partitions").contains(r#"eu-2 <span class="bad">"#));
+    let network = page("network");
+    let regions = network.split("By node").next().unwrap();
+    assert!(regions.contains("1 of 2 up") && regions.contains("RTT ") && regions.contains("1 link down"), "{regions}");
+    wait_until("the charts mark the failover", || page("").contains("Failover before"));
 }
 
 pub(super) fn open_stream(admin: SocketAddr, view: &str) -> TcpStream {

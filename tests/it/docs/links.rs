@@ -6,7 +6,7 @@ use super::{files, read, root};
 fn relative_links_resolve() {
     let mut pages = files(&root().join("docs"), "md");
     pages.extend(["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md"].map(|page| root().join(page)));
-    pages.extend(["cluster-configs/README.md", "fuzz/README.md"].map(|page| root().join(page)));
+    pages.extend(["cluster-configs/README.md", "deploy/README.md", "fuzz/README.md"].map(|page| root().join(page)));
 
     let (mut checked, mut broken) = (0, Vec::new());
     for page in &pages {

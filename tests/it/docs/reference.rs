@@ -11,7 +11,7 @@ A node reads its settings from these sources, in order of precedence:
 
 1. Flags: `--set cluster.request_timeout=500ms`
 2. Environment variables: `TIDINGS_CLUSTER__REQUEST_TIMEOUT=500ms` (two underscores between section and key)
-3. The TOML file given with `--config`
+3. The TOML file given with `--config` or `TIDINGS_CONFIG`, or else `/etc/tidings/tidings.toml` if it exists
 4. The defaults below
 
 Durations (`"250ms"`, `"30s"`, `"1h 30m"`) and sizes (`"1232B"`, `"64MiB"`) require a unit. Strings need no quotes in

@@ -5,6 +5,8 @@ use std::time::Duration;
 use serde_json::Value;
 use tidings_common::clock::SystemClock;
 use tidings_probe::{CheckError, Checker};
+use tidings_protocol::health_check;
+use tidings_testkit::binary::command;
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
@@ -49,4 +51,44 @@ async fn stops_peers_when_another_url_fails() {
         let node: Value = serde_json::from_str(&http::get(tracker.admin, "/api/v1/node").text()).unwrap();
         node["peers"]["ipv4"]["stopped"] == 1
     });
+}
+
+#[tokio::test]
+async fn tracker_with_allow_list_is_healthy() {
+    let tracker = TrackerProcess::start(&["node.id=a".into(), "acl.mode=allow".into()]);
+    let urls = [format!("udp://{}", tracker.udp[0]), format!("http://{}/announce", tracker.http[0])];
+    for url in &urls {
+        assert_eq!(check("a", &[url]).await, Ok(()));
+        let probe = |flags: &[&str]| command(None).args(["probe", "--target", url]).args(flags).output().unwrap();
+        assert!(probe(&["--health"]).status.success());
+        assert!(!probe(&[]).status.success(), "other info hashes must still be rejected");
+    }
+}
+
+#[tokio::test]
+async fn checks_do_not_accumulate_records() {
+    let (tracker, [udp, http]) = start(0);
+    for _ in 0..100 {
+        assert_eq!(check("a", &[&udp, &http]).await, Ok(()));
+    }
+    // A sentinel shows that the totals, which are updated periodically, include all checks.
+    http::announce(tracker.http[0], &[1; 20], 1, "");
+    wait_until("the sentinel is counted", || tracker.metrics().sum("tidings_peers", &["leecher"]) == 1.0);
+    let records = tracker.metrics().records();
+    assert!(records <= 17.0, "{records} records");
+}
+
+#[tokio::test]
+async fn other_clients_neither_fail_checks_nor_meet_in_their_swarms() {
+    let limits = ["rate_limit.exempt_networks=[]", "rate_limit.torrent_announces_per_second=1", "acl.mode=allow"];
+    let tracker = TrackerProcess::start(
+        &[&limits[..], &["node.id=a"]].concat().into_iter().map(String::from).collect::<Vec<_>>(),
+    );
+    for (swarm, port) in (0..health_check::SWARMS).flat_map(|swarm| (1..=20).map(move |port| (swarm, port))) {
+        let reply = http::announce(tracker.http[0], &health_check::info_hash(swarm).0, port, "");
+        assert!(reply.contains(b"10:incompletei1e") && reply.contains(b"5:peers0:"), "{}", reply.text());
+    }
+    for url in [format!("udp://{}", tracker.udp[0]), format!("http://{}/announce", tracker.http[0])] {
+        assert_eq!(check("a", &[&url]).await, Ok(()));
+    }
 }

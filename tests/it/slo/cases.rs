@@ -430,12 +430,23 @@ fn probes() -> Vec<Case> {
             .with(&reason("counts"), "_x40 1 _x4 1 _x80")
             .with(&reason("late"), "1x120")
             .fires(22, 25, 45, &wrong),
+        Case::new("emergency mode starts and ends").with("tidings_emergency_mode", "0x20 1x20 0x20").fires(
+            9,
+            15,
+            25,
+            "ticket TidingsEmergencyMode",
+        ),
         Case::new("a prober is gone").with("up{instance=\"v1\",job=\"tidings-probe\"}", "1x20 0x40 1x20").fires(
             14,
             20,
             33,
             "ticket TidingsProberDown{instance=\"v1\",job=\"tidings-probe\"}",
         ),
+        Case::new("a six-day certificate is not renewed")
+            .with(expiry, &format!("{}x140", 36 * 3600 + 1200))
+            .with(&expiry.replace("expiry_timestamp", "lifetime"), &format!("{}x140", 6 * 86_400))
+            .at(19, &[])
+            .at(40, &[expires]),
         Case::new("a certificate is renewed late")
             .with(expiry, &format!("{}x80 {}x60", 14 * 86_400 + 600, 90 * 86_400))
             .fires(20, 30, 45, expires),

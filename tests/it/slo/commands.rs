@@ -117,7 +117,7 @@ impl Fixture {
             command if command.contains("127.0.0.1:7081") => agent,
             _ => "",
         };
-        let command = command.replace("/etc/tidings-edge.toml", "~/tidings-edge.toml");
+        let command = command.replace("tidings edge resume", "tidings edge resume --config ~/tidings-edge.toml");
         let command = command.replace("PID", &self.cluster.pid("eu-2").to_string());
         let mut shell = self.cluster.network.command(region, Path::new("bash"));
         shell.args(["-c", &format!("set -o pipefail; trap 'kill $(jobs -p) 2>/dev/null' EXIT; {prober}{command}")]);

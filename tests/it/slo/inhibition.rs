@@ -13,7 +13,7 @@ use crate::slo::{alert_names, read, rules};
 
 #[test]
 fn inhibition_rules_name_existing_alerts() {
-    let (config, rules) = (read("docker/observability/alertmanager.yml"), rules());
+    let (config, rules) = (read("deploy/observability/alertmanager.yml"), rules());
     let words = config.split(|c: char| !c.is_ascii_alphabetic());
     let names: Vec<_> = words.filter(|word| word.starts_with("Tidings") && *word != "Tidings").collect();
     assert!(!names.is_empty());
@@ -26,7 +26,7 @@ fn inhibition_rules_name_existing_alerts() {
 #[ignore = "needs prometheus-alertmanager"]
 fn page_inhibits_only_the_matching_ticket() {
     let (dir, addr) = (TempDir::new().unwrap(), unused_addr());
-    fs::write(dir.path().join("alertmanager.yml"), read("docker/observability/alertmanager.yml")).unwrap();
+    fs::write(dir.path().join("alertmanager.yml"), read("deploy/observability/alertmanager.yml")).unwrap();
     let _alertmanager = start_alertmanager(dir.path(), addr);
 
     let burn = "TidingsAvailabilityBudgetBurn";

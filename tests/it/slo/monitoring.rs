@@ -64,7 +64,7 @@ impl Monitoring {
         let (webhook, sent) = receiver();
 
         fs::write(path("rules.yml"), shortened(&rules())).unwrap();
-        let routes = read("docker/observability/alertmanager.yml");
+        let routes = read("deploy/observability/alertmanager.yml");
         let routes = routes.replace("group_wait: 10s", "group_wait: 0s").replace("group_wait: 30s", "group_wait: 0s");
         let routes = routes.replace("group_interval: 5m", "group_interval: 1s");
         fs::write(path("alertmanager.yml"), routes.replace("127.0.0.1:9099", &webhook.to_string())).unwrap();

@@ -1,4 +1,4 @@
-//! Checks that the files in docker/observability are current and valid.
+//! Checks that the files in deploy/observability are current and valid.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use tidings_testkit::golden::assert_golden;
 
 use crate::slo::rules;
 
-const DIR: &str = "docker/observability";
+const DIR: &str = "deploy/observability";
 
 #[test]
 fn rules_and_dashboards_are_up_to_date() {

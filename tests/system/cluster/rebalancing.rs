@@ -10,7 +10,7 @@ use tidings_testkit::load_report::MAX_LOAD_SECS;
 
 use super::load::Load;
 
-fn population(seconds: u64) -> String {
+pub fn population(seconds: u64) -> String {
     // Peers outnumber announces, because a second announce would hide the loss of the first.
     let (rate, peers, swarms) = choose((400, 40_000, 1000), (10_000, 1_000_000, 25_000));
     format!(

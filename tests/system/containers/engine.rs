@@ -12,10 +12,10 @@ const COMPOSE_LABEL: &str = "com.docker.compose.project";
 const PROJECT_PREFIX: &str = "tidings-test-";
 const COMMAND_TIMEOUT_SECS: u32 = 600;
 
-/// Returns the image under test: `CLUSTER_IMAGE`, or the default name used by `docker/build`.
+/// Returns the image under test: `CLUSTER_IMAGE`, or the default name used by `deploy/docker/build`.
 pub fn image() -> String {
     let image = std::env::var("CLUSTER_IMAGE").unwrap_or_else(|_| "tidings".to_owned());
-    assert!(try_docker(&["image", "inspect", &image]).is_some(), "image {image} not found: run docker/build");
+    assert!(try_docker(&["image", "inspect", &image]).is_some(), "image {image} not found: run deploy/docker/build");
     image
 }
 

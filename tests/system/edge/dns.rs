@@ -16,7 +16,7 @@ use tidings_testkit::wait::wait_until;
 
 use super::name_servers::{A, AAAA, SECRET, Server, settings};
 
-fn dns(settings: &Path, arguments: &[&str]) -> Output {
+pub fn dns(settings: &Path, arguments: &[&str]) -> Output {
     let mut command = command(None);
     command.args(["edge", "dns"]).args(arguments).arg("--config").arg(settings).stdin(Stdio::null());
     command.output().unwrap()

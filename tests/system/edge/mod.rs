@@ -1,5 +1,6 @@
 //! Edge agents with real trackers, BIRD, name servers and an ACME CA.
 
+mod agent;
 mod anycast;
 mod certificate;
 mod client;
@@ -11,3 +12,4 @@ mod plans;
 mod route53;
 mod schedule;
 mod sites;
+mod zones;

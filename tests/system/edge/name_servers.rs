@@ -24,6 +24,9 @@ enum Implementation {
     PowerDns,
 }
 
+/// The AA bit in the third byte of a response.
+const AUTHORITATIVE: u8 = 4;
+
 /// Record type codes (RFC 1035, RFC 3596).
 pub const A: u8 = 1;
 pub const AAAA: u8 = 28;
@@ -43,6 +46,11 @@ pub struct Server {
 impl Server {
     /// Starts Knot (0), BIND (1), PowerDNS with RFC 2136 (2) or PowerDNS with its HTTP API (3).
     pub fn new(dir: &Path, number: u16) -> Self {
+        Self::with_records(dir, number, "")
+    }
+
+    /// Like [`Self::new`], with additional lines in the zone file.
+    pub fn with_records(dir: &Path, number: u16, records: &str) -> Self {
         let implementation =
             [Implementation::Knot, Implementation::Bind, Implementation::PowerDns, Implementation::PowerDns]
                 [usize::from(number)];
@@ -51,7 +59,7 @@ impl Server {
         // BIND binds only configured interface addresses, so all servers share 127.0.0.1.
         let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let [addr, api] = free.map(|listener| listener.local_addr().unwrap());
-        fs::write(dir.join("zone"), ZONE).unwrap();
+        fs::write(dir.join("zone"), [ZONE, records].concat()).unwrap();
         match implementation {
             Implementation::Knot => knot_conf(&dir, addr),
             Implementation::Bind => bind_conf(&dir, addr),
@@ -59,6 +67,7 @@ impl Server {
         }
         let server = Self { dir, addr, api, implementation, by_api: number == 3, process: Mutex::default() };
         server.start();
+        wait_until("the zone is loaded", || server.query(A).is_some_and(|response| response[2] & AUTHORITATIVE != 0));
         server
     }
 
@@ -132,7 +141,7 @@ fn bind_conf(dir: &Path, addr: SocketAddr) {
         "key ddns {{ algorithm hmac-sha256; secret \"{SECRET}\"; }};\n\
          options {{ directory \"{path}\"; pid-file \"{path}/pid\"; session-keyfile \"{path}/session\"; \
          listen-on port {port} {{ {ip}; }}; listen-on-v6 {{ none; }}; recursion no; notify no; \
-         dnssec-validation no; managed-keys-directory \"{path}\"; }};\n\
+         dnssec-validation no; check-names primary ignore; managed-keys-directory \"{path}\"; }};\n\
          controls {{ }};\n\
          zone \"tracker.test\" {{ type primary; file \"{path}/zone\"; \
          update-policy {{ grant ddns zonesub ANY; }}; }};\n"

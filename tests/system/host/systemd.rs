@@ -12,7 +12,7 @@ use tidings_testkit::wait::wait_until;
 
 use super::{Process, responds, set, unique_address};
 
-const UNIT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster-configs/tidings.service");
+const UNIT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/systemd/tidings.service");
 
 #[test]
 #[ignore = "slow"]

@@ -48,6 +48,12 @@ fn load() -> Vec<Alert> {
             ],
         ),
         Alert::ticket(
+            "TidingsEmergencyMode",
+            "1m",
+            "max(tidings_emergency_mode) == 1",
+            ["Emergency mode is active", "Clients announce less often, and rate limits are stricter."],
+        ),
+        Alert::ticket(
             "TidingsUdpDrops",
             "5m",
             drops,

@@ -29,6 +29,11 @@ pub(crate) fn alerts() -> Vec<Alert> {
                  wrong_kind|interval|counts|unexpected_peer|wrong_address|missing_peer|\
                  not_replicated\"}[15m])) >= 2";
     let expiry = "min by (target) (tidings_probe_certificate_expiry_timestamp_seconds) - time()";
+    // A short-lived certificate is renewed with a third of its lifetime left, which can be less than two days.
+    let expires_within = |days: u32, fraction: u32| {
+        let lifetime = "max by (target) (tidings_probe_certificate_lifetime_seconds)";
+        format!("{expiry} < {days} * 86400\nunless {expiry}\n  > {lifetime} / {fraction}")
+    };
     vec![
         Alert::page(
             "TidingsProbeLoss",
@@ -63,7 +68,7 @@ pub(crate) fn alerts() -> Vec<Alert> {
         Alert::ticket(
             "TidingsHttpsCertificateExpiring",
             "15m",
-            format!("{expiry} < 14 * 86400"),
+            expires_within(14, 4),
             [
                 "The HTTPS certificate of {{ $labels.target }} expires within 14 days",
                 "After expiry, HTTPS announces fail.",
@@ -72,7 +77,7 @@ pub(crate) fn alerts() -> Vec<Alert> {
         Alert::page(
             "TidingsHttpsCertificateExpiring",
             "15m",
-            format!("{expiry} < 2 * 86400"),
+            expires_within(2, 8),
             [
                 "The HTTPS certificate of {{ $labels.target }} expires within two days, or has expired",
                 "After expiry, HTTPS announces fail.",

@@ -11,7 +11,7 @@ pub(crate) fn dashboard() -> Dashboard {
 fn members() -> Vec<Panel> {
     vec![
         Panel::new(
-            "Members up (minimum)",
+            ["Members up (minimum)", "Members by state, in the most pessimistic node's view."],
             PanelKind::TimeSeries,
             "short",
             vec![
@@ -20,13 +20,14 @@ fn members() -> Vec<Panel> {
             ],
         ),
         Panel::new(
-            "Gossip liveness (0 = down)",
+            ["Nodes down in gossip", "1 if any node has stopped hearing from this one."],
             PanelKind::StatusHistory,
             "short",
-            vec![Query::new("min by (node) (tidings_cluster_node_alive)", "{{node}}")],
-        ),
+            vec![Query::new("1 - min by (node) (tidings_cluster_node_alive)", "{{node}}")],
+        )
+        .thresholds(0.5, 1.0),
         Panel::new(
-            "Partitions",
+            ["Partitions", "Partitions that each node owns, and holds a copy of."],
             PanelKind::TimeSeries,
             "short",
             vec![
@@ -35,7 +36,7 @@ fn members() -> Vec<Panel> {
             ],
         ),
         Panel::new(
-            "Under-replicated partitions and handoffs",
+            ["Under-replicated partitions and handoffs", "Both return to 0 after a join or a failure."],
             PanelKind::TimeSeries,
             "short",
             vec![
@@ -45,7 +46,7 @@ fn members() -> Vec<Panel> {
         )
         .thresholds(1.0, 100.0),
         Panel::new(
-            "RPC links down",
+            ["RPC links down", "Links from each node that cannot carry requests."],
             PanelKind::TimeSeries,
             "short",
             vec![Query::new(
@@ -54,7 +55,7 @@ fn members() -> Vec<Panel> {
             )],
         ),
         Panel::new(
-            "RPC timeouts and rejections",
+            ["RPC timeouts and rejections", "Failed requests between nodes, by destination."],
             PanelKind::TimeSeries,
             "reqps",
             vec![
@@ -63,14 +64,14 @@ fn members() -> Vec<Panel> {
             ],
         ),
         Panel::new(
-            "Clock skew",
+            ["Clock skew", "Nodes reject each other at 60 seconds."],
             PanelKind::TimeSeries,
             "s",
             vec![Query::new("max by (node) (abs(tidings_cluster_clock_skew_seconds))", "{{node}}")],
         )
         .thresholds(10.0, 30.0),
         Panel::new(
-            "Node certificate expiry",
+            ["Node certificate expiry", "A node whose certificate expires loses all links."],
             PanelKind::TimeSeries,
             "d",
             vec![Query::new("(tidings_cluster_certificate_expiry_timestamp_seconds - time()) / 86400", "{{instance}}")],
@@ -81,26 +82,26 @@ fn members() -> Vec<Panel> {
 fn data() -> Vec<Panel> {
     vec![
         Panel::new(
-            "Forwarded announces",
+            ["Forwarded announces", "Announces sent to another node, by route."],
             PanelKind::TimeSeries,
             "reqps",
             vec![Query::new("sum by (route) (rate(tidings_routed_announces_total[5m]))", "{{route}}")],
         ),
         Panel::new(
-            "Replication lag",
+            ["Replication lag", "Age of the oldest unacknowledged change, by destination."],
             PanelKind::TimeSeries,
             "s",
             vec![Query::new("max by (node) (tidings_replication_lag_seconds)", "to {{node}}")],
         )
         .thresholds(5.0, 10.0),
         Panel::new(
-            "Replication queue size",
+            ["Replication queue size", "Changes waiting for each destination."],
             PanelKind::TimeSeries,
             "bytes",
             vec![Query::new("sum by (node) (tidings_replication_queue_bytes)", "for {{node}}")],
         ),
         Panel::new(
-            "Replicated records",
+            ["Replicated records", "Dropped records are repaired later by anti-entropy."],
             PanelKind::TimeSeries,
             "cps",
             vec![
@@ -112,7 +113,7 @@ fn data() -> Vec<Panel> {
             ],
         ),
         Panel::new(
-            "Pulls",
+            ["Pulls", "Partition transfers for handoffs and repairs."],
             PanelKind::TimeSeries,
             "cps",
             vec![
@@ -122,19 +123,19 @@ fn data() -> Vec<Panel> {
             ],
         ),
         Panel::new(
-            "Records pulled",
+            ["Records pulled", "Records received through handoffs and repairs."],
             PanelKind::TimeSeries,
             "cps",
             vec![Query::new("sum by (purpose) (rate(tidings_cluster_pulled_records_total[5m]))", "{{purpose}}")],
         ),
         Panel::new(
-            "Gossip",
+            ["Gossip", "Membership datagrams, including rejected ones."],
             PanelKind::TimeSeries,
             "pps",
             vec![Query::new("sum by (outcome) (rate(tidings_gossip_datagrams_total[5m]))", "{{outcome}}")],
         ),
         Panel::new(
-            "RPC traffic",
+            ["RPC traffic", "Bytes exchanged with other nodes."],
             PanelKind::TimeSeries,
             "Bps",
             vec![Query::new(

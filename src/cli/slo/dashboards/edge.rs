@@ -13,7 +13,7 @@ pub(crate) fn dashboard() -> Dashboard {
     let days = "(min by (target) (tidings_probe_certificate_expiry_timestamp_seconds) - time()) / 86400";
     let panels = vec![
         Panel::new(
-            "Serving node by vantage point",
+            ["Serving node by vantage point", "The node that answers each prober. A change is a failover."],
             PanelKind::TimeSeries,
             "short",
             vec![
@@ -25,7 +25,7 @@ pub(crate) fn dashboard() -> Dashboard {
             ],
         ),
         Panel::new(
-            "Connect time by vantage point and target",
+            ["Connect time by vantage point and target", "Rises when clients are routed to a more distant site."],
             PanelKind::TimeSeries,
             "s",
             vec![
@@ -37,7 +37,7 @@ pub(crate) fn dashboard() -> Dashboard {
             ],
         ),
         Panel::new(
-            "DNS addresses",
+            ["DNS addresses", "Addresses that each name resolves to. Needs the prober's dns module."],
             PanelKind::TimeSeries,
             "short",
             vec![
@@ -46,25 +46,25 @@ pub(crate) fn dashboard() -> Dashboard {
             ],
         ),
         Panel::new(
-            "Healthy DNS addresses",
+            ["Healthy DNS addresses", "Share of a name's addresses that pass a probe."],
             PanelKind::TimeSeries,
             "percentunit",
             vec![Query::new(answering, "{{target}}").empty_because(DNS)],
         ),
         Panel::new(
-            "Sites advertising preferred routes",
+            ["Sites advertising preferred routes", "0 if a site is unhealthy or drained. Needs the edge agents."],
             PanelKind::TimeSeries,
             "short",
             vec![Query::new("tidings_edge_preferred", "{{instance}}").empty_because(AGENT)],
         ),
         Panel::new(
-            "Route changes per hour",
+            ["Route changes per hour", "Frequent changes indicate a flapping site."],
             PanelKind::TimeSeries,
             "short",
             vec![Query::new("increase(tidings_edge_route_changes_total[1h])", "{{instance}}").empty_because(AGENT)],
         ),
         Panel::new(
-            "HTTPS certificate expiry",
+            ["HTTPS certificate expiry", "Time left. Needs a probe of an HTTPS target."],
             PanelKind::TimeSeries,
             "d",
             vec![Query::new(days, "{{target}}").empty_because(CERTIFICATE)],

@@ -16,32 +16,32 @@ fn usage() -> Vec<Panel> {
         "histogram_quantile(0.99, sum by (instance, thread, le) (rate(tidings_event_loop_lag_seconds_bucket[5m])))";
     vec![
         Panel::new(
-            "CPU usage",
+            ["CPU usage", "Cores used by each node."],
             PanelKind::TimeSeries,
             "short",
             vec![Query::new("rate(process_cpu_seconds_total{job=\"tidings\"}[5m])", "{{instance}}")],
         ),
         Panel::new(
-            "Memory",
+            ["Memory", "Resident set size."],
             PanelKind::TimeSeries,
             "bytes",
             vec![Query::new("process_resident_memory_bytes{job=\"tidings\"}", "{{instance}}")],
         ),
         Panel::new(
-            "Event loop lag (p99)",
+            ["Event loop lag (p99)", "Delay of timers on each thread. Rises before requests are shed."],
             PanelKind::TimeSeries,
             "s",
             vec![Query::new(lag, "{{instance}} {{thread}}")],
         )
         .thresholds(0.02, 0.1),
         Panel::new(
-            "Requests in flight per owner (maximum)",
+            ["Requests in flight per owner (maximum)", "Requests are shed at limits.max_in_flight."],
             PanelKind::TimeSeries,
             "short",
             vec![Query::new("max by (instance) (tidings_owner_requests_in_flight)", "{{instance}}")],
         ),
         Panel::new(
-            "UDP receive queue and drops",
+            ["UDP receive queue and drops", "The kernel drops datagrams when the queue is full."],
             PanelKind::TimeSeries,
             "short",
             vec![
@@ -53,7 +53,7 @@ fn usage() -> Vec<Panel> {
             ],
         ),
         Panel::new(
-            "HTTP connections",
+            ["HTTP connections", "Open connections, and evictions at the limit."],
             PanelKind::TimeSeries,
             "short",
             vec![
@@ -62,13 +62,13 @@ fn usage() -> Vec<Panel> {
             ],
         ),
         Panel::new(
-            "File descriptors",
+            ["File descriptors", "Open descriptors of each node."],
             PanelKind::TimeSeries,
             "short",
             vec![Query::new("process_open_fds{job=\"tidings\"}", "{{instance}}")],
         ),
         Panel::new(
-            "Restarts and pauses",
+            ["Restarts and pauses", "Crashes of owner actors, and stalls of the whole process."],
             PanelKind::TimeSeries,
             "short",
             vec![
@@ -82,7 +82,7 @@ fn usage() -> Vec<Panel> {
 fn extras() -> Vec<Panel> {
     vec![
         Panel::new(
-            "Snapshot age",
+            ["Snapshot age", "Time since the last sync to disk."],
             PanelKind::TimeSeries,
             "s",
             vec![
@@ -91,7 +91,7 @@ fn extras() -> Vec<Panel> {
             ],
         ),
         Panel::new(
-            "Free disk space",
+            ["Free disk space", "Free share of the data directory's file system."],
             PanelKind::TimeSeries,
             "percentunit",
             vec![
@@ -100,7 +100,7 @@ fn extras() -> Vec<Panel> {
             ],
         ),
         Panel::new(
-            "Spans",
+            ["Spans", "Trace spans per second, including dropped ones."],
             PanelKind::TimeSeries,
             "cps",
             vec![
@@ -109,7 +109,7 @@ fn extras() -> Vec<Panel> {
             ],
         ),
         Panel::new(
-            "Version",
+            ["Version", "Number of nodes that run each version."],
             PanelKind::StatusHistory,
             "short",
             vec![Query::new("count by (version) (tidings_build_info)", "{{version}}")],

@@ -10,35 +10,48 @@ pub(crate) fn dashboard() -> Dashboard {
 
 fn numbers() -> Vec<Panel> {
     vec![
-        Panel::new("Nodes up", PanelKind::Stat, "short", vec![Query::new("sum(up{job=\"tidings\"})", "up")]),
         Panel::new(
-            "Announces",
+            ["Nodes down", "Nodes that Prometheus cannot scrape."],
+            PanelKind::Stat,
+            "short",
+            vec![Query::new("sum(1 - up{job=\"tidings\"})", "down")],
+        )
+        .thresholds(1.0, 2.0),
+        Panel::new(
+            ["Emergency mode", "Whether the cluster is shedding load. See `tidings emergency show`."],
+            PanelKind::Stat,
+            "bool_on_off",
+            vec![Query::new("max(tidings_emergency_mode)", "active")],
+        )
+        .thresholds(1.0, 2.0),
+        Panel::new(
+            ["Announces", "Successful announces per second."],
             PanelKind::Stat,
             "reqps",
             vec![Query::new("sum(rate(tidings_requests_total{action=\"announce\",outcome=\"ok\"}[5m]))", "announces")],
         ),
         Panel::new(
-            "Peers (including replicas)",
+            ["Peers (including replicas)", "Stored peers, counted once for each copy."],
             PanelKind::Stat,
             "short",
             vec![Query::new("sum(tidings_peers)", "peers")],
         ),
         Panel::new(
-            "Alerts",
+            ["Alerts", "Tidings alerts that are firing."],
             PanelKind::Stat,
             "short",
-            vec![Query::new("count(ALERTS{alertstate=\"firing\"}) or vector(0)", "firing")],
+            vec![Query::new("count(ALERTS{alertname=~\"Tidings.*\",alertstate=\"firing\"}) or vector(0)", "firing")],
         )
         .thresholds(1.0, 3.0),
         Panel::new(
-            "Stale replies",
+            ["Stale replies", "Announces served from a cache because no holder was reachable."],
             PanelKind::Stat,
             "reqps",
             vec![Query::new("sum(rate(tidings_stale_replies_total[5m]))", "stale")],
         )
         .thresholds(0.001, 1.0),
         Panel::new(
-            "Shed requests",
+            ["Shed requests", "Requests dropped because an owner's queue was full."],
             PanelKind::Stat,
             "reqps",
             vec![Query::new("sum(rate(tidings_requests_shed_total[5m]))", "shed")],
@@ -55,20 +68,20 @@ fn charts() -> Vec<Panel> {
     let no_cross_region = "NaN without matching announces, such as cross-region ones in a single region";
     vec![
         Panel::new(
-            "Error budget remaining (30d)",
+            ["Error budget remaining (30d)", "Share of each SLO's error budget that is unspent."],
             PanelKind::TimeSeries,
             "percentunit",
             vec![Query::new(budget, "{{slo}}").empty_because(no_cross_region)],
         ),
         Panel::new(
-            "Error budget burn rate (1h)",
+            ["Error budget burn rate (1h)", "A rate of 1 spends the budget in exactly 30 days."],
             PanelKind::TimeSeries,
             "short",
             vec![Query::new(burn, "{{slo}}").empty_because(no_cross_region)],
         )
         .thresholds(1.0, 14.4),
         Panel::new(
-            "Requests by outcome",
+            ["Requests by outcome", "Client requests per second, including rejected ones."],
             PanelKind::TimeSeries,
             "reqps",
             vec![Query::new(
@@ -77,7 +90,7 @@ fn charts() -> Vec<Panel> {
             )],
         ),
         Panel::new(
-            "Announce latency",
+            ["Announce latency", "Time from receipt to reply. Exemplars link to traces."],
             PanelKind::TimeSeries,
             "s",
             vec![
@@ -87,13 +100,13 @@ fn charts() -> Vec<Panel> {
             ],
         ),
         Panel::new(
-            "Announces by source",
+            ["Announces by source", "Whether an owner, a replica, another region or a cache answered."],
             PanelKind::TimeSeries,
             "reqps",
             vec![Query::new("sum by (source) (rate(tidings_announce_duration_seconds_count[5m]))", "{{source}}")],
         ),
         Panel::new(
-            "Probe success rate",
+            ["Probe success rate", "Share of black-box probes that passed."],
             PanelKind::TimeSeries,
             "percentunit",
             vec![

@@ -2,6 +2,11 @@
 
 use serde_json::{Value, json};
 
+/// The histogram whose buckets carry trace IDs.
+const EXEMPLAR_METRIC: &str = "tidings_announce_duration_seconds_bucket";
+/// Selects the nodes chosen with the dashboard's variables.
+const NODE_FILTER: &str = r#"and on (instance) tidings_node_info{region=~"$region",node=~"$node"}"#;
+
 pub struct Dashboard {
     /// Used in the file name and the Grafana UID.
     pub id: &'static str,
@@ -11,6 +16,7 @@ pub struct Dashboard {
 
 pub struct Panel {
     pub title: &'static str,
+    pub description: &'static str,
     pub kind: PanelKind,
     /// Grafana unit identifier, such as `reqps`.
     pub unit: &'static str,
@@ -38,8 +44,13 @@ pub enum PanelKind {
 }
 
 impl Panel {
-    pub fn new(title: &'static str, kind: PanelKind, unit: &'static str, queries: Vec<Query>) -> Self {
-        Self { title, kind, unit, thresholds: None, queries }
+    pub fn new(
+        [title, description]: [&'static str; 2],
+        kind: PanelKind,
+        unit: &'static str,
+        queries: Vec<Query>,
+    ) -> Self {
+        Self { title, description, kind, unit, thresholds: None, queries }
     }
 
     /// Sets the warning and critical thresholds.
@@ -58,7 +69,8 @@ impl Panel {
             json!({
                 "refId": letter.to_string(),
                 "datasource": SOURCE.clone(),
-                "expr": query.expr,
+                "expr": query.filtered_expr(),
+                "exemplar": self.kind == PanelKind::TimeSeries && query.expr.contains(EXEMPLAR_METRIC),
                 "legendFormat": query.legend,
                 "format": format,
             })
@@ -72,6 +84,9 @@ impl Panel {
             "id": id,
             "type": kind,
             "title": self.title,
+            "description": self.description,
+            // A status history refuses to draw more points than half its width in pixels.
+            "maxDataPoints": (self.kind == PanelKind::StatusHistory).then_some(100),
             "datasource": SOURCE.clone(),
             "gridPos": position,
             "targets": targets.collect::<Vec<_>>(),
@@ -98,6 +113,12 @@ static SOURCE: std::sync::LazyLock<Value> =
 impl Query {
     pub fn new(expr: impl Into<String>, legend: &'static str) -> Self {
         Self { expr: expr.into(), legend, empty: None }
+    }
+
+    /// Restricts a query with one series per node to the selected nodes. Edge agents have their own instances.
+    fn filtered_expr(&self) -> String {
+        let is_per_node = self.legend.contains("{{instance}}") && !self.expr.contains("tidings_edge_");
+        if is_per_node { format!("({}) {NODE_FILTER}", self.expr) } else { self.expr.clone() }
     }
 
     /// Allows an empty result on a healthy cluster, for the given reason.
@@ -128,6 +149,12 @@ impl Dashboard {
             panels.push(panel.json(at + 1, json!({"x": x, "y": y, "w": width, "h": height})));
             (x, row) = (x + width, row.max(height));
         }
+        let source = json!({"name": "datasource", "type": "datasource", "query": "prometheus", "label": "Prometheus"});
+        let mut variables = vec![source];
+        if self.panels.iter().flat_map(|panel| &panel.queries).any(|query| query.filtered_expr() != query.expr) {
+            variables.push(label_variable("region", "tidings_node_info"));
+            variables.push(label_variable("node", r#"tidings_node_info{region=~"$region"}"#));
+        }
         let dashboard = json!({
             "uid": format!("tidings-{}", self.id),
             "title": format!("Tidings: {}", self.title),
@@ -140,12 +167,25 @@ impl Dashboard {
             "links": [
                 {"type": "dashboards", "title": "Tidings", "tags": ["tidings"], "asDropdown": true, "keepTime": true},
             ],
-            "templating": {"list": [
-                {"name": "datasource", "type": "datasource", "query": "prometheus", "label": "Prometheus"},
-            ]},
+            "templating": {"list": variables},
             "annotations": {"list": []},
             "panels": panels,
         });
         format!("{dashboard:#}\n")
     }
+}
+
+/// A variable that offers the values of `label` in `series`, all of which are selected by default.
+fn label_variable(label: &str, series: &str) -> Value {
+    json!({
+        "name": label,
+        "type": "query",
+        "datasource": SOURCE.clone(),
+        "query": format!("label_values({series}, {label})"),
+        "refresh": 2,
+        "multi": true,
+        "includeAll": true,
+        "allValue": ".*",
+        "current": {"text": "All", "value": "$__all"},
+    })
 }

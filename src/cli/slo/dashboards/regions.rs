@@ -17,21 +17,21 @@ pub(crate) fn dashboard() -> Dashboard {
     let rate = format!("sum by (region) (rate(tidings_requests_total{{action=\"announce\"}}[5m]) {WITH_REGION})");
     let panels = vec![
         Panel::new(
-            "Announce latency by region (p95)",
+            ["Announce latency by region (p95)", "Time from receipt to reply, by receiving region."],
             PanelKind::StatusHistory,
             "s",
             vec![Query::new(slow, "{{region}}")],
         )
         .thresholds(0.1, 0.25),
         Panel::new(
-            "Kernel UDP drops by region",
+            ["Kernel UDP drops by region", "Share of datagrams lost to full receive buffers."],
             PanelKind::StatusHistory,
             "percentunit",
             vec![Query::new(drops, "{{region}}")],
         )
         .thresholds(0.001, 0.01),
         Panel::new(
-            "Probe loss by vantage point and target",
+            ["Probe loss by vantage point and target", "Share of black-box probes that failed."],
             PanelKind::StatusHistory,
             "percentunit",
             vec![
@@ -44,7 +44,7 @@ pub(crate) fn dashboard() -> Dashboard {
         )
         .thresholds(0.01, 0.05),
         Panel::new(
-            "Probe announce latency by vantage point and target",
+            ["Probe announce latency by vantage point and target", "Round trip of an announce, including the network."],
             PanelKind::StatusHistory,
             "s",
             vec![
@@ -57,12 +57,17 @@ pub(crate) fn dashboard() -> Dashboard {
         )
         .thresholds(0.1, 0.25),
         Panel::new(
-            "Announce latency distribution",
+            ["Announce latency distribution", "Announces per minute in each latency bucket."],
             PanelKind::Heatmap,
             "short",
             vec![Query::new("sum by (le) (increase(tidings_announce_duration_seconds_bucket[1m]))", "{{le}}")],
         ),
-        Panel::new("Announces by region", PanelKind::TimeSeries, "reqps", vec![Query::new(rate, "{{region}}")]),
+        Panel::new(
+            ["Announces by region", "Announces per second, by receiving region."],
+            PanelKind::TimeSeries,
+            "reqps",
+            vec![Query::new(rate, "{{region}}")],
+        ),
     ];
     Dashboard { id: "regions", title: "regions", panels }
 }

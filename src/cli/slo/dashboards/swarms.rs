@@ -14,13 +14,13 @@ pub(crate) fn dashboard() -> Dashboard {
                    (rate(tidings_requests_total{outcome=~\"malformed|invalid|bad_connection_id|discarded\"}[5m]))";
     let panels = vec![
         Panel::new(
-            "Swarms by node",
+            ["Swarms by node", "Stored swarms, including replicas."],
             PanelKind::TimeSeries,
             "short",
             vec![Query::new("sum by (instance) (tidings_swarms)", "{{instance}}")],
         ),
         Panel::new(
-            "Peers by role",
+            ["Peers by role", "Stored peers, counted once for each copy."],
             PanelKind::TimeSeries,
             "short",
             vec![
@@ -29,7 +29,7 @@ pub(crate) fn dashboard() -> Dashboard {
             ],
         ),
         Panel::new(
-            "Announces",
+            ["Announces", "Successful announces per second."],
             PanelKind::TimeSeries,
             "reqps",
             vec![Query::new(
@@ -37,24 +37,34 @@ pub(crate) fn dashboard() -> Dashboard {
                 "{{transport}} {{family}}",
             )],
         ),
-        Panel::new("Scrape success rate", PanelKind::TimeSeries, "percentunit", vec![Query::new(scrapes, "success")]),
         Panel::new(
-            "Peers expired",
+            ["Scrape success rate", "Share of scrapes that were answered."],
+            PanelKind::TimeSeries,
+            "percentunit",
+            vec![Query::new(scrapes, "success")],
+        ),
+        Panel::new(
+            ["Peers expired", "Peers removed because they stopped announcing."],
             PanelKind::TimeSeries,
             "cps",
             vec![Query::new("sum by (instance) (rate(tidings_records_expired_total[5m]))", "{{instance}}")],
         ),
-        Panel::new("Peers rejected", PanelKind::TimeSeries, "cps", vec![Query::new(rejected, "{{instance}}")])
-            .thresholds(0.001, 1.0),
         Panel::new(
-            "Store utilisation",
+            ["Peers rejected", "New peers that were not stored because of a limit."],
+            PanelKind::TimeSeries,
+            "cps",
+            vec![Query::new(rejected, "{{instance}}")],
+        )
+        .thresholds(0.001, 1.0),
+        Panel::new(
+            ["Store utilisation", "Usage of limits.max_swarms and limits.max_peers."],
             PanelKind::TimeSeries,
             "percentunit",
             vec![Query::new(full, "swarms of {{instance}}"), Query::new(peers, "peers of {{instance}}")],
         )
         .thresholds(0.8, 0.95),
         Panel::new(
-            "Invalid requests",
+            ["Invalid requests", "Malformed or unauthenticated requests per second."],
             PanelKind::TimeSeries,
             "reqps",
             vec![Query::new(invalid, "{{transport}} {{outcome}}")],

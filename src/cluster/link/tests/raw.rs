@@ -34,7 +34,8 @@ impl Raw {
         });
         raw.class = opening.await.class;
         let mut welcome = Vec::new();
-        rpc::write_welcome(&mut welcome, &Welcome { hello: hello(node), version: 2 }, 4096).unwrap();
+        rpc::write_welcome(&mut welcome, &Welcome { hello: hello(node), version: crate::link::VERSIONS[1] }, 4096)
+            .unwrap();
         raw.send(&welcome).await;
         raw
     }

@@ -51,6 +51,7 @@ fn status(context: &Context) -> ClusterStatus {
         clocks: clocks.into_iter().map(clock_status).collect(),
         busiest_client: clients::busiest(context, 1).pop(),
         limits_reached: metrics::limits_reached(&totals, &context.settings.limits),
+        emergency_seconds: context.http.access.emergency().remaining(uptime).as_secs(),
         node: context.settings.node.id.clone(),
         region: context.settings.node.region.clone(),
         cluster: context.cluster.as_ref().map(|cluster| ManagerStatus::clone(&cluster.status.now.load())),

@@ -7,6 +7,7 @@ mod cluster;
 mod emergency;
 mod error;
 pub(super) mod events;
+pub(super) mod history;
 mod node;
 pub(super) mod nodes;
 mod openapi;
@@ -50,6 +51,7 @@ openapi::routes!(
     emergency::get_emergency,
     emergency::set_emergency,
     events::list_events,
+    history::get_history,
     node::get_node,
     nodes::list_nodes,
     openapi::get_openapi,

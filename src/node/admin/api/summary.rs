@@ -65,7 +65,8 @@ fn with_cluster(summary: NodeSummary, context: &Context, view: &ClusterView) -> 
         let reading = clocks.iter().find(|reading| reading.node.as_str() == node)?;
         Some(reading.millis as f64 / 1000.0)
     };
-    let links = view.links.status();
+    let lag = |node: &str| now.members.iter().find(|member| member.id == node)?.lag_seconds;
+    let summarize = |link: &LinkStatus| link_summary(link, skew(link.target.id.as_str()), lag(link.target.id.as_str()));
     NodeSummary {
         leaving: now.leaving || me.is_some_and(|me| me.state == MemberState::Leaving),
         owned: me.map_or(0, |me| me.owned) as u64,
@@ -75,12 +76,12 @@ fn with_cluster(summary: NodeSummary, context: &Context, view: &ClusterView) -> 
         transfers: now.transfers.clone(),
         conflict: view.conflict.borrow().as_ref().map(ToString::to_string),
         network_faults: view.connectivity.load().faults.clone(),
-        links: links.iter().take(MAX_LINKS).map(|link| link_summary(link, skew(link.target.id.as_str()))).collect(),
+        links: view.links.status().iter().take(MAX_LINKS).map(summarize).collect(),
         ..summary
     }
 }
 
-fn link_summary(link: &LinkStatus, skew_seconds: Option<f64>) -> LinkSummary {
+fn link_summary(link: &LinkStatus, skew_seconds: Option<f64>, lag_seconds: Option<f64>) -> LinkSummary {
     LinkSummary {
         node: link.target.id.to_string(),
         state: match link.state {
@@ -92,6 +93,7 @@ fn link_summary(link: &LinkStatus, skew_seconds: Option<f64>) -> LinkSummary {
         p50_millis: link.round_trip.p50.map(millis),
         p95_millis: link.round_trip.p95.map(millis),
         loss_ratio: link.round_trip.loss,
+        lag_seconds,
         skew_seconds,
     }
 }

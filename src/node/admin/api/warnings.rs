@@ -171,6 +171,7 @@ mod tests {
         let loaded = LoadSummary { stale_per_second: 2.0, shed_per_second: 3.0, ..LoadSummary::default() };
         let short = NodeSummary { under_replicated: 5, load: loaded, ..NodeSummary::default() };
         let link = |skew| LinkSummary {
+            lag_seconds: None,
             node: "x".into(),
             state: LinkHealth::Up,
             p50_millis: None,

@@ -1,5 +1,6 @@
 //! The read-only web console. Pages are rendered on the node, work without JavaScript and load no external resources.
 
+mod charts;
 mod events;
 mod format;
 mod network;
@@ -8,6 +9,7 @@ mod page;
 #[cfg(test)]
 mod palette;
 mod partitions;
+mod region_map;
 mod routes;
 mod swarms;
 mod traces;

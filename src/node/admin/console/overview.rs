@@ -1,28 +1,27 @@
 //! The overview page: warnings, SLOs, and the state and load of each node.
 
 use maud::{Markup, html};
-use tidings_api::{MemberState, NodeRow, NodeSummary, NodesReport, ReportStatus};
+use tidings_api::{HistoryReport, MemberState, NodeRow, NodeSummary, NodesReport, ReportStatus};
 use tidings_common::config::Slo;
 use tidings_common::slo;
 
-use super::format::{count, millis, number, uptime};
+use super::charts;
+use super::format::{count, millis, number, table_head, uptime};
 
-pub(super) fn content(report: &NodesReport, slo: &Slo) -> Markup {
+pub(super) fn content(report: &NodesReport, history: &HistoryReport, slo: &Slo) -> Markup {
     html! {
         h1 { "Overview" }
         (banner(report))
         (tiles(report))
-        (objectives(report, slo))
-        @for region in regions(report) {
-            h2 { "Region " (region) }
-            table.cards.even {
-                caption.skip { "Nodes of " (region) }
-                thead { tr { @for name in ["Node", "State"].iter().chain(&COLUMNS) { th scope="col" { (name) } } } }
-                tbody {
-                    @for node in report.nodes.iter().filter(|node| node.region == region) { (row(node)) }
-                }
+        (charts::content(history))
+        h2 { "Nodes" }
+        div.scroll #nodes tabindex="0" role="region" aria-label="Nodes" {
+            table.cards.nowrap {
+                (table_head(&[&["Node", "Region", "State"][..], &COLUMNS].concat()))
+                tbody { @for node in &report.nodes { (row(node)) } }
             }
         }
+        (objectives(report, slo))
         p.muted {
             "Rates and latencies cover the last five seconds. Collected by " (report.node) " at "
             (super::format::time(report.time_unix_millis)) "."
@@ -107,6 +106,7 @@ fn row(node: &NodeRow) -> Markup {
     html! {
         tr {
             th scope="row" { (node.id) }
+            td data-label="Region" { (node.region) }
             td data-label="State" class=(if is_healthy(node) { "good" } else { "bad" }) { (state(node)) }
             @match &node.report {
                 Some(report) => {
@@ -135,7 +135,7 @@ fn cells(node: &NodeRow, report: &NodeSummary) -> [String; COLUMNS.len()] {
     ]
 }
 
-fn state(node: &NodeRow) -> &'static str {
+pub(super) fn state(node: &NodeRow) -> &'static str {
     match (node.state, node.report_status) {
         (MemberState::Up, ReportStatus::NotResponding) => "not responding",
         (MemberState::Leaving, ReportStatus::NotResponding) => "leaving, not responding",
@@ -146,12 +146,12 @@ fn state(node: &NodeRow) -> &'static str {
 fn missing(node: &NodeRow) -> &'static str {
     match node.report_status {
         ReportStatus::NotLinked => "gateway nodes are not linked to each other; use a node that holds partitions",
-        ReportStatus::NotResponding => "no response within 250 ms",
+        ReportStatus::NotResponding => "no response in time",
         ReportStatus::NoReport | ReportStatus::Reported => "no report; the node may be starting",
     }
 }
 
-fn is_healthy(node: &NodeRow) -> bool {
+pub(super) fn is_healthy(node: &NodeRow) -> bool {
     node.state == MemberState::Up && node.report_status != ReportStatus::NotResponding
 }
 

@@ -4,16 +4,17 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use maud::{Markup, html};
-use tidings_api::{NodePartitions, PartitionsReport};
+use tidings_api::{NodePartitions, NodesReport, PartitionsReport};
 
 use super::format::table_head;
+use super::overview::{is_healthy, state};
 
 const GRID_COLUMNS: u16 = 32;
 /// CSS classes and their labels.
 const LEGEND: [(&str, &str); 4] =
     [("owned", "owner"), ("held", "replica"), ("moving", "incoming"), ("none", "not held")];
 
-pub(super) fn content(report: &PartitionsReport) -> Markup {
+pub(super) fn content(report: &PartitionsReport, states: &NodesReport) -> Markup {
     let mut regions: Vec<&str> = report.nodes.iter().map(|node| &*node.region).collect();
     regions.dedup();
     html! {
@@ -36,7 +37,12 @@ pub(super) fn content(report: &PartitionsReport) -> Markup {
             @if let Some((min, max)) = balance(&nodes) {
                 p.muted { "Owned partitions per node: " (min) " to " (max) "." }
             }
-            div.grids { @for node in nodes { (grid(report, node)) } }
+            div.grids {
+                @for node in &nodes {
+                    @let failed = states.nodes.iter().find(|row| row.id == node.id && !is_healthy(row));
+                    (grid(report, node, failed.map(state)))
+                }
+            }
         }
         h2 { "Handoffs" }
         (handoffs(report))
@@ -49,7 +55,8 @@ fn balance(nodes: &[&NodePartitions]) -> Option<(usize, usize)> {
     (nodes.len() > 1).then_some(()).and(owned().min().zip(owned().max()))
 }
 
-fn grid(report: &PartitionsReport, node: &NodePartitions) -> Markup {
+/// `failure` is the state of a node that is not up.
+fn grid(report: &PartitionsReport, node: &NodePartitions, failure: Option<&str>) -> Markup {
     let moving = report.handoffs.iter().filter(|handoff| handoff.to == node.id).map(|handoff| handoff.partition);
     let moving: BTreeSet<u16> = moving.collect();
     let owned: BTreeSet<u16> = node.owned.iter().copied().collect();
@@ -62,7 +69,7 @@ fn grid(report: &PartitionsReport, node: &NodePartitions) -> Markup {
     }
     html! {
         section {
-            h3 { (node.id) }
+            h3 { (node.id) @if let Some(failure) = failure { " " span.bad { "(" (failure) ")" } } }
             p.muted { (summary) }
             svg viewBox={ "0 0 " (GRID_COLUMNS) " " (rows) } role="img" aria-label={ (node.id) " " (summary) } {
                 @for (class, cells) in [("none", &none), ("held", &held), ("owned", &owned), ("moving", &moving)] {

@@ -78,18 +78,21 @@ impl Console {
         with_security_headers("text/html; charset=utf-8", page.into_string())
     }
 
-    /// Renders a view. Only the traces view uses `query`.
+    /// Renders a view. `query` filters the events and traces views.
     async fn content(&self, view: View, query: &str) -> Markup {
         let state = &self.state;
         let context = &state.context;
         match view {
-            View::Overview => overview::content(&*state.nodes().await, &context.settings.slo),
+            View::Overview => {
+                let (nodes, history) = tokio::join!(state.nodes(), state.history());
+                overview::content(&nodes, &history, &context.settings.slo)
+            }
             View::Partitions => {
-                let report = api::partitions::report(context, &*state.nodes().await);
-                partitions::content(&report)
+                let nodes = state.nodes().await;
+                partitions::content(&api::partitions::report(context, &nodes), &nodes)
             }
             View::Network => network::content(&*state.nodes().await),
-            View::Events => events::content(&*state.events().await),
+            View::Events => events::content(&*state.events().await, query),
             View::Swarms => swarms::content("", None, Some(&*state.swarms().await)),
             View::Traces => {
                 let found = state.traces(query).await;

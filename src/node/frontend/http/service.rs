@@ -17,7 +17,7 @@ use tidings_common::telemetry::trace::{ErrorType, Parent, RequestTrace, TRACEPAR
 use tidings_protocol::answered_by::{NODE_HEADER, PROBE_HEADER, REGION_HEADER};
 use tidings_protocol::bencode::{self, RetryIn};
 use tidings_protocol::query::{AnnounceQuery, ScrapeQuery};
-use tidings_protocol::{Announce, Event, Family, PeerAddr};
+use tidings_protocol::{Announce, Event, Family, PeerAddr, health_check};
 use tidings_swarm::SAMPLED;
 
 use super::activity::Activity;
@@ -198,7 +198,7 @@ impl Session {
             }
         })?;
         let external_ip = options.external.translate(admitted.ip());
-        let announce = Announce {
+        let announce = health_check::anonymize(Announce {
             info_hash: query.info_hash,
             peer: PeerAddr::new(external_ip, query.port),
             event: query.event,
@@ -210,7 +210,7 @@ impl Session {
                     None => options.default_peers,
                 },
             },
-        };
+        });
         let transport = Transport::Http;
         let request = UnbatchedAnnounce { router, traces, announce_metrics, transport, client, received, announce };
         let routed = request.route(self.sample_trace(headers, client, received));

@@ -9,7 +9,7 @@ use tidings_common::clock::Now;
 use tidings_common::telemetry::trace::{Countdown, ErrorType, Parent, RequestTrace, Transport};
 use tidings_protocol::answered_by::WHICH_NODE;
 use tidings_protocol::udp::{self, ConnectionId, ParseError, Request, TransactionId};
-use tidings_protocol::{Announce, Counts, InfoHash, PeerAddr};
+use tidings_protocol::{Announce, Counts, InfoHash, PeerAddr, health_check};
 
 use super::connection_id::ConnectionIds;
 use super::context::UdpContext;
@@ -157,13 +157,13 @@ impl<'a> Handler<'a> {
             ..=0 => context.default_peers,
             requested => requested.try_into().unwrap_or(u16::MAX),
         };
-        Announce {
+        health_check::anonymize(Announce {
             info_hash: request.info_hash,
             peer,
             event: request.event,
             seeder: request.is_seeder(),
             num_want: num_want.min(max_peers),
-        }
+        })
     }
 
     /// Starts a trace if the announce is sampled, or carries the trace context of a trusted probe.

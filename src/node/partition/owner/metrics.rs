@@ -55,6 +55,11 @@ impl AnnounceMetrics {
         &*self.clock
     }
 
+    /// Returns the number of announces served to this node's clients since it started.
+    pub(crate) fn served(&self) -> u64 {
+        self.durations.iter().flatten().flatten().map(|histogram| histogram.snapshot().count).sum()
+    }
+
     /// Counts the UDP announces in `requests` as dropped after their deadline.
     pub(crate) fn count_late<'a>(&self, requests: impl Iterator<Item = &'a AnnounceRequest>) {
         for request in requests.filter(|request| matches!(request.reply_to, AnnounceReplyTo::Udp(_))) {

@@ -94,6 +94,11 @@ async fn remote_seed(seeds: &[String], listen: SocketAddr) -> Option<IpAddr> {
     timeout(SEED_LOOKUP_TIMEOUT, first).await.ok()?
 }
 
+/// Returns the local address of the default route, preferring IPv4.
+pub fn default_route_ip() -> Option<IpAddr> {
+    [ELSEWHERE_V4, ELSEWHERE_V6].into_iter().find_map(source_ip)
+}
+
 /// Returns the local address of the route to `to`. Connecting a UDP socket sends nothing.
 fn source_ip(to: IpAddr) -> Option<IpAddr> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use tidings_api::MAX_AUTHOR;
 use tidings_cluster::{Member, Members, NodeId, Region};
-use tidings_common::clock::Clock;
+use tidings_common::config::Emergency;
 use tokio::time::sleep;
 
 use crate::metadata::Audit;
-use crate::partition::SharedStatus;
+use crate::partition::{AnnounceMetrics, SharedStatus};
 use crate::tables::EmergencyTable;
 use crate::workers::run_blocking;
 
@@ -24,23 +24,27 @@ const RENEWAL_MARGIN: Duration = Duration::from_secs(5 * 60);
 /// be unaware of the region.
 const STAGGER: Duration = Duration::from_secs(10);
 
-/// Keeps emergency mode active while any region has been lost for at least `delay`.
+/// Keeps emergency mode active while any region has been lost for `region_loss_delay` and this node is busy.
 ///
 /// Only members with a verified identity count, because anyone with the gossip key can invent nodes. A member is alive
 /// if either its link or its gossip works.
 pub(super) async fn watch(
     status: Arc<SharedStatus>,
     me: NodeId,
-    delay: Duration,
+    settings: Emergency,
     emergency: EmergencyTable,
-    clock: Arc<dyn Clock>,
+    metrics: Arc<AnnounceMetrics>,
 ) {
+    let (clock, delay) = (metrics.clock(), settings.region_loss_delay);
     let mut regions = LostRegions::default();
-    let mut last_check = clock.uptime();
+    let (mut last_check, mut last_served) = (clock.uptime(), metrics.served());
     loop {
         sleep(CHECK_INTERVAL).await;
         let (members, now) = (status.proven.load_full(), clock.uptime());
-        if now.saturating_sub(std::mem::replace(&mut last_check, now)) > PAUSE_THRESHOLD {
+        let (elapsed, served) = (now.saturating_sub(std::mem::replace(&mut last_check, now)), metrics.served());
+        let announces = served.saturating_sub(std::mem::replace(&mut last_served, served));
+        let is_busy = announces as f64 >= f64::from(settings.region_loss_min_rate) * elapsed.as_secs_f64();
+        if elapsed > PAUSE_THRESHOLD {
             regions.record_pause(now);
         }
         regions.update(&members, &me, now);
@@ -48,7 +52,9 @@ pub(super) async fn watch(
         regions.acknowledge(current.stopped_ago.and_then(|ago| now.checked_sub(ago)));
         let Some(stagger) = rank(&members, &me).map(|rank| STAGGER * rank as u32) else { continue };
         let overdue = regions.last_overdue(now, delay + stagger);
-        let Some(region) = overdue.filter(|_| current.remaining + stagger < RENEWAL_MARGIN) else { continue };
+        let Some(region) = overdue.filter(|_| is_busy && current.remaining + stagger < RENEWAL_MARGIN) else {
+            continue;
+        };
         let author = me.as_str().chars().take(MAX_AUTHOR).collect();
         let audit = Audit { author, reason: format!("region {region} has no node that holds partitions") };
         let emergency = emergency.clone();

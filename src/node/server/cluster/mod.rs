@@ -11,7 +11,7 @@ mod membership;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use advertise::AdvertisedAddrs;
+pub use advertise::{AdvertisedAddrs, default_route_ip};
 use arc_swap::ArcSwap;
 pub use error::ClusterError;
 pub use identity::Identity;
@@ -36,6 +36,7 @@ use tracing::Instrument;
 use super::core::Core;
 use crate::admin::{ClusterView, Connectivity};
 use crate::metadata::MetadataService;
+use crate::partition::AnnounceMetrics;
 use crate::partition::{
     Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedRoutes, SharedStatus,
 };
@@ -231,14 +232,14 @@ impl Cluster {
     }
 
     /// Starts replicating the tables and, if configured, starts emergency mode whenever a region is lost.
-    pub(crate) fn attach_tables(&self, tables: &Tables, settings: &Settings) {
+    pub(crate) fn attach_tables(&self, tables: &Tables, settings: &Settings, metrics: &Arc<AnnounceMetrics>) {
         self.services.register(MetadataService::start(tables.metadata.clone(), &self.links, &self.workers));
-        let delay = settings.emergency.region_loss_delay;
-        if !delay.is_zero() {
+        if !settings.emergency.region_loss_delay.is_zero() {
             let me = NodeId::from(settings.node.id.as_str());
-            let state = (self.status.clone(), me, tables.emergency.clone(), self.clock.clone());
-            self.workers.spawn("lost-regions", state, move |(status, me, emergency, clock)| {
-                lost_regions::watch(status, me, delay, emergency, clock)
+            let state =
+                (self.status.clone(), me, settings.emergency.clone(), tables.emergency.clone(), metrics.clone());
+            self.workers.spawn("lost-regions", state, |(status, me, settings, emergency, metrics)| {
+                lost_regions::watch(status, me, settings, emergency, metrics)
             });
         }
     }

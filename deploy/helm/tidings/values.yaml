@@ -1,0 +1,44 @@
+image:
+  # No image is published yet. Build one with deploy/docker/build and push it to your registry.
+  repository: tidings
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+replicaCount: 3
+region: default
+
+# Name of a Secret whose key `secret` has at least 32 random characters. If empty, the chart creates one. Set this with
+# tools that render templates without cluster access, such as Argo CD, because each rendering would generate a new one.
+existingSecret: ""
+
+# Gossip addresses (HOST:7071) of nodes in other regions. Those releases need the same secret and another release name,
+# and the pod networks must be routable to each other.
+extraSeeds: []
+
+# Node settings, as `section.key: value`. See docs/reference/settings.md.
+settings:
+  # Time for kube-proxy and load balancers to move traffic away from a stopping pod.
+  node.shutdown_delay: 5s
+
+service:
+  # Must keep the client's source address, which the tracker hands out to other peers.
+  type: LoadBalancer
+  port: 6969
+  annotations: {}
+
+# Without a volume, a pod that is replaced copies its peers and access lists from the other pods.
+persistence:
+  enabled: true
+  size: 2Gi
+  storageClassName: ""
+
+# The node derives its peer limits from the memory limit.
+resources:
+  requests: {cpu: 250m, memory: 512Mi}
+  limits: {memory: 512Mi}
+
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []

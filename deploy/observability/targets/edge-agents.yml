@@ -1,0 +1,2 @@
+# - targets: ["eu-1.example.org:7081", "us-1.example.org:7081"]
+[]

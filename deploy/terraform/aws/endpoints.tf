@@ -1,0 +1,104 @@
+# A Network Load Balancer gives each region fixed addresses. With instance targets, it preserves client addresses.
+
+locals {
+  addresses = {
+    for region in var.regions :
+    region => [for key, subnet in local.subnets : aws_eip.this[key].public_ip if subnet.region == region]
+  }
+}
+
+resource "aws_eip" "this" {
+  for_each = local.subnets
+  region   = each.value.region
+  domain   = "vpc"
+  tags     = { Name = var.name }
+}
+
+resource "aws_lb" "this" {
+  for_each                         = var.regions
+  region                           = each.key
+  name                             = var.name
+  load_balancer_type               = "network"
+  enable_cross_zone_load_balancing = true
+
+  dynamic "subnet_mapping" {
+    for_each = [for key, subnet in local.subnets : key if subnet.region == each.key]
+    content {
+      subnet_id     = aws_subnet.this[subnet_mapping.value].id
+      allocation_id = aws_eip.this[subnet_mapping.value].id
+    }
+  }
+
+  depends_on = [aws_internet_gateway.this]
+}
+
+resource "aws_lb_target_group" "announce" {
+  for_each               = var.regions
+  region                 = each.key
+  name                   = var.name
+  vpc_id                 = aws_vpc.this[each.key].id
+  protocol               = "TCP_UDP"
+  port                   = 6969
+  deregistration_delay   = 15
+  connection_termination = true
+
+  health_check {
+    protocol            = "HTTP"
+    port                = 7070
+    path                = "/readyz"
+    interval            = 5
+    timeout             = 4
+    healthy_threshold   = 2
+    unhealthy_threshold = 2
+  }
+}
+
+resource "aws_lb_listener" "announce" {
+  for_each          = var.regions
+  region            = each.key
+  load_balancer_arn = aws_lb.this[each.key].arn
+  protocol          = "TCP_UDP"
+  port              = 6969
+
+  default_action {
+    type             = "forward"
+    target_group_arn = aws_lb_target_group.announce[each.key].arn
+  }
+}
+
+resource "aws_route53_record" "region" {
+  for_each = var.regions
+  zone_id  = var.zone_id
+  name     = "${each.key}.${var.domain}"
+  type     = "A"
+  ttl      = 30
+  records  = local.addresses[each.key]
+}
+
+# A scrape reaches a partition owner, and this info hash is reserved for health checks.
+resource "aws_route53_health_check" "region" {
+  for_each          = var.regions
+  type              = "HTTP_STR_MATCH"
+  fqdn              = aws_lb.this[each.key].dns_name
+  port              = 6969
+  resource_path     = "/scrape?info_hash=tidings-healthchecka"
+  search_string     = "d5:files"
+  request_interval  = 10
+  failure_threshold = 2
+  tags              = { Name = "${var.name}-${each.key}" }
+}
+
+resource "aws_route53_record" "nearest" {
+  for_each        = var.regions
+  zone_id         = var.zone_id
+  name            = var.domain
+  type            = "A"
+  ttl             = 30
+  records         = local.addresses[each.key]
+  set_identifier  = each.key
+  health_check_id = aws_route53_health_check.region[each.key].id
+
+  latency_routing_policy {
+    region = each.key
+  }
+}

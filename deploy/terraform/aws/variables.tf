@@ -1,0 +1,81 @@
+variable "name" {
+  description = "Prefix of all resource names, unique within the AWS account."
+  type        = string
+  default     = "tidings"
+
+  validation {
+    condition     = can(regex("^[a-z]([a-z0-9-]{0,22}[a-z0-9])?$", var.name))
+    error_message = "Use at most 24 lowercase letters, digits and inner hyphens."
+  }
+}
+
+variable "regions" {
+  description = "AWS regions. Each stores all swarms and can serve clients on its own."
+  type        = set(string)
+
+  validation {
+    condition     = length(var.regions) > 0
+    error_message = "At least one region is required."
+  }
+}
+
+variable "zone_id" {
+  description = "ID of the Route 53 hosted zone."
+  type        = string
+}
+
+variable "domain" {
+  description = "Host name that resolves to the nearest healthy region. Each region also gets REGION.DOMAIN."
+  type        = string
+}
+
+variable "package" {
+  description = "URL and SHA-256 of the Debian package. Changing it replaces the instances one by one."
+  type        = object({ url = string, sha256 = string })
+
+  validation {
+    condition     = can(regex("^https?://[^'\\s]+$", var.package.url)) && can(regex("^[0-9a-f]{64}$", var.package.sha256))
+    error_message = "Expected an HTTP or HTTPS URL and 64 hexadecimal digits."
+  }
+}
+
+variable "nodes_per_region" {
+  description = "Number of instances in each region. With two or more, a region survives the loss of one."
+  type        = number
+  default     = 2
+}
+
+variable "instance_type" {
+  description = "EC2 instance type. Its architecture must match the package and the image."
+  type        = string
+  default     = "c6i.large"
+}
+
+variable "image_ids" {
+  description = "Debian AMI by region. The default is the latest Debian 13 image for amd64."
+  type        = map(string)
+  default     = {}
+}
+
+variable "key_name" {
+  description = "EC2 key pair, which must exist in every region. SSH is open to admin_cidrs."
+  type        = string
+  default     = null
+}
+
+variable "admin_cidrs" {
+  description = "IPv4 networks that may reach SSH, the admin API and the probers. The APIs use plain HTTP."
+  type        = set(string)
+  default     = []
+}
+
+variable "settings" {
+  description = "Node settings, such as { \"cluster.ack\" = \"replica\" }. They appear in the user data."
+  type        = map(string)
+  default     = {}
+
+  validation {
+    condition     = alltrue([for key, value in var.settings : !strcontains("${key}${value}", "'")])
+    error_message = "Settings cannot contain single quotes."
+  }
+}

@@ -1,0 +1,203 @@
+//! `tidings cluster`: sets up the nodes of a cluster, and manages join tokens.
+
+mod node;
+mod token;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, thread};
+
+use anyhow::{Context, anyhow};
+use clap::Subcommand;
+use rcgen::KeyPair;
+use tidings_cluster::key_dir::READ_TOKEN;
+use tidings_common::config::Settings;
+
+use self::node::{NodeArgs, assignment};
+use crate::enrollment::{self, CLUSTER_WIDE_SETTINGS, ClientError, JoinToken};
+use crate::failure::Failure;
+use crate::output::print;
+use crate::runtime::block_on;
+use crate::{pki, settings};
+
+/// Subdirectories of the data directory.
+const AUTHORITY_DIR: &str = "authority";
+const KEYS_DIR: &str = "keys";
+const JOIN_ATTEMPTS: u32 = 4;
+const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const START_HINT: &str = "Start the node with `systemctl enable --now tidings`, or `docker compose up -d`.";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  On the first host:
+    tidings cluster init --region eu
+    systemctl enable --now tidings
+
+  On every other host, with the token that init printed:
+    tidings cluster join --region us --token tidings1-…
+    systemctl enable --now tidings
+
+Nodes must reach each other on UDP 7071 and TCP 7072, and the first host on TCP 7073.")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+    /// Settings file [default: /etc/tidings/tidings.toml]
+    #[arg(long, value_name = "FILE", global = true)]
+    config: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Create a cluster on this host, and print a command for joining it
+    ///
+    /// Writes the settings file and creates the cluster's CA. The node on this host becomes the issuer: it admits new
+    /// nodes and renews their certificates.
+    Init(NodeArgs),
+    /// Join this host to a cluster
+    ///
+    /// Obtains a certificate from the issuer and writes the settings file. The private key never leaves this host.
+    Join {
+        #[command(flatten)]
+        node: NodeArgs,
+        /// Token from `tidings cluster init` or `tidings cluster token create`
+        #[arg(long, required_unless_present = "token_file")]
+        token: Option<String>,
+        /// File with the token, which keeps it out of the process list
+        #[arg(long, value_name = "FILE", conflicts_with = "token")]
+        token_file: Option<PathBuf>,
+    },
+    /// Set up a node from a secret that all nodes share, without an issuer
+    ///
+    /// For nodes that an orchestrator creates and replaces. Every node derives the CA from the secret, so a node cannot
+    /// be revoked without changing the secret. Safe to run before every start.
+    Bootstrap {
+        #[command(flatten)]
+        node: NodeArgs,
+        /// File with at least 32 random characters, such as the output of `openssl rand -hex 32`
+        #[arg(long, value_name = "FILE")]
+        secret_file: PathBuf,
+        /// Gossip address of another node; can be repeated
+        #[arg(long = "seed", value_name = "HOST:PORT")]
+        seeds: Vec<String>,
+    },
+    /// Manage join tokens on the issuer's host
+    #[command(subcommand)]
+    Token(token::Command),
+    /// Exclude a node from the cluster and release its ID. Run this on the issuer's host
+    Revoke {
+        /// The node's ID
+        node: String,
+    },
+    /// Print the token that grants read access to the admin API of every node, for Prometheus
+    ReadToken,
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let file = settings::file(self.config.as_deref()).unwrap_or_else(|| settings::DEFAULT_FILE.into());
+        let load = || settings::load(self.config.as_deref(), &[]);
+        let text = match self.command {
+            Command::Init(node) => init(&node, &file)?,
+            Command::Join { node, token, token_file } => {
+                let token = token_file.map_or_else(|| Ok(token.unwrap_or_default()), |file| read(&file))?;
+                join(&node, &file, &token.parse().map_err(|error| Failure::Settings(anyhow!("{error}")))?)?
+            }
+            Command::Bootstrap { node, secret_file, seeds } => bootstrap(&node, &file, &read(&secret_file)?, seeds)?,
+            Command::Token(command) => return command.run(&load()?),
+            Command::Revoke { node } => revoke(&load()?, node)?,
+            Command::ReadToken => {
+                let missing = || Failure::Settings(anyhow!("this node has no {READ_TOKEN}: it is not in a cluster"));
+                read(&load()?.read_token_file().ok_or_else(missing)?)?
+            }
+        };
+        print(&text).map(drop)
+    }
+}
+
+fn read(path: &Path) -> Result<String, Failure> {
+    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display())).map_err(Failure::Settings)
+}
+
+/// Returns the settings of a node that has the CA, which are `assignments` and the paths of its keys.
+fn with_authority(
+    node: &NodeArgs,
+    file: &Path,
+    mut assignments: Vec<String>,
+) -> Result<(PathBuf, Vec<String>), Failure> {
+    let (id, data_dir) = node.id_and_data_dir(file)?;
+    let dir = data_dir.join(AUTHORITY_DIR);
+    assignments.push(assignment("cluster.authority_dir", dir.display().to_string()));
+    assignments.push(assignment("cluster.keys_dir", dir.join(id).display().to_string()));
+    Ok((dir, assignments))
+}
+
+fn init(node: &NodeArgs, file: &Path) -> Result<String, Failure> {
+    node::check_unconfigured(file)?;
+    let host = node.advertise_host(None)?;
+    let (dir, assignments) = with_authority(node, file, vec![node::listen("cluster.join_listen", &host, 7073)])?;
+    let setup = node.setup(file, &host, assignments)?;
+    let settings = &setup.settings;
+    if dir.exists() {
+        let dir = dir.display();
+        return Err(Failure::Settings(anyhow!(
+            "{dir} has the CA of an earlier cluster; move it away to create a new one"
+        )));
+    }
+    let ids = [settings.node.id.clone()];
+    setup.write(|| pki::init(&dir, &ids, settings.cluster.certificate_validity).map(drop))?;
+    let command = token::create(settings, token::DEFAULT_TTL, None)?.instructions();
+    Ok(format!("{}Back up {}: it holds the cluster's CA.\n{START_HINT}\n\n{command}", setup.summary(), dir.display()))
+}
+
+fn bootstrap(node: &NodeArgs, file: &Path, secret: &str, seeds: Vec<String>) -> Result<String, Failure> {
+    if node::existing(file)?.cluster.join_listen.is_some() {
+        return Err(Failure::Settings(anyhow!("this host is an issuer, and bootstrapping would replace its CA")));
+    }
+    let (dir, assignments) = with_authority(node, file, vec![assignment("cluster.seeds", seeds)])?;
+    let setup = node.setup(file, &node.advertise_host(None)?, assignments)?;
+    let Settings { node, cluster, .. } = &setup.settings;
+    setup.write(|| pki::bootstrap(&dir, secret.trim().as_bytes(), &node.id, cluster.certificate_validity))?;
+    Ok(setup.summary())
+}
+
+fn join(node: &NodeArgs, file: &Path, token: &JoinToken) -> Result<String, Failure> {
+    node::check_unconfigured(file)?;
+    let (id, data_dir) = node.id_and_data_dir(file)?;
+    let dir = data_dir.join(KEYS_DIR);
+    let mut assignments =
+        vec![assignment("cluster.keys_dir", dir.display().to_string()), assignment("cluster.issuer", &*token.address)];
+    // Invalid arguments must not use up the node ID.
+    node.setup(file, "localhost", assignments.clone())?.check_writable()?;
+    node.check_reachable_from(&token.address)?;
+
+    let key = KeyPair::generate().context("cannot generate a key")?;
+    let mut attempts = 1..JOIN_ATTEMPTS;
+    let (enrollment, local_ip) = loop {
+        match block_on(enrollment::join(token, &id, &key))? {
+            Ok(joined) => break joined,
+            // The issuer may still be starting.
+            Err(ClientError::Unreachable { .. }) if attempts.next().is_some() => thread::sleep(JOIN_RETRY_INTERVAL),
+            Err(error @ ClientError::Unreachable { .. }) => return Err(Failure::Run(error.into())),
+            Err(error) => return Err(Failure::Settings(error.into())),
+        }
+    };
+    let is_shared = |it: &String| it.split_once('=').is_some_and(|(name, _)| CLUSTER_WIDE_SETTINGS.contains(&name));
+    assignments.extend(enrollment.settings.into_iter().filter(is_shared));
+    assignments.push(assignment("cluster.seeds", enrollment.seeds));
+    let setup = node.setup(file, &node.advertise_host(Some(local_ip))?, assignments)?;
+    setup.write(|| enrollment.credentials.install(&dir, &id, &key.serialize_pem()))?;
+    Ok(format!("{}{START_HINT}\n", setup.summary()))
+}
+
+fn revoke(settings: &Settings, node: String) -> Result<String, Failure> {
+    let (dir, _) = token::issuer(settings)?;
+    if node.eq_ignore_ascii_case(&settings.node.id) {
+        return Err(Failure::Settings(anyhow!("{node} is the issuer, which cannot revoke itself")));
+    }
+    pki::with_dir(dir, || pki::revoke(dir, std::slice::from_ref(&node)))?;
+    Ok(format!(
+        "Revoked {node}. All nodes close their links to it within seconds, and its ID is free.\n\
+         If the host was compromised, revoke the join tokens and rotate the shared keys: tidings keys rotate --help\n"
+    ))
+}

@@ -1,0 +1,187 @@
+//! The settings file of a new node.
+
+use std::fs::{self, Permissions};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::{self, Path, PathBuf};
+use std::{io, process};
+
+use anyhow::{Context, anyhow};
+use rustix::process::geteuid;
+use tidings_common::config::{self, Settings};
+use tidings_common::files::{self, Staged, TEMPORARY};
+use tidings_node::server::default_route_ip;
+use toml_edit::DocumentMut;
+
+use crate::failure::Failure;
+use crate::pki::{self, PkiError};
+
+const DEFAULT_DATA_DIR: &str = "/var/lib/tidings";
+
+#[derive(Debug, clap::Args)]
+pub(super) struct NodeArgs {
+    /// Region of this node, such as a data centre. Each region keeps its own replicas
+    #[arg(long)]
+    region: String,
+    /// Node ID, unique within the cluster [default: the first label of the host name]
+    #[arg(long)]
+    id: Option<String>,
+    /// Address at which other nodes reach this one [default: the local address of the route to them]
+    #[arg(long, value_name = "HOST")]
+    advertise: Option<String>,
+    /// Directory for keys, peers and access lists [default: /var/lib/tidings]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Add a setting to the settings file; can be repeated
+    #[arg(long, value_name = "SECTION.KEY=VALUE")]
+    set: Vec<String>,
+}
+
+/// Validated settings that have not been written yet.
+pub(super) struct Setup {
+    pub settings: Settings,
+    file: PathBuf,
+    data_dir: PathBuf,
+    text: String,
+}
+
+/// Formats a setting in the syntax of `--set`.
+pub(super) fn assignment(name: &str, value: impl Into<toml::Value>) -> String {
+    format!("{name}={}", value.into())
+}
+
+/// Assigns the wildcard address in the family of `host`.
+pub(super) fn listen(name: &str, host: &str, port: u16) -> String {
+    let any: IpAddr = if host.contains(':') { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    assignment(name, SocketAddr::new(any, port).to_string())
+}
+
+/// Loads the settings file, or the defaults if it does not exist.
+pub(super) fn existing(file: &Path) -> Result<Settings, Failure> {
+    Ok(config::load(Some(file).filter(|file| file.exists()), [], &[])?)
+}
+
+pub(super) fn check_unconfigured(file: &Path) -> Result<(), Failure> {
+    if existing(file)?.cluster.gossip_listen.is_none() {
+        return Ok(());
+    }
+    Err(Failure::Settings(anyhow!(
+        "this host is already in a cluster; to start over, stop the node and remove [cluster] from {}",
+        file.display()
+    )))
+}
+
+impl NodeArgs {
+    /// Flags take precedence over an existing settings file.
+    pub(super) fn id_and_data_dir(&self, file: &Path) -> Result<(String, PathBuf), Failure> {
+        let existing = existing(file)?.node;
+        let configured = Some(existing.id).filter(|id| *id != config::Node::default().id);
+        let id = self.id.clone().or(configured).map_or_else(host_name, Ok)?;
+        pki::check_id(&id)?;
+        let data_dir = self.data_dir.clone().or(existing.data_dir).unwrap_or_else(|| DEFAULT_DATA_DIR.into());
+        Ok((id, path::absolute(data_dir).context("invalid data directory")?))
+    }
+
+    /// `local_ip` is this host's address on the route to the issuer, if known.
+    pub(super) fn advertise_host(&self, local_ip: Option<IpAddr>) -> Result<String, Failure> {
+        let host = self.advertise.clone().or_else(|| Some(local_ip.or_else(default_route_ip)?.to_string()));
+        host.ok_or_else(|| Failure::Settings(anyhow!("this host has no default route; specify --advertise")))
+    }
+
+    /// Rejects a loopback `--advertise` address unless the `issuer`, given as `HOST:PORT`, is on this host too.
+    pub(super) fn check_reachable_from(&self, issuer: &str) -> Result<(), Failure> {
+        let is_loopback = |host: &str| {
+            host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+        };
+        let is_remote = issuer.rsplit_once(':').is_some_and(|(host, _)| !is_loopback(host));
+        if is_remote && self.advertise.as_deref().is_some_and(is_loopback) {
+            return Err(Failure::Settings(anyhow!(
+                "the node at {issuer} cannot reach a loopback address; change --advertise"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Merges the node's identity, `assignments` and `--set` into the settings file, keeping its comments.
+    pub(super) fn setup(&self, file: &Path, host: &str, assignments: Vec<String>) -> Result<Setup, Failure> {
+        let (id, data_dir) = self.id_and_data_dir(file)?;
+        let own = vec![
+            assignment("node.id", &*id),
+            assignment("node.region", &*self.region),
+            assignment("node.data_dir", data_dir.display().to_string()),
+            assignment("cluster.advertise_host", host),
+            listen("cluster.gossip_listen", host, 7071),
+            listen("cluster.rpc_listen", host, 7072),
+        ];
+        let assignments = [own, assignments, self.set.clone()].concat();
+        let settings = config::load(Some(file).filter(|file| file.exists()), [], &assignments)?;
+        if settings.node.id != id || settings.node.data_dir.as_ref() != Some(&data_dir) {
+            return Err(Failure::Settings(anyhow!("use --id and --data-dir instead of --set for these settings")));
+        }
+        let text = merge(file, &settings, &assignments).with_context(|| format!("cannot edit {}", file.display()))?;
+        Ok(Setup { settings, file: file.to_owned(), data_dir, text })
+    }
+}
+
+/// Creates a missing data directory. For root, it gets the owner of the default one, which is the service's user.
+fn make_data_dir(dir: &Path) -> io::Result<()> {
+    if dir.exists() {
+        return Ok(());
+    }
+    dir.parent().map_or(Ok(()), fs::create_dir_all)?;
+    files::make_dir(dir)?;
+    match fs::metadata(DEFAULT_DATA_DIR) {
+        Ok(default) if geteuid().is_root() => chown(dir, Some(default.uid()), Some(default.gid())),
+        _ => Ok(()),
+    }
+}
+
+fn host_name() -> anyhow::Result<String> {
+    let name = fs::read_to_string("/proc/sys/kernel/hostname").context("cannot read the host name; specify --id")?;
+    Ok(name.trim().split('.').next().unwrap_or_default().to_lowercase())
+}
+
+/// Returns the text of `file`, with the values that `settings` has for the keys of `assignments`.
+fn merge(file: &Path, settings: &Settings, assignments: &[String]) -> anyhow::Result<String> {
+    let mut document: DocumentMut = if file.exists() { fs::read_to_string(file)?.parse()? } else { DocumentMut::new() };
+    for name in assignments.iter().filter_map(|assignment| Some(assignment.split_once('=')?.0.trim())) {
+        let ((section, key), value) = name.split_once('.').zip(settings.get(name)).context("unknown setting")?;
+        document.entry(section).or_insert(toml_edit::table())[key] = toml_edit::Item::Value(value.to_string().parse()?);
+    }
+    Ok(document.to_string())
+}
+
+impl Setup {
+    /// Checks that the settings file and the data directory can be created, without creating them.
+    pub(super) fn check_writable(&self) -> anyhow::Result<()> {
+        for path in [&self.file, &self.data_dir] {
+            let dir = path.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
+            let probe = dir.join(format!(".tidings-{}", process::id()));
+            let result = fs::create_dir(&probe).and_then(|()| fs::remove_dir(&probe));
+            result.with_context(|| format!("cannot write to {}", path.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Runs `write_keys` as the owner of the data directory, and writes the settings file only if that succeeds.
+    pub(super) fn write(&self, write_keys: impl FnOnce() -> Result<(), PkiError> + Send) -> Result<(), Failure> {
+        let Self { file, data_dir, text, .. } = self;
+        let mut staged = Staged::default();
+        let mut stage = || {
+            file.parent().map_or(Ok(()), fs::create_dir_all)?;
+            staged.file(file, text.as_bytes())?;
+            // The node runs as another user, and the file has no secrets.
+            fs::set_permissions(file.with_added_extension(TEMPORARY), Permissions::from_mode(0o644))
+        };
+        stage().with_context(|| format!("cannot write {}", file.display()))?;
+        make_data_dir(data_dir).with_context(|| format!("cannot create {}", data_dir.display()))?;
+        pki::with_dir(data_dir, write_keys)?;
+        Ok(staged.publish().with_context(|| format!("cannot write {}", file.display()))?)
+    }
+
+    pub(super) fn summary(&self) -> String {
+        let Settings { node, cluster, .. } = &self.settings;
+        let host = cluster.advertise_host.as_deref().unwrap_or_default();
+        format!("Configured node {} in region {} at {host}. Settings: {}\n", node.id, node.region, self.file.display())
+    }
+}

@@ -1,0 +1,59 @@
+//! Joining a cluster with a token, and automatic certificate renewal.
+//!
+//! The issuer is the node that has the CA. A client connects to it with TLS 1.3, authenticates it by the CA's pin, and
+//! exchanges one line of JSON in each direction. A joining node authenticates with the secret of a token, and a member
+//! with its certificate. Announces and replication never depend on the issuer.
+
+mod client;
+mod message;
+mod renewal;
+mod seeds;
+mod server;
+mod token;
+
+use std::io;
+use std::sync::Arc;
+
+pub(crate) use client::{ClientError, join};
+pub(crate) use seeds::add_remembered_seeds;
+use tidings_common::config::Settings;
+use tidings_node::server::Node;
+use tidings_node::workers::Workers;
+pub(crate) use token::JoinToken;
+use tokio::net::TcpListener;
+
+/// Settings that a joining node copies from the issuer.
+pub(crate) const CLUSTER_WIDE_SETTINGS: [&str; 8] = [
+    "announce.interval",
+    "announce.min_interval",
+    "announce.peer_ttl",
+    "cluster.ack",
+    "cluster.certificate_validity",
+    "cluster.name",
+    "cluster.partitions",
+    "cluster.replicas_per_region",
+];
+
+/// Binds `cluster.join_listen`, if it is set.
+pub(crate) async fn bind(settings: &Settings) -> io::Result<Option<TcpListener>> {
+    let Some(addr) = settings.cluster.join_listen else { return Ok(None) };
+    TcpListener::bind(addr).await.map(Some)
+}
+
+/// Starts the workers that the node's settings ask for. They stop when the result is dropped.
+pub(crate) fn start(node: &Node, listener: Option<TcpListener>) -> Workers {
+    let context = node.context();
+    let (workers, settings) = (context.workers.group(), Arc::new(context.settings.clone()));
+    if let (Some(listener), Some(cluster), Some(dir)) = (listener, &context.cluster, &settings.cluster.authority_dir) {
+        let issuer = server::Issuer { dir: dir.clone(), settings: settings.clone(), status: cluster.status.clone() };
+        workers.spawn("issuer", (Arc::new(issuer), Arc::new(listener)), |(issuer, listener)| issuer.serve(listener));
+    }
+    if let (Some(file), Some(cluster)) = (seeds::file(&settings), &context.cluster) {
+        let state = (file, settings.clone(), cluster.status.clone());
+        workers.spawn("seeds", state, |(file, settings, status)| seeds::remember(file, settings, status));
+    }
+    if settings.cluster.authority_dir.is_some() || settings.cluster.issuer.is_some() {
+        workers.spawn("certificate-renewal", settings, renewal::run);
+    }
+    workers
+}

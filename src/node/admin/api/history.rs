@@ -1,0 +1,50 @@
+//! `/api/v1/history`: the last hour of every node's load, collected by fan-out.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use tidings_api::{HISTORY_POINTS, HistoryPoint, HistoryReport, NodeHistory};
+
+use crate::admin::context::Context;
+use crate::admin::fanout::{self, MemberReport, ReportRequest};
+use crate::admin::response::ok;
+use crate::admin::state::AdminState;
+
+/// Get the announce rate, latency, errors, replication lag and failovers of all nodes for the last hour.
+#[utoipa::path(get, path = "/api/v1/history", responses((status = OK, body = HistoryReport)))]
+pub(super) async fn get_history(State(state): State<Arc<AdminState>>) -> Response {
+    ok(&*state.history().await)
+}
+
+/// One node's contribution to a [`HistoryReport`].
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(in crate::admin) struct LocalHistory {
+    points: Vec<HistoryPoint>,
+}
+
+impl LocalHistory {
+    pub(in crate::admin) fn new(context: &Context) -> Self {
+        Self { points: context.load.history() }
+    }
+}
+
+pub(in crate::admin) async fn gather(context: &Context) -> HistoryReport {
+    let own = &context.settings.node;
+    let mut nodes =
+        vec![NodeHistory { id: own.id.clone(), region: own.region.clone(), points: context.load.history() }];
+    let mut missing = Vec::new();
+    for MemberReport { member, report } in fanout::query_members(context, ReportRequest::History).await {
+        match report {
+            Ok((LocalHistory { mut points }, _)) => {
+                points.truncate(HISTORY_POINTS);
+                nodes.push(NodeHistory { id: member.id, region: member.region, points });
+            }
+            Err(_) => missing.push(member.id),
+        }
+    }
+    nodes.sort_by(|a, b| (&a.region, &a.id).cmp(&(&b.region, &b.id)));
+    HistoryReport { time_unix_millis: context.clock.now().wall_millis, nodes, missing }
+}

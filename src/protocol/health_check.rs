@@ -1,0 +1,52 @@
+//! Info hashes reserved for health checks.
+//!
+//! Tidings serves them even with an allow list. Their number is fixed, so that frequent checks do not accumulate
+//! swarms, and no torrent can have one of them without a SHA-1 preimage.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use crate::{Announce, Family, InfoHash, PeerAddr};
+
+/// Number of reserved info hashes. They spread the checks over several partitions.
+pub const SWARMS: u8 = 16;
+const PREFIX: &[u8; 19] = b"tidings-healthcheck";
+
+/// Returns the reserved info hash `number % SWARMS`: the ASCII text `tidings-healthcheck` and a letter from `a` to `p`.
+pub fn info_hash(number: u8) -> InfoHash {
+    let mut hash = [b'a' + number % SWARMS; 20];
+    hash[..PREFIX.len()].copy_from_slice(PREFIX);
+    InfoHash(hash)
+}
+
+/// Whether `info_hash` is reserved for health checks.
+#[inline]
+pub fn is_reserved(info_hash: &InfoHash) -> bool {
+    matches!(info_hash.0.strip_prefix(PREFIX), Some([letter]) if (b'a'..b'a' + SWARMS).contains(letter))
+}
+
+/// Replaces the peer of an announce for a reserved info hash with a constant, and requests no peers. Anyone may use
+/// these swarms, so they must neither grow nor introduce clients to each other. Other announces are unchanged.
+#[inline]
+pub fn anonymize(announce: Announce) -> Announce {
+    if !is_reserved(&announce.info_hash) {
+        return announce;
+    }
+    // Documentation addresses (RFC 5737, RFC 3849) and the discard port.
+    let ip: IpAddr = match announce.peer.family() {
+        Family::V4 => Ipv4Addr::new(192, 0, 2, 0).into(),
+        Family::V6 => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0).into(),
+    };
+    Announce { peer: PeerAddr::new(ip, 9), num_want: 0, ..announce }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reserves_sixteen_hashes() {
+        assert!((0..=u8::MAX).all(|number| is_reserved(&info_hash(number))));
+        let with_last = |last| InfoHash([&PREFIX[..], &[last]].concat().try_into().unwrap());
+        assert_eq!((0..=u8::MAX).filter(|last| is_reserved(&with_last(*last))).count(), usize::from(SWARMS));
+    }
+}

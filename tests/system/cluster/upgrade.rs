@@ -1,0 +1,50 @@
+//! A rolling upgrade from a build with the previous RPC protocol version, which `PREVIOUS_BINARY` names.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use serde_json::Value;
+use tidings_testkit::binary::binary;
+use tidings_testkit::cluster::{Cluster, SIX_NODES};
+use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::load_report::MAX_LOAD_SECS;
+use tidings_testkit::network::Network;
+use tidings_testkit::wait::wait_until;
+
+use super::load::Load;
+use super::rebalancing::population;
+
+/// Returns the number of nodes whose history eu-1 lacks. Protocol version 2 cannot request it.
+fn nodes_without_history(cluster: &Cluster) -> usize {
+    let report: Value = serde_json::from_str(&cluster.get("eu-1", "/api/v1/history").unwrap()).unwrap();
+    report["missing"].as_array().unwrap().len()
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn rolling_upgrade_loses_no_peers() {
+    let mut cluster = Cluster::new(Network::loopback(), &["cluster.ack=replica"]);
+    let start = |cluster: &mut Cluster, node: &str| {
+        let data_dir = format!("node.data_dir={}", cluster.dir.path().join(node).display());
+        cluster.start_node_with(node, &[data_dir]);
+    };
+    cluster.binary = std::env::var_os("PREVIOUS_BINARY").expect("PREVIOUS_BINARY").into();
+    SIX_NODES.iter().for_each(|node| start(&mut cluster, node));
+    cluster.wait_ready();
+    let seconds = choose(MAX_LOAD_SECS, 90);
+    let load = Load::start(&cluster, "eu", &SIX_NODES, &SIX_NODES, &format!("{} --failover", population(seconds)));
+    sleep(Duration::from_secs(5));
+
+    cluster.binary = binary();
+    for (upgraded, node) in (1..).zip(SIX_NODES) {
+        cluster.signal(node, Signal::TERM);
+        assert!(cluster.wait_for_exit(node).success(), "{}", cluster.log(node));
+        start(&mut cluster, node);
+        cluster.wait_ready();
+        wait_until("each link has negotiated its version", || nodes_without_history(&cluster) == 6 - upgraded);
+    }
+    let mut figures = Figures::default();
+    load.end().check(&mut figures, 0);
+    figures.assert_passed();
+}

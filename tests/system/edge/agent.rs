@@ -1,0 +1,101 @@
+//! The site agent's commands on a quiet site, with the shipped settings but without BIRD.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::PathBuf;
+
+use rustix::process::Signal;
+use tempfile::TempDir;
+use tidings_edge::EXAMPLE;
+use tidings_testkit::binary::command;
+use tidings_testkit::http;
+use tidings_testkit::tracker::TrackerProcess;
+use tidings_testkit::wait::wait_until;
+
+use super::dns::summarize;
+use super::sites::Process;
+
+struct Site {
+    tracker: TrackerProcess,
+    settings: PathBuf,
+    _agent: Process,
+    _dir: TempDir,
+}
+
+impl Site {
+    fn start() -> Self {
+        let (dir, tracker) = (TempDir::new().unwrap(), TrackerProcess::start(&["node.id=eu-1".into()]));
+        let metrics = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let mut text = EXAMPLE.to_owned();
+        for (from, to) in [
+            ("udp://198.51.100.1:6969", format!("udp://{}", tracker.udp[0])),
+            ("udp://[2001:db8:5::1]:6969", format!("udp://{}", tracker.udp[1])),
+            ("http://198.51.100.1:6969", format!("http://{}", tracker.http[0])),
+            ("127.0.0.1:7070", tracker.admin.to_string()),
+            ("127.0.0.1:7081", metrics.to_string()),
+            ("/var/lib/tidings-edge", dir.path().join("missing").display().to_string()),
+            (r#"["vip_up", "vip6_up"]"#, "[]".into()),
+            (r#"["vip_fallback", "vip6_fallback"]"#, "[]".into()),
+        ] {
+            assert!(text.contains(from), "{from}");
+            text = text.replace(from, &to);
+        }
+        let settings = dir.path().join("edge.toml");
+        fs::write(&settings, text).unwrap();
+        let mut agent = command(None);
+        agent.args(["edge", "run", "--config"]).arg(&settings);
+        Self { tracker, settings, _agent: Process::spawn(agent, &dir.path().join("log")), _dir: dir }
+    }
+
+    fn edge(&self, arguments: &[&str]) -> (Option<i32>, String) {
+        summarize(&command(None).arg("edge").args(arguments).arg("--config").arg(&self.settings).output().unwrap())
+    }
+
+    fn wait_for_status(&self, text: &str) {
+        wait_until(&format!("the status shows {text:?}"), || self.edge(&["status"]).1.contains(text));
+    }
+
+    /// Pauses the tracker until its health checks fail.
+    fn interrupt_tracker(&self) {
+        self.tracker.signal(Signal::STOP);
+        self.wait_for_status("health checks fail");
+        self.wait_for_status("Tracker: unhealthy");
+        self.tracker.signal(Signal::CONT);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn quiet_site_drains() {
+    let site = Site::start();
+    wait_until("the agent's checks exceed five announces per second", || {
+        let nodes: serde_json::Value =
+            serde_json::from_str(&http::get(site.tracker.admin, "/api/v1/nodes").text()).unwrap();
+        let report = &nodes["nodes"][0]["report"];
+        report["uptime_seconds"].as_u64() > Some(6) && report["load"]["announces_per_second"].as_f64() > Some(5.0)
+    });
+    let (code, text) = site.edge(&["drain", "--wait", "20s"]);
+    assert!(code == Some(0) && text.contains("Site drained"), "{text}");
+    let (code, text) = site.edge(&["status"]);
+    assert!(code == Some(1) && text.contains("depreferenced") && text.contains("tidings edge resume"), "{text}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn only_unplanned_failures_are_damped() {
+    let site = Site::start();
+    site.wait_for_status("Routes:  preferred");
+    assert_eq!(site.edge(&["drain"]).0, Some(0));
+    for _ in 0..2 {
+        site.interrupt_tracker();
+        site.wait_for_status("Tracker: healthy");
+    }
+    assert_eq!(site.edge(&["resume"]), (Some(0), "Drain removed. Traffic is returning.\n".into()));
+    site.wait_for_status("Routes:  preferred");
+
+    site.interrupt_tracker();
+    site.wait_for_status("Routes:  preferred");
+    site.interrupt_tracker();
+    let (_, text) = site.edge(&["resume"]);
+    assert!(text.contains("does not return yet") && text.contains("held down for"), "{text}");
+}
