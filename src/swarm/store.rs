@@ -164,7 +164,7 @@ impl<F: AddressFamily> Store<F> {
         }
         let before = if role == Role::Stopped { known.filter(|record| !record.expired(now, self.ttl)) } else { alive };
         let counted = before.is_some_and(|old| old.stamp.counted());
-        // A client that exits when it finishes, as aria2 1.37 can, reports the download only with `stopped`.
+        // aria2 1.36 with `--seed-time=0` reports a finished download only with `stopped`.
         let completes = announce.seeder && !counted && alive.is_some_and(|old| old.role() != Role::Seeder);
         // Partial seeds send `paused` with every announce (BEP 21), so that is a renewal too.
         let renews = matches!(announce.event, Event::None | Event::Paused);
