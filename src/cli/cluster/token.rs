@@ -75,10 +75,10 @@ fn list(tokens: &[TokenRecord], json: bool) -> Result<(), Failure> {
         (false, false) => "valid",
     };
     if json {
-        let object = |it: &TokenRecord| json!({"id": it.id(), "state": state(it), "expires": it.expires().to_string(), "nodes": it.nodes});
+        let object = |it: &TokenRecord| json!({"id": it.id(), "state": state(it), "expires": it.expires().to_string(), "nodes": it.nodes()});
         return print_json(&tokens.iter().map(object).collect::<Vec<_>>());
     }
-    let row = |it: &TokenRecord| [it.id().into(), state(it).into(), it.expires().to_string(), it.nodes.join(", ")];
+    let row = |it: &TokenRecord| [it.id().into(), state(it).into(), it.expires().to_string(), it.nodes().join(", ")];
     print(&columns(&["ID", "STATE", "EXPIRES", "NODES"], &tokens.iter().map(row).collect::<Vec<_>>())).map(drop)
 }
 

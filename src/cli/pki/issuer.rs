@@ -110,14 +110,13 @@ pub(crate) fn enroll(
     // A join that failed after this point can be repeated from the same host, for a short time.
     let expiries = valid_certificates(dir, id)?;
     let is_recent = |expiry: &u64| Duration::from_secs(*expiry) + RETRY_PERIOD > now() + validity;
-    let is_retry = !is_member && token.addresses.get(id) == Some(&address) && expiries.iter().all(is_recent);
+    let join = (id.to_owned(), address);
+    let is_retry = !is_member && token.joins.contains(&join) && expiries.iter().all(is_recent);
     if !is_retry && !expiries.is_empty() {
         return Err(Refusal::IdInUse(id.to_owned()).into());
     }
-    if !token.nodes.iter().any(|joined| joined == id) {
-        token.nodes.push(id.to_owned());
-    }
-    token.addresses.insert(id.to_owned(), address);
+    token.joins.retain(|(joined, _)| joined != id);
+    token.joins.push(join);
     write_tokens(dir, &tokens)?;
     let authority = Authority::load(dir, CA_KEY)?;
     let certificate = issue(dir, &authority, id, &public_key, validity)?;

@@ -1,6 +1,5 @@
 //! The `tokens.json` ledger of join tokens. It holds only the digests of their secrets.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -27,17 +26,19 @@ pub(crate) struct TokenRecord {
     digest: String,
     pub expires_unix_seconds: u64,
     pub revoked: bool,
-    /// IDs of the nodes that have joined with this token.
-    pub nodes: Vec<String>,
-    /// Address from which each of `nodes` joined. Only that host may repeat the join.
-    #[serde(default)]
-    pub(super) addresses: BTreeMap<String, IpAddr>,
+    /// ID and source address of each node that has joined with this token. Only that host may repeat the join.
+    pub(super) joins: Vec<(String, IpAddr)>,
 }
 
 impl TokenRecord {
     /// A short identifier that does not reveal the secret.
     pub(crate) fn id(&self) -> &str {
         self.digest.get(..ID_LEN).unwrap_or_default()
+    }
+
+    /// Returns the IDs of the nodes that have joined with this token, oldest join first.
+    pub(crate) fn nodes(&self) -> Vec<&str> {
+        self.joins.iter().map(|(id, _)| id.as_str()).collect()
     }
 
     pub(crate) fn expires(&self) -> humantime::Rfc3339Timestamp {
@@ -80,13 +81,8 @@ pub(super) fn write_tokens(dir: &Path, tokens: &[TokenRecord]) -> Result<(), Pki
 pub(crate) fn create_token(dir: &Path, ttl: Duration) -> Result<(TokenRecord, TokenSecret), PkiError> {
     let secret = rand::random();
     let expires_unix_seconds = (now() + ttl).as_secs();
-    let record = TokenRecord {
-        digest: secret_digest(&secret),
-        expires_unix_seconds,
-        revoked: false,
-        nodes: Vec::new(),
-        addresses: BTreeMap::new(),
-    };
+    let record =
+        TokenRecord { digest: secret_digest(&secret), expires_unix_seconds, revoked: false, joins: Vec::new() };
     write_tokens(dir, &[read_tokens(dir)?, vec![record.clone()]].concat())?;
     Ok((record, secret))
 }
