@@ -12,7 +12,7 @@ use crate::pki::{Credentials, TokenSecret};
 /// Covers the handshake, the request and the reply on a lossy intercontinental path.
 pub(super) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const MAX_REQUEST_BYTES: u64 = 4 << 10;
-/// Leaves room for a long revocation list.
+/// Maximum size of a reply, most of which can be the revocation list.
 pub(super) const MAX_REPLY_BYTES: u64 = 4 << 20;
 
 #[derive(Deserialize, Serialize)]

@@ -27,7 +27,7 @@ use crate::settings::{self, SettingsError, check_duration};
 /// Annotated example of the DNS settings file.
 pub const EXAMPLE: &str = include_str!("example.toml");
 
-/// Keeps the BEP 34 record within one TXT string of 255 bytes.
+/// Maximum number of services, so that the BEP 34 record fits in one TXT string of 255 bytes.
 const MAX_SERVICES: usize = 24;
 
 /// The DNS settings file, documented in [`EXAMPLE`].
