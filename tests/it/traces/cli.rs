@@ -221,7 +221,7 @@ fn collector_receives_the_displayed_trace() {
 
 #[test]
 fn errors_name_the_relevant_setting() {
-    let mut cluster = Cluster::new(Network::loopback(), &[]);
+    let mut cluster = Cluster::new(Network::loopback(), &["telemetry.trusted_probes=[]"]);
     cluster.start_node("eu-1");
     cluster.start_node_with("eu-2", &["telemetry.trace_buffer_size=0B".to_owned()]);
     cluster.wait_ready();

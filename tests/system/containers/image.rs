@@ -8,7 +8,7 @@ use super::cluster::{Cluster, NODES};
 use super::engine::{self, Compose, docker};
 
 /// Complete contents of the image.
-const FILES: [&str; 12] = [
+const FILES: [&str; 15] = [
     "all-keys/",
     "all-keys/ap-1/",
     "all-keys/ap-2/",
@@ -21,6 +21,9 @@ const FILES: [&str; 12] = [
     "usr/",
     "usr/bin/",
     "usr/bin/tidings",
+    "var/",
+    "var/lib/",
+    "var/lib/tidings/",
 ];
 /// Directories that Docker adds to every container.
 const RUNTIME_DIRS: [&str; 4] = ["dev/", "etc/", "proc/", "sys/"];
@@ -107,7 +110,7 @@ fn check_key_isolation(cluster: &Cluster) {
         let files = archived(node, "/keys", "--list");
         let mut files: Vec<&str> = files.lines().filter_map(|file| file.strip_prefix("keys/")).collect();
         files.sort_unstable();
-        assert_eq!(files, ["", "ca.pem", "gossip.keys", "node.key", "node.pem", "secret"], "{node}");
+        assert_eq!(files, ["", "ca.pem", "gossip.keys", "node.key", "node.pem", "read-token", "secret"], "{node}");
     }
     let certificates = || ["ap-1", "ap-2"].map(|node| archived(node, "/keys/node.pem", "--extract --to-stdout"));
     let before = certificates();

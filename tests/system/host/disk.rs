@@ -76,7 +76,8 @@ fn key_commands_recover_from_full_disk() {
     assert!(command(None).args(rotate).output().unwrap().status.success());
     let [a, b] = keys();
     assert!(a == b && a.len() > before[0].len(), "{a}");
-    assert_eq!((names(dir.path()), names(&dir.path().join("a")).len()), (made.map(String::from).into(), 5));
+    assert_eq!(names(dir.path()), made);
+    assert_eq!(names(&dir.path().join("a")), ["ca.pem", "gossip.keys", "node.key", "node.pem", "read-token", "secret"]);
 }
 
 #[test]

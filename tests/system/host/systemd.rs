@@ -67,7 +67,8 @@ fn unit_is_valid_with_low_exposure() {
     let unit = copy.path().join("tidings.service");
     let installed = fs::read_to_string(UNIT).unwrap().replace("/usr/bin/tidings", "/bin/true");
     fs::write(&unit, installed).unwrap();
-    for arguments in [&["verify"][..], &["security", "--offline=true", "--threshold=19", "--no-pager"]] {
+    // Only the package installs the manual pages; tests/deploy/package checks them.
+    for arguments in [&["verify", "--man=no"][..], &["security", "--offline=true", "--threshold=19", "--no-pager"]] {
         let output = Command::new("systemd-analyze").args(arguments).arg(&unit).output().unwrap();
         let text = [output.stdout, output.stderr].concat();
         assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&text));
