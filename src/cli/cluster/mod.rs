@@ -198,6 +198,7 @@ fn revoke(settings: &Settings, node: String) -> Result<String, Failure> {
     pki::with_dir(dir, || pki::revoke(dir, std::slice::from_ref(&node)))?;
     Ok(format!(
         "Revoked {node}. All nodes close their links to it within seconds, and its ID is free.\n\
+         Unless it has left the cluster, it is listed as down until 15 minutes after it stops.\n\
          If the host was compromised, revoke the join tokens and rotate the shared keys: tidings keys rotate --help\n"
     ))
 }

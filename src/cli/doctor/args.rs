@@ -13,8 +13,8 @@ use crate::runtime::block_on;
 
 const HELP: &str = "\
 Loads the settings as `tidings serve` does, inspects this host and queries the node's admin API. Nothing is modified.
-If the node is not running, the checks that need it are listed as skipped. Run this as the node's user, because limits
-and permissions depend on the user.
+A node that is not running is an error; before the first start, pass `--skip readiness`. Run this as the node's user,
+because limits and permissions depend on the user.
 
 Examples:
   tidings doctor

@@ -69,7 +69,10 @@ impl ClusterFacts {
             None => it.local_error = "the admin API is disabled (admin.listen is off)".into(),
             Some(AdminTarget { client, address, .. }) => match fetch(&client).await {
                 Ok(node) => it.local = Some(node),
-                Err(error) => it.local_error = format!("cannot reach the node at {address} ({error})"),
+                Err(error) => {
+                    it.local_error = format!("cannot reach the node at {address}");
+                    it.unreachable.push((address, error.to_string()));
+                }
             },
         }
         for (other, result) in others.iter().zip(join_all(others.iter().map(|other| fetch(&other.client))).await) {
@@ -85,14 +88,21 @@ impl ClusterFacts {
     pub(crate) fn check(&self, snapshot_interval: u64, report: &mut Report) {
         let all: Vec<&NodeFacts> = self.local.iter().chain(&self.others).collect();
         for (address, error) in &self.unreachable {
-            report.skip(Check::Versions, format!("cannot reach {address}: {error}"));
+            report.error(
+                Check::Readiness,
+                format!("cannot reach the node at {address}: {error}"),
+                "If the node is not running, it serves no clients.",
+                "systemctl status tidings; before the first start, pass --skip readiness".into(),
+            );
         }
         match &self.local {
             None => {
                 report.skip(Check::Clock, format!("skew between nodes: {}", self.local_error));
                 report.skip(Check::Settings, &self.local_error);
                 report.skip(Check::Membership, &self.local_error);
-                report.skip(Check::Readiness, &self.local_error);
+                if self.unreachable.is_empty() {
+                    report.skip(Check::Readiness, &self.local_error);
+                }
                 report.skip(Check::Snapshot, &self.local_error);
             }
             Some(local) => check_snapshot(&local.info, snapshot_interval, report),

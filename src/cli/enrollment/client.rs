@@ -40,9 +40,9 @@ pub(crate) enum ClientError {
 
 /// Requests a certificate for `key`. Also returns this host's address on the route to the issuer.
 pub(crate) async fn join(token: &JoinToken, node: &str, key: &KeyPair) -> Result<(Enrollment, IpAddr), ClientError> {
-    let request =
-        Request::Join { secret: token.secret, node: node.to_owned(), public_key: key.public_key_raw().into() };
-    exchange(&token.address, tls_config(vec![token.pin])?.with_no_client_auth(), &request).await
+    let (secret, node, public_key) = (token.secret, node.to_owned(), key.public_key_raw().into());
+    let request = |local_ip| Request::Join { secret, node, public_key, local_ip };
+    exchange(&token.address, tls_config(vec![token.pin])?.with_no_client_auth(), request).await
 }
 
 /// Requests the current credentials of the node whose key directory is `dir`.
@@ -52,16 +52,20 @@ pub(super) async fn refresh(address: &str, dir: &Path, node: &str) -> Result<Enr
     let key = PrivateKeyDer::from_pem_slice(read(KEY)?.as_bytes());
     let key = key.map_err(|error| ClientError::Keys(io::Error::other(error)))?;
     let config = tls_config(pins)?.with_client_auth_cert(pin::certificates(&read(CERT)?), key)?;
-    Ok(exchange(address, config, &Request::Refresh { node: node.to_owned() }).await?.0)
+    Ok(exchange(address, config, |_| Request::Refresh { node: node.to_owned() }).await?.0)
 }
 
-async fn exchange(address: &str, config: ClientConfig, request: &Request) -> Result<(Enrollment, IpAddr), ClientError> {
+async fn exchange(
+    address: &str,
+    config: ClientConfig,
+    request: impl FnOnce(IpAddr) -> Request,
+) -> Result<(Enrollment, IpAddr), ClientError> {
     let exchange = async {
         let stream = TcpStream::connect(address).await?;
         let local = stream.local_addr()?.ip();
         let name = ServerName::try_from(ISSUER_NAME).map_err(io::Error::other)?;
         let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
-        message::write(&mut stream, request).await?;
+        message::write(&mut stream, &request(local)).await?;
         Ok((message::read::<Reply>(&mut stream, MAX_REPLY_BYTES).await?, local))
     };
     let result = timeout(EXCHANGE_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));

@@ -1,6 +1,7 @@
 //! Messages between a node and the issuer.
 
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -18,8 +19,8 @@ pub(super) const MAX_REPLY_BYTES: u64 = 4 << 20;
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Request {
-    /// Requests a first certificate for a P-256 public key.
-    Join { secret: TokenSecret, node: String, public_key: Vec<u8> },
+    /// Requests a first certificate for a P-256 public key. `local_ip` tells hosts behind one NAT apart.
+    Join { secret: TokenSecret, node: String, public_key: Vec<u8>, local_ip: IpAddr },
     /// Requests the current shared keys and, if it is due, a new certificate. Requires a client certificate.
     Refresh { node: String },
 }

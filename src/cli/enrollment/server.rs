@@ -20,7 +20,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, MAX_REQUEST_BYTES, Reply, Request};
 use super::{CLUSTER_WIDE_SETTINGS, seeds};
-use crate::pki::{self, Credentials, PkiError, Refusal, pin};
+use crate::pki::{self, Credentials, JoiningHost, PkiError, Refusal, pin};
 
 /// Limits handshakes to 50 per second, because they share a thread with gossip and replication. Together with
 /// [`EXCHANGE_TIMEOUT`], it also limits the open connections to 500.
@@ -88,10 +88,11 @@ impl Issuer {
     ) -> Result<Credentials, PkiError> {
         let validity = self.settings.cluster.certificate_validity;
         match request {
-            Request::Join { secret, node, public_key } => {
+            Request::Join { secret, node, public_key, local_ip } => {
                 let is_member =
                     self.status.now.load().members.iter().any(|member| member.id.eq_ignore_ascii_case(node));
-                let credentials = pki::enroll(&self.dir, secret, (node, public_key, address), is_member, validity)?;
+                let host = JoiningHost { source: address, local: *local_ip };
+                let credentials = pki::enroll(&self.dir, secret, (node, public_key, host), is_member, validity)?;
                 tracing::info!(event = "node_enrolled", node, "issued a certificate to a joining node");
                 Ok(credentials)
             }

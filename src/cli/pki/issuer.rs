@@ -1,6 +1,5 @@
 //! Certificates for nodes whose private keys stay on their own hosts.
 
-use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use super::ledger::{ISSUED, LedgerEntry, REVOKED, append, read_ledger, record_is
 use super::node_dirs::SharedFiles;
 use super::pin::{self, Pin};
 use super::revocation::revoke;
-use super::tokens::{TokenSecret, read_tokens, write_tokens};
+use super::tokens::{JoiningHost, TokenSecret, read_tokens, write_tokens};
 
 /// The name in the issuer's TLS certificate. No node can have it, because node names end in `.tidings.internal`.
 pub(crate) const ISSUER_NAME: &str = "tidings-issuer.internal";
@@ -86,12 +85,11 @@ pub(crate) fn issuer_identity(dir: &Path) -> Result<(String, String), PkiError> 
     Ok((certificate + &authority.certificate, key))
 }
 
-/// Issues the first certificate of a node that connects from `address`. `is_member` says whether the cluster knows a
-/// node with this ID.
+/// Issues the first certificate of a node. `is_member` says whether the cluster knows a node with this ID.
 pub(crate) fn enroll(
     dir: &Path,
     secret: &TokenSecret,
-    (id, public_key, address): (&str, &[u8], IpAddr),
+    (id, public_key, host): (&str, &[u8], JoiningHost),
     is_member: bool,
     validity: Duration,
 ) -> Result<Credentials, PkiError> {
@@ -110,7 +108,7 @@ pub(crate) fn enroll(
     // A join that failed after this point can be repeated from the same host, for a short time.
     let expiries = valid_certificates(dir, id)?;
     let is_recent = |expiry: &u64| Duration::from_secs(*expiry) + RETRY_PERIOD > now() + validity;
-    let join = (id.to_owned(), address);
+    let join = (id.to_owned(), host);
     let is_retry = !is_member && token.joins.contains(&join) && expiries.iter().all(is_recent);
     if !is_retry && !expiries.is_empty() {
         return Err(Refusal::IdInUse(id.to_owned()).into());
@@ -200,13 +198,16 @@ fn check_unrevoked(dir: &Path, id: &str, certificate: &X509Certificate<'_>) -> R
 
 #[cfg(test)]
 mod tests {
+    use std::net::{IpAddr, Ipv4Addr};
+
     use rcgen::KeyPair;
 
     use super::*;
     use crate::pki::{DAY, create_token, ensure, revoke_token, rotate_authority};
 
     const VALIDITY: Duration = Duration::from_hours(365 * 24);
-    const HOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
+    const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+    const HOST: JoiningHost = JoiningHost { source: ADDRESS, local: ADDRESS };
 
     fn join(dir: &Path, secret: &TokenSecret, id: &str, is_member: bool) -> Result<CertificateDer<'static>, String> {
         let key = KeyPair::generate().unwrap();
@@ -253,10 +254,12 @@ mod tests {
 
     #[test]
     fn another_host_cannot_repeat_a_join() {
-        let (dir, secret) = cluster();
-        let key = KeyPair::generate().unwrap();
-        enroll(dir.path(), &secret, ("b", key.public_key_raw(), [192, 0, 2, 2].into()), false, VALIDITY).unwrap();
-        assert!(join(dir.path(), &secret, "b", false).unwrap_err().contains("is in use"));
+        let (key, other) = (KeyPair::generate().unwrap(), [10, 0, 0, 2].into());
+        for host in [JoiningHost { source: other, ..HOST }, JoiningHost { local: other, ..HOST }] {
+            let (dir, secret) = cluster();
+            enroll(dir.path(), &secret, ("b", key.public_key_raw(), host), false, VALIDITY).unwrap();
+            assert!(join(dir.path(), &secret, "b", false).unwrap_err().contains("is in use"), "{host:?}");
+        }
     }
 
     #[test]

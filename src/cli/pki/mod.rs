@@ -37,7 +37,7 @@ pub(crate) use self::pin::Pin;
 pub(crate) use self::renewal::{not_after, renew, renew_due};
 pub(crate) use self::revocation::revoke;
 pub(crate) use self::rotation::{Rotation, SharedKey, Step, replace_placement_key, rotate_shared_key};
-pub(crate) use self::tokens::{TokenRecord, TokenSecret, create_token, read_tokens, revoke_token};
+pub(crate) use self::tokens::{JoiningHost, TokenRecord, TokenSecret, create_token, read_tokens, revoke_token};
 
 /// The result of creating keys.
 pub(crate) struct Created {

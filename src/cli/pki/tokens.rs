@@ -26,8 +26,17 @@ pub(crate) struct TokenRecord {
     digest: String,
     pub expires_unix_seconds: u64,
     pub revoked: bool,
-    /// ID and source address of each node that has joined with this token. Only that host may repeat the join.
-    pub(super) joins: Vec<(String, IpAddr)>,
+    /// ID and host of each node that has joined with this token. Only that host may repeat the join.
+    pub(super) joins: Vec<(String, JoiningHost)>,
+}
+
+/// The addresses of a joining host. They differ behind a NAT.
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+pub(crate) struct JoiningHost {
+    /// As seen by the issuer.
+    pub source: IpAddr,
+    /// As reported by the host.
+    pub local: IpAddr,
 }
 
 impl TokenRecord {

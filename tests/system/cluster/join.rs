@@ -10,22 +10,24 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tidings_testkit::binary::command;
+use tidings_testkit::binary::binary;
+use tidings_testkit::delay_line::Wan;
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::{wait_for, wait_until};
 
-/// A host with its own loopback address, settings file and data directory.
-struct Host {
+/// A host with its own address, settings file and data directory.
+struct Host<'a> {
+    network: &'a Network,
     id: &'static str,
     ip: String,
     dir: TempDir,
     node: Option<Child>,
 }
 
-impl Host {
-    fn new(network: &Network, id: &'static str) -> Self {
-        Self { id, ip: network.ip(id).to_string(), dir: TempDir::new().unwrap(), node: None }
+impl<'a> Host<'a> {
+    fn new(network: &'a Network, id: &'static str) -> Self {
+        Self { network, id, ip: network.ip(id).to_string(), dir: TempDir::new().unwrap(), node: None }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -33,7 +35,7 @@ impl Host {
     }
 
     fn command(&self, arguments: &str) -> Command {
-        let mut command = command(None);
+        let mut command = self.network.command(&self.id[..2], &binary());
         command.env("TIDINGS_CONFIG", self.path("etc/tidings.toml")).args(arguments.split_whitespace());
         command
     }
@@ -80,7 +82,8 @@ impl Host {
     fn start(&mut self) {
         let log = File::options().create(true).append(true).open(self.path("log")).unwrap();
         self.node = Some(self.command("serve").stdout(Stdio::null()).stderr(log).spawn().unwrap());
-        wait_until("the node is running", || TcpStream::connect(self.addr(7070)).is_ok());
+        let admin = self.addr(7070);
+        wait_until("the node is running", || self.network.enter(&self.id[..2], || TcpStream::connect(admin).is_ok()));
     }
 
     fn kill(&mut self) {
@@ -107,7 +110,7 @@ impl Host {
     }
 }
 
-impl Drop for Host {
+impl Drop for Host<'_> {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {
@@ -116,8 +119,8 @@ impl Drop for Host {
     }
 }
 
-fn wait_for_cluster(hosts: &[&Host]) {
-    let is_healthy = |host: &&Host| host.run("status").0 == 0 && host.members_up() == hosts.len();
+fn wait_for_cluster(hosts: &[&Host<'_>]) {
+    let is_healthy = |host: &&Host<'_>| host.run("status").0 == 0 && host.members_up() == hosts.len();
     wait_until("all nodes are up", || hosts.iter().all(is_healthy));
 }
 
@@ -158,12 +161,24 @@ fn hosts_join_and_restart_without_issuer() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn hosts_join_over_distant_lossy_paths() {
+    let wan = |millis| Wan::round_trip_millis(millis).loss_percent(5.0);
+    let network = Network::wan(&[("eu", "us", wan(150)), ("eu", "ap", wan(400)), ("us", "ap", wan(250))]);
+    let [mut eu, mut us, mut ap] = ["eu-1", "us-1", "ap-1"].map(|id| Host::new(&network, id));
+    let token = eu.init("--set cluster.partitions=16");
+    us.join(&token);
+    ap.join(&token);
+    wait_for_cluster(&[&eu, &us, &ap]);
+}
+
+#[test]
 #[ignore = "slow"]
 fn unusable_token_leaves_nothing_behind() {
     let network = Network::loopback();
     let [mut eu, us, other] = ["eu-1", "us-1", "ap-1"].map(|id| Host::new(&network, id));
     let token = eu.init("");
-    let create = |host: &Host, flags: &str| host.succeed(&format!("cluster token create --quiet {flags}"));
+    let create = |host: &Host<'_>, flags: &str| host.succeed(&format!("cluster token create --quiet {flags}"));
     let (expired, revoked) = (create(&eu, "--ttl 0s"), create(&eu, ""));
     let tokens: serde_json::Value = serde_json::from_str(&eu.succeed("cluster token list --json")).unwrap();
     eu.succeed(&format!("cluster token revoke {}", tokens[2]["id"].as_str().unwrap()));
@@ -239,7 +254,7 @@ fn nodes_with_one_secret_form_a_cluster() {
     let network = Network::loopback();
     let [mut eu, mut us] = ["eu-1", "us-1"].map(|id| Host::new(&network, id));
     let seed = eu.addr(7071);
-    let bootstrap = |host: &Host, secret: &str| {
+    let bootstrap = |host: &Host<'_>, secret: &str| {
         fs::write(host.path("secret"), secret).unwrap();
         host.run(&host.setup(&format!("bootstrap --secret-file {} --seed {seed}", host.path("secret").display())))
     };
@@ -257,7 +272,8 @@ fn nodes_with_one_secret_form_a_cluster() {
 #[test]
 #[ignore = "needs root"]
 fn root_writes_keys_as_the_data_directory_owner() {
-    let host = Host::new(&Network::loopback(), "eu-1");
+    let network = Network::loopback();
+    let host = Host::new(&network, "eu-1");
     fs::create_dir(host.path("data")).unwrap();
     for path in [host.path(""), host.path("data")] {
         std::os::unix::fs::chown(path, Some(4321), Some(4321)).unwrap();

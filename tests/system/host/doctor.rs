@@ -155,13 +155,13 @@ fn finds_exactly_the_injected_faults() {
     assert!(new_entries(&cluster.network) < CLIENTS / 2);
     assert_eq!(found(&doctor(&config, &[]).1), [""; 0]);
 
-    // Without the node, checks that need it are skipped, and the others still run.
+    // A stopped node is an error. Checks that need it are skipped, and the others still run.
     cluster.signal("eu-1", Signal::TERM);
     cluster.wait_for_exit("eu-1");
     let mut command = cluster.network.command("eu", &binary());
     command.arg("doctor").arg("--config").arg(&config);
     let (code, report) = run(command, &[]);
-    assert_eq!((code, found(&report)), (Some(0), vec![]), "{report:#}");
+    assert_eq!((code, found(&report)), (Some(1), vec!["readiness"]), "{report:#}");
     assert!(["ports", "settings", "snapshot"].iter().all(|check| skips(&report, check)), "{report:#}");
 }
 
