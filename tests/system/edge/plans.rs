@@ -171,6 +171,23 @@ fn sites_execute_only_approved_plans() {
     figures.assert_passed();
 }
 
+#[test]
+#[ignore = "needs root, ip, bird, birdc, ssh-keygen"]
+fn commands_report_the_effect_of_a_plan() {
+    let _guard = exclusive();
+    let sites = Sites::start_cluster();
+    let approvers = Approvers::new(sites.dir());
+    wait_until("the sites are one cluster", || sites.sites.iter().all(Site::is_cluster_healthy));
+    sites.wait_chosen(SERVICE, 1);
+    approvers.approve_and_execute(&sites.sites[0], &["drain", "site-3"]);
+    wait_recorded(&sites, 1);
+    let output = |arguments: &[&str]| run(sites.sites[2].edge_command(arguments)).1;
+    let [resume, show, verify] = [&["resume"][..], &["audit", "show"], &["audit", "verify"]].map(output);
+    // `audit verify` reads only local files, so it cannot speak for other sites.
+    let checks = [resume.contains("change plan"), show.contains("site-3"), !verify.contains("all sites")];
+    assert_eq!(checks, [true; 3], "{resume}{show}{verify}");
+}
+
 /// Both the CLI and every site must reject each invalid submission, with the same reason.
 fn assert_rejections(sites: &Sites, approvers: &Approvers) {
     let site = &sites.sites[0];
