@@ -58,6 +58,7 @@ fn http(c: &mut Criterion) {
             peers: &peers,
             ipv4_peers: &[],
             compact,
+            tracker_id: None,
             warning: None,
             stale: false,
         };

@@ -197,7 +197,13 @@ impl ApiClient {
         self.fetch(self.request(Method::GET, path).await?).await
     }
 
-    async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, ClientError> {
+    /// Deletes any resource, such as `/api/v1/private/users/ann`.
+    pub async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+        self.fetch(self.request(Method::DELETE, path).await?).await
+    }
+
+    /// Posts JSON to any resource, such as a [`UsersRequest`](crate::UsersRequest) to `/api/v1/private/users`.
+    pub async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, ClientError> {
         self.fetch(self.request(Method::POST, path).await?.json(body)).await
     }
 

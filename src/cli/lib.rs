@@ -18,6 +18,7 @@ mod keys;
 mod load;
 mod output;
 mod pki;
+mod private;
 mod probe;
 mod runtime;
 mod serve;
@@ -88,6 +89,12 @@ enum Command {
     /// Changes reach all nodes within a second. Nodes that are down catch up when they return.
     #[command(verbatim_doc_comment)]
     Acl(acl::Args),
+    /// Manage the users of a private tracker, and show their totals
+    User(private::user::Args),
+    /// Register the torrents of a private tracker
+    Torrent(private::torrent::Args),
+    /// Sign and revoke the announce tokens of a private tracker
+    Token(private::token::Args),
     /// Temporarily shed load on all nodes
     ///
     /// Emergency mode raises the announce interval, tightens rate limits and disables full scrapes, as configured in
@@ -163,6 +170,9 @@ pub fn main() -> ExitCode {
         Some(Command::Leave(args)) => args.run(),
         Some(Command::Keys(args)) => args.run(),
         Some(Command::Acl(args)) => args.run(),
+        Some(Command::User(args)) => args.run(),
+        Some(Command::Torrent(args)) => args.run(),
+        Some(Command::Token(args)) => args.run(),
         Some(Command::Emergency(args)) => args.run(),
         Some(Command::Probe(args)) => args.run(),
         Some(Command::Load(args)) => args.run(),

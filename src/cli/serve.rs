@@ -65,6 +65,7 @@ impl Args {
 const SERVING: &str = "serving clients";
 
 fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Failure> {
+    let site = tidings_unit3d::Config::load(&settings.unit3d).map_err(|error| Failure::Settings(error.into()))?;
     let control = Builder::new_multi_thread()
         .worker_threads(1)
         .thread_name("control")
@@ -98,9 +99,13 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
                 return Err(Failure::Run(anyhow::Error::new(error).context("cannot listen on cluster.join_listen")));
             }
         };
-        let enrollment = enrollment::start(&node, join_listener);
+        let workers = enrollment::start(&node, join_listener);
+        if let (Some(site), Some(private)) = (site, node.context().http.private.get()) {
+            site.start(private, &workers);
+        }
         // A broken standard output must not stop the tracker.
-        if let Err(error) = print(&banner(node.addrs(), node.context().http.tls.is_some())) {
+        let http = &node.context().http;
+        if let Err(error) = print(&banner(node.addrs(), http.tls.is_some(), http.private.get().is_some())) {
             tracing::warn!("{error}");
         }
         tracing::debug!(event = "node_started", "node started");
@@ -115,7 +120,7 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
             let _ = writeln!(io::stderr(), "error: forced exit before graceful shutdown completed");
             std::process::exit(1);
         });
-        enrollment.stop().await;
+        workers.stop().await;
         node.stop().await;
         tracing::debug!(event = "node_stopped", "node stopped");
         if let Some(traces) = traces {
@@ -236,13 +241,17 @@ impl Signals {
 }
 
 /// The startup banner, listing announce URLs and listen addresses.
-fn banner(addrs: &Addrs, tls: bool) -> String {
+fn banner(addrs: &Addrs, tls: bool, is_private: bool) -> String {
     let schemes = [("udp", &addrs.udp, true), ("https", &addrs.http, tls), ("http", &addrs.http, true)];
     let served = schemes.into_iter().filter(|(.., served)| *served);
     let mut urls: Vec<_> =
         served.flat_map(|(scheme, addrs, _)| addrs.iter().map(move |addr| url(scheme, addr))).collect();
     // IPv4 and IPv6 wildcard addresses on the same port yield the same URL.
     urls.dedup();
+    if is_private {
+        urls.iter_mut().for_each(|url| *url += "/<passkey>");
+        urls.extend(addrs.mtls.iter().map(|addr| url("https", addr) + " (with a client certificate)"));
+    }
     let mut text = format!("Tidings is running. Announce URLs:\n  {}\n", urls.join("\n  "));
     for (transport, addrs) in [("UDP", &addrs.udp), ("TCP", &addrs.http)] {
         if !addrs.is_empty() {
@@ -290,7 +299,7 @@ mod tests {
             ..Addrs::default()
         };
         assert_eq!(
-            banner(&addrs, false),
+            banner(&addrs, false, false),
             "Tidings is running. Announce URLs:\n  \
              udp://<host>:6969/announce\n  \
              http://<host>:6969/announce\n\
@@ -301,7 +310,7 @@ mod tests {
         );
         let addrs = Addrs { http: vec!["[2001:db8::1]:443".parse().unwrap()], ..Addrs::default() };
         assert_eq!(
-            banner(&addrs, true),
+            banner(&addrs, true, false),
             "Tidings is running. Announce URLs:\n  \
              https://[2001:db8::1]:443/announce\n  \
              http://[2001:db8::1]:443/announce\n\

@@ -35,10 +35,15 @@ pub static IGNORE_CHANGED_FILES: Fault = Fault::new();
 pub static LOSE_PEERS: Fault = Fault::new();
 /// Environment variable that enables [`LOSE_PEERS`] in a child process or container.
 pub const LOSE_PEERS_VAR: &str = "FAULT_LOSE_PEERS";
+/// Some announces start a new run without a reset of their counters, which counts their bytes twice.
+pub static DOUBLE_COUNT: Fault = Fault::new();
+/// Environment variable that enables [`DOUBLE_COUNT`] in a child process.
+pub const DOUBLE_COUNT_VAR: &str = "FAULT_DOUBLE_COUNT";
 
 /// Enables the faults requested by the environment. Does nothing without the `fault-injection` feature.
 pub fn init_from_env() {
     LOSE_PEERS.set(AVAILABLE && std::env::var_os(LOSE_PEERS_VAR).is_some());
+    DOUBLE_COUNT.set(AVAILABLE && std::env::var_os(DOUBLE_COUNT_VAR).is_some());
 }
 
 /// Threshold in bytes for [`LOSE_LARGE_BATCHES`]. Simulated owners exceed it only during bursts.

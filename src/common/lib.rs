@@ -4,6 +4,7 @@
 
 pub mod clock;
 pub mod config;
+pub mod database;
 pub mod faults;
 pub mod files;
 pub mod http;

@@ -67,6 +67,7 @@ pub mod frontend;
 pub mod metadata;
 pub mod net;
 pub mod partition;
+pub mod private;
 pub mod router;
 pub mod server;
 mod stats;

@@ -3,8 +3,8 @@
 //! A worker runs until its group is stopped. If it panics or returns before that, the failure is logged and counted,
 //! and the worker is either restarted with exponential backoff or marked as failed.
 
-use std::future::{pending, poll_fn};
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_api::{WorkerState, WorkerStatus};
+pub(crate) use tidings_common::database::run_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -167,18 +168,10 @@ async fn exit_cause(worker: impl Future) -> &'static str {
     .await
 }
 
-/// Runs blocking work for a worker, propagating a panic to its supervisor.
-pub(crate) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(value) => value,
-        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
-        // The runtime is shutting down and is about to drop the caller.
-        Err(_) => pending().await,
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
+
     use tokio::sync::mpsc;
 
     use super::*;

@@ -158,6 +158,16 @@ fn dns_records(torrent: &Torrent, suggested: &[Vec<String>]) -> Vec<String> {
 }
 
 impl TorrentReport {
+    /// Returns the torrent's info hash in hexadecimal, followed by the second one of a hybrid torrent.
+    pub fn info_hashes(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(self.torrent.info_hash.as_str()).chain(self.torrent.hybrid_info_hash.as_deref())
+    }
+
+    /// Whether the torrent has the `private` flag (BEP 27).
+    pub fn is_private(&self) -> bool {
+        self.torrent.private
+    }
+
     /// Analyzes the torrent at `path` and suggests an announce list for `hosts`, if any, on `port`.
     ///
     /// # Errors

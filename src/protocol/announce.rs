@@ -92,6 +92,14 @@ pub struct AnnounceReply {
     pub stale: bool,
 }
 
+impl AnnounceReply {
+    /// Returns a reply without peers and counts.
+    pub fn empty(family: Family) -> Self {
+        let peers = PeerList { family, compact: Vec::new() };
+        Self { counts: Counts::default(), peers, source: Source::Owner, stale: false }
+    }
+}
+
 /// The role of the node that served an announce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {

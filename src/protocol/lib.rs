@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`udp`] | UDP requests and responses (BEP 15, 41) |
 //! | [`query`] | HTTP announce and scrape queries (BEP 3, 7, 21, 23, 48) |
+//! | [`private`] | Credentials and transfer counters in announces to private trackers |
 //! | [`bencode`] | HTTP response bodies, and a strict bencode parser |
 //! | [`spp`] | Simple Proxy Protocol header on relayed datagrams |
 //! | [`answered_by`] | Tidings extension that identifies the responding node |
@@ -35,6 +36,7 @@ pub mod client;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod health_check;
+pub mod private;
 pub mod query;
 pub mod spp;
 pub mod udp;

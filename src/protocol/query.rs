@@ -165,7 +165,7 @@ const KEYS: [&[u8]; 25] = [
 ];
 
 /// The keys and values, still encoded. A key without `=` has an empty value; further `=` belong to the value.
-fn pairs(query: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+pub(crate) fn pairs(query: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     // Fast path: nearly all queries use only `&`.
     let plain = memchr2(b';', b'?', query).is_none();
     // The unparsed part of the current `&`-separated segment, and the segments after it.
@@ -238,7 +238,7 @@ fn decode_20(text: &[u8]) -> Option<([u8; 20], usize)> {
     Some((decoded, at))
 }
 
-fn parse_info_hash(value: &[u8]) -> Result<InfoHash, QueryError> {
+pub(crate) fn parse_info_hash(value: &[u8]) -> Result<InfoHash, QueryError> {
     let is_hex = || percent_decode(value).count() == 40 && percent_decode(value).all(|byte| byte.is_ascii_hexdigit());
     match decode_20(value) {
         Some((hash, len)) if len == value.len() => Ok(InfoHash(hash)),
@@ -258,7 +258,7 @@ fn parse_event(value: &[u8]) -> Event {
 }
 
 /// Parses an unsigned decimal number, saturating at `u64::MAX`.
-fn number(digits: &[u8]) -> Option<u64> {
+pub(crate) fn number(digits: &[u8]) -> Option<u64> {
     let digit = |byte: &u8| byte.is_ascii_digit().then(|| u64::from(byte - b'0'));
     let (first, rest) = digits.split_first()?;
     rest.iter().try_fold(digit(first)?, |sum, byte| Some(sum.saturating_mul(10).saturating_add(digit(byte)?)))

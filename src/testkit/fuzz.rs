@@ -3,7 +3,11 @@
 use std::fmt::Debug;
 
 use futures_util::FutureExt;
-use tidings_api::{AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, SiteReport};
+use tidings_accounting::{Account, AccountId, AccountingRequest, Batch};
+use tidings_api::{
+    AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, Revocation, SiteReport, TokenRequest,
+    TorrentsRequest, UsersRequest,
+};
 use tidings_cluster::rpc::{
     Frame, Opening, Parsed, RejectReason, ReplicationRequest, Request, TrackerRequest, Welcome, decode, parse, traces,
     write_hello, write_ping, write_pong, write_refuse, write_reject, write_reply, write_request, write_welcome,
@@ -15,9 +19,12 @@ use tidings_node::metadata::{Change, MetadataRequest, Schema};
 use tidings_node::partition::anti_entropy::scan::ScanCursor;
 use tidings_node::partition::anti_entropy::sketch::Sketch;
 use tidings_node::partition::record_codec;
+use tidings_node::private::{ClientCertificate, TrackerIds, fuzz_token};
 use tidings_node::tables::CertificateSchema;
 use tidings_node::tables::acl::{BlockedClients, BlockedNetworks, DeniedTorrents, normalize_entry};
+use tidings_node::tables::directory::{Torrents, Users};
 use tidings_protocol::fuzz::{bencode, http_query, udp_request, udp_response};
+use tidings_protocol::private::{self, Transfer};
 use tidings_protocol::spp;
 
 const MAX_FRAME_BYTES: usize = 1 << 20;
@@ -26,7 +33,7 @@ const MAX_FRAME_BYTES: usize = 1 << 20;
 pub type Target = fn(&[u8]);
 
 /// All targets, including the protocol crate's, by directory name in `fuzz/seeds/`.
-pub const TARGETS: [(&str, Target); 8] = [
+pub const TARGETS: [(&str, Target); 11] = [
     ("udp_request", udp_request),
     ("udp_response", udp_response),
     ("http_query", http_query),
@@ -35,7 +42,39 @@ pub const TARGETS: [(&str, Target); 8] = [
     ("replication", replication),
     ("proxy_header", proxy_header),
     ("access_list", access_list),
+    ("credentials", credentials),
+    ("private_api", private_api),
+    ("journal", journal),
 ];
+
+/// Announce URLs, counters, tokens, tracker IDs and client certificates parse or are rejected, and none is forged.
+pub fn credentials(input: &[u8]) {
+    let (path, query) = private::split_url(input);
+    let credential = private::credential(path, query).unwrap_or(input);
+    fuzz_token(credential);
+    let tracker_id = Transfer::from_query(query).map_or(input, |transfer| transfer.tracker_id);
+    assert_eq!(TrackerIds::new(&[7; 16]).verify(AccountId::default(), 0, tracker_id), None);
+    assert_eq!(Transfer::from_datagram(input).is_ok(), input.len() >= 92);
+    let _ = ClientCertificate::parse(input);
+}
+
+/// The bodies of the private admin API and of the UNIT3D API parse or are rejected.
+pub fn private_api(input: &[u8]) {
+    tidings_unit3d::fuzz(input);
+    let _ = serde_json::from_slice::<UsersRequest>(input);
+    let _ = serde_json::from_slice::<TorrentsRequest>(input);
+    let _ = serde_json::from_slice::<TokenRequest>(input);
+    let _ = serde_json::from_slice::<Revocation>(input);
+}
+
+/// Journal batches, accounts and directory changes decode or are rejected, and any entries apply to any account.
+pub fn journal(input: &[u8]) {
+    let mut account: Account = decode(input).unwrap_or_default();
+    for entry in Batch::decode(input).iter().flat_map(Batch::entries) {
+        account.apply(entry.stamp, &entry.report);
+    }
+    let _ = (Change::<Users>::decode(input), Change::<Torrents>::decode(input), decode::<AccountingRequest>(input));
+}
 
 /// Record batches, scan cursors and sketches decode or are rejected, and the last two round-trip.
 pub fn replication(input: &[u8]) {

@@ -26,6 +26,7 @@ pub mod sim;
 pub mod torrent;
 pub mod torrent_clients;
 pub mod tracker;
+pub mod transfers;
 pub mod udp_client;
 pub mod udp_proxy;
 pub mod wait;

@@ -1,5 +1,6 @@
 //! Deterministic simulation tests on virtual time.
 
+mod accounting;
 mod cluster;
 mod injected_bugs;
 mod link;

@@ -244,3 +244,20 @@ fn sigkill_leaves_no_orphans() {
     assert!(next.wait_for_exit().success());
     assert!(!next.dir().exists());
 }
+
+#[test]
+#[ignore = "slow"]
+fn private_demo_keeps_counting_after_a_kill() {
+    let demo = Demo::start(TempDir::new().unwrap(), &["--private", "--nodes", "2", "--regions", "1", "--rate", "40"]);
+    let output = demo.output();
+    let command: Vec<_> =
+        output.lines().find_map(|line| line.strip_prefix("Totals: tidings ")).unwrap().split(' ').collect();
+    let uploaded = || {
+        let users: Value = serde_json::from_slice(&demo.run(&[&command[..], &["--json"]].concat()).stdout).unwrap();
+        users.as_array().unwrap().iter().map(|user| user["totals"]["uploaded"].as_u64().unwrap()).min().unwrap()
+    };
+    wait_until("all users have uploaded", || uploaded() > 0);
+    assert_eq!(demo.control(&["kill", "eu-2"])["clients"]["errors"], 0);
+    let before = uploaded();
+    wait_until("the totals grow", || uploaded() > before);
+}

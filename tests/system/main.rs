@@ -8,6 +8,7 @@ mod containers;
 mod demo;
 mod edge;
 mod host;
+mod private;
 mod real_clients;
 mod scale;
 mod soak;

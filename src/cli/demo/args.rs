@@ -31,6 +31,7 @@ Examples:
   tidings demo cut us && tidings demo heal
   tidings demo status --json
   tidings demo --nodes 4 --regions 2 --rate 200
+  tidings demo --private                           with passkeys and accounting
   tidings demo --no-input --duration 30s           non-interactive, for scripts";
 
 #[derive(Debug, clap::Args)]
@@ -56,6 +57,9 @@ struct StartArgs {
     /// Exit after this time [default: never]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     duration: Option<Duration>,
+    /// Run a private tracker, with eight users who transfer five torrents over HTTP
+    #[arg(long)]
+    private: bool,
     /// Do not simulate the distance between regions
     #[arg(long)]
     no_latency: bool,
@@ -66,14 +70,14 @@ struct StartArgs {
 
 impl StartArgs {
     fn options(self) -> anyhow::Result<Options> {
-        let Self { nodes, regions, rate, duration, no_latency, no_input } = self;
+        let Self { nodes, regions, rate, duration, private, no_latency, no_input } = self;
         ensure!((1..=REGIONS.len()).contains(&regions), "--regions must be between 1 and {}", REGIONS.len());
         ensure!(
             (regions..=MAX_NODES).contains(&nodes),
             "--nodes must be between --regions ({regions}) and {MAX_NODES}"
         );
         ensure!(rate.get() <= 20_000, "--rate must be at most 20000; use `tidings load` for more");
-        Ok(Options { nodes, regions, rate, duration, no_latency, no_input })
+        Ok(Options { nodes, regions, rate, duration, private, no_latency, no_input })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Simulated clients and their statistics.
 
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use tidings_load::LiveLoad;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
+use super::members::Members;
 use super::report::{ClientStats, PeerCounts};
 
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(15);
@@ -17,6 +19,8 @@ const CENSUS_TIMEOUT: Duration = Duration::from_secs(15);
 /// One load generator thread per region. The threads run until the process exits.
 pub(super) struct Clients {
     regions: Vec<Region>,
+    /// Takes the place of the load generators on a private tracker.
+    members: Option<Rc<Members>>,
     windows: Mutex<Windows>,
 }
 
@@ -61,12 +65,21 @@ impl Clients {
             })?;
             started.push(Region { name, load, failure });
         }
+        Ok(Self::new(started, None))
+    }
+
+    pub(super) fn private(members: Rc<Members>) -> Self {
+        Self::new(Vec::new(), Some(members))
+    }
+
+    fn new(regions: Vec<Region>, members: Option<Rc<Members>>) -> Self {
         let windows = Windows { all: Window::new([0; 3]), marked: Window::new([0; 3]) };
-        Ok(Self { regions: started, windows: Mutex::new(windows) })
+        Self { regions, members, windows: Mutex::new(windows) }
     }
 
     pub(super) fn set_trackers(&self, region: &str, trackers: &[SocketAddr]) {
         self.regions.iter().filter(|it| it.name == region).for_each(|it| it.load.set_targets(trackers));
+        self.members.iter().for_each(|members| members.set_trackers(region, trackers));
     }
 
     /// Starts the window of [`Self::stats_since_mark`].
@@ -93,8 +106,11 @@ impl Clients {
         self.regions.iter().find_map(|region| region.failure.lock().clone())
     }
 
-    /// Counts lost peers using one tracker per region. Returns `None` if a tracker is missing or unresponsive.
+    /// Counts lost peers using one tracker per region. Returns `None` if a tracker is missing, unresponsive or private.
     pub(super) async fn census(&self, tracker: impl Fn(&str) -> Option<SocketAddr>) -> Option<PeerCounts> {
+        if self.members.is_some() {
+            return None;
+        }
         let mut tasks = Vec::new();
         for region in &self.regions {
             let (load, tracker) = (region.load.clone(), tracker(region.name)?);
@@ -110,6 +126,9 @@ impl Clients {
     }
 
     fn counts(&self) -> [u64; 3] {
+        if let Some(members) = &self.members {
+            return members.counts.each_ref().map(std::cell::Cell::get);
+        }
         let progress = || self.regions.iter().map(|region| region.load.progress());
         [
             progress().map(|it| it.responses()).sum(),
@@ -120,6 +139,7 @@ impl Clients {
 
     fn update(&self, windows: &mut Windows) {
         let max_latency = self.regions.iter().map(|region| region.load.progress().take_max_latency()).max();
+        let max_latency = max_latency.or(self.members.as_ref().map(|members| members.max_latency.take()));
         for window in [&mut windows.all, &mut windows.marked] {
             window.max_latency = window.max_latency.max(max_latency.unwrap_or_default());
         }

@@ -8,6 +8,7 @@ mod clients;
 mod cluster;
 mod control;
 mod cuts;
+mod members;
 mod nodes;
 mod relay;
 mod remote;

@@ -18,6 +18,7 @@ const LOG_TAIL_LINES: usize = 3;
 /// The processes of a demo. They are killed on drop.
 pub(super) struct Nodes {
     dir: PathBuf,
+    is_private: bool,
     list: Vec<Node>,
 }
 
@@ -29,8 +30,8 @@ struct Node {
 
 impl Nodes {
     /// Keys, settings and logs are stored in `dir`.
-    pub(super) fn new(dir: &Path) -> Self {
-        Self { dir: dir.to_owned(), list: Vec::new() }
+    pub(super) fn new(dir: &Path, is_private: bool) -> Self {
+        Self { dir: dir.to_owned(), is_private, list: Vec::new() }
     }
 
     /// Creates keys and settings for `nodes`, with the other nodes of `all` as seeds.
@@ -39,7 +40,8 @@ impl Nodes {
         ensure(&self.keys(), &ids)?;
         for node in nodes {
             let path = self.file(&node.id, "toml");
-            fs::write(&path, settings(node, all, &self.keys()))
+            let data_dir = self.is_private.then(|| self.file(&node.id, "data"));
+            fs::write(&path, settings(node, all, &self.keys(), data_dir.as_deref()))
                 .with_context(|| format!("cannot write {}", path.display()))?;
             self.list.push(Node { spec: node.clone(), child: None, paused: false });
         }
@@ -116,7 +118,7 @@ impl Nodes {
         lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
     }
 
-    fn file(&self, id: &str, extension: &str) -> PathBuf {
+    pub(super) fn file(&self, id: &str, extension: &str) -> PathBuf {
         self.dir.join(format!("{id}.{extension}"))
     }
 
@@ -137,14 +139,19 @@ impl Drop for Nodes {
 /// - `ack = "replica"`, so that losing one node loses no acknowledged announce;
 /// - a short rebalance delay, so that rebalancing can be watched;
 /// - replies large enough for the largest swarm, so that the census is exact;
-/// - tracing of local probes, for `tidings trace announce`.
-fn settings(node: &NodeSpec, all: &[NodeSpec], keys: &Path) -> String {
+/// - tracing of local probes, for `tidings trace announce`;
+/// - private mode, if there is a data directory.
+fn settings(node: &NodeSpec, all: &[NodeSpec], keys: &Path, data_dir: Option<&Path>) -> String {
+    let private = |dir: &Path| {
+        format!("data_dir = {}\n\n[private]\nenabled = true\n", toml::Value::from(&*dir.to_string_lossy()))
+    };
+    let private = data_dir.map(private).unwrap_or_default();
     let NodeSpec { id, region, ip, advertised } = node;
     let others = all.iter().filter(|other| other.id != *id);
     let seeds: Vec<String> = others.map(|other| format!("{}:{GOSSIP_PORT}", other.advertised)).collect();
     let keys = toml::Value::from(keys.join(id).to_string_lossy().into_owned());
     format!(
-        "[node]\nid = {id:?}\nregion = {region:?}\n\n\
+        "[node]\nid = {id:?}\nregion = {region:?}\n{private}\n\
          [announce]\nudp_listen = [\"{ip}:{ANNOUNCE_PORT}\"]\nhttp_listen = [\"{ip}:{ANNOUNCE_PORT}\"]\n\
          threads = 1\nmax_numwant = 600\n\n\
          [admin]\nlisten = \"{ip}:{ADMIN_PORT}\"\n\n\
@@ -169,7 +176,7 @@ mod tests {
         let topology = Topology::new(3, 2).unwrap();
         let path = dir.path().join("settings.toml");
         for node in &topology.nodes {
-            fs::write(&path, settings(node, &topology.nodes, dir.path())).unwrap();
+            fs::write(&path, settings(node, &topology.nodes, dir.path(), Some(dir.path()))).unwrap();
             let settings = config::load(Some(&path), [], &[]).unwrap();
             assert_eq!((settings.node.id.as_str(), settings.cluster.seeds.len()), (node.id.as_str(), 2));
         }

@@ -16,7 +16,7 @@ pub(super) struct ActionReport {
     pub convergence_seconds: Option<f64>,
     /// Statistics of all regions since the action started.
     pub clients: ClientStats,
-    /// `None` if a node did not respond to the census.
+    /// `None` if a node did not respond to the census, or the tracker is private.
     pub peers: Option<PeerCounts>,
     /// Replies sent without a replica's acknowledgement because it timed out, since the demo started.
     pub unreplicated_replies: u64,
@@ -75,7 +75,7 @@ impl fmt::Display for ActionReport {
                 }
                 Ok(())
             }
-            None => write!(f, "; peer loss unknown: a node did not respond."),
+            None => write!(f, "; peer loss was not measured."),
         }
     }
 }
@@ -148,6 +148,6 @@ mod tests {
         assert!(report.to_string().ends_with("missing. 7 replies were sent unreplicated after a replica timed out."));
         (report.convergence_seconds, report.peers) = (None, None);
         assert!(report.to_string().contains("The cluster has not converged yet."));
-        assert!(report.to_string().ends_with("peer loss unknown: a node did not respond."));
+        assert!(report.to_string().ends_with("peer loss was not measured."));
     }
 }

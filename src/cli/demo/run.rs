@@ -17,12 +17,14 @@ use super::clients::Clients;
 use super::cluster::Demo;
 use super::control;
 use super::cuts::Cuts;
+use super::members::Members;
 use super::nodes::Nodes;
 use super::relay::Relay;
 use super::request::{Request, Response};
 use super::screen::{KeyAction, Keys, Screen};
 use super::topology::{Topology, round_trip};
 use super::workdir::{self, WorkDir};
+use crate::admin::AdminArgs;
 use crate::failure::Failure;
 use crate::output::print;
 
@@ -36,6 +38,7 @@ pub(super) struct Options {
     /// Total client requests per second.
     pub rate: NonZeroU32,
     pub duration: Option<Duration>,
+    pub private: bool,
     pub no_latency: bool,
     pub no_input: bool,
 }
@@ -72,8 +75,17 @@ async fn run_async(options: &Options, workdir: &WorkDir) -> Result<(), Failure> 
         return Err(Failure::Run(anyhow!("timed out waiting for the nodes to become ready")));
     };
     let regions = demo.regions();
-    *demo.clients.borrow_mut() = Some(Rc::new(Clients::start(&regions, options.rate.get())?));
-    print(&banner(&demo, options, ready))?;
+    let mut text = banner(&demo, options, ready);
+    let clients = if options.private {
+        let config = demo.nodes.borrow().file(&demo.topology.borrow().nodes[0].id, "toml");
+        text += &format!("Totals: tidings user list --config {}\n", config.display());
+        let admin = AdminArgs { config: Some(config), ..AdminArgs::default() }.node()?;
+        Clients::private(Members::start(&admin.client, &regions, options.rate.get()).await?)
+    } else {
+        Clients::start(&regions, options.rate.get())?
+    };
+    *demo.clients.borrow_mut() = Some(Rc::new(clients));
+    print(&text)?;
     let polled = demo.clone();
     spawn_local(async move {
         loop {
@@ -106,7 +118,7 @@ async fn open(options: &Options, workdir: &WorkDir) -> Result<Demo, Failure> {
     for node in &topology.nodes {
         relay.add(node).await?;
     }
-    let mut nodes = Nodes::new(&workdir.dir);
+    let mut nodes = Nodes::new(&workdir.dir, options.private);
     nodes.add(&topology.nodes, &topology.nodes)?;
     let ids: Vec<String> = topology.nodes.iter().map(|node| node.id.clone()).collect();
     let demo = Demo::new(topology, nodes, relay, cuts);

@@ -23,7 +23,7 @@ pub(crate) use token::JoinToken;
 use tokio::net::TcpListener;
 
 /// Settings that a joining node copies from the issuer.
-pub(crate) const CLUSTER_WIDE_SETTINGS: [&str; 8] = [
+pub(crate) const CLUSTER_WIDE_SETTINGS: [&str; 13] = [
     "announce.interval",
     "announce.min_interval",
     "announce.peer_ttl",
@@ -32,6 +32,11 @@ pub(crate) const CLUSTER_WIDE_SETTINGS: [&str; 8] = [
     "cluster.name",
     "cluster.partitions",
     "cluster.replicas_per_region",
+    "private.download_factor",
+    "private.enabled",
+    "private.max_token_lifetime",
+    "private.token_key_rotation",
+    "private.upload_factor",
 ];
 
 /// Binds `cluster.join_listen`, if it is set.

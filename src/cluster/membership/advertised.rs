@@ -26,7 +26,7 @@ pub struct NodeDescriptor {
     pub replicas: u8,
     /// Peer lifetime in seconds. Must match on all nodes.
     pub peer_ttl: u16,
-    /// One-way fingerprint of the placement key. Must match on all nodes.
+    /// One-way fingerprint of the placement key, with all bits inverted in private mode. Must match on all nodes.
     pub secret: u64,
     /// Lowest and highest supported RPC protocol version. The ranges of any two nodes must overlap.
     pub versions: [u16; 2],

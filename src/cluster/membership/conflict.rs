@@ -54,6 +54,8 @@ pub enum Difference {
     Replicate { theirs: Replicate, ours: Replicate },
     /// The placement key.
     Secret,
+    /// One node is in private mode.
+    Private,
     /// Disjoint ranges of RPC protocol versions.
     Versions { theirs: [u16; 2], ours: [u16; 2] },
     /// Clock offset in milliseconds; positive if the other node is ahead.
@@ -144,6 +146,11 @@ impl fmt::Display for Disagreement {
                 f,
                 "node {node} has a different cluster secret: give all nodes the same file (cluster.keys_dir or \
                  cluster.secret_file)"
+            )?,
+            Difference::Private => write!(
+                f,
+                "only one of node {node} and this node is in private mode: set private.enabled to the same value on \
+                 all nodes"
             )?,
             Difference::Versions { theirs, ours } => write!(
                 f,

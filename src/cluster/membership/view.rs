@@ -221,6 +221,8 @@ impl View {
             Some(Difference::Replicas { theirs: theirs.replicas, ours: ours.replicas })
         } else if ours.peer_ttl != theirs.peer_ttl {
             Some(Difference::PeerTtl { theirs: theirs.peer_ttl, ours: ours.peer_ttl })
+        } else if ours.secret == !theirs.secret {
+            Some(Difference::Private)
         } else if ours.secret != theirs.secret {
             Some(Difference::Secret)
         } else if !overlap {

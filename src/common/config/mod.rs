@@ -5,6 +5,7 @@ mod error;
 mod layers;
 mod load;
 mod off;
+mod private;
 mod range;
 mod reference;
 mod service_links;
@@ -15,6 +16,7 @@ mod validate;
 
 pub use error::{Error, Origin, Problem, ValidationError};
 pub use load::load;
+pub use private::{Private, Unit3d};
 pub use reference::{KeyDocs, SECTIONS, Section, default_file};
 pub use service_links::service_links;
 #[cfg(test)]

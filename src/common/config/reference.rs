@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use documented::{Documented, DocumentedFields};
 use toml::{Table, Value};
 
+use super::private::{Private, Unit3d};
 use super::range::Range;
 use super::settings::{
     Acl, Admin, Announce, Cluster, Emergency, Limits, Node, RateLimit, Settings, Slo, Telemetry, Tls,
@@ -55,7 +56,7 @@ impl Section {
 }
 
 /// Every section, in the order of [`Settings`].
-pub static SECTIONS: [Section; 11] = [
+pub static SECTIONS: [Section; 13] = [
     Section::of::<Node>("node"),
     Section::of::<Announce>("announce"),
     Section::of::<Tls>("tls"),
@@ -63,6 +64,8 @@ pub static SECTIONS: [Section; 11] = [
     Section::of::<Limits>("limits"),
     Section::of::<RateLimit>("rate_limit"),
     Section::of::<Acl>("acl"),
+    Section::of::<Private>("private"),
+    Section::of::<Unit3d>("unit3d"),
     Section::of::<Emergency>("emergency"),
     Section::of::<Cluster>("cluster"),
     Section::of::<Telemetry>("telemetry"),

@@ -12,6 +12,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use utoipa::ToSchema;
 
+use super::private::{Private, Unit3d};
 use super::{off, size};
 
 /// The settings of a node, one field per TOML section. The defaults run a standalone tracker.
@@ -25,6 +26,8 @@ pub struct Settings {
     pub limits: Limits,
     pub rate_limit: RateLimit,
     pub acl: Acl,
+    pub private: Private,
+    pub unit3d: Unit3d,
     pub emergency: Emergency,
     pub cluster: Cluster,
     pub telemetry: Telemetry,
@@ -365,6 +368,9 @@ pub struct RateLimit {
     pub scrapes_per_second: u32,
     /// Announces per second per torrent, across all clients; 0 disables the limit. Popular torrents receive thousands.
     pub torrent_announces_per_second: u32,
+    /// Distinct unknown passkeys or invalid tokens per minute per client, in private mode; 0 disables the limit. The
+    /// burst is ten minutes. Beyond it, all credentials from that client are rejected.
+    pub guesses_per_minute: u32,
     /// Burst size, as time at the allowed rate: 5m at 100 per second allows 30,000 requests at once. libtorrent
     /// announces all its torrents at once when it starts. The limit per torrent uses at most 10s.
     #[serde(with = "humantime_serde")]
@@ -385,6 +391,7 @@ impl Default for RateLimit {
             announces_per_second: 100,
             scrapes_per_second: 100,
             torrent_announces_per_second: 0,
+            guesses_per_minute: 6,
             burst: Duration::from_mins(5),
             ipv4_prefix_length: 32,
             ipv6_prefix_length: 64,

@@ -7,7 +7,7 @@ use humantime::format_duration;
 
 use super::error::ValidationError;
 use super::range::RANGES;
-use super::settings::{AccessMode, Announce, LATENCY_BOUNDS, Settings};
+use super::settings::{AccessMode, Announce, LATENCY_BOUNDS, Replicate, Settings};
 
 /// Queued replies store their socket index in one byte.
 const MAX_UDP_LISTENERS: usize = 256;
@@ -36,6 +36,7 @@ impl Settings {
         self.check_announce()?;
         self.check_files()?;
         self.check_admin()?;
+        self.check_private()?;
         self.check_cluster()?;
         self.check_telemetry()?;
         self.check_slo()?;
@@ -137,6 +138,50 @@ impl Settings {
             self.acl.mode != AccessMode::Deny || self.acl.torrents_file.is_some(),
             ["acl.mode"],
             "acl.mode = \"deny\" needs a list: set acl.torrents_file to its file"
+        );
+        Ok(())
+    }
+
+    fn check_private(&self) -> Result<(), ValidationError> {
+        let Self { private, unit3d, announce, tls, .. } = self;
+        ensure!(
+            private.mtls_listen.is_some() == private.client_ca_file.is_some(),
+            ["private.mtls_listen", "private.client_ca_file"],
+            "private.mtls_listen and private.client_ca_file must both be set, or neither"
+        );
+        ensure!(
+            private.mtls_listen.is_none() || (private.enabled && (tls.shared || tls.cert_file.is_some())),
+            ["private.mtls_listen"],
+            "private.mtls_listen needs private.enabled, and a server certificate in [tls]"
+        );
+        ensure!(
+            unit3d.database_url_file.is_some() == unit3d.api_key_file.is_some(),
+            ["unit3d.database_url_file", "unit3d.api_key_file"],
+            "unit3d.database_url_file and unit3d.api_key_file must both be set, or neither"
+        );
+        if !private.enabled {
+            ensure!(
+                unit3d.database_url_file.is_none(),
+                ["unit3d.database_url_file"],
+                "the UNIT3D adapter needs private mode: set private.enabled = true"
+            );
+            return Ok(());
+        }
+        ensure!(
+            self.node.data_dir.is_some(),
+            ["private.enabled", "node.data_dir"],
+            "private.enabled needs to persist users and accounts: set node.data_dir"
+        );
+        ensure!(
+            !announce.public_stats && !announce.full_scrape && announce.full_scrape_dir.is_none(),
+            ["announce.public_stats", "announce.full_scrape", "announce.full_scrape_dir"],
+            "announce.public_stats, announce.full_scrape and announce.full_scrape_dir publish counts without \
+             authorization: turn them off in private mode"
+        );
+        ensure!(
+            self.cluster.replicate == Replicate::Full,
+            ["private.enabled", "cluster.replicate"],
+            "private mode replicates every announce to all regions: set cluster.replicate = \"full\""
         );
         Ok(())
     }
@@ -313,6 +358,7 @@ impl Settings {
             listeners(&["announce.http_listen"], &announce.http_listen),
             listeners(&["admin.listen"], admin.listen.as_slice()),
             listeners(&["cluster.rpc_listen"], cluster.rpc_listen.as_slice()),
+            listeners(&["private.mtls_listen"], self.private.mtls_listen.as_slice()),
             listeners(&["cluster.join_listen"], cluster.join_listen.as_slice()),
         ];
         check_distinct(&udp.concat())?;

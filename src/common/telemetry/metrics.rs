@@ -360,6 +360,35 @@ pub const TRACE_QUEUE: Metric = gauge("tidings_trace_queue_spans", &[], "Spans w
 pub const TRACE_QUEUE_LIMIT: Metric =
     gauge("tidings_trace_queue_limit_spans", &[], "Maximum spans waiting; spans above it are dropped.");
 
+pub const PRIVATE_DENIALS: Metric =
+    counter("tidings_private_denials_total", &["reason"], "Requests that private mode has denied.");
+pub const ACCOUNTING_ANNOUNCES: Metric = counter(
+    "tidings_accounting_announces_total",
+    &["outcome"],
+    "Announces that were stored by another node before the reply (replicated), only by this node (local), or by no \
+     node (unrecorded).",
+);
+pub const ACCOUNTING_ANOMALIES: Metric = counter(
+    "tidings_accounting_anomalies_total",
+    &["kind"],
+    "Announces with implausible counters (flagged), announces that arrived after newer ones were settled (late), and \
+     ranges of announces that no node could supply (gap).",
+);
+pub const ACCOUNTING_STORAGE_ERRORS: Metric =
+    counter("tidings_accounting_storage_errors_total", &[], "Failed accesses to the journal or the checkpoint.");
+pub const ACCOUNTING_UNSETTLED: Metric =
+    gauge("tidings_accounting_unsettled_announces", &[], "Announces in memory that await a checkpoint.");
+pub const UNIT3D_WRITER: Metric =
+    gauge("tidings_unit3d_writer", &[], "1 while this node writes credit to the UNIT3D database.");
+pub const UNIT3D_ACCOUNTS: Metric = counter(
+    "tidings_unit3d_accounts_total",
+    &["outcome"],
+    "Account updates that were committed (written), or skipped because the user or torrent is missing (orphaned) or \
+     the database refused the row (rejected).",
+);
+pub const UNIT3D_ERRORS: Metric =
+    counter("tidings_unit3d_errors_total", &[], "Failed operations on the UNIT3D database.");
+
 pub const PROCESS_RESIDENT_MEMORY: Metric =
     gauge("process_resident_memory_bytes", &[], "Resident memory size in bytes.");
 pub const PROCESS_VIRTUAL_MEMORY: Metric = gauge("process_virtual_memory_bytes", &[], "Virtual memory size in bytes.");

@@ -16,9 +16,10 @@ mod torrents;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
+use std::time::Duration;
 
+pub(crate) use admission::RawAnnounce;
 pub use admission::{Admission, ClientRequest, Operation, Rejection};
-pub(crate) use admission::{Admitted, RawAnnounce};
 use arc_swap::{ArcSwap, Guard};
 pub(crate) use client_stats::ClientStats;
 pub use emergency::Emergency;
@@ -29,7 +30,7 @@ pub(crate) use list_file::ListError;
 pub use list_file::{first_field, read_list, without_comment};
 pub(crate) use networks::Networks;
 pub use networks::{BlocklistEntry, parse_blocklist_line, read_networks};
-use rate_limits::RateLimits;
+use rate_limits::{RateLimits, RequestKind};
 pub(crate) use replicated::{AGENT_PREFIX, NetworkIndex, ReplicatedLists};
 use tidings_common::config::Settings;
 use tidings_protocol::InfoHash;
@@ -173,6 +174,16 @@ impl Access {
         });
     }
 
+    /// Whether a client may present a credential. A limit that still admitted correct ones would not slow a guesser.
+    pub(crate) fn may_guess(&self, client: IpAddr, uptime: Duration) -> bool {
+        !self.rates.is_exhausted(RequestKind::Guess, client, uptime) || self.exempt.contains(client)
+    }
+
+    /// Charges a wrong credential to its client.
+    pub(crate) fn charge_guess(&self, client: IpAddr, uptime: Duration) {
+        self.rates.allow(RequestKind::Guess, client, uptime, 1);
+    }
+
     pub fn stats(&self) -> &ClientStats {
         &self.stats
     }
@@ -184,8 +195,6 @@ impl Access {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tidings_common::clock::Now;
     use tidings_common::config::{self, RateLimit};
 

@@ -32,6 +32,9 @@ const MAX_SHORT_BURST: Duration = Duration::from_secs(10);
 /// Maximum burst of TLS handshakes, which take CPU time from all other clients.
 const MAX_HANDSHAKE_BURST: Duration = Duration::from_secs(120);
 
+/// Burst of wrong credentials.
+const GUESS_BURST: Duration = Duration::from_secs(600);
+
 /// Request types, each with its own rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -45,6 +48,8 @@ pub(crate) enum RequestKind {
     /// A `stopped` announce. Uses the announce rate but is counted separately: clients do not repeat it, so a peer whose
     /// stop is rejected stays until it expires.
     Stop,
+    /// A credential that turned out to be wrong.
+    Guess,
 }
 
 /// Lock-free rate limiter. Concurrent updates of one slot may leave a request uncounted.
@@ -54,7 +59,7 @@ pub(crate) struct RateLimits {
     /// Prefix masks for an IPv4 address and for the upper half of an IPv6 address.
     masks: [u64; 2],
     /// Indexed by `RequestKind`; `None` if unlimited.
-    quotas: [Option<Quota>; 5],
+    quotas: [Option<Quota>; 6],
     /// A separate table, so that spoofed addresses cannot affect verified clients.
     connects: Table,
     others: Table,
@@ -93,6 +98,9 @@ impl RateLimits {
                 quota(settings.scrapes_per_second, settings.burst.min(MAX_SHORT_BURST)),
                 quota(settings.connects_per_second, settings.burst.min(MAX_HANDSHAKE_BURST)),
                 quota(settings.announces_per_second, settings.burst),
+                ticks(Duration::from_mins(1))
+                    .checked_div(settings.guesses_per_minute.into())
+                    .map(|cost| Quota { cost, tolerance: ticks(GUESS_BURST) }),
             ],
             connects: Table::new(),
             others: Table::new(),
@@ -115,6 +123,12 @@ impl RateLimits {
         let quota = Quota { cost, tolerance: tolerance.max(cost) };
         let table = if request == RequestKind::Connect { &self.connects } else { &self.others };
         table.try_acquire(self.hash(request, client), &quota, ticks(uptime))
+    }
+
+    /// Returns whether [`Self::allow`] would fail, without charging the client.
+    pub(crate) fn is_exhausted(&self, request: RequestKind, client: IpAddr, uptime: Duration) -> bool {
+        let (Some(quota), now) = (self.quotas[request as usize], ticks(uptime)) else { return false };
+        self.others.find(self.hash(request, client), now).1 + quota.cost > now + quota.tolerance
     }
 
     fn hash(&self, request: RequestKind, client: IpAddr) -> u64 {
@@ -149,6 +163,17 @@ impl Table {
     }
 
     fn try_acquire(&self, hash: u64, quota: &Quota, now: u64) -> bool {
+        let (slot, used) = self.find(hash, now);
+        if used + quota.cost > now + quota.tolerance {
+            return false;
+        }
+        slot.store((hash & !TIME_MASK) | (used + quota.cost), Relaxed);
+        true
+    }
+
+    /// Returns the slot of a key, or the one to evict for it, and the time up to which its quota is used.
+    #[inline]
+    fn find(&self, hash: u64, now: u64) -> (&AtomicU64, u64) {
         let bucket = hash as usize % (SLOTS / SLOTS_PER_BUCKET);
         let slots = &self.slots[self.first + bucket * SLOTS_PER_BUCKET..][..SLOTS_PER_BUCKET];
         let client = hash & !TIME_MASK;
@@ -164,11 +189,7 @@ impl Table {
                 (slot, earliest) = (candidate, until);
             }
         }
-        if used + quota.cost > now + quota.tolerance {
-            return false;
-        }
-        slot.store(client | (used + quota.cost), Relaxed);
-        true
+        (slot, used)
     }
 }
 

@@ -66,6 +66,8 @@ pub struct Addrs {
     pub udp: Vec<SocketAddr>,
     pub udp_proxied: Vec<SocketAddr>,
     pub http: Vec<SocketAddr>,
+    /// The listener that requires client certificates, if any.
+    pub mtls: Option<SocketAddr>,
     /// `None` if the admin API is disabled.
     pub admin: Option<SocketAddr>,
 }

@@ -12,7 +12,7 @@ use tidings_protocol::{Event, InfoHash};
 use crate::frontend::http::ProxyRules;
 use crate::router::Unavailable;
 
-/// Info hash reserved for readiness probes.
+/// Info hash of readiness probes on a public tracker.
 pub(super) const INFO_HASH: InfoHash = InfoHash(*b"tidings readiness v1");
 /// Constant, so that all probes count as a single peer.
 const PORT: u16 = 9;
@@ -51,7 +51,7 @@ pub(super) enum ProbeError {
 }
 
 /// Connects over UDP, then announces `started` and `stopped`.
-pub(super) async fn udp(addr: SocketAddr) -> Result<ProbeReply, ProbeError> {
+pub(super) async fn udp(addr: SocketAddr, info_hash: InfoHash) -> Result<ProbeReply, ProbeError> {
     let mut client = UdpClient::new(addr, TransactionId(1), RETRY_POLICY).await.map_err(UdpError::Io)?;
     let connection_id = match client.exchange(udp::encode_connect).await? {
         Response::Connect { connection_id, .. } => connection_id,
@@ -59,7 +59,7 @@ pub(super) async fn udp(addr: SocketAddr) -> Result<ProbeReply, ProbeError> {
         _ => return Err(ProbeError::UnexpectedUdpReply),
     };
     for event in [Event::Started, Event::Stopped] {
-        let params = params(event);
+        let params = params(info_hash, event);
         let encode = |out: &mut Vec<u8>, id| params.encode_udp(out, connection_id, id, Options::default());
         match client.exchange(encode).await? {
             Response::Announce { interval: 1.., .. } => {}
@@ -70,8 +70,8 @@ pub(super) async fn udp(addr: SocketAddr) -> Result<ProbeReply, ProbeError> {
     Ok(ProbeReply::Announced)
 }
 
-fn params(event: Event) -> AnnounceParams {
-    AnnounceParams { info_hash: INFO_HASH, peer_id: *PEER_ID, key: 0, event, left: 1, num_want: 1, port: PORT }
+fn params(info_hash: InfoHash, event: Event) -> AnnounceParams {
+    AnnounceParams { info_hash, peer_id: *PEER_ID, key: 0, event, left: 1, num_want: 1, port: PORT }
 }
 
 fn rejected(message: &[u8]) -> ProbeReply {
@@ -81,13 +81,17 @@ fn rejected(message: &[u8]) -> ProbeReply {
 /// Announces `started` and `stopped` over one plain HTTP connection.
 ///
 /// The requests carry a forwarded address in case this host is a trusted proxy. Otherwise the tracker ignores it.
-pub(super) async fn http(addr: SocketAddr, proxies: &ProxyRules) -> Result<ProbeReply, ProbeError> {
+pub(super) async fn http(
+    addr: SocketAddr,
+    info_hash: InfoHash,
+    proxies: &ProxyRules,
+) -> Result<ProbeReply, ProbeError> {
     let mut client = HttpClient::new(addr, &addr.to_string(), None);
     client.set_preface(proxies.preface(addr.ip()));
     client.add_header(proxies.header.as_str(), &ProxyRules::value(proxies.header.as_str(), addr.ip()));
     for event in [Event::Started, Event::Stopped] {
         let mut target = Vec::new();
-        announce_target(&mut target, "/announce", &params(event));
+        announce_target(&mut target, "/announce", &params(info_hash, event));
         if let ProbeReply::Rejected(reason) = check_reply(client.get(&target).await?.body())? {
             return Ok(ProbeReply::Rejected(reason));
         }
@@ -124,6 +128,10 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+
+    async fn udp(addr: SocketAddr) -> Result<ProbeReply, ProbeError> {
+        super::udp(addr, INFO_HASH).await
+    }
 
     /// Starts a stub UDP tracker. An empty reply drops the request.
     async fn tracker(respond: impl Fn(&[u8]) -> Vec<u8> + Send + 'static) -> SocketAddr {
@@ -208,7 +216,7 @@ mod tests {
             }
         });
         let header = HeaderName::from_static("x-forwarded-for");
-        http(addr, &ProxyRules { trusted: Vec::new(), header, proxy_protocol: false }).await
+        http(addr, INFO_HASH, &ProxyRules { trusted: Vec::new(), header, proxy_protocol: false }).await
     }
 
     #[tokio::test]

@@ -12,6 +12,7 @@ use tidings_cluster::link::Links;
 use tidings_cluster::{Conflict, NodeId};
 use tidings_common::clock::Clock;
 use tidings_common::config::Limits;
+use tidings_protocol::{InfoHash, health_check};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -23,6 +24,7 @@ use crate::access::Access;
 use crate::frontend::http::ProxyRules;
 use crate::net::families;
 use crate::partition::{OwnerIndex, Route, SharedStatus};
+use crate::private::Private;
 use crate::router::Router;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,6 +62,7 @@ pub(super) struct Readiness {
     clock: Arc<dyn Clock>,
     /// `None` on a standalone node.
     cluster: Option<ClusterCheck>,
+    private: Option<Arc<Private>>,
     cache: TtlCache<ReadinessReport>,
 }
 
@@ -80,6 +83,7 @@ impl Readiness {
                 connectivity: cluster.connectivity.clone(),
                 contact: parking_lot::Mutex::default(),
             }),
+            private: context.http.private.get().cloned(),
             cache: TtlCache::new(REPORT_TTL),
         }
     }
@@ -97,10 +101,12 @@ impl Readiness {
     async fn run_checks(&self) -> ReadinessReport {
         let mut checks: Vec<BoxFuture<'_, Check>> = Vec::new();
         for addr in probe_addrs(&self.udp) {
-            checks.push(Box::pin(self.check(format!("udp://{addr}"), self.announced(probe::udp(addr)))));
+            checks.push(Box::pin(
+                self.check(format!("udp://{addr}"), self.announced(probe::udp(addr, self.info_hash()))),
+            ));
         }
         for addr in probe_addrs(&self.http) {
-            let probe = probe::http(addr, &self.proxies);
+            let probe = probe::http(addr, self.info_hash(), &self.proxies);
             checks.push(Box::pin(self.check(format!("http://{addr}"), self.announced(probe))));
         }
         for owner in 0..self.router.owners().load().len() {
@@ -112,17 +118,26 @@ impl Readiness {
             let part = async move { problem.map_or(Ok(()), |it| Err(ProbeError::Cluster(it))) };
             checks.push(Box::pin(self.check("cluster".into(), part)));
         }
+        if let Some(private) = &self.private {
+            let part = async { private.problem().map_or(Ok(()), |it| Err(ProbeError::Cluster(it.into()))) };
+            checks.push(Box::pin(self.check("private mode".into(), part)));
+        }
         let checks = join_all(checks).await;
         let limits_reached = limits_reached(&totals(&self.router.owners().load()), &self.limits);
         let network_faults = self.cluster.iter().flat_map(|it| it.connectivity.load().faults.clone()).collect();
         ReadinessReport { ready: checks.iter().all(|check| check.ok), checks, limits_reached, network_faults }
     }
 
+    /// A private tracker serves only the health check swarms without a credential.
+    fn info_hash(&self) -> InfoHash {
+        if self.private.is_some() { health_check::info_hash(0) } else { probe::INFO_HASH }
+    }
+
     /// A rejection counts as success if the access lists deny the probe's info hash.
     async fn announced(&self, probe: impl Future<Output = Result<ProbeReply, ProbeError>>) -> Result<(), ProbeError> {
         match probe.await? {
             ProbeReply::Announced => Ok(()),
-            ProbeReply::Rejected(_) if !self.access.lists().permits(&probe::INFO_HASH) => Ok(()),
+            ProbeReply::Rejected(_) if !self.access.lists().permits(&self.info_hash()) => Ok(()),
             ProbeReply::Rejected(reason) => Err(ProbeError::Rejected(reason)),
         }
     }
@@ -130,7 +145,7 @@ impl Readiness {
     async fn check(&self, target: String, probe: impl Future<Output = Result<(), ProbeError>>) -> Check {
         let start = self.clock.uptime();
         // A probe's announces are forwarded like any others, possibly to another region.
-        let limit = CHECK_TIMEOUT + self.router.distance_allowance(&probe::INFO_HASH);
+        let limit = CHECK_TIMEOUT + self.router.distance_allowance(&self.info_hash());
         let result = timeout(limit, probe).await.unwrap_or(Err(ProbeError::Timeout(limit)));
         let elapsed = self.clock.uptime().saturating_sub(start);
         let duration_millis = elapsed.as_micros() as f64 / 1000.0;

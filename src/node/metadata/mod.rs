@@ -46,14 +46,13 @@ use tokio::sync::Notify;
 
 pub use self::change::{Audit, Change, MAX_CHANGE_ROWS};
 pub(crate) use self::change::{ChangeHeader, ChangeKind};
-pub(crate) use self::row_map::RowMap;
-pub(crate) use self::schema::Index;
-pub use self::schema::Schema;
+pub use self::row_map::RowMap;
+pub use self::schema::{Index, Schema};
 use self::store::Store;
 pub use self::sync::MetadataRequest;
 pub(crate) use self::sync::MetadataService;
 use self::table::Replica;
-pub(crate) use self::table::{Mutation, Table, TableSnapshot};
+pub use self::table::{Mutation, Table, TableSnapshot};
 use crate::workers::run_blocking;
 
 const FILE_NAME: &str = "metadata.redb";

@@ -1,14 +1,11 @@
 //! Persistence of encoded changes and version vectors in redb.
 
 use std::collections::BTreeSet;
-use std::fs::OpenOptions;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use parking_lot::RwLock;
-use redb::backends::InMemoryBackend;
-use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 use serde_bytes::ByteBuf;
+use tidings_common::database::Database;
 
 use super::MetadataError;
 use super::change::{Version, VersionVector};
@@ -23,13 +20,8 @@ const BY_WRITER: TableDefinition<'_, (&str, u64, u64), ()> = TableDefinition::ne
 const VECTORS: TableDefinition<'_, (&str, u64), u64> = TableDefinition::new("version_vectors");
 
 type Result<T> = std::result::Result<T, MetadataError>;
-type Opener = dyn Fn() -> std::result::Result<Database, DatabaseError> + Send + Sync;
 
-pub(super) struct Store {
-    open: Box<Opener>,
-    /// `None` before first use and after an error: once I/O has failed, redb rejects every call until it is reopened.
-    database: RwLock<Option<Database>>,
-}
+pub(super) struct Store(Database);
 
 /// Edits to one table that are committed atomically.
 #[derive(Default)]
@@ -45,23 +37,20 @@ pub(super) struct WriteBatch {
 impl Store {
     /// The file is opened or created on first use. Without a path, the store is in memory.
     pub(crate) fn new(path: Option<PathBuf>) -> Self {
-        Self::with_opener(Box::new(move || {
-            let mut builder = Database::builder();
-            builder.set_cache_size(CACHE_BYTES);
-            match &path {
-                Some(path) => open_private(&builder, path),
-                None => builder.create_with_backend(InMemoryBackend::new()),
-            }
-        }))
+        Self::with_database(path.map_or_else(Database::memory, |path| Database::file(path, CACHE_BYTES)))
     }
 
-    pub(crate) fn with_opener(open: Box<Opener>) -> Self {
-        Self { open, database: RwLock::new(None) }
+    pub(crate) fn with_database(database: Database) -> Self {
+        Self(database.with_schema(|transaction| {
+            transaction.open_table(CHANGES)?;
+            transaction.open_table(BY_WRITER)?;
+            Ok(transaction.open_table(VECTORS).map(drop)?)
+        }))
     }
 
     /// Commits durably. After an error, the batch may or may not be on disk.
     pub(crate) fn commit(&self, table: &str, mut batch: WriteBatch) -> Result<()> {
-        self.with_database(|database| {
+        self.0.with(|database| {
             let transaction = database.begin_write().map_err(storage)?;
             {
                 let mut changes = transaction.open_table(CHANGES).map_err(storage)?;
@@ -90,7 +79,7 @@ impl Store {
     }
 
     pub(crate) fn version_vector(&self, table: &str) -> Result<VersionVector> {
-        self.with_database(|database| {
+        self.0.with(|database| {
             let vectors = database.begin_read().map_err(storage)?.open_table(VECTORS).map_err(storage)?;
             let mut vector = VersionVector::default();
             for entry in vectors.range((table, 0)..=(table, u64::MAX)).map_err(storage)? {
@@ -103,7 +92,7 @@ impl Store {
 
     /// Visits the changes with versions from `oldest` on, newest first.
     pub(crate) fn scan(&self, table: &str, oldest: Version, mut visit: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
-        self.with_database(|database| {
+        self.0.with(|database| {
             let changes = database.begin_read().map_err(storage)?.open_table(CHANGES).map_err(storage)?;
             let range = (table, oldest.stamp, oldest.writer)..=(table, u64::MAX, u64::MAX);
             changes.range(range).map_err(storage)?.rev().try_for_each(|entry| visit(entry.map_err(storage)?.1.value()))
@@ -123,7 +112,7 @@ impl Store {
         if starts.is_empty() {
             return Ok((Vec::new(), None));
         }
-        self.with_database(|database| {
+        self.0.with(|database| {
             let transaction = database.begin_read().map_err(storage)?;
             let changes = transaction.open_table(CHANGES).map_err(storage)?;
             let by_writer = transaction.open_table(BY_WRITER).map_err(storage)?;
@@ -148,44 +137,12 @@ impl Store {
             Ok((page, None))
         })
     }
-
-    fn with_database<T>(&self, work: impl FnOnce(&Database) -> Result<T>) -> Result<T> {
-        let is_closed = self.database.read().is_none();
-        if is_closed {
-            let mut database = self.database.write();
-            if database.is_none() {
-                *database = Some(self.reopen()?);
-            }
-        }
-        // Another thread may have closed the database again after an error.
-        let result = self.database.read().as_ref().map_or_else(|| Err(storage(redb::Error::PreviousIo)), work);
-        if result.is_err() {
-            *self.database.write() = None;
-        }
-        result
-    }
-
-    fn reopen(&self) -> Result<Database> {
-        let database = (self.open)().map_err(storage)?;
-        // Read transactions cannot open tables that do not exist yet.
-        let transaction = database.begin_write().map_err(storage)?;
-        transaction.open_table(CHANGES).map_err(storage)?;
-        transaction.open_table(BY_WRITER).map_err(storage)?;
-        transaction.open_table(VECTORS).map_err(storage)?;
-        transaction.commit().map_err(storage)?;
-        Ok(database)
-    }
 }
 
-fn open_private(builder: &redb::Builder, path: &Path) -> std::result::Result<Database, DatabaseError> {
-    let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path)?;
-    let is_new = file.metadata()?.len() == 0;
-    builder.create(path).inspect_err(|error| {
-        // On a full disk, redb leaves a file without a header, which it would refuse from then on.
-        if is_new && !matches!(error, DatabaseError::DatabaseAlreadyOpen) {
-            let _ = file.set_len(0);
-        }
-    })
+impl From<redb::Error> for MetadataError {
+    fn from(error: redb::Error) -> Self {
+        Self::Storage(Box::new(error))
+    }
 }
 
 fn storage(error: impl Into<redb::Error>) -> MetadataError {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -83,6 +85,11 @@ struct SyncQueue {
     /// Remote nodes with a digest mismatch, without duplicates.
     nodes: Mutex<VecDeque<NodeId>>,
     ready: Notify,
+    /// The table has been equal to, or pulled from, another node's since startup.
+    has_synced: AtomicBool,
+    /// Like `has_synced`, but not counting nodes that had nothing either.
+    has_loaded: AtomicBool,
+    is_pulling: AtomicBool,
 }
 
 impl MetadataService {
@@ -97,6 +104,24 @@ impl MetadataService {
             workers.spawn(&name, state.clone(), move |(service, links)| service.sync_pending(table, links));
         }
         service
+    }
+
+    /// Whether every table has been brought up to date with another node since startup.
+    pub(crate) fn has_synced(&self) -> bool {
+        self.queues.values().all(|queue| queue.has_synced.load(Relaxed))
+    }
+
+    /// Whether a table is being pulled for the first time since startup.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.queues.values().any(|queue| queue.is_pulling.load(Relaxed) && !queue.has_loaded.load(Relaxed))
+    }
+
+    fn mark_synced(&self, table: &str) {
+        let queue = &self.queues[table];
+        queue.has_synced.store(true, Relaxed);
+        if !queue.has_loaded.load(Relaxed) {
+            queue.has_loaded.store(self.metadata.tables[table].state().0 != VersionVector::default(), Relaxed);
+        }
     }
 
     async fn broadcast_digests(self, links: Arc<Links>) {
@@ -118,7 +143,13 @@ impl MetadataService {
                 continue;
             };
             let Some(link) = links.link(&node) else { continue };
-            let Err(error) = sync_table(table, &self.metadata.tables[table], &*link).await else { continue };
+            queue.is_pulling.store(true, Relaxed);
+            let result = sync_table(table, &self.metadata.tables[table], &*link).await;
+            queue.is_pulling.store(false, Relaxed);
+            let Err(error) = result else {
+                self.mark_synced(table);
+                continue;
+            };
             let now = self.metadata.shared.clock.uptime();
             // Links report their own failures. Any other error leaves the table stale until an operator acts.
             if matches!(error, SyncError::Link(_)) || now < next_warning {
@@ -133,6 +164,9 @@ impl MetadataService {
     fn compare_digests(&self, from: &NodeId, digests: &BTreeMap<String, u64>) {
         for (name, queue) in self.queues.iter() {
             let differs = digests.get(*name).is_some_and(|digest| *digest != self.metadata.tables[name].digest());
+            if !differs {
+                self.mark_synced(name);
+            }
             let mut nodes = queue.nodes.lock();
             if differs && nodes.len() < MAX_PENDING_SYNCS && !nodes.contains(from) {
                 nodes.push_back(from.clone());

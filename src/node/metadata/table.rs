@@ -97,7 +97,7 @@ impl<S: Schema> TableSnapshot<S> {
     }
 
     /// Number of live rows.
-    pub(crate) fn row_count(&self) -> usize {
+    pub fn row_count(&self) -> usize {
         self.log.live_rows
     }
 

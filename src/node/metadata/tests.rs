@@ -113,7 +113,9 @@ fn rows(keys: impl IntoIterator<Item = u32>) -> Vec<(u32, u32)> {
 impl TestNode {
     fn open(disk: Disk, clock: Arc<WallClock>, writer: u64) -> Self {
         let backend = disk.clone();
-        let store = Store::with_opener(Box::new(move || Database::builder().create_with_backend(backend.clone())));
+        let store = Store::with_database(tidings_common::database::Database::with_opener(move || {
+            Database::builder().create_with_backend(backend.clone())
+        }));
         let mut metadata = Metadata::with_store(store, Some(FILE_NAME.into()), clock.clone(), writer);
         let table = metadata.open_table(|_| {}).unwrap();
         Self { metadata: Arc::new(metadata), table, disk, clock }

@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 
 use hyper::header::InvalidHeaderName;
+use tidings_accounting::StorageError;
 use tidings_api::TokenError;
 use tidings_cluster::KeyDirError;
 
@@ -47,6 +48,8 @@ pub enum StartError {
     AccessList(#[from] ListError),
     #[error(transparent)]
     Metadata(#[from] MetadataError),
+    #[error("cannot open journal.redb and accounts.redb in node.data_dir: {}", .0.cause())]
+    Accounting(#[from] StorageError),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("announce.proxy_header is not a valid header name: {0}")]
@@ -81,6 +84,10 @@ impl StartError {
             Self::Metadata(MetadataError::Open { error, .. }) => match &**error {
                 redb::Error::Io(error) => is_transient(error),
                 error => matches!(error, redb::Error::PreviousIo),
+            },
+            Self::Accounting(error) => match error.cause() {
+                redb::Error::Io(error) => is_transient(error),
+                error => matches!(error, redb::Error::PreviousIo | redb::Error::DatabaseAlreadyOpen),
             },
             // A stopping node may close its database shortly after it has released the data directory.
             Self::DataDir(DataDirError::InUse { .. })

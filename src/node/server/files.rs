@@ -40,6 +40,9 @@ impl Files {
                 _ => None,
             },
         };
+        if let (Some(tls), Some(file)) = (&loaded.tls, &settings.private.client_ca_file) {
+            tls.load_client_cas(file)?;
+        }
         warn_about_exposed_secrets(settings);
         Ok(loaded)
     }
@@ -55,6 +58,8 @@ fn warn_about_exposed_secrets(settings: &Settings) {
         .iter()
         .chain(&settings.cluster.secret_file)
         .chain(&settings.node.snapshot_key_file)
+        .chain(&settings.unit3d.database_url_file)
+        .chain(&settings.unit3d.api_key_file)
         .chain(&own)
     {
         if is_exposed(path) {

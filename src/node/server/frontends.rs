@@ -51,6 +51,8 @@ fn udp_context(settings: &Settings, core: &Core, secret: &Secret, access: Arc<Ac
         answered_by: AnsweredBy { node: settings.node.id.clone(), region: settings.node.region.clone() },
         clock: core.common.clock.clone(),
         traces: core.common.traces.clone(),
+        announce_metrics: core.common.announce_metrics.clone(),
+        private: OnceLock::new(),
         metrics: Default::default(),
     }
 }
@@ -73,6 +75,7 @@ pub fn http_context(
     let connections = Arc::new(Connections::new(options.max_connections, options.max_connections_per_address));
     HttpContext {
         statistics: OnceLock::new(),
+        private: OnceLock::new(),
         options,
         router: core.router.clone(),
         access,

@@ -12,6 +12,7 @@ pub mod frontends;
 mod heap;
 mod memory;
 mod owner_restarts;
+mod private;
 mod scrape_files;
 mod secret;
 mod sockets;
@@ -41,6 +42,7 @@ pub(crate) use self::files::Installed;
 use self::files::{Files, Reloaded};
 pub(crate) use self::frontends::Frontends;
 use self::owner_restarts::OwnerRestarts;
+pub use self::private::spawn_accounting;
 pub use self::secret::{Secret, SecretError};
 pub use self::sockets::BindError;
 use self::sockets::Sockets;
@@ -52,6 +54,7 @@ use crate::frontend::http::SharedCertificate;
 use crate::net::inherited::{self, InheritedSockets};
 use crate::partition::snapshot::{self, DataDir, Snapshots};
 use crate::partition::{OwnerThread, StartOwner};
+use crate::private::Private;
 use crate::router::Router;
 use crate::tables::Tables;
 use crate::workers::Workers;
@@ -71,6 +74,8 @@ pub struct Node {
     cluster: Option<Cluster>,
     admin: Option<admin::Server>,
     background: Workers,
+    /// Separate from `background`, because requests need them until the frontends have drained.
+    accounting: Workers,
 }
 
 impl Node {
@@ -104,6 +109,9 @@ impl Node {
 
         let frontends = Frontends::new(&settings, &core, &files.secret, files.lists, files.tls.clone())?;
         let tables = retry.attempt(async || open_tables(&settings, &frontends, &core)).await?;
+        let private = retry.attempt(async || private::open(&settings, &core, &frontends, &tables, key).await).await?;
+        let accounting = core.workers.group();
+        private.iter().for_each(|private| spawn_accounting(&accounting, &private.accounting));
         tracing::debug!(event = "frontends_built", tls = files.tls.is_some(), "frontends built");
 
         let (mut threads, restarts) = (Threads::start(sockets, &core.workers)?, OwnerRestarts::default());
@@ -117,7 +125,7 @@ impl Node {
         let cluster = match (identity, core.routes.clone()) {
             (Some(identity), Some(routes)) => {
                 let parts = ClusterParts::new(&settings, identity, files.keys, routes, &core);
-                Some(join_cluster(&settings, &core, parts, &restarts, &tables).await?)
+                Some(join_cluster(&settings, &core, parts, &restarts, &tables, private.as_deref()).await?)
             }
             _ => None,
         };
@@ -158,7 +166,7 @@ impl Node {
             admin_listener.map(|listener| admin::Server::start(listener, context.clone(), tokens)).transpose()?;
         tracing::debug!(event = "admin_started", addr = ?context.addrs.admin, "admin server started");
 
-        Ok(Self { context, frontends, supervisor, snapshots, threads, cluster, admin, background })
+        Ok(Self { context, frontends, supervisor, snapshots, threads, cluster, admin, background, accounting })
     }
 
     pub fn addrs(&self) -> &Addrs {
@@ -224,6 +232,10 @@ impl Node {
         self.background.stop().await;
         self.threads.stop_frontends().await;
         tracing::debug!(event = "frontends_stopped", "frontends stopped");
+        if let Some(private) = self.context.http.private.get() {
+            private.accounting.flush().await;
+        }
+        self.accounting.stop().await;
 
         if let Some(cluster) = self.cluster {
             cluster.flush().await;
@@ -265,6 +277,9 @@ async fn bind_sockets(
         if let Some(path) = &announce.http_socket {
             sockets.bind_unix(path)?;
         }
+        if let Some(addr) = settings.private.mtls_listen {
+            sockets.bind_mtls(addr)?;
+        }
         let admin_listener = settings.admin.listen.map(sockets::bind_admin).transpose()?;
         if let Some(identity) = identity {
             sockets::check_cluster(identity.gossip, identity.link)?;
@@ -295,7 +310,8 @@ async fn start_owners(
 }
 
 fn open_tables(settings: &Settings, frontends: &Frontends, core: &Core) -> Result<Tables, StartError> {
-    Ok(Tables::open(settings.node.data_dir.as_deref(), &frontends.http.access, &core.common.clock, rand::random())?)
+    let (dir, access) = (settings.node.data_dir.as_deref(), &frontends.http.access);
+    Ok(Tables::open(dir, access, &core.common.clock, rand::random(), settings.private.enabled)?)
 }
 
 async fn join_cluster(
@@ -304,11 +320,17 @@ async fn join_cluster(
     parts: ClusterParts,
     restarts: &OwnerRestarts,
     tables: &Tables,
+    private: Option<&Private>,
 ) -> Result<Cluster, StartError> {
     let cluster = Cluster::start(settings, core, parts).await?;
     restarts.set_manager(cluster.manager().clone());
-    cluster.attach_tables(tables, settings, &core.common.announce_metrics);
+    let metadata = cluster.attach_tables(tables, settings, &core.common.announce_metrics);
+    private.inspect(|private| cluster.attach_accounting(private.accounting.clone()));
     cluster.wait_until_joined().await?;
+    if let Some(private) = private {
+        // Passkeys may have been added or revoked while this node was down.
+        cluster.wait_for_tables(private.metadata.get_or_init(|| metadata)).await;
+    }
     tracing::debug!(event = "cluster_built", "cluster components started");
     Ok(cluster)
 }

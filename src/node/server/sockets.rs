@@ -60,7 +60,7 @@ impl ThreadSockets {
     fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         let http = self.http.iter().filter_map(|listener| match listener {
             HttpListener::Tcp(listener) => Some(listener.as_fd()),
-            HttpListener::Unix(_) => None,
+            HttpListener::Unix(_) | HttpListener::Mutual(_) => None,
         });
         self.udp.iter().chain(&self.proxied).map(AsFd::as_fd).chain(http)
     }
@@ -156,6 +156,22 @@ impl Sockets {
             thread.http.push(HttpListener::Unix(listener.try_clone().map_err(failed)?));
         }
         Ok(())
+    }
+
+    /// Binds the listener that requires client certificates, and shares it between all threads.
+    ///
+    /// # Errors
+    /// If the socket cannot be bound or duplicated.
+    pub(crate) fn bind_mtls(&mut self, addr: SocketAddr) -> Result<(), BindError> {
+        let mut bind = || {
+            let listener = bind::tcp(addr, false)?;
+            self.addrs.mtls = Some(listener.local_addr()?);
+            for thread in &mut self.per_thread {
+                thread.http.push(HttpListener::Mutual(listener.try_clone()?));
+            }
+            Ok(())
+        };
+        bind().map_err(|error| failed("TCP", addr, "private.mtls_listen", error))
     }
 
     /// Pairs each bindable address with its actual local address. If `optional`, an unavailable address family is an

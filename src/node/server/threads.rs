@@ -138,10 +138,8 @@ impl Threads {
                 });
             }
             for (index, socket) in thread.proxied.drain(..).enumerate() {
-                let (context, announce_metrics, pauses) =
-                    (udp.clone(), http.announce_metrics.clone(), thread.pauses.clone());
-                let frontend =
-                    Arc::new(ProxiedFrontend { context, proxies: proxies.to_vec(), announce_metrics, pauses });
+                let (context, pauses) = (udp.clone(), thread.pauses.clone());
+                let frontend = Arc::new(ProxiedFrontend { context, proxies: proxies.to_vec(), pauses });
                 let socket = Arc::new(tokio::net::UdpSocket::from_std(socket)?);
                 let name = format!("serve-{number}/udp-proxy-{index}");
                 self.udp_frontends.spawn(&name, (frontend, socket), |(frontend, socket)| frontend.run(socket));

@@ -2,6 +2,7 @@
 
 pub mod acl;
 mod certificate;
+pub mod directory;
 mod emergency;
 mod plans;
 #[cfg(test)]
@@ -14,6 +15,7 @@ use tidings_common::clock::Clock;
 
 use self::acl::Acls;
 pub use self::certificate::CertificateSchema;
+use self::directory::Directory;
 pub(crate) use self::emergency::{EmergencyStatus, EmergencyTable, MAX_EMERGENCY};
 pub(crate) use self::plans::{PlanError, PlanTable};
 use crate::access::Access;
@@ -26,6 +28,8 @@ pub struct Tables {
     pub emergency: EmergencyTable,
     pub certificate: Arc<Table<CertificateSchema>>,
     pub plans: PlanTable,
+    /// `None` in public mode.
+    pub directory: Option<Directory>,
 }
 
 impl Tables {
@@ -38,6 +42,7 @@ impl Tables {
         access: &Arc<Access>,
         clock: &Arc<dyn Clock>,
         writer: u64,
+        is_private: bool,
     ) -> Result<Self, MetadataError> {
         let mut metadata = Metadata::new(dir, clock.clone(), writer);
         Ok(Self {
@@ -45,6 +50,7 @@ impl Tables {
             emergency: EmergencyTable::open(&mut metadata, access.clone(), clock.clone())?,
             certificate: metadata.open_table(|_| {})?,
             plans: PlanTable::open(&mut metadata, clock.clone())?,
+            directory: is_private.then(|| Directory::open(&mut metadata)).transpose()?,
             metadata: Arc::new(metadata),
         })
     }

@@ -16,7 +16,7 @@ use crate::metadata::tests::{START, WallClock, audit};
 fn open(dir: Option<&Path>, clock: Arc<dyn Clock>) -> (Tables, Arc<Access>) {
     let settings = Settings::default();
     let access = Arc::new(Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings))));
-    (Tables::open(dir, &access, &clock, rand::random()).unwrap(), access)
+    (Tables::open(dir, &access, &clock, rand::random(), false).unwrap(), access)
 }
 
 #[test]

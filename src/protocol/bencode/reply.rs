@@ -27,6 +27,8 @@ pub struct AnnounceReply<'a> {
     pub ipv4_peers: &'a [u8],
     /// Peers as one string (BEP 23, BEP 7) instead of a list of dictionaries.
     pub compact: bool,
+    /// A value for the client to send back as `trackerid` (BEP 3).
+    pub tracker_id: Option<&'a str>,
     /// A non-fatal `warning message` for the user.
     pub warning: Option<&'a str>,
     /// The reply may be out of date, which is marked by the key `tracker stale`.
@@ -69,6 +71,10 @@ pub fn write_announce(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
             write_bytes(out, &reply.peers.compact);
         }
         (false, _) => write_peer_dictionaries(out, reply),
+    }
+    if let Some(id) = reply.tracker_id {
+        out.extend_from_slice(b"10:tracker id");
+        write_bytes(out, id.as_bytes());
     }
     if reply.stale {
         out.extend_from_slice(b"13:tracker stalei1e");
@@ -176,6 +182,7 @@ mod tests {
         let mut out = Vec::new();
         let (external_ip, warning) = (None, None);
         let reply = AnnounceReply {
+            tracker_id: None,
             counts: COUNTS,
             interval: 1800,
             min_interval: 900,
@@ -233,6 +240,7 @@ mod tests {
             write_announce(
                 &mut out,
                 &AnnounceReply {
+                    tracker_id: None,
                     counts: COUNTS,
                     interval: 1,
                     min_interval: 1,
@@ -314,6 +322,7 @@ mod tests {
             let reply = AnnounceReply {
                 ipv4_peers: &[],
                 counts, interval, min_interval: interval, external_ip: ip, peers: &list, compact,
+                tracker_id: warning.as_deref(),
                 warning: warning.as_deref(),
                 stale: false,
             };

@@ -1,5 +1,6 @@
 //! Deterministic cluster simulation on virtual time.
 
+pub mod accounting;
 pub mod chaos;
 mod clients;
 mod dump;
@@ -50,6 +51,7 @@ pub struct World {
     wan: Wan,
     pub oracle: Mutex<Oracle>,
     pub faults: Mutex<FaultLog>,
+    ledgers: Mutex<accounting::Ledgers>,
     nonce: AtomicU64,
     /// Number of evaluations of each invariant, to detect vacuous passes.
     checks: Mutex<BTreeMap<&'static str, u64>>,
@@ -120,6 +122,7 @@ impl World {
             nodes: Mutex::new(nodes),
             oracle: Mutex::default(),
             faults: Mutex::default(),
+            ledgers: accounting::Ledgers::new(),
             nonce: AtomicU64::new(0),
             checks: Mutex::default(),
         })

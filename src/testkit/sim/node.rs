@@ -29,7 +29,7 @@ use super::invariants::availability;
 use super::net::{self, SimNet};
 use super::plan::{self, TTL};
 use super::tickets::{self, Payload, TicketTransport};
-use super::{Running, SimClock, World, gossip};
+use super::{Running, SimClock, World, accounting, gossip};
 
 const OWNERS: usize = 2;
 /// Maximum requests in flight per owner.
@@ -142,6 +142,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
         sealed: None,
     };
     let cluster = Cluster::start(&settings, &core, parts).await?;
+    let _accounting = world.plan.accounting.then(|| accounting::start(&world, node, &core, &cluster, seed));
     let (commands, mut received) = mpsc::unbounded_channel();
     {
         let mut nodes = world.nodes.lock();

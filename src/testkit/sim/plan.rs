@@ -83,6 +83,8 @@ pub struct Plan {
     pub seed: u64,
     pub profile: Profile,
     pub chitchat: bool,
+    /// Whether the nodes also run accounting, with clients of its own.
+    pub accounting: bool,
     /// Protocol version range that nodes switch to when they restart.
     pub upgrade: Option<[u16; 2]>,
     pub regions: usize,
@@ -155,6 +157,7 @@ impl Plan {
             seed,
             profile,
             chitchat: false,
+            accounting: false,
             upgrade: None,
             regions,
             nodes,

@@ -40,12 +40,16 @@ async fn responses_match_openapi_document() {
 
     for path in described {
         let target = path.replace("{info_hash}", &HASH.to_string()).replace("{id}", &trace);
-        if path.starts_with("/api/v1/acl") || path == "/api/v1/plans" {
+        let has_get = document["paths"][path].get("get").is_some();
+        if path.starts_with("/api/v1/acl")
+            || path == "/api/v1/plans"
+            || (path.starts_with("/api/v1/private") && has_get)
+        {
             // This node has no token. `acl.rs` covers authorized requests.
             assert_eq!(get(admin, &target).await.0, 403, "{path}");
         } else if path.ends_with("openapi.json") {
             assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
-        } else if document["paths"][path].get("get").is_some() {
+        } else if has_get {
             let (status, mut response) = get_json(admin, &target).await;
             assert_eq!(status, 200, "{path}: {response:#}");
             assert_eq!(violations(&document, path, &response), Vec::<String>::new(), "{path}: {response:#}");

@@ -46,7 +46,7 @@ fn counter(phases: &[(u64, u64)]) -> String {
 
 pub fn cases() -> Vec<Case> {
     let mut cases = objectives();
-    cases.extend([probes(), sites(), members(), replication(), load(), resources()].into_iter().flatten());
+    cases.extend([probes(), sites(), members(), replication(), load(), resources(), private()].into_iter().flatten());
     for case in &mut cases {
         // Every case has at least one node, as TidingsAllNodesDown would fire otherwise.
         if !case.series.iter().any(|(series, _)| series.starts_with("up{instance=\"us-1\"")) {
@@ -486,6 +486,35 @@ fn sites() -> Vec<Case> {
             20,
             33,
             &alert("TidingsEdgeAgentDown", "a"),
+        ),
+    ]
+}
+
+fn private() -> Vec<Case> {
+    let (rising, node) = (counter(&[(0, 20), (5, 40), (0, 60)]), "{instance=\"eu-1\"}");
+    let announces = |outcome| format!("tidings_accounting_announces_total{{instance=\"eu-1\",outcome=\"{outcome}\"}}");
+    let members = "tidings_cluster_members{instance=\"eu-1\",state=\"up\"}";
+    let failing = format!("page TidingsAccountingFailing{node}");
+    vec![
+        Case::new("the journal's disk is full")
+            .with(&format!("tidings_accounting_storage_errors_total{node}"), &rising)
+            .fires(9, 15, 40, &failing),
+        Case::new("announces are not recorded").with(&announces("unrecorded"), &rising).fires(9, 15, 40, &failing),
+        Case::new("no replica stores announces").with(&announces("local"), &rising).with(members, "2x120").fires(
+            15,
+            25,
+            40,
+            &format!("ticket TidingsAccountingDegraded{node}"),
+        ),
+        Case::new("a single node needs no replica")
+            .with(&announces("local"), &rising)
+            .with(members, "1x120")
+            .at(25, &[]),
+        Case::new("no node writes to the site").with(&format!("tidings_unit3d_writer{node}"), "1x20 0x40 1x20").fires(
+            12,
+            20,
+            35,
+            "ticket TidingsSiteWritesFailing",
         ),
     ]
 }

@@ -7,6 +7,7 @@ mod client;
 mod floating;
 mod namespace;
 mod paths;
+mod private;
 mod process;
 mod seedbox;
 mod tracker;

@@ -6,6 +6,7 @@
 mod cluster;
 mod edge;
 mod node;
+mod private;
 mod probes;
 
 pub(super) use probes::drained;
@@ -25,5 +26,6 @@ pub(crate) fn alerts(settings: &Settings) -> Vec<Alert> {
     alerts.extend(edge::alerts());
     alerts.extend(cluster::alerts());
     alerts.extend(node::alerts(settings));
+    alerts.extend(private::alerts());
     alerts
 }

@@ -1,10 +1,12 @@
 //! Errors of the handlers that read and change cluster metadata.
 
 use axum::http::StatusCode;
-use tidings_api::{InvalidNote, MAX_ACL_PAGE, UnknownAcl};
+use tidings_accounting::StorageError;
+use tidings_api::{InvalidNote, MAX_ACL_PAGE, MAX_PRIVATE_BATCH, UnknownAcl};
 
 use crate::frontend::http::ShareError;
 use crate::metadata::MetadataError;
+use crate::private::ManageError;
 use crate::tables::PlanError;
 use crate::tables::acl::AclError;
 
@@ -31,14 +33,42 @@ pub(crate) enum ApiError {
     Plan(#[from] PlanError),
     #[error(transparent)]
     Metadata(#[from] MetadataError),
+    #[error(
+        "invalid query: expected after=NEXT from the previous page, or limit=N with N from 1 to {MAX_PRIVATE_BATCH}"
+    )]
+    Page,
+    #[error(
+        "invalid request body at line {0}, column {1}: expected the fields of UsersRequest in /api/v1/openapi.json"
+    )]
+    Users(usize, usize),
+    #[error("invalid token ID: expected the token's jti claim, not the token itself")]
+    TokenId,
+    #[error("this node is still fetching announces from the others, so its totals are incomplete")]
+    CatchingUp,
+    #[error(transparent)]
+    Manage(#[from] ManageError),
+    #[error(transparent)]
+    Accounting(#[from] StorageError),
 }
 
 impl ApiError {
     pub(super) fn status(&self) -> StatusCode {
         match self {
-            Self::UnknownAcl(_) => StatusCode::NOT_FOUND,
+            Self::UnknownAcl(_) | Self::Manage(ManageError::UnknownUser | ManageError::UnknownTorrent) => {
+                StatusCode::NOT_FOUND
+            }
+            Self::Manage(
+                ManageError::IdTaken(_)
+                | ManageError::NameTaken(_)
+                | ManageError::PasskeyTaken(_)
+                | ManageError::ManagedBySite,
+            ) => StatusCode::CONFLICT,
+            Self::CatchingUp | Self::Accounting(_) | Self::Manage(ManageError::Signing(_)) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             Self::Plan(PlanError::QuotaExceeded) => StatusCode::CONFLICT,
             Self::Metadata(error)
+            | Self::Manage(ManageError::Metadata(error))
             | Self::Acl(AclError::Metadata(error))
             | Self::Certificate(ShareError::Metadata(error))
             | Self::Plan(PlanError::Metadata(error)) => match error {

@@ -13,6 +13,7 @@ pub(super) mod nodes;
 mod openapi;
 pub(super) mod partitions;
 mod plans;
+pub(super) mod private;
 mod site;
 pub(super) mod summary;
 pub(super) mod swarm;
@@ -58,6 +59,18 @@ openapi::routes!(
     partitions::list_partitions,
     plans::list_plans,
     plans::publish_plan,
+    private::list_users,
+    private::save_users,
+    private::get_user,
+    private::delete_user,
+    private::list_accounts,
+    private::list_torrents,
+    private::save_torrents,
+    private::delete_torrent,
+    private::get_token_key,
+    private::rotate_token_key,
+    private::issue_token,
+    private::revoke,
     site::report_site,
     swarm::get_swarm,
     swarms::list_swarms,

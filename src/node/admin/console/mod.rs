@@ -13,5 +13,6 @@ mod region_map;
 mod routes;
 mod swarms;
 mod traces;
+mod users;
 
 pub(super) use routes::router;

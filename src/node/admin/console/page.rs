@@ -1,6 +1,7 @@
 //! Layout and navigation shared by all console pages.
 
 use maud::{DOCTYPE, Markup, html};
+use tidings_common::config::Settings;
 
 /// A page of the console.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -9,13 +10,15 @@ pub(super) enum View {
     Partitions,
     Network,
     Swarms,
+    /// Only in private mode.
+    Users,
     Events,
     Traces,
 }
 
 impl View {
-    pub(super) const ALL: [Self; 6] =
-        [Self::Overview, Self::Partitions, Self::Network, Self::Swarms, Self::Events, Self::Traces];
+    pub(super) const ALL: [Self; 7] =
+        [Self::Overview, Self::Partitions, Self::Network, Self::Swarms, Self::Users, Self::Events, Self::Traces];
 
     /// The last segment of the page's path.
     pub(super) const fn name(self) -> &'static str {
@@ -24,6 +27,7 @@ impl View {
             Self::Partitions => "partitions",
             Self::Network => "network",
             Self::Swarms => "swarms",
+            Self::Users => "users",
             Self::Events => "events",
             Self::Traces => "traces",
         }
@@ -35,6 +39,7 @@ impl View {
             Self::Partitions => "Partitions",
             Self::Network => "Network",
             Self::Swarms => "Swarms",
+            Self::Users => "Users",
             Self::Events => "Events",
             Self::Traces => "Traces",
         }
@@ -42,7 +47,9 @@ impl View {
 }
 
 /// Renders a full page. `live` is the path of the event stream that updates its content, if any.
-pub(super) fn page(node: &str, view: View, live: Option<&str>, content: &Markup) -> Markup {
+pub(super) fn page(settings: &Settings, view: View, live: Option<&str>, content: &Markup) -> Markup {
+    let node = &settings.node.id;
+    let views = View::ALL.into_iter().filter(|view| *view != View::Users || settings.private.enabled);
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -59,7 +66,7 @@ pub(super) fn page(node: &str, view: View, live: Option<&str>, content: &Markup)
                 header {
                     p { strong { "Tidings" } " at " (node) }
                     nav aria-label="Views" {
-                        @for other in View::ALL {
+                        @for other in views {
                             a href={ "/console/" (other.name()) } aria-current=[(other == view).then_some("page")] {
                                 (other.title())
                             }

@@ -13,13 +13,13 @@ use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use futures_util::stream::{self, Stream};
-use maud::Markup;
+use maud::{Markup, html};
 use serde::Deserialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
 use super::page::{View, page};
-use super::{events, network, overview, partitions, swarms, traces};
+use super::{events, network, overview, partitions, swarms, traces, users};
 use crate::admin::api;
 use crate::admin::response::{text, uncached};
 use crate::admin::state::AdminState;
@@ -51,9 +51,10 @@ pub(in crate::admin) fn router(state: Arc<AdminState>) -> Router<Arc<AdminState>
         .route("/console/console.js", asset("text/javascript; charset=utf-8", include_str!("console.js")))
         .route("/console/icon.svg", asset("image/svg+xml", include_str!("icon.svg")))
         .route("/console/swarms", get(swarms))
+        .route("/console/users", get(users))
         .route("/console/traces/{id}", get(trace));
-    // The swarms page is not live, because an update would reset its form.
-    for view in View::ALL.into_iter().filter(|view| *view != View::Swarms) {
+    // These pages are not live, because an update would reset their forms.
+    for view in View::ALL.into_iter().filter(|view| !matches!(view, View::Swarms | View::Users)) {
         let shown = move |State(console): State<Arc<Console>>, RawQuery(query)| async move {
             console.page(view, &query.unwrap_or_default()).await
         };
@@ -74,7 +75,7 @@ impl Console {
     }
 
     fn html(&self, view: View, live: Option<&str>, content: &Markup) -> Response {
-        let page = page(&self.state.context.settings.node.id, view, live, content);
+        let page = page(&self.state.context.settings, view, live, content);
         with_security_headers("text/html; charset=utf-8", page.into_string())
     }
 
@@ -94,6 +95,7 @@ impl Console {
             View::Network => network::content(&*state.nodes().await),
             View::Events => events::content(&*state.events().await, query),
             View::Swarms => swarms::content("", None, Some(&*state.swarms().await)),
+            View::Users => html! { h1 { "Users" } p { "Private mode is off." } },
             View::Traces => {
                 let found = state.traces(query).await;
                 traces::list(query, found.as_deref().map_err(ToString::to_string))
@@ -121,6 +123,17 @@ async fn swarms(State(console): State<Arc<Console>>, query: Result<Query<SwarmQu
     }
     let found = api::swarm::find(&console.state.context, &hash).await.map_err(|error| error.to_string());
     console.html(View::Swarms, None, &swarms::content(&hash, Some(&found), None))
+}
+
+async fn users(
+    State(console): State<Arc<Console>>,
+    query: Result<Query<users::UserQuery>, QueryRejection>,
+) -> Response {
+    let content = match console.state.context.http.private.get() {
+        Some(private) => users::content(private, &query.map(|Query(query)| query).unwrap_or_default()).await,
+        None => console.content(View::Users, "").await,
+    };
+    console.html(View::Users, None, &content)
 }
 
 /// Streams a view's content as server-sent events.

@@ -1,6 +1,7 @@
 //! `/metrics`: collects the counters of all components without waiting on any, so a stuck owner cannot block a scrape.
 
 mod cluster;
+mod private;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -50,6 +51,9 @@ pub(super) fn gather(context: &Context, format: Format) -> Exposition {
     }
     if let Some(view) = &context.cluster {
         cluster::gather(&mut out, context, view);
+    }
+    if let Some(private) = context.http.private.get() {
+        private::gather(&mut out, private);
     }
     if let Some((counts, limit)) = context.udp.traces.counts() {
         let outcomes = [("exported", &counts.exported), ("queue_full", &counts.queue_full), ("failed", &counts.failed)];

@@ -27,6 +27,7 @@ use super::proxy_protocol::read_client;
 use super::request_line::RepairedStream;
 use super::service::Session;
 use crate::access::{Admission, ClientRequest, Operation};
+use crate::private::ClientCertificate;
 
 /// Size of the first read, which detects the protocol. A whole announce fits.
 const FIRST_READ_BYTES: usize = 1024;
@@ -45,6 +46,8 @@ pub(super) struct Protocols {
     /// Detects the HTTP version. Used only for connections that may be HTTP/2.
     auto_detect: auto::Builder<TokioExecutor>,
     tls: Option<TlsAcceptor>,
+    /// Plain connections are closed, and TLS requires a client certificate.
+    is_mutual: bool,
 }
 
 /// Creates a large future on the heap, without enlarging the caller's stack frame.
@@ -54,7 +57,7 @@ fn boxed<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
 }
 
 impl Protocols {
-    pub(super) fn new(context: Arc<HttpContext>, pauses: Arc<Pauses>) -> Self {
+    pub(super) fn new(context: Arc<HttpContext>, pauses: Arc<Pauses>, is_mutual: bool) -> Self {
         let head = context.options.max_header_bytes;
         // hyper requires a buffer of at least 8 KiB; `max_header_size` still enforces a smaller limit.
         let buffer = head.max(8192);
@@ -76,8 +79,8 @@ impl Protocols {
             .initial_stream_window_size(16 * 1024)
             .initial_connection_window_size(64 * 1024)
             .keep_alive_interval(None);
-        let tls = context.tls.as_ref().map(|tls| TlsAcceptor::from(tls.config()));
-        Self { context, pauses, http1, auto_detect, tls }
+        let tls = context.tls.as_ref().and_then(|tls| if is_mutual { tls.mutual_config() } else { Some(tls.config()) });
+        Self { context, pauses, http1, auto_detect, tls: tls.map(TlsAcceptor::from), is_mutual }
     }
 
     /// Serves `stream` until it closes, times out or the node stops. `remote` is `None` on a Unix socket.
@@ -125,6 +128,7 @@ impl Protocols {
         let stream = Paced::new(stream);
         match (first, &self.tls) {
             (TLS_HANDSHAKE, Some(tls)) => boxed(move || self.tls(tls, stream, deadline, session, shutdown)).await,
+            _ if self.is_mutual => _ = self.context.metrics.connections_malformed.fetch_add(1, Relaxed),
             (HTTP_2_PREFACE, _) => boxed(move || self.auto_detect(stream, session, shutdown)).await,
             _ => self.http1(stream, session, shutdown).await,
         }
@@ -140,7 +144,14 @@ impl Protocols {
     ) where
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
-        match timeout_at(deadline, tls.accept(stream)).await {
+        let accepted = timeout_at(deadline, tls.accept(stream)).await;
+        if let Ok(Ok(stream)) = &accepted
+            && let Some([leaf, ..]) = stream.get_ref().1.peer_certificates()
+            && let Some(certificate) = ClientCertificate::parse(leaf)
+        {
+            session.certificate.get_or_init(|| certificate);
+        }
+        match accepted {
             Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
                 self.auto_detect(stream, session, shutdown).await;
             }

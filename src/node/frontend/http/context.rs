@@ -18,6 +18,7 @@ use super::tls::Tls;
 use crate::access::Access;
 use crate::frontend::external::ExternalAddrs;
 use crate::partition::AnnounceMetrics;
+use crate::private::Private;
 use crate::router::{self, FullScrapeError, Router};
 
 /// A running full scrape: batches of swarms, in the order of their info hashes.
@@ -106,6 +107,8 @@ pub struct HttpContext {
     pub full_scrape: Option<Box<FullScrape>>,
     /// If set, `/stats` and `/stats.json` are public. Set late, because the pages depend on the rest of the node.
     pub statistics: OnceLock<Box<StatisticsSource>>,
+    /// Set before the first request in private mode.
+    pub private: OnceLock<Arc<Private>>,
     /// Random source for jitter and sampling; uniform over all of `u32`.
     pub random: fn() -> u32,
     pub traces: Traces,

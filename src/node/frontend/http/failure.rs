@@ -5,6 +5,7 @@ use tidings_protocol::query::QueryError;
 use super::forwarded::ProxyHeaderError;
 use super::metrics::HttpOutcome;
 use crate::access::Rejection;
+use crate::private::Denial;
 use crate::router::{self, FullScrapeError};
 
 /// An error whose message is sent to the client as `failure reason`.
@@ -20,6 +21,8 @@ pub(super) enum Failure {
     FullScrape(#[from] FullScrapeError),
     #[error(transparent)]
     Rejected(#[from] Rejection),
+    #[error(transparent)]
+    Denied(#[from] Denial),
     #[error("full scrape is disabled; scrape single torrents instead")]
     FullScrapeDisabled,
     #[error("wrong announce URL: its path is /announce")]
@@ -35,12 +38,16 @@ impl Failure {
             Self::FullScrapeDisabled => HttpOutcome::Denied,
             // Clients can trigger this at will, so it must not count against availability.
             Self::FullScrape(FullScrapeError::Busy) => HttpOutcome::Limited,
-            Self::Rejected(rejection) => match rejection {
+            Self::Denied(Denial::Parameter(_)) => HttpOutcome::Invalid,
+            Self::Denied(Denial::TooManyGuesses) => HttpOutcome::Limited,
+            Self::Denied(Denial::Loading | Denial::Unavailable(_) | Denial::Unrecorded(_)) => HttpOutcome::Unavailable,
+            Self::Rejected(rejection) | Self::Denied(Denial::Rejected(rejection)) => match rejection {
                 Rejection::BlockedNetwork => HttpOutcome::Blocked,
                 Rejection::ClientRateLimit | Rejection::TorrentRateLimit => HttpOutcome::Limited,
                 Rejection::EmergencyRateLimit => HttpOutcome::Unavailable,
                 Rejection::BlockedClient | Rejection::DeniedTorrent => HttpOutcome::Denied,
             },
+            Self::Denied(_) => HttpOutcome::Denied,
         }
     }
 }

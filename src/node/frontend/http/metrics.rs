@@ -36,7 +36,7 @@ pub enum HttpOutcome {
     Ok,
     /// Malformed query, unknown path or unsupported method.
     Invalid,
-    /// Rejected by the torrent or client list, or a full scrape while that is disabled.
+    /// Rejected by the torrent or client list or by private mode, or a full scrape while that is disabled.
     Denied,
     /// The client's network is blocked.
     Blocked,

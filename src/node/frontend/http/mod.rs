@@ -15,6 +15,7 @@ mod proxy_protocol;
 mod request_line;
 mod service;
 mod shared_certificate;
+mod site;
 mod stream;
 mod tls;
 
@@ -55,6 +56,8 @@ pub enum HttpListener {
     Tcp(TcpListener),
     /// For local proxies, which must supply the client address per request or per connection.
     Unix(UnixListener),
+    /// Accepts only TLS with a client certificate.
+    Mutual(TcpListener),
 }
 
 impl HttpListener {
@@ -63,7 +66,7 @@ impl HttpListener {
     /// # Errors
     /// Fails if the listener cannot be made non-blocking.
     pub(crate) fn close_pending(&self) -> io::Result<usize> {
-        // Unix sockets are never inherited.
+        // Other listeners are never inherited.
         let Self::Tcp(listener) = self else { return Ok(0) };
         listener.set_nonblocking(true)?;
         // Linux queues one more than the backlog.
@@ -82,11 +85,14 @@ pub async fn serve(
     pauses: Arc<Pauses>,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
+    let protocols = Protocols::new(context.clone(), pauses, matches!(listener, HttpListener::Mutual(_)));
     match listener {
-        HttpListener::Tcp(listener) => accept_loop(DeferredListener::new(listener)?, context, pauses, shutdown).await,
+        HttpListener::Tcp(listener) | HttpListener::Mutual(listener) => {
+            accept_loop(DeferredListener::new(listener)?, context, protocols, shutdown).await;
+        }
         HttpListener::Unix(listener) => {
             listener.set_nonblocking(true)?;
-            accept_loop(tokio::net::UnixListener::from_std(listener)?, context, pauses, shutdown).await;
+            accept_loop(tokio::net::UnixListener::from_std(listener)?, context, protocols, shutdown).await;
         }
     }
     Ok(())
@@ -95,12 +101,12 @@ pub async fn serve(
 async fn accept_loop(
     listener: impl Listener,
     context: Arc<HttpContext>,
-    pauses: Arc<Pauses>,
+    protocols: Protocols,
     shutdown: CancellationToken,
 ) {
     // Every poll of a connection locks its token, so threads must not share one.
     let shutdown = shutdown.child_token();
-    let protocols = Arc::new(Protocols::new(context.clone(), pauses));
+    let protocols = Arc::new(protocols);
     let (mut connections, mut batch) = (JoinSet::new(), 0);
     loop {
         let (stream, remote) = tokio::select! {

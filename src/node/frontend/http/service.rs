@@ -2,22 +2,23 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join;
 use hyper::body::{Body, Incoming};
-use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT};
-use hyper::{Method, Request, Response, StatusCode, Version};
+use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue, USER_AGENT};
+use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use tidings_common::clock::Pauses;
 use tidings_common::telemetry::trace::names::span;
 use tidings_common::telemetry::trace::{ErrorType, Parent, RequestTrace, TRACEPARENT, Transport};
 use tidings_protocol::answered_by::{NODE_HEADER, PROBE_HEADER, REGION_HEADER};
 use tidings_protocol::bencode::{self, RetryIn};
+use tidings_protocol::private::{Endpoint, Transfer, split_path};
 use tidings_protocol::query::{AnnounceQuery, ScrapeQuery};
-use tidings_protocol::{Announce, Event, Family, PeerAddr, health_check};
+use tidings_protocol::{Announce, AnnounceReply, Event, Family, PeerAddr, health_check};
 use tidings_swarm::SAMPLED;
 
 use super::activity::Activity;
@@ -26,9 +27,11 @@ use super::context::HttpContext;
 use super::failure::Failure;
 use super::forwarded::ProxyHeaderError;
 use super::metrics::{HttpAction, HttpOutcome};
+use super::site;
 use crate::access::{Admission, ClientRequest, Freshness, Operation, RawAnnounce};
 use crate::frontend::unbatched::UnbatchedAnnounce;
-use crate::router;
+use crate::private::{ClientCertificate, Credential, Private, PrivateAnnounce, Served};
+use crate::router::{self, Unavailable};
 
 /// Body of `GET /`.
 const WELCOME: &str = "This is a BitTorrent tracker. Its announce URL is /announce on this host.\n";
@@ -47,6 +50,8 @@ pub(super) struct Session {
     /// The client address comes from a header of each request.
     pub(super) behind_proxy: bool,
     pub(super) activity: Arc<Activity>,
+    /// Set by the handshake on the listener that requires one.
+    pub(super) certificate: OnceLock<ClientCertificate>,
     pauses: Arc<Pauses>,
 }
 
@@ -68,7 +73,7 @@ impl Session {
         let is_proxy = remote.is_none_or(|remote| context.options.proxies.is_proxy(remote));
         let behind_proxy = proxied_client.is_none() && is_proxy;
         let remote = proxied_client.or(remote).unwrap_or(Ipv4Addr::LOCALHOST.into()).to_canonical();
-        Self { context, remote, behind_proxy, activity, pauses }
+        Self { context, remote, behind_proxy, activity, certificate: OnceLock::new(), pauses }
     }
 
     pub(super) fn count(&self, action: HttpAction, outcome: HttpOutcome) {
@@ -83,7 +88,14 @@ impl Session {
         let action = match path.strip_suffix('/').unwrap_or(path) {
             "/announce" => HttpAction::Announce,
             "/scrape" => HttpAction::Scrape,
-            _ => HttpAction::Other,
+            _ => match self.context.private.get().map(|private| (private, split_path(path.as_bytes()))) {
+                Some((_, Some((Endpoint::Announce, _)))) => HttpAction::Announce,
+                Some((_, Some((Endpoint::Scrape, _)))) => HttpAction::Scrape,
+                Some((private, None)) if site::split(path).is_some() => {
+                    return Ok(Box::pin(self.site_request(private, request)).await);
+                }
+                _ => HttpAction::Other,
+            },
         };
         let mut response = match (request.method(), action) {
             // HEAD must have no side effects, so the announce is not applied.
@@ -98,7 +110,7 @@ impl Session {
                     self.count(action, HttpOutcome::Late);
                     return Err(Late);
                 }
-                let announced = self.announce(query, request.headers(), received).await;
+                let announced = self.announce(uri, request.headers(), received).await;
                 let stale = matches!(announced, Ok((_, true)));
                 let mut response = self.reply(action, announced.map(|(body, _)| ReplyBody::Full(body)));
                 if stale {
@@ -106,7 +118,7 @@ impl Session {
                 }
                 response
             }
-            (&Method::GET, HttpAction::Scrape) => self.reply(action, self.scrape(query, request.headers()).await),
+            (&Method::GET, HttpAction::Scrape) => self.reply(action, self.scrape(uri, request.headers()).await),
             (&Method::GET | &Method::HEAD, HttpAction::Other) => match (path, self.context.statistics.get()) {
                 ("/stats" | "/stats.json", Some(statistics)) => {
                     self.count(HttpAction::Other, HttpOutcome::Ok);
@@ -139,6 +151,26 @@ impl Session {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         Ok(response)
+    }
+
+    async fn site_request(&self, private: &Private, request: Request<Incoming>) -> Response<ReplyBody> {
+        // The site calls directly, even if its host is also a trusted proxy.
+        let client = self.client(request.headers()).unwrap_or(self.remote);
+        let must_close = !request.body().is_end_stream() && request.version() < Version::HTTP_2;
+        let (code, body) = site::handle(private, client, request).await;
+        self.count(HttpAction::Other, if code.is_success() { HttpOutcome::Ok } else { HttpOutcome::Invalid });
+        let kind = if body.starts_with('{') { "application/json" } else { "text/plain" };
+        let mut response = with_content_type(kind, ReplyBody::Full(body.into()));
+        *response.status_mut() = code;
+        if must_close {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        response
+    }
+
+    fn credential<'a>(&self, uri: &'a Uri) -> Credential<'a> {
+        let in_url = || Credential::in_url(uri.path().as_bytes(), uri.query().unwrap_or_default().as_bytes());
+        self.certificate.get().map_or_else(in_url, |certificate| Credential::Certificate(*certificate))
     }
 
     /// Counts the result and builds the response. Failures also use status 200, because many clients hide the failure
@@ -178,11 +210,11 @@ impl Session {
     }
 
     /// Returns the reply body and whether it is stale.
-    async fn announce(&self, query: &str, headers: &HeaderMap, received: Duration) -> Result<(Bytes, bool), Failure> {
-        let HttpContext { options, router, traces, announce_metrics, access, random, .. } = &*self.context;
-        let user_agent = headers.get(USER_AGENT).map(HeaderValue::as_bytes);
-        let raw = RawAnnounce::Http { query: query.as_bytes(), user_agent };
-        let query = AnnounceQuery::parse(query.as_bytes())?;
+    async fn announce(&self, uri: &Uri, headers: &HeaderMap, received: Duration) -> Result<(Bytes, bool), Failure> {
+        let HttpContext { options, announce_metrics, access, random, private, .. } = &*self.context;
+        let (text, user_agent) = (uri.query().unwrap_or_default(), headers.get(USER_AGENT).map(HeaderValue::as_bytes));
+        let raw = RawAnnounce::Http { query: text.as_bytes(), user_agent };
+        let query = AnnounceQuery::parse(text.as_bytes())?;
         let client = self.client(headers)?;
         if random().is_multiple_of(SAMPLED as u32) {
             access.stats().count(client, raw.peer_id().as_ref(), announce_metrics.clock().now());
@@ -196,8 +228,8 @@ impl Session {
             {
                 trace.fail(ErrorType::Forbidden);
             }
-        })?;
-        let external_ip = options.external.translate(admitted.ip());
+        });
+        let external_ip = options.external.translate(client);
         let announce = health_check::anonymize(Announce {
             info_hash: query.info_hash,
             peer: PeerAddr::new(external_ip, query.port),
@@ -211,7 +243,64 @@ impl Session {
                 },
             },
         });
-        let transport = Transport::Http;
+        let route = || self.route(announce, headers, client, received);
+        let served = match private.get().filter(|_| !health_check::is_reserved(&announce.info_hash)) {
+            None => {
+                admitted?;
+                Served::public(route().await?)
+            }
+            Some(private) => {
+                let host =
+                    uri.authority().map(|it| it.as_str().as_bytes()).or(headers.get(HOST).map(|it| it.as_bytes()));
+                let permit = private.authorize(&PrivateAnnounce {
+                    announce: &announce,
+                    ip: client,
+                    credential: self.credential(uri),
+                    transfer: Transfer::from_query(text.as_bytes()),
+                    url: [host.unwrap_or_default(), uri.path().as_bytes()],
+                    agent: Some(user_agent.unwrap_or_default()),
+                    rejection: admitted.err(),
+                })?;
+                Box::pin(permit.serve(route)).await?
+            }
+        };
+        let empty = || (AnnounceReply::empty(announce.peer.family()), Vec::new(), None);
+        let (reply, ipv4_peers, trace) = served.reply.unwrap_or_else(empty);
+
+        let mut out = Vec::new();
+        let stale = reply.stale;
+        // A warning means that the client has been kept out of the swarm, so it should ask again soon.
+        let freshness = Freshness::of(stale || served.warning.is_some(), &announce, &reply.peers.compact);
+        let interval = access.emergency().intervals(received).choose(freshness, random());
+        let reply = bencode::AnnounceReply {
+            counts: reply.counts,
+            interval,
+            // Clients wait for the longer of the two.
+            min_interval: options.min_interval.min(interval),
+            external_ip: Some(external_ip),
+            peers: &reply.peers,
+            ipv4_peers: &ipv4_peers,
+            compact: query.compact,
+            tracker_id: served.tracker_id.as_deref(),
+            warning: served.warning,
+            stale,
+        };
+        bencode::write_announce(&mut out, &reply);
+        if let Some(trace) = trace {
+            trace.finish_with(span::REPLY);
+        }
+        Ok((out.into(), stale))
+    }
+
+    /// Sends an announce to its swarm. Returns the reply, further IPv4 peers for an IPv6 client, and the open trace.
+    async fn route(
+        &self,
+        announce: Announce,
+        headers: &HeaderMap,
+        client: IpAddr,
+        received: Duration,
+    ) -> Result<(AnnounceReply, Vec<u8>, Option<Box<RequestTrace>>), Unavailable> {
+        let (HttpContext { router, traces, announce_metrics, .. }, transport) = (&*self.context, Transport::Http);
         let request = UnbatchedAnnounce { router, traces, announce_metrics, transport, client, received, announce };
         let routed = request.route(self.sample_trace(headers, client, received));
         // aria2 1.37, Transmission 3 and rtorrent 0.9 announce only over IPv6 if they can, but connect to IPv4 peers.
@@ -223,28 +312,7 @@ impl Session {
         if !ipv4_peers.is_empty() {
             share_num_want(announce.num_want.into(), &mut ipv4_peers, &mut reply.peers.compact);
         }
-
-        let mut out = Vec::new();
-        let stale = reply.stale;
-        let freshness = Freshness::of(stale, &announce, &reply.peers.compact);
-        let interval = access.emergency().intervals(received).choose(freshness, random());
-        let reply = bencode::AnnounceReply {
-            counts: reply.counts,
-            interval,
-            // Clients wait for the longer of the two.
-            min_interval: options.min_interval.min(interval),
-            external_ip: Some(external_ip),
-            peers: &reply.peers,
-            ipv4_peers: &ipv4_peers,
-            compact: query.compact,
-            warning: None,
-            stale,
-        };
-        bencode::write_announce(&mut out, &reply);
-        if let Some(trace) = trace {
-            trace.finish_with(span::REPLY);
-        }
-        Ok((out.into(), stale))
+        Ok((reply, ipv4_peers, trace))
     }
 
     /// Starts a trace if the announce is sampled, or carries the trace context of a trusted probe.
@@ -255,7 +323,8 @@ impl Session {
         traces.start_announce(traces.sample(), parent, received, Transport::Http, client)
     }
 
-    async fn scrape(&self, query: &str, headers: &HeaderMap) -> Result<ReplyBody, Failure> {
+    async fn scrape(&self, uri: &Uri, headers: &HeaderMap) -> Result<ReplyBody, Failure> {
+        let query = uri.query().unwrap_or_default();
         let mut hashes = ScrapeQuery::parse(query.as_bytes(), self.context.options.max_scrape_hashes)?.info_hashes;
         let client = self.client(headers)?;
         let family = Family::of(client);
@@ -265,8 +334,11 @@ impl Session {
             admission.check(&ClientRequest { ip: client, operation: Operation::Scrape })?;
             hashes.retain(|hash| admission.lists().permits(hash));
         }
-        if is_full_scrape {
-            return self.full_scrape(family).await;
+        match self.context.private.get() {
+            Some(_) if is_full_scrape => return Err(Failure::FullScrapeDisabled),
+            Some(private) => private.authorize_scrape(self.credential(uri), client, &mut hashes)?,
+            None if is_full_scrape => return self.full_scrape(family).await,
+            None => {}
         }
         let counts = self.context.router.scrape(family, &hashes).await?;
         let mut swarms = hashes.into_iter().zip(counts).collect();

@@ -2,17 +2,17 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
-use rustls::ServerConfig;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
+use rustls::{RootCertStore, ServerConfig};
 
 /// Interval between checks for changed certificate files.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -36,12 +36,17 @@ pub enum TlsError {
     /// The cluster-wide certificate or its key is malformed, mismatched or unsupported.
     #[error("the certificate and its key cannot be used: {0}")]
     Shared(String),
+    /// The file with the CAs for client certificates is unusable.
+    #[error("cannot use the CAs in {}: {error}; check private.client_ca_file", path.display())]
+    ClientCa { path: PathBuf, error: Box<dyn std::error::Error + Send + Sync> },
 }
 
 /// A TLS configuration with a replaceable certificate. Open connections are not affected by a replacement.
 #[derive(Debug)]
 pub struct Tls {
     config: Arc<ServerConfig>,
+    /// Requires a client certificate.
+    mutual: OnceLock<Arc<ServerConfig>>,
     current: Arc<CurrentCertificate>,
     /// `None` if the certificate is distributed through the cluster.
     files: Option<Files>,
@@ -103,11 +108,34 @@ impl Tls {
             .with_cert_resolver(current.clone());
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         config.ticketer = ring::Ticketer::new()?;
-        Ok(Self { config: Arc::new(config), current, files })
+        Ok(Self { config: Arc::new(config), mutual: OnceLock::new(), current, files })
     }
 
     pub fn config(&self) -> Arc<ServerConfig> {
         self.config.clone()
+    }
+
+    /// Reads the CAs, in PEM, whose certificates [`Self::mutual_config`] accepts.
+    pub(crate) fn load_client_cas(&self, path: &Path) -> Result<(), TlsError> {
+        let build = || {
+            let (mut roots, provider) = (RootCertStore::empty(), Arc::new(ring::default_provider()));
+            for certificate in CertificateDer::pem_file_iter(path)? {
+                roots.add(certificate?)?;
+            }
+            let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build()?;
+            let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+            Ok(builder.with_client_cert_verifier(verifier).with_cert_resolver(self.current.clone()))
+        };
+        let mut config = build().map_err(|error| TlsError::ClientCa { path: path.to_owned(), error })?;
+        config.alpn_protocols.clone_from(&self.config.alpn_protocols);
+        // A resumed session would outlive its certificate.
+        config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+        self.mutual.get_or_init(|| Arc::new(config));
+        Ok(())
+    }
+
+    pub(super) fn mutual_config(&self) -> Option<Arc<ServerConfig>> {
+        self.mutual.get().cloned()
     }
 
     /// Uses `certificate` for all subsequent handshakes.

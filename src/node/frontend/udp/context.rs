@@ -1,6 +1,6 @@
 //! Shared state of the UDP frontends.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use tidings_common::clock::Clock;
@@ -11,6 +11,8 @@ use super::connection_id::ConnectionIds;
 use super::metrics::UdpMetrics;
 use crate::access::Access;
 use crate::frontend::external::ExternalAddrs;
+use crate::partition::AnnounceMetrics;
+use crate::private::Private;
 use crate::router::Router;
 
 /// State and settings shared by the UDP frontends of all threads.
@@ -30,6 +32,9 @@ pub struct UdpContext {
     pub answered_by: AnsweredBy,
     pub clock: Arc<dyn Clock>,
     pub traces: Traces,
+    pub announce_metrics: Arc<AnnounceMetrics>,
+    /// Set before the first request in private mode.
+    pub private: OnceLock<Arc<Private>>,
     /// Indexed by address family.
     pub metrics: [UdpMetrics; 2],
 }

@@ -1,7 +1,7 @@
 //! Batching UDP frontend for clients that reach the node directly.
 
 use std::io;
-use std::net::UdpSocket;
+use std::net::{IpAddr, UdpSocket};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +21,7 @@ use super::metrics::{BatchCounts, UdpOutcome};
 use crate::net::outbox::{Outbox, Writer};
 use crate::net::{Endpoint, Receiver, yield_once};
 use crate::partition::{AnnounceReplyTo, AnnounceRequest, UdpClient, summary};
+use crate::private::Permit;
 use crate::router::{RoutedBatch, RoutingSnapshot};
 
 /// Maximum datagrams per `recvmmsg`.
@@ -33,6 +34,8 @@ const MAX_IMMEDIATE_RETRIES: u32 = 8;
 const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 /// Maximum pending scrapes per socket.
 const MAX_SCRAPES: usize = 1024;
+/// Maximum announces per socket that wait for accounting.
+const MAX_PRIVATE_ANNOUNCES: usize = 8192;
 
 /// Frontend for one socket on one thread.
 pub(crate) struct UdpFrontend {
@@ -50,6 +53,7 @@ pub(crate) struct UdpFrontend {
     /// Scratch buffer for prefetching access list entries.
     info_hashes: Vec<InfoHash>,
     scrapes: Arc<Semaphore>,
+    private_announces: Arc<Semaphore>,
     /// Samples announces for tracing.
     countdown: Countdown,
     /// Samples requests for client statistics.
@@ -85,6 +89,7 @@ impl UdpFrontend {
             announces: RoutedBatch::default(),
             info_hashes: Vec::new(),
             scrapes: Arc::new(Semaphore::new(MAX_SCRAPES)),
+            private_announces: Arc::new(Semaphore::new(MAX_PRIVATE_ANNOUNCES)),
         })
     }
 
@@ -210,7 +215,28 @@ impl UdpFrontend {
                 UdpOutcome::Announce
             }
             Disposition::Scrape(scrape) => self.spawn_scrape(scrape, from),
+            Disposition::Private(pending) => self.spawn_private(pending, remote.ip(), from),
         }
+    }
+
+    /// The reply must wait for accounting, so a task sends it instead of the owner.
+    #[inline(never)]
+    fn spawn_private(&self, pending: Box<(PendingAnnounce, Permit)>, client: IpAddr, to: Endpoint) -> UdpOutcome {
+        let Ok(slot) = self.private_announces.clone().try_acquire_owned() else { return UdpOutcome::Shed };
+        let (context, outbox, socket) = (self.context.clone(), self.outbox.clone(), self.index as u8);
+        let received = context.clock.uptime();
+        tokio::spawn(async move {
+            let (_slot, (announce, permit), mut reply) = (slot, *pending, Vec::new());
+            // After a failure the client retries, as it does after packet loss.
+            let Ok(trace) = announce.serve(Some(permit), &context, client, received, &mut reply).await else { return };
+            let mut writer = outbox.writer();
+            writer.reply(socket, &to, |out| out.extend_from_slice(&reply));
+            writer.finish();
+            if let Some(trace) = trace {
+                trace.finish_with(span::REPLY);
+            }
+        });
+        UdpOutcome::Announce
     }
 
     /// A scrape may span several owners, so a task collects the counts and replies.

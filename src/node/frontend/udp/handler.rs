@@ -3,24 +3,29 @@
 use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::Guard;
 use tidings_common::clock::Now;
 use tidings_common::telemetry::trace::{Countdown, ErrorType, Parent, RequestTrace, Transport};
 use tidings_protocol::answered_by::WHICH_NODE;
+use tidings_protocol::private::{Transfer, split_url};
 use tidings_protocol::udp::{self, ConnectionId, ParseError, Request, TransactionId};
-use tidings_protocol::{Announce, Counts, InfoHash, PeerAddr, health_check};
+use tidings_protocol::{Announce, AnnounceReply, Counts, InfoHash, PeerAddr, health_check};
 
 use super::connection_id::ConnectionIds;
 use super::context::UdpContext;
 use super::metrics::UdpOutcome;
-use crate::access::{AccessLists, Admission, Admitted, ClientRequest, Operation, RawAnnounce};
+use crate::access::{AccessLists, Admission, ClientRequest, Freshness, Operation, RawAnnounce, Rejection};
+use crate::frontend::unbatched::UnbatchedAnnounce;
+use crate::private::{Credential, Denial, Permit, Private, PrivateAnnounce, Served};
 
 /// Receive buffer size for one request; larger than an Ethernet frame. A longer scrape gets the counts of its
 /// first torrents.
 pub(super) const MAX_REQUEST_BYTES: usize = 2048;
 
 const BAD_CONNECTION_ID: &str = "connection id expired, connect again";
+const PRIVATE_SCRAPE: &str = "private tracker";
 
 /// Handles datagrams that were received together. Holds `ArcSwap` guards: do not keep it across an `.await`.
 pub(super) struct Handler<'a> {
@@ -34,6 +39,7 @@ pub(super) struct Handler<'a> {
     max_reply_bytes: usize,
     /// Some clients are trusted to request traces.
     has_probes: bool,
+    private: Option<&'a Arc<Private>>,
 }
 
 /// The frontend's next step for a datagram.
@@ -42,6 +48,8 @@ pub(super) enum Disposition {
     Reply(UdpOutcome, ImmediateReply),
     /// Route the announce to its owner.
     Announce(PendingAnnounce),
+    /// Record the announce too, before replying.
+    Private(Box<(PendingAnnounce, Permit)>),
     /// Collect the counts from the owners.
     Scrape(PendingScrape),
 }
@@ -73,6 +81,7 @@ impl<'a> Handler<'a> {
             late,
             max_reply_bytes,
             has_probes: context.traces.has_probes(),
+            private: context.private.get(),
         }
     }
 
@@ -127,11 +136,15 @@ impl<'a> Handler<'a> {
         let transaction_id = request.transaction_id;
         let raw = RawAnnounce::Udp { datagram };
         let operation = Operation::Announce { info_hash: &request.info_hash, event: request.event, raw };
-        match self.admission.check(&ClientRequest { ip, operation }) {
+        let admitted = self.admission.check(&ClientRequest { ip, operation });
+        if let Some(private) = self.private.filter(|_| !health_check::is_reserved(&request.info_hash)) {
+            return self.private_announce(private, request, datagram, ip, admitted.err(), countdown);
+        }
+        match admitted {
             Ok(client) => Disposition::Announce(PendingAnnounce {
                 transaction_id,
                 trace: self.sample_trace(request.options, ip, countdown),
-                announce: self.normalize(request, client),
+                announce: self.normalize(request, client.ip()),
             }),
             Err(rejection) => {
                 let outcome = UdpOutcome::rejected(rejection, UdpOutcome::LimitedAnnounce);
@@ -146,11 +159,50 @@ impl<'a> Handler<'a> {
         }
     }
 
+    /// Of the common clients, only libtorrent sends the URL with its credential (BEP 41).
+    #[inline(never)]
+    fn private_announce(
+        &self,
+        private: &Arc<Private>,
+        request: &udp::Announce<'_>,
+        datagram: &[u8],
+        ip: IpAddr,
+        rejection: Option<Rejection>,
+        countdown: &mut Countdown,
+    ) -> Disposition {
+        let (transaction_id, announce) = (request.transaction_id, self.normalize(request, ip));
+        let url: Vec<u8> = request.options.url_data().flatten().copied().collect();
+        let (path, query) = split_url(&url);
+        let (credential, transfer) = (Credential::in_url(path, query), Transfer::from_datagram(datagram));
+        let url = [&[][..], path];
+        match private.authorize(&PrivateAnnounce {
+            announce: &announce,
+            ip,
+            credential,
+            transfer,
+            url,
+            agent: None,
+            rejection,
+        }) {
+            Ok(permit) => {
+                let trace = self.sample_trace(request.options, ip, countdown);
+                Disposition::Private(Box::new((PendingAnnounce { transaction_id, announce, trace }, permit)))
+            }
+            Err(Denial::Rejected(rejection)) if rejection.is_flood_control() => {
+                Disposition::Drop(UdpOutcome::rejected(rejection, UdpOutcome::LimitedAnnounce))
+            }
+            Err(denial) => {
+                let (message, max_bytes) = (denial.to_string().into(), datagram.len());
+                Disposition::Reply(UdpOutcome::Forbidden, ImmediateReply::Error { transaction_id, message, max_bytes })
+            }
+        }
+    }
+
     /// Applies the external address and the default and maximum number of peers.
     #[inline]
-    fn normalize(&self, request: &udp::Announce<'_>, client: Admitted) -> Announce {
+    fn normalize(&self, request: &udp::Announce<'_>, ip: IpAddr) -> Announce {
         let context = self.context;
-        let peer = PeerAddr::new(context.external.translate(client.ip()), request.port);
+        let peer = PeerAddr::new(context.external.translate(ip), request.port);
         let max_peers = udp::max_peers(peer.family(), self.max_reply_bytes).min(context.max_peers.into()) as u16;
         let num_want = match request.num_want {
             // BEP 15 specifies -1 for the default, but many clients send 0.
@@ -195,6 +247,14 @@ impl<'a> Handler<'a> {
             let reply = ImmediateReply::Error { transaction_id, message, max_bytes: self.max_reply_bytes };
             return Disposition::Reply(UdpOutcome::Scrape, reply);
         }
+        // A UDP scrape cannot carry a credential.
+        if self.private.is_some() && !info_hashes.iter().all(|hash| health_check::is_reserved(&InfoHash(*hash))) {
+            let (message, max_bytes) = (PRIVATE_SCRAPE.into(), self.max_reply_bytes);
+            return Disposition::Reply(
+                UdpOutcome::Forbidden,
+                ImmediateReply::Error { transaction_id, message, max_bytes },
+            );
+        }
         let max_hashes = udp::max_scrape(self.max_reply_bytes);
         let info_hashes = info_hashes.iter().take(max_hashes).copied().map(InfoHash).collect();
         Disposition::Scrape(PendingScrape { transaction_id, info_hashes })
@@ -225,7 +285,7 @@ impl Disposition {
     pub(super) const fn outcome(&self) -> UdpOutcome {
         match self {
             Self::Drop(outcome) | Self::Reply(outcome, _) => *outcome,
-            Self::Announce(_) => UdpOutcome::Announce,
+            Self::Announce(_) | Self::Private(_) => UdpOutcome::Announce,
             Self::Scrape(_) => UdpOutcome::Scrape,
         }
     }
@@ -240,6 +300,32 @@ impl ImmediateReply {
                 udp::write_error(out, transaction_id, &message, max_bytes);
             }
         }
+    }
+}
+
+impl PendingAnnounce {
+    /// Serves the announce outside a batch, and appends the reply. Returns the trace to finish once that is sent.
+    pub(super) async fn serve(
+        self,
+        permit: Option<Permit>,
+        context: &UdpContext,
+        client: IpAddr,
+        received: Duration,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Box<RequestTrace>>, Denial> {
+        let Self { transaction_id, announce, trace } = self;
+        let (UdpContext { router, traces, announce_metrics, access, .. }, transport) = (context, Transport::Udp);
+        let request = UnbatchedAnnounce { router, traces, announce_metrics, transport, client, received, announce };
+        let served = match permit {
+            Some(permit) => permit.serve(|| request.route(trace)).await?,
+            None => Served::public(request.route(trace).await?),
+        };
+        let (reply, trace) = served.reply.unwrap_or_else(|| (AnnounceReply::empty(announce.peer.family()), None));
+        let freshness = Freshness::of(reply.stale || served.warning.is_some(), &announce, &reply.peers.compact);
+        let interval = access.emergency().intervals(received).choose(freshness, rand::random());
+        udp::write_announce(out, transaction_id, interval, &reply.counts);
+        out.extend_from_slice(&reply.peers.compact);
+        Ok(trace)
     }
 }
 

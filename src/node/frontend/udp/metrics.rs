@@ -19,7 +19,7 @@ pub enum UdpOutcome {
     BadConnectionId,
     /// A malformed request; gets an error reply only if its connection id is valid.
     Malformed,
-    /// An announce rejected by the torrent or client list; gets an error reply.
+    /// A request rejected by the torrent or client list or by private mode; gets an error reply.
     Forbidden,
     /// Dropped: the source network is blocked.
     Blocked,

@@ -10,22 +10,19 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use tidings_common::clock::Pauses;
+use tidings_common::telemetry::trace::RequestTrace;
 use tidings_common::telemetry::trace::names::span;
-use tidings_common::telemetry::trace::{RequestTrace, Transport};
+use tidings_protocol::Family;
 use tidings_protocol::spp::{self, HEADER_LEN};
-use tidings_protocol::{Family, udp};
 use tidings_swarm::Sampler;
 use tokio::net::UdpSocket;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::context::UdpContext;
-use super::handler::{Disposition, Handler, MAX_REQUEST_BYTES, PendingAnnounce};
+use super::handler::{Disposition, Handler, MAX_REQUEST_BYTES};
 use super::metrics::{BatchCounts, UdpOutcome};
-use crate::access::Freshness;
-use crate::frontend::unbatched::UnbatchedAnnounce;
-use crate::partition::AnnounceMetrics;
-use crate::router::Unavailable;
+use crate::private::Denial;
 
 /// Maximum concurrent requests per socket.
 const MAX_IN_FLIGHT: usize = 1024;
@@ -37,7 +34,6 @@ pub(crate) struct ProxiedFrontend {
     pub context: Arc<UdpContext>,
     /// Trusted proxy networks. Datagrams from other sources are dropped.
     pub proxies: Vec<IpNet>,
-    pub announce_metrics: Arc<AnnounceMetrics>,
     /// Pause detector of the serving thread.
     pub pauses: Arc<Pauses>,
 }
@@ -97,8 +93,8 @@ impl ProxiedFrontend {
         client: IpAddr,
         received: Duration,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Box<RequestTrace>>, Unavailable> {
-        let UdpContext { router, traces, access, .. } = &*self.context;
+    ) -> Result<Option<Box<RequestTrace>>, Denial> {
+        let UdpContext { router, access, .. } = &*self.context;
         match disposition {
             Disposition::Drop(_) => {}
             Disposition::Reply(_, reply) => reply.write(out),
@@ -106,16 +102,10 @@ impl ProxiedFrontend {
                 let counts = router.scrape(Family::of(client), &scrape.info_hashes).await?;
                 scrape.write_reply(out, &counts, &access.lists());
             }
-            Disposition::Announce(PendingAnnounce { transaction_id, announce, trace }) => {
-                let (announce_metrics, transport) = (&*self.announce_metrics, Transport::Udp);
-                let request =
-                    UnbatchedAnnounce { router, traces, announce_metrics, transport, client, received, announce };
-                let (reply, trace) = request.route(trace).await?;
-                let freshness = Freshness::of(reply.stale, &announce, &reply.peers.compact);
-                let interval = access.emergency().intervals(received).choose(freshness, rand::random());
-                udp::write_announce(out, transaction_id, interval, &reply.counts);
-                out.extend_from_slice(&reply.peers.compact);
-                return Ok(trace);
+            Disposition::Announce(announce) => return announce.serve(None, &self.context, client, received, out).await,
+            Disposition::Private(pending) => {
+                let (announce, permit) = *pending;
+                return announce.serve(Some(permit), &self.context, client, received, out).await;
             }
         }
         Ok(None)

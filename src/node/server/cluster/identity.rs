@@ -44,7 +44,8 @@ impl Identity {
             partitions: cluster.partitions,
             replicas: cluster.replicas_per_region,
             peer_ttl: settings.announce.peer_ttl_secs(),
-            secret: secret.fingerprint(),
+            // A public node of any version must not link to a private one, or it would serve its swarms to anyone.
+            secret: if settings.private.enabled { !secret.fingerprint() } else { secret.fingerprint() },
             versions: VERSIONS,
         };
         Ok(Some(Self { me, gossip, gossip_advertised: advertised.gossip, link }))

@@ -19,6 +19,7 @@ pub(crate) use keys::Keys;
 pub use membership::MemberSource;
 use membership::MembershipHandle;
 use ractor::{Actor, ActorRef};
+use tidings_accounting::{Accounting, AccountingService};
 use tidings_api::{ManagerStatus, MemberState};
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::net::{Net, SystemNet};
@@ -232,8 +233,14 @@ impl Cluster {
     }
 
     /// Starts replicating the tables and, if configured, starts emergency mode whenever a region is lost.
-    pub(crate) fn attach_tables(&self, tables: &Tables, settings: &Settings, metrics: &Arc<AnnounceMetrics>) {
-        self.services.register(MetadataService::start(tables.metadata.clone(), &self.links, &self.workers));
+    pub(crate) fn attach_tables(
+        &self,
+        tables: &Tables,
+        settings: &Settings,
+        metrics: &Arc<AnnounceMetrics>,
+    ) -> MetadataService {
+        let service = MetadataService::start(tables.metadata.clone(), &self.links, &self.workers);
+        self.services.register(service.clone());
         if !settings.emergency.region_loss_delay.is_zero() {
             let me = NodeId::from(settings.node.id.as_str());
             let state =
@@ -242,6 +249,20 @@ impl Cluster {
                 lost_regions::watch(status, me, settings, emergency, metrics)
             });
         }
+        service
+    }
+
+    /// Waits up to three seconds for the tables to be in sync, if there are other members.
+    pub(crate) async fn wait_for_tables(&self, tables: &MetadataService) {
+        let _ = timeout(JOIN_TIMEOUT, poll_until(|| self.links.all().is_empty() || tables.has_synced())).await;
+    }
+
+    /// Starts replicating the accounting journal.
+    pub fn attach_accounting(&self, accounting: Arc<Accounting>) {
+        let service = AccountingService::new(accounting, self.links.clone());
+        self.services.register(service.clone());
+        self.workers.spawn("accounting-status", service.clone(), AccountingService::run_status);
+        self.workers.spawn("accounting-repair", service, AccountingService::run_repair);
     }
 
     /// Waits until the partition manager exits. Routes no longer follow the membership after that.

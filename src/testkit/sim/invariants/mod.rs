@@ -51,6 +51,9 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
     bounded_queues::check_final(world, dumps);
     last_write_wins::check_final(world, dumps);
     exact_digests::check_final(world);
+    if world.plan.accounting {
+        super::accounting::check_final(world, dumps.keys().copied());
+    }
     check_coverage(world);
 }
 

@@ -1,0 +1,122 @@
+//! The commands of a private tracker: `tidings user`, `tidings torrent` and `tidings token`.
+
+pub(crate) mod token;
+pub(crate) mod torrent;
+pub(crate) mod user;
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, anyhow};
+use indicatif::ProgressBar;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::admin::AdminArgs;
+use crate::failure::Failure;
+use crate::output::{print, print_json};
+
+/// Items per request. With them, a body stays below the API's 2 MiB.
+const BATCH_LEN: usize = 5000;
+
+// Not doc comments, which clap would use as the description of every command that flattens these.
+#[derive(Debug, clap::Args)]
+struct Common {
+    #[command(flatten)]
+    node: AdminArgs,
+    /// Print the result as JSON
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Clone, Copy, Debug, clap::Args)]
+struct FactorArgs {
+    /// Percentage of uploaded bytes to credit, from 100 to 255; 200 is double upload
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(100..))]
+    upload_factor: Option<u8>,
+    /// Percentage of downloaded bytes to charge, from 0 to 100; 0 is freeleech
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(..=100))]
+    download_factor: Option<u8>,
+}
+
+fn path(resource: &str) -> String {
+    format!("/api/v1/private/{resource}")
+}
+
+impl Common {
+    fn get<T: DeserializeOwned>(&self, resource: &str) -> Result<T, Failure> {
+        self.node.call(async |client| client.get(&path(resource)).await)
+    }
+
+    fn post<T: DeserializeOwned>(&self, resource: &str, body: &impl Serialize) -> Result<T, Failure> {
+        self.node.call(async |client| client.post(&path(resource), body).await)
+    }
+
+    fn delete<T: DeserializeOwned>(&self, resource: &str) -> Result<T, Failure> {
+        self.node.call(async |client| client.delete(&path(resource)).await)
+    }
+
+    /// Fetches all pages. `split` returns the items of a page and the start of the next.
+    fn get_all<P: DeserializeOwned, T>(
+        &self,
+        resource: &str,
+        limit: usize,
+        split: impl Fn(P) -> (Vec<T>, Option<String>),
+    ) -> Result<Vec<T>, Failure> {
+        let (mut all, mut query) = (Vec::new(), Some(String::new()));
+        while let Some(after) = query {
+            let (items, next) = split(self.get(&format!("{resource}?limit={limit}{after}"))?);
+            all.extend(items);
+            query = next.map(|next| format!("&after={next}"));
+        }
+        Ok(all)
+    }
+
+    /// Posts items in batches, and collects the results. A failure after the first batch says how far it got.
+    fn post_all<I: Serialize, T: DeserializeOwned>(
+        &self,
+        resource: &str,
+        items: &[I],
+        saved: &mut Vec<T>,
+    ) -> Result<(), Failure> {
+        let bar = if items.len() > BATCH_LEN { ProgressBar::new(items.len() as u64) } else { ProgressBar::hidden() };
+        for (number, batch) in items.chunks(BATCH_LEN).enumerate() {
+            let result = self.post::<Vec<T>>(resource, &serde_json::json!({ resource: batch }));
+            saved.extend(result.map_err(|failure| match number * BATCH_LEN {
+                0 => failure,
+                done => Failure::Unfinished(anyhow!("{failure}; the first {done} {resource} were saved")),
+            })?);
+            bar.inc(batch.len() as u64);
+        }
+        bar.finish_and_clear();
+        Ok(())
+    }
+
+    fn show<T: Serialize>(&self, value: &T, text: impl FnOnce(&T) -> String) -> Result<(), Failure> {
+        if self.json { print_json(value) } else { print(&text(value)).map(drop) }
+    }
+}
+
+/// Reads one JSON object per line from a file, or from standard input for `-`.
+fn read_lines<T: DeserializeOwned>(file: &Path) -> Result<Vec<T>, Failure> {
+    let read = || -> anyhow::Result<Vec<T>> {
+        let input: Box<dyn BufRead> =
+            if file == "-" { Box::new(io::stdin().lock()) } else { Box::new(BufReader::new(File::open(file)?)) };
+        let lines = input.lines().zip(1..).filter(|(line, _)| !line.as_ref().is_ok_and(|it| it.trim().is_empty()));
+        lines.map(|(line, number)| serde_json::from_str(&line?).with_context(|| format!("line {number}"))).collect()
+    };
+    read().with_context(|| format!("cannot read {}", file.display())).map_err(Failure::Settings)
+}
+
+/// Formats seconds since the Unix epoch as a UTC time.
+fn time(unix_seconds: u64) -> String {
+    // humantime cannot format years above 9999.
+    humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_secs(unix_seconds.min(253_402_300_799)))
+        .to_string()
+}
+
+fn factors(upload: u8, download: u8) -> String {
+    format!("{upload}% / {download}%")
+}

@@ -1,0 +1,104 @@
+//! `tidings token`: signed announce tokens and their keys.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use tidings_api::{IssuedToken, Revocation, RotationRequest, TokenKey, TokenRequest};
+
+use super::torrent::resolve;
+use super::{Common, time};
+use crate::failure::Failure;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+A token takes the place of a passkey in an announce URL. Requires private.enabled and the API token (admin.token_file).
+For the tokens with which nodes join a cluster, see `tidings cluster token`.
+
+Examples:
+  tidings token create ann --torrent release.torrent
+  tidings token invite --ttl 6h        keep swarms alive while the site is down
+  tidings token revoke --user ann
+  tidings token key --json             the key with which the site signs its own tokens
+  tidings token rotate --grace 0s      after a leak of that key")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    common: Common,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Sign a token for a user
+    Create {
+        /// The user's name or ID
+        user: String,
+        /// Lifetime, at most private.max_token_lifetime
+        #[arg(long, value_name = "TIME", default_value = "30d", value_parser = humantime::parse_duration)]
+        ttl: Duration,
+        /// Limit the token to this torrent file or info hash
+        #[arg(long)]
+        torrent: Option<String>,
+    },
+    /// Sign a temporary token that needs no user. Transfers with it are not recorded
+    Invite {
+        /// Lifetime, at most 7d
+        #[arg(long, value_name = "TIME", default_value = "24h", value_parser = humantime::parse_duration)]
+        ttl: Duration,
+        /// Limit the token to this torrent file or info hash
+        #[arg(long)]
+        torrent: Option<String>,
+    },
+    /// Revoke a token, or all tokens and client certificates of a user
+    Revoke {
+        /// The token's ID (its jti claim)
+        #[arg(required_unless_present = "user")]
+        id: Option<String>,
+        /// Revoke everything issued so far to the user with this name or ID. Passkeys are not affected
+        #[arg(long, conflicts_with = "id")]
+        user: Option<String>,
+    },
+    /// Print the current signing key, which changes every private.token_key_rotation
+    Key,
+    /// Replace all signing keys
+    Rotate {
+        /// Time for which tokens from earlier keys stay valid; 0s revokes them
+        #[arg(long, value_name = "TIME", default_value = "7d", value_parser = humantime::parse_duration)]
+        grace: Duration,
+    },
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let Self { common, action } = self;
+        let issue = |user, ttl: Duration, torrent: Option<String>| {
+            let info_hash = torrent.map(|torrent| resolve(&torrent)).transpose()?.map(|it| it.info_hash);
+            let issued = common.post("tokens", &TokenRequest { user, info_hash, ttl_seconds: ttl.as_secs() })?;
+            common.show(&issued, |IssuedToken { token, id, expires_at }| {
+                format!(
+                    "ID:           {id}\nExpires:      {}\nAnnounce URL: http://HOST:6969/announce/{token}\n",
+                    time(*expires_at)
+                )
+            })
+        };
+        match action {
+            Action::Create { user, ttl, torrent } => issue(Some(user), ttl, torrent),
+            Action::Invite { ttl, torrent } => issue(None, ttl, torrent),
+            Action::Revoke { id, user } => {
+                let revocation = user.map_or_else(|| Revocation::TokenId(id.unwrap_or_default()), Revocation::User);
+                common.show(&common.post("revocations", &revocation)?, |revoked| match revoked {
+                    Revocation::TokenId(id) => format!("Any token with the ID {id} is now refused.\n"),
+                    Revocation::User(user) => format!("Revoked all tokens and client certificates of {user}.\n"),
+                })
+            }
+            Action::Key => common.show(&common.get("token-key")?, |TokenKey { alg, kid, key, refresh_at }| {
+                format!("Algorithm:  {alg}\nKey ID:     {kid}\nKey:        {key}\nRefresh at: {}\n", time(*refresh_at))
+            }),
+            Action::Rotate { grace } => {
+                let key: TokenKey = common.post("token-key", &RotationRequest { grace_seconds: grace.as_secs() })?;
+                let grace = humantime::format_duration(grace);
+                common.show(&key, |_| format!("Replaced the signing keys. Earlier tokens expire within {grace}. Make the site fetch the key again.\n"))
+            }
+        }
+    }
+}

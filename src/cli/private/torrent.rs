@@ -1,0 +1,124 @@
+//! `tidings torrent`: the torrents that a private tracker serves.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow};
+use clap::Subcommand;
+use tidings_api::{MAX_PRIVATE_BATCH, TorrentInfo, TorrentPage, TorrentSpec};
+use tidings_probe::TorrentReport;
+use tidings_protocol::InfoHash;
+
+use super::{Common, FactorArgs, factors, read_lines};
+use crate::failure::Failure;
+use crate::output::{columns, counted};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Requires private.enabled and the API token (admin.token_file). Changes reach all nodes within a second.
+
+Examples:
+  tidings torrent add release.torrent
+  tidings torrent add release.torrent --download-factor 0    make it freeleech
+  tidings torrent remove release.torrent")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    common: Common,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Register torrents, or change their factors
+    Add {
+        /// Torrent files or info hashes. Give a hybrid torrent as a file, so that both of its hashes are registered
+        #[arg(required = true, value_name = "TORRENT")]
+        torrents: Vec<String>,
+        /// The site's ID for a single torrent [default: derived from the info hash]
+        #[arg(long)]
+        id: Option<u64>,
+        #[command(flatten)]
+        factors: FactorArgs,
+    },
+    /// List the registered info hashes
+    List,
+    /// Unregister a torrent. The totals of its users are kept
+    Remove {
+        /// Torrent file or info hash
+        torrent: String,
+    },
+    /// Register torrents from a file with one JSON object per line
+    ///
+    /// Each object has the field info_hash, and optionally hybrid_info_hash, id, upload_factor and download_factor.
+    Import {
+        /// The file, or - for standard input
+        file: PathBuf,
+    },
+}
+
+/// Resolves an info hash or the path of a torrent file.
+pub(super) fn resolve(torrent: &str) -> Result<TorrentSpec, Failure> {
+    if torrent.parse::<InfoHash>().is_ok() {
+        return Ok(TorrentSpec { info_hash: torrent.into(), ..TorrentSpec::default() });
+    }
+    let report = TorrentReport::analyze(Path::new(torrent), &[], 0);
+    let report = report.with_context(|| format!("{torrent} is neither 40 hexadecimal digits nor a torrent file"));
+    let report = report.map_err(Failure::Settings)?;
+    if !report.is_private() {
+        let _ = writeln!(
+            io::stderr(),
+            "warning: {torrent} lacks the private flag, so clients also share it by DHT and PEX"
+        );
+    }
+    let mut hashes = report.info_hashes().map(str::to_owned);
+    Ok(TorrentSpec {
+        info_hash: hashes.next().unwrap_or_default(),
+        hybrid_info_hash: hashes.next(),
+        ..TorrentSpec::default()
+    })
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let (Self { common, action }, mut saved) = (self, Vec::<TorrentInfo>::new());
+        let summary = |verb: &str, rows: usize| format!("{verb} {}.\n", counted(rows, "info hash", "info hashes"));
+        match action {
+            Action::Add { torrents, id: Some(_), .. } if torrents.len() > 1 => {
+                Err(Failure::Settings(anyhow!("--id applies to a single torrent")))
+            }
+            Action::Add { torrents, id, factors: FactorArgs { upload_factor, download_factor } } => {
+                let spec =
+                    |torrent: &String| Ok(TorrentSpec { id, upload_factor, download_factor, ..resolve(torrent)? });
+                common.post_all(
+                    "torrents",
+                    &torrents.iter().map(spec).collect::<Result<Vec<_>, Failure>>()?,
+                    &mut saved,
+                )?;
+                common.show(&saved, |saved| table(saved))
+            }
+            Action::List => {
+                let torrents =
+                    common.get_all("torrents", MAX_PRIVATE_BATCH, |page: TorrentPage| (page.torrents, page.next))?;
+                common.show(&torrents, |torrents| table(torrents))
+            }
+            Action::Remove { torrent } => {
+                saved = common.delete(&format!("torrents/{}", resolve(&torrent)?.info_hash))?;
+                common.show(&saved, |removed| summary("Removed", removed.len()))
+            }
+            Action::Import { file } => {
+                common.post_all("torrents", &read_lines::<TorrentSpec>(&file)?, &mut saved)?;
+                common.show(&saved, |saved| summary("Imported", saved.len()))
+            }
+        }
+    }
+}
+
+fn table(torrents: &[TorrentInfo]) -> String {
+    if torrents.is_empty() {
+        return "No torrents. Register one with `tidings torrent add FILE`.\n".into();
+    }
+    let row =
+        |it: &TorrentInfo| [it.info_hash.clone(), it.id.to_string(), factors(it.upload_factor, it.download_factor)];
+    columns(&["INFO HASH", "ID", "UPLOAD / DOWNLOAD"], &torrents.iter().map(row).collect::<Vec<_>>())
+}

@@ -1,0 +1,241 @@
+//! `tidings user`: users, their passkeys and their totals.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use clap::{Subcommand, ValueEnum};
+use serde::Serialize;
+use tidings_api::{AccountInfo, AccountPage, SavedUser, Totals, UserAccess, UserInfo, UserPage, UserSpec};
+
+use super::{Common, FactorArgs, factors, read_lines, time};
+use crate::failure::Failure;
+use crate::output::{aligned_columns, columns, counted};
+
+/// Each page sums all accounts of its users.
+const USERS_PER_PAGE: usize = 200;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Requires private.enabled and the API token (admin.token_file). Changes reach all nodes within a second.
+
+Examples:
+  tidings user add ann                       prints the passkey
+  tidings user show ann                      totals by torrent
+  tidings user set ann --download-factor 0   personal freeleech
+  tidings user rotate ann                    the old passkey works for another week
+  tidings user rotate ann --grace 0s         revoke a leaked passkey")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    common: Common,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Create a user and print the passkey
+    Add {
+        /// Unique name: letters, digits, `.`, `_`, `@` and `-`
+        name: String,
+        /// The site's ID for the user [default: random]
+        #[arg(long)]
+        id: Option<u32>,
+        #[command(flatten)]
+        factors: FactorArgs,
+    },
+    /// List all users and their totals
+    List,
+    /// Show a user's totals by torrent
+    Show(UserArg),
+    /// Change a user's name, access or factors
+    #[command(arg_required_else_help = true)]
+    Set {
+        #[command(flatten)]
+        user: UserArg,
+        /// New name
+        #[arg(long)]
+        name: Option<String>,
+        /// What the user may do
+        #[arg(long)]
+        access: Option<Access>,
+        #[command(flatten)]
+        factors: FactorArgs,
+    },
+    /// Replace a user's passkey and print the new one
+    Rotate {
+        #[command(flatten)]
+        user: UserArg,
+        /// Time for which earlier passkeys stay valid; 0s revokes them
+        #[arg(long, value_name = "TIME", default_value = "7d", value_parser = humantime::parse_duration)]
+        grace: Duration,
+    },
+    /// Delete a user. The totals are kept under the user's ID
+    Remove(UserArg),
+    /// Create or update users from a file with one JSON object per line
+    ///
+    /// Each object has the fields id, name and passkey, and optionally access, upload_factor and download_factor. Users
+    /// with an ID can be imported repeatedly. Passkeys that are missing are generated and printed.
+    Import {
+        /// The file, or - for standard input
+        file: PathBuf,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct UserArg {
+    /// The user's name or ID
+    user: String,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Access {
+    /// Download and seed
+    Full,
+    /// Seed, but not download
+    SeedOnly,
+    /// Nothing; the passkey is kept
+    Disabled,
+}
+
+#[derive(Serialize)]
+struct UserReport {
+    #[serde(flatten)]
+    user: UserInfo,
+    accounts: Vec<AccountInfo>,
+}
+
+impl UserArg {
+    fn resource(&self) -> String {
+        format!("users/{}", self.user.bytes().map(|byte| format!("%{byte:02x}")).collect::<String>())
+    }
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let Self { common, action } = self;
+        let find = |user: &UserArg| common.get::<UserInfo>(&user.resource());
+        let save = |spec: UserSpec, verb: &str| {
+            let mut saved = Vec::<SavedUser>::new();
+            common.post_all("users", &[spec], &mut saved)?;
+            saved.iter().try_for_each(|saved| common.show(saved, |saved| describe_saved(saved, verb)))
+        };
+        let with = |FactorArgs { upload_factor, download_factor }| UserSpec {
+            upload_factor,
+            download_factor,
+            ..UserSpec::default()
+        };
+        match action {
+            Action::Add { name, id, factors } => {
+                save(UserSpec { id, name: Some(name), must_be_new: true, ..with(factors) }, "Added")
+            }
+            Action::List => {
+                let split = |page: UserPage| (page.users, page.next.map(|id| id.to_string()));
+                common.show(&common.get_all("users", USERS_PER_PAGE, split)?, |users| user_table(users))
+            }
+            Action::Show(arg) => {
+                let split = |page: AccountPage| (page.accounts, page.next.map(|id| id.to_string()));
+                let (user, accounts) =
+                    (find(&arg)?, common.get_all(&format!("{}/accounts", arg.resource()), 1000, split)?);
+                common.show(&UserReport { user, accounts }, describe_user)
+            }
+            Action::Set { user, name, access, factors } => {
+                let access = access.map(|access| match access {
+                    Access::Full => UserAccess::Full,
+                    Access::SeedOnly => UserAccess::SeedOnly,
+                    Access::Disabled => UserAccess::Disabled,
+                });
+                save(UserSpec { id: Some(find(&user)?.id), name, access, ..with(factors) }, "Updated")
+            }
+            Action::Rotate { user, grace } => {
+                let (id, grace_seconds) = (Some(find(&user)?.id), grace.as_secs());
+                let verb = match grace_seconds {
+                    0 => "Earlier passkeys are revoked. Updated".into(),
+                    _ => format!("Earlier passkeys expire within {}. Updated", humantime::format_duration(grace)),
+                };
+                save(UserSpec { id, rotate_passkey: true, grace_seconds, ..UserSpec::default() }, &verb)
+            }
+            Action::Remove(user) => common.show(&common.delete(&user.resource())?, |it| describe_saved(it, "Removed")),
+            Action::Import { file } => {
+                let mut saved = Vec::new();
+                let result = common.post_all("users", &read_lines::<UserSpec>(&file)?, &mut saved);
+                // Generated passkeys cannot be retrieved later, so they are printed even after a failure.
+                if result.is_ok() || !saved.is_empty() {
+                    common.show(&saved, |saved| describe_import(saved))?;
+                }
+                result
+            }
+        }
+    }
+}
+
+fn describe_saved(SavedUser { id, name, passkey }: &SavedUser, verb: &str) -> String {
+    let url = |key| {
+        format!("Passkey:      {key}\nAnnounce URL: http://HOST:6969/announce/{key}\nThe passkey is not shown again.\n")
+    };
+    format!("{verb} {name} (ID {id}).\n{}", passkey.as_ref().map(url).unwrap_or_default())
+}
+
+fn describe_import(saved: &[SavedUser]) -> String {
+    let generated = saved.iter().filter_map(|it| Some([it.id.to_string(), it.name.clone(), it.passkey.clone()?]));
+    let generated: Vec<_> = generated.collect();
+    let table = if generated.is_empty() { String::new() } else { columns(&["ID", "NAME", "PASSKEY"], &generated) };
+    format!("{table}Imported {}.\n", counted(saved.len(), "user", "users"))
+}
+
+/// Formats upload, download, ratio and seed time.
+fn cells(totals: &Totals) -> [String; 4] {
+    let seed_time = match totals.seed_seconds {
+        seconds @ ..3600 => format!("{}m {}s", seconds / 60, seconds % 60),
+        seconds @ ..86_400 => format!("{}h {}m", seconds / 3600, seconds / 60 % 60),
+        seconds => format!("{}d {}h", seconds / 86_400, seconds / 3600 % 24),
+    };
+    let ratio = totals.ratio().map_or("-".into(), |ratio| format!("{ratio:.2}"));
+    [ByteSize(totals.uploaded).to_string(), ByteSize(totals.downloaded).to_string(), ratio, seed_time]
+}
+
+fn user_table(users: &[UserInfo]) -> String {
+    if users.is_empty() {
+        return "No users. Add one with `tidings user add NAME`.\n".into();
+    }
+    let row = |user: &UserInfo| {
+        let ([up, down, ratio, seed_time], flagged) = (cells(&user.totals), user.totals.flagged.to_string());
+        [user.id.to_string(), user.name.clone(), user.access.as_str().into(), up, down, ratio, seed_time, flagged]
+    };
+    let header = ["ID", "NAME", "ACCESS", "UPLOADED", "DOWNLOADED", "RATIO", "SEED TIME", "FLAGGED"];
+    aligned_columns(&header, &users.iter().map(row).collect::<Vec<_>>(), &[0, 3, 4, 5, 6, 7])
+}
+
+fn describe_user(UserReport { user, accounts }: &UserReport) -> String {
+    let (totals, [up, down, ratio, seed_time]) = (&user.totals, cells(&user.totals));
+    let mut text = format!(
+        "User:       {} (ID {})\nAccess:     {}\nFactors:    {} (upload / download)\nUploaded:   {up} ({} transferred)\n\
+         Downloaded: {down} ({} transferred)\nRatio:      {ratio}\nSeed time:  {seed_time}\n",
+        user.name,
+        user.id,
+        user.access.as_str(),
+        factors(user.upload_factor, user.download_factor),
+        ByteSize(totals.raw_uploaded),
+        ByteSize(totals.raw_downloaded),
+    );
+    if totals.flagged > 0 {
+        text += &format!(
+            "Flagged:    {} with implausible counters\n",
+            counted(totals.flagged as usize, "announce", "announces")
+        );
+    }
+    if let Some(at) = user.old_passkeys_expire_at {
+        text += &format!("An earlier passkey is valid until {}.\n", time(at));
+    }
+    let row = |it: &AccountInfo| {
+        let (torrent, [up, down, _, seed_time]) =
+            (it.info_hash.clone().unwrap_or_else(|| it.torrent.to_string()), cells(&it.totals));
+        let [completed, last] = [it.completed_at, it.last_announce_at].map(|at| at.map_or("-".into(), time));
+        [torrent, up, down, seed_time, completed, last]
+    };
+    if !accounts.is_empty() {
+        let header = ["TORRENT", "UPLOADED", "DOWNLOADED", "SEED TIME", "COMPLETED", "LAST ANNOUNCE"];
+        text += &format!("\n{}", aligned_columns(&header, &accounts.iter().map(row).collect::<Vec<_>>(), &[1, 2, 3]));
+    }
+    text
+}

@@ -1,0 +1,119 @@
+//! Settings of private mode. As in `settings`, the doc comments are user documentation.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use documented::{Documented, DocumentedFields};
+use serde::{Deserialize, Serialize};
+
+use super::off;
+
+/// Private mode: authentication of clients, and accounting of their transfers.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Private {
+    /// Serve only registered torrents, and only to clients with a passkey, token or certificate. Requires
+    /// `node.data_dir`. Must be identical on all nodes.
+    pub enabled: bool,
+    /// Site-wide upload factor, in percent. The highest of the site's, the user's and the torrent's applies.
+    pub upload_factor: u8,
+    /// Site-wide download factor, in percent; 0 is freeleech. The lowest of the site's, the user's and the torrent's
+    /// applies.
+    pub download_factor: u8,
+    /// Interval at which the key for signing announce tokens changes.
+    #[serde(with = "humantime_serde")]
+    pub token_key_rotation: Duration,
+    /// Maximum lifetime of an announce token. A signing key is useless this long after its rotation.
+    #[serde(with = "humantime_serde")]
+    pub max_token_lifetime: Duration,
+    /// HTTPS listen address that requires a client certificate instead of a passkey. The certificate's common name is
+    /// the user's ID. Requires `client_ca_file` and `[tls]`.
+    ///
+    /// Example: `"0.0.0.0:6970"`
+    #[serde(with = "off")]
+    pub mtls_listen: Option<SocketAddr>,
+    /// CAs that issue client certificates, in PEM format. Read at startup.
+    ///
+    /// Example: `"/etc/tidings/client-ca.pem"`
+    #[serde(with = "off")]
+    pub client_ca_file: Option<PathBuf>,
+    /// Maximum interval between accounting checkpoints, which shorten the journal.
+    #[serde(with = "humantime_serde")]
+    pub checkpoint_interval: Duration,
+    /// Number of announces kept in memory, at about 200 bytes each, before the older half is settled without waiting
+    /// for unreachable nodes.
+    pub max_unsettled_announces: usize,
+    /// Time for which the accounting journal is kept for an unreachable node.
+    #[serde(with = "humantime_serde")]
+    pub journal_retention: Duration,
+}
+
+impl Default for Private {
+    fn default() -> Self {
+        Self {
+            enabled: false,
+            upload_factor: 100,
+            download_factor: 100,
+            token_key_rotation: Duration::from_hours(24),
+            max_token_lifetime: Duration::from_hours(90 * 24),
+            mtls_listen: None,
+            client_ca_file: None,
+            checkpoint_interval: Duration::from_mins(5),
+            max_unsettled_announces: 2_000_000,
+            journal_retention: Duration::from_hours(24),
+        }
+    }
+}
+
+/// The UNIT3D adapter, which takes users and torrents from a site's database and writes their credit to it. Configure
+/// it identically on at least two nodes, including those that the site calls. Requires `private.enabled`.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Unit3d {
+    /// File with the URL of the site's database: `mysql://USER:PASSWORD@HOST/DATABASE`.
+    ///
+    /// Example: `"/etc/tidings/unit3d-database"`
+    #[serde(with = "off")]
+    pub database_url_file: Option<PathBuf>,
+    /// File with the site's `TRACKER_KEY`, which has at least 32 characters.
+    ///
+    /// Example: `"/etc/tidings/unit3d-key"`
+    #[serde(with = "off")]
+    pub api_key_file: Option<PathBuf>,
+    /// Interval between writes to the database.
+    #[serde(with = "humantime_serde")]
+    pub flush_interval: Duration,
+    /// Interval at which users and torrents are reread, which repairs API calls that the site failed to make.
+    #[serde(with = "humantime_serde")]
+    pub sync_interval: Duration,
+    /// Upload factor of donors, in percent.
+    pub donor_upload_factor: u8,
+    /// Download factor of donors, in percent.
+    pub donor_download_factor: u8,
+    /// Exempt donors from hit-and-run warnings.
+    pub donor_immunity: bool,
+    /// Upload factor of lifetime donors, in percent.
+    pub lifetime_donor_upload_factor: u8,
+    /// Download factor of lifetime donors, in percent.
+    pub lifetime_donor_download_factor: u8,
+    /// Exempt lifetime donors from hit-and-run warnings.
+    pub lifetime_donor_immunity: bool,
+}
+
+impl Default for Unit3d {
+    fn default() -> Self {
+        Self {
+            database_url_file: None,
+            api_key_file: None,
+            flush_interval: Duration::from_secs(3),
+            sync_interval: Duration::from_mins(10),
+            donor_upload_factor: 100,
+            donor_download_factor: 100,
+            donor_immunity: false,
+            lifetime_donor_upload_factor: 100,
+            lifetime_donor_download_factor: 100,
+            lifetime_donor_immunity: false,
+        }
+    }
+}

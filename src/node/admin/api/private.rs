@@ -1,0 +1,273 @@
+//! `/api/v1/private`: users, torrents, tokens and totals. Reads require the token too.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::{PathRejection, QueryRejection};
+use axum::extract::{FromRequestParts, Path, Query};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use tidings_accounting::{AccountId, Stamp};
+use tidings_api::{
+    AccountInfo, AccountPage, IssuedToken, MAX_PRIVATE_BATCH, Problem, Revocation, RotationRequest, SavedUser,
+    TokenKey, TokenRequest, TorrentInfo, TorrentPage, TorrentsRequest, Totals, UserInfo, UserPage, UsersRequest,
+};
+use tidings_protocol::InfoHash;
+use utoipa::{IntoParams, IntoResponses};
+
+use super::error::ApiError;
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, segment};
+use crate::admin::response::{ok, problem};
+use crate::admin::state::AdminState;
+use crate::metadata::Index;
+use crate::private::Private;
+use crate::tables::directory::{Revoked, User};
+
+const DEFAULT_LIMIT: usize = 100;
+const MAX_TOKEN_ID_BYTES: usize = 256;
+
+/// Extractor that requires the token and private mode.
+pub(super) struct Enabled(Arc<Private>);
+
+impl FromRequestParts<Arc<AdminState>> for Enabled {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<AdminState>) -> Result<Self, Response> {
+        let private = state.context.http.private.get().cloned().map(Self);
+        Authorized::from_request_parts(parts, state).await?;
+        private.ok_or_else(|| problem(StatusCode::NOT_FOUND, "private mode is off: set private.enabled = true"))
+    }
+}
+
+/// Error responses of all handlers in this module.
+#[derive(IntoResponses)]
+#[expect(dead_code, reason = "only used in the OpenAPI document")]
+enum Errors {
+    /// Invalid parameter or body
+    #[response(status = BAD_REQUEST, content_type = "application/problem+json")]
+    Invalid(Problem),
+    /// Private mode is off, or the user or torrent is unknown
+    #[response(status = NOT_FOUND, content_type = "application/problem+json")]
+    NotFound(Problem),
+    /// The name or passkey is taken, a table is full, or UNIT3D manages this data
+    #[response(status = CONFLICT, content_type = "application/problem+json")]
+    Conflict(Problem),
+    /// Storage error, or this node is still catching up with the others
+    #[response(status = SERVICE_UNAVAILABLE, content_type = "application/problem+json")]
+    Unavailable(Problem),
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+#[expect(dead_code, reason = "only used in the OpenAPI document")]
+struct Bearer {
+    /// `Bearer TOKEN`, from the node's admin.token_file
+    authorization: String,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct PageQuery {
+    /// The `next` field of the previous page
+    after: Option<String>,
+    /// Maximum results; default 100
+    #[param(minimum = 1, maximum = 10000)]
+    limit: Option<usize>,
+}
+
+type PageResult = Result<Query<PageQuery>, QueryRejection>;
+type PathResult = Result<Path<String>, PathRejection>;
+
+fn page<T: std::str::FromStr>(query: PageResult) -> Result<(Option<T>, usize), ApiError> {
+    let Query(PageQuery { after, limit }) = query.map_err(|_| ApiError::Page)?;
+    let limit = Some(limit.unwrap_or(DEFAULT_LIMIT)).filter(|limit| (1..=MAX_PRIVATE_BATCH).contains(limit));
+    Ok((after.map(|after| after.parse()).transpose().map_err(|_| ApiError::Page)?, limit.ok_or(ApiError::Page)?))
+}
+
+async fn respond<T: Serialize>(result: impl Future<Output = Result<T, ApiError>>) -> Response {
+    result.await.map_or_else(|error| problem(error.status(), &error.to_string()), |report| ok(&report))
+}
+
+fn totals(it: tidings_accounting::Totals) -> Totals {
+    let tidings_accounting::Totals { uploaded, downloaded, raw_uploaded, raw_downloaded, completed, flagged, .. } = it;
+    Totals {
+        uploaded,
+        downloaded,
+        raw_uploaded,
+        raw_downloaded,
+        seed_seconds: it.seed_millis / 1000,
+        completed,
+        flagged,
+    }
+}
+
+fn check_caught_up(private: &Private) -> Result<(), ApiError> {
+    if private.accounting.is_catching_up() { Err(ApiError::CatchingUp) } else { Ok(()) }
+}
+
+/// Adds the totals to users, which must be sorted by ID.
+pub(in crate::admin) async fn describe(private: &Private, users: Vec<(u32, User)>) -> Result<Vec<UserInfo>, ApiError> {
+    check_caught_up(private)?;
+    let Some(((first, _), (last, _))) = users.first().zip(users.last()) else { return Ok(Vec::new()) };
+    let (sums, now) = (private.accounting.user_totals(*first..=*last).await?, private.accounting.now().unix_seconds());
+    let describe = |(id, user): (u32, User)| UserInfo {
+        id,
+        access: user.access,
+        upload_factor: user.factors.upload,
+        download_factor: user.factors.download,
+        old_passkeys_expire_at: user
+            .passkeys
+            .iter()
+            .filter_map(|it| Some(it.expires? / 1000))
+            .max()
+            .filter(|at| *at > now),
+        name: user.name,
+        totals: totals(sums.get(&id).copied().unwrap_or_default()),
+    };
+    Ok(users.into_iter().map(describe).collect())
+}
+
+pub(in crate::admin) async fn user_page(
+    private: &Private,
+    after: Option<u32>,
+    limit: usize,
+) -> Result<UserPage, ApiError> {
+    let mut users = private.directory.users.snapshot().index().page(after.as_ref(), limit + 1);
+    let next = (users.len() > limit).then(|| users[limit - 1].0);
+    users.truncate(limit);
+    Ok(UserPage { users: describe(private, users).await?, next })
+}
+
+/// List users and their totals.
+#[utoipa::path(get, path = "/api/v1/private/users", params(Bearer, PageQuery),
+    responses((status = OK, body = UserPage), AuthResponses, Errors))]
+pub(super) async fn list_users(Enabled(private): Enabled, query: PageResult) -> Response {
+    respond(async {
+        let (after, limit) = page(query)?;
+        user_page(&private, after, limit).await
+    })
+    .await
+}
+
+/// Create or update users, and replace passkeys.
+#[utoipa::path(post, path = "/api/v1/private/users", params(Bearer), request_body = UsersRequest,
+    responses((status = OK, body = Vec<SavedUser>), AuthResponses, BodyResponses, Errors))]
+pub(super) async fn save_users(Enabled(private): Enabled, LimitedBody(body): LimitedBody) -> Response {
+    blocking(move || {
+        // serde's messages quote values, which may be passkeys.
+        let request: UsersRequest =
+            serde_json::from_slice(&body).map_err(|it| ApiError::Users(it.line(), it.column()))?;
+        Ok(private.save_users(request.users)?)
+    })
+    .await
+}
+
+/// Get a user and the totals.
+#[utoipa::path(get, path = "/api/v1/private/users/{user}",
+    params(("user" = String, Path, description = "ID or name"), Bearer),
+    responses((status = OK, body = UserInfo), AuthResponses, Errors))]
+pub(super) async fn get_user(Enabled(private): Enabled, user: PathResult) -> Response {
+    respond(async { Ok(describe(&private, vec![private.find_user(&segment(user))?]).await?.pop()) }).await
+}
+
+/// Delete a user. The totals are kept under the user's ID.
+#[utoipa::path(delete, path = "/api/v1/private/users/{user}",
+    params(("user" = String, Path, description = "ID or name"), Bearer),
+    responses((status = OK, body = SavedUser), AuthResponses, Errors))]
+pub(super) async fn delete_user(Enabled(private): Enabled, user: PathResult) -> Response {
+    blocking(move || Ok(private.delete_user(&segment(user))?)).await
+}
+
+/// List a user's totals by torrent.
+#[utoipa::path(get, path = "/api/v1/private/users/{user}/accounts",
+    params(("user" = String, Path, description = "ID or name"), Bearer, PageQuery),
+    responses((status = OK, body = AccountPage), AuthResponses, Errors))]
+pub(super) async fn list_accounts(Enabled(private): Enabled, user: PathResult, query: PageResult) -> Response {
+    respond(async {
+        let ((user, _), (after, limit)) = (private.find_user(&segment(user))?, page::<u64>(query)?);
+        check_caught_up(&private)?;
+        let from = AccountId { user, torrent: after.map_or(0, |after| after.saturating_add(1)) };
+        let page = private.accounting.page(from..=AccountId { user, torrent: u64::MAX }, Stamp(0)).await?;
+        let has_more = page.accounts.len() > limit || page.next.is_some();
+        let accounts = page.accounts.into_iter().take(limit).map(|(id, account)| AccountInfo {
+            torrent: id.torrent,
+            info_hash: private.info_hash_of(id.torrent),
+            totals: totals(account.totals),
+            completed_at: account.completed_at.map(Stamp::unix_seconds),
+            last_announce_at: account.latest().map(|latest| latest.stamp.unix_seconds()),
+        });
+        let accounts: Vec<_> = accounts.collect();
+        Ok(AccountPage { next: accounts.last().map(|last| last.torrent).filter(|_| has_more), accounts })
+    })
+    .await
+}
+
+/// List registered torrents.
+#[utoipa::path(get, path = "/api/v1/private/torrents", params(Bearer, PageQuery),
+    responses((status = OK, body = TorrentPage), AuthResponses, Errors))]
+pub(super) async fn list_torrents(Enabled(private): Enabled, query: PageResult) -> Response {
+    blocking(move || {
+        let (after, limit) = page::<InfoHash>(query)?;
+        let rows = private.directory.torrents.snapshot().index().page(after.map(|it| it.0.into()).as_ref(), limit + 1);
+        let torrents: Vec<_> = rows.iter().take(limit).map(Private::describe_torrent).collect();
+        let next = torrents.last().filter(|_| rows.len() > limit).map(|last| last.info_hash.clone());
+        Ok(TorrentPage { torrents, next })
+    })
+    .await
+}
+
+/// Register or update torrents.
+#[utoipa::path(post, path = "/api/v1/private/torrents", params(Bearer), request_body = TorrentsRequest,
+    responses((status = OK, body = Vec<TorrentInfo>), AuthResponses, BodyResponses, Errors))]
+pub(super) async fn save_torrents(Enabled(private): Enabled, LimitedBody(body): LimitedBody) -> Response {
+    blocking(move || Ok(private.save_torrents(serde_json::from_slice::<TorrentsRequest>(&body)?.torrents)?)).await
+}
+
+/// Unregister a torrent. The totals are kept.
+#[utoipa::path(delete, path = "/api/v1/private/torrents/{info_hash}",
+    params(("info_hash" = String, Path, description = "40 hexadecimal digits"), Bearer),
+    responses((status = OK, body = Vec<TorrentInfo>), AuthResponses, Errors))]
+pub(super) async fn delete_torrent(Enabled(private): Enabled, info_hash: PathResult) -> Response {
+    blocking(move || Ok(private.delete_torrent(&segment(info_hash))?)).await
+}
+
+/// Get the current key for signing announce tokens.
+#[utoipa::path(get, path = "/api/v1/private/token-key", params(Bearer),
+    responses((status = OK, body = TokenKey), AuthResponses, Errors))]
+pub(super) async fn get_token_key(Enabled(private): Enabled) -> Response {
+    blocking(move || Ok(private.token_key()?)).await
+}
+
+/// Replace all signing keys, for example after a leak.
+#[utoipa::path(post, path = "/api/v1/private/token-key", params(Bearer), request_body = RotationRequest,
+    responses((status = OK, body = TokenKey), AuthResponses, BodyResponses, Errors))]
+pub(super) async fn rotate_token_key(Enabled(private): Enabled, LimitedBody(body): LimitedBody) -> Response {
+    blocking(move || Ok(private.rotate_token_secret(serde_json::from_slice::<RotationRequest>(&body)?.grace_seconds)?))
+        .await
+}
+
+/// Sign an announce token or an invite token.
+#[utoipa::path(post, path = "/api/v1/private/tokens", params(Bearer), request_body = TokenRequest,
+    responses((status = OK, body = IssuedToken), AuthResponses, BodyResponses, Errors))]
+pub(super) async fn issue_token(Enabled(private): Enabled, LimitedBody(body): LimitedBody) -> Response {
+    blocking(move || Ok(private.issue_token(&serde_json::from_slice(&body)?)?)).await
+}
+
+/// Revoke one token, or all tokens and certificates of a user.
+#[utoipa::path(post, path = "/api/v1/private/revocations", params(Bearer), request_body = Revocation,
+    responses((status = OK, body = Revocation), AuthResponses, BodyResponses, Errors))]
+pub(super) async fn revoke(Enabled(private): Enabled, LimitedBody(body): LimitedBody) -> Response {
+    blocking(move || {
+        let revocation = serde_json::from_slice(&body)?;
+        private.revoke(match &revocation {
+            Revocation::TokenId(id) if (1..=MAX_TOKEN_ID_BYTES).contains(&id.len()) && !id.starts_with("eyJ") => {
+                Revoked::Token(id.clone())
+            }
+            Revocation::TokenId(_) => return Err(ApiError::TokenId),
+            Revocation::User(user) => Revoked::User(private.find_user(user)?.0),
+        })?;
+        Ok(revocation)
+    })
+    .await
+}

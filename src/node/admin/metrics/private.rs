@@ -1,0 +1,28 @@
+//! Metrics of private mode.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use tidings_accounting::Metrics;
+use tidings_common::telemetry::exposition::Exposition;
+use tidings_common::telemetry::metrics as metric;
+
+use crate::private::{Private, SiteMetrics};
+
+pub(super) fn gather(out: &mut Exposition, private: &Private) {
+    let sample = |(label, count): (&'static str, &AtomicU64)| ([label], count.load(Relaxed) as f64);
+    out.by_label(&metric::PRIVATE_DENIALS, private.denials().map(|(reason, count)| ([reason], count as f64)));
+    let Metrics { replicated, local, unrecorded, late, flagged, gaps, storage_errors } = private.accounting.metrics();
+    let outcomes = [("replicated", replicated), ("local", local), ("unrecorded", unrecorded)];
+    out.by_label(&metric::ACCOUNTING_ANNOUNCES, outcomes.map(sample));
+    out.by_label(&metric::ACCOUNTING_ANOMALIES, [("flagged", flagged), ("late", late), ("gap", gaps)].map(sample));
+    out.single(&metric::ACCOUNTING_STORAGE_ERRORS, storage_errors.load(Relaxed) as f64);
+    out.single(&metric::ACCOUNTING_UNSETTLED, private.accounting.unsettled_len() as f64);
+    if let Some(site) = private.site.get() {
+        let SiteMetrics { is_writer, written, orphaned, rejected, errors } = &*site.metrics;
+        out.single(&metric::UNIT3D_WRITER, f64::from(u8::from(is_writer.load(Relaxed))));
+        let outcomes = [("written", written), ("orphaned", orphaned), ("rejected", rejected)];
+        out.by_label(&metric::UNIT3D_ACCOUNTS, outcomes.map(sample));
+        out.single(&metric::UNIT3D_ERRORS, errors.load(Relaxed) as f64);
+    }
+}

@@ -1,0 +1,35 @@
+//! The routes of a site adapter below `/announce/` (UNIT3D).
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use hyper::body::Incoming;
+use hyper::{Request, StatusCode};
+use tokio::time::timeout;
+
+use crate::private::{Private, SiteRequest};
+
+const MAX_BODY_BYTES: usize = 16 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Splits `/announce/KEY/PATH`.
+pub(super) fn split(path: &str) -> Option<(&str, &str)> {
+    path.strip_prefix("/announce/")?.split_once('/').filter(|(key, rest)| !key.is_empty() && !rest.is_empty())
+}
+
+/// Handles a request whose path [`split`] accepts. Returns the status and the body.
+pub(super) async fn handle(private: &Private, client: IpAddr, request: Request<Incoming>) -> (StatusCode, String) {
+    let (parts, body) = request.into_parts();
+    let (key, path) = split(parts.uri.path()).unwrap_or_default();
+    if (key, path) == ("health", "ping") {
+        return (StatusCode::OK, "PONG".into());
+    }
+    let Some(site) = private.authenticate_site(key.as_bytes(), client) else {
+        return (StatusCode::NOT_FOUND, r#"{"error":"wrong key, or no [unit3d] settings on this node"}"#.into());
+    };
+    let Ok(Ok(body)) = timeout(BODY_TIMEOUT, to_bytes(Body::new(body), MAX_BODY_BYTES)).await else {
+        return (StatusCode::BAD_REQUEST, r#"{"error":"the body is incomplete or too large"}"#.into());
+    };
+    (site.api)(SiteRequest { method: parts.method.clone(), path: path.trim_end_matches('/').into(), body }).await
+}

@@ -1,0 +1,45 @@
+//! Assembly of private mode.
+
+use std::sync::Arc;
+
+use tidings_accounting::{Accounting, Options, Storage};
+use tidings_common::config::Settings;
+
+use super::core::Core;
+use super::error::StartError;
+use super::frontends::Frontends;
+use crate::private::Private;
+use crate::tables::Tables;
+use crate::workers::{Workers, run_blocking};
+
+/// Opens the accounts, and makes the frontends require credentials. Returns `None` in public mode.
+pub(super) async fn open(
+    settings: &Settings,
+    core: &Core,
+    frontends: &Frontends,
+    tables: &Tables,
+    cluster_key: &[u8; 16],
+) -> Result<Option<Arc<Private>>, StartError> {
+    let Some(directory) = tables.directory.clone() else { return Ok(None) };
+    let (private, clock) = (settings.private.clone(), core.common.clock.clone());
+    // Validation requires a data directory. Only tests have none.
+    let storage = settings.node.data_dir.as_deref().map_or_else(Storage::in_memory, Storage::in_dir);
+    let options = Options {
+        checkpoint_interval: private.checkpoint_interval,
+        max_unsettled: private.max_unsettled_announces,
+        retention: private.journal_retention,
+    };
+    let opened = run_blocking(move || Accounting::open(storage, clock, rand::random(), options)).await;
+    let (access, clock) = (frontends.http.access.clone(), core.common.clock.clone());
+    let private = Arc::new(Private::new(private, directory, Arc::new(opened?), access, clock, cluster_key));
+    frontends.http.private.get_or_init(|| private.clone());
+    frontends.udp.private.get_or_init(|| private.clone());
+    Ok(Some(private))
+}
+
+/// Starts the workers that store and settle announces.
+pub fn spawn_accounting(workers: &Workers, accounting: &Arc<Accounting>) {
+    workers.spawn("accounting-batcher", accounting.clone(), Accounting::run_batcher);
+    workers.spawn("accounting-journal", accounting.clone(), Accounting::run_journal);
+    workers.spawn("accounting-checkpoints", accounting.clone(), Accounting::run_checkpoints);
+}

@@ -1,0 +1,166 @@
+//! The parts of a request that only a private tracker reads: the credential in its URL, and the transfer counters.
+//!
+//! ```
+//! use tidings_protocol::private::{Endpoint, credential, split_path};
+//!
+//! assert_eq!(split_path(b"/KEY/announce"), Some((Endpoint::Announce, Some(&b"KEY"[..]))));
+//! assert_eq!(credential(b"/announce", b"passkey=KEY&port=6881"), Some(&b"KEY"[..]));
+//! ```
+
+use std::borrow::Cow;
+
+use percent_encoding::percent_decode;
+
+use crate::query::{number, pairs, parse_info_hash};
+
+/// The resource that a path names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Endpoint {
+    /// BEP 3.
+    Announce,
+    /// BEP 48.
+    Scrape,
+}
+
+/// Parses `/announce`, `/announce/KEY`, `/KEY/announce` and the same with `scrape`, into the endpoint and the key.
+pub fn split_path(path: &[u8]) -> Option<(Endpoint, Option<&[u8]>)> {
+    let endpoint = |segment: &[u8]| match segment {
+        b"announce" => Some(Endpoint::Announce),
+        b"scrape" => Some(Endpoint::Scrape),
+        _ => None,
+    };
+    let mut segments = path.split(|byte| *byte == b'/').filter(|segment| !segment.is_empty());
+    match (segments.next()?, segments.next(), segments.next()) {
+        (only, None, _) => Some((endpoint(only)?, None)),
+        (first, Some(second), None) => match endpoint(first) {
+            Some(endpoint) => Some((endpoint, Some(second))),
+            None => Some((endpoint(second)?, Some(first))),
+        },
+        _ => None,
+    }
+}
+
+/// Returns the passkey or token in the path or, failing that, in the `passkey` parameter. It is not percent-decoded.
+pub fn credential<'a>(path: &'a [u8], query: &'a [u8]) -> Option<&'a [u8]> {
+    let in_query = || pairs(query).find(|(key, value)| *key == b"passkey" && !value.is_empty()).map(|(_, value)| value);
+    split_path(path).and_then(|(_, key)| key).or_else(in_query)
+}
+
+/// Splits the URL data of a UDP announce (BEP 41) into its path and query.
+pub fn split_url(url: &[u8]) -> (&[u8], &[u8]) {
+    memchr::memchr(b'?', url).map_or((url, &[]), |at| (&url[..at], &url[at + 1..]))
+}
+
+/// The identity and transfer counters in an announce.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transfer<'a> {
+    /// The client's ID for this torrent.
+    pub peer_id: [u8; 20],
+    /// The decoded `key` parameter; empty if there is none.
+    pub key: Cow<'a, [u8]>,
+    /// Bytes uploaded since the client last reset its counters. A negative number is `u64::MAX`.
+    pub uploaded: u64,
+    /// Bytes downloaded, likewise.
+    pub downloaded: u64,
+    /// Bytes that failed the hash check; zero if not reported.
+    pub corrupt: u64,
+    /// Bytes left to download; huge while the size is unknown.
+    pub left: u64,
+    /// The `tracker id` of an earlier reply (BEP 3); empty if there is none.
+    pub tracker_id: &'a [u8],
+}
+
+/// A parameter that accounting needs is missing or malformed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0} is missing or malformed")]
+pub struct MissingParameter(pub &'static str);
+
+impl<'a> Transfer<'a> {
+    /// Parses an HTTP query string without the leading `?`. If a key is repeated, the last value wins.
+    ///
+    /// # Errors
+    /// If `peer_id`, `uploaded`, `downloaded` or `left` is missing or malformed.
+    pub fn from_query(query: &'a [u8]) -> Result<Self, MissingParameter> {
+        let [mut peer_id, mut key, mut uploaded, mut downloaded, mut corrupt, mut left, mut tracker_id] = [&[][..]; 7];
+        for (name, value) in pairs(query) {
+            *match name {
+                b"peer_id" => &mut peer_id,
+                b"key" => &mut key,
+                b"uploaded" => &mut uploaded,
+                b"downloaded" => &mut downloaded,
+                b"corrupt" => &mut corrupt,
+                b"left" => &mut left,
+                b"trackerid" => &mut tracker_id,
+                _ => continue,
+            } = value;
+        }
+        let counter = |name, value: &[u8]| match value.strip_prefix(b"-") {
+            Some(digits) => number(digits).map(|_| u64::MAX).ok_or(MissingParameter(name)),
+            None => number(value).ok_or(MissingParameter(name)),
+        };
+        Ok(Self {
+            peer_id: parse_info_hash(peer_id).map_err(|_| MissingParameter("peer_id"))?.0,
+            key: percent_decode(key).into(),
+            uploaded: counter("uploaded", uploaded)?,
+            downloaded: counter("downloaded", downloaded)?,
+            corrupt: number(corrupt).unwrap_or_default(),
+            left: counter("left", left)?,
+            tracker_id,
+        })
+    }
+
+    /// Reads a UDP announce (BEP 15).
+    ///
+    /// # Errors
+    /// If the datagram is too short.
+    pub fn from_datagram(datagram: &'a [u8]) -> Result<Self, MissingParameter> {
+        let fields: &[u8; 92] = datagram.first_chunk().ok_or(MissingParameter("key"))?;
+        let counter = |at: usize| u64::from_be_bytes(std::array::from_fn(|byte| fields[at + byte]));
+        Ok(Self {
+            peer_id: std::array::from_fn(|byte| fields[36 + byte]),
+            key: fields[88..].into(),
+            downloaded: counter(56),
+            left: counter(64),
+            uploaded: counter(72),
+            corrupt: 0,
+            tracker_id: &[],
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_credential_in_each_url_form() {
+        let find = |url: &'static str| {
+            let (path, query) = split_url(url.as_bytes());
+            credential(path, query)
+        };
+        for url in [
+            "/announce/K.1",
+            "/K.1/announce/",
+            "//scrape/K.1?passkey=other",
+            "/K.1/scrape?info_hash=x",
+            "/announce?passkey=K.1?info_hash=x",
+            "/announce?port=1&passkey=K.1",
+        ] {
+            assert_eq!(find(url), Some(&b"K.1"[..]), "{url}");
+        }
+        for url in ["", "/announce", "/announce/?passkey=", "/K/L", "/announce/K/users"] {
+            assert_eq!(find(url), None, "{url}");
+        }
+    }
+
+    #[test]
+    fn parses_counters() {
+        let query = "peer_id=-TR3000-0123456789ab&key=%41b&uploaded=-1&downloaded=2&left=3&corrupt=4&trackerid=t";
+        let it = Transfer::from_query(query.as_bytes()).unwrap();
+        assert_eq!([it.uploaded, it.downloaded, it.left, it.corrupt], [u64::MAX, 2, 3, 4]);
+        assert_eq!((&*it.key, it.tracker_id), (&b"Ab"[..], &b"t"[..]));
+        for name in ["peer_id", "uploaded", "downloaded", "left"] {
+            assert_eq!(Transfer::from_query(format!("{query}&{name}=x").as_bytes()), Err(MissingParameter(name)));
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! A connection with timeouts, and helpers for building statements.
+//!
+//! Statements are plain text, because their number of rows varies. They contain only numbers and hexadecimal literals.
+
+use std::fmt::Display;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use sqlx::mysql::{MySqlConnection, MySqlDatabaseError, MySqlRow};
+use sqlx::{AssertSqlSafe, ConnectOptions, Row as _};
+use tidings_accounting::StorageError;
+use tidings_node::metadata::MetadataError;
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
+
+use crate::Adapter;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time to the next row of a result.
+const ROW_TIMEOUT: Duration = Duration::from_secs(30);
+/// `wait_timeout` releases the locks of a writer that hangs in a transaction.
+const SESSION: &str = "SET SESSION wait_timeout = 12, innodb_lock_wait_timeout = 10; \
+                       SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    /// The server's message is omitted, because it may quote a row.
+    #[error("the database refused a row (error {0})")]
+    Row(u16),
+    #[error(transparent)]
+    Database(sqlx::Error),
+    #[error("the database did not respond in time")]
+    Timeout(#[from] Elapsed),
+    #[error("another node has taken over as the writer, or the database was restored")]
+    Fenced,
+    #[error(
+        "the database has credit from accounts that this node does not have; if the cluster has lost its data, run \
+         DROP TABLE tidings_accounts, tidings_cursor"
+    )]
+    OtherLedger,
+    #[error(transparent)]
+    Accounting(#[from] StorageError),
+    #[error(transparent)]
+    Directory(#[from] MetadataError),
+}
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+impl From<sqlx::Error> for Error {
+    fn from(error: sqlx::Error) -> Self {
+        let server = error.as_database_error().and_then(|it| it.try_downcast_ref::<MySqlDatabaseError>());
+        // SQLSTATE classes: data exception, integrity constraint violation, and an error raised by a trigger.
+        let is_row = |it: &&MySqlDatabaseError| {
+            it.code().is_some_and(|code| ["22", "23", "45"].iter().any(|class| code.starts_with(class)))
+        };
+        server.filter(is_row).map(MySqlDatabaseError::number).map_or(Self::Database(error), Self::Row)
+    }
+}
+
+/// After any error but [`Error::Row`], drop the connection. That rolls back its transaction.
+pub(crate) struct Connection(MySqlConnection);
+
+pub(crate) struct Row(MySqlRow);
+
+impl Adapter {
+    pub(crate) async fn connect(&self) -> Result<Connection> {
+        let mut connection = Connection(timeout(CONNECT_TIMEOUT, self.config.database.connect()).await??);
+        connection.execute(SESSION).await?;
+        Ok(connection)
+    }
+
+    /// Counts an error, and logs it unless it repeats `last`.
+    pub(crate) fn report(&self, task: &'static str, error: &Error, last: &mut String) {
+        self.metrics.errors.fetch_add(1, Relaxed);
+        let error = error.to_string();
+        if error != *last {
+            tracing::warn!(event = "unit3d_failed", task, error, "cannot use the UNIT3D database; retrying");
+        }
+        *last = error;
+    }
+}
+
+impl Connection {
+    /// Returns the number of matched rows.
+    pub(crate) async fn execute(&mut self, sql: impl Into<String>) -> Result<u64> {
+        let statement = sqlx::raw_sql(AssertSqlSafe(sql.into()));
+        Ok(timeout(ROW_TIMEOUT, sqlx::Executor::execute(&mut self.0, statement)).await??.rows_affected())
+    }
+
+    /// Collects the rows for which `convert` returns a value.
+    pub(crate) async fn select<T, C: Default + Extend<T>>(
+        &mut self,
+        sql: impl Into<String>,
+        convert: impl Fn(&Row) -> Option<T>,
+    ) -> Result<C> {
+        let statement = sqlx::raw_sql(AssertSqlSafe(sql.into()));
+        let (mut rows, mut all) = (sqlx::Executor::fetch(&mut self.0, statement), C::default());
+        while let Some(row) = timeout(ROW_TIMEOUT, rows.try_next()).await?? {
+            all.extend(convert(&Row(row)));
+        }
+        Ok(all)
+    }
+
+    /// Returns the first row for which `convert` returns a value.
+    pub(crate) async fn select_one<T>(
+        &mut self,
+        sql: impl Into<String>,
+        convert: impl Fn(&Row) -> Option<T>,
+    ) -> Result<Option<T>> {
+        Ok(self.select::<_, Vec<_>>(sql, convert).await?.into_iter().next())
+    }
+}
+
+/// Values arrive as text, so these accessors do not depend on the exact column types of a site's version.
+impl Row {
+    /// `NULL` is empty.
+    pub(crate) fn bytes(&self, column: usize) -> &[u8] {
+        self.0.try_get_unchecked(column).unwrap_or_default()
+    }
+
+    /// Returns `None` for `NULL` and for a number that does not fit.
+    pub(crate) fn get<T: std::str::FromStr>(&self, column: usize) -> Option<T> {
+        str::from_utf8(self.bytes(column)).ok()?.parse().ok()
+    }
+
+    /// `NULL` is zero.
+    pub(crate) fn count(&self, column: usize) -> u64 {
+        self.get(column).unwrap_or_default()
+    }
+
+    pub(crate) fn flag(&self, column: usize) -> bool {
+        self.count(column) != 0
+    }
+}
+
+/// Joins items with commas.
+pub(crate) fn list(items: impl IntoIterator<Item = impl Display>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
+}
+
+/// Formats a binary literal.
+pub(crate) fn binary(bytes: impl AsRef<[u8]>) -> String {
+    format!("X'{}'", hex::encode(bytes))
+}

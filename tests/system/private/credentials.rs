@@ -1,0 +1,401 @@
+//! Passkeys, tokens and client certificates.
+
+use std::fs;
+use std::process::Command;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant, SystemTime};
+
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use parking_lot::Mutex;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use ring::hmac;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tidings_protocol::client::url_data;
+use tidings_testkit::binary::command;
+use tidings_testkit::figures::Figures;
+use tidings_testkit::http::{self, escaped};
+use tidings_testkit::network::Network;
+use tidings_testkit::udp_client::{self, Client};
+use tidings_testkit::wait::wait_until;
+
+use super::{Site, info_hash, passkey, query, target, text_field};
+
+const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
+
+fn single(settings: &[&str]) -> Site {
+    let site = Site::start(Network::loopback(), &["eu-1"], settings);
+    site.populate("eu-1", 3, 2);
+    site
+}
+
+fn string(value: &Value) -> String {
+    value.as_str().unwrap().to_owned()
+}
+
+#[track_caller]
+fn assert_refused(site: &Site, target: &str, reason: &str) {
+    let reply = site.request("eu-1", target);
+    assert!(
+        text_field(&reply.body, "failure reason").is_some_and(|it| it.contains(reason)),
+        "{target}: {}",
+        reply.text()
+    );
+}
+
+/// Signs a token as a site would, without the tracker's JWT library.
+fn mint(key: &Value, claims: &Value) -> String {
+    let encode = |value: &Value| BASE64_URL_SAFE_NO_PAD.encode(value.to_string());
+    let message =
+        format!("{}.{}", encode(&json!({ "typ": "JWT", "alg": key["alg"], "kid": key["kid"] })), encode(claims));
+    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, string(&key["key"]).as_bytes()), message.as_bytes());
+    format!("{message}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature))
+}
+
+fn now() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs()
+}
+
+fn udp_announce(client: &Client, url: &str, uploaded: u64) -> Vec<u8> {
+    let mut datagram =
+        udp_client::Announce { info_hash: info_hash(1), ..udp_client::leecher(6881) }.bytes(client.id, 7);
+    datagram[72..80].copy_from_slice(&uploaded.to_be_bytes());
+    datagram.extend(url_data(url));
+    datagram
+}
+
+#[test]
+#[ignore = "slow"]
+fn every_url_form_works_and_nothing_is_public() {
+    let mut site = single(&[]);
+    site.launch("eu-2", &["cluster.weight=0".into()]);
+    wait_until("the gateway is ready", || site.get("eu-2", "/readyz").is_some_and(|it| it.contains("\"ready\":true")));
+    let (key, hash) = (passkey(1), escaped(&info_hash(1)));
+    for (bytes, url) in
+        (0..).zip(["/announce/KEY?", "/KEY/announce?", "/announce?passkey=KEY&", "/announce?passkey=KEY?"])
+    {
+        let url = url.replace("KEY", &key);
+        assert_eq!(site.failure("eu-2", &format!("{url}{}", query(1, &format!("&uploaded={bytes}")))), None, "{url}");
+        let scrape = site.request("eu-2", &format!("{}info_hash={hash}", url.replace("announce", "scrape")));
+        assert!(scrape.contains(b"8:completei1e"), "{url}: {}", scrape.text());
+    }
+    let udp = Client::new(site.announce("eu-2"));
+    for (uploaded, url) in [(0, format!("/announce/{key}")), (40, format!("/announce?passkey={key}"))] {
+        assert_eq!(udp.announce_bytes(&udp_announce(&udp, &url, uploaded)).seeders, 1);
+    }
+    assert_eq!(site.json("eu-1", "user show user1")["totals"]["uploaded"], 43);
+    assert!(site.get("eu-1", "/console/users").unwrap().contains("43 B"));
+    for scheme in ["udp", "http"] {
+        let probe = ["probe", "--health", "--target", &format!("{scheme}://{}", site.announce("eu-2"))];
+        let output = command(None).args(probe).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    for nodes in [&["eu-1", "eu-2"][..], &["eu-2"]] {
+        for node in nodes {
+            let wrong = passkey(99);
+            for (target, reason) in [
+                (format!("/announce?{}", query(1, "")), "this tracker is private"),
+                (format!("/announce?{}", query(1, "&event=stopped")), "this tracker is private"),
+                (target(&wrong, 1, ""), "unknown or revoked passkey"),
+                (target(&key, 3, ""), "unregistered torrent"),
+                (target(&key, 1, "&uploaded="), "uploaded is missing"),
+                (format!("/scrape?info_hash={hash}"), "this tracker is private"),
+                (format!("/scrape?info_hash=tidings-healthchecka&info_hash={hash}"), "this tracker is private"),
+                (format!("/scrape/{wrong}?info_hash={hash}"), "unknown or revoked passkey"),
+                (format!("/scrape/{key}"), "full scrape is disabled"),
+            ] {
+                assert!(site.failure(node, &target).is_some_and(|it| it.contains(reason)), "{node} {target}");
+            }
+            assert_eq!(["/stats", "/stats.json"].map(|path| site.request(node, path).status), [404; 2]);
+            let udp = Client::new(site.announce(node));
+            assert!(udp.error(&udp_announce(&udp, "", 0)).contains("this tracker is private"));
+            assert!(udp.error(&udp_announce(&udp, &format!("/announce/{wrong}"), 0)).contains("unknown or revoked"));
+            assert_eq!(udp.error(&[udp_client::head(udp.id, 2, 7), info_hash(1).into()].concat()), "private tracker");
+        }
+        // The gateway is left with its stale cache.
+        if nodes.len() == 2 {
+            site.signal("eu-1", Signal::KILL);
+        }
+    }
+    assert!(site.request("eu-2", &target(&key, 1, "")).contains(b"tracker stale"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn public_node_cannot_join() {
+    let mut site = Site::start(Network::loopback(), &["eu-1", "eu-2"], &[]);
+    let (status, log) = site.run_until_exit("eu-3", &["private.enabled=false".into()]);
+    assert!(!status.success() && log.contains("set private.enabled to the same value"), "{log}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn known_user_can_always_stop() {
+    let site = single(&[]);
+    let run = |arguments: &str| site.try_run("eu-1", arguments, "").unwrap();
+    let token = string(&site.json("eu-1", "token create user3")["token"]);
+    let credentials = [passkey(1), passkey(2), token];
+    for (credential, port) in credentials.iter().zip(2001..) {
+        assert_eq!(site.failure("eu-1", &target(credential, 1, &format!("&port={port}"))), None);
+    }
+    run("user set user1 --access seed-only");
+    assert_refused(&site, &target(&passkey(1), 1, "&left=1"), "may seed, but not download");
+    run("user set user1 --access disabled");
+    run("user rotate user2 --grace 1s");
+    run("token revoke --user user3");
+    sleep(Duration::from_millis(1100));
+    for ((credential, port), reason) in
+        credentials.iter().zip(2001..).zip(["is disabled", "has expired", "was revoked"])
+    {
+        assert_refused(&site, &target(credential, 1, ""), reason);
+        for (torrent, rest) in [(3, ""), (1, "&left=x"), (1, "")] {
+            let reply = site
+                .request("eu-1", &target(credential, torrent, &format!("&event=stopped&uploaded=9&port={port}{rest}")));
+            assert!(reply.contains(b"d8:completei0e"), "{reason}: {}", reply.text());
+        }
+    }
+    let users = site.json("eu-1", "user list");
+    assert_eq!(
+        [0, 1, 2].map(|at| users[at]["totals"]["uploaded"].as_u64().unwrap()),
+        [9, 9, 0],
+        "a thief cannot report"
+    );
+    let fresh = string(&site.json("eu-1", "token create user3")["token"]);
+    assert!(site.request("eu-1", &target(&fresh, 1, "")).contains(b"8:completei1e"), "the stopped peers have left");
+}
+
+#[test]
+#[ignore = "slow"]
+fn tokens_are_checked() {
+    let site = single(&[]);
+    let (key, now) = (site.json("eu-1", "token key"), now());
+    let token = |changes: Value| {
+        let mut claims = json!({ "sub": "1", "iat": now, "exp": now + 600 });
+        claims.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        mint(&key, &claims)
+    };
+    let scoped = json!({ "info_hash": hex::encode(info_hash(1)) });
+    for changes in [json!({}), json!({ "sub": 1 }), json!({ "exp": now as f64 + 600.5, "aud": "x" }), scoped.clone()] {
+        assert_eq!(site.failure("eu-1", &target(&token(changes.clone()), 1, "")), None, "{changes}");
+    }
+    site.json("eu-1", "token revoke lost");
+    let other_key = json!({ "alg": "HS256", "kid": key["kid"], "key": "another key" });
+    for (token, reason) in [
+        (token(json!({ "exp": now })), "has expired"),
+        (token(json!({ "exp": null })), "invalid token"),
+        (token(json!({ "nbf": now + 600 })), "invalid token"),
+        (token(json!({ "exp": now + 91 * 86_400 })), "valid for longer"),
+        (token(json!({ "iat": now + 400 * 86_400, "exp": now + 401 * 86_400 })), "valid for longer"),
+        (token(json!({ "sub": "invite", "exp": now + 8 * 86_400 })), "valid for longer"),
+        (token(json!({ "sub": "99" })), "does not exist"),
+        (token(json!({ "jti": "lost" })), "was revoked"),
+        (token(scoped.clone()), "for another torrent"),
+        (mint(&other_key, &json!({ "sub": "1", "iat": now, "exp": now + 600 })), "invalid token"),
+        ("a.b.c".into(), "invalid token"),
+    ] {
+        assert_refused(&site, &target(&token, 2, ""), reason);
+    }
+    let scrape = format!("/scrape/{}?info_hash={}", token(scoped), escaped(&info_hash(2)));
+    assert_eq!(site.request("eu-1", &scrape).text(), "d5:filesdee");
+
+    let invite = site.json("eu-1", "token invite --ttl 1h");
+    let as_guest = target(&string(&invite["token"]), 1, "&left=1&port=2000");
+    let reply = site.request("eu-1", &as_guest);
+    assert!(http::compact_peers(&reply).len() == 1 && !reply.contains(b"tracker id"), "{}", reply.text());
+    site.json("eu-1", &format!("token revoke {}", string(&invite["id"])));
+    assert_refused(&site, &as_guest, "was revoked");
+    site.json("eu-1", "token rotate --grace 0s");
+    assert_refused(&site, &target(&token(json!({})), 1, ""), "was revoked");
+    assert_eq!(site.failure("eu-1", &target(&string(&site.json("eu-1", "token create 1")["token"]), 1, "")), None);
+}
+
+#[test]
+#[ignore = "slow"]
+fn guessing_is_limited_but_repeating_is_not() {
+    let site = single(&["announce.trusted_proxies=['127.0.0.0/8']"]);
+    let from = |host: u8, target: String| {
+        let reply = http::get_with(site.announce("eu-1"), &target, &format!("x-forwarded-for: 203.0.113.{host}\r\n"));
+        text_field(&reply.body, "failure reason").unwrap_or_default()
+    };
+    let limited = |host, key: fn(u32) -> u32| {
+        (0..200).filter(|it| from(host, target(&passkey(key(*it)), 1, "")).contains("too many")).count()
+    };
+    assert_eq!(limited(1, |_| 99), 0);
+    assert!((135..=140).contains(&limited(2, |it| 100 + it)));
+    assert!(from(2, target(&passkey(1), 1, "")).contains("too many"), "a right guess must not show");
+    assert_eq!(from(1, target(&passkey(1), 1, "")), "");
+    let stop = |user| {
+        let target = target(&passkey(user), 1, "&event=stopped&uploaded=5");
+        let reply = http::get_with(site.announce("eu-1"), &target, "x-forwarded-for: 203.0.113.2\r\n");
+        // The interval has jitter.
+        reply.text().replace(char::is_numeric, "")
+    };
+    assert_eq!(stop(1), stop(999));
+    wait_until("the stop is recorded", || site.json("eu-1", "user show 1")["totals"]["uploaded"] == 5);
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn client_certificates_identify_users() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let authority = || {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    };
+    let (ours, other) = (authority(), authority());
+    fs::write(path("ca"), ours.pem()).unwrap();
+    for (file, name, issuer) in
+        [("server", "server", &ours), ("ann", "1", &ours), ("nobody", "ann", &ours), ("foreign", "1", &other)]
+    {
+        let (mut params, key) =
+            (CertificateParams::new(["tracker.test".into()]).unwrap(), KeyPair::generate().unwrap());
+        params.distinguished_name.push(DnType::CommonName, name);
+        fs::write(path(file), params.signed_by(&key, issuer).unwrap().pem() + &key.serialize_pem()).unwrap();
+    }
+    let network = Network::loopback();
+    let addr = format!("{}:6970", network.ip("eu-1"));
+    let settings = format!(
+        "tls.cert_file={0} tls.key_file={0} private.client_ca_file={1} private.mtls_listen={addr}",
+        path("server"),
+        path("ca")
+    );
+    let site = Site::start(network, &["eu-1"], &Vec::from_iter(settings.split(' ')));
+    site.populate("eu-1", 1, 1);
+    let curl = |scheme: &str, certificate: Option<&str>, target: &str| {
+        let mut curl = Command::new("curl");
+        curl.args(["--silent", "--insecure", "--noproxy", "*"])
+            .args(certificate.iter().flat_map(|name| ["--cert".into(), path(name)]));
+        String::from_utf8_lossy(&curl.arg(format!("{scheme}://{addr}{target}")).output().unwrap().stdout).into_owned()
+    };
+    let announce = |certificate, bytes| {
+        curl("https", Some(certificate), &format!("/announce?{}", query(1, &format!("&uploaded={bytes}"))))
+    };
+    assert!(announce("ann", 0).contains("tracker id") && announce("ann", 5).contains("tracker id"));
+    assert_eq!(site.json("eu-1", "user show 1")["totals"]["uploaded"], 5);
+    assert!(announce("nobody", 0).contains("does not exist"));
+    let with_passkey = target(&passkey(1), 1, "");
+    assert_eq!(
+        [announce("foreign", 0), curl("https", None, &with_passkey), curl("http", None, &with_passkey)],
+        ["", "", ""]
+    );
+    site.json("eu-1", "token revoke --user 1");
+    assert!(announce("ann", 6).contains("was revoked"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn rotation_causes_no_error_and_revocation_is_prompt() {
+    let site = Site::start(Network::loopback(), &NODES, &["private.token_key_rotation=2s"]);
+    site.populate("eu-1", 2, 1);
+    let token = || mint(&site.json("eu-1", "token key"), &json!({ "sub": "2", "iat": now(), "exp": now() + 600 }));
+    let (credentials, is_done) = (Mutex::new(vec![passkey(1), token()]), AtomicBool::new(false));
+    NODES.iter().for_each(|node| site.wait_for_access(node, &credentials.lock()[1], 1));
+    let mut figures = Figures::default();
+    thread::scope(|scope| {
+        let load = |node| {
+            let (mut sent, mut errors) = (0, 0);
+            while !is_done.load(Relaxed) {
+                let current = credentials.lock().clone();
+                // The oldest and the newest, which the site has only just signed.
+                for credential in [&current[0], &current[1], current.last().unwrap()] {
+                    errors += u64::from(
+                        site.failure(node, &target(credential, 1, "")).inspect(|it| println!("{it}")).is_some(),
+                    );
+                    sent += 1;
+                }
+            }
+            [sent, errors]
+        };
+        let clients = NODES.map(|node| scope.spawn(move || load(node)));
+        for round in 0..24 {
+            if round % 8 == 1 {
+                site.json("eu-1", "token rotate");
+                site.json("us-1", "user rotate 1");
+            }
+            let token = token();
+            credentials.lock().push(token);
+            sleep(Duration::from_millis(500));
+        }
+        is_done.store(true, Relaxed);
+        let [sent, errors] =
+            clients.map(|it| it.join().unwrap()).iter().fold([0; 2], |a, b| [a[0] + b[0], a[1] + b[1]]);
+        figures.check(
+            "errors during key and passkey rotation",
+            format!("{errors} of {sent}"),
+            0,
+            errors == 0 && sent > 0,
+        );
+    });
+
+    let began = Instant::now();
+    site.json("eu-2", "user rotate 1 --grace 0s");
+    wait_until("all nodes refuse it", || {
+        NODES.iter().all(|node| site.failure(node, &target(&passkey(1), 1, "")).is_some())
+    });
+    figures.within("time until all nodes refuse a revoked passkey", began.elapsed(), Duration::from_secs(2));
+    figures.assert_passed();
+}
+
+#[test]
+#[ignore = "slow"]
+fn credentials_appear_in_no_output() {
+    const CANARY: &str = "canary0passkey0must0not0leak0000";
+    let mut site =
+        Site::start(Network::loopback(), &[], &["telemetry.sample_ratio=1.0", "private.checkpoint_interval=1s"]);
+    site.environment.push(("TIDINGS_LOG", "trace"));
+    ["eu-1", "eu-2"].iter().for_each(|node| site.launch(node, &[]));
+    site.wait_ready();
+    site.populate("eu-1", 0, 1);
+    site.try_run("eu-1", "user import -", &format!(r#"{{"id":1,"name":"ann","passkey":"{CANARY}"}}"#)).unwrap();
+    let token = string(&site.json("eu-1", "token create ann")["token"]);
+    site.wait_for_access("eu-2", &token, 1);
+    let mut output = Vec::new();
+    for node in ["eu-1", "eu-2"] {
+        for credential in [CANARY, &token, &format!("{CANARY}x"), &format!("{token}x"), &format!("{CANARY}/x")] {
+            for (torrent, rest) in [(1, ""), (2, ""), (1, "&port=0"), (1, "&event=stopped")] {
+                output.extend(site.request(node, &target(credential, torrent, rest)).body);
+            }
+            let udp = Client::new(site.announce(node));
+            output.extend(udp.request(&udp_announce(&udp, &format!("/announce/{credential}"), 0)).unwrap());
+        }
+    }
+    let taken = site.try_run("eu-1", "user import -", &format!(r#"{{"name":"bob","passkey":"{CANARY}"}}"#));
+    output.extend(taken.unwrap_err().bytes());
+    for node in ["eu-1", "eu-2"] {
+        wait_until("the announces are settled", || {
+            site.metric(node, "tidings_accounting_unsettled_announces", &[]) == 0.0
+        });
+        let traces: Value = serde_json::from_str(&site.get(node, "/api/v1/traces").unwrap()).unwrap();
+        let traces: Vec<_> = traces["traces"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| format!("/api/v1/traces/{}", string(&it["id"])))
+            .collect();
+        assert!(!traces.is_empty());
+        let pages =
+            ["/metrics", "/api/v1/events", "/api/v1/node", "/api/v1/nodes", "/api/v1/clients", "/console/users"];
+        pages
+            .into_iter()
+            .chain(traces.iter().map(String::as_str))
+            .for_each(|path| output.extend(site.get(node, path).unwrap().bytes()));
+        output.extend([site.log(node), site.json(node, "user show ann").to_string()].concat().bytes());
+        for file in fs::read_dir(site.dir.path().join(node)).unwrap() {
+            output.extend(fs::read(file.unwrap().path()).unwrap_or_default());
+        }
+    }
+    let (output, mut figures) = (String::from_utf8_lossy(&output), Figures::default());
+    let signature = token.rsplit('.').next().unwrap();
+    let leaks: usize = [CANARY, &hex::encode(CANARY), signature].iter().map(|it| output.matches(it).count()).sum();
+    figures.zero(
+        &format!("credentials in {} bytes of logs, traces, metrics, pages and files", output.len()),
+        leaks as u64,
+    );
+    figures.assert_passed();
+}

@@ -1,0 +1,112 @@
+//! A MariaDB server with the tables of a UNIT3D site.
+
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Child, Command};
+
+use tempfile::TempDir;
+use tidings_testkit::network::Network;
+use tidings_testkit::wait::wait_for_ok;
+
+pub const API_KEY: &str = "the0key0of0the0site0is0this0long";
+pub const PASSWORD: &str = "database0canary";
+
+/// Listens in region `eu`, at the address of the unused node `eu-3`.
+pub struct MariaDb {
+    pub addr: SocketAddr,
+    dir: TempDir,
+    server: Option<Child>,
+}
+
+impl MariaDb {
+    /// Creates users and torrents like [`Site::populate`](super::Site::populate).
+    pub fn create(network: &Network, users: u32, torrents: u32) -> Self {
+        let mut it = Self { addr: (network.ip("eu-3"), 3306).into(), dir: TempDir::new().unwrap(), server: None };
+        let mut install = Command::new("mariadb-install-db");
+        let output = install
+            .args(["--no-defaults", "--skip-test-db", "--auth-root-authentication-method=normal", &it.data_dir()])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        it.start(network);
+        it.query(&format!(
+            "CREATE DATABASE site; USE site; {}
+             CREATE USER tidings IDENTIFIED BY '{PASSWORD}'; GRANT SELECT, INSERT, UPDATE, CREATE ON site.* TO tidings;
+             INSERT INTO users (id, username, passkey) SELECT seq, CONCAT('user', seq), LPAD(seq, 32, 0) FROM seq_1_to_{users};
+             INSERT INTO torrents (id, info_hash) SELECT seq, UNHEX(SHA1(seq)) FROM seq_1_to_{torrents}",
+            include_str!("site.sql")
+        ))
+        .unwrap();
+        it
+    }
+
+    fn data_dir(&self) -> String {
+        format!("--datadir={}/data", self.dir.path().display())
+    }
+
+    fn socket(&self) -> String {
+        format!("--socket={}/socket", self.dir.path().display())
+    }
+
+    pub fn start(&mut self, network: &Network) {
+        let mut command = network.command("eu", Path::new("mariadbd"));
+        command.args([
+            "--no-defaults",
+            "--user=root",
+            "--skip-name-resolve",
+            "--skip-ssl",
+            &self.data_dir(),
+            &self.socket(),
+        ]);
+        let log = File::create(self.dir.path().join("log")).unwrap();
+        self.server = Some(command.arg(format!("--bind-address={}", self.addr.ip())).stderr(log).spawn().unwrap());
+        wait_for_ok("MariaDB starts", || {
+            self.query("SELECT 1").map_err(|_| fs::read_to_string(self.dir.path().join("log")).unwrap())
+        });
+    }
+
+    pub fn kill(&mut self) {
+        if let Some(mut server) = self.server.take() {
+            server.kill().unwrap();
+            server.wait().unwrap();
+        }
+    }
+
+    fn query(&self, sql: &str) -> Result<String, String> {
+        let mut client = Command::new("mariadb");
+        let output = client.args(["--no-defaults", &self.socket(), "-uroot", "-BN", "-e", sql]).output().unwrap();
+        let text = |bytes| String::from_utf8_lossy(bytes).trim().replace('\t', " ");
+        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    }
+
+    /// Returns a line per row, with a space between the columns.
+    #[track_caller]
+    pub fn sql(&self, sql: &str) -> String {
+        self.query(&format!("USE site; {sql}")).unwrap()
+    }
+
+    #[track_caller]
+    pub fn wait_for(&self, sql: &str, expected: &str) {
+        wait_for_ok(&format!("{sql} gives {expected:?}"), || {
+            std::thread::sleep(std::time::Duration::from_millis(100));
+            Some(self.sql(sql)).filter(|found| found != expected).map_or(Ok(()), Err)
+        });
+    }
+
+    /// Returns the settings of a node that reaches the database at `addr`.
+    pub fn settings(&self, addr: SocketAddr) -> [String; 2] {
+        let url = format!("mysql://tidings:{PASSWORD}@{addr}/site\n");
+        [("database_url_file", &*url), ("api_key_file", API_KEY)].map(|(key, text)| {
+            let path = self.dir.path().join(key);
+            tidings_common::files::replace(&path, text.as_bytes()).unwrap();
+            format!("unit3d.{key}={}", path.display())
+        })
+    }
+}
+
+impl Drop for MariaDb {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}

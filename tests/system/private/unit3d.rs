@@ -1,0 +1,243 @@
+//! The UNIT3D adapter: the site's API, its rules and its tables.
+
+use std::fs;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tidings_testkit::http;
+use tidings_testkit::network::Network;
+use tidings_testkit::wait::wait_until;
+
+use super::mariadb::{API_KEY, MariaDb, PASSWORD};
+use super::{Site, info_hash, passkey, target, text_field};
+
+struct Fixture {
+    site: Site,
+    db: MariaDb,
+}
+
+impl Fixture {
+    /// Runs `sql` on a site with nine users and nine torrents, then starts a node.
+    fn start(sql: &str, settings: &[&str]) -> Self {
+        let network = Network::loopback();
+        let db = MariaDb::create(&network, 9, 9);
+        db.sql(sql);
+        let [url, key] = db.settings(db.addr);
+        let site = Site::start(network, &["eu-1"], &[&[&url, &key, "unit3d.flush_interval=200ms"], settings].concat());
+        site.wait_for_access("eu-1", &passkey(1), 1);
+        Self { site, db }
+    }
+
+    fn api(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
+        let (line, body) = (
+            format!("{method} /announce/{API_KEY}/{path}"),
+            if body.is_null() { String::new() } else { body.to_string() },
+        );
+        let length = format!("content-length: {}\r\n", body.len());
+        let reply = http::send_with_body(self.site.announce("eu-1"), &line, &length, body.as_bytes()).unwrap();
+        (reply.status, serde_json::from_slice(&reply.body).unwrap())
+    }
+
+    /// Returns the failure reason or the warning, if any.
+    fn announce(&self, user: u32, torrent: u32, rest: &str) -> String {
+        let body = self.site.request("eu-1", &target(&passkey(user), torrent, rest)).body;
+        text_field(&body, "failure reason").or_else(|| text_field(&body, "warning message")).unwrap_or_default()
+    }
+
+    /// Uploads and downloads 1,000 bytes.
+    #[track_caller]
+    fn transfer(&self, user: u32, torrent: u32) {
+        for rest in ["&event=started&left=1000", "&uploaded=1000&downloaded=1000"] {
+            assert_eq!(self.announce(user, torrent, rest), "");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
+fn credit_follows_the_rules_of_the_site() {
+    let it = Fixture::start(
+        "INSERT INTO `groups` VALUES (2, 'vip', NULL, 1, 1, 1), (3, 'banned', NULL, 0, 0, 0), (4, 'new', 1, 0, 0, 0);
+         UPDATE users SET group_id = id WHERE id <= 4; UPDATE users SET is_donor = 1 WHERE id IN (5, 6);
+         UPDATE users SET is_lifetime = 1 WHERE id = 6; UPDATE users SET can_download = 0 WHERE id = 7;
+         INSERT INTO personal_freeleeches VALUES (8); UPDATE users SET deleted_at = NOW() WHERE id = 9;
+         UPDATE torrents SET free = 25, doubleup = 1 WHERE id = 2; INSERT INTO featured_torrents VALUES (3);
+         INSERT INTO freeleech_tokens VALUES (1, 4); UPDATE torrents SET status = 0 WHERE id = 5;
+         UPDATE torrents SET deleted_at = NOW() WHERE id = 6; UPDATE torrents SET status = 2 WHERE id = 7;
+         UPDATE torrents SET info_hash = UNHEX(SHA1(7)) WHERE id IN (8, 9); INSERT INTO blacklist_clients VALUES ('-XX'), (NULL)",
+        &["unit3d.donor_upload_factor=150", "unit3d.lifetime_donor_download_factor=50"],
+    );
+    for (user, torrent) in [(1, 1), (1, 2), (1, 3), (1, 4), (1, 7), (2, 1), (5, 1), (6, 1), (8, 1)] {
+        it.transfer(user, torrent);
+    }
+    it.db.wait_for(
+        "SELECT user_id, torrent_id, uploaded, downloaded, immune FROM history WHERE actual_uploaded = 1000 AND \
+         actual_downloaded = 1000 AND client_uploaded = 1000 AND seeder AND active AND completed_at AND agent = 'Deluge'",
+        "1 1 1000 1000 0\n1 2 2000 750 0\n1 3 2000 0 0\n1 4 1000 0 0\n1 8 1000 1000 0\n2 1 2000 0 1\n5 1 1500 1000 0\n\
+         6 1 1000 500 0\n8 1 1000 0 0",
+    );
+    assert_eq!(it.db.sql("SELECT uploaded, downloaded FROM users WHERE id = 1"), "7000 2750");
+    assert_eq!(it.db.sql("SELECT seeders, leechers, times_completed FROM torrents WHERE id = 1"), "5 0 5");
+    it.announce(8, 1, "&uploaded=1500&downloaded=1000&event=stopped");
+    it.db.wait_for(
+        "SELECT seeders, balance, active FROM torrents JOIN history ON id = torrent_id WHERE user_id = 8",
+        "4 500 0",
+    );
+
+    for (user, torrent, rest, reason) in [
+        (3, 1, "", "is disabled"),
+        (7, 1, "&left=1", "not download"),
+        (9, 1, "", "unknown or revoked passkey"),
+        (1, 5, "", "awaiting moderation"),
+        (1, 6, "", "unregistered torrent"),
+        (1, 1, "&peer_id=-XX0001-0123456789ab", "BitTorrent client"),
+        (1, 1, "&port=8080", "your port"),
+    ] {
+        assert!(it.announce(user, torrent, rest).contains(reason), "{reason}");
+    }
+    it.db.wait_for("SELECT user_id FROM unregistered_info_hashes WHERE info_hash = UNHEX(SHA1(6))", "1");
+
+    // The seeders above share one address, which user 8 has withdrawn from the swarm.
+    assert_eq!(it.announce(1, 1, "&uploaded=1000&downloaded=1000"), "");
+    // A twin or a retry gets peers, and a second download waits for the only slot.
+    for _ in 0..2 {
+        assert!(
+            !http::compact_peers(&it.site.request("eu-1", &target(&passkey(4), 1, "&left=9&port=50000"))).is_empty()
+        );
+    }
+    it.db.wait_for("SELECT leechers FROM torrents WHERE id = 1", "1");
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    assert!(it.announce(4, 2, "&left=9").contains("download slots"));
+    it.db.wait_for("SELECT visible FROM peers WHERE user_id = 4 AND torrent_id = 2", "0");
+    it.announce(4, 1, "&left=9&port=50000&event=stopped");
+    wait_until("the slot is free", || it.announce(4, 2, "&left=9").is_empty());
+
+    it.db.sql("UPDATE peers SET updated_at = NOW() - INTERVAL 3 HOUR");
+    it.db.wait_for("SELECT SUM(seeders) FROM torrents", "0");
+}
+
+#[test]
+#[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
+fn api_has_the_routes_and_types_that_the_site_expects() {
+    let it = Fixture::start("SELECT 1", &[]);
+    assert_eq!(it.site.request("eu-1", "/announce/health/ping").text(), "PONG");
+    assert_eq!(it.site.request("eu-1", &format!("/announce/{}/stats", passkey(1))).status, 404);
+    let call = |method, path, body: Value| assert_eq!(it.api(method, path, &body).0, 200, "{method} {path} {body}");
+    let hash = hex::encode(info_hash(10));
+    let torrent = json!({ "id": 10, "status": 1, "info_hash": hash, "is_deleted": false, "seeders": 0, "leechers": 0,
+        "times_completed": 0, "download_factor": 50, "upload_factor": 100 });
+    let user = |group: u32, new: Value| {
+        json!({ "id": 2, "group_id": group, "passkey": passkey(2), "new_passkey": new, "can_download": true,
+            "is_donor": false, "is_lifetime": false, "num_seeding": 0, "num_leeching": 0 })
+    };
+    it.db.sql("INSERT INTO torrents (id, info_hash) VALUES (10, UNHEX(SHA1(10))); INSERT INTO blacklist_clients VALUES ('-XX')");
+    call("PUT", "torrents", torrent);
+    call(
+        "PUT",
+        "groups",
+        json!({ "id": 5, "slug": "vip", "download_slots": null, "is_immune": false, "is_freeleech": false, "is_double_upload": true }),
+    );
+    call("PUT", "users", user(5, passkey(20).into()));
+    call("PUT", "freeleech-tokens", json!({ "user_id": 3, "torrent_id": 10 }));
+    call("PUT", "personal-freeleech", json!({ "user_id": 4 }));
+    call("PUT", "featured-torrents", json!({ "torrent_id": 1 }));
+    call("PUT", "blacklisted-agents", json!({ "peer_id_prefix": "The name of a client" }));
+    assert!(it.announce(2, 10, "").contains("unknown or revoked"));
+    [(20, 10), (3, 10), (4, 10), (5, 1)].into_iter().for_each(|(user, torrent)| it.transfer(user, torrent));
+    call("DELETE", "personal-freeleech", json!({ "user_id": 4 }));
+    call("DELETE", "featured-torrents", json!({ "torrent_id": 1 }));
+    it.transfer(4, 1);
+    it.db.wait_for(
+        "SELECT uploaded, downloaded FROM users WHERE id BETWEEN 2 AND 5",
+        "2000 500\n1000 0\n2000 1000\n2000 0",
+    );
+    wait_until("the client is banned", || {
+        it.announce(1, 1, "&peer_id=-XX0001-0123456789ab").contains("BitTorrent client")
+    });
+
+    let (_, stats) = it.api("GET", "stats", &Value::Null);
+    assert!(
+        stats.as_object().unwrap().len() == 13 && stats.as_object().unwrap().values().all(Value::is_f64),
+        "{stats}"
+    );
+    assert!(
+        ["last_request_at", "requests_per_1s", "announce_responses_per_7200s"].iter().all(|name| stats[name].is_f64())
+    );
+    let (_, found) = it.api("GET", "torrents/10", &Value::Null);
+    let peer = &found["peers"][format!("3-{}", hex::encode("-qB5000-0123456789ab"))];
+    assert_eq!(
+        (&found["status"], &found["seeders"], &found["is_deleted"]),
+        (&json!("Approved"), &json!(3), &json!(false))
+    );
+    assert!(
+        peer["ip_address"].is_string()
+            && peer["updated_at"].is_u64()
+            && peer["is_seeder"] == true
+            && peer["torrent_id"] == 10,
+        "{found}"
+    );
+    let (_, found) = it.api("GET", "users/4", &Value::Null);
+    assert!(
+        found["passkey"] == passkey(4)
+            && found["num_seeding"] == 2
+            && found["receive_seed_list_rates"]["rates"].is_array()
+    );
+
+    call("DELETE", "torrents", json!({ "id": 10, "info_hash": hash }));
+    call("DELETE", "users", json!({ "id": 3, "passkey": passkey(3) }));
+    call("DELETE", "groups", json!({ "id": 5 }));
+    for (user, torrent, reason) in [(1, 10, "unregistered"), (3, 1, "unknown or revoked"), (20, 1, "is disabled")] {
+        assert!(it.announce(user, torrent, "").contains(reason), "{reason}");
+    }
+    for (method, path, body, status) in [
+        ("DELETE", "torrents", json!({ "id": 10, "info_hash": hash }), 400),
+        ("PUT", "torrents", json!({ "id": 10, "info_hash": "short" }), 400),
+        ("PUT", "users", user(1, "short".into()), 400),
+        ("PUT", "personal-freeleech", json!({ "user_id": 0 }), 400),
+        ("GET", "users/99", Value::Null, 404),
+        ("GET", "torrents/x", Value::Null, 404),
+    ] {
+        assert_eq!(it.api(method, path, &body).0, status, "{method} {path} {body}");
+    }
+    assert!(it.site.try_run("eu-1", "user add ann", "").unwrap_err().contains("make the change on the site"));
+    assert!([API_KEY, PASSWORD].iter().all(|secret| !it.site.log("eu-1").contains(secret)));
+}
+
+#[test]
+#[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
+fn takeover_orphans_and_a_lost_ledger_leave_totals_intact() {
+    let mut it = Fixture::start(
+        "UPDATE users SET uploaded = 5000; ALTER TABLE history ADD CHECK (user_id != 3);
+         INSERT INTO peers SELECT id, 1, '-qB5000-0123456789ab', 'abcd', 51413, 'old', 700, 0, 0, 1, 1, 1, 0, NOW(), \
+         NOW() - INTERVAL 600 SECOND FROM users WHERE id IN (1, 5)",
+        &["unit3d.sync_interval=1s"],
+    );
+    it.db.sql("DELETE FROM users WHERE id = 2");
+    it.db.kill();
+    [2, 3, 4].into_iter().for_each(|user| it.transfer(user, 1));
+    for (user, rest) in [(1, "&uploaded=900"), (1, "&uploaded=950"), (5, "&uploaded=100")] {
+        assert_eq!(it.announce(user, 1, rest), "");
+    }
+    it.db.start(&it.site.network);
+    let totals = "SELECT GROUP_CONCAT(uploaded ORDER BY id) FROM users WHERE id <= 5";
+    it.db.wait_for(totals, "5250,5000,6000,5000");
+    assert_eq!(it.db.sql("SELECT seedtime BETWEEN 600 AND 700 FROM history WHERE user_id = 1"), "1");
+    for outcome in ["orphaned", "rejected"] {
+        wait_until(outcome, || it.site.metric("eu-1", "tidings_unit3d_accounts_total", &[outcome]) > 0.0);
+    }
+    it.db.sql("UPDATE users SET uploaded = uploaded - 5000 WHERE id = 1; UPDATE users SET passkey = LPAD(60, 32, 0) WHERE id = 6");
+    it.announce(1, 1, "&uploaded=960");
+    it.db.wait_for(totals, "260,5000,6000,5000");
+    it.site.wait_for_access("eu-1", &passkey(60), 1);
+
+    it.site.signal("eu-1", Signal::KILL);
+    fs::remove_dir_all(it.site.dir.path().join("eu-1")).unwrap();
+    it.site.launch("eu-1", &[]);
+    wait_until("the node refuses to write", || {
+        it.site.log("eu-1").contains("DROP TABLE tidings_accounts, tidings_cursor")
+    });
+    it.site.wait_for_access("eu-1", &passkey(1), 1);
+    it.announce(1, 1, "&uploaded=1000");
+    it.db.sql("DROP TABLE tidings_accounts, tidings_cursor");
+    it.db.wait_for(totals, "300,5000,6000,5000");
+}

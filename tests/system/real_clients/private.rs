@@ -1,0 +1,130 @@
+//! Real clients move a file by passkey while nodes are killed. A proxy stands in for the floating address, and records
+//! what the clients report.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::thread;
+
+use parking_lot::Mutex;
+use rand::seq::SliceRandom;
+use rustix::process::Signal;
+use tidings_testkit::figures::Figures;
+use tidings_testkit::network::{Namespaces, Network};
+use tidings_testkit::torrent::{self, Torrent};
+use tidings_testkit::wait::wait_until;
+use tidings_testkit::{http, namespace};
+
+use super::client::Client::{self, Aria2, Libtorrent, Rtorrent, Transmission};
+use super::{has_content, process};
+use crate::private::mariadb::MariaDb;
+use crate::private::{Site, passkey};
+
+const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
+
+/// The highest `uploaded` and `downloaded` of each user, and whether the user has stopped. No client restarts.
+type Reported = Mutex<BTreeMap<u32, ([u64; 2], bool)>>;
+
+fn relay(mut stream: &TcpStream, mut nodes: Vec<SocketAddr>, reported: &Reported) -> Option<()> {
+    let head: Vec<_> =
+        BufReader::new(stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    let target = head.first()?.split(' ').nth(1)?;
+    let agent = head.iter().find(|line| line.to_lowercase().starts_with("user-agent:"))?;
+    let headers = format!("{agent}\r\nx-forwarded-for: {}\r\n", stream.peer_addr().ok()?.ip());
+    nodes.shuffle(&mut rand::rng());
+    let reply = nodes.iter().find_map(|node| http::send(*node, &format!("GET {target}"), &headers).ok())?;
+    if reply.contains(b"8:interval") && !reply.contains(b"failure reason") && target.starts_with("/announce/") {
+        let number = |name: &str| target.split(['&', '?']).find_map(|pair| pair.strip_prefix(name)?.parse().ok());
+        let mut reported = reported.lock();
+        let (bytes, has_stopped) = reported.entry(target[10..42].parse().ok()?).or_default();
+        *bytes = [bytes[0].max(number("uploaded=")?), bytes[1].max(number("downloaded=")?)];
+        *has_stopped |= target.contains("event=stopped");
+    }
+    let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n", reply.body.len());
+    stream.write_all(&[head.as_bytes(), &reply.body].concat()).ok()
+}
+
+/// Each pair is a seeder and a leecher with a torrent of their own.
+fn transfer(pairs: &[[Client; 2]]) {
+    let network = Network::Namespaces(Namespaces::new(&["eu", "us"]));
+    let db = MariaDb::create(&network, 2 * pairs.len() as u32, pairs.len() as u32 + 1);
+    let torrents: Vec<_> = pairs.iter().map(|_| Torrent::new("", true)).collect();
+    for (id, torrent) in (2..).zip(&torrents) {
+        db.sql(&format!("UPDATE torrents SET info_hash = X'{}' WHERE id = {id}", hex::encode(torrent.info_hash)));
+    }
+    let [url, key] = db.settings(db.addr);
+    let settings =
+        [&url, &key, "announce.trusted_proxies=['10.77.1.0/24']", "announce.interval=10s", "announce.min_interval=5s"];
+    let mut site = Site::start(network, &NODES, &settings);
+    NODES.iter().for_each(|node| site.wait_for_access(node, &passkey(1), 1));
+
+    let (proxy, reported) = (SocketAddr::new(db.addr.ip(), 6969), Arc::<Reported>::default());
+    let (eu, nodes) = (site.network.namespaces().region("eu").file(), NODES.map(|node| site.announce(node)));
+    let (listener, shared) = (site.network.enter("eu", || TcpListener::bind(proxy).unwrap()), reported.clone());
+    thread::spawn(move || {
+        namespace::enter(&eu, || listener.incoming().for_each(|it| _ = relay(&it.unwrap(), nodes.into(), &shared)))
+    });
+
+    let (mut victims, mut figures) = (NODES.into_iter().cycle(), Figures::default());
+    let mut kill_next = |site: &mut Site| {
+        let victim = victims.next().unwrap();
+        site.signal(victim, Signal::KILL);
+        move |site: &mut Site| {
+            site.launch(victim, &[]);
+            site.wait_ready();
+        }
+    };
+    for ((clients, torrent), seeder) in pairs.iter().zip(&torrents).zip((1..).step_by(2)) {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (users, ports) = ([seeder, seeder + 1], [50_000 + seeder as u16, 50_001 + seeder as u16]);
+        fs::write(dirs[0].path().join(torrent::NAME), &torrent.content).unwrap();
+        let start = |site: &Site, at: usize| {
+            let (dir, ip) = (dirs[at].path(), IpAddr::from(site.network.ip("us-1")));
+            torrent.write_for(&format!("http://{proxy}/announce/{}", passkey(users[at])), &dir.join("it.torrent"));
+            clients[at].start(site.network.namespaces().region("us"), dir, dir, (ip, ports[at]))
+        };
+        let seeding = start(&site, 0);
+        process::wait_until("the seeder has announced", || reported.lock().contains_key(&seeder), &[&seeding]);
+        let restart = kill_next(&mut site);
+        let leeching = start(&site, 1);
+        let is_complete = || has_content(&dirs[1].path().join(torrent::NAME), &torrent.content);
+        process::wait_until("the download is complete", is_complete, &[&seeding, &leeching]);
+        restart(&mut site);
+        let restart = kill_next(&mut site);
+        for (at, mut process) in [(1, leeching), (0, seeding)] {
+            clients[at].stop(site.network.namespaces().region("us"), &mut process, ports[at]);
+            process::wait_until("the client has stopped", || reported.lock()[&users[at]].1, &[&process]);
+        }
+        restart(&mut site);
+        for (user, client) in users.into_iter().zip(clients) {
+            let ([up, down], _) = reported.lock()[&user];
+            let sql = format!("SELECT uploaded, downloaded FROM users WHERE id = {user}");
+            wait_until("the credit is written", || {
+                db.sql(&format!("SELECT active FROM history WHERE user_id = {user}")) == "0"
+            });
+            let has_moved = up.max(down) >= torrent.content.len() as u64;
+            let (found, expected) = (db.sql(&sql), format!("{up} {down}"));
+            figures.check(
+                &format!("{client:?}: up and down in MariaDB"),
+                &found,
+                &expected,
+                found == expected && has_moved,
+            );
+        }
+    }
+    figures.assert_passed();
+}
+
+#[test]
+#[ignore = "needs root, ip, mariadbd, mariadb, mariadb-install-db, transmission-daemon, transmission-remote, aria2c"]
+fn transmission_to_aria2() {
+    transfer(&[[Transmission, Aria2]]);
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn each_client_seeds_and_downloads() {
+    transfer(&[[Libtorrent, Transmission], [Transmission, Rtorrent], [Rtorrent, Aria2], [Aria2, Libtorrent]]);
+}
