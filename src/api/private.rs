@@ -35,6 +35,7 @@ impl UserAccess {
 #[serde(default, deny_unknown_fields)]
 pub struct UserSpec {
     /// The user to update, or the site's ID for a new user. If absent, a new user gets a random ID.
+    #[schema(format = "uint32")]
     pub id: Option<u32>,
     /// Fails if a user with this `id` exists.
     pub must_be_new: bool,
@@ -48,9 +49,10 @@ pub struct UserSpec {
     pub download_factor: Option<u8>,
     /// The new passkey: 16 to 64 letters, digits, `_` and `-`. A new user without one gets a random passkey.
     pub passkey: Option<String>,
-    /// Generates a new passkey, unless `passkey` is given.
+    /// Replaces the passkey of an existing user, with `passkey` or a random one.
     pub rotate_passkey: bool,
     /// How long replaced passkeys stay valid; 0 revokes them.
+    #[schema(format = "uint64")]
     pub grace_seconds: u64,
 }
 
@@ -215,6 +217,7 @@ pub struct TokenKey {
 #[serde(deny_unknown_fields)]
 pub struct RotationRequest {
     /// How long tokens from all earlier keys stay valid; 0 revokes them.
+    #[schema(format = "uint64")]
     pub grace_seconds: u64,
 }
 

@@ -1,4 +1,6 @@
 //! Accounting under crashes, stalls, cuts, joins, clock skew and lossy paths. `SIM_SEEDS` sets the seeds per profile.
+//!
+//! Faults are process-global, so each test needs its own process, as under cargo-nextest.
 
 use tidings_common::faults;
 use tidings_testkit::binary::env_number;

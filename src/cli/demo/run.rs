@@ -144,7 +144,8 @@ fn banner(demo: &Demo, options: &Options, ready: Duration) -> String {
         demo.topology.borrow().regions.len(),
         ready.as_secs_f64()
     );
-    for urls in status.announce_urls.chunks(2) {
+    let url = |url: &String| if options.private { url.replace("udp:", "http:") + "/PASSKEY" } else { url.clone() };
+    for urls in status.announce_urls.iter().map(url).collect::<Vec<_>>().chunks(2) {
         text += &format!("  {}\n", urls.join("  "));
     }
     let regions = demo.topology.borrow().regions;
@@ -156,7 +157,10 @@ fn banner(demo: &Demo, options: &Options, ready: Duration) -> String {
     if let Some(admin) = status.admin_urls.first() {
         text += &format!("Console: {admin}/console/\n");
     }
-    text + "In another terminal: tidings demo kill eu-1, or tidings demo --help\n"
+    // The command for the totals needs the first node.
+    let victim = demo.topology.borrow().nodes.get(usize::from(options.private)).map(|node| node.id.clone());
+    let victim = victim.unwrap_or_else(|| "eu-1".into());
+    text + &format!("In another terminal: tidings demo kill {victim}, or tidings demo --help\n")
 }
 
 /// The user interface: a live table with key bindings on a terminal, otherwise plain lines.

@@ -4,12 +4,13 @@ pub(crate) mod token;
 pub(crate) mod torrent;
 pub(crate) mod user;
 
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use indicatif::ProgressBar;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -99,13 +100,26 @@ impl Common {
     }
 }
 
-/// Reads one JSON object per line from a file, or from standard input for `-`.
-fn read_lines<T: DeserializeOwned>(file: &Path) -> Result<Vec<T>, Failure> {
+/// Reads one JSON object per line from a file, or from standard input for `-`. No two may have the same `key`.
+fn read_lines<T: DeserializeOwned>(file: &Path, key: impl Fn(&T) -> Option<String>) -> Result<Vec<T>, Failure> {
     let read = || -> anyhow::Result<Vec<T>> {
         let input: Box<dyn BufRead> =
             if file == "-" { Box::new(io::stdin().lock()) } else { Box::new(BufReader::new(File::open(file)?)) };
-        let lines = input.lines().zip(1..).filter(|(line, _)| !line.as_ref().is_ok_and(|it| it.trim().is_empty()));
-        lines.map(|(line, number)| serde_json::from_str(&line?).with_context(|| format!("line {number}"))).collect()
+        let (mut items, mut seen) = (Vec::new(), HashMap::new());
+        for (line, number) in input.lines().zip(1..) {
+            let line = line.with_context(|| format!("line {number}"))?;
+            if line.trim().is_empty() {
+                continue;
+            }
+            let item = serde_json::from_str(&line).map_err(|error| {
+                anyhow!("line {number}: {}", error.to_string().replace(" at line 1 column", " at column"))
+            })?;
+            if let Some((first, key)) = key(&item).and_then(|key| Some((seen.insert(key.clone(), number)?, key))) {
+                bail!("lines {first} and {number} both have the {key}");
+            }
+            items.push(item);
+        }
+        Ok(items)
     };
     read().with_context(|| format!("cannot read {}", file.display())).map_err(Failure::Settings)
 }

@@ -107,7 +107,8 @@ impl Args {
                 common.show(&saved, |removed| summary("Removed", removed.len()))
             }
             Action::Import { file } => {
-                common.post_all("torrents", &read_lines::<TorrentSpec>(&file)?, &mut saved)?;
+                let key = |it: &TorrentSpec| Some(format!("info hash {}", it.info_hash.to_ascii_lowercase()));
+                common.post_all("torrents", &read_lines(&file, key)?, &mut saved)?;
                 common.show(&saved, |saved| summary("Imported", saved.len()))
             }
         }

@@ -157,8 +157,9 @@ impl Args {
             }
             Action::Remove(user) => common.show(&common.delete(&user.resource())?, |it| describe_saved(it, "Removed")),
             Action::Import { file } => {
-                let mut saved = Vec::new();
-                let result = common.post_all("users", &read_lines::<UserSpec>(&file)?, &mut saved);
+                let (users, mut saved) =
+                    (read_lines(&file, |it: &UserSpec| Some(format!("ID {}", it.id?)))?, Vec::new());
+                let result = common.post_all("users", &users, &mut saved);
                 // Generated passkeys cannot be retrieved later, so they are printed even after a failure.
                 if result.is_ok() || !saved.is_empty() {
                     common.show(&saved, |saved| describe_import(saved))?;

@@ -8,7 +8,9 @@ use tidings_protocol::{InfoHash, health_check};
 
 use super::Private;
 use crate::metadata::{Audit, Index, MetadataError, Mutation};
-use crate::tables::directory::{MAX_PASSKEYS, Passkey, Torrent, TorrentKey, TorrentStatus, User, passkey_digest};
+use crate::tables::directory::{
+    MAX_PASSKEYS, Passkey, Revoked, Torrent, TorrentKey, TorrentStatus, User, passkey_digest,
+};
 
 /// Marks a torrent ID that consists of the first six bytes of its info hash. Such IDs stay exact in JavaScript.
 const DERIVED_ID: u64 = 1 << 48;
@@ -22,8 +24,8 @@ pub(crate) enum ManageError {
     UnknownTorrent,
     #[error("a new user needs a name")]
     NoName,
-    #[error("invalid name: expected 1 to 64 letters, digits, `.`, `_`, `@` and `-`, including a letter")]
-    Name,
+    #[error("invalid name \"{0:.80}\": expected 1 to 64 letters, digits, `.`, `_`, `@` and `-`, including a letter")]
+    Name(String),
     #[error("the name {0} is taken")]
     NameTaken(String),
     #[error("the ID {0} is taken")]
@@ -32,10 +34,12 @@ pub(crate) enum ManageError {
     Passkey(String),
     #[error("the passkey for {0} belongs to another user")]
     PasskeyTaken(String),
-    #[error("invalid ID: expected a positive number, which for a torrent must be below 2^48")]
-    Id,
-    #[error("invalid info hash: expected 40 hexadecimal digits")]
-    InfoHash,
+    #[error("{0} has another passkey: set rotate_passkey to replace it")]
+    PasskeyDiffers(String),
+    #[error("invalid ID {0}: expected a positive number, which for a torrent must be below 2^48")]
+    Id(u64),
+    #[error("invalid info hash \"{0:.80}\": expected 40 hexadecimal digits")]
+    InfoHash(String),
     #[error("ttl_seconds must be from 1 to {0}")]
     Lifetime(u64),
     #[error("at most {MAX_PRIVATE_BATCH} items are allowed in one request")]
@@ -53,7 +57,8 @@ pub(super) fn audit() -> Audit {
 }
 
 pub(super) fn parse_info_hash(text: &str) -> Result<InfoHash, ManageError> {
-    text.parse().ok().filter(|hash| !health_check::is_reserved(hash)).ok_or(ManageError::InfoHash)
+    let hash = text.parse().ok().filter(|hash| !health_check::is_reserved(hash));
+    hash.ok_or_else(|| ManageError::InfoHash(text.escape_debug().collect()))
 }
 
 fn is_word(text: &str, lengths: std::ops::RangeInclusive<usize>, punctuation: &[u8]) -> bool {
@@ -88,7 +93,7 @@ impl Private {
             // Random, so that nodes need not coordinate, and a new user does not inherit a deleted one's accounts.
             let mut unused = std::iter::repeat_with(|| rand::random_range(1_000_000_000..i32::MAX as u32))
                 .filter(|id| index.get(id).is_none() && !rows.contains_key(id));
-            let id = spec.id.or_else(|| unused.next()).filter(|id| *id > 0).ok_or(ManageError::Id)?;
+            let id = spec.id.or_else(|| unused.next()).filter(|id| *id > 0).ok_or(ManageError::Id(0))?;
             let existing = rows.get(&id).or_else(|| index.get(&id)).cloned();
             if spec.must_be_new && existing.is_some() {
                 return Err(ManageError::IdTaken(id));
@@ -98,7 +103,7 @@ impl Private {
                 existing.or_else(|| spec.name.as_ref().map(|_| User::default())).ok_or(ManageError::NoName)?;
             if let Some(name) = spec.name {
                 if !is_word(&name, 1..=64, b"._@-") || !name.bytes().any(|c| c.is_ascii_alphabetic()) {
-                    return Err(ManageError::Name);
+                    return Err(ManageError::Name(name.escape_debug().collect()));
                 }
                 if *names.entry(name.clone()).or_insert(id) != id {
                     return Err(ManageError::NameTaken(name));
@@ -117,6 +122,10 @@ impl Private {
                 if index.find_passkey(digest).is_some_and(|(owner, _)| owner != id) || !digests.insert(digest) {
                     return Err(ManageError::PasskeyTaken(user.name));
                 }
+                // Otherwise a repeated import would restore a revoked passkey.
+                if !needs_passkey && user.passkeys.first().is_some_and(|current| current.digest != digest) {
+                    return Err(ManageError::PasskeyDiffers(user.name));
+                }
                 replace_passkey(&mut user, Passkey { digest, expires: None }, spec.grace_seconds, now);
             }
             saved.push(SavedUser { id, name: user.name.clone(), passkey: generated });
@@ -126,10 +135,11 @@ impl Private {
         Ok(saved)
     }
 
-    /// Deletes a user. The accounts stay.
+    /// Deletes a user, and revokes the user's tokens in case the ID is reused. The accounts stay.
     pub(crate) fn delete_user(&self, key: &str) -> Result<SavedUser, ManageError> {
         let _editing = self.begin_edit(1)?;
         let (id, user) = self.find_user(key)?;
+        self.revoke(Revoked::User(id))?;
         self.directory.users.write(Mutation::Delete(vec![id]), audit())?;
         Ok(SavedUser { id, name: user.name, passkey: None })
     }
@@ -141,8 +151,8 @@ impl Private {
         for spec in specs {
             let hash = parse_info_hash(&spec.info_hash)?.0;
             let existing = snapshot.index().get(&hash.into());
-            if spec.id.is_some_and(|id| !(1..DERIVED_ID).contains(&id)) {
-                return Err(ManageError::Id);
+            if let Some(id) = spec.id.filter(|id| !(1..DERIVED_ID).contains(id)) {
+                return Err(ManageError::Id(id));
             }
             let id = spec.id.or(existing.map(|it| it.id)).unwrap_or_else(|| derived_id(&hash));
             let factors = existing.map(|it| it.factors).unwrap_or_default();

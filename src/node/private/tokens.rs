@@ -23,6 +23,8 @@ use crate::tables::directory::{Revoked, TokenSecret};
 const INVITE: &str = "invite";
 const MAX_INVITE_SECONDS: u64 = 7 * 86_400;
 const MAX_TOKEN_BYTES: usize = 1024;
+/// Maximum time by which `iat` may lie ahead, in seconds. Such a token escapes a revocation of its user's tokens.
+const CLOCK_SKEW_SECONDS: u64 = 60;
 /// Time for a new secret to reach all nodes, in seconds. Until then, the previous one signs.
 const PROPAGATION_SECONDS: u64 = 5;
 
@@ -154,7 +156,7 @@ impl Private {
         let restriction = if claims.jti.is_some_and(is_listed) || user.is_some_and(|user| self.is_revoked(user, issued))
         {
             Some(Denial::Revoked)
-        } else if claims.nbf.is_some_and(|start| start as u64 > now) {
+        } else if issued > now + CLOCK_SKEW_SECONDS || claims.nbf.is_some_and(|start| start as u64 > now) {
             Some(Denial::InvalidToken)
         } else {
             (expires <= now).then_some(Denial::ExpiredToken)

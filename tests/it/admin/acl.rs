@@ -12,7 +12,10 @@ const DENIED: &str = "/api/v1/acl/denied-torrents";
 
 /// Starts a node with a data directory. Returns it with its admin address and an `authorization` header line.
 pub async fn node_with_token(dir: &TempDir) -> (Node, std::net::SocketAddr, String) {
-    let mut settings = settings();
+    start_with_token(settings(), dir).await
+}
+
+pub async fn start_with_token(mut settings: super::Settings, dir: &TempDir) -> (Node, std::net::SocketAddr, String) {
     settings.node.data_dir = Some(dir.path().to_owned());
     let (node, admin) = node(settings).await;
     let token = std::fs::read_to_string(dir.path().join("admin-token")).unwrap();

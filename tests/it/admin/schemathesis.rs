@@ -6,8 +6,8 @@ use tempfile::TempDir;
 use tidings_protocol::Event;
 use tidings_testkit::figures::{Figures, choose};
 
-use super::acl::node_with_token;
-use super::announce;
+use super::acl::start_with_token;
+use super::{announce, settings};
 
 const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/admin/schemathesis.toml");
 
@@ -15,7 +15,10 @@ const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/admin/schema
 #[ignore = "needs schemathesis"]
 async fn api_conforms_to_openapi_document() {
     let dir = TempDir::new().unwrap();
-    let (node, admin, token) = node_with_token(&dir).await;
+    // Only a private tracker has all endpoints.
+    let mut settings = settings();
+    settings.private.enabled = true;
+    let (node, admin, token) = start_with_token(settings, &dir).await;
     announce(&node, 1000, 3, Event::Started, false).await;
     let mut command = Command::new("schemathesis");
     command.args([

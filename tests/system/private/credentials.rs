@@ -72,7 +72,8 @@ fn udp_announce(client: &Client, url: &str, uploaded: u64) -> Vec<u8> {
 fn every_url_form_works_and_nothing_is_public() {
     let mut site = single(&[]);
     site.launch("eu-2", &["cluster.weight=0".into()]);
-    wait_until("the gateway is ready", || site.get("eu-2", "/readyz").is_some_and(|it| it.contains("\"ready\":true")));
+    let report = || serde_json::from_str::<serde_json::Value>(&site.get("eu-2", "/readyz")?).ok();
+    wait_until("the gateway is ready", || report().is_some_and(|it| it["ready"] == true));
     let (key, hash) = (passkey(1), escaped(&info_hash(1)));
     for (bytes, url) in
         (0..).zip(["/announce/KEY?", "/KEY/announce?", "/announce?passkey=KEY&", "/announce?passkey=KEY?"])
@@ -188,6 +189,7 @@ fn tokens_are_checked() {
         (token(json!({ "exp": now })), "has expired"),
         (token(json!({ "exp": null })), "invalid token"),
         (token(json!({ "nbf": now + 600 })), "invalid token"),
+        (token(json!({ "iat": now + 3600, "exp": now + 7200 })), "invalid token"),
         (token(json!({ "exp": now + 91 * 86_400 })), "valid for longer"),
         (token(json!({ "iat": now + 400 * 86_400, "exp": now + 401 * 86_400 })), "valid for longer"),
         (token(json!({ "sub": "invite", "exp": now + 8 * 86_400 })), "valid for longer"),
@@ -352,7 +354,12 @@ fn credentials_appear_in_no_output() {
     ["eu-1", "eu-2"].iter().for_each(|node| site.launch(node, &[]));
     site.wait_ready();
     site.populate("eu-1", 0, 1);
-    site.try_run("eu-1", "user import -", &format!(r#"{{"id":1,"name":"ann","passkey":"{CANARY}"}}"#)).unwrap();
+    site.try_run(
+        "eu-1",
+        "user import -",
+        &format!(r#"{{"id":1,"name":"ann","passkey":"{CANARY}","rotate_passkey":true}}"#),
+    )
+    .unwrap();
     let token = string(&site.json("eu-1", "token create ann")["token"]);
     site.wait_for_access("eu-2", &token, 1);
     let mut output = Vec::new();
@@ -398,4 +405,37 @@ fn credentials_appear_in_no_output() {
         leaks as u64,
     );
     figures.assert_passed();
+}
+
+#[test]
+#[ignore = "slow"]
+fn reused_id_does_not_restore_tokens() {
+    let site = single(&[]);
+    let token = string(&site.json("eu-1", "token create 1")["token"]);
+    site.json("eu-1", "user remove 1");
+    site.json("eu-1", "user add newcomer --id 1");
+    assert_refused(&site, &target(&token, 1, ""), "was revoked");
+    assert_eq!(site.failure("eu-1", &target(&string(&site.json("eu-1", "token create 1")["token"]), 1, "")), None);
+}
+
+#[test]
+#[ignore = "slow"]
+fn import_names_the_bad_record_and_restores_no_passkey() {
+    let site = single(&[]);
+    site.populate("eu-1", 1, 1);
+    site.json("eu-1", "user rotate 1 --grace 0s");
+    let hash = hex::encode(info_hash(7));
+    let torrents = format!("{{\"info_hash\":\"{hash}\"}}\n{{\"info_hash\":\"{}\"}}", hash.to_uppercase());
+    for (kind, input, error) in [
+        ("user", &*json!({ "id": 1, "passkey": passkey(1) }).to_string(), "user1 has another passkey"),
+        ("user", "{\"id\":9,\"name\":\"a\"}\n\n{\"id\":9,\"name\":\"b\"}", "lines 1 and 3 both have the ID 9"),
+        ("user", r#"{"name":"a b"}"#, r#"invalid name "a b""#),
+        ("user", "\n{id}", "line 2: key must be a string at column 2"),
+        ("torrent", &torrents, "lines 1 and 2 both have the info hash"),
+        ("torrent", r#"{"info_hash":"abc"}"#, r#"invalid info hash "abc""#),
+    ] {
+        let result = site.try_run("eu-1", &format!("{kind} import -"), input);
+        assert!(result.as_ref().is_err_and(|text| text.contains(error)), "{error}: {result:?}");
+    }
+    assert_refused(&site, &target(&passkey(1), 1, ""), "unknown or revoked");
 }

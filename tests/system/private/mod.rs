@@ -83,7 +83,8 @@ impl Site {
 
     pub fn request(&self, node: &str, target: &str) -> Reply {
         let addr = self.announce(node);
-        self.network.enter(&node[..2], || http::get_with(addr, target, "user-agent: Deluge\r\n"))
+        self.network
+            .enter(&node[..2], || http::get_with(addr, target, "user-agent: Deluge\r\nx-forwarded-for: 192.0.2.1\r\n"))
     }
 
     /// Returns the failure reason, if there is one.

@@ -61,6 +61,7 @@ impl ApiError {
                 ManageError::IdTaken(_)
                 | ManageError::NameTaken(_)
                 | ManageError::PasskeyTaken(_)
+                | ManageError::PasskeyDiffers(_)
                 | ManageError::ManagedBySite,
             ) => StatusCode::CONFLICT,
             Self::CatchingUp | Self::Accounting(_) | Self::Manage(ManageError::Signing(_)) => {
