@@ -634,3 +634,38 @@ groups:
       summary: "{{ $labels.instance }} is above 90% of its file descriptor limit"
       description: "At the limit, the node cannot accept connections."
       runbook_url: "https://github.com/tidings-tracker/tidings/blob/main/docs/guide/runbook.md#tidingsfiledescriptorsnearlimit"
+  - alert: TidingsAccountingFailing
+    expr: |-
+      increase(tidings_accounting_storage_errors_total[5m]) > 0
+      or sum without (outcome) (increase(tidings_accounting_announces_total{outcome="unrecorded"}[5m])) > 0
+    for: 1m
+    labels:
+      severity: page
+    annotations:
+      summary: "{{ $labels.instance }} cannot store announces"
+      description: "Its disk is full or too slow. Announces fail unless another node stores them."
+      runbook_url: "https://github.com/tidings-tracker/tidings/blob/main/docs/guide/runbook.md#tidingsaccountingfailing"
+  - alert: TidingsAccountingDegraded
+    expr: |-
+      sum by (instance) (increase(tidings_accounting_anomalies_total{kind=~"late|gap"}[30m])) > 0
+      or sum by (instance) (rate(tidings_accounting_announces_total{outcome="local"}[5m])) > 0
+        and on (instance) sum by (instance) (tidings_cluster_members) > 1
+    for: 10m
+    labels:
+      severity: ticket
+    annotations:
+      summary: "{{ $labels.instance }} is or was cut off from the other nodes' accounting"
+      description: "Announces have only one copy, or arrived too late to be counted exactly."
+      runbook_url: "https://github.com/tidings-tracker/tidings/blob/main/docs/guide/runbook.md#tidingsaccountingdegraded"
+  - alert: TidingsSiteWritesFailing
+    expr: |-
+      max(tidings_unit3d_writer) == 0
+      or sum(increase(tidings_unit3d_accounts_total{outcome="rejected"}[15m])) > 0
+      or sum(increase(tidings_unit3d_errors_total[2m])) > 0
+    for: 5m
+    labels:
+      severity: ticket
+    annotations:
+      summary: "Credit is not reaching the UNIT3D database"
+      description: "Announces continue, and their credit waits on the nodes."
+      runbook_url: "https://github.com/tidings-tracker/tidings/blob/main/docs/guide/runbook.md#tidingssitewritesfailing"

@@ -22,10 +22,10 @@ pub struct Private {
     /// applies.
     pub download_factor: u8,
     /// Interval at which the key for signing announce tokens changes.
-    #[serde(with = "humantime_serde")]
+    #[serde(serialize_with = "serialize_days", deserialize_with = "humantime_serde::deserialize")]
     pub token_key_rotation: Duration,
     /// Maximum lifetime of an announce token. A signing key is useless this long after its rotation.
-    #[serde(with = "humantime_serde")]
+    #[serde(serialize_with = "serialize_days", deserialize_with = "humantime_serde::deserialize")]
     pub max_token_lifetime: Duration,
     /// HTTPS listen address that requires a client certificate instead of a passkey. The certificate's common name is
     /// the user's ID. Requires `client_ca_file` and `[tls]`.
@@ -116,4 +116,8 @@ impl Default for Unit3d {
             lifetime_donor_immunity: false,
         }
     }
+}
+
+fn serialize_days<S: serde::Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&super::range::format_duration(*duration))
 }

@@ -3,8 +3,6 @@
 use std::fmt;
 use std::time::Duration;
 
-use humantime::format_duration;
-
 use super::error::ValidationError;
 use super::settings::Settings;
 use super::size;
@@ -48,7 +46,7 @@ impl Unit {
             Self::Count => value.to_string(),
             Self::Bytes => size::format(value as u64),
             Self::Millis | Self::Seconds | Self::WholeSeconds => {
-                format_duration(Duration::from_nanos_u128(value.unsigned_abs())).to_string()
+                format_duration(Duration::from_nanos_u128(value.unsigned_abs()))
             }
         }
     }
@@ -170,3 +168,14 @@ pub(super) static RANGES: &[Range] = &[
     range!(slo.region_latency_threshold, Millis, 1, 2500),
     range!(slo.cross_region_latency_threshold, Millis, 1, 2500),
 ];
+
+/// Formats a duration with days as the largest unit, because humantime's months are 30.44 days long.
+pub(super) fn format_duration(duration: Duration) -> String {
+    let days = duration.as_secs() / 86_400;
+    let rest = duration - Duration::from_secs(days * 86_400);
+    match days {
+        0..30 => humantime::format_duration(duration).to_string(),
+        _ if rest.is_zero() => format!("{days}days"),
+        _ => format!("{days}days {}", humantime::format_duration(rest)),
+    }
+}

@@ -167,7 +167,13 @@ mod tests {
                 _ => format!("{line}\n"),
             })
             .collect();
-        let settings: Settings = toml::from_str(&commented_in).unwrap();
+        let mut settings: Settings = toml::from_str(&commented_in).unwrap();
+        // A tracker is either public or private.
+        let mut private = settings.clone();
+        (private.private.enabled, private.announce.full_scrape_dir) = (true, None);
+        (private.cluster.authority_dir, private.cluster.join_listen) = (None, None);
+        assert_eq!(private.validate(), Ok(()));
+        (settings.private, settings.unit3d) = Default::default();
         // A node either is the issuer or has one.
         let (mut issuer, mut member) = (settings.clone(), settings.clone());
         issuer.cluster.keys_dir = issuer.cluster.authority_dir.as_ref().map(|dir| dir.join(&issuer.node.id));

@@ -28,6 +28,7 @@ struct Subject {
     nodes: Vec<&'static str>,
     /// Announces so far. They visit the peers in a scattered order, again and again.
     sent: Cell<u64>,
+    shed: Cell<u64>,
 }
 
 fn users() -> u64 {
@@ -50,6 +51,7 @@ impl Subject {
             is_private,
             nodes: Vec::new(),
             sent: Cell::new(0),
+            shed: Cell::new(0),
         };
         it.add_node("eu-1");
         if is_private {
@@ -88,9 +90,10 @@ impl Subject {
     }
 
     async fn announce_until(&self, addr: SocketAddr, end: u64, keep_alive: bool) {
-        let (mut open, mut reply) = (None, Vec::new());
-        while self.sent.get() < end {
-            let request = self.request(self.sent.replace(self.sent.get() + 1), keep_alive);
+        let (mut open, mut reply, mut retry) = (None, Vec::new(), None);
+        while retry.is_some() || self.sent.get() < end {
+            let next = || self.request(self.sent.replace(self.sent.get() + 1), keep_alive);
+            let request = retry.take().unwrap_or_else(next);
             let mut stream = match open.take() {
                 Some(stream) => stream,
                 None => TcpStream::connect(addr).await.unwrap(),
@@ -101,6 +104,13 @@ impl Subject {
                 reply.reserve(1024);
                 assert!(stream.read_buf(&mut reply).await.unwrap() > 0);
             }
+            open = keep_alive.then_some(stream);
+            // The load saturates the node, which sheds requests if it is also kept off its core.
+            if reply.ends_with(b"8:retry ini10ee") {
+                self.shed.set(self.shed.get() + 1);
+                retry = Some(request);
+                continue;
+            }
             let is_recorded = text_field(&reply, "tracker id").is_some();
             assert!(
                 reply.ends_with(b"e")
@@ -109,7 +119,6 @@ impl Subject {
                 "{}",
                 reply.escape_ascii()
             );
-            open = keep_alive.then_some(stream);
         }
     }
 
@@ -166,6 +175,8 @@ fn private_announce_costs_at_most_twice_a_public_one() {
                 figures.timing(&label, value, "≤ 2 ×", private <= 2.0 * public)
             }
         }
+        let shed = subjects.each_ref().map(|it| it.shed.take());
+        figures.note(&format!("{name}: public and private requests shed and repeated"), format!("{shed:?}"));
         let site = &subjects[1].site;
         let peak = subjects[1].nodes.iter().map(|node| site.peak_memory(node) / peers()).max().unwrap();
         figures.timing(&format!("{name}: peak memory per peer and node"), format!("{peak} B"), "≤ 300 B", peak <= 300);

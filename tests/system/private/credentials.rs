@@ -61,7 +61,7 @@ fn now() -> u64 {
 
 fn udp_announce(client: &Client, url: &str, uploaded: u64) -> Vec<u8> {
     let mut datagram =
-        udp_client::Announce { info_hash: info_hash(1), ..udp_client::leecher(6881) }.bytes(client.id, 7);
+        udp_client::Announce { info_hash: info_hash(1), ..udp_client::leecher(6881) }.bytes(client.id, 0x0102_0304);
     datagram[72..80].copy_from_slice(&uploaded.to_be_bytes());
     datagram.extend(url_data(url));
     datagram
