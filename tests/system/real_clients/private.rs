@@ -126,5 +126,6 @@ fn transmission_to_aria2() {
 #[test]
 #[ignore = "acceptance"]
 fn each_client_seeds_and_downloads() {
-    transfer(&[[Libtorrent, Transmission], [Transmission, Rtorrent], [Rtorrent, Aria2], [Aria2, Libtorrent]]);
+    // aria2 cannot download from rtorrent: see findings/aria2-late-bitfield-rtorrent.sh.
+    transfer(&[[Libtorrent, Aria2], [Aria2, Transmission], [Transmission, Rtorrent], [Rtorrent, Libtorrent]]);
 }
