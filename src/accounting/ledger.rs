@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::account::Account;
 use crate::batch::{Batch, Origin, Vector};
@@ -12,7 +14,7 @@ use crate::checkpoint::{Checkpoint, Editor, Manifest};
 use crate::entry::{AccountId, Entry, Report, Stamp};
 use crate::storage::{Result, decode};
 
-/// Number of entries that are processed per lock, so that a checkpoint does not delay new entries.
+/// Number of entries that are processed per lock, so that a checkpoint does not delay queries.
 const CHUNK_LEN: usize = 1024;
 /// Minimum number of accounts that each checkpoint checks for expired client details.
 const SWEEP_LEN: usize = 32_768;
@@ -47,8 +49,12 @@ impl Changes {
 
 pub(crate) struct Ledger {
     checkpoint: Arc<Checkpoint>,
+    /// New entries, which the next reader indexes. Indexing many at once is cheaper, and writers never wait for readers.
+    unindexed: Mutex<Vec<Batch>>,
     /// May also contain settled entries, which readers skip.
-    unsettled: Mutex<BTreeMap<EntryKey, Report>>,
+    indexed: Mutex<BTreeMap<EntryKey, Report>>,
+    /// Number of entries in both.
+    len: AtomicUsize,
     subscriber: Mutex<Weak<Changes>>,
 }
 
@@ -74,24 +80,50 @@ fn covers(vector: &Vector, (_, stamp, origin): &EntryKey) -> bool {
 
 impl Ledger {
     pub(crate) fn new(checkpoint: Arc<Checkpoint>) -> Self {
-        Self { checkpoint, unsettled: Mutex::default(), subscriber: Mutex::default() }
+        Self {
+            checkpoint,
+            unindexed: Mutex::default(),
+            indexed: Mutex::default(),
+            len: AtomicUsize::new(0),
+            subscriber: Mutex::default(),
+        }
     }
 
     pub(crate) fn unsettled_len(&self) -> usize {
-        self.unsettled.lock().len()
+        self.len.load(Relaxed)
     }
 
     pub(crate) fn insert(&self, batch: Batch) {
-        let subscriber = self.subscriber.lock().upgrade();
-        let mut unsettled = self.unsettled.lock();
-        if let Some(changes) = subscriber {
+        // Locked first, so that a subscriber that reads a changed account finds the change.
+        let mut unindexed = self.unindexed.lock();
+        if let Some(changes) = self.subscriber.lock().upgrade() {
             let mut changes = changes.0.lock();
             changes.take_if(|ids| ids.len() > Changes::MAX_LEN);
             changes.iter_mut().for_each(|ids| ids.extend(batch.entries.iter().map(|entry| entry.account)));
         }
-        for Entry { account, stamp, report } in batch.entries {
-            unsettled.insert((account, stamp, batch.origin), report);
+        self.len.fetch_add(batch.entries.len(), Relaxed);
+        unindexed.push(batch);
+    }
+
+    /// Locks the unsettled entries, including all that have been inserted so far.
+    fn unsettled(&self) -> MutexGuard<'_, BTreeMap<EntryKey, Report>> {
+        let mut indexed = self.indexed.lock();
+        let batches = std::mem::take(&mut *self.unindexed.lock());
+        let mut entries = Entries::with_capacity(batches.iter().map(|batch| batch.entries.len()).sum());
+        for Batch { origin, entries: batch, .. } in batches {
+            entries
+                .extend(batch.into_iter().map(|Entry { account, stamp, report }| ((account, stamp, origin), report)));
         }
+        entries.sort_unstable_by_key(|(key, _)| *key);
+        let with_duplicates = indexed.len() + entries.len();
+        // `append` rebuilds the whole tree, but with full nodes and without searches.
+        if entries.len() > indexed.len() {
+            indexed.append(&mut BTreeMap::from_iter(entries));
+        } else {
+            indexed.extend(entries);
+        }
+        self.len.fetch_sub(with_duplicates - indexed.len(), Relaxed);
+        indexed
     }
 
     /// Replaces the previous subscription.
@@ -108,7 +140,7 @@ impl Ledger {
 
     pub(crate) fn get(&self, ids: &[AccountId]) -> Result<Vec<(AccountId, Account)>> {
         self.checkpoint.read(
-            || self.unsettled.lock(),
+            || self.unsettled(),
             |unsettled, snapshot| {
                 let entries: Vec<_> = ids.iter().map(|id| chunk(&unsettled, *id..=*id).0).collect();
                 drop(unsettled);
@@ -126,7 +158,7 @@ impl Ledger {
     /// Reads the next accounts in `ids`, omitting those that have not changed after `since`.
     pub(crate) fn page(&self, ids: RangeInclusive<AccountId>, since: Stamp) -> Result<Page> {
         self.checkpoint.read(
-            || self.unsettled.lock(),
+            || self.unsettled(),
             |unsettled, snapshot| {
                 let (mut entries, next_entry) = chunk(&unsettled, ids.clone());
                 drop(unsettled);
@@ -152,7 +184,7 @@ impl Ledger {
         let (mut samples, mut next) = (Vec::new(), Some(AccountId::default()));
         while let Some(from) = next {
             let entries;
-            (entries, next) = chunk(&self.unsettled.lock(), from..=AccountId::MAX);
+            (entries, next) = chunk(&self.unsettled(), from..=AccountId::MAX);
             samples.extend(entries.iter().step_by(16).map(|(key, _)| key.1));
         }
         samples.sort_unstable();
@@ -167,7 +199,7 @@ impl Ledger {
             let mut next = Some(AccountId::default());
             while let Some(from) = next {
                 let mut entries;
-                (entries, next) = chunk(&self.unsettled.lock(), from..=AccountId::MAX);
+                (entries, next) = chunk(&self.unsettled(), from..=AccountId::MAX);
                 entries.retain(|(key, _)| covers(&settled, key) && !covers(previous, key));
                 for entries in entries.chunk_by(|a, b| a.0.0 == b.0.0) {
                     let id = entries[0].0.0;
@@ -189,10 +221,10 @@ impl Ledger {
     pub(crate) fn evict(&self, settled: &Vector) {
         let mut next = Some((AccountId::default(), Stamp(0), 0));
         while let Some(from) = next {
-            let mut unsettled = self.unsettled.lock();
+            let mut unsettled = self.unsettled();
             next = unsettled.range(from..).nth(CHUNK_LEN).map(|(key, _)| *key);
             let to = next.unwrap_or((AccountId::MAX, Stamp(u64::MAX), u64::MAX));
-            unsettled.extract_if(from..=to, |key, _| covers(settled, key)).for_each(drop);
+            self.len.fetch_sub(unsettled.extract_if(from..=to, |key, _| covers(settled, key)).count(), Relaxed);
         }
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidings_cluster::link::Links;
 use tidings_common::clock::Clock;
-use tokio::sync::{Notify, SetOnce, watch};
+use tokio::sync::{Notify, OnceCell, SetOnce, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::account::{Account, Totals};
@@ -96,8 +96,22 @@ struct OpenBatch {
     /// No later entry gets this stamp or a lower one.
     clock: Stamp,
     entries: Vec<Entry>,
-    /// Whether the batch was stored.
-    outcome: Arc<SetOnce<bool>>,
+    outcome: Arc<Outcome>,
+}
+
+/// Whether a batch was stored.
+#[derive(Default)]
+struct Outcome {
+    signal: SetOnce<bool>,
+    relayed: OnceCell<bool>,
+}
+
+impl Outcome {
+    /// Only one announce waits for the signal, and wakes the others from its own thread. Waking each from the control
+    /// thread would cost a system call and a context switch.
+    async fn wait(&self) -> bool {
+        *self.relayed.get_or_init(|| async { *self.signal.wait().await }).await
+    }
 }
 
 /// The batches that this node has, and their way to the disk.
@@ -118,11 +132,11 @@ pub(crate) struct Log {
 }
 
 /// Releases the announces of a batch, as failed unless it is told otherwise.
-struct Confirmation(Arc<SetOnce<bool>>);
+struct Confirmation(Arc<Outcome>);
 
 impl Drop for Confirmation {
     fn drop(&mut self) {
-        let _ = self.0.set(false);
+        let _ = self.0.signal.set(false);
     }
 }
 
@@ -202,7 +216,7 @@ impl Accounting {
             }
             (stamp, open.outcome.clone())
         };
-        if *outcome.wait().await { Ok(stamp) } else { Err(Unrecorded) }
+        if outcome.wait().await { Ok(stamp) } else { Err(Unrecorded) }
     }
 
     /// Groups new entries into batches, and sends them to the journal and to all other nodes. Never returns.
@@ -220,9 +234,10 @@ impl Accounting {
         let (mut log, now) = (self.log.lock(), self.now());
         let mut open = self.open.lock();
         let clock = open.clock.max(now);
-        let OpenBatch { entries, outcome, .. } =
+        let OpenBatch { mut entries, outcome, .. } =
             std::mem::replace(&mut *open, OpenBatch { clock, ..OpenBatch::default() });
         drop(open);
+        entries.shrink_to_fit();
         let (confirmation, len) = (Confirmation(outcome), entries.len() as u64);
         if len == 0 || self.is_filled_to(&log, 4) {
             self.metrics.unrecorded.fetch_add(len, Relaxed);
@@ -246,7 +261,7 @@ impl Accounting {
                 unrecorded
             };
             counter.fetch_add(len, Relaxed);
-            let _ = confirmation.0.set(is_stored);
+            let _ = confirmation.0.signal.set(is_stored);
         });
         clock
     }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use clap::{Subcommand, ValueEnum};
+use clap::{ArgGroup, Subcommand, ValueEnum};
 use serde::Serialize;
 use tidings_api::{AccountInfo, AccountPage, SavedUser, Totals, UserAccess, UserInfo, UserPage, UserSpec};
 
@@ -49,7 +49,8 @@ enum Action {
     /// Show a user's totals by torrent
     Show(UserArg),
     /// Change a user's name, access or factors
-    #[command(arg_required_else_help = true)]
+    #[command(group = ArgGroup::new("change").required(true).multiple(true)
+        .args(["name", "access", "upload_factor", "download_factor"]))]
     Set {
         #[command(flatten)]
         user: UserArg,

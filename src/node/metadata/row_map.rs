@@ -11,11 +11,13 @@ const MAX_CHUNK_ROWS: usize = if cfg!(test) { 8 } else { 1024 };
 pub struct RowMap<K, V> {
     /// Sorted; no chunk is empty.
     chunks: Vec<Arc<Vec<(K, V)>>>,
+    /// The first key of each chunk but the first, so that finding a chunk follows no pointers.
+    separators: Vec<K>,
 }
 
 impl<K, V> Default for RowMap<K, V> {
     fn default() -> Self {
-        Self { chunks: Vec::new() }
+        Self { chunks: Vec::new(), separators: Vec::new() }
     }
 }
 
@@ -32,7 +34,7 @@ impl<K: Clone + Ord, V: Clone> RowMap<K, V> {
 
     /// Iterates in key order, skipping the leading keys for which `is_before` holds in logarithmic time.
     pub(crate) fn seek(&self, is_before: impl Fn(&K) -> bool) -> impl Iterator<Item = &(K, V)> {
-        let first = self.chunks.partition_point(|chunk| is_before(&chunk[0].0)).saturating_sub(1);
+        let first = self.separators.partition_point(&is_before);
         self.chunks[first..].iter().flat_map(move |chunk| &chunk[chunk.partition_point(|(key, _)| is_before(key))..])
     }
 
@@ -55,6 +57,7 @@ impl<K: Clone + Ord, V: Clone> RowMap<K, V> {
         if chunk.len() >= MAX_CHUNK_ROWS {
             let upper = chunk.split_off(MAX_CHUNK_ROWS / 2);
             chunk.shrink_to_fit();
+            self.separators.insert(index, upper[0].0.clone());
             self.chunks.insert(index + 1, Arc::new(upper));
         }
     }
@@ -66,11 +69,16 @@ impl<K: Clone + Ord, V: Clone> RowMap<K, V> {
         Arc::make_mut(chunk).remove(position);
         if chunk.is_empty() {
             self.chunks.remove(index);
+            if !self.separators.is_empty() {
+                self.separators.remove(index.saturating_sub(1));
+            }
+        } else if index > 0 {
+            self.separators[index - 1].clone_from(&chunk[0].0);
         }
     }
 
     fn chunk_index(&self, key: &K) -> usize {
-        self.chunks.partition_point(|chunk| chunk[0].0 <= *key).saturating_sub(1)
+        self.separators.partition_point(|separator| separator <= key)
     }
 }
 

@@ -84,7 +84,7 @@ impl Private {
     }
 
     pub(super) fn identify(&self, credential: Credential<'_>, ip: IpAddr, now: Now) -> Result<Identity, Denial> {
-        let users = self.directory.users.snapshot();
+        let (users, mut holder) = (self.directory.users.snapshot(), None);
         let mut identity = match credential {
             Credential::None => return Err(Denial::NoCredential),
             Credential::Certificate(ClientCertificate { user, issued }) => {
@@ -100,10 +100,12 @@ impl Private {
             Credential::Secret(passkey) => {
                 let digest = passkey_digest(passkey);
                 let found = users.index().find_passkey(digest);
-                let (user, expires) = found.ok_or_else(|| self.wrong_guess(Denial::UnknownPasskey, digest, ip, now))?;
+                let (id, expires, user) =
+                    found.ok_or_else(|| self.wrong_guess(Denial::UnknownPasskey, digest, ip, now))?;
+                holder = Some(user);
                 let restriction = expires.filter(|at| *at <= now.wall_millis).map(|_| Denial::ExpiredPasskey);
                 Identity {
-                    user: Some(user),
+                    user: Some(id),
                     restriction,
                     expires: expires.map(|millis| millis / 1000),
                     ..Identity::default()
@@ -111,7 +113,7 @@ impl Private {
             }
         };
         let Some(id) = identity.user else { return Ok(identity) };
-        let user = users.index().get(&id).ok_or_else(|| self.unless_loading(Denial::UnknownUser))?;
+        let user = holder.or_else(|| users.index().get(&id)).ok_or_else(|| self.unless_loading(Denial::UnknownUser))?;
         (identity.factors, identity.is_seed_only) = (user.factors, user.access == UserAccess::SeedOnly);
         let mut is_disabled = user.access == UserAccess::Disabled;
         match user.group.map(|id| self.directory.groups.snapshot().index().get(&id).copied()) {

@@ -119,7 +119,7 @@ impl Private {
                 if !is_word(passkey, 16..=64, b"_-") {
                     return Err(ManageError::Passkey(user.name));
                 }
-                if index.find_passkey(digest).is_some_and(|(owner, _)| owner != id) || !digests.insert(digest) {
+                if index.find_passkey(digest).is_some_and(|(owner, ..)| owner != id) || !digests.insert(digest) {
                     return Err(ManageError::PasskeyTaken(user.name));
                 }
                 // Otherwise a repeated import would restore a revoked passkey.

@@ -109,14 +109,14 @@ pub enum Revoked {
 #[derive(Clone, Default)]
 pub struct UserIndex {
     pub by_id: RowMap<u32, Arc<User>>,
-    by_passkey: RowMap<(PasskeyDigest, u32), Option<u64>>,
+    by_passkey: RowMap<(PasskeyDigest, u32), (Option<u64>, Arc<User>)>,
 }
 
 impl UserIndex {
-    /// Returns the ID of a passkey's user, and the passkey's expiry.
-    pub fn find_passkey(&self, digest: PasskeyDigest) -> Option<(u32, Option<u64>)> {
-        let ((found, id), expires) = self.by_passkey.floor(&(digest, u32::MAX))?;
-        (*found == digest).then_some((*id, *expires))
+    /// Returns the ID of a passkey's user, the passkey's expiry and the user.
+    pub fn find_passkey(&self, digest: PasskeyDigest) -> Option<(u32, Option<u64>, &User)> {
+        let ((found, id), (expires, user)) = self.by_passkey.floor(&(digest, u32::MAX))?;
+        (*found == digest).then_some((*id, *expires, user))
     }
 
     fn remove_passkeys(&mut self, id: u32) {
@@ -134,8 +134,11 @@ impl Index<u32, User> for UserIndex {
     fn put(&mut self, rows: Vec<(u32, User)>) {
         for (id, user) in rows {
             self.remove_passkeys(id);
-            user.passkeys.iter().for_each(|passkey| self.by_passkey.insert((passkey.digest, id), passkey.expires));
-            self.by_id.insert(id, Arc::new(user));
+            let user = Arc::new(user);
+            for passkey in &user.passkeys {
+                self.by_passkey.insert((passkey.digest, id), (passkey.expires, user.clone()));
+            }
+            self.by_id.insert(id, user);
         }
     }
 

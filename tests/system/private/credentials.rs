@@ -101,6 +101,7 @@ fn every_url_form_works_and_nothing_is_public() {
             for (target, reason) in [
                 (format!("/announce?{}", query(1, "")), "this tracker is private"),
                 (format!("/announce?{}", query(1, "&event=stopped")), "this tracker is private"),
+                (format!("/tracker.php?{}", query(1, "")), "followed by your passkey"),
                 (target(&wrong, 1, ""), "unknown or revoked passkey"),
                 (target(&key, 3, ""), "unregistered torrent"),
                 (target(&key, 1, "&uploaded="), "uploaded is missing"),
@@ -143,6 +144,7 @@ fn known_user_can_always_stop() {
     for (credential, port) in credentials.iter().zip(2001..) {
         assert_eq!(site.failure("eu-1", &target(credential, 1, &format!("&port={port}"))), None);
     }
+    assert!(site.try_run("eu-1", "user set user1", "").is_err_and(|error| error.contains("required arguments")));
     run("user set user1 --access seed-only");
     assert_refused(&site, &target(&passkey(1), 1, "&left=1"), "may seed, but not download");
     run("user set user1 --access disabled");

@@ -27,12 +27,14 @@ pub(super) enum Failure {
     FullScrapeDisabled,
     #[error("wrong announce URL: its path is /announce")]
     WrongPath,
+    #[error("wrong announce URL: its path is /announce/ followed by your passkey")]
+    WrongPrivatePath,
 }
 
 impl Failure {
     pub(super) fn outcome(&self) -> HttpOutcome {
         match self {
-            Self::Query(_) | Self::WrongPath => HttpOutcome::Invalid,
+            Self::Query(_) | Self::WrongPath | Self::WrongPrivatePath => HttpOutcome::Invalid,
             Self::Proxy(_) => HttpOutcome::BadProxy,
             Self::Unavailable(_) | Self::FullScrape(FullScrapeError::Unavailable(_)) => HttpOutcome::Unavailable,
             Self::FullScrapeDisabled => HttpOutcome::Denied,

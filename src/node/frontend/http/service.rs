@@ -199,7 +199,8 @@ impl Session {
         let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
         // Torrents often list the tracker's web page (trap 32) or the path of other tracker software.
         if matches!(last, "announce" | "announce.php" | "scrape" | "scrape.php") || query.contains("info_hash=") {
-            return self.reply(HttpAction::Other, Err(Failure::WrongPath));
+            let failure = self.context.private.get().map_or(Failure::WrongPath, |_| Failure::WrongPrivatePath);
+            return self.reply(HttpAction::Other, Err(failure));
         }
         if path == "/" {
             self.count(HttpAction::Other, HttpOutcome::Ok);
