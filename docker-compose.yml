@@ -7,6 +7,7 @@
 # Settings come from cluster-configs/, with container-specific overrides below.
 #
 # `--profile observability` adds a prober, and Prometheus, Alertmanager, Grafana and Jaeger from upstream images.
+# `--profile events` adds an Apache Kafka broker for announce events.
 #
 # Variables, from the environment or .env:
 #   CLUSTER_IMAGE  image name, and prefix of the keepalived image's name
@@ -14,6 +15,7 @@
 #   CLUSTER_NET    first two octets of all addresses
 #   CLUSTER_PORTS  leading digits of the published announce ports
 #   CLUSTER_OTLP   trace collector; use http://jaeger:4317 with the observability profile
+#   CLUSTER_EVENTS set it to true with the events profile
 
 x-settings: &settings
   TIDINGS_ANNOUNCE__UDP_LISTEN: '["0.0.0.0:6969"]'
@@ -25,6 +27,9 @@ x-settings: &settings
   # The backbone is reachable only from the host and the monitoring containers.
   TIDINGS_ADMIN__TRUSTED_READERS: '["${CLUSTER_NET:-10.83}.0.0/24"]'
   TIDINGS_TELEMETRY__OTLP_ENDPOINT: ${CLUSTER_OTLP:-off}
+  TIDINGS_EVENTS__ENABLED: ${CLUSTER_EVENTS:-false}
+  TIDINGS_EVENTS__FORM: recovery
+  TIDINGS_EVENTS__KAFKA_BROKERS: '["kafka:9092"]'
   TIDINGS_CLUSTER__SEEDS: '["${CLUSTER_NET:-10.83}.0.11:7071", "${CLUSTER_NET:-10.83}.0.21:7071", "${CLUSTER_NET:-10.83}.0.31:7071"]'
 
 x-node: &node
@@ -278,6 +283,43 @@ services:
     ports: ["127.0.0.1:16686:16686"]
     networks: [backbone, observability]
 
+  # One node that is both broker and controller.
+  kafka:
+    <<: *observer
+    profiles: [events]
+    image: apache/kafka:3.9.1
+    container_name: ${CLUSTER_NAME:-tidings}-kafka
+    environment:
+      KAFKA_NODE_ID: 1
+      KAFKA_PROCESS_ROLES: broker,controller
+      KAFKA_LISTENERS: PLAINTEXT://:9092,CONTROLLER://:9093
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka:9092
+      KAFKA_CONTROLLER_LISTENER_NAMES: CONTROLLER
+      KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT
+      KAFKA_CONTROLLER_QUORUM_VOTERS: 1@localhost:9093
+      KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR: 1
+      KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR: 1
+      KAFKA_TRANSACTION_STATE_LOG_MIN_ISR: 1
+      KAFKA_LOG_DIRS: /var/lib/kafka/data
+      KAFKA_LOG_RETENTION_HOURS: 2
+      # Retention deletes only closed segments.
+      KAFKA_LOG_ROLL_MS: 600000
+    volumes: ["kafka:/var/lib/kafka/data"]
+    networks:
+      backbone: {ipv4_address: "${CLUSTER_NET:-10.83}.0.92"}
+
+  # Creates the topic and exits.
+  kafka-topic:
+    <<: *observer
+    profiles: [events]
+    image: apache/kafka:3.9.1
+    container_name: ${CLUSTER_NAME:-tidings}-kafka-topic
+    command: /opt/kafka/bin/kafka-topics.sh --bootstrap-server kafka:9092 --create --if-not-exists --topic tidings-announces --partitions 6
+    depends_on: [kafka]
+    restart: on-failure
+    networks:
+      backbone: {ipv4_address: "${CLUSTER_NET:-10.83}.0.93"}
+
 networks:
   # Carries the published web interfaces of the monitoring tools.
   observability:
@@ -312,6 +354,7 @@ networks:
           ip_range: ${CLUSTER_NET:-10.83}.3.128/25
 
 volumes:
+  kafka:
   prometheus:
   keys:
   eu-1-keys:

@@ -21,7 +21,7 @@ jobs:
       packages: write
     env:
       ARCH: ${{ matrix.arch }}
-      CARGO_FLAGS: --features route53
+      FEATURES: kafka,route53
     steps:
       - uses: actions/checkout@v4
       - name: Check that the tag matches the version

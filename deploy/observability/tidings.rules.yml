@@ -669,3 +669,23 @@ groups:
       summary: "Credit is not reaching the UNIT3D database"
       description: "Announces continue, and their credit waits on the nodes."
       runbook_url: "https://github.com/tidings-tracker/tidings/blob/main/docs/guide/runbook.md#tidingssitewritesfailing"
+  - alert: TidingsEventDeliveryStalled
+    expr: |-
+      tidings_announce_events_backlog > 0 and rate(tidings_announce_events_delivered_total[2m]) == 0
+    for: 5m
+    labels:
+      severity: ticket
+    annotations:
+      summary: "{{ $labels.instance }} cannot send announce events to Kafka"
+      description: "Announces continue, and their events wait in the spool until it is full."
+      runbook_url: "https://github.com/tidings-tracker/tidings/blob/main/docs/guide/runbook.md#tidingseventdeliverystalled"
+  - alert: TidingsEventsDropped
+    expr: |-
+      increase(tidings_announce_events_dropped_total[10m]) > 0
+    for: 1m
+    labels:
+      severity: ticket
+    annotations:
+      summary: "{{ $labels.instance }} has lost announce events: {{ $labels.reason }}"
+      description: "The stream is incomplete. Clients are not affected."
+      runbook_url: "https://github.com/tidings-tracker/tidings/blob/main/docs/guide/runbook.md#tidingseventsdropped"

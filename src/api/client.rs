@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::{
     AclName, AclPage, AclReport, AclRequest, AclResponse, CertificateReport, CertificateRequest, ClusterStatus,
     EmergencyReport, EmergencyRequest, EventsReport, NodeReport, NodesReport, PartitionsReport, PlanRequest,
-    PlansReport, Problem, SiteReport, Token, TraceReport, TracesReport,
+    PlansReport, Problem, ReconcileReport, ReconcileRequest, SiteReport, Token, TraceReport, TracesReport,
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -190,6 +190,11 @@ impl ApiClient {
     /// Reports the state of the node's site on behalf of its edge agent.
     pub async fn report_site(&self, report: &SiteReport) -> Result<SiteReport, ClientError> {
         self.post("/api/v1/site", report).await
+    }
+
+    /// Merges peer records from announce events into the cluster. Idempotent.
+    pub async fn reconcile(&self, request: &ReconcileRequest) -> Result<ReconcileReport, ClientError> {
+        self.post("/api/v1/reconcile", request).await
     }
 
     /// Fetches any JSON resource, such as `/readyz`. `path` may include a query.

@@ -12,6 +12,7 @@ mod doctor;
 mod edge;
 mod emergency;
 mod enrollment;
+mod events;
 mod failure;
 mod generate;
 mod keys;
@@ -95,6 +96,10 @@ enum Command {
     Torrent(private::torrent::Args),
     /// Sign and revoke the announce tokens of a private tracker
     Token(private::token::Args),
+    /// Read the stream of announce events
+    Events(events::Args),
+    /// Restore peers by replaying announce events into a cluster
+    Reconcile(events::reconcile::Args),
     /// Temporarily shed load on all nodes
     ///
     /// Emergency mode raises the announce interval, tightens rate limits and disables full scrapes, as configured in
@@ -173,6 +178,8 @@ pub fn main() -> ExitCode {
         Some(Command::User(args)) => args.run(),
         Some(Command::Torrent(args)) => args.run(),
         Some(Command::Token(args)) => args.run(),
+        Some(Command::Events(args)) => args.run(),
+        Some(Command::Reconcile(args)) => args.run(),
         Some(Command::Emergency(args)) => args.run(),
         Some(Command::Probe(args)) => args.run(),
         Some(Command::Load(args)) => args.run(),

@@ -11,6 +11,14 @@ use crate::{Announce, Family, InfoHash, PeerAddr};
 pub const SWARMS: u8 = 16;
 const PREFIX: &[u8; 19] = b"tidings-healthcheck";
 
+/// The info hash with which a public node probes its own frontends. It is not reserved.
+pub const READINESS: InfoHash = InfoHash(*b"tidings readiness v1");
+
+/// Whether announces for `info_hash` come from health checks or readiness probes rather than from clients.
+pub fn is_probe(info_hash: &InfoHash) -> bool {
+    is_reserved(info_hash) || *info_hash == READINESS
+}
+
 /// Returns the reserved info hash `number % SWARMS`: the ASCII text `tidings-healthcheck` and a letter from `a` to `p`.
 pub fn info_hash(number: u8) -> InfoHash {
     let mut hash = [b'a' + number % SWARMS; 20];

@@ -128,6 +128,19 @@ impl<'a> Transfer<'a> {
     }
 }
 
+/// An authenticated user, and the byte counters of one announce (BEP 3).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UserCounters {
+    /// The user's ID.
+    pub user: u32,
+    /// The `uploaded` parameter.
+    pub uploaded: u64,
+    /// The `downloaded` parameter.
+    pub downloaded: u64,
+    /// The `left` parameter.
+    pub left: u64,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

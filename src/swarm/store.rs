@@ -38,6 +38,8 @@ pub struct AppliedAnnounce<F: AddressFamily> {
     /// The record to replicate. `None` if the announce was not stored, or was an unchanged renewal that is not due for
     /// replication (`Record::renewal_due`).
     pub change: Option<Record<F>>,
+    /// The stamp of the peer's record. `None` if the announce was not stored.
+    pub stamp: Option<Stamp>,
     role: Role,
     at: Option<usize>,
     key: F::Key,
@@ -160,7 +162,7 @@ impl<F: AddressFamily> Store<F> {
         let is_superseded = known.is_some_and(|record| record.stamp.time() > time);
         if is_noop || is_superseded || known.is_none() && !(self.admits(at) && self.admits_host(at, key)) {
             let counts = at.map(|at| self.counts_at(at)).unwrap_or_default();
-            return AppliedAnnounce { counts, change: None, role, at, key };
+            return AppliedAnnounce { counts, change: None, stamp: None, role, at, key };
         }
         let before = if role == Role::Stopped { known.filter(|record| !record.expired(now, self.ttl)) } else { alive };
         let counted = before.is_some_and(|old| old.stamp.counted());
@@ -183,6 +185,7 @@ impl<F: AddressFamily> Store<F> {
         AppliedAnnounce {
             counts: self.counts_at(at),
             change: unchanged.is_none().then_some(record),
+            stamp: Some(stamp),
             role,
             at: Some(at),
             key,

@@ -5,13 +5,15 @@ use std::fmt::Debug;
 use futures_util::FutureExt;
 use tidings_accounting::{Account, AccountId, AccountingRequest, Batch};
 use tidings_api::{
-    AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, Revocation, SiteReport, TokenRequest,
-    TorrentsRequest, UsersRequest,
+    AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, ReconcileRequest, Revocation, SiteReport,
+    TokenRequest, TorrentsRequest, UsersRequest,
 };
 use tidings_cluster::rpc::{
-    Frame, Opening, Parsed, RejectReason, ReplicationRequest, Request, TrackerRequest, Welcome, decode, parse, traces,
-    write_hello, write_ping, write_pong, write_refuse, write_reject, write_reply, write_request, write_welcome,
+    Frame, Opening, Parsed, RejectReason, ReplicationRequest, Request, TrackerRequest, Welcome, announces, decode,
+    parse, traces, write_hello, write_ping, write_pong, write_refuse, write_reject, write_reply, write_request,
+    write_welcome,
 };
+use tidings_events::Event;
 use tidings_node::access::{BlocklistEntry, parse_blocklist_line};
 use tidings_node::admin::ReportRequest;
 use tidings_node::frontend::http::read_client;
@@ -33,7 +35,7 @@ const MAX_FRAME_BYTES: usize = 1 << 20;
 pub type Target = fn(&[u8]);
 
 /// All targets, including the protocol crate's, by directory name in `fuzz/seeds/`.
-pub const TARGETS: [(&str, Target); 11] = [
+pub const TARGETS: [(&str, Target); 12] = [
     ("udp_request", udp_request),
     ("udp_response", udp_response),
     ("http_query", http_query),
@@ -45,7 +47,20 @@ pub const TARGETS: [(&str, Target); 11] = [
     ("credentials", credentials),
     ("private_api", private_api),
     ("journal", journal),
+    ("events", events),
 ];
+
+/// Announce events and reconcile requests round-trip or are rejected.
+pub fn events(input: &[u8]) {
+    let _ = (tidings_events::time_of(input), tidings_events::decode_record(input));
+    if let Ok(event) = Event::decode(input) {
+        assert_eq!(Event::decode(&serde_json::to_vec(&event).unwrap()).unwrap(), event);
+    }
+    if let Ok(request) = serde_json::from_slice::<ReconcileRequest>(input) {
+        let again: ReconcileRequest = serde_json::from_slice(&serde_json::to_vec(&request).unwrap()).unwrap();
+        assert_eq!(again.records, request.records);
+    }
+}
 
 /// Announce URLs, counters, tokens, tracker IDs and client certificates parse or are rejected, and none is forged.
 pub fn credentials(input: &[u8]) {
@@ -78,7 +93,7 @@ pub fn journal(input: &[u8]) {
 
 /// Record batches, scan cursors and sketches decode or are rejected, and the last two round-trip.
 pub fn replication(input: &[u8]) {
-    let _ = record_codec::check(input);
+    let _ = (record_codec::check(input), announces::announces(input));
     if let Some(cursor) = ScanCursor::from_bytes(input) {
         assert_eq!(ScanCursor::from_bytes(&cursor.to_bytes()), Some(cursor));
     }

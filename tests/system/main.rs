@@ -7,6 +7,8 @@ mod cluster;
 mod containers;
 mod demo;
 mod edge;
+#[cfg(feature = "kafka")]
+mod events;
 mod host;
 mod private;
 mod real_clients;

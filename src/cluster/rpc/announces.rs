@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! request  = incarnation (u64) · sent (u64) · age (u16) · announce…
-//! announce = flags (u8) · num_want (u16) · info hash (20) · peer (6 or 18)      all numbers big-endian
-//! flags    = 1 IPv6 · 2 seeder · event in the four highest bits
+//! announce = flags (u8) · num_want (u16) · info hash (20) · peer (6 or 18) · [user]      all numbers big-endian
+//! flags    = 1 IPv6 · 2 seeder · 4 user follows · event in the four highest bits
+//! user     = ID (u32) · uploaded, downloaded, left (u64 each)          only for the events of a private tracker
 //! reply    = index (u16) · seeders, leechers, partial seeds, completed (u32 each) · length (u16) · compact peers
 //! ```
 //!
@@ -11,11 +12,13 @@
 //! milliseconds on the sender's monotonic clock. They let a receiver that was paused tell queued requests from new
 //! ones. *Age* is the time that the sender spent on earlier attempts, in milliseconds.
 
+use tidings_protocol::private::UserCounters;
 use tidings_protocol::{Announce, Counts, Event, Family, InfoHash};
 use tidings_swarm::{AddressFamily, V4, V6};
 
 const V6_FLAG: u8 = 1;
 const SEEDER: u8 = 2;
+const USER: u8 = 4;
 
 /// Maximum announces in one request: the index has to fit, and one slow request must not delay many announces.
 pub(crate) const MAX_ANNOUNCES: usize = 1024;
@@ -30,6 +33,9 @@ pub struct Sent {
     /// Milliseconds since the sender received the announces.
     pub age_millis: u16,
 }
+
+/// A forwarded announce, and its user if the event stream needs it.
+pub type Forwarded = (Announce, Option<Box<UserCounters>>);
 
 /// Starts a request, with capacity for this many announces.
 pub fn begin(sent: Sent, announces: usize) -> Vec<u8> {
@@ -46,7 +52,7 @@ pub fn begin(sent: Sent, announces: usize) -> Vec<u8> {
 pub struct Malformed;
 
 /// Appends an announce.
-pub fn push_announce(out: &mut Vec<u8>, announce: &Announce) {
+pub fn push_announce(out: &mut Vec<u8>, announce: &Announce, user: Option<&UserCounters>) {
     let event = match announce.event {
         Event::None => 0,
         Event::Completed => 1,
@@ -56,7 +62,7 @@ pub fn push_announce(out: &mut Vec<u8>, announce: &Announce) {
     };
     let key_v4 = V4::key(announce.peer);
     let flags = if key_v4.is_none() { V6_FLAG } else { 0 } | if announce.seeder { SEEDER } else { 0 } | event << 4;
-    out.push(flags);
+    out.push(flags | user.map_or(0, |_| USER));
     out.extend_from_slice(&announce.num_want.to_be_bytes());
     out.extend_from_slice(&announce.info_hash.0);
     match (key_v4, V6::key(announce.peer)) {
@@ -65,13 +71,17 @@ pub fn push_announce(out: &mut Vec<u8>, announce: &Announce) {
         // Unreachable: every peer belongs to one of the families.
         (None, None) => {}
     }
+    if let Some(UserCounters { user, uploaded, downloaded, left }) = user.copied() {
+        out.extend_from_slice(&user.to_be_bytes());
+        out.extend_from_slice([uploaded, downloaded, left].map(u64::to_be_bytes).as_flattened());
+    }
 }
 
 /// Decodes a request built with [`begin`] and [`push_announce`].
 ///
 /// # Errors
 /// If the encoding is invalid or has more than `MAX_ANNOUNCES` announces.
-pub fn announces(mut bytes: &[u8]) -> Result<(Sent, Vec<Announce>), Malformed> {
+pub fn announces(mut bytes: &[u8]) -> Result<(Sent, Vec<Forwarded>), Malformed> {
     let [incarnation, millis] = [take(&mut bytes)?, take(&mut bytes)?].map(|it| u64::from_be_bytes(*it));
     let age_millis = u16::from_be_bytes(*take(&mut bytes)?);
     let mut announces = Vec::with_capacity((bytes.len() / 29).min(MAX_ANNOUNCES));
@@ -92,9 +102,16 @@ pub fn announces(mut bytes: &[u8]) -> Result<(Sent, Vec<Announce>), Malformed> {
         if (peer.family() == Family::V6) != (flags & V6_FLAG != 0) || announces.len() == MAX_ANNOUNCES {
             return Err(Malformed);
         }
-        announces.push(Announce { info_hash, peer, event, seeder: flags & SEEDER != 0, num_want });
+        let user = if flags & USER == 0 { None } else { Some(Box::new(user(&mut bytes)?)) };
+        announces.push((Announce { info_hash, peer, event, seeder: flags & SEEDER != 0, num_want }, user));
     }
     Ok((Sent { incarnation, millis, age_millis }, announces))
+}
+
+fn user(bytes: &mut &[u8]) -> Result<UserCounters, Malformed> {
+    let user = u32::from_be_bytes(*take(bytes)?);
+    let [uploaded, downloaded, left] = [take(bytes)?, take(bytes)?, take(bytes)?].map(|it| u64::from_be_bytes(*it));
+    Ok(UserCounters { user, uploaded, downloaded, left })
 }
 
 /// Appends a reply. `select` must append its compact peers.
@@ -179,9 +196,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn announces_round_trip(list in prop::collection::vec(some_announce(), 0..40)) {
+        fn announces_round_trip(list in prop::collection::vec((some_announce(), any::<Option<(u32, [u64; 3])>>()), 0..40)) {
+            let user = |(user, [uploaded, downloaded, left]): (u32, [u64; 3])| {
+                Box::new(UserCounters { user, uploaded, downloaded, left })
+            };
+            let list: Vec<_> = list.into_iter().map(|(announce, numbers)| (announce, numbers.map(user))).collect();
             let mut bytes = begin(SENT, list.len());
-            list.iter().for_each(|announce| push_announce(&mut bytes, announce));
+            list.iter().for_each(|(announce, user)| push_announce(&mut bytes, announce, user.as_deref()));
             prop_assert_eq!(announces(&bytes), Ok((SENT, list)));
         }
 
@@ -218,7 +239,7 @@ mod tests {
             num_want: 50,
         };
         let mut bytes = begin(SENT, 1);
-        push_announce(&mut bytes, &announce);
+        push_announce(&mut bytes, &announce, None);
         let head = [1, 2, 3, 4, 5, 6, 7, 8, 0, 0, 0, 0, 0, 0, 0, 9, 0, 10];
         let golden = [&head[..], &[0x12, 0, 50], &[0xab; 20], &[1, 2, 3, 4, 0x1a, 0x2b]].concat();
         assert_eq!(bytes, golden);

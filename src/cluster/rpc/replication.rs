@@ -24,6 +24,14 @@ pub enum ReplicationRequest {
     },
     /// One step of anti-entropy or handoff. Yields [`ReplicationReply::Pull`].
     Pull(Partition, PullRequest),
+    /// Records from the event stream, which the receiver merges and replicates like its own changes. Yields
+    /// [`ReplicationReply::Reconciled`].
+    Reconcile {
+        /// Only count the changes.
+        dry_run: bool,
+        /// Packed records, grouped by swarm.
+        records: ByteBuf,
+    },
 }
 
 /// The reply to a [`ReplicationRequest`].
@@ -35,6 +43,13 @@ pub enum ReplicationReply {
         /// The source has a backlog of deltas for the puller.
         backlogged: bool,
     },
+    /// Numbers of records by result.
+    Reconciled {
+        kept: u64,
+        changed: u64,
+        expired: u64,
+        rejected: u64,
+    },
 }
 
 impl Request for ReplicationRequest {
@@ -43,7 +58,7 @@ impl Request for ReplicationRequest {
 
     fn size_hint(&self) -> usize {
         match self {
-            Self::Deltas { records, .. } => records.len(),
+            Self::Deltas { records, .. } | Self::Reconcile { records, .. } => records.len(),
             // Any step of a pull may have a large reply.
             _ => 100_000,
         }

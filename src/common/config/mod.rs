@@ -2,6 +2,7 @@
 
 mod capacity;
 mod error;
+mod events;
 mod layers;
 mod load;
 mod off;
@@ -15,6 +16,7 @@ mod suggest;
 mod validate;
 
 pub use error::{Error, Origin, Problem, ValidationError};
+pub use events::{EventForm, Events};
 pub use load::load;
 pub use private::{Private, Unit3d};
 pub use reference::{KeyDocs, SECTIONS, Section, default_file};

@@ -147,6 +147,8 @@ pub(super) static RANGES: &[Range] = &[
     range!(unit3d.donor_download_factor, Count, 0, 255),
     range!(unit3d.lifetime_donor_upload_factor, Count, 0, 255),
     range!(unit3d.lifetime_donor_download_factor, Count, 0, 255),
+    range!(events.max_size, Bytes, 1 << 20, 1 << 40),
+    range!(events.retention, Seconds, 60, 365 * 86_400),
     range!(emergency.interval, WholeSeconds, 1, 10_800),
     range!(emergency.rate_limit_divisor, Count, 1, 1000),
     range!(emergency.region_loss_delay, Seconds, 0, 86_400),

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use documented::{Documented, DocumentedFields};
 use toml::{Table, Value};
 
+use super::events::Events;
 use super::private::{Private, Unit3d};
 use super::range::Range;
 use super::settings::{
@@ -56,7 +57,7 @@ impl Section {
 }
 
 /// Every section, in the order of [`Settings`].
-pub static SECTIONS: [Section; 13] = [
+pub static SECTIONS: [Section; 14] = [
     Section::of::<Node>("node"),
     Section::of::<Announce>("announce"),
     Section::of::<Tls>("tls"),
@@ -66,6 +67,7 @@ pub static SECTIONS: [Section; 13] = [
     Section::of::<Acl>("acl"),
     Section::of::<Private>("private"),
     Section::of::<Unit3d>("unit3d"),
+    Section::of::<Events>("events"),
     Section::of::<Emergency>("emergency"),
     Section::of::<Cluster>("cluster"),
     Section::of::<Telemetry>("telemetry"),

@@ -12,6 +12,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use utoipa::ToSchema;
 
+use super::events::Events;
 use super::private::{Private, Unit3d};
 use super::{off, size};
 
@@ -28,6 +29,7 @@ pub struct Settings {
     pub acl: Acl,
     pub private: Private,
     pub unit3d: Unit3d,
+    pub events: Events,
     pub emergency: Emergency,
     pub cluster: Cluster,
     pub telemetry: Telemetry,
@@ -44,6 +46,11 @@ impl Settings {
     /// Returns the path of the read-only token: `admin.read_token_file`, or `read-token` in the keys directory.
     pub fn read_token_file(&self) -> Option<PathBuf> {
         self.admin.read_token_file.clone().or_else(|| Some(self.cluster.keys_dir.as_ref()?.join("read-token")))
+    }
+
+    /// Returns the directory of the event files: `events.dir`, or `events` in the data directory.
+    pub fn events_dir(&self) -> Option<PathBuf> {
+        self.events.dir.clone().or_else(|| Some(self.node.data_dir.as_ref()?.join("events")))
     }
 
     /// Returns the value of `section.key` as it would be written in a file, or `None` if there is no such setting.

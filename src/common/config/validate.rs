@@ -37,6 +37,7 @@ impl Settings {
         self.check_files()?;
         self.check_admin()?;
         self.check_private()?;
+        self.check_events()?;
         self.check_cluster()?;
         self.check_telemetry()?;
         self.check_slo()?;
@@ -138,6 +139,44 @@ impl Settings {
             self.acl.mode != AccessMode::Deny || self.acl.torrents_file.is_some(),
             ["acl.mode"],
             "acl.mode = \"deny\" needs a list: set acl.torrents_file to its file"
+        );
+        Ok(())
+    }
+
+    fn check_events(&self) -> Result<(), ValidationError> {
+        let (events, region) = (&self.events, &self.node.region);
+        let is_topic_byte = |c: u8| c.is_ascii_alphanumeric() || b"._-".contains(&c);
+        ensure!(
+            (1..=249).contains(&events.kafka_topic.len()) && events.kafka_topic.bytes().all(is_topic_byte),
+            ["events.kafka_topic"],
+            "events.kafka_topic cannot be {:?}: expected up to 249 letters, digits, `.`, `_` and `-`",
+            events.kafka_topic
+        );
+        for broker in &events.kafka_brokers {
+            let is_valid = |(host, port): (&str, &str)| {
+                !host.is_empty() && !host.contains(['/', ',', ' ', '@']) && port.parse::<u16>().is_ok_and(|it| it > 0)
+            };
+            ensure!(
+                broker.rsplit_once(':').is_some_and(is_valid),
+                ["events.kafka_brokers"],
+                "events.kafka_brokers cannot contain {broker:?}: expected HOST:PORT, such as kafka-1:9092"
+            );
+        }
+        if !events.enabled {
+            return Ok(());
+        }
+        ensure!(
+            self.events_dir().is_some(),
+            ["events.enabled"],
+            "events.enabled needs a directory for its files: set node.data_dir or events.dir"
+        );
+        ensure!(
+            events.kafka_brokers.is_empty()
+                || self.cluster.replicate == Replicate::Full
+                || events.kafka_region.as_ref() == Some(region),
+            ["events.kafka_brokers", "events.kafka_region", "cluster.replicate"],
+            "cluster.replicate keeps peers in the region {region}, and so their events: use brokers in that region, and \
+             confirm it with events.kafka_region = \"{region}\""
         );
         Ok(())
     }

@@ -389,6 +389,25 @@ pub const UNIT3D_ACCOUNTS: Metric = counter(
 pub const UNIT3D_ERRORS: Metric =
     counter("tidings_unit3d_errors_total", &[], "Failed operations on the UNIT3D database.");
 
+pub const EVENTS_WRITTEN: Metric =
+    counter("tidings_announce_events_written_total", &[], "Announce events appended to the event files.");
+pub const EVENTS_DELIVERED: Metric =
+    counter("tidings_announce_events_delivered_total", &[], "Announce events that Kafka has acknowledged.");
+pub const EVENTS_DROPPED: Metric = counter(
+    "tidings_announce_events_dropped_total",
+    &["reason"],
+    "Announce events lost because the disk was too slow (queue_full) or failed (write_error), or because the spool \
+     reached its limits before Kafka acknowledged them (spool_full) or was unusable (invalid).",
+);
+pub const EVENTS_BACKLOG: Metric =
+    gauge("tidings_announce_events_backlog", &[], "Announce events in the spool that Kafka has not acknowledged.");
+pub const EVENTS_SIZE: Metric = gauge("tidings_announce_events_size_bytes", &[], "Size of the event files.");
+pub const RECONCILED_RECORDS: Metric = counter(
+    "tidings_reconciled_records_total",
+    &["result"],
+    "Records that `tidings reconcile` has sent to this node: changed, unchanged, expired, confined, rejected or invalid.",
+);
+
 pub const PROCESS_RESIDENT_MEMORY: Metric =
     gauge("process_resident_memory_bytes", &[], "Resident memory size in bytes.");
 pub const PROCESS_VIRTUAL_MEMORY: Metric = gauge("process_virtual_memory_bytes", &[], "Virtual memory size in bytes.");

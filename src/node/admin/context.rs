@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tidings_api::SiteReport;
+use tidings_api::{ReconcileCounts, SiteReport};
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::Links;
 use tidings_cluster::{Conflict, Membership, SealedTransport};
@@ -58,6 +58,12 @@ pub struct Context {
     /// Notified by a request to leave the cluster.
     pub leave: Arc<Notify>,
     pub clock: Arc<dyn Clock>,
+    /// Identifies this run of the node.
+    pub incarnation: u64,
+    /// `None` unless the event stream is enabled.
+    pub events: Option<Arc<tidings_events::Queue>>,
+    /// Results of the reconcile API since startup, without dry runs.
+    pub reconciled: Mutex<ReconcileCounts>,
 }
 
 /// Bound listen addresses, with port 0 resolved to the actual port.

@@ -13,7 +13,7 @@ use crate::frontend::http::ProxyRules;
 use crate::router::Unavailable;
 
 /// Info hash of readiness probes on a public tracker.
-pub(super) const INFO_HASH: InfoHash = InfoHash(*b"tidings readiness v1");
+pub(super) const INFO_HASH: InfoHash = tidings_protocol::health_check::READINESS;
 /// Constant, so that all probes count as a single peer.
 const PORT: u16 = 9;
 const PEER_ID: &[u8; 20] = b"-TIDNGS-readiness-v1";

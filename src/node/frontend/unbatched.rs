@@ -7,6 +7,7 @@ use tidings_common::telemetry::trace::names::span;
 use tidings_common::telemetry::trace::{
     AnnounceSummary, BatchTimes, ErrorType, RequestTrace, Traces, Transport, Unsampled,
 };
+use tidings_protocol::private::UserCounters;
 use tidings_protocol::{Announce, AnnounceReply, Source};
 
 use crate::partition::{AnnounceMetrics, summary};
@@ -28,6 +29,7 @@ impl UnbatchedAnnounce<'_> {
     /// Sends the announce to its owner and records the latency. The caller finishes the trace after writing the reply.
     pub(super) async fn route(
         &self,
+        user: Option<Box<UserCounters>>,
         mut trace: Option<Box<RequestTrace>>,
     ) -> Result<(AnnounceReply, Option<Box<RequestTrace>>), Unavailable> {
         let sampled = trace.is_some();
@@ -38,7 +40,7 @@ impl UnbatchedAnnounce<'_> {
 
         // Admission never waits, so a second clock read would add nothing.
         let times = BatchTimes { received: self.received, dispatched: self.received, began: Duration::ZERO };
-        let result = self.router.announce_traced(self.announce, trace, times).await;
+        let result = self.router.announce_traced(self.announce, user, trace, times).await;
         let now = self.announce_metrics.now();
         if !sampled && self.traces.is_on() {
             self.trace_unsampled(times, now, result.as_ref().ok().map(|(reply, _)| reply.source));

@@ -122,6 +122,18 @@ pub fn merge_deltas(
     merger.counts
 }
 
+/// Counts the results that each of the deltas would have by itself, ignoring limits. Changes no record.
+pub(crate) fn preview_deltas(batch: CheckedBatch<'_>, partitions: &mut Partitions, now: Now) -> MergeCounts {
+    let mut merger = Merger::new(partitions, now, 0);
+    for swarm in batch.swarms() {
+        match swarm.family {
+            Family::V4 => merger.preview::<V4>(&swarm),
+            Family::V6 => merger.preview::<V6>(&swarm),
+        }
+    }
+    merger.counts
+}
+
 /// Merges a chunk of another node's copy of a partition. `waited` is its age in seconds.
 ///
 /// # Errors
@@ -221,6 +233,13 @@ impl<'a> Merger<'a> {
                     self.partitions.log.push(&swarm.info_hash, completed, &[record], self.now);
                 }
             }
+        }
+    }
+
+    fn preview<F: StoredFamily>(&mut self, swarm: &SwarmRecords<'_>) {
+        for record in swarm.records::<F>() {
+            let Some(record) = self.localize(record) else { continue };
+            self.counts.add(true, F::store(self.partitions).lacks(&swarm.info_hash, &record, self.second()));
         }
     }
 

@@ -9,10 +9,10 @@ use tidings_common::clock::{Clock, Now};
 use tidings_common::telemetry::trace::Steps;
 use tidings_common::telemetry::trace::names::span;
 use tidings_protocol::InfoHash;
-use tidings_swarm::Partition;
+use tidings_swarm::{KeyedHash, Partition};
 
 use crate::partition::anti_entropy::copy::{LocalCopy, OwnerUnavailable};
-use crate::partition::merge::{self, AnyRecord};
+use crate::partition::merge::{self, AnyRecord, MergeCounts};
 use crate::partition::owner::{OwnerMessage, Owners, Partitions};
 use crate::partition::record_codec::{self, Malformed, RecordBatch};
 use crate::partition::replication::{Cause, RecordChange};
@@ -83,7 +83,7 @@ pub(crate) fn merge_deltas(
             let context = steps.map(|mut steps| steps.step(span::MERGE));
             for (info_hash, record) in changed {
                 let hash = hash.info_hash(&info_hash);
-                relay(partitions, hash, info_hash, record);
+                queue(partitions, hash, info_hash, record, true);
                 if let Some(context) = context {
                     partitions.changes.causes.push(Cause { hash, context, forwarded: true });
                 }
@@ -96,11 +96,31 @@ pub(crate) fn merge_deltas(
     }
 }
 
-/// Queues a record from another region for this region's replicas.
-fn relay(partitions: &mut Partitions, hash: u64, info_hash: InfoHash, record: AnyRecord) {
+/// Merges records from the event stream, or only counts what they would change. On a clustered node, `replicate_with`
+/// is its hasher, and changes are replicated like those of announces.
+pub(crate) fn reconcile(
+    batch: &RecordBatch,
+    dry_run: bool,
+    replicate_with: Option<KeyedHash>,
+    partitions: &mut Partitions,
+    now: Now,
+) -> MergeCounts {
+    if dry_run {
+        return merge::preview_deltas(batch.checked(), partitions, now);
+    }
+    let mut changed = Vec::new();
+    let counts = merge::merge_deltas(batch.checked(), 0, partitions, now, |info_hash, record| {
+        changed.extend(replicate_with.map(|hasher| (hasher.info_hash(info_hash), *info_hash, record)));
+    });
+    changed.into_iter().for_each(|(hash, info_hash, record)| queue(partitions, hash, info_hash, record, false));
+    counts
+}
+
+/// Queues a record for this region's replicas and, unless it was `forwarded` from another region, for the other regions.
+fn queue(partitions: &mut Partitions, hash: u64, info_hash: InfoHash, record: AnyRecord, forwarded: bool) {
     match record {
-        AnyRecord::V4(record) => partitions.changes.v4.push(RecordChange { hash, info_hash, record, forwarded: true }),
-        AnyRecord::V6(record) => partitions.changes.v6.push(RecordChange { hash, info_hash, record, forwarded: true }),
+        AnyRecord::V4(record) => partitions.changes.v4.push(RecordChange { hash, info_hash, record, forwarded }),
+        AnyRecord::V6(record) => partitions.changes.v6.push(RecordChange { hash, info_hash, record, forwarded }),
     }
 }
 

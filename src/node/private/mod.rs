@@ -46,6 +46,7 @@ pub struct Private {
     /// Set on a clustered node.
     pub(crate) metadata: OnceLock<MetadataService>,
     settings: config::Private,
+    has_events: bool,
     access: Arc<Access>,
     clock: Arc<dyn Clock>,
     tracker_ids: TrackerIds,
@@ -60,7 +61,7 @@ pub struct Private {
 impl Private {
     /// `cluster_key` must be secret and the same on all nodes.
     pub(crate) fn new(
-        settings: config::Private,
+        settings: &config::Settings,
         directory: Directory,
         accounting: Arc<Accounting>,
         access: Arc<Access>,
@@ -72,7 +73,8 @@ impl Private {
             accounting,
             site: OnceLock::new(),
             metadata: OnceLock::new(),
-            settings,
+            settings: settings.private.clone(),
+            has_events: settings.events.enabled,
             access,
             clock,
             tracker_ids: TrackerIds::new(cluster_key),

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use futures_util::future::{OptionFuture, join};
 use siphasher::sip::SipHasher13;
 use tidings_accounting::{AccountId, Client, Counters, Factors, Report};
-use tidings_protocol::private::{MissingParameter, Transfer};
+use tidings_protocol::private::{MissingParameter, Transfer, UserCounters};
 use tidings_protocol::{Announce, Event, InfoHash, health_check};
 
 use super::authenticate::Identity;
@@ -221,19 +221,28 @@ impl Private {
 }
 
 impl Permit {
-    /// Records the announce and, at the same time, sends it to its swarm with `route`.
-    pub(crate) async fn serve<T, F>(self, route: impl FnOnce() -> F) -> Result<Served<T>, Denial>
+    /// Records the announce and, at the same time, sends it to its swarm with `route`, which gets the user if
+    /// the event stream is enabled.
+    pub(crate) async fn serve<T, F>(
+        self,
+        route: impl FnOnce(Option<Box<UserCounters>>) -> F,
+    ) -> Result<Served<T>, Denial>
     where
         F: Future<Output = Result<T, Unavailable>>,
     {
         let Self { private, entry, is_routed, sees_swarm, is_stop, warning } = self;
         let private = &*private;
+        let user = entry.as_ref().filter(|_| private.has_events).map(|(account, Report { counters, left, .. })| {
+            let (uploaded, downloaded) = (counters.uploaded, counters.downloaded());
+            Box::new(UserCounters { user: account.user, uploaded, downloaded, left: *left })
+        });
         let recorded = entry.map(|(account, report)| async move {
             let stream = report.stream;
             let stamp = private.accounting.record(account, report).await?;
             Ok::<_, Denial>(private.tracker_ids.issue(account, stream, stamp))
         });
-        let (recorded, routed) = join(OptionFuture::from(recorded), OptionFuture::from(is_routed.then(route))).await;
+        let (recorded, routed) =
+            join(OptionFuture::from(recorded), OptionFuture::from(is_routed.then(|| route(user)))).await;
         let (tracker_id, reply) = if is_stop {
             (recorded.and_then(Result::ok), routed.and_then(Result::ok))
         } else {

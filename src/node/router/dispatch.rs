@@ -8,6 +8,7 @@ use arc_swap::Guard;
 use tidings_cluster::NodeIndex;
 use tidings_common::telemetry::trace::names::span;
 use tidings_common::telemetry::trace::{BatchTimes, RequestTrace};
+use tidings_protocol::private::UserCounters;
 use tidings_protocol::{Announce, AnnounceReply, Source};
 use tokio::sync::oneshot;
 
@@ -123,7 +124,7 @@ impl Router {
     /// [`Unavailable`] if the local owner is overloaded or times out, and no other node replies.
     pub async fn announce(&self, announce: Announce) -> Result<AnnounceReply, Unavailable> {
         let times = BatchTimes { received: self.clock.uptime(), ..BatchTimes::default() };
-        self.announce_traced(announce, None, times).await.map(|(reply, _)| reply)
+        self.announce_traced(announce, None, None, times).await.map(|(reply, _)| reply)
     }
 
     /// Like [`Router::announce`], but carries a trace, which the caller finishes after writing the response.
@@ -133,6 +134,7 @@ impl Router {
     pub(crate) async fn announce_traced(
         &self,
         announce: Announce,
+        user: Option<Box<UserCounters>>,
         mut trace: Option<Box<RequestTrace>>,
         times: BatchTimes,
     ) -> Result<TracedReply, Unavailable> {
@@ -144,7 +146,8 @@ impl Router {
             if let Some(trace) = &mut trace {
                 trace.steps().step(span::ROUTE);
             }
-            let request = AnnounceRequest { announce, hash, source, reply_to: AnnounceReplyTo::Channel(reply), trace };
+            let request =
+                AnnounceRequest { announce, hash, source, reply_to: AnnounceReplyTo::Channel(reply), trace, user };
             match (destination, &self.cluster, &snapshot.routes) {
                 (Destination::Owner(owner), ..) => {
                     self.send_to_owner(snapshot.owners.get(owner.0), vec![request], times);

@@ -75,7 +75,7 @@ impl Forwarding {
         let mut packed = announces::begin(self.cluster.sent(self.times.received, now), self.requests.len());
         let mut spans = Vec::new();
         for (index, request) in self.requests.iter_mut().flatten().enumerate() {
-            announces::push_announce(&mut packed, &request.announce);
+            announces::push_announce(&mut packed, &request.announce, request.user.as_deref());
             if let Some(trace) = &mut request.trace {
                 let context = trace.begin_call(span::CALL_ANNOUNCES, remote.link.target().id.to_string());
                 spans.push((index as u16, context));
@@ -131,9 +131,10 @@ impl Forwarding {
                 continue;
             };
             let interval = intervals.choose(Freshness::of(true, &announce, &peers), rand::random());
+            let user = request.user.take();
             request.answer(&ReplyData { counts, peers: &peers, interval, from: ReplySource::Cache }, &mut out);
             let (source, reply_to, trace) = (Source::Stale, AnnounceReplyTo::Answered, None);
-            here.push(AnnounceRequest { announce, hash, source, reply_to, trace });
+            here.push(AnnounceRequest { announce, hash, source, reply_to, trace, user });
         }
         out.finish(None, self.times, &self.cluster.announce_metrics, &self.cluster.traces);
         self.router.send_to_owners(here, self.times, &self.budget);

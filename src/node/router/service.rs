@@ -18,6 +18,7 @@ use tidings_swarm::Partition;
 use super::lateness::Lateness;
 use super::{ClusterRouting, Router, Unavailable};
 use crate::partition::anti_entropy::source;
+use crate::partition::merge::MergeCounts;
 use crate::partition::{
     AnnounceBatch, AnnounceReplyTo, AnnounceRequest, ManagerMessage, OwnerMessage, PartialReplies, RemoteBatch,
     serving, summary,
@@ -87,7 +88,7 @@ impl TrackerService {
         }
 
         let owners = &self.router.owners;
-        let requests = announces.iter().enumerate().filter_map(|(index, announce)| {
+        let requests = announces.into_iter().enumerate().filter_map(|(index, (announce, user))| {
             let (index, hash) = (index as u16, owners.hash(&announce.info_hash));
             let partition = owners.partition(hash);
             // The sender retries unanswered announces on the next holder.
@@ -96,10 +97,10 @@ impl TrackerService {
             }
             let mut trace = traces.take(index);
             if let Some(trace) = &mut trace {
-                trace.describe(&summary(announce, partition));
+                trace.describe(&summary(&announce, partition));
             }
             let reply_to = AnnounceReplyTo::Remote(index);
-            Some(AnnounceRequest { announce: *announce, hash, source: Source::Owner, reply_to, trace })
+            Some(AnnounceRequest { announce, hash, source: Source::Owner, reply_to, trace, user })
         });
         let groups: Vec<_> = owners.group_by_owner(requests, |request| request.hash).collect();
         traces.fail(ErrorType::NotHeld);
@@ -107,7 +108,11 @@ impl TrackerService {
             return reply.reject(RejectReason::NotHeld);
         }
 
-        let remote = RemoteBatch { replies: PartialReplies::new(reply, groups.len()) };
+        let remote = RemoteBatch {
+            replies: PartialReplies::new(reply, groups.len()),
+            incarnation: sent.incarnation,
+            received_millis: sent.millis.saturating_sub(sent.age_millis.into()),
+        };
         let until = now + cluster.request_timeout;
         let due = until.saturating_sub(delay + Duration::from_millis(sent.age_millis.into()));
         let times = BatchTimes { received: now, dispatched: now, began: now };
@@ -184,7 +189,9 @@ impl Service for ReplicationService {
         let shareable_only = crosses_residency_boundary(cluster, from);
         let owners = self.router.owners.clone();
         match request {
-            ReplicationRequest::Deltas { records, .. } if shareable_only && serving::has_region_local(&records) => {
+            ReplicationRequest::Deltas { records, .. } | ReplicationRequest::Reconcile { records, .. }
+                if shareable_only && serving::has_region_local(&records) =>
+            {
                 cluster.metrics.residency_violations.fetch_add(1, Relaxed);
                 reply.reject(RejectReason::Malformed);
             }
@@ -207,6 +214,17 @@ impl Service for ReplicationService {
                             trace.fail(ErrorType::MergeFailed);
                         }
                         reply.reject(reason);
+                    }
+                });
+            }
+            ReplicationRequest::Reconcile { dry_run, records } => {
+                let router = self.router.clone();
+                tokio::spawn(async move {
+                    match router.reconcile_here(&records, dry_run).await {
+                        Ok(MergeCounts { kept, changed, expired, rejected, .. }) => {
+                            reply.send(&ReplicationReply::Reconciled { kept, changed, expired, rejected }, true);
+                        }
+                        Err(reason) => reply.reject(reason),
                     }
                 });
             }

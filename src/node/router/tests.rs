@@ -102,8 +102,14 @@ fn send(router: &Router, meanwhile: Routes) {
     let snapshot = router.snapshot();
     let (announce, mut batch) = (announce(), RoutedBatch::default());
     let hash = router.owners.hash(&announce.info_hash);
-    let request =
-        AnnounceRequest { announce, hash, source: Source::Owner, reply_to: AnnounceReplyTo::Answered, trace: None };
+    let request = AnnounceRequest {
+        announce,
+        hash,
+        source: Source::Owner,
+        reply_to: AnnounceReplyTo::Answered,
+        trace: None,
+        user: None,
+    };
     batch.push(request, &snapshot);
     router.cluster.as_ref().unwrap().routes.store(Arc::new(meanwhile));
     let times = BatchTimes { received: router.clock.uptime(), ..BatchTimes::default() };
@@ -168,7 +174,7 @@ async fn forwarded_announces_count_as_shed_or_served() {
     let (b, _) = node("b").await;
     testing::connect(&b, &[("a", &a)]).await;
     let mut packed = announces::begin(Sent { incarnation: 1, millis: 0, age_millis: 0 }, 3);
-    (0..3).for_each(|_| announces::push_announce(&mut packed, &announce()));
+    (0..3).for_each(|_| announces::push_announce(&mut packed, &announce(), None));
     let request = TrackerRequest::Announces(packed.into());
     let cluster = router.cluster.as_ref().unwrap();
     for (limit, shed, served) in [(0, 3, 0), (3, 3, 3)] {

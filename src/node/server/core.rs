@@ -67,6 +67,7 @@ impl Core {
                 .map(|routes| Arc::new(Replication::new(routes, partitions, settings.cluster.ack))),
             traces,
             announce_metrics: Arc::new(AnnounceMetrics::new(clock.clone())),
+            events: settings.events.enabled.then(Arc::default),
         });
 
         let owners = Arc::new(Owners::new(hash, partitions));

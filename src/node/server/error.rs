@@ -6,6 +6,7 @@ use hyper::header::InvalidHeaderName;
 use tidings_accounting::StorageError;
 use tidings_api::TokenError;
 use tidings_cluster::KeyDirError;
+use tidings_events::ExportError;
 
 use super::cluster::ClusterError;
 use super::secret::SecretError;
@@ -51,6 +52,8 @@ pub enum StartError {
     #[error("cannot open journal.redb and accounts.redb in node.data_dir: {}", .0.cause())]
     Accounting(#[from] StorageError),
     #[error(transparent)]
+    Events(#[from] ExportError),
+    #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("announce.proxy_header is not a valid header name: {0}")]
     ProxyHeader(#[from] InvalidHeaderName),
@@ -80,6 +83,7 @@ impl StartError {
             | Self::DataDir(DataDirError::Unusable { error, .. })
             | Self::Cluster(ClusterError::Keys(KeyDirError::Read { error, .. }))
             | Self::AdminToken(TokenError::Io { error, .. })
+            | Self::Events(ExportError::Dir { error, .. })
             | Self::System(error) => is_transient(error),
             Self::Metadata(MetadataError::Open { error, .. }) => match &**error {
                 redb::Error::Io(error) => is_transient(error),
@@ -99,6 +103,7 @@ impl StartError {
             }
             Self::AccessList(_)
             | Self::Metadata(_)
+            | Self::Events(_)
             | Self::Tls(_)
             | Self::ProxyHeader(_)
             | Self::Secret(_)

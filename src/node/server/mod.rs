@@ -7,6 +7,7 @@ mod background;
 pub mod cluster;
 pub mod core;
 mod error;
+mod events;
 mod files;
 pub mod frontends;
 mod heap;
@@ -76,6 +77,8 @@ pub struct Node {
     background: Workers,
     /// Separate from `background`, because requests need them until the frontends have drained.
     accounting: Workers,
+    /// Stopped after the owners, so that it gets their last announces.
+    exporter: Workers,
 }
 
 impl Node {
@@ -112,6 +115,9 @@ impl Node {
         let private = retry.attempt(async || private::open(&settings, &core, &frontends, &tables, key).await).await?;
         let accounting = core.workers.group();
         private.iter().for_each(|private| spawn_accounting(&accounting, &private.accounting));
+        let exporter = core.workers.group();
+        let incarnation = identity.as_ref().map_or_else(|| core.common.clock.now().wall_millis, |it| it.me.incarnation);
+        retry.attempt(async || events::start(&settings, &core, incarnation, key, &exporter)).await?;
         tracing::debug!(event = "frontends_built", tls = files.tls.is_some(), "frontends built");
 
         let (mut threads, restarts) = (Threads::start(sockets, &core.workers)?, OwnerRestarts::default());
@@ -154,6 +160,9 @@ impl Node {
             site: parking_lot::Mutex::default(),
             leave: Arc::default(),
             clock: core.common.clock.clone(),
+            incarnation,
+            events: core.common.events.clone(),
+            reconciled: parking_lot::Mutex::default(),
         });
         background::spawn_node_workers(&background, &context);
         if context.settings.announce.public_stats {
@@ -166,7 +175,18 @@ impl Node {
             admin_listener.map(|listener| admin::Server::start(listener, context.clone(), tokens)).transpose()?;
         tracing::debug!(event = "admin_started", addr = ?context.addrs.admin, "admin server started");
 
-        Ok(Self { context, frontends, supervisor, snapshots, threads, cluster, admin, background, accounting })
+        Ok(Self {
+            context,
+            frontends,
+            supervisor,
+            snapshots,
+            threads,
+            cluster,
+            admin,
+            background,
+            accounting,
+            exporter,
+        })
     }
 
     pub fn addrs(&self) -> &Addrs {
@@ -249,6 +269,7 @@ impl Node {
         // After a timeout, the owners are dropped with their threads.
         let _ = self.supervisor.stop_and_wait(None, Some(OWNER_STOP_TIMEOUT)).await;
         self.threads.join();
+        self.exporter.stop().await;
         if let Some(admin) = self.admin {
             admin.stop().await;
         }

@@ -21,7 +21,7 @@ pub(super) async fn open(
     cluster_key: &[u8; 16],
 ) -> Result<Option<Arc<Private>>, StartError> {
     let Some(directory) = tables.directory.clone() else { return Ok(None) };
-    let (private, clock) = (settings.private.clone(), core.common.clock.clone());
+    let (private, clock) = (&settings.private, core.common.clock.clone());
     // Validation requires a data directory. Only tests have none.
     let storage = settings.node.data_dir.as_deref().map_or_else(Storage::in_memory, Storage::in_dir);
     let options = Options {
@@ -31,7 +31,7 @@ pub(super) async fn open(
     };
     let opened = run_blocking(move || Accounting::open(storage, clock, rand::random(), options)).await;
     let (access, clock) = (frontends.http.access.clone(), core.common.clock.clone());
-    let private = Arc::new(Private::new(private, directory, Arc::new(opened?), access, clock, cluster_key));
+    let private = Arc::new(Private::new(settings, directory, Arc::new(opened?), access, clock, cluster_key));
     frontends.http.private.get_or_init(|| private.clone());
     frontends.udp.private.get_or_init(|| private.clone());
     Ok(Some(private))

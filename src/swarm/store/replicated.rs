@@ -40,6 +40,13 @@ impl<F: AddressFamily> Store<F> {
         self.merge_record(info_hash, record, now, true)
     }
 
+    /// Returns whether a record is new, or newer than the stored one.
+    pub fn lacks(&self, info_hash: &InfoHash, record: &Record<F>, now: Second) -> bool {
+        let at = self.find(self.hash.info_hash(info_hash), info_hash);
+        let known = at.and_then(|at| self.swarms[at].peers.get(record.key, &self.hash));
+        known.is_none_or(|known| known.expired(now, self.ttl) || record.stamp > known.stamp)
+    }
+
     /// Raises a swarm's completed count to at least `completed`. Ignores unknown swarms.
     pub fn merge_completed(&mut self, info_hash: &InfoHash, completed: u32) {
         if completed == 0 {

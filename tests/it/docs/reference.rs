@@ -64,6 +64,12 @@ fn metrics_page_is_up_to_date() {
 }
 
 #[test]
+fn event_schema_is_up_to_date() {
+    let schema = serde_json::to_string_pretty(&tidings_events::json_schema()).unwrap();
+    assert_golden("docs/reference/event.schema.json", &(schema + "\n"));
+}
+
+#[test]
 fn cli_page_is_up_to_date() {
     let mut command = without_env_values(tidings::command());
     command.build();

@@ -46,7 +46,9 @@ fn counter(phases: &[(u64, u64)]) -> String {
 
 pub fn cases() -> Vec<Case> {
     let mut cases = objectives();
-    cases.extend([probes(), sites(), members(), replication(), load(), resources(), private()].into_iter().flatten());
+    cases.extend(
+        [probes(), sites(), members(), replication(), load(), resources(), private(), events()].into_iter().flatten(),
+    );
     for case in &mut cases {
         // Every case has at least one node, as TidingsAllNodesDown would fire otherwise.
         if !case.series.iter().any(|(series, _)| series.starts_with("up{instance=\"us-1\"")) {
@@ -516,5 +518,22 @@ fn private() -> Vec<Case> {
             35,
             "ticket TidingsSiteWritesFailing",
         ),
+    ]
+}
+
+fn events() -> Vec<Case> {
+    let (backlog, delivered) = ("tidings_announce_events_backlog", "tidings_announce_events_delivered_total");
+    vec![
+        Case::new("the broker is down")
+            .with(backlog, "5x20 900x40 5x60")
+            .with(delivered, &counter(&[(50, 20), (0, 40), (50, 60)]))
+            .fires(12, 20, 35, "ticket TidingsEventDeliveryStalled{instance=\"us-1\",job=\"tidings\"}"),
+        Case::new("no announce needs delivery").with(backlog, "0x120").with(delivered, "7x120").at(25, &[]),
+        Case::new("the spool is full")
+            .with(
+                "tidings_announce_events_dropped_total{reason=\"spool_full\"}",
+                &counter(&[(0, 20), (5, 20), (0, 80)]),
+            )
+            .fires(9, 15, 40, "ticket TidingsEventsDropped{instance=\"us-1\",job=\"tidings\",reason=\"spool_full\"}"),
     ]
 }

@@ -60,8 +60,8 @@ impl Cluster {
             number: std::process::id() % 100,
             _exclusive: exclusive,
         };
-        // This profile's images may be unavailable, but every Compose version must accept its definition.
-        cluster.compose(&["--profile", "observability", "config", "--quiet"]);
+        // These profiles' images may be unavailable, but every Compose version must accept their definitions.
+        cluster.compose(&["--profile", "observability", "--profile", "events", "config", "--quiet"]);
         let start = Instant::now();
         cluster.compose(&["up", "-d"]);
         wait_until("all nodes are healthy", || cluster.health().iter().all(|health| health == "healthy"));

@@ -5,6 +5,7 @@
 
 mod cluster;
 mod edge;
+mod events;
 mod node;
 mod private;
 mod probes;
@@ -27,5 +28,6 @@ pub(crate) fn alerts(settings: &Settings) -> Vec<Alert> {
     alerts.extend(cluster::alerts());
     alerts.extend(node::alerts(settings));
     alerts.extend(private::alerts());
+    alerts.extend(events::alerts());
     alerts
 }

@@ -170,7 +170,7 @@ fn unknown_names_are_reported_with_a_suggestion() {
         (
             "qqq.x = 1",
             "tidings.toml:1: unknown section [qqq]: the sections are node, announce, tls, admin, limits, rate_limit, \
-             acl, private, unit3d, emergency, cluster, telemetry, slo",
+             acl, private, unit3d, events, emergency, cluster, telemetry, slo",
         ),
         ("node = 5", "tidings.toml:1: node is a section: write [node] on a line of its own and its keys below"),
     ] {

@@ -14,6 +14,7 @@ mod openapi;
 pub(super) mod partitions;
 mod plans;
 pub(super) mod private;
+mod reconcile;
 mod site;
 pub(super) mod summary;
 pub(super) mod swarm;
@@ -71,6 +72,7 @@ openapi::routes!(
     private::rotate_token_key,
     private::issue_token,
     private::revoke,
+    reconcile::reconcile,
     site::report_site,
     swarm::get_swarm,
     swarms::list_swarms,

@@ -55,6 +55,7 @@ pub(super) fn gather(context: &Context, format: Format) -> Exposition {
     if let Some(private) = context.http.private.get() {
         private::gather(&mut out, private);
     }
+    events(&mut out, context);
     if let Some((counts, limit)) = context.udp.traces.counts() {
         let outcomes = [("exported", &counts.exported), ("queue_full", &counts.queue_full), ("failed", &counts.failed)];
         let spans = outcomes.map(|(outcome, count)| ([outcome], count.load(Relaxed) as f64));
@@ -184,6 +185,17 @@ fn snapshots(out: &mut Exposition, status: &SnapshotStatus) {
     out.single(&metric::SNAPSHOT_CORRUPT_FILES, count(&status.corrupt_files));
     out.single(&metric::DATA_DISK_SIZE, count(&status.disk_bytes));
     out.single(&metric::DATA_DISK_AVAILABLE, count(&status.disk_available_bytes));
+}
+
+fn events(out: &mut Exposition, context: &Context) {
+    let sample = |(label, count): (&'static str, u64)| ([label], count as f64);
+    out.by_label(&metric::RECONCILED_RECORDS, context.reconciled.lock().by_result().map(sample));
+    let Some(metrics) = context.events.as_ref().map(|queue| &queue.metrics) else { return };
+    out.single(&metric::EVENTS_WRITTEN, metrics.written.load(Relaxed) as f64);
+    out.single(&metric::EVENTS_DELIVERED, metrics.delivered.load(Relaxed) as f64);
+    out.by_label(&metric::EVENTS_DROPPED, metrics.dropped().map(sample));
+    out.single(&metric::EVENTS_BACKLOG, metrics.backlog.load(Relaxed) as f64);
+    out.single(&metric::EVENTS_SIZE, metrics.bytes.load(Relaxed) as f64);
 }
 
 fn process(out: &mut Exposition, stats: &ProcessStats) {

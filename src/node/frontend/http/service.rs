@@ -16,7 +16,7 @@ use tidings_common::telemetry::trace::names::span;
 use tidings_common::telemetry::trace::{ErrorType, Parent, RequestTrace, TRACEPARENT, Transport};
 use tidings_protocol::answered_by::{NODE_HEADER, PROBE_HEADER, REGION_HEADER};
 use tidings_protocol::bencode::{self, RetryIn};
-use tidings_protocol::private::{Endpoint, Transfer, split_path};
+use tidings_protocol::private::{Endpoint, Transfer, UserCounters, split_path};
 use tidings_protocol::query::{AnnounceQuery, ScrapeQuery};
 use tidings_protocol::{Announce, AnnounceReply, Event, Family, PeerAddr, health_check};
 use tidings_swarm::SAMPLED;
@@ -244,11 +244,11 @@ impl Session {
                 },
             },
         });
-        let route = || self.route(announce, headers, client, received);
+        let route = |user| self.route(announce, user, headers, client, received);
         let served = match private.get().filter(|_| !health_check::is_reserved(&announce.info_hash)) {
             None => {
                 admitted?;
-                Served::public(route().await?)
+                Served::public(route(None).await?)
             }
             Some(private) => {
                 let host =
@@ -297,13 +297,14 @@ impl Session {
     async fn route(
         &self,
         announce: Announce,
+        user: Option<Box<UserCounters>>,
         headers: &HeaderMap,
         client: IpAddr,
         received: Duration,
     ) -> Result<(AnnounceReply, Vec<u8>, Option<Box<RequestTrace>>), Unavailable> {
         let (HttpContext { router, traces, announce_metrics, .. }, transport) = (&*self.context, Transport::Http);
         let request = UnbatchedAnnounce { router, traces, announce_metrics, transport, client, received, announce };
-        let routed = request.route(self.sample_trace(headers, client, received));
+        let routed = request.route(user, self.sample_trace(headers, client, received));
         // aria2 1.37, Transmission 3 and rtorrent 0.9 announce only over IPv6 if they can, but connect to IPv4 peers.
         let (routed, mut ipv4_peers) = match announce.peer.family() {
             Family::V6 if announce.num_want > 0 => join(routed, Box::pin(router.ipv4_peers(&announce))).await,

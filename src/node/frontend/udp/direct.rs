@@ -210,7 +210,7 @@ impl UdpFrontend {
                     trace.steps().step(span::ROUTE);
                 }
                 let reply_to = AnnounceReplyTo::Udp(UdpClient { transaction_id, socket, endpoint: from });
-                let request = AnnounceRequest { announce, hash, source: Source::Owner, reply_to, trace };
+                let request = AnnounceRequest { announce, hash, source: Source::Owner, reply_to, trace, user: None };
                 self.announces.push(request, snapshot);
                 UdpOutcome::Announce
             }

@@ -317,8 +317,8 @@ impl PendingAnnounce {
         let (UdpContext { router, traces, announce_metrics, access, .. }, transport) = (context, Transport::Udp);
         let request = UnbatchedAnnounce { router, traces, announce_metrics, transport, client, received, announce };
         let served = match permit {
-            Some(permit) => permit.serve(|| request.route(trace)).await?,
-            None => Served::public(request.route(trace).await?),
+            Some(permit) => permit.serve(|user| request.route(user, trace)).await?,
+            None => Served::public(request.route(None, trace).await?),
         };
         let (reply, trace) = served.reply.unwrap_or_else(|| (AnnounceReply::empty(announce.peer.family()), None));
         let freshness = Freshness::of(reply.stale || served.warning.is_some(), &announce, &reply.peers.compact);

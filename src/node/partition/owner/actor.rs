@@ -14,12 +14,12 @@ use tidings_common::faults;
 use tidings_common::telemetry::trace::names::span;
 use tidings_common::telemetry::trace::{BatchTimes, ErrorType, ReplySource, Traces};
 use tidings_protocol::{Counts, Family, Source, udp};
-use tidings_swarm::{AddressFamily, HlcTime, KeyedHash, PartitionCount, Quota, Second, Store};
+use tidings_swarm::{AddressFamily, HlcTime, KeyedHash, PartitionCount, Quota, Second, Stamp, Store};
 
 use super::backlog::Backlog;
 use super::clock_history::ClockHistory;
 use super::handle::OwnerStatus;
-use super::message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage};
+use super::message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage, RemoteBatch};
 use super::metrics::AnnounceMetrics;
 use super::partitions::Partitions;
 use super::reply::{PendingAcks, ReplyContext, ReplyData, ReplyWriter, trace_slow};
@@ -47,6 +47,8 @@ pub struct OwnerContext {
     pub replication: Option<Arc<Replication>>,
     pub traces: Traces,
     pub announce_metrics: Arc<AnnounceMetrics>,
+    /// Receives every applied announce; `None` unless the event stream is enabled.
+    pub events: Option<Arc<tidings_events::Queue>>,
 }
 
 /// Startup arguments of an [`Owner`].
@@ -72,6 +74,8 @@ pub(crate) struct OwnerState {
     randoms: Vec<u64>,
     /// Reusable buffer for the peers of a reply.
     peers: Vec<u8>,
+    /// Reusable buffer for the events of a batch.
+    events: Vec<tidings_events::Applied>,
     /// Deltas buffered for other regions.
     cross_region: CrossRegion,
     backlog: Backlog,
@@ -93,9 +97,12 @@ impl Actor for Owner {
         let OwnerArguments { common, outbox, status, seed } = arguments;
         let peer_ttl = common.emergency.peer_ttl(common.clock.uptime());
         let mut partitions = Partitions::new(common.hash, common.partitions, peer_ttl, &common.quota);
-        if common.replication.is_some() {
+        // An older record may still arrive from another node, or from the event stream.
+        if common.replication.is_some() || common.events.is_some() {
             partitions.v4.keep_all_stops();
             partitions.v6.keep_all_stops();
+        }
+        if common.replication.is_some() {
             partitions.v4.enable_digests();
             partitions.v6.enable_digests();
         }
@@ -112,6 +119,7 @@ impl Actor for Owner {
             random: SmallRng::seed_from_u64(seed),
             randoms: Vec::new(),
             peers: Vec::new(),
+            events: Vec::new(),
             cross_region: CrossRegion::default(),
             backlog: Backlog::default(),
             clock_history: ClockHistory::default(),
@@ -191,11 +199,14 @@ impl OwnerState {
 const MIN_QUEUE_SPAN: Duration = Duration::from_millis(1);
 
 /// Result of applying an announce to its swarm.
+#[derive(Default)]
 struct Applied {
     /// The swarm's counts, this announce included.
     counts: Counts,
     /// The record changed and must be replicated.
     changed: bool,
+    /// The stamp of the peer's record, if it has one.
+    stamp: Option<Stamp>,
 }
 
 /// The time at which a batch is applied.
@@ -260,7 +271,7 @@ impl OwnerState {
             }
             let mut request = request.take();
             peers.clear();
-            let Applied { counts, changed } = self.apply_traced(&mut request, time, random, &mut peers);
+            let Applied { counts, changed, .. } = self.apply_traced(&mut request, time, random, &mut peers);
             let interval = intervals.choose(Freshness::of(is_stale, &request.announce, &peers), jitter);
             let answer = ReplyData { counts, peers: &peers, interval, from: ReplySource::Local };
             match self.replica_to_wait_for(&request, changed) {
@@ -276,6 +287,7 @@ impl OwnerState {
             }
         }
         (self.randoms, self.peers) = (randoms, peers);
+        self.queue_events(times.received, remote.as_ref());
 
         if let Some(remote) = &remote {
             remote.replies.reserve(pending.len());
@@ -296,6 +308,16 @@ impl OwnerState {
         if !pending.is_empty() {
             self.flush(now, pending);
         }
+    }
+
+    /// Completes the events of a batch with its origin, and hands them over.
+    fn queue_events(&mut self, received: Duration, remote: Option<&RemoteBatch>) {
+        let Some(queue) = &self.common.events else { return };
+        let received_millis = remote.map_or(received.as_millis() as u64, |remote| remote.received_millis);
+        for event in &mut self.events {
+            (event.receiver, event.received_millis) = (remote.map(|remote| remote.incarnation), received_millis);
+        }
+        queue.append(&mut self.events);
     }
 
     /// Prefetches the swarms and peers of a whole batch so that cache misses overlap, and draws its random numbers.
@@ -354,10 +376,23 @@ impl OwnerState {
         let stamp = hlc.tick(now.wall_millis).minus(overdue_millis).max(earliest);
         let moment = ApplyContext { now, stamp, random };
         let changes = self.common.replication.is_some().then_some(changes);
-        match request.announce.peer.family() {
+        let applied = match request.announce.peer.family() {
             Family::V4 => apply_to(v4, request, moment, out, head, log, changes.map(|changes| &mut changes.v4)),
             Family::V6 => apply_to(v6, request, moment, out, head, log, changes.map(|changes| &mut changes.v6)),
+        };
+        if self.common.events.is_some() {
+            self.events.push(tidings_events::Applied {
+                announce: request.announce,
+                receiver: None,
+                received_millis: 0,
+                wall_millis: now.wall_millis,
+                stamp: applied.stamp,
+                counts: applied.counts,
+                user: request.user.clone(),
+                trace: request.trace.as_ref().map(|trace| trace.context()),
+            });
         }
+        applied
     }
 
     /// Returns the replica that must acknowledge an announce before the reply is sent.
@@ -382,10 +417,10 @@ fn apply_to<F: AddressFamily>(
     changes: Option<&mut Vec<RecordChange<F>>>,
 ) -> Applied {
     let AnnounceRequest { announce, hash, .. } = request;
-    let Some(key) = F::key(announce.peer) else { return Applied { counts: Counts::default(), changed: false } };
+    let Some(key) = F::key(announce.peer) else { return Applied::default() };
     if faults::LOSE_PEERS.is_on() && hash.wrapping_add(announce.peer.port().into()).is_multiple_of(500) {
         head(Counts::default(), out);
-        return Applied { counts: Counts::default(), changed: false };
+        return Applied::default();
     }
     let second = Second::new(now.uptime.as_secs());
     let outcome = store.announce(*hash, announce, key, second, stamp);
@@ -401,5 +436,5 @@ fn apply_to<F: AddressFamily>(
         }
         _ => false,
     };
-    Applied { counts: outcome.counts, changed }
+    Applied { counts: outcome.counts, changed, stamp: outcome.stamp }
 }

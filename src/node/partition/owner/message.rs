@@ -6,6 +6,7 @@ use std::time::Duration;
 use tidings_cluster::rpc::TrackerReply;
 use tidings_common::clock::Now;
 use tidings_common::telemetry::trace::{AnnounceSummary, BatchTimes, ErrorType, RequestTrace};
+use tidings_protocol::private::UserCounters;
 use tidings_protocol::udp::TransactionId;
 use tidings_protocol::{Announce, AnnounceReply, Counts, Family, Source};
 use tidings_swarm::{Partition, PartitionCount, SwarmKey};
@@ -43,6 +44,8 @@ pub struct AnnounceRequest {
     pub reply_to: AnnounceReplyTo,
     /// The trace, if this announce is sampled.
     pub trace: Option<Box<RequestTrace>>,
+    /// Set in private mode, if the event stream is enabled.
+    pub user: Option<Box<UserCounters>>,
 }
 
 /// Destination of an announce reply.
@@ -86,10 +89,14 @@ pub struct AnnounceBatch {
     pub remote: Option<RemoteBatch>,
 }
 
-/// Reply channel of a forwarded batch.
+/// Origin and reply channel of a forwarded batch.
 #[derive(Clone)]
 pub struct RemoteBatch {
     pub replies: Arc<PartialReplies>,
+    /// The incarnation of the forwarding node.
+    pub incarnation: u64,
+    /// That node's uptime when it received the announces, in milliseconds.
+    pub received_millis: u64,
 }
 
 impl AnnounceRequest {
@@ -101,7 +108,7 @@ impl AnnounceRequest {
     /// Moves the request out of its batch, leaving an answered placeholder.
     pub(super) fn take(&mut self) -> Self {
         let (reply_to, trace) = (std::mem::replace(&mut self.reply_to, AnnounceReplyTo::Answered), self.trace.take());
-        Self { announce: self.announce, hash: self.hash, source: self.source, reply_to, trace }
+        Self { announce: self.announce, hash: self.hash, source: self.source, reply_to, trace, user: self.user.take() }
     }
 
     /// Marks the trace, if any, as failed.

@@ -58,6 +58,7 @@ impl TestOwner {
             quota: Arc::new(Quota::new(usize::MAX, usize::MAX, usize::MAX)),
             clock: clock.clone(),
             replication: None,
+            events: None,
             traces: Traces::off(),
             announce_metrics: Arc::new(AnnounceMetrics::new(clock.clone())),
         });
@@ -82,7 +83,7 @@ impl TestOwner {
         let announce = Announce { info_hash, peer, event, seeder: false, num_want: 50 };
         let (reply, receiver) = oneshot::channel();
         let (hash, reply_to) = (self.hash.info_hash(&info_hash), AnnounceReplyTo::Channel(reply));
-        let request = AnnounceRequest { announce, hash, source: Source::Owner, reply_to, trace: None };
+        let request = AnnounceRequest { announce, hash, source: Source::Owner, reply_to, trace: None, user: None };
         let batch = AnnounceBatch {
             requests: vec![request],
             times: BatchTimes::default(),

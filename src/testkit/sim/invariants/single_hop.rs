@@ -11,7 +11,7 @@ pub fn check(world: &World, node: usize, packed: &[u8]) {
     let Ok((_, announces)) = announces::announces(packed) else {
         return world.violated(NAME, format!("n{node} sent a malformed announce batch"));
     };
-    for announce in announces {
+    for (announce, _) in announces {
         world.checked(NAME);
         let own = world.nodes.lock().get(&node).is_some_and(|node| node.nonces.contains(&announce.num_want));
         if !own {

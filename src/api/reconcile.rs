@@ -1,0 +1,152 @@
+//! Restoring peers from announce events.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::ops::AddAssign;
+
+use serde::de::{Error, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use utoipa::ToSchema;
+
+/// Maximum number of records in a [`ReconcileRequest`].
+pub const MAX_RECONCILE_BATCH: usize = 8000;
+
+/// Body of `POST /api/v1/reconcile`.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReconcileRequest {
+    /// At most 8,000 records, in any order. May be empty.
+    #[schema(max_items = 8000)]
+    pub records: Vec<PeerRecord>,
+    /// Count the changes without making them.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// The fields of an announce event that restore its peer.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, ToSchema)]
+pub struct PeerRecord {
+    /// The torrent.
+    #[schema(value_type = String, pattern = "^[0-9a-fA-F]{40}$")]
+    pub info_hash: Hex<20>,
+    /// The peer, as `192.0.2.1:6881` or `[2001:db8::1]:6881`.
+    #[schema(value_type = String)]
+    pub address: SocketAddr,
+    /// Version and state of the record. The greater stamp wins.
+    #[schema(value_type = String, pattern = "^[0-9a-fA-F]{16}$")]
+    pub stamp: Hex<8>,
+    /// Time of the announce, in milliseconds since the Unix epoch.
+    pub time: u64,
+    /// The event's region. Only needed if data residency confines the record to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
+}
+
+/// Result of a [`ReconcileRequest`].
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct ReconcileReport {
+    /// What happened to the records.
+    pub records: ReconcileCounts,
+    /// The node's region.
+    pub region: String,
+    /// Current lifetime of a peer. Older events have no effect.
+    pub peer_ttl_seconds: u16,
+    /// Identifies this run of the node. It changes with every restart.
+    pub incarnation: u64,
+}
+
+/// Numbers of records by result. Each record is in exactly one of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct ReconcileCounts {
+    /// Records that added, updated or removed a peer.
+    pub changed: u64,
+    /// Records that the cluster already had, or had a newer version of.
+    pub unchanged: u64,
+    /// Records older than the peer TTL.
+    pub expired: u64,
+    /// Records that data residency confines to another region.
+    pub confined: u64,
+    /// Records that a limit on peers or swarms refused.
+    pub rejected: u64,
+    /// Records with port 0, or stamped more than a minute ahead of the node's clock.
+    pub invalid: u64,
+}
+
+impl ReconcileCounts {
+    /// Returns each count with the name of its field.
+    pub fn by_result(&self) -> [(&'static str, u64); 6] {
+        [
+            ("changed", self.changed),
+            ("unchanged", self.unchanged),
+            ("expired", self.expired),
+            ("confined", self.confined),
+            ("rejected", self.rejected),
+            ("invalid", self.invalid),
+        ]
+    }
+}
+
+impl AddAssign for ReconcileCounts {
+    fn add_assign(&mut self, other: Self) {
+        self.changed += other.changed;
+        self.unchanged += other.unchanged;
+        self.expired += other.expired;
+        self.confined += other.confined;
+        self.rejected += other.rejected;
+        self.invalid += other.invalid;
+    }
+}
+
+/// Up to 32 bytes that serialize as lowercase hexadecimal digits, without allocating.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Hex<const N: usize>(pub [u8; N]);
+
+impl<const N: usize> Serialize for Hex<N> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut digits = [[0; 2]; 32];
+        for (pair, byte) in digits[..N].iter_mut().zip(self.0) {
+            *pair = [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)]);
+        }
+        serializer.serialize_str(str::from_utf8(digits[..N].as_flattened()).map_err(serde::ser::Error::custom)?)
+    }
+}
+
+impl<'de, const N: usize> Deserialize<'de> for Hex<N> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_str(Self([0; N]))
+    }
+}
+
+/// The value of each ASCII digit, and 255 for other bytes. The `hex` crate branches on every digit, which costs more
+/// than the rest of an event when the digits are random.
+const DIGIT_VALUES: [u8; 256] = {
+    let (mut values, mut byte) = ([u8::MAX; 256], 0);
+    while byte < 256 {
+        if let Some(value) = (byte as u8 as char).to_digit(16) {
+            values[byte] = value as u8;
+        }
+        byte += 1;
+    }
+    values
+};
+
+impl<const N: usize> Visitor<'_> for Hex<N> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} hexadecimal digits", 2 * N)
+    }
+
+    fn visit_str<E: Error>(mut self, text: &str) -> Result<Self, E> {
+        let mut all = 0;
+        for (byte, pair) in self.0.iter_mut().zip(text.as_bytes().as_chunks::<2>().0) {
+            let [high, low] = pair.map(|digit| DIGIT_VALUES[usize::from(digit)]);
+            (*byte, all) = (high << 4 | low, all | high | low);
+        }
+        if text.len() == 2 * N && all < 16 {
+            Ok(self)
+        } else {
+            Err(E::custom(format_args!("expected {} hexadecimal digits", 2 * N)))
+        }
+    }
+}

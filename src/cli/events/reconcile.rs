@@ -1,0 +1,303 @@
+//! `tidings reconcile`: replays announce events into a cluster.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde::Serialize;
+use tidings_api::{MAX_RECONCILE_BATCH, ReconcileCounts, ReconcileReport, ReconcileRequest};
+use tidings_common::database::run_blocking;
+use tidings_events::{Gap, Item, Location, ReadOptions, Source, VERSION, decode_record};
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::checkpoint::{Checkpoint, Job, fingerprint};
+use super::{SourceArgs, millis_ago, open, warn};
+use crate::admin::{AdminArgs, AdminTarget, is_usage_error};
+use crate::failure::Failure;
+use crate::output::{aligned_columns, print, print_json};
+use crate::runtime::{block_on, shutdown_token};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Time for which a failing request is repeated, except with `--follow`, which never gives up.
+const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Requires events in the recovery form, and the API token (admin.token_file). The node passes each record on to its owner,
+and the usual merge rule applies, so replaying is safe at any time. Expired and stopped peers are not restored.
+
+Exit codes:
+  0  all events were read, or --follow was stopped
+  1  the source or the node failed, events have been deleted, or no event is usable
+  2  invalid arguments or settings
+  3  interrupted, or the cluster refused some peers
+
+Examples:
+  tidings reconcile --dry-run                  count what would change
+  tidings reconcile                            restore the peers from this node's sink
+  tidings reconcile --follow                   keep a region that is cut off up to date
+  tidings reconcile backup/eu-1 backup/eu-2    replay copies of event directories")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    node: AdminArgs,
+    /// Replay only the events of this recent period [default: the node's peer TTL]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    since: Option<Duration>,
+    /// Keep replaying new events until interrupted
+    #[arg(long, short)]
+    follow: bool,
+    /// Count the changes without making them
+    #[arg(long, conflicts_with = "follow")]
+    dry_run: bool,
+    /// Maximum records per second; 0 for no limit
+    #[arg(long, value_name = "N", default_value_t = 100_000)]
+    rate: u32,
+    /// Continue after events that retention has deleted, instead of failing
+    #[arg(long)]
+    allow_gaps: bool,
+    /// File that records the progress until the run is complete
+    #[arg(long, value_name = "FILE", default_value = "tidings-reconcile.json")]
+    checkpoint: PathBuf,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Each event is in exactly one count.
+#[derive(Debug, Default, Serialize)]
+struct Summary {
+    events: u64,
+    #[serde(flatten)]
+    records: ReconcileCounts,
+    /// Events in the analytics form, and announces that a limit had refused.
+    without_peer: u64,
+    /// Malformed events and unknown versions.
+    skipped: u64,
+    gaps: Vec<String>,
+    resumed: bool,
+    dry_run: bool,
+}
+
+enum Outcome {
+    Complete,
+    Interrupted,
+    /// The node has restarted, and may have lost records.
+    Restarted,
+}
+
+struct Replay<'a> {
+    args: &'a Args,
+    location: Location,
+    node: AdminTarget,
+    stop: CancellationToken,
+    bar: ProgressBar,
+    summary: Summary,
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let (location, mut node) = (self.source.location(self.node.config.as_deref())?, self.node.node()?);
+        node.client = node.client.with_timeout(REQUEST_TIMEOUT);
+        let style = ProgressStyle::with_template("{wide_bar} {percent:>3}% {elapsed} {msg}");
+        let bar = ProgressBar::new(1000).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+        let (outcome, summary) = block_on(async {
+            let summary = Summary::default();
+            let mut replay = Replay { args: &self, location, node, stop: shutdown_token()?, bar, summary };
+            let empty = ReconcileRequest::default();
+            let Some(target) = replay.stop.run_until_cancelled(replay.node.client.reconcile(&empty)).await else {
+                return Ok((Outcome::Interrupted, replay.summary));
+            };
+            let mut target = target.map_err(|error| replay.node.failure(error))?;
+            let outcome = loop {
+                match replay.run(&mut target).await {
+                    Ok(Outcome::Restarted) => replay.bar.suspend(|| warn("the node has restarted; starting again")),
+                    outcome => break outcome,
+                }
+            };
+            replay.bar.finish_and_clear();
+            Ok::<_, Failure>((outcome?, replay.summary))
+        })??;
+        if self.json {
+            print_json(&summary)?;
+        } else {
+            print(&summary.table())?;
+        }
+        let ReconcileCounts { rejected, invalid, .. } = summary.records;
+        match outcome {
+            Outcome::Interrupted if !self.follow => {
+                Err(Failure::Unfinished(anyhow!("interrupted: run it again to resume")))
+            }
+            _ if summary.events > 0 && summary.skipped == summary.events => {
+                Err(anyhow!("no event is readable: expected uncompressed JSON of version {VERSION}").into())
+            }
+            _ if summary.events > 0 && summary.without_peer + summary.skipped == summary.events => {
+                Err(anyhow!("no event has an address: only events.form = \"recovery\" can restore peers").into())
+            }
+            _ if rejected > 0 => Err(Failure::Unfinished(anyhow!(
+                "some records did not fit: raise limits.max_peers, max_swarms or max_peers_per_swarm, and run it again"
+            ))),
+            _ if invalid > 0 => Err(Failure::Unfinished(anyhow!(
+                "some records are more than a minute ahead of the node's clock: check NTP, and run it again"
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Replay<'_> {
+    /// Replays into one incarnation of the node. `target` is its latest response.
+    async fn run(&mut self, target: &mut ReconcileReport) -> Result<Outcome, Failure> {
+        let Args { since, follow, dry_run, rate, checkpoint: path, .. } = self.args;
+        let (incarnation, since_seconds) = (target.incarnation, since.map(|since| since.as_secs()));
+        let source = fingerprint(&self.location).filter(|_| !dry_run);
+        let (node, file) = (self.node.address.clone(), source.as_ref().map(|_| path.as_path()));
+        let job = Job { source: source.unwrap_or_default(), node, incarnation, follow: *follow, since_seconds };
+        let (mut checkpoint, offsets) = Checkpoint::load(file, job).map_err(|_| {
+            Failure::Settings(anyhow!(
+                "{} is not a checkpoint: delete it, or pass another --checkpoint",
+                path.display()
+            ))
+        })?;
+        self.summary = Summary { resumed: !offsets.is_empty(), dry_run: *dry_run, ..Summary::default() };
+        let ttl = Duration::from_secs(target.peer_ttl_seconds.into());
+        let since = millis_ago(since.map_or(ttl, |since| since.min(ttl)));
+        let options = ReadOptions { since, offsets, follow: *follow };
+        let Some(mut source) = self.open(&options).await? else { return Ok(Outcome::Interrupted) };
+        // A tenth of a second's worth at most, so that a low rate is not a series of bursts.
+        let batch_len =
+            if *rate == 0 { MAX_RECONCILE_BATCH } else { (*rate as usize / 10).clamp(1, MAX_RECONCILE_BATCH) };
+        let (mut request, mut saved) = (ReconcileRequest { records: Vec::new(), dry_run: *dry_run }, Instant::now());
+        loop {
+            let (started, mut gaps) = (Instant::now(), Vec::new());
+            request.records.clear();
+            let mut each = |item: Item<'_>| self.collect(item, since, &target.region, &mut request, &mut gaps);
+            let is_at_end = source.read(batch_len, &mut each).map_err(anyhow::Error::new)?;
+            self.report_gaps(&gaps)?;
+            let Some(report) = self.send(&request).await? else { return Ok(Outcome::Interrupted) };
+            *target = report;
+            self.summary.records += target.records;
+            if target.incarnation != incarnation {
+                return Ok(Outcome::Restarted);
+            }
+            if is_at_end && !follow {
+                checkpoint.remove();
+                return Ok(Outcome::Complete);
+            }
+            self.bar.set_position((source.progress() * 1000.0) as u64);
+            self.bar.set_message(format!("{} events, {} changes", self.summary.events, self.summary.records.changed));
+            let budget = Duration::from_secs(request.records.len() as u64).checked_div(*rate).unwrap_or_default();
+            let is_stopped = self.stop.run_until_cancelled(sleep_until(started + budget)).await.is_none();
+            // A resumed run must offer refused records again.
+            let is_complete = self.summary.records.rejected + self.summary.records.invalid == 0;
+            if is_complete && (is_stopped || saved.elapsed() >= CHECKPOINT_INTERVAL) {
+                self.bar.suspend(|| checkpoint.save(source.offsets()));
+                saved = Instant::now();
+            }
+            if is_stopped {
+                return Ok(Outcome::Interrupted);
+            }
+        }
+    }
+
+    /// A follower waits for a broker that is down. Returns `None` if interrupted.
+    async fn open(&self, options: &ReadOptions) -> Result<Option<Box<dyn Source>>, Failure> {
+        loop {
+            let (location, owned) = (self.location.clone(), options.clone());
+            let opened = self.stop.run_until_cancelled(run_blocking(move || open(&location, owned))).await;
+            match opened.transpose() {
+                Err(Failure::Run(error)) if options.follow => self.bar.suspend(|| warn(error)),
+                source => return source,
+            }
+            if self.stop.run_until_cancelled(sleep(RETRY_DELAY)).await.is_none() {
+                return Ok(None);
+            }
+        }
+    }
+
+    fn collect(
+        &mut self,
+        item: Item<'_>,
+        since: u64,
+        region: &str,
+        request: &mut ReconcileRequest,
+        gaps: &mut Vec<Gap>,
+    ) {
+        let (partition, offset, bytes) = match item {
+            Item::Event { partition, offset, bytes } => (partition, offset, bytes),
+            Item::Gap(gap) => return gaps.push(gap),
+            Item::Warning(warning) => return self.bar.suspend(|| warn(warning)),
+        };
+        let summary = &mut self.summary;
+        summary.events += 1;
+        match decode_record(bytes) {
+            Ok(Some(record)) if record.time < since => summary.records.expired += 1,
+            // The node would refuse it too, but only after the address had left its region.
+            Ok(Some(record)) if record.region.as_ref().is_some_and(|it| it != region) => summary.records.confined += 1,
+            Ok(Some(record)) => request.records.push(record),
+            Ok(None) => summary.without_peer += 1,
+            Err(error) => {
+                summary.skipped += 1;
+                self.bar.suspend(|| warn(format_args!("skipping {partition} offset {offset}: {error}")));
+            }
+        }
+    }
+
+    fn report_gaps(&mut self, gaps: &[Gap]) -> Result<(), Failure> {
+        let gaps: Vec<_> = gaps.iter().map(Gap::to_string).collect();
+        if !gaps.is_empty() && !self.args.allow_gaps {
+            let advice = "peers in them would be missing: pass --allow-gaps to replay the rest, or a shorter --since";
+            return Err(anyhow!("{}; {advice}", gaps.join("; ")).into());
+        }
+        gaps.iter().for_each(|gap| self.bar.suspend(|| warn(gap)));
+        self.summary.gaps.extend(gaps);
+        Ok(())
+    }
+
+    /// Repeats a request until it succeeds. Returns `None` if interrupted.
+    async fn send(&self, request: &ReconcileRequest) -> Result<Option<ReconcileReport>, Failure> {
+        let (deadline, mut has_warned) = (Instant::now() + RETRY_TIMEOUT, false);
+        let attempts = async {
+            loop {
+                let error = match self.node.client.reconcile(request).await {
+                    Ok(report) => return Ok(report),
+                    Err(error) => error,
+                };
+                if is_usage_error(&error) || (!self.args.follow && Instant::now() >= deadline) {
+                    return Err(self.node.failure(error));
+                }
+                if !std::mem::replace(&mut has_warned, true) {
+                    self.bar.suspend(|| warn(format_args!("retrying a request to {}: {error}", self.node.address)));
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        self.stop.run_until_cancelled(attempts).await.transpose()
+    }
+}
+
+impl Summary {
+    fn table(&self) -> String {
+        let ReconcileCounts { changed, unchanged, expired, confined, rejected, invalid } = self.records;
+        let rows = [
+            (changed, if self.dry_run { "newer than the cluster's record" } else { "changed a peer" }),
+            (unchanged, "already known or superseded"),
+            (expired, "older than the peer TTL or --since"),
+            (confined, "confined to another region"),
+            (self.without_peer, "without an address or a stamp"),
+            (self.skipped, "malformed, or of an unknown version"),
+            (rejected, "refused by a limit"),
+            (invalid, "ahead of the node's clock"),
+        ];
+        let shown = rows.iter().enumerate().filter(|(at, (count, _))| *at == 0 || *count > 0);
+        let rows: Vec<_> = shown.map(|(_, (count, result))| [count.to_string(), (*result).into()]).collect();
+        let resumed = if self.resumed { "Resumed from the checkpoint.\n" } else { "" };
+        let dry_run = if self.dry_run { "Dry run: nothing was changed.\n" } else { "" };
+        format!("{resumed}{}{dry_run}", aligned_columns(&["EVENTS", "RESULT"], &rows, &[0]))
+    }
+}

@@ -1,0 +1,88 @@
+//! Turns applied announces into events.
+
+use std::hash::Hasher;
+use std::net::{IpAddr, SocketAddr};
+
+use siphasher::sip::SipHasher13;
+use siphasher::sip128::{self, Hasher128};
+use tidings_api::Hex;
+use tidings_common::config::{EventForm, Settings};
+use tidings_protocol::{Announce, Event as Reported};
+
+use crate::event::{Event, EventType, Role, VERSION};
+use crate::queue::Applied;
+
+const MILLIS_PER_DAY: u64 = 86_400_000;
+
+pub(crate) struct Encoder {
+    form: EventForm,
+    node: String,
+    region: String,
+    incarnation: u64,
+    /// Both hashes are keyed, because an address could otherwise be found by trying all of them.
+    ids: sip128::SipHasher13,
+    pseudonyms: SipHasher13,
+}
+
+impl Encoder {
+    pub(crate) fn new(settings: &Settings, incarnation: u64, cluster_key: &[u8; 16]) -> Self {
+        let derive = |label: &[u8]| sip128::SipHasher24::new_with_key(cluster_key).hash(label).as_bytes();
+        Self {
+            form: settings.events.form,
+            node: settings.node.id.clone(),
+            region: settings.node.region.clone(),
+            incarnation,
+            ids: sip128::SipHasher13::new_with_key(&derive(b"tidings: event IDs")),
+            pseudonyms: SipHasher13::new_with_key(&derive(b"tidings: event pseudonyms")),
+        }
+    }
+
+    pub(crate) fn event(&self, applied: &Applied) -> Event<'_> {
+        let Announce { info_hash, peer, event, seeder, .. } = applied.announce;
+        let kind = match event {
+            Reported::Started => EventType::Started,
+            Reported::None | Reported::Paused => EventType::Renewed,
+            Reported::Completed => EventType::Completed,
+            Reported::Stopped => EventType::Stopped,
+        };
+        let role = match event {
+            _ if seeder => Role::Seeder,
+            Reported::Paused => Role::PartialSeed,
+            _ => Role::Leecher,
+        };
+        let (ip, host) = match peer.ip() {
+            IpAddr::V4(ip) => (ip.to_ipv6_mapped().to_bits(), ip.to_ipv6_mapped().to_bits()),
+            IpAddr::V6(ip) => (ip.to_bits(), ip.to_bits() >> 64 << 64),
+        };
+        let (mut id, mut client) = (self.ids, self.pseudonyms);
+        let receiver = applied.receiver.unwrap_or(self.incarnation);
+        let state = u64::from(peer.port()) << 16 | (kind as u64) << 8 | role as u64;
+        id.write([receiver, applied.received_millis, state].map(u64::to_le_bytes).as_flattened());
+        id.write(&ip.to_le_bytes());
+        id.write(&info_hash.0);
+        client.write(&(applied.wall_millis / MILLIS_PER_DAY).to_le_bytes());
+        client.write(&host.to_le_bytes());
+        let user = applied.user.as_deref();
+        Event {
+            version: VERSION,
+            time: applied.wall_millis,
+            info_hash: Hex(info_hash.0),
+            id: Hex(id.finish128().as_bytes()),
+            kind,
+            role,
+            client: Hex(client.finish().to_be_bytes()),
+            family: peer.family().label().into(),
+            seeders: applied.counts.seeders,
+            leechers: applied.counts.leechers,
+            region: self.region.as_str().into(),
+            node: self.node.as_str().into(),
+            stamp: applied.stamp.map(|stamp| Hex(stamp.to_bits().to_be_bytes())),
+            address: (self.form == EventForm::Recovery).then(|| SocketAddr::new(peer.ip(), peer.port())),
+            user: user.map(|it| it.user),
+            uploaded: user.map(|it| it.uploaded),
+            downloaded: user.map(|it| it.downloaded),
+            left: user.map(|it| it.left),
+            traceparent: applied.trace.map(|it| format!("00-{}-{}-01", it.trace, it.span)),
+        }
+    }
+}

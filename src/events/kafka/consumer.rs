@@ -1,0 +1,250 @@
+//! Reads all partitions of a topic. It joins no consumer group and commits nothing: the caller keeps the offsets.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
+use rdkafka::error::{KafkaError as ClientError, RDKafkaErrorCode};
+use rdkafka::{ClientContext, Message, Offset, TopicPartitionList};
+use tidings_common::clock::Clock;
+
+use super::{WARNING_INTERVAL, client_config, config_error};
+use crate::{Gap, Item, KafkaError, KafkaOptions, Offsets, ReadOptions, Source, SourceError};
+
+const DEFAULTS: [(&str, &str); 3] = [
+    // librdkafka requires a group even for a fixed assignment.
+    ("group.id", "tidings"),
+    // By default, it stops fetching for a second whenever its queue is full.
+    ("fetch.queue.backoff.ms", "20"),
+    ("fetch.wait.max.ms", "200"),
+];
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
+const MAX_READ_TIME: Duration = Duration::from_millis(500);
+/// Time without an event after which reading up to the end fails.
+const STALL_TIMEOUT: Duration = Duration::from_mins(1);
+/// Interval at which a follower looks for added partitions.
+const REFRESH_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Keeps the latest error, which explains a timeout better than the timeout does.
+#[derive(Default)]
+struct LastError(Mutex<Option<String>>);
+
+impl ClientContext for LastError {
+    fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
+        if facility == "FAIL" {
+            *self.0.lock() = Some(message.split_once("]: ").map_or(message, |(_, cause)| cause).into());
+        }
+    }
+
+    fn error(&self, error: ClientError, reason: &str) {
+        let code = error.rdkafka_error_code();
+        if !matches!(code, Some(RDKafkaErrorCode::AllBrokersDown | RDKafkaErrorCode::PartitionEOF)) {
+            *self.0.lock() = Some(reason.into());
+        }
+    }
+}
+
+impl ConsumerContext for LastError {}
+
+struct Partition {
+    name: String,
+    start: i64,
+    next: i64,
+    /// The high watermark when the partition was opened.
+    end: i64,
+    /// The offsets from this one up to `next` were deleted before they were read.
+    deleted_from: Option<i64>,
+}
+
+struct KafkaSource {
+    consumer: BaseConsumer<LastError>,
+    topic: String,
+    brokers: String,
+    options: ReadOptions,
+    clock: Arc<dyn Clock>,
+    partitions: Vec<Partition>,
+    /// Uptimes of the last event and of the last look at the partitions.
+    progressed: Duration,
+    refreshed: Duration,
+    /// Uptime before which there is no further warning.
+    warn_at: Cell<Duration>,
+    /// A partition has stopped, because its offset is out of range.
+    must_reassign: bool,
+}
+
+pub(crate) fn consume(
+    kafka: &KafkaOptions,
+    options: ReadOptions,
+    clock: Arc<dyn Clock>,
+) -> Result<Box<dyn Source>, KafkaError> {
+    let mut config = client_config(kafka, &DEFAULTS)?;
+    config.set_log_level(RDKafkaLogLevel::Warning);
+    config.set("enable.auto.commit", "false").set("enable.auto.offset.store", "false");
+    config.set("auto.offset.reset", "error").set("enable.partition.eof", "true");
+    let mut source = KafkaSource {
+        consumer: config.create_with_context(LastError::default()).map_err(config_error)?,
+        topic: kafka.topic.clone(),
+        brokers: kafka.brokers.clone(),
+        options,
+        warn_at: Cell::default(),
+        partitions: Vec::new(),
+        progressed: Duration::ZERO,
+        refreshed: Duration::ZERO,
+        must_reassign: true,
+        clock,
+    };
+    source.refresh().map_err(|error| {
+        // The cause is among the queued errors and log messages.
+        let _ = std::iter::from_fn(|| source.consumer.poll(POLL_TIMEOUT)).take(10).count();
+        source.failure(&error.to_string())
+    })?;
+    source.progressed = source.clock.uptime();
+    Ok(Box::new(source))
+}
+
+impl KafkaSource {
+    fn failure(&self, fallback: &str) -> KafkaError {
+        let reason = self.consumer.context().0.lock().take().unwrap_or_else(|| fallback.into());
+        KafkaError::Request { topic: self.topic.clone(), brokers: self.brokers.clone(), reason }
+    }
+
+    fn warn(&self, error: &ClientError, each: &mut dyn FnMut(Item<'_>)) {
+        let now = self.clock.uptime();
+        if now >= self.warn_at.get() {
+            self.warn_at.set(now + WARNING_INTERVAL);
+            each(Item::Warning(self.failure(&error.to_string()).to_string()));
+        }
+    }
+
+    /// Assigns all partitions, if there are new ones or one has stopped.
+    fn refresh(&mut self) -> Result<(), ClientError> {
+        self.refreshed = self.clock.uptime();
+        let metadata = self.consumer.fetch_metadata(Some(&self.topic), REQUEST_TIMEOUT)?;
+        let unknown = ClientError::MetadataFetch(RDKafkaErrorCode::UnknownTopicOrPartition);
+        let count = match metadata.topics().first().map(|topic| (topic.error(), topic.partitions().len())) {
+            Some((Some(error), _)) => return Err(ClientError::MetadataFetch(error.into())),
+            None | Some((None, 0)) => return Err(unknown),
+            Some((None, count)) => count.max(self.partitions.len()),
+        };
+        if count == self.partitions.len() && !self.must_reassign {
+            return Ok(());
+        }
+        self.must_reassign = true;
+        let (mut times, mut assignment) = (TopicPartitionList::new(), TopicPartitionList::new());
+        for id in 0..count as i32 {
+            times.add_partition_offset(&self.topic, id, Offset::Offset(self.options.since as i64))?;
+        }
+        let by_time = self.consumer.offsets_for_times(times, REQUEST_TIMEOUT)?;
+        for id in 0..count {
+            let (low, high) = self.consumer.fetch_watermarks(&self.topic, id as i32, REQUEST_TIMEOUT)?;
+            if id == self.partitions.len() {
+                let name = format!("{}/{id}", self.topic);
+                let saved = self.options.offsets.get(&name).map_or(0, |offset| *offset as i64);
+                // "No event is that recent" is also the answer of a broker that cannot seek by time, so it is ignored.
+                let recent = match by_time.find_partition(&self.topic, id as i32).map(|it| it.offset()) {
+                    Some(Offset::Offset(offset)) if offset > low && offset < high => offset,
+                    _ => 0,
+                };
+                let start = if saved > high { recent } else { saved.max(recent) };
+                self.partitions.push(Partition {
+                    name,
+                    start: start.max(low),
+                    next: start,
+                    end: high,
+                    deleted_from: None,
+                });
+            }
+            let partition = &mut self.partitions[id];
+            if partition.next > high {
+                // The topic was recreated or truncated.
+                (partition.start, partition.next, partition.end) = (low, 0, high);
+            }
+            if partition.next < low {
+                partition.deleted_from.get_or_insert(partition.next);
+                partition.next = low;
+            }
+            assignment.add_partition_offset(&self.topic, id as i32, Offset::Offset(partition.next))?;
+        }
+        self.consumer.assign(&assignment)?;
+        self.must_reassign = false;
+        Ok(())
+    }
+
+    fn is_at_end(&self) -> bool {
+        self.partitions.iter().all(|it| it.next >= it.end && it.deleted_from.is_none())
+    }
+}
+
+impl Partition {
+    /// `event` is the first one after the deleted offsets, or empty if there is none.
+    fn report_gap(&mut self, event: &[u8], since: u64, each: &mut dyn FnMut(Item<'_>)) {
+        let gap = |first| Gap::before(&self.name, first as u64, self.next as u64, event, since);
+        self.deleted_from.and_then(gap).into_iter().for_each(|gap| each(Item::Gap(gap)));
+        self.deleted_from = None;
+    }
+}
+
+impl Source for KafkaSource {
+    fn read(&mut self, max_events: usize, each: &mut dyn FnMut(Item<'_>)) -> Result<bool, SourceError> {
+        let (started, ReadOptions { since, follow, .. }) = (self.clock.uptime(), &self.options);
+        let (since, follow, mut count) = (*since, *follow, 0);
+        if (self.must_reassign || (follow && started >= self.refreshed + REFRESH_INTERVAL))
+            && let Err(error) = self.refresh()
+        {
+            self.warn(&error, each);
+        }
+        while count < max_events {
+            // Waiting is slower than polling even if there is an event, and a follower must not wait to fill a batch.
+            let may_wait = || (follow || !self.is_at_end()) && self.clock.uptime() < started + MAX_READ_TIME;
+            let wait = || may_wait().then(|| self.consumer.poll(POLL_TIMEOUT)).flatten();
+            let Some(polled) = self.consumer.poll(Duration::ZERO).or_else(wait) else { break };
+            match polled {
+                Ok(message) => {
+                    let Some(partition) = self.partitions.get_mut(message.partition() as usize) else { continue };
+                    let (offset, bytes) = (message.offset(), message.payload().unwrap_or_default());
+                    partition.report_gap(bytes, since, each);
+                    (partition.next, count) = (offset + 1, count + 1);
+                    each(Item::Event { partition: &partition.name, offset: offset as u64, bytes });
+                }
+                Err(ClientError::PartitionEOF(id)) => {
+                    let has_events = self.partitions.iter().any(|it| it.start < it.end);
+                    let Some(partition) = self.partitions.get_mut(id as usize) else { continue };
+                    // An idle partition ends up empty. If retention is too short, the others show that.
+                    partition.deleted_from.take_if(|first| *first == 0 && has_events);
+                    partition.report_gap(&[], since, each);
+                    // The last offsets may belong to transaction markers or compacted records.
+                    partition.end = partition.end.min(partition.next);
+                }
+                Err(error) if error.rdkafka_error_code() == Some(RDKafkaErrorCode::AutoOffsetReset) => {
+                    self.must_reassign = true;
+                    break;
+                }
+                Err(error @ ClientError::MessageConsumptionFatal(_)) => {
+                    return Err(self.failure(&error.to_string()).into());
+                }
+                Err(error) => self.warn(&error, each),
+            }
+        }
+        let (now, is_at_end) = (self.clock.uptime(), self.is_at_end());
+        if count > 0 {
+            self.progressed = now;
+        } else if !follow && !is_at_end && now > self.progressed + STALL_TIMEOUT {
+            return Err(self.failure("the broker has sent no event for a minute").into());
+        }
+        Ok(is_at_end)
+    }
+
+    fn offsets(&self) -> Offsets {
+        self.partitions.iter().map(|it| (it.name.clone(), it.deleted_from.unwrap_or(it.next) as u64)).collect()
+    }
+
+    fn progress(&self) -> f64 {
+        let sum =
+            |upto: fn(&Partition) -> i64| self.partitions.iter().map(|it| upto(it) - it.start).sum::<i64>() as f64;
+        (sum(|it| it.next.min(it.end)) / sum(|it| it.end).max(1.0)).clamp(0.0, 1.0)
+    }
+}

@@ -1,0 +1,236 @@
+//! Sends the log to a topic, at least once. Only acknowledged events leave the log.
+
+use std::collections::VecDeque;
+use std::fs;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::error::{KafkaError as ClientError, RDKafkaErrorCode};
+use rdkafka::message::{DeliveryResult, Header, OwnedHeaders};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext};
+use rdkafka::{ClientConfig, ClientContext};
+use tidings_common::config::EventForm;
+use tidings_common::telemetry::trace::TRACEPARENT;
+
+use super::{WARNING_INTERVAL, client_config, config_error};
+use crate::event::{raw_field, time_of};
+use crate::log::{Log, Tail};
+use crate::{DropReason, KafkaError, KafkaOptions, Metrics};
+
+const DEFAULTS: [(&str, &str); 5] = [
+    // A mistyped topic would otherwise receive addresses, with the broker's default retention and permissions.
+    ("allow.auto.create.topics", "false"),
+    ("enable.idempotence", "true"),
+    ("compression.type", "lz4"),
+    ("linger.ms", "20"),
+    // The partitioner of the Java client, so that other producers map an info hash to the same partition.
+    ("partitioner", "murmur2_random"),
+];
+/// Maximum number of unacknowledged events in librdkafka's memory.
+const MAX_IN_FLIGHT: u64 = 65_536;
+/// Maximum events per step, so that a backlog does not delay writing new events.
+const MAX_STEP: u64 = 32_768;
+/// Pause after a failed delivery.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+pub(crate) struct Forwarder {
+    config: ClientConfig,
+    topic: String,
+    form: EventForm,
+    /// `None` after a failure.
+    producer: Option<BaseProducer<Reports>>,
+    tail: Tail,
+    /// All events before this offset are acknowledged or dropped.
+    acknowledged: u64,
+    /// Uptimes before which there is no new producer, and no further warning.
+    retry_at: Duration,
+    warn_at: Duration,
+    is_failing: bool,
+}
+
+/// Collects librdkafka's callbacks.
+#[derive(Default)]
+struct Reports(Mutex<ReportState>);
+
+#[derive(Default)]
+struct ReportState {
+    steps: VecDeque<Step>,
+    callbacks: u64,
+    /// The latest problem.
+    error: Option<String>,
+    /// An event was not delivered, and librdkafka has given up on it.
+    has_failed: bool,
+}
+
+/// Events that were sent together.
+struct Step {
+    /// The offset after the last one.
+    end: u64,
+    sent: u64,
+    acknowledged: u64,
+}
+
+impl ClientContext for Reports {
+    fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
+        self.0.lock().callbacks += 1;
+        tracing::debug!(facility, "librdkafka: {message}");
+    }
+
+    fn error(&self, error: ClientError, reason: &str) {
+        let mut state = self.0.lock();
+        state.callbacks += 1;
+        // This summary follows the error that names the cause.
+        if error.rdkafka_error_code() != Some(RDKafkaErrorCode::AllBrokersDown) {
+            state.error = Some(reason.into());
+        }
+    }
+}
+
+impl ProducerContext for Reports {
+    type DeliveryOpaque = usize;
+
+    fn delivery(&self, result: &DeliveryResult<'_>, offset: usize) {
+        let mut state = self.0.lock();
+        state.callbacks += 1;
+        if let Err((error, _)) = result {
+            if !std::mem::replace(&mut state.has_failed, true) {
+                state.error = Some(error.to_string());
+            }
+            return;
+        }
+        let at = state.steps.partition_point(|step| step.end <= offset as u64);
+        state.steps.get_mut(at).into_iter().for_each(|step| step.acknowledged += 1);
+    }
+}
+
+impl Forwarder {
+    /// Continues from the cursor in the log's directory.
+    pub(crate) fn new(options: &KafkaOptions, form: EventForm, log: &Log) -> Result<Self, KafkaError> {
+        let mut config = client_config(options, &DEFAULTS)?;
+        // `MAX_IN_FLIGHT` bounds the queue, and a lower limit would only cause errors.
+        config.remove("queue.buffering.max.messages").remove("queue.buffering.max.kbytes");
+        let producer = config.create_with_context(Reports::default()).map_err(config_error)?;
+        let dir = &log.dir;
+        let cursor = fs::read_to_string(dir.join("cursor")).ok().and_then(|text| text.trim().parse::<u64>().ok());
+        // A power failure may have cut the log short, or emptied the cursor.
+        let acknowledged = cursor.unwrap_or(log.start()).min(log.end());
+        let forwarder = Self {
+            config,
+            topic: options.topic.clone(),
+            form,
+            producer: Some(producer),
+            tail: Tail::new(dir, acknowledged),
+            acknowledged,
+            retry_at: Duration::ZERO,
+            warn_at: Duration::ZERO,
+            is_failing: false,
+        };
+        forwarder.save_cursor(log);
+        Ok(forwarder)
+    }
+
+    /// Collects acknowledgements and sends more events, without blocking. `now` is an uptime. Returns the first offset
+    /// that is still needed.
+    pub(crate) fn step(&mut self, log: &Log, now: Duration, metrics: &Metrics) -> u64 {
+        let before = self.acknowledged;
+        metrics.count_dropped(DropReason::SpoolFull, log.start().saturating_sub(self.acknowledged));
+        self.acknowledged = self.acknowledged.max(log.start());
+        if self.tail.next < self.acknowledged {
+            self.tail = Tail::new(&log.dir, self.acknowledged);
+        }
+        if let Err(error) = self.exchange(log, now, metrics) {
+            self.warn(&error, now);
+            (self.tail, self.retry_at) = (Tail::new(&log.dir, self.acknowledged), now + RETRY_DELAY);
+        }
+        if self.acknowledged != before {
+            self.save_cursor(log);
+        }
+        metrics.backlog.store(log.end().saturating_sub(self.acknowledged), Relaxed);
+        self.acknowledged
+    }
+
+    /// After an error, the producer is gone. A new one also recovers from fatal errors of the idempotent protocol.
+    fn exchange(&mut self, log: &Log, now: Duration, metrics: &Metrics) -> Result<(), String> {
+        let producer = match self.producer.take() {
+            Some(producer) => producer,
+            None if now < self.retry_at => return Ok(()),
+            None => self.config.create_with_context(Reports::default()).map_err(|it| config_error(it).to_string())?,
+        };
+        let result = self.collect(&producer, now, metrics).and_then(|()| self.send(&producer, log, metrics));
+        match result {
+            Ok(()) => self.producer = Some(producer),
+            // Closing it waits for threads that may be blocked in a name lookup.
+            Err(_) => drop(std::thread::Builder::new().spawn(move || drop(producer))),
+        }
+        result
+    }
+
+    fn collect(&mut self, producer: &BaseProducer<Reports>, now: Duration, metrics: &Metrics) -> Result<(), String> {
+        let reports = &producer.context().0;
+        // Without a timeout, each poll serves only one of the waiting reports.
+        producer.poll(Duration::ZERO);
+        while std::mem::take(&mut reports.lock().callbacks) > 0 {
+            producer.poll(Duration::ZERO);
+        }
+        let (mut state, mut delivered) = (reports.lock(), 0);
+        // Events count once the cursor has passed them, so that resending them does not look like progress.
+        while let Some(Step { end, sent, .. }) = state.steps.pop_front_if(|step| step.acknowledged == step.sent) {
+            delivered += sent.min(end.saturating_sub(self.acknowledged));
+            self.acknowledged = self.acknowledged.max(end);
+        }
+        metrics.delivered.fetch_add(delivered, Relaxed);
+        match state.error.take() {
+            Some(error) if state.has_failed => return Err(error),
+            Some(error) => self.warn(&error, now),
+            None if delivered > 0 && std::mem::take(&mut self.is_failing) => {
+                tracing::info!(event = "event_delivery_recovered", "announce events reach Kafka again");
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, producer: &BaseProducer<Reports>, log: &Log, metrics: &Metrics) -> Result<(), String> {
+        let (start, mut sent) = (self.tail.next, 0);
+        // librdkafka may still hold events that have left the log.
+        let in_flight = (start - self.acknowledged).max(producer.in_flight_count() as u64);
+        let end = log.end().min(start + MAX_IN_FLIGHT.saturating_sub(in_flight).min(MAX_STEP));
+        while self.tail.next < end {
+            let expected = self.tail.next;
+            let read = self.tail.read().map_err(|error| format!("cannot read the spool: {error}"))?;
+            let Some((offset, line)) = read else { break };
+            metrics.count_dropped(DropReason::Invalid, offset - expected);
+            // The spool may date from before a change of `events.form`.
+            let is_allowed = self.form == EventForm::Recovery || raw_field(line, "\"address\":").is_none();
+            let Some((key, time)) = raw_field(line, "\"info_hash\":").zip(time_of(line)).filter(|_| is_allowed) else {
+                metrics.count_dropped(DropReason::Invalid, 1);
+                continue;
+            };
+            let mut record =
+                BaseRecord::with_opaque_to(&self.topic, offset as usize).key(key).payload(line).timestamp(time as i64);
+            record.headers = raw_field(line, "\"traceparent\":")
+                .map(|value| OwnedHeaders::new().insert(Header { key: TRACEPARENT, value: Some(value) }));
+            producer.send(record).map_err(|(error, _)| error.to_string())?;
+            sent += 1;
+        }
+        if self.tail.next > start {
+            producer.context().0.lock().steps.push_back(Step { end: self.tail.next, sent, acknowledged: 0 });
+        }
+        Ok(())
+    }
+
+    fn warn(&mut self, error: &str, now: Duration) {
+        if now >= self.warn_at {
+            (self.warn_at, self.is_failing) = (now + WARNING_INTERVAL, true);
+            let topic = &self.topic;
+            tracing::warn!(event = "event_delivery_failed", topic, error, "cannot send events to Kafka; spooling them");
+        }
+    }
+
+    fn save_cursor(&self, log: &Log) {
+        // Without it, a restart merely sends events again.
+        let _ = fs::write(log.dir.join("cursor"), format!("{}\n", self.acknowledged));
+    }
+}

@@ -1,0 +1,58 @@
+//! Kafka through librdkafka.
+
+mod consumer;
+mod forwarder;
+
+use std::time::Duration;
+use std::{fs, io};
+
+use rdkafka::ClientConfig;
+
+pub(crate) use self::consumer::consume;
+pub(crate) use self::forwarder::Forwarder;
+use crate::{KafkaError, KafkaOptions};
+
+/// Minimum time between two warnings.
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Combines `defaults` with the operator's properties, which take precedence.
+fn client_config(options: &KafkaOptions, defaults: &[(&str, &str)]) -> Result<ClientConfig, KafkaError> {
+    let mut config = ClientConfig::new();
+    config.set("client.id", "tidings");
+    defaults.iter().for_each(|(name, value)| _ = config.set(*name, *value));
+    if let Some(path) = &options.properties_file {
+        let failed = |error| KafkaError::Properties { path: path.clone(), error };
+        for (number, line) in (1..).zip(fs::read_to_string(path).map_err(failed)?.lines().map(str::trim)) {
+            match line.split_once('=') {
+                _ if line.is_empty() || line.starts_with('#') => {}
+                // Aliases are applied in random order, so only one name of each property may be set.
+                Some((name, value)) => _ = config.set(canonical_name(name.trim()), value.trim()),
+                None => return Err(failed(io::Error::other(format!("line {number} is not NAME=VALUE")))),
+            }
+        }
+    }
+    // Data residency relies on the configured brokers.
+    config.set("bootstrap.servers", &options.brokers);
+    Ok(config)
+}
+
+fn canonical_name(name: &str) -> &str {
+    match name {
+        "compression.codec" => "compression.type",
+        "queue.buffering.max.ms" => "linger.ms",
+        "metadata.broker.list" => "bootstrap.servers",
+        name => name,
+    }
+}
+
+/// rdkafka's own message for a rejected property includes the value, which may be a password.
+fn config_error(error: rdkafka::error::KafkaError) -> KafkaError {
+    KafkaError::Config(match error {
+        rdkafka::error::KafkaError::ClientConfig(_, reason, ..) => reason,
+        // The default mechanism, which is not built in.
+        error if error.to_string().contains("GSSAPI") => {
+            "set sasl.mechanism to PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512".into()
+        }
+        error => error.to_string(),
+    })
+}

@@ -1,0 +1,25 @@
+//! The announce event stream: one JSON [`Event`] for each announce that a node applies.
+//!
+//! Partition owners push announces into a [`Queue`]. The [`Exporter`] appends them to a log of JSON Lines files, which
+//! is either the sink itself or the spool for Kafka. A [`Source`] reads events back from files or from a topic.
+
+#![warn(missing_docs, unreachable_pub)]
+
+mod encoder;
+mod event;
+mod exporter;
+mod files;
+#[cfg_attr(not(feature = "kafka"), path = "kafka_disabled.rs")]
+mod kafka;
+mod kafka_options;
+mod log;
+mod queue;
+mod source;
+#[cfg(test)]
+mod tests;
+
+pub use event::{DecodeError, Event, EventType, Role, VERSION, decode_record, json_schema, time_of};
+pub use exporter::{ExportError, Exporter};
+pub use kafka_options::{KafkaError, KafkaOptions};
+pub use queue::{Applied, DropReason, Metrics, Queue};
+pub use source::{Gap, Item, Location, Offsets, ReadOptions, Source, SourceError};

@@ -1,0 +1,215 @@
+//! From announces to files and topics.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread::{scope, sleep};
+
+use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
+use rustix::process::Signal;
+use tidings_testkit::binary::command;
+use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::udp_client::{COMPLETED, STARTED, STOPPED};
+
+use super::broker::Broker;
+use super::*;
+use crate::private::{Site, passkey, target};
+
+const NODES: [&str; 2] = ["eu-1", "eu-2"];
+
+fn text(event: &Value, field: &str) -> String {
+    event[field].as_str().unwrap_or_else(|| panic!("no {field} in {event}")).into()
+}
+
+#[test]
+#[ignore = "needs kafka, kcat"]
+fn outage_and_restart_lose_no_event() {
+    let (mut broker, mut figures) = (Broker::start_durable(), Figures::default());
+    let mut cluster = start(Network::loopback(), &NODES, &[ENABLED, &broker.setting()]);
+    let (outage, is_done, addr) = (choose(6, 120), AtomicBool::new(false), cluster.announce("eu-1"));
+    // Each announce has its own torrent. The client panics on an error or a missing reply.
+    let load = || {
+        let (mut client, mut sent) = (Client::new(addr), 0);
+        while !is_done.load(Relaxed) {
+            client.announce(&Announce { info_hash: hash(sent), ..leecher(6881) });
+            sent += 1;
+            if sent % 1000 == 0 {
+                client.connect();
+            }
+            sleep(Duration::from_micros(choose(2000, 500)));
+        }
+        sent
+    };
+    let sent = scope(|scope| {
+        let (load, _stop) = (scope.spawn(load), SetOnDrop(&is_done));
+        wait_until("events arrive", || count(&cluster, &NODES, "delivered_total") > 100);
+        broker.stop();
+        sleep(Duration::from_secs(outage / 2));
+        cluster.signal("eu-2", Signal::TERM);
+        assert!(cluster.wait_for_exit("eu-2").success());
+        launch(&mut cluster, "eu-2", &[]);
+        cluster.wait_ready();
+        sleep(Duration::from_secs(outage / 2));
+        is_done.store(true, Relaxed);
+        load.join().unwrap()
+    });
+    figures.note("announces, all answered", sent);
+    figures.note("backlog at the end of the outage", count(&cluster, &NODES, "backlog"));
+    // The spool also survives a kill.
+    sleep(Duration::from_secs(1));
+    assert!(count(&cluster, &["eu-1"], "backlog") > 0 && cluster.log("eu-1").contains("cannot send events to Kafka"));
+    cluster.signal("eu-1", Signal::KILL);
+    launch(&mut cluster, "eu-1", &[]);
+    cluster.wait_ready();
+    broker.resume();
+    wait_for_export(&cluster, &NODES, 0);
+
+    let (events, mut ids) = (broker.events(&cluster.network), BTreeMap::<_, BTreeSet<_>>::new());
+    events.iter().for_each(|event| _ = ids.entry(text(event, "info_hash")).or_default().insert(text(event, "id")));
+    let missing = (0..sent).filter(|torrent| !ids.contains_key(&hex::encode(hash(*torrent)))).count();
+    figures.zero("announces without an event", missing as u64);
+    let distinct = ids.values().flatten().collect::<BTreeSet<_>>().len();
+    figures.check("distinct IDs", distinct, sent, distinct == sent as usize);
+    figures.note("events sent twice", events.len() - distinct);
+    figures.assert_passed();
+}
+
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+#[test]
+#[ignore = "needs kafka, kcat"]
+fn full_spool_drops_the_oldest_events_and_counts_them() {
+    let (mut broker, total) = (Broker::mock(), 8000);
+    broker.stop();
+    let settings = [ENABLED, "events.max_size=1MiB", &broker.setting()];
+    let mut cluster = start(Network::loopback(), &["eu-1"], &settings);
+    let client = Client::new(cluster.announce("eu-1"));
+    (0..total).for_each(|torrent| _ = client.announce(&Announce { info_hash: hash(torrent), ..leecher(6881) }));
+    let sum = |metrics: [&str; 2]| metrics.map(|metric| count(&cluster, &["eu-1"], metric));
+    wait_until("every event is dropped or waiting", || sum(["dropped_total", "backlog"]).iter().sum::<u64>() == 8000);
+    let [dropped, bytes] = sum(["dropped_total", "size_bytes"]);
+    assert!(dropped > 3000 && bytes <= 1 << 20 && files(&cluster, "eu-1").len() as u64 == bytes, "{dropped} {bytes}");
+
+    cluster.signal("eu-1", Signal::KILL);
+    broker.resume();
+    // A refusal that librdkafka does not retry.
+    broker
+        .as_mock()
+        .request_errors(RDKafkaApiKey::Produce, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED]);
+    launch(&mut cluster, "eu-1", &[]);
+    cluster.wait_ready();
+    wait_for_export(&cluster, &["eu-1"], 0);
+    assert!(cluster.log("eu-1").contains("Topic authorization failed"), "{}", cluster.log("eu-1"));
+    let received: BTreeSet<_> = broker.events(&cluster.network).iter().map(|event| text(event, "info_hash")).collect();
+    assert!(received == (dropped as u32..total).map(|torrent| hex::encode(hash(torrent))).collect());
+}
+
+#[test]
+#[ignore = "needs kafka, kcat, jsonschema"]
+fn forwarded_private_announces_match_the_schema() {
+    let broker = Broker::mock();
+    let settings = [ENABLED, RECOVERY, "telemetry.sample_ratio=1", &broker.setting()];
+    let mut site = Site::start(Network::loopback(), &["eu-1"], &settings);
+    site.populate("eu-1", 1, 1);
+    site.launch("eu-2", &["cluster.weight=0".into()]);
+    let report = || serde_json::from_str::<Value>(&site.get("eu-2", "/readyz")?).ok();
+    wait_until("the gateway is ready", || report().is_some_and(|it| it["ready"] == true));
+    site.wait_for_access("eu-2", &passkey(1), 1);
+    let announces =
+        ["&event=started&left=9", "&event=paused&left=5&downloaded=4", "&event=completed", "&event=stopped"];
+    for (uploaded, rest) in announces.iter().enumerate() {
+        assert_eq!(site.failure("eu-2", &target(&passkey(1), 1, &format!("{rest}&uploaded={uploaded}"))), None);
+    }
+    wait_for_export(&site, &NODES, 4);
+
+    let (events, dump) = (broker.events(&site.network), broker.dump(&site.network, "%k %T %h\\n"));
+    let fields = |event: &Value| {
+        ["node", "type", "role", "user", "uploaded", "downloaded", "left"].map(|it| event[it].to_string()).join(" ")
+    };
+    assert_eq!(
+        events.iter().map(|event| fields(event).replace('"', "")).collect::<Vec<_>>(),
+        [
+            "eu-1 started leecher 1 0 0 9",
+            "eu-1 renewed partial_seed 1 1 4 5",
+            "eu-1 completed seeder 1 2 0 0",
+            "eu-1 stopped seeder 1 3 0 0"
+        ]
+    );
+    for (event, record) in events.iter().zip(dump.lines()) {
+        assert_eq!(
+            record,
+            format!("{} {} traceparent={}", hex::encode(hash(1)), event["time"], text(event, "traceparent"))
+        );
+        assert!(!event.to_string().contains(&passkey(1)));
+    }
+    let validate = "import json, jsonschema, sys\n\
+                    for event in json.loads(sys.argv[2]): jsonschema.validate(event, json.load(open(sys.argv[1])))";
+    let schema = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/event.schema.json");
+    let is_valid =
+        |events: &str| Command::new("/usr/bin/python3").args(["-c", validate, schema, events]).output().unwrap();
+    let events = Value::from(events).to_string();
+    assert!(is_valid(&events).status.success(), "{}", errors(&is_valid(&events)));
+    assert!(!is_valid(&events.replace("renewed", "paused")).status.success());
+}
+
+#[test]
+#[ignore = "needs kafka"]
+fn tail_prints_files_and_topics() {
+    let broker = Broker::mock();
+    for sink in [ENABLED.to_owned(), broker.setting()] {
+        let cluster = start(Network::loopback(), &["eu-1"], &[ENABLED, &sink]);
+        [STARTED, 0, COMPLETED, STOPPED].into_iter().for_each(|event| announce(&cluster, "eu-1", 1, event));
+        wait_for_export(&cluster, &["eu-1"], 4);
+        let tail = |arguments: &[&str]| {
+            let mut tail = command(None);
+            tail.args(["events", "tail"]).args(arguments).env("TIDINGS_EVENTS__DIR", events_dir(&cluster, "eu-1"));
+            tail.envs(sink.strip_prefix("events.kafka_brokers=").map(|it| ("TIDINGS_EVENTS__KAFKA_BROKERS", it)));
+            let output = tail.output().unwrap();
+            assert!(output.status.success(), "{}", errors(&output));
+            String::from_utf8(output.stdout).unwrap()
+        };
+        let kinds: Vec<_> = tail(&[]).lines().map(|line| line.split_whitespace().nth(2).unwrap().to_owned()).collect();
+        assert_eq!(kinds, ["TYPE", "started", "renewed", "completed", "stopped"]);
+        assert_eq!((tail(&["--json"]), tail(&["--since", "1ms"])), (files(&cluster, "eu-1"), String::new()));
+        let output = reconcile(&cluster, "eu-1", "eu-1/events").output().unwrap();
+        assert!(!output.status.success() && errors(&output).contains("no event has an address"));
+    }
+}
+
+#[test]
+#[ignore = "needs kafka"]
+fn invalid_kafka_properties_stop_the_node_without_showing_a_password() {
+    let mut cluster = Cluster::new(Network::loopback(), &[ENABLED, "events.kafka_brokers=['127.0.0.1:9']"]);
+    let [dir, file] = ["events", "properties"].map(|name| cluster.dir.path().join(name));
+    let settings =
+        [format!("events.dir={}", dir.display()), format!("events.kafka_properties_file={}", file.display())];
+    for (properties, problem) in [
+        ("sasl.pasword=hunter2", "No such configuration property: \"sasl.pasword\""),
+        ("# comment\n\nhunter2", "line 3 is not NAME=VALUE"),
+        ("security.protocol=ssl\nssl.ca.location=/missing\nssl.key.password=hunter2", "ssl.ca.location"),
+    ] {
+        fs::write(&file, properties).unwrap();
+        let (status, log) = cluster.run_until_exit("eu-1", &settings);
+        assert!(status.code() == Some(2) && log.contains(problem) && !log.contains("hunter2"), "{log}");
+    }
+    fs::write(
+        &file,
+        "security.protocol=sasl_ssl\nsasl.mechanism=SCRAM-SHA-512\nsasl.username=a\nsasl.password=hunter2",
+    )
+    .unwrap();
+    cluster.start_node_with("eu-1", &settings);
+    cluster.wait_ready();
+}
+
+#[test]
+#[ignore = "needs kafka"]
+fn reader_names_the_cause_of_a_failed_connection() {
+    let output = command(None).args(["events", "tail", "--brokers", "127.0.0.1:1"]).output().unwrap();
+    assert!(output.status.code() == Some(1) && errors(&output).contains("Connection refused"), "{}", errors(&output));
+}
