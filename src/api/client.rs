@@ -4,6 +4,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, Method, RequestBuilder, StatusCode, Url, redirect};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -12,8 +13,8 @@ use tokio::time::timeout;
 
 use crate::{
     AclName, AclPage, AclReport, AclRequest, AclResponse, CertificateReport, CertificateRequest, ClusterStatus,
-    EmergencyReport, EmergencyRequest, EventsReport, NodeReport, NodesReport, PartitionsReport, PlanRequest,
-    PlansReport, Problem, ReconcileReport, ReconcileRequest, SiteReport, Token, TraceReport, TracesReport,
+    EmergencyReport, EmergencyRequest, EventsReport, MESSAGE_PACK, NodeReport, NodesReport, PartitionsReport,
+    PlanRequest, PlansReport, Problem, ReconcileReport, ReconcileRequest, SiteReport, Token, TraceReport, TracesReport,
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -194,7 +195,9 @@ impl ApiClient {
 
     /// Merges peer records from announce events into the cluster. Idempotent.
     pub async fn reconcile(&self, request: &ReconcileRequest) -> Result<ReconcileReport, ClientError> {
-        self.post("/api/v1/reconcile", request).await
+        let body = rmp_serde::to_vec(request).expect("a request always serializes");
+        let request = self.request(Method::POST, "/api/v1/reconcile").await?;
+        self.fetch(request.header(CONTENT_TYPE, MESSAGE_PACK).body(body)).await
     }
 
     /// Fetches any JSON resource, such as `/readyz`. `path` may include a query.

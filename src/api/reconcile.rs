@@ -11,6 +11,9 @@ use utoipa::ToSchema;
 /// Maximum number of records in a [`ReconcileRequest`].
 pub const MAX_RECONCILE_BATCH: usize = 8000;
 
+/// Content type of a [`ReconcileRequest`] as rmp-serde encodes it, which costs a fraction of the CPU time of JSON.
+pub const MESSAGE_PACK: &str = "application/vnd.msgpack";
+
 /// Body of `POST /api/v1/reconcile`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -97,12 +100,15 @@ impl AddAssign for ReconcileCounts {
     }
 }
 
-/// Up to 32 bytes that serialize as lowercase hexadecimal digits, without allocating.
+/// Up to 32 bytes that serialize as lowercase hexadecimal digits in text formats, without allocating.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Hex<const N: usize>(pub [u8; N]);
 
 impl<const N: usize> Serialize for Hex<N> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if !serializer.is_human_readable() {
+            return serializer.serialize_bytes(&self.0);
+        }
         let mut digits = [[0; 2]; 32];
         for (pair, byte) in digits[..N].iter_mut().zip(self.0) {
             *pair = [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)]);
@@ -113,7 +119,11 @@ impl<const N: usize> Serialize for Hex<N> {
 
 impl<'de, const N: usize> Deserialize<'de> for Hex<N> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(Self([0; N]))
+        if deserializer.is_human_readable() {
+            deserializer.deserialize_str(Self([0; N]))
+        } else {
+            serde_bytes::deserialize(deserializer).map(Self)
+        }
     }
 }
 

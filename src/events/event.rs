@@ -124,7 +124,8 @@ fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8], version_of: impl Fn(&T) -> u3
     struct Versioned {
         version: u64,
     }
-    let error = match serde_json::from_slice(bytes) {
+    // Validating UTF-8 once is faster than for each string.
+    let error = match str::from_utf8(bytes).map_err(serde::de::Error::custom).and_then(serde_json::from_str) {
         Ok(event) if version_of(&event) == VERSION => return Ok(event),
         Ok(event) => return Err(DecodeError::UnknownVersion(version_of(&event).into())),
         Err(error) => error,
@@ -184,6 +185,10 @@ pub(crate) fn raw_field<'a>(event: &'a [u8], prefix: &str) -> Option<&'a [u8]> {
 /// Returns the JSON Schema (draft 2020-12) of an [`Event`].
 pub fn json_schema() -> serde_json::Value {
     let mut schema = serde_json::json!(Event::schema());
+    // utoipa adds the description of an inlined field as a second schema of type "object", which no string satisfies.
+    for field in ["type", "role"] {
+        schema["properties"][field] = schema["properties"][field]["allOf"][0].take();
+    }
     schema["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
     schema["title"] = format!("Tidings announce event, version {VERSION}").into();
     schema

@@ -53,6 +53,8 @@ pub struct Exporter {
     encoder: Encoder,
     log: Log,
     forwarder: Option<Forwarder>,
+    /// The first offset that the broker has not acknowledged.
+    needed: u64,
     announces: Vec<Applied>,
     lines: Vec<u8>,
     is_failing: bool,
@@ -76,7 +78,17 @@ impl Exporter {
         let forward = |options| Forwarder::new(&options, events.form, &log);
         let forwarder = KafkaOptions::from_settings(events).map(forward).transpose()?;
         let encoder = Encoder::new(settings, incarnation, cluster_key);
-        Ok(Self { queue, clock, encoder, log, forwarder, announces: Vec::new(), lines: Vec::new(), is_failing: false })
+        Ok(Self {
+            queue,
+            clock,
+            encoder,
+            log,
+            forwarder,
+            needed: 0,
+            announces: Vec::new(),
+            lines: Vec::new(),
+            is_failing: false,
+        })
     }
 
     /// Exports until the sender of `stop` is dropped. Then writes the rest, and waits up to three seconds for Kafka.
@@ -118,8 +130,7 @@ impl Exporter {
         self.announces.clear();
         self.announces.shrink_to(IDLE_CAPACITY);
 
-        let needed = self.forwarder.as_mut().map_or(0, |forwarder| forwarder.step(&self.log, now.uptime, metrics));
-        match self.log.trim(needed, now.wall_millis).err().or(failure) {
+        match self.log.trim(self.needed, now.wall_millis).err().or(failure) {
             Some(error) if !std::mem::replace(&mut self.is_failing, true) => {
                 tracing::error!(event = "event_log_failed", %error, "cannot write announce events; dropping them");
             }
@@ -129,5 +140,6 @@ impl Exporter {
             _ => {}
         }
         metrics.bytes.store(self.log.bytes(), Relaxed);
+        self.needed = self.forwarder.as_mut().map_or(0, |forwarder| forwarder.step(&self.log, now.uptime, metrics));
     }
 }

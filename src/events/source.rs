@@ -31,7 +31,7 @@ pub struct ReadOptions {
     pub since: u64,
     /// Events before these offsets have been read already.
     pub offsets: Offsets,
-    /// Whether the caller keeps reading at the end. Otherwise, Kafka is read up to its end at the time of opening.
+    /// Whether the caller keeps reading at the end.
     pub follow: bool,
 }
 

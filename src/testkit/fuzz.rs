@@ -52,7 +52,7 @@ pub const TARGETS: [(&str, Target); 12] = [
 
 /// Announce events and reconcile requests round-trip or are rejected.
 pub fn events(input: &[u8]) {
-    let _ = (tidings_events::time_of(input), tidings_events::decode_record(input));
+    let _ = (tidings_events::time_of(input), tidings_events::decode_record(input), decode::<ReconcileRequest>(input));
     if let Ok(event) = Event::decode(input) {
         assert_eq!(Event::decode(&serde_json::to_vec(&event).unwrap()).unwrap(), event);
     }

@@ -12,14 +12,17 @@ use rdkafka::{ClientContext, Message, Offset, TopicPartitionList};
 use tidings_common::clock::Clock;
 
 use super::{WARNING_INTERVAL, client_config, config_error};
-use crate::{Gap, Item, KafkaError, KafkaOptions, Offsets, ReadOptions, Source, SourceError};
+use crate::{Gap, Item, KafkaError, KafkaOptions, Offsets, ReadOptions, Source, SourceError, time_of};
 
-const DEFAULTS: [(&str, &str); 3] = [
+const DEFAULTS: [(&str, &str); 5] = [
     // librdkafka requires a group even for a fixed assignment.
     ("group.id", "tidings"),
     // By default, it stops fetching for a second whenever its queue is full.
     ("fetch.queue.backoff.ms", "20"),
     ("fetch.wait.max.ms", "200"),
+    // A short queue reuses its memory, which saves most of the page faults.
+    ("queued.min.messages", "16000"),
+    ("max.partition.fetch.bytes", "262144"),
 ];
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
@@ -56,6 +59,9 @@ struct Partition {
     next: i64,
     /// The high watermark when the partition was opened.
     end: i64,
+    /// Everything that it held then has been read. `end` alone cannot tell: the last offsets may be transaction markers,
+    /// and Tansu 0.6.0 reports too low a watermark.
+    is_caught_up: bool,
     /// The offsets from this one up to `next` were deleted before they were read.
     deleted_from: Option<i64>,
 }
@@ -67,6 +73,8 @@ struct KafkaSource {
     options: ReadOptions,
     clock: Arc<dyn Clock>,
     partitions: Vec<Partition>,
+    /// When it was opened, in milliseconds since the Unix epoch.
+    opened: u64,
     /// Uptimes of the last event and of the last look at the partitions.
     progressed: Duration,
     refreshed: Duration,
@@ -92,6 +100,7 @@ pub(crate) fn consume(
         options,
         warn_at: Cell::default(),
         partitions: Vec::new(),
+        opened: clock.now().wall_millis,
         progressed: Duration::ZERO,
         refreshed: Duration::ZERO,
         must_reassign: true,
@@ -155,6 +164,7 @@ impl KafkaSource {
                     start: start.max(low),
                     next: start,
                     end: high,
+                    is_caught_up: false,
                     deleted_from: None,
                 });
             }
@@ -175,7 +185,7 @@ impl KafkaSource {
     }
 
     fn is_at_end(&self) -> bool {
-        self.partitions.iter().all(|it| it.next >= it.end && it.deleted_from.is_none())
+        self.partitions.iter().all(|it| it.is_caught_up)
     }
 }
 
@@ -208,6 +218,8 @@ impl Source for KafkaSource {
                     let (offset, bytes) = (message.offset(), message.payload().unwrap_or_default());
                     partition.report_gap(bytes, since, each);
                     (partition.next, count) = (offset + 1, count + 1);
+                    // A busy partition may never be at its end.
+                    partition.is_caught_up |= offset >= partition.end && time_of(bytes) > Some(self.opened);
                     each(Item::Event { partition: &partition.name, offset: offset as u64, bytes });
                 }
                 Err(ClientError::PartitionEOF(id)) => {
@@ -216,8 +228,7 @@ impl Source for KafkaSource {
                     // An idle partition ends up empty. If retention is too short, the others show that.
                     partition.deleted_from.take_if(|first| *first == 0 && has_events);
                     partition.report_gap(&[], since, each);
-                    // The last offsets may belong to transaction markers or compacted records.
-                    partition.end = partition.end.min(partition.next);
+                    partition.is_caught_up = true;
                 }
                 Err(error) if error.rdkafka_error_code() == Some(RDKafkaErrorCode::AutoOffsetReset) => {
                     self.must_reassign = true;

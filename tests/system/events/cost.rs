@@ -42,25 +42,25 @@ fn measure(cluster: &Cluster, has_events: bool) -> [f64; 2] {
 }
 
 /// Returns the events per CPU second of the reconciler and the node together.
-fn reconcile_rate(source: &str) -> f64 {
+fn reconcile_rate(source: &str, events: u64) -> f64 {
     let children = || {
         let stat = procfs::process::Process::myself().unwrap().stat().unwrap();
         (stat.cutime + stat.cstime) as f64 / procfs::ticks_per_second() as f64
     };
     let target = node(binary(), &[]);
     let before = children() + cpu_seconds(&target);
-    let result = summary(&reconcile(&target, "eu-1", &format!("{source} --rate 0 --allow-gaps")).output().unwrap());
+    let result = summary(&reconcile(&target, "eu-1", &format!("{source} --rate 0")).output().unwrap());
     let applied = result["changed"].as_f64().unwrap() + result["unchanged"].as_f64().unwrap();
-    assert!(applied > 0.0 && Some(applied) == result["events"].as_f64(), "{result}");
+    assert!(applied == events as f64, "{events} were written: {result}");
     applied / (children() + cpu_seconds(&target) - before)
 }
 
 #[test]
 #[ignore = "acceptance"]
-fn export_and_replay_are_cheap() {
+fn export_is_cheap() {
     pin_to_core(cores()[1]);
     let baseline = PathBuf::from(std::env::var_os("BASELINE_BINARY").expect("BASELINE_BINARY is not set"));
-    let (mut figures, mut ratios, mut rates) = (Figures::default(), [const { Vec::new() }; 5], Vec::new());
+    let (mut figures, mut ratios) = (Figures::default(), [const { Vec::new() }; 3]);
     for _ in 0..choose(1, 5) {
         // Memory layout affects speed, so each round has new processes. Tansu could not keep up with this load.
         let broker = Broker::mock();
@@ -82,31 +82,46 @@ fn export_and_replay_are_cheap() {
         assert!(written == delivered && written as f64 > totals[3][0], "every announce is sent");
         assert_eq!([2, 3].map(|at| count(&nodes[at], &["eu-1"], "dropped_total")), [0, 0]);
         let [before, off, files, kafka] = totals.map(|[replies, cpu]| replies / cpu);
-        let replay = reconcile_rate(&events_dir(&nodes[2], "eu-1").display().to_string());
-        println!(
-            "per CPU second: {before:.0} before, {off:.0} off, {files:.0} files, {kafka:.0} Kafka, {replay:.0} replay"
-        );
-        [off / before, files / before, kafka / before, replay / off]
-            .into_iter()
-            .zip(&mut ratios)
-            .for_each(|(it, all)| all.push(it));
-        rates.push(off);
+        println!("replies per CPU second: {before:.0} before, {off:.0} off, {files:.0} files, {kafka:.0} Kafka");
+        [off, files, kafka].into_iter().zip(&mut ratios).for_each(|(rate, all)| all.push(rate / before));
     }
-    let (broker, served) = (Broker::start(), median(rates));
-    let producer = node(binary(), &[ENABLED, RECOVERY, &broker.setting()]);
-    measure(&producer, true);
-    ratios[4].extend((0..3).map(|_| reconcile_rate(&format!("--brokers {}", broker.address)) / served));
+    let [off, files, kafka] = ratios.map(median);
+    figures.timing("replies per CPU second with events off, of before", format!("{off:.3}"), "≥ 0.98", off >= 0.98);
+    figures.note("with files", format!("{files:.3}"));
+    figures.timing("with Kafka", format!("{kafka:.3}"), "≥ 0.65", kafka >= 0.65);
+    figures.assert_passed();
+}
 
-    figures.note("replies per CPU second with events off", format!("{served:.0}"));
-    let [off, files, kafka, from_files, from_kafka] = ratios.map(median);
-    figures.note("replies per CPU second with files, of before", format!("{files:.3}"));
-    for (name, ratio, bound) in [
-        ("replies per CPU second with events off, of before", off, 0.98),
-        ("replies per CPU second with Kafka, of before", kafka, 0.65),
-        ("events replayed from files per CPU second, of replies", from_files, 2.0),
-        ("events replayed from Kafka per CPU second, of replies", from_kafka, 2.0),
-    ] {
-        figures.timing(name, format!("{ratio:.3}"), format!("≥ {bound}"), ratio >= bound);
+#[test]
+#[ignore = "acceptance"]
+fn replay_is_twice_as_fast_as_serving() {
+    pin_to_core(cores()[1]);
+    let (broker, mut figures, mut ratios) = (Broker::start(), Figures::default(), [const { Vec::new() }; 2]);
+    let [server, files, kafka] =
+        [&[][..], &[ENABLED, RECOVERY], &[ENABLED, RECOVERY, &broker.setting()]].map(|it| node(binary(), it));
+    for _ in 0..4 {
+        measure(&server, false);
+        measure(&files, true);
+        measure(&kafka, true);
+    }
+    let sources = [events_dir(&files, "eu-1").display().to_string(), format!("--brokers {}", broker.address)];
+    let events = [files, kafka].map(|it| count(&it, &["eu-1"], "written_total"));
+    for _ in 0..choose(1, 5) {
+        for at in 0..2 {
+            let (before, replayed, after) =
+                (measure(&server, false), reconcile_rate(&sources[at], events[at]), measure(&server, false));
+            let served = (before[0] + after[0]) / (before[1] + after[1]);
+            println!("per CPU second: {served:.0} replies, {replayed:.0} events from {}", sources[at]);
+            ratios[at].push(replayed / served);
+        }
+    }
+    for (name, ratio) in ["files", "Kafka"].into_iter().zip(ratios.map(median)) {
+        figures.timing(
+            &format!("events from {name} per CPU second, of replies"),
+            format!("{ratio:.2}"),
+            "≥ 2",
+            ratio >= 2.0,
+        );
     }
     figures.assert_passed();
 }

@@ -85,7 +85,8 @@ fn canary_stays_in_a_region_that_keeps_its_peers() {
     let token = tidings_api::Token::read(&cluster.dir.path().join("us-1/admin-token")).unwrap();
     let client = tidings_api::ApiClient::new(&format!("{}:7070", cluster.network.ip("us-1")), Some(token));
     let request = tidings_api::ReconcileRequest { records: vec![record], dry_run: false };
-    assert_eq!(crate::private::block_on(client.reconcile(&request)).unwrap().records.confined, 1);
+    let report: Value = crate::private::block_on(client.post("/api/v1/reconcile", &request)).unwrap();
+    assert_eq!(report["records"]["confined"], 1);
 
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(leechers(&cluster, "eu-1", 1), 1);

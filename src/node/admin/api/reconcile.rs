@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::http::header::{CONTENT_TYPE, HeaderMap};
 use axum::response::Response;
-use tidings_api::{MAX_RECONCILE_BATCH, Problem, ReconcileReport, ReconcileRequest};
+use tidings_api::{MAX_RECONCILE_BATCH, MESSAGE_PACK, Problem, ReconcileReport, ReconcileRequest};
 
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody};
 use crate::admin::response::{ok, problem};
@@ -31,19 +32,14 @@ use crate::workers::run_blocking;
 pub(super) async fn reconcile(
     _: Authorized,
     State(state): State<Arc<AdminState>>,
+    headers: HeaderMap,
     LimitedBody(body): LimitedBody,
 ) -> Response {
     let invalid = |detail: String| problem(StatusCode::BAD_REQUEST, &detail);
-    let parsed = run_blocking(move || serde_json::from_slice::<ReconcileRequest>(&body)).await;
-    let ReconcileRequest { records, dry_run } = match parsed {
+    let is_packed = headers.get(CONTENT_TYPE).is_some_and(|kind| kind == MESSAGE_PACK);
+    let ReconcileRequest { records, dry_run } = match run_blocking(move || parse(&body, is_packed)).await {
         Ok(request) => request,
-        // serde's messages quote values, which may be addresses.
-        Err(error) => {
-            let (line, column) = (error.line(), error.column());
-            return invalid(format!(
-                "invalid request body at line {line}, column {column}: expected a ReconcileRequest"
-            ));
-        }
+        Err(place) => return invalid(format!("invalid request body {place}: expected a ReconcileRequest")),
     };
     if records.len() > MAX_RECONCILE_BATCH {
         return invalid(format!("at most {MAX_RECONCILE_BATCH} records are allowed in one request"));
@@ -57,4 +53,13 @@ pub(super) async fn reconcile(
     }
     let peer_ttl_seconds = context.http.access.emergency().peer_ttl(context.clock.uptime());
     ok(&ReconcileReport { records, region, peer_ttl_seconds, incarnation: context.incarnation })
+}
+
+/// The error only locates the problem, because serde's messages quote values, which may be addresses.
+fn parse(body: &[u8], is_packed: bool) -> Result<ReconcileRequest, String> {
+    if is_packed {
+        tidings_cluster::rpc::decode(body).map_err(|_| "in MessagePack".into())
+    } else {
+        serde_json::from_slice(body).map_err(|error| format!("at line {}, column {}", error.line(), error.column()))
+    }
 }
