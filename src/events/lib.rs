@@ -12,6 +12,7 @@ mod files;
 #[cfg_attr(not(feature = "kafka"), path = "kafka_disabled.rs")]
 mod kafka;
 mod kafka_options;
+#[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only the forwarder needs offsets"))]
 mod log;
 mod queue;
 mod source;

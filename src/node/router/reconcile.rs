@@ -29,6 +29,9 @@ struct Restored {
     age: u16,
 }
 
+/// The records for one holder; `None` is this node.
+type Group = (Option<NodeId>, Vec<Restored>);
+
 impl Restored {
     fn encode<F: AddressFamily>(&self, batch: &mut RecordBatch) {
         let now = Second::default();
@@ -93,12 +96,8 @@ impl Router {
         Ok(ReconcileCounts { changed, unchanged: kept.saturating_sub(changed), expired, rejected, ..counts })
     }
 
-    /// Groups records by their next holder; `None` is this node.
-    fn group_by_holder(
-        &self,
-        records: Vec<Restored>,
-        tried: &[NodeId],
-    ) -> Result<Vec<(Option<NodeId>, Vec<Restored>)>, Unavailable> {
+    /// Groups records by their next holder.
+    fn group_by_holder(&self, records: Vec<Restored>, tried: &[NodeId]) -> Result<Vec<Group>, Unavailable> {
         let Some(routes) = self.routes() else { return Ok(vec![(None, records)]) };
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for record in records {

@@ -105,7 +105,7 @@ fn replay_is_twice_as_fast_as_serving() {
         measure(&kafka, true);
     }
     let sources = [events_dir(&files, "eu-1").display().to_string(), format!("--brokers {}", broker.address)];
-    let events = [files, kafka].map(|it| count(&it, &["eu-1"], "written_total"));
+    let events = [&files, &kafka].map(|it| count(it, &["eu-1"], "written_total"));
     for _ in 0..choose(1, 5) {
         for at in 0..2 {
             let (before, replayed, after) =

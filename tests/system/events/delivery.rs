@@ -107,7 +107,7 @@ fn full_spool_drops_the_oldest_events_and_counts_them() {
     wait_for_export(&cluster, &["eu-1"], 0);
     assert!(cluster.log("eu-1").contains("Topic authorization failed"), "{}", cluster.log("eu-1"));
     let received: BTreeSet<_> = broker.events(&cluster.network).iter().map(|event| text(event, "info_hash")).collect();
-    assert_eq!(received.len() as u64 + dropped, total.into());
+    assert_eq!(received.len() as u64 + dropped, u64::from(total));
     assert!(received == (dropped as u32..total).map(|torrent| hex::encode(hash(torrent))).collect());
 }
 
