@@ -10,11 +10,12 @@ use serde_json::Value;
 use tidings_testkit::binary::command;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::comparison::finish_load;
+use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, choose, is_full_scale};
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Announce, COMPLETED, Client, STARTED, STOPPED, leecher};
-use tidings_testkit::wait::{wait_for_ok, wait_until};
+use tidings_testkit::wait::{assert_converges, wait_for_ok, wait_until};
 
 use super::broker::{Broker, MEMORY};
 use super::*;
@@ -159,6 +160,42 @@ fn isolated_region_is_backfilled() {
         }
         kill_process(Pid::from_child(&follower), Signal::TERM).unwrap();
         summary(&follower.wait_with_output().unwrap());
+        figures.assert_passed();
+    });
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn distant_broker_and_owner_lose_no_event() {
+    let (wan, peers) = (Wan::round_trip_millis(200).loss_percent(1.0), 20_000);
+    Network::wan(&[("eu", "us", wan)]).within("eu", |network| {
+        let (broker, mut figures) = (Broker::tansu(network.ip("eu-3").into(), MEMORY), Figures::default());
+        let mut cluster = start(network, &["us-1"], &[ENABLED, RECOVERY, &broker.setting()]);
+        let mut load = cluster.network.command("us", &binary());
+        // All peers share one address, so a large swarm would exceed `limits.max_swarm_peers_per_host`.
+        load.args(["load", "--distribution", "uniform"]);
+        load.args(["--json", "--fill", "--duration", "0s", "--peers", &peers.to_string(), "--target"]);
+        load.arg(format!("udp://{}", cluster.announce("us-1")));
+        let started = Instant::now();
+        finish_load(load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+        wait_for_export(&cluster, &["us-1"], peers);
+        figures.note("time to export", format!("{:.1?}", started.elapsed()));
+        cluster.signal("us-1", Signal::KILL);
+
+        // The only holder is in the other region, so each record crosses the link twice.
+        launch(&mut cluster, "eu-1", &[]);
+        let seed = format!("cluster.seeds=['{}']", cluster.gossip("eu-1"));
+        launch(&mut cluster, "us-2", &["cluster.weight=0", &seed]);
+        let report = || serde_json::from_str::<Value>(&cluster.get("us-2", "/readyz")?).ok();
+        wait_until("the gateway is ready", || report().is_some_and(|it| it["ready"] == true));
+        let started = Instant::now();
+        let result = summary(&reconcile(&cluster, "us-2", &format!("--brokers {}", broker.address)).output().unwrap());
+        figures.note("time to replay", format!("{:.1?}", started.elapsed()));
+        assert_eq!((&result["events"], &result["without_peer"]), (&peers.into(), &0.into()), "{result}");
+        figures.check("peers restored", &result["changed"], peers, result["changed"] == peers);
+        // The readiness probe has left a tombstone, so only live peers are compared.
+        assert_converges("the holder's peers", peers, || cluster.metrics("eu-1").store_totals()[1..3].iter().sum());
+        figures.note("the holder's tombstones", cluster.metrics("eu-1").store_totals()[3]);
         figures.assert_passed();
     });
 }
