@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use tidings_common::clock::Now;
-use tidings_node::partition::Partitions;
-use tidings_node::partition::anti_entropy::chunk::ChunkWriter;
-use tidings_node::partition::anti_entropy::copy::SCAN_STEP;
-use tidings_node::partition::anti_entropy::scan::{ScanCursor, ScanScope};
-use tidings_node::partition::merge::merge_chunk;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, Hlc, HlcTime, KeyedHash, PartitionCount, Quota, Second, Store, V4};
+use tidings_tracker::partition::Partitions;
+use tidings_tracker::partition::anti_entropy::chunk::ChunkWriter;
+use tidings_tracker::partition::anti_entropy::copy::SCAN_STEP;
+use tidings_tracker::partition::anti_entropy::scan::{ScanCursor, ScanScope};
+use tidings_tracker::partition::merge::merge_chunk;
 
 const SWARMS: u32 = 1_000_000;
 const PEERS: u32 = 2_000_000;

@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_api::MemberState;
-use tidings_node::partition::SharedStatus;
 use tidings_testkit::sim::World;
 use tidings_testkit::sim::chaos::Chaos;
 use tidings_testkit::sim::plan::{Event, NodeSpec, Plan, Profile};
 use tidings_testkit::sim::run::hosts;
 use tidings_testkit::sim::wan::Path;
+use tidings_tracker::partition::SharedStatus;
 
 const REGIONS: usize = 3;
 const REPLICAS: u8 = 2;

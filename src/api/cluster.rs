@@ -1,8 +1,8 @@
 //! Cluster membership, partition placement and events.
 
 use serde::{Deserialize, Serialize};
-use tidings_common::config::Replicate;
-use tidings_common::telemetry::events::Event;
+use tidings_config::Replicate;
+use tidings_telemetry::events::Event;
 use utoipa::ToSchema;
 use utoipa::openapi::{ObjectBuilder, OneOfBuilder, Ref, Schema, Type};
 

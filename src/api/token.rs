@@ -5,8 +5,8 @@ use std::{fs, io};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use tidings_common::config::Settings;
 use tidings_common::files;
+use tidings_config::Settings;
 
 const MIN_TOKEN_BYTES: usize = 16;
 

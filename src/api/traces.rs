@@ -1,7 +1,7 @@
 //! Recent traces, collected from all nodes.
 
 use serde::{Deserialize, Serialize};
-use tidings_common::telemetry::trace::{SpanRecord, TraceSummary};
+use tidings_telemetry::trace::{SpanRecord, TraceSummary};
 use utoipa::ToSchema;
 
 /// Response of `GET /api/v1/traces`.

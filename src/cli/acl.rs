@@ -8,13 +8,13 @@ use anyhow::anyhow;
 use clap::Subcommand;
 use indicatif::ProgressIterator;
 use tidings_api::{AclAction, AclName, AclRequest, AclResponse, MAX_ACL_PAGE, NodeReport};
-use tidings_node::access::{first_field, read_list, read_networks, without_comment};
-use tidings_node::metadata::MAX_CHANGE_ROWS;
-use tidings_node::tables::acl::normalize_entry;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{Reader, columns, counted, print, print_json};
+use tidings_tracker::access::{first_field, read_list, read_networks, without_comment};
+use tidings_tracker::metadata::MAX_CHANGE_ROWS;
+use tidings_tracker::tables::acl::normalize_entry;
 
 use super::admin::AdminArgs;
-use super::failure::Failure;
-use super::output::{Reader, columns, counted, print, print_json};
 
 /// Longer than the default, because a replacement can rebuild a list of millions of entries.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);

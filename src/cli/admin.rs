@@ -1,15 +1,15 @@
-//! Selects the node for an admin command, and maps client errors to exit codes.
+//! Selects the node for an admin command.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::anyhow;
-use tidings_api::{ApiClient, ClientError, StatusCode, Token};
-use tidings_common::config::{self, Settings};
-use tidings_node::net::families;
-
-use super::failure::Failure;
-use super::runtime::block_on;
+use tidings_api::{ApiClient, ClientError, Token};
+use tidings_config::{self as config, Settings};
+use tidings_tools::failure::Failure;
+use tidings_tools::runtime::block_on;
+use tidings_tools::target::AdminTarget;
+use tidings_tracker::net::families;
 
 // Not a doc comment, which clap would use as the description of every command that flattens this.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -23,16 +23,6 @@ pub(super) struct AdminArgs {
     /// File with the API token, required for changes and remote access (a copy of admin.token_file)
     #[arg(long, value_name = "FILE", global = true)]
     pub token_file: Option<PathBuf>,
-}
-
-/// A client for the selected node, with advice for error messages.
-pub(super) struct AdminTarget {
-    pub client: ApiClient,
-    pub address: String,
-    /// Advice for an unreachable node.
-    pub hint: String,
-    /// Advice for a rejected token.
-    token_hint: String,
 }
 
 impl AdminArgs {
@@ -57,7 +47,7 @@ impl AdminArgs {
                 token_hint,
             });
         }
-        let settings = crate::settings::load(self.config.as_deref(), &[])?;
+        let settings = tidings_config::load_node(self.config.as_deref(), &[])?;
         let (address, hint) = self.address(&settings)?;
         // A token from the settings is only sent to that node. An unreadable one is not fatal: most reads need none.
         let (token, token_hint) = match (explicit, settings.admin_token_file().map(|file| Token::read(&file))) {
@@ -74,7 +64,7 @@ impl AdminArgs {
                 "admin.listen is off on this node: select another with --admin HOST:PORT"
             )));
         };
-        let hint = match crate::settings::file(self.config.as_deref()) {
+        let hint = match tidings_config::file(self.config.as_deref()) {
             Some(file) => format!("check that the node with the settings in {} is running", file.display()),
             None => "start a node, or select a running one with --admin HOST:PORT or --config FILE".into(),
         };
@@ -90,35 +80,6 @@ impl AdminArgs {
     ) -> Result<T, Failure> {
         let node = self.node()?;
         block_on(request(&node.client))?.map_err(|error| node.failure(error))
-    }
-}
-
-impl AdminTarget {
-    /// Converts a client error into a failure with advice and the matching exit code.
-    pub(super) fn failure(&self, error: ClientError) -> Failure {
-        let Self { address, hint, token_hint, .. } = self;
-        let failure = if is_usage_error(&error) { Failure::Settings } else { Failure::Run };
-        failure(match error {
-            ClientError::Rejected { status: status @ StatusCode::UNAUTHORIZED, .. } => {
-                anyhow!("the node at {address} requires the token from its admin.token_file ({status}): {token_hint}")
-            }
-            ClientError::Rejected { status, detail } => {
-                anyhow!("the node at {address} rejected the request ({status}): {detail}")
-            }
-            ClientError::Timeout(_) | ClientError::Transport(_) => {
-                anyhow!("cannot reach the node at {address} ({error}): {hint}")
-            }
-            error => anyhow!(error),
-        })
-    }
-}
-
-/// Whether the request cannot succeed until the user changes something, which makes a retry pointless.
-pub(super) fn is_usage_error(error: &ClientError) -> bool {
-    match error {
-        ClientError::InvalidAddress | ClientError::NoCaCertificates => true,
-        ClientError::Rejected { status, .. } => !status.is_server_error(),
-        _ => false,
     }
 }
 

@@ -4,13 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use tidings_common::config;
+use tidings_config as config;
 use tidings_node::server::{AdvertisedAddrs, ClusterError};
+use tidings_tools::failure::Failure;
+use tidings_tools::output::print;
+use tidings_tools::runtime::block_on;
 use tokio::time::timeout;
-
-use super::failure::Failure;
-use super::output::print;
-use super::runtime::block_on;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 

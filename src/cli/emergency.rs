@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use tidings_api::{EmergencyReport, EmergencyRequest};
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{print, print_json};
 
 use super::admin::AdminArgs;
-use super::failure::Failure;
-use super::output::{print, print_json};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

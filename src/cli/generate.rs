@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Subcommand;
 use clap_complete::Shell;
-
-use crate::failure::Failure;
-use crate::output::print;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::print;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

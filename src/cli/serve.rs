@@ -7,19 +7,19 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use tidings_common::clock::SystemClock;
-use tidings_common::config::{self, Settings};
-use tidings_common::systemd::{feed_watchdog, notify_ready, notify_reloading, notify_stopping};
-use tidings_common::telemetry::logs::Logs;
-use tidings_common::telemetry::trace::{TraceExport, TraceOptions};
+use tidings_common::systemd::{notify_ready, notify_reloading, notify_stopping};
+use tidings_config::{self as config, Settings};
+use tidings_node::enrollment;
+use tidings_node::server::descriptors::{fit_connections, raise_limit};
 use tidings_node::server::{Addrs, ClusterError, Node, StartError};
+use tidings_telemetry::logs::Logs;
+use tidings_telemetry::trace::{TraceExport, TraceOptions};
+use tidings_telemetry::watchdog::feed_watchdog;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::print;
 use tokio::runtime::Builder;
 use tokio::signal::unix::SignalKind;
 use tokio::signal::{self};
-
-use super::descriptors::{fit_connections, raise_limit};
-use super::enrollment;
-use super::failure::Failure;
-use super::output::print;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -51,7 +51,7 @@ pub(crate) struct Args {
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let logs = Logs::from_env().map_err(|error| Failure::Settings(error.into()))?;
-        let settings = crate::settings::load(self.config.as_deref(), &self.set)?;
+        let settings = tidings_config::load_node(self.config.as_deref(), &self.set)?;
         let variable = |name: &str| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned());
         let options = TraceOptions::new(&settings, variable);
         let traces = options.and_then(|options| options.map(TraceExport::start).transpose());

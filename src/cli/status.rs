@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::anyhow;
 use humantime::format_duration;
 use tidings_api::{ApiClient, BusyClient, ClockStatus, ClusterStatus, MemberState, MemberStatus};
-use tidings_common::config::Replicate;
+use tidings_config::Replicate;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{columns, counted, print, print_json};
 
 use super::admin::AdminArgs;
-use super::failure::Failure;
-use super::output::{columns, counted, print, print_json};
 
 const BAR_WIDTH: usize = 24;
 /// Minimum requests per second at which the busiest client is shown.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reqwest::{Client, Url};
 use serde_json::json;
-use tidings_common::slo::RUNBOOK;
+use tidings_telemetry::slo::RUNBOOK;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 

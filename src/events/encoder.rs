@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use siphasher::sip::SipHasher13;
 use siphasher::sip128::{self, Hasher128};
 use tidings_api::Hex;
-use tidings_common::config::{EventForm, Settings};
+use tidings_config::{EventForm, Settings};
 use tidings_protocol::{Announce, Event as Reported};
 
 use crate::event::{Event, EventType, Role, VERSION};

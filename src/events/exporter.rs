@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use tidings_common::clock::Clock;
-use tidings_common::config::Settings;
+use tidings_config::Settings;
 use tidings_protocol::health_check;
 
 use crate::encoder::Encoder;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_common::clock::Clock;
-use tidings_common::config::EventForm;
+use tidings_config::EventForm;
 
 use crate::log::Log;
 use crate::{KafkaError, KafkaOptions, Metrics, ReadOptions, Source};

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use tidings_common::config::Events;
+use tidings_config::Events;
 
 /// A Kafka topic, and how to reach it.
 #[derive(Clone, Debug)]

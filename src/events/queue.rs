@@ -4,10 +4,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use tidings_common::telemetry::trace::TraceContext;
 use tidings_protocol::private::UserCounters;
 use tidings_protocol::{Announce, Counts};
 use tidings_swarm::Stamp;
+use tidings_telemetry::trace::TraceContext;
 
 /// Maximum number of announces that wait for the disk, at about 150 bytes each.
 const MAX_QUEUED: usize = 262_144;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use tidings_common::clock::SystemClock;
-use tidings_common::config::{EventForm, Settings};
+use tidings_config::{EventForm, Settings};
 use tidings_protocol::{Announce, Counts, InfoHash, PeerAddr, health_check};
 use tidings_swarm::{HlcTime, Stamp};
 

@@ -11,7 +11,7 @@
 //!
 //! use tidings_protocol::client::{AnnounceParams, HttpClient, announce_target, read_announce};
 //! use tidings_common::clock::SystemClock;
-//! use tidings_common::config::Settings;
+//! use tidings_config::Settings;
 //! use tidings_node::server::Node;
 //! use tidings_protocol::{Event, InfoHash};
 //! use tidings_protocol::udp::Peers;
@@ -61,15 +61,7 @@
 
 #![warn(unreachable_pub)]
 
-pub mod access;
 pub mod admin;
-pub mod frontend;
-pub mod metadata;
-pub mod net;
-pub mod partition;
-pub mod private;
-pub mod router;
+pub mod enrollment;
 pub mod server;
 mod stats;
-pub mod tables;
-pub mod workers;

@@ -9,9 +9,9 @@ use futures_util::future::BoxFuture;
 use maud::{DOCTYPE, html};
 use serde::Serialize;
 use tidings_api::{MemberState, NodeSummary, NodesReport};
+use tidings_tracker::frontend::http::StatisticsPages;
 
 use crate::admin::{Context, TtlCache, gather_nodes};
-use crate::frontend::http::StatisticsPages;
 
 /// The pages are public, so the request rate must not determine the fan-out rate.
 const CACHE_TTL: Duration = Duration::from_secs(10);

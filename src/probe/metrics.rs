@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_common::telemetry::exposition::{Exposition, Format};
-use tidings_common::telemetry::probe_metrics as metric;
+use tidings_telemetry::exposition::{Exposition, Format};
+use tidings_telemetry::probe_metrics as metric;
 
 use crate::module::Module;
 use crate::round::Round;

@@ -14,20 +14,20 @@ use tidings_cluster::rpc::{
     write_welcome,
 };
 use tidings_events::Event;
-use tidings_node::access::{BlocklistEntry, parse_blocklist_line};
 use tidings_node::admin::ReportRequest;
-use tidings_node::frontend::http::read_client;
-use tidings_node::metadata::{Change, MetadataRequest, Schema};
-use tidings_node::partition::anti_entropy::scan::ScanCursor;
-use tidings_node::partition::anti_entropy::sketch::Sketch;
-use tidings_node::partition::record_codec;
-use tidings_node::private::{ClientCertificate, TrackerIds, fuzz_token};
-use tidings_node::tables::CertificateSchema;
-use tidings_node::tables::acl::{BlockedClients, BlockedNetworks, DeniedTorrents, normalize_entry};
-use tidings_node::tables::directory::{Torrents, Users};
 use tidings_protocol::fuzz::{bencode, http_query, udp_request, udp_response};
 use tidings_protocol::private::{self, Transfer};
 use tidings_protocol::spp;
+use tidings_tracker::access::{BlocklistEntry, parse_blocklist_line};
+use tidings_tracker::frontend::http::read_client;
+use tidings_tracker::metadata::{Change, MetadataRequest, Schema};
+use tidings_tracker::partition::anti_entropy::scan::ScanCursor;
+use tidings_tracker::partition::anti_entropy::sketch::Sketch;
+use tidings_tracker::partition::record_codec;
+use tidings_tracker::private::{ClientCertificate, TrackerIds, fuzz_token};
+use tidings_tracker::tables::CertificateSchema;
+use tidings_tracker::tables::acl::{BlockedClients, BlockedNetworks, DeniedTorrents, normalize_entry};
+use tidings_tracker::tables::directory::{Torrents, Users};
 
 const MAX_FRAME_BYTES: usize = 1 << 20;
 

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use tidings_common::telemetry::metrics::{self, Kind};
-use tidings_common::telemetry::{edge_metrics, probe_metrics};
+use tidings_telemetry::metrics::{self, Kind};
+use tidings_telemetry::{edge_metrics, probe_metrics};
 
 /// The samples of one scrape.
 pub struct Metrics(HashMap<String, f64>);

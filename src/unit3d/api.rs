@@ -8,10 +8,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tidings_accounting::AccountId;
 use tidings_common::database::run_blocking;
-use tidings_node::metadata::{Audit, Index, MetadataError, Mutation};
-use tidings_node::private::SiteRequest;
-use tidings_node::tables::directory::TorrentKey;
 use tidings_protocol::InfoHash;
+use tidings_tracker::metadata::{Audit, Index, MetadataError, Mutation};
+use tidings_tracker::private::SiteRequest;
+use tidings_tracker::tables::directory::TorrentKey;
 use tokio::runtime::Handle;
 
 use crate::model::{SiteGroup, SiteTorrent, SiteUser, precedence};

@@ -10,7 +10,7 @@ use futures_util::TryStreamExt;
 use sqlx::mysql::{MySqlConnection, MySqlDatabaseError, MySqlRow};
 use sqlx::{AssertSqlSafe, ConnectOptions, Row as _};
 use tidings_accounting::StorageError;
-use tidings_node::metadata::MetadataError;
+use tidings_tracker::metadata::MetadataError;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 

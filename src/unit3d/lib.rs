@@ -23,10 +23,10 @@ use std::{fs, io};
 use parking_lot::Mutex;
 use sqlx::ConnectOptions;
 use sqlx::mysql::MySqlConnectOptions;
-use tidings_common::config::Unit3d;
-use tidings_node::private::{Private, Site, SiteMetrics};
-use tidings_node::tables::directory::{PasskeyDigest, passkey_digest};
-use tidings_node::workers::Workers;
+use tidings_config::Unit3d;
+use tidings_tracker::private::{Private, Site, SiteMetrics};
+use tidings_tracker::tables::directory::{PasskeyDigest, passkey_digest};
+use tidings_tracker::workers::Workers;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
 

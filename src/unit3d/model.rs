@@ -3,8 +3,8 @@
 use serde::Deserialize;
 use tidings_accounting::Factors;
 use tidings_api::UserAccess;
-use tidings_common::config::Unit3d;
-use tidings_node::tables::directory::{Group, Passkey, Torrent, TorrentStatus, User, passkey_digest};
+use tidings_config::Unit3d;
+use tidings_tracker::tables::directory::{Group, Passkey, Torrent, TorrentStatus, User, passkey_digest};
 
 const PASSKEY_LEN: usize = 32;
 const DISABLED_GROUPS: [&str; 3] = ["banned", "disabled", "validating"];

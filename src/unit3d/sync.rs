@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde_bytes::ByteBuf;
 use tidings_accounting::AccountId;
 use tidings_common::database::run_blocking;
-use tidings_node::metadata::{Index, Mutation, Schema, Table, TableSnapshot};
-use tidings_node::tables::directory::{Directory, Torrent, TorrentKey};
+use tidings_tracker::metadata::{Index, Mutation, Schema, Table, TableSnapshot};
+use tidings_tracker::tables::directory::{Directory, Torrent, TorrentKey};
 use tokio::time::sleep;
 
 use crate::Adapter;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tidings_accounting::{Account, AccountId, Stamp};
 use tidings_common::database::run_blocking;
-use tidings_node::metadata::{Index, Mutation};
+use tidings_tracker::metadata::{Index, Mutation};
 use tokio::time::{Instant, sleep};
 
 use crate::Adapter;

@@ -4,9 +4,9 @@ use std::fs;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use tidings::slo::dashboards;
 use tidings_testkit::binary::command;
 use tidings_testkit::tracker::TrackerProcess;
+use tidings_tools::slo::dashboards;
 
 /// Runs a command that must succeed, and returns its combined output.
 fn run(settings: &str, arguments: &[&str]) -> String {
@@ -32,7 +32,7 @@ fn network_lists_accept_bare_addresses() {
     let keys =
         ["telemetry.trusted_probes", "admin.trusted_readers", "announce.trusted_proxies", "rate_limit.exempt_networks"];
     for key in keys {
-        let settings = tidings_common::config::load(None, [], &[format!("{key}=['192.0.2.1', '::1', '10.0.0.0/8']")]);
+        let settings = tidings_config::load(None, [], &[format!("{key}=['192.0.2.1', '::1', '10.0.0.0/8']")]);
         assert_eq!(settings.unwrap().get(key).unwrap().to_string(), r#"["192.0.2.1/32", "::1/128", "10.0.0.0/8"]"#);
     }
 }

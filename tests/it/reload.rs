@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use tidings_cluster::gossip::keyring::KeyRing;
 use tidings_cluster::gossip::seal::Seal;
 use tidings_common::clock::SystemClock;
-use tidings_common::config::{AccessMode, Settings};
+use tidings_config::{AccessMode, Settings};
 use tidings_node::server::Node;
 use tidings_protocol::client::{
     AnnounceParams, AnyCertificate, HttpClient, ReplyError, RetryPolicy, UdpClient, announce_target, read_announce,

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_common::clock::SystemClock;
-use tidings_common::config::Settings;
-use tidings_node::frontend::udp::UdpOutcome;
+use tidings_config::Settings;
 use tidings_node::server::Node;
 use tidings_protocol::udp::{
     Announce, ConnectionId, Options, Response, TransactionId, encode_announce, encode_connect, encode_scrape,
     parse_response,
 };
 use tidings_protocol::{Event, Family, InfoHash};
+use tidings_tracker::frontend::udp::UdpOutcome;
 
 const TRANSACTION: TransactionId = TransactionId(7);
 

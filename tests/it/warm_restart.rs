@@ -11,17 +11,16 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use tidings_common::clock::{Clock, Now, SystemClock};
-use tidings_common::config::Settings;
-use tidings_node::metadata::Audit;
-use tidings_node::partition::OwnerIndex;
-use tidings_node::router::Unavailable;
+use tidings_config::Settings;
 use tidings_node::server::Node;
-use tidings_protocol::bencode;
-use tidings_protocol::{Announce, Event, Family, InfoHash, PeerAddr};
+use tidings_protocol::{Announce, Event, Family, InfoHash, PeerAddr, bencode};
 use tidings_testkit::binary::command;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{self, Client, leecher};
 use tidings_testkit::wait::{eventually, wait_until};
+use tidings_tracker::metadata::Audit;
+use tidings_tracker::partition::OwnerIndex;
+use tidings_tracker::router::Unavailable;
 
 const SWARMS: u8 = 50;
 

@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 use tidings_cluster::rpc::PullRequest;
 use tidings_common::clock::Now;
 use tidings_common::faults;
-use tidings_node::partition::Partitions;
-use tidings_node::partition::anti_entropy::copy::{LocalCopy, OwnerUnavailable};
-use tidings_node::partition::anti_entropy::pull::{PullError, PullKind, PullReport, RemoteCopy, Response, pull};
-use tidings_node::partition::anti_entropy::source;
-use tidings_node::partition::merge::merge_deltas;
-use tidings_node::partition::record_codec::{CheckedBatch, RecordBatch};
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, Hlc, KeyedHash, Partition, PartitionCount, Quota, Record, Role, Second, V4};
+use tidings_tracker::partition::Partitions;
+use tidings_tracker::partition::anti_entropy::copy::{LocalCopy, OwnerUnavailable};
+use tidings_tracker::partition::anti_entropy::pull::{PullError, PullKind, PullReport, RemoteCopy, Response, pull};
+use tidings_tracker::partition::anti_entropy::source;
+use tidings_tracker::partition::merge::merge_deltas;
+use tidings_tracker::partition::record_codec::{CheckedBatch, RecordBatch};
 
 const TTL: u16 = 2_700;
 

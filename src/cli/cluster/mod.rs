@@ -11,14 +11,14 @@ use anyhow::{Context, anyhow};
 use clap::Subcommand;
 use rcgen::KeyPair;
 use tidings_cluster::key_dir::READ_TOKEN;
-use tidings_common::config::Settings;
+use tidings_config::Settings;
+use tidings_node::enrollment::{self, CLUSTER_WIDE_SETTINGS, ClientError, JoinToken};
+use tidings_pki as pki;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::print;
+use tidings_tools::runtime::block_on;
 
 use self::node::{NodeArgs, assignment};
-use crate::enrollment::{self, CLUSTER_WIDE_SETTINGS, ClientError, JoinToken};
-use crate::failure::Failure;
-use crate::output::print;
-use crate::runtime::block_on;
-use crate::{pki, settings};
 
 /// Subdirectories of the data directory.
 const AUTHORITY_DIR: &str = "authority";
@@ -95,8 +95,8 @@ enum Command {
 
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let file = settings::file(self.config.as_deref()).unwrap_or_else(|| settings::DEFAULT_FILE.into());
-        let load = || settings::load(self.config.as_deref(), &[]);
+        let file = tidings_config::file(self.config.as_deref()).unwrap_or_else(|| tidings_config::DEFAULT_FILE.into());
+        let load = || tidings_config::load_node(self.config.as_deref(), &[]);
         let text = match self.command {
             Command::Init(node) => init(&node, &file)?,
             Command::Join { node, token, token_file } => {

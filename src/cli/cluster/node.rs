@@ -8,13 +8,12 @@ use std::{io, process};
 
 use anyhow::{Context, anyhow};
 use rustix::process::geteuid;
-use tidings_common::config::{self, Settings};
 use tidings_common::files::{self, Staged, TEMPORARY};
+use tidings_config::{self as config, Settings};
 use tidings_node::server::default_route_ip;
+use tidings_pki::{self as pki, PkiError};
+use tidings_tools::failure::Failure;
 use toml_edit::DocumentMut;
-
-use crate::failure::Failure;
-use crate::pki::{self, PkiError};
 
 const DEFAULT_DATA_DIR: &str = "/var/lib/tidings";
 

@@ -7,12 +7,11 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::Subcommand;
 use serde_json::json;
-use tidings_common::config::Settings;
-
-use crate::enrollment::JoinToken;
-use crate::failure::Failure;
-use crate::output::{columns, print, print_json};
-use crate::pki::{self, DAY, PkiError, TokenRecord};
+use tidings_config::Settings;
+use tidings_node::enrollment::JoinToken;
+use tidings_pki::{self as pki, DAY, PkiError, TokenRecord};
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{columns, print, print_json};
 
 pub(super) const DEFAULT_TTL: Duration = DAY;
 const MAX_TTL: Duration = Duration::from_hours(365 * 24);

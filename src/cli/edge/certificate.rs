@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use clap::Subcommand;
 use tidings_common::clock::SystemClock;
-use tidings_edge::certificate::{CertificateAgent, CertificateError, revoke_file};
+use tidings_edge::certificate::{CertificateAgent, revoke_file};
 use tidings_edge::dns::DnsSettings;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::print;
 
-use super::{failed, invalid, run_agent};
-use crate::failure::Failure;
-use crate::output::print;
+use super::{invalid, run_agent};
 
 /// Obtain, renew and revoke the HTTPS certificate shared by all nodes
 ///
@@ -97,13 +97,4 @@ async fn rotate(mut agent: CertificateAgent, names: &[String], revoke: bool) -> 
         print("Revoked the previous certificate.\n")?;
     }
     Ok(())
-}
-
-impl From<CertificateError> for Failure {
-    fn from(error: CertificateError) -> Self {
-        match error {
-            CertificateError::NoCertificate | CertificateError::ReadPem { .. } => invalid(error),
-            _ => failed(error),
-        }
-    }
 }

@@ -7,11 +7,11 @@ use anyhow::anyhow;
 use clap::Subcommand;
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_edge::dns::{DnsSettings, EXAMPLE, ReconcileError, Reconciler, ServerResult};
+use tidings_tools::failure::Failure;
+use tidings_tools::output::print;
+use tidings_tools::runtime::block_on;
 
 use super::{failed, invalid, run_agent};
-use crate::failure::Failure;
-use crate::output::print;
-use crate::runtime::block_on;
 
 /// Manage the tracker's DNS records across independent name servers
 #[derive(Debug, clap::Args)]

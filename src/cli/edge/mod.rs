@@ -12,15 +12,14 @@ use anyhow::anyhow;
 use clap::Subcommand;
 use indicatif::ProgressBar;
 use tidings_common::clock::SystemClock;
-use tidings_common::telemetry::logs::Logs;
 use tidings_edge::plans::Routes;
 use tidings_edge::site::SiteStatus;
 use tidings_edge::{EXAMPLE, EdgeSettings, Webhook, site};
+use tidings_telemetry::logs::Logs;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{print, print_json};
+use tidings_tools::runtime::{block_on, shutdown_token};
 use tokio_util::sync::CancellationToken;
-
-use crate::failure::Failure;
-use crate::output::{print, print_json};
-use crate::runtime::{block_on, shutdown_token};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

@@ -9,14 +9,13 @@ use clap::Subcommand;
 use tidings_api::check_note;
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_edge::plans::{
-    Approvals, AuditRecord, Draft, Execution, NAMESPACE, Operation, PlanError, PlanOutcome, Routes, Submission,
-    verify_audit_log,
+    Approvals, AuditRecord, Draft, Execution, NAMESPACE, Operation, PlanOutcome, Routes, Submission, verify_audit_log,
 };
+use tidings_tools::failure::Failure;
+use tidings_tools::output::print;
+use tidings_tools::runtime::block_on;
 
-use super::{ConfigArg, failed, invalid};
-use crate::failure::Failure;
-use crate::output::print;
-use crate::runtime::block_on;
+use super::{ConfigArg, invalid};
 
 /// Draft a change plan for approval
 ///
@@ -199,13 +198,4 @@ fn format_record(record: &AuditRecord) -> String {
     let (changes, author, reason) =
         record.plan().map(|plan| (plan.summary(), plan.author, plan.reason)).unwrap_or_default();
     format!("{time}  {author}: {reason}  ({changes})  approved by [{approvers}]  {outcome}\n")
-}
-
-impl From<PlanError> for Failure {
-    fn from(error: PlanError) -> Self {
-        match error {
-            PlanError::NotConfigured | PlanError::Rejected(_) | PlanError::Token(_) => invalid(error),
-            _ => failed(error),
-        }
-    }
 }

@@ -13,9 +13,8 @@ use anyhow::anyhow;
 use clap::Subcommand;
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_events::{KafkaError, KafkaOptions, Location, ReadOptions, Source, SourceError};
-
-use crate::failure::Failure;
-use crate::output::print_json;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::print_json;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -65,7 +64,7 @@ impl SourceArgs {
             let paths = self.paths.iter().map(std::path::absolute).collect::<Result<_, _>>();
             return paths.map(Location::Files).map_err(|error| Failure::Settings(anyhow!("invalid path: {error}")));
         }
-        let mut settings = crate::settings::load(config, &[])?;
+        let mut settings = tidings_config::load_node(config, &[])?;
         let events = &mut settings.events;
         self.brokers.iter().for_each(|brokers| events.kafka_brokers = vec![brokers.clone()]);
         self.topic.iter().for_each(|topic| events.kafka_topic.clone_from(topic));

@@ -9,15 +9,16 @@ use serde::Serialize;
 use tidings_api::{MAX_RECONCILE_BATCH, ReconcileCounts, ReconcileReport, ReconcileRequest};
 use tidings_common::database::run_blocking;
 use tidings_events::{Gap, Item, Location, ReadOptions, Source, VERSION, decode_record};
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{aligned_columns, print, print_json};
+use tidings_tools::runtime::{block_on, shutdown_token};
+use tidings_tools::target::{AdminTarget, is_usage_error};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::checkpoint::{Checkpoint, Job, fingerprint};
 use super::{SourceArgs, millis_ago, open, warn};
-use crate::admin::{AdminArgs, AdminTarget, is_usage_error};
-use crate::failure::Failure;
-use crate::output::{aligned_columns, print, print_json};
-use crate::runtime::{block_on, shutdown_token};
+use crate::admin::AdminArgs;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_secs(1);

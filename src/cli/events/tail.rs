@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tidings_events::{Event, EventType, Item, ReadOptions, Role};
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{Reader, print};
 
 use super::{SourceArgs, millis_ago, open, warn};
-use crate::failure::Failure;
-use crate::output::{Reader, print};
 
 const EVENTS_PER_READ: usize = 1000;
 /// The last millisecond of the year 9999, beyond which RFC 3339 has no notation.

@@ -7,10 +7,9 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::Subcommand;
 use tidings_cluster::key_dir::{CRL, SECRET};
-
-use crate::failure::Failure;
-use crate::output::{counted, print};
-use crate::pki::{self, Created, DAY, PkiError, Rotation, SharedKey, Step};
+use tidings_pki::{self as pki, Created, DAY, Rotation, SharedKey, Step};
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{counted, print};
 
 /// Maximum interval between expiry checks with `renew --watch`.
 const MAX_WATCH_INTERVAL: Duration = Duration::from_secs(3600);
@@ -136,15 +135,6 @@ enum KeyKind {
     Authority,
     /// Maps torrents to partitions (secret); requires a full cluster restart
     Placement,
-}
-
-impl From<PkiError> for Failure {
-    fn from(error: PkiError) -> Self {
-        match error {
-            PkiError::Io { .. } | PkiError::Certificate(_) => Self::Run(error.into()),
-            _ => Self::Settings(error.into()),
-        }
-    }
 }
 
 impl Args {

@@ -10,7 +10,7 @@ use tidings_cluster::gossip::keyring::KeyRing;
 use tidings_cluster::key_dir::{self, KeyDir, KeyDirError};
 use tidings_cluster::node_verifier::{server_name, verify_node};
 use tidings_common::clock::{Clock, SystemClock};
-use tidings_common::config::Settings;
+use tidings_config::Settings;
 use tidings_node::server::Secret;
 
 use super::*;

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow};
 use serde_json::{Value, json};
 use tidings_load::{LoadTest, PhaseReport, Population, Progress, Spec};
+use tidings_tools::failure::Failure;
+use tidings_tools::output::print;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub(crate) use self::args::Args;
 use self::progress_bar::{Length, with_progress_bar};
-use crate::failure::Failure;
-use crate::output::print;
 
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {

@@ -14,10 +14,10 @@ use anyhow::{Context, anyhow, bail};
 use indicatif::ProgressBar;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{print, print_json};
 
 use crate::admin::AdminArgs;
-use crate::failure::Failure;
-use crate::output::{print, print_json};
 
 /// Items per request. With them, a body stays below the API's 2 MiB.
 const BATCH_LEN: usize = 5000;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use tidings_api::{IssuedToken, Revocation, RotationRequest, TokenKey, TokenRequest};
+use tidings_tools::failure::Failure;
 
 use super::torrent::resolve;
 use super::{Common, time};
-use crate::failure::Failure;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

@@ -8,10 +8,10 @@ use clap::Subcommand;
 use tidings_api::{MAX_PRIVATE_BATCH, TorrentInfo, TorrentPage, TorrentSpec};
 use tidings_probe::TorrentReport;
 use tidings_protocol::InfoHash;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{columns, counted};
 
 use super::{Common, FactorArgs, factors, read_lines};
-use crate::failure::Failure;
-use crate::output::{columns, counted};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

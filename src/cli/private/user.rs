@@ -7,10 +7,10 @@ use bytesize::ByteSize;
 use clap::{ArgGroup, Subcommand, ValueEnum};
 use serde::Serialize;
 use tidings_api::{AccountInfo, AccountPage, SavedUser, Totals, UserAccess, UserInfo, UserPage, UserSpec};
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{aligned_columns, columns, counted};
 
 use super::{Common, FactorArgs, factors, read_lines, time};
-use crate::failure::Failure;
-use crate::output::{aligned_columns, columns, counted};
 
 /// Each page sums all accounts of its users.
 const USERS_PER_PAGE: usize = 200;

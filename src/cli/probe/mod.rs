@@ -15,14 +15,14 @@ use tidings_common::clock::SystemClock;
 use tidings_probe::{Exporter, Limits, Round, Spec, client_config};
 use tidings_protocol::Family;
 use tidings_protocol::client::{Scheme, TrackerUrl};
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{Reader, print};
+use tidings_tools::runtime::{block_on, shutdown_token};
 use tokio::net::TcpListener;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use self::torrent::TorrentArgs;
-use crate::failure::Failure;
-use crate::output::{Reader, print};
-use crate::runtime::{block_on, shutdown_token};
 
 /// The replication check is quadratic in the number of targets.
 const MAX_TARGETS: usize = 16;

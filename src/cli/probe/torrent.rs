@@ -4,9 +4,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context, anyhow};
 use tidings_probe::TorrentReport;
-
-use crate::failure::Failure;
-use crate::output::print;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::print;
 
 /// Check a torrent's announce list for single points of failure
 #[derive(Clone, Debug, clap::Args)]

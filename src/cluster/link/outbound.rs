@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use tidings_common::telemetry::trace::TraceContext;
+use tidings_telemetry::trace::TraceContext;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 

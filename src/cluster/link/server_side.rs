@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tidings_common::faults;
-use tidings_common::telemetry::trace::TraceContext;
+use tidings_telemetry::trace::TraceContext;
 use tokio::time::Instant;
 
 use super::connection::{CloseReason, Role};

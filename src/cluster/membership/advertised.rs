@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use tidings_common::config::Replicate;
+use tidings_config::Replicate;
 use tidings_swarm::Partition;
 
 use crate::membership::member::{Member, NodeId, PartitionSet, Region};

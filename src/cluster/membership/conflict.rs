@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use tidings_common::config::Replicate;
+use tidings_config::Replicate;
 use tidings_swarm::MAX_SKEW;
 
 use crate::gossip::clocks::side;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidings_common::config::Replicate;
+use tidings_config::Replicate;
 use tidings_swarm::{Partition, PartitionCount};
 
 /// The name of a node, unique in its cluster (`node.id`).

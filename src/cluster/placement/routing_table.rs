@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use tidings_common::config::Replicate;
+use tidings_config::Replicate;
 use tidings_swarm::{Partition, PartitionCount};
 
 use crate::placement::preference::RegionPlacement;

@@ -18,7 +18,7 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tidings_common::telemetry::trace::TraceContext;
+use tidings_telemetry::trace::TraceContext;
 
 use super::message::{Class, Hello, RejectReason, Request, ServiceId};
 

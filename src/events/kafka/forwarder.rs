@@ -11,8 +11,8 @@ use rdkafka::error::{KafkaError as ClientError, RDKafkaErrorCode};
 use rdkafka::message::{DeliveryResult, Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext};
 use rdkafka::{ClientConfig, ClientContext};
-use tidings_common::config::EventForm;
-use tidings_common::telemetry::trace::TRACEPARENT;
+use tidings_config::EventForm;
+use tidings_telemetry::trace::TRACEPARENT;
 
 use super::{WARNING_INTERVAL, client_config, config_error};
 use crate::event::{raw_field, time_of};

@@ -11,8 +11,8 @@ use hyper::http::uri::Authority;
 use hyper::{Method, Request, StatusCode};
 use ipnet::IpNet;
 use tidings_api::Token;
-use tidings_common::config::Settings;
-use tidings_common::http::ConnectionAddrs;
+use tidings_config::Settings;
+use tidings_telemetry::http::ConnectionAddrs;
 
 use super::response;
 

@@ -11,19 +11,19 @@ use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::Links;
 use tidings_cluster::{Conflict, Membership, SealedTransport};
 use tidings_common::clock::Clock;
-use tidings_common::config::Settings;
-use tidings_common::telemetry::event_loop::EventLoop;
+use tidings_config::Settings;
+use tidings_telemetry::event_loop::EventLoop;
+use tidings_tracker::frontend::http::{HttpContext, SharedCertificate};
+use tidings_tracker::frontend::udp::UdpContext;
+use tidings_tracker::net::outbox::Outbox;
+use tidings_tracker::partition::snapshot::SnapshotStatus;
+use tidings_tracker::partition::{AnnounceMetrics, Replication, SharedStatus};
+use tidings_tracker::router::Router;
+use tidings_tracker::tables::Tables;
+use tidings_tracker::workers::WorkerRegistry;
 use tokio::sync::{Notify, watch};
 
 use super::load::LoadMeter;
-use crate::frontend::http::{HttpContext, SharedCertificate};
-use crate::frontend::udp::UdpContext;
-use crate::net::outbox::Outbox;
-use crate::partition::snapshot::SnapshotStatus;
-use crate::partition::{AnnounceMetrics, Replication, SharedStatus};
-use crate::router::Router;
-use crate::tables::Tables;
-use crate::workers::WorkerRegistry;
 
 /// The components of a node that the admin API and the statistics page report on.
 pub struct Context {

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_api::{HISTORY_POINTS, HISTORY_STEP_SECONDS, HistoryPoint, MemberState};
-use tidings_common::telemetry::histogram::{BOUNDS_MICROS, HistogramSnapshot};
-use tidings_common::telemetry::trace::Transport;
 use tidings_protocol::{Family, Source};
+use tidings_telemetry::histogram::{BOUNDS_MICROS, HistogramSnapshot};
+use tidings_telemetry::trace::Transport;
+use tidings_tracker::frontend::{http, udp};
+use tidings_tracker::net::kernel_queue;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::context::Context;
-use crate::frontend::{http, udp};
-use crate::net::kernel_queue;
 
 const READING_INTERVAL: Duration = Duration::from_secs(1);
 /// SLO events are counted on every tenth reading.
@@ -70,7 +70,7 @@ impl History {
     }
 }
 
-/// Cumulative `[bad, total]` event counts, in the order of [`objectives`](tidings_common::slo::objectives).
+/// Cumulative `[bad, total]` event counts, in the order of [`objectives`](tidings_telemetry::slo::objectives).
 pub(super) type ObjectiveCounts = [[u64; 2]; 4];
 
 /// Cumulative counters at one instant.
@@ -241,7 +241,7 @@ fn failed_requests(context: &Context) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use tidings_common::telemetry::histogram::Histogram;
+    use tidings_telemetry::histogram::Histogram;
 
     use super::*;
 

@@ -17,7 +17,6 @@ mod response;
 mod server;
 mod state;
 
-pub(crate) use self::auth::Tokens;
 pub(crate) use api::nodes::gather as gather_nodes;
 pub use context::{Addrs, Context};
 pub(crate) use context::{ClusterView, Connectivity};
@@ -27,3 +26,5 @@ pub(crate) use load::LoadMeter;
 pub use load::measure;
 pub(crate) use reports::ReportService;
 pub(crate) use server::Server;
+
+pub(crate) use self::auth::Tokens;

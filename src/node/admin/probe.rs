@@ -8,9 +8,8 @@ use tidings_protocol::client::{
 };
 use tidings_protocol::udp::{self, Options, Response, TransactionId};
 use tidings_protocol::{Event, InfoHash};
-
-use crate::frontend::http::ProxyRules;
-use crate::router::Unavailable;
+use tidings_tracker::frontend::http::ProxyRules;
+use tidings_tracker::router::Unavailable;
 
 /// Info hash of readiness probes on a public tracker.
 pub(super) const INFO_HASH: InfoHash = tidings_protocol::health_check::READINESS;

@@ -11,8 +11,14 @@ use tidings_api::MemberState;
 use tidings_cluster::link::Links;
 use tidings_cluster::{Conflict, NodeId};
 use tidings_common::clock::Clock;
-use tidings_common::config::Limits;
+use tidings_config::Limits;
 use tidings_protocol::{InfoHash, health_check};
+use tidings_tracker::access::Access;
+use tidings_tracker::frontend::http::ProxyRules;
+use tidings_tracker::net::families;
+use tidings_tracker::partition::{OwnerIndex, Route, SharedStatus};
+use tidings_tracker::private::Private;
+use tidings_tracker::router::Router;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -20,12 +26,6 @@ use super::context::{Connectivity, Context};
 use super::fanout::TtlCache;
 use super::metrics::{limits_reached, totals};
 use super::probe::{self, ProbeError, ProbeReply};
-use crate::access::Access;
-use crate::frontend::http::ProxyRules;
-use crate::net::families;
-use crate::partition::{OwnerIndex, Route, SharedStatus};
-use crate::private::Private;
-use crate::router::Router;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const REPORT_TTL: Duration = Duration::from_secs(1);

@@ -7,7 +7,7 @@ use serde_bytes::ByteBuf;
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{ReplyTo, Service};
 use tidings_cluster::rpc::RejectReason;
-use tidings_common::telemetry::trace::TraceFilter;
+use tidings_telemetry::trace::TraceFilter;
 
 use super::api::events::LocalEvents;
 use super::api::history::LocalHistory;

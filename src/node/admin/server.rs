@@ -12,8 +12,9 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Router};
-use tidings_common::http::{self, ConnectionAddrs};
-use tidings_common::telemetry::exposition::Format;
+use tidings_telemetry::exposition::Format;
+use tidings_telemetry::http::{self, ConnectionAddrs};
+use tidings_tracker::workers::Workers;
 use tokio_util::sync::CancellationToken;
 
 use super::auth::Tokens;
@@ -21,7 +22,6 @@ use super::context::Context;
 use super::response::{self, json, text, uncached};
 use super::state::AdminState;
 use super::{api, console, metrics};
-use crate::workers::Workers;
 
 /// Maximum time from accepting a connection to the end of the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_common::telemetry::event_loop::EventLoop;
+use tidings_telemetry::event_loop::EventLoop;
+use tidings_tracker::frontend::http::Tls;
+use tidings_tracker::metadata::Metadata;
+use tidings_tracker::router::FullScrapes;
+use tidings_tracker::workers::Workers;
 use tokio::time::sleep;
 
 use super::core::{Core, OWNER_TICK_INTERVAL};
 use super::heap;
 use super::scrape_files::write_scrapes;
 use crate::admin::{self, Context};
-use crate::frontend::http::Tls;
-use crate::metadata::Metadata;
-use crate::router::FullScrapes;
-use crate::workers::Workers;
 
 const CLIENT_DATA_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 

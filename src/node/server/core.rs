@@ -7,17 +7,16 @@ use arc_swap::ArcSwap;
 use ractor::{Actor, ActorRef, SpawnErr};
 use tidings_cluster::{Member, Members, NodeDescriptor, PartitionSet, Placement, RoutingTable, StableMembers};
 use tidings_common::clock::Clock;
-use tidings_common::config::Settings;
-use tidings_common::telemetry::trace::Traces;
+use tidings_config::Settings;
 use tidings_swarm::{KeyedHash, PartitionCount, Quota};
-
-use crate::access::Emergency;
-use crate::partition::{
+use tidings_telemetry::trace::Traces;
+use tidings_tracker::access::Emergency;
+use tidings_tracker::partition::{
     AnnounceMetrics, OwnerContext, OwnerIndex, OwnerThread, Owners, Replication, Routes, SharedRoutes, StartOwner,
     Supervisor, SupervisorArguments,
 };
-use crate::router::{ClusterRouting, Router, RouterMetrics, StaleCache};
-use crate::workers::WorkerRegistry;
+use tidings_tracker::router::{ClusterRouting, Router, RouterMetrics, StaleCache};
+use tidings_tracker::workers::WorkerRegistry;
 
 /// Interval between owner ticks. It is short so that each tick does little work.
 pub const OWNER_TICK_INTERVAL: Duration = Duration::from_millis(20);

@@ -7,14 +7,14 @@ use tidings_accounting::StorageError;
 use tidings_api::TokenError;
 use tidings_cluster::KeyDirError;
 use tidings_events::ExportError;
+use tidings_tracker::access::ListError;
+use tidings_tracker::frontend::http::TlsError;
+use tidings_tracker::metadata::MetadataError;
+use tidings_tracker::partition::snapshot::DataDirError;
 
 use super::cluster::ClusterError;
 use super::secret::SecretError;
 use super::sockets::{BindError, UnixBindError};
-use crate::access::ListError;
-use crate::frontend::http::TlsError;
-use crate::metadata::MetadataError;
-use crate::partition::snapshot::DataDirError;
 
 /// Whether a retry with the same settings may succeed.
 fn is_transient(error: &io::Error) -> bool {

@@ -3,13 +3,13 @@
 use std::sync::mpsc;
 use std::thread;
 
-use tidings_common::config::Settings;
+use tidings_config::Settings;
 use tidings_events::Exporter;
+use tidings_tracker::workers::Workers;
 use tokio::sync::oneshot;
 
 use super::core::Core;
 use super::error::StartError;
-use crate::workers::Workers;
 
 /// Starts the export, if it is enabled. It ends once `workers` are stopped, after writing the queued events.
 pub(super) fn start(

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use tidings_cluster::KeyDir;
 use tidings_cluster::key_dir::SECRET;
 use tidings_common::clock::Clock;
-use tidings_common::config::Settings;
 use tidings_common::files::is_exposed;
+use tidings_config::Settings;
+use tidings_tracker::access::FileLists;
+use tidings_tracker::frontend::http::{LoadedCertificate, Tls};
+use tidings_tracker::frontend::udp::ConnectionIds;
+use tidings_tracker::partition::snapshot::DataDir;
 
 use super::cluster::{Cluster, Keys};
 use super::error::{ReloadError, StartError};
 use super::frontends::Frontends;
 use super::secret::Secret;
-use crate::access::FileLists;
-use crate::frontend::http::{LoadedCertificate, Tls};
-use crate::frontend::udp::ConnectionIds;
-use crate::partition::snapshot::DataDir;
 
 /// The files read at startup.
 pub(crate) struct Files {

@@ -4,16 +4,16 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use hyper::header::InvalidHeaderName;
-use tidings_common::config::Settings;
+use tidings_config::Settings;
 use tidings_protocol::answered_by::AnsweredBy;
+use tidings_tracker::access::{Access, FileLists};
+use tidings_tracker::frontend::external::ExternalAddrs;
+use tidings_tracker::frontend::http::{Connections, FullScrape, HttpContext, HttpMetrics, HttpOptions, Tls};
+use tidings_tracker::frontend::udp::{ConnectionIds, UdpContext};
+use tidings_tracker::router::FullScrapes;
 
 use super::core::Core;
 use super::secret::Secret;
-use crate::access::{Access, FileLists};
-use crate::frontend::external::ExternalAddrs;
-use crate::frontend::http::{Connections, FullScrape, HttpContext, HttpMetrics, HttpOptions, Tls};
-use crate::frontend::udp::{ConnectionIds, UdpContext};
-use crate::router::FullScrapes;
 
 pub struct Frontends {
     pub udp: Arc<UdpContext>,

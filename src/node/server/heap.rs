@@ -13,11 +13,10 @@ use std::time::Duration;
 
 use procfs::ProcResult;
 use procfs::process::{MMPermissions, MMapPath, MemoryMap, Process};
+use tidings_tracker::net::{advise_huge_pages, trim_heap};
+use tidings_tracker::partition::SharedRoutes;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, MissedTickBehavior, interval};
-
-use crate::net::{advise_huge_pages, trim_heap};
-use crate::partition::SharedRoutes;
 
 /// Memory touched before its mapping is found stays on small pages until the kernel collapses them.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);

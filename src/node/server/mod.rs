@@ -6,6 +6,7 @@
 mod background;
 pub mod cluster;
 pub mod core;
+pub mod descriptors;
 mod error;
 mod events;
 mod files;
@@ -28,9 +29,17 @@ use ractor::ActorRef;
 use tidings_api::Token;
 use tidings_cluster::Conflict;
 use tidings_common::clock::Clock;
-use tidings_common::config::Settings;
-use tidings_common::telemetry::event_loop::EventLoop;
-use tidings_common::telemetry::trace::{TraceExport, Traces};
+use tidings_config::Settings;
+use tidings_telemetry::event_loop::EventLoop;
+use tidings_telemetry::trace::{TraceExport, Traces};
+use tidings_tracker::frontend::http::SharedCertificate;
+use tidings_tracker::net::inherited::{self, InheritedSockets};
+use tidings_tracker::partition::snapshot::{self, DataDir, Snapshots};
+use tidings_tracker::partition::{OwnerThread, StartOwner};
+use tidings_tracker::private::Private;
+use tidings_tracker::router::Router;
+use tidings_tracker::tables::Tables;
+use tidings_tracker::workers::Workers;
 
 pub use self::cluster::{
     AdvertisedAddrs, Cluster, ClusterError, ClusterParts, Identity, MemberSource, default_route_ip,
@@ -51,14 +60,6 @@ use self::startup_retry::StartupRetry;
 use self::threads::Threads;
 use crate::admin;
 pub use crate::admin::Addrs;
-use crate::frontend::http::SharedCertificate;
-use crate::net::inherited::{self, InheritedSockets};
-use crate::partition::snapshot::{self, DataDir, Snapshots};
-use crate::partition::{OwnerThread, StartOwner};
-use crate::private::Private;
-use crate::router::Router;
-use crate::tables::Tables;
-use crate::workers::Workers;
 
 /// With one owner per thread, every long batch delays the rest of the thread. More than two measurably reduce batch
 /// size and throughput.

@@ -3,9 +3,9 @@
 use std::sync::{Arc, OnceLock};
 
 use ractor::ActorRef;
+use tidings_tracker::partition::{ManagerMessage, snapshot};
 
 use super::core::OnOwnerRestart;
-use crate::partition::{ManagerMessage, snapshot};
 
 #[derive(Clone, Default)]
 pub(crate) struct OwnerRestarts {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use tidings_accounting::{Accounting, Options, Storage};
-use tidings_common::config::Settings;
+use tidings_config::Settings;
+use tidings_tracker::private::Private;
+use tidings_tracker::tables::Tables;
+use tidings_tracker::workers::{Workers, run_blocking};
 
 use super::core::Core;
 use super::error::StartError;
 use super::frontends::Frontends;
-use crate::private::Private;
-use crate::tables::Tables;
-use crate::workers::{Workers, run_blocking};
 
 /// Opens the accounts, and makes the frontends require credentials. Returns `None` in public mode.
 pub(super) async fn open(

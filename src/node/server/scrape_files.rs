@@ -10,12 +10,11 @@ use std::time::Duration;
 use tidings_common::clock::Clock;
 use tidings_common::files::TEMPORARY;
 use tidings_protocol::{Family, bencode};
+use tidings_tracker::access::{Access, AccessLists};
+use tidings_tracker::router::{FullScrapeBatch, FullScrapeError, FullScrapes, Unavailable};
+use tidings_tracker::workers::run_blocking;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-
-use crate::access::{Access, AccessLists};
-use crate::router::{FullScrapeBatch, FullScrapeError, FullScrapes, Unavailable};
-use crate::workers::run_blocking;
 
 const EXPORT_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -95,11 +94,11 @@ fn compress(
 #[cfg(test)]
 mod tests {
     use tidings_common::clock::{Now, SystemClock};
-    use tidings_common::config::Settings;
-    use tidings_common::telemetry::trace::Traces;
+    use tidings_config::Settings;
+    use tidings_telemetry::trace::Traces;
+    use tidings_tracker::access::FileLists;
 
     use super::*;
-    use crate::access::FileLists;
     use crate::server::Core;
 
     #[tokio::test(start_paused = true)]

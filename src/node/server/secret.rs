@@ -6,10 +6,9 @@ use std::{fs, io};
 
 use siphasher::sip::SipHasher24;
 use tidings_cluster::key_dir::SECRET;
-use tidings_common::config::Settings;
 use tidings_common::files;
-
-use crate::partition::snapshot::SnapshotKey;
+use tidings_config::Settings;
+use tidings_tracker::partition::snapshot::SnapshotKey;
 
 /// Each additional key makes a connection ID easier to guess.
 const MAX_CONNECTION_ID_KEYS: usize = 16;

@@ -6,12 +6,12 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
 use socket2::Type;
-use tidings_common::config;
+use tidings_config as config;
+use tidings_tracker::frontend::http::HttpListener;
+use tidings_tracker::net::inherited::InheritedSockets;
+use tidings_tracker::net::{bind, families};
 
 use crate::admin::Addrs;
-use crate::frontend::http::HttpListener;
-use crate::net::inherited::InheritedSockets;
-use crate::net::{bind, families};
 
 /// Failure to listen on an address.
 #[derive(Debug, thiserror::Error)]

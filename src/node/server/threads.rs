@@ -10,18 +10,18 @@ use std::time::Duration;
 use ipnet::IpNet;
 use socket2::SockRef;
 use tidings_common::clock::Pauses;
-use tidings_common::telemetry::event_loop::EventLoop;
+use tidings_telemetry::event_loop::EventLoop;
+use tidings_tracker::frontend::http::{self, HttpListener};
+use tidings_tracker::frontend::udp::{Arrivals, ProxiedFrontend, UdpFrontend};
+use tidings_tracker::net::outbox::Outbox;
+use tidings_tracker::partition::OwnerThread;
+use tidings_tracker::workers::{WorkerRegistry, Workers};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::frontends::Frontends;
 use super::sockets::Sockets;
-use crate::frontend::http::{self, HttpListener};
-use crate::frontend::udp::{Arrivals, ProxiedFrontend, UdpFrontend};
-use crate::net::outbox::Outbox;
-use crate::partition::OwnerThread;
-use crate::workers::{WorkerRegistry, Workers};
 
 /// The serving threads of a node. They exit when this is dropped.
 pub(crate) struct Threads {

@@ -9,8 +9,8 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tidings_accounting::{AccountId, Accounting, Counters, Factors, Options, Report, Stamp, Storage};
 use tidings_node::server::{Cluster, Core, spawn_accounting};
-use tidings_node::workers::Workers;
 use tidings_protocol::Event;
+use tidings_tracker::workers::Workers;
 use tokio::time::sleep;
 
 use super::World;

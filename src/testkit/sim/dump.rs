@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings_api::ManagerStatus;
 use tidings_cluster::PartitionSet;
-use tidings_node::partition::anti_entropy::digest::{Window, checksum};
-use tidings_node::partition::{Owners, Partitions, SharedRoutes};
 use tidings_node::server::Cluster;
 use tidings_protocol::{Counts, InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, Checksum, Partition, PartitionCount, Record, Role, Second, Stamp, Store};
+use tidings_tracker::partition::anti_entropy::digest::{Window, checksum};
+use tidings_tracker::partition::{Owners, Partitions, SharedRoutes};
 
 use super::EPOCH;
 use super::plan::{Plan, TTL, info_hash};

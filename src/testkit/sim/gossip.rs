@@ -18,8 +18,8 @@ use tidings_cluster::membership::view::{GossipId, ObservedNode, View};
 use tidings_cluster::{Members, NodeDescriptor, PartitionSet};
 use tidings_common::clock::{Clock, Now};
 use tidings_common::faults;
-use tidings_node::partition::Gossip;
 use tidings_swarm::MAX_SKEW;
+use tidings_tracker::partition::Gossip;
 use tokio::sync::{Notify, watch};
 use tokio::time::interval;
 

@@ -18,7 +18,8 @@ pub mod wan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::Duration;
 
 use faults::FaultLog;
@@ -29,8 +30,8 @@ use plan::{NodeSpec, Plan};
 use tickets::Tickets;
 use tidings_cluster::link::Link;
 use tidings_common::clock::{Clock, Now};
-use tidings_node::partition::{Owners, SharedRoutes, SharedStatus};
 use tidings_swarm::MAX_SKEW;
+use tidings_tracker::partition::{Owners, SharedRoutes, SharedStatus};
 use tokio::sync::mpsc::UnboundedSender;
 use wan::Wan;
 

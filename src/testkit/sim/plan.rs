@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use tidings_common::config::Ack;
+use tidings_config::Ack;
 use tidings_protocol::{InfoHash, PeerAddr};
 use tidings_swarm::MAX_SKEW;
 

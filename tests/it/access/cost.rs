@@ -8,13 +8,13 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tempfile::{NamedTempFile, TempDir};
-use tidings_common::config::{RateLimit, Settings};
-use tidings_node::access::{Access, Admission, ClientRequest, Emergency, FileLists, Operation};
+use tidings_config::{RateLimit, Settings};
 use tidings_testkit::binary::command;
 use tidings_testkit::comparison::{MeasuredTracker, median, pin_to_core};
 use tidings_testkit::figures::{Figures, choose, cores};
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
+use tidings_tracker::access::{Access, Admission, ClientRequest, Emergency, FileLists, Operation};
 
 /// Measurements per tracker and round.
 const TURNS: usize = 10;

@@ -16,11 +16,11 @@ use std::sync::{Arc, mpsc};
 
 use serde_json::Value;
 use tidings_common::clock::SystemClock;
-use tidings_common::config::Settings;
-use tidings_node::partition::OwnerIndex;
+use tidings_config::Settings;
 use tidings_node::server::Node;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_testkit::http;
+use tidings_tracker::partition::OwnerIndex;
 use tokio::sync::oneshot;
 
 const HASH: InfoHash = InfoHash([0xab; 20]);

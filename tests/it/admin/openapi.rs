@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tidings_common::clock::SystemClock;
-use tidings_common::telemetry::trace::{TraceExport, TraceOptions};
 use tidings_node::server::Node;
 use tidings_protocol::Event;
+use tidings_telemetry::trace::{TraceExport, TraceOptions};
 use tidings_testkit::http;
 use tidings_testkit::openapi::violations;
 use tidings_testkit::wait::eventually;

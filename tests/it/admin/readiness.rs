@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::Value;
-use tidings_common::config::AccessMode;
+use tidings_config::AccessMode;
 use tidings_testkit::http;
 use tidings_testkit::wait::eventually;
 use tokio::net::TcpStream;

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use tidings_api::{AclAction, AclName, AclRequest};
-use tidings_common::config::Settings;
-use tidings_node::access::{FileLists, Rejection, TorrentList};
-use tidings_node::frontend::http::{HttpAction, HttpOutcome};
-use tidings_node::frontend::udp::UdpOutcome;
+use tidings_config::Settings;
 use tidings_protocol::client::{ReplyError, read_announce, read_scrape};
 use tidings_protocol::{Family, InfoHash};
 use tidings_testkit::http;
 use tidings_testkit::udp_client::{Client, ERROR, HASH, SCRAPE, be32, head, leecher};
 use tidings_testkit::udp_proxy::forwarder;
 use tidings_testkit::wait::wait_until;
+use tidings_tracker::access::{FileLists, Rejection, TorrentList};
+use tidings_tracker::frontend::http::{HttpAction, HttpOutcome};
+use tidings_tracker::frontend::udp::UdpOutcome;
 
 use super::node::{Node, settings};
 

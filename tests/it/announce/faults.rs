@@ -2,10 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use tidings_node::partition::OwnerIndex;
 use tidings_protocol::InfoHash;
 use tidings_testkit::udp_client::{ANNOUNCE, Announce, Client, be32, leecher};
 use tidings_testkit::wait::wait_until;
+use tidings_tracker::partition::OwnerIndex;
 
 use super::node::{Node, settings};
 

@@ -1,12 +1,13 @@
 //! An in-process node on ephemeral ports.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tidings_common::clock::{Clock, Now, SystemClock};
-use tidings_common::config::Settings;
+use tidings_config::Settings;
 use tidings_node::server;
 use tidings_testkit::udp_client::Client;
 use tokio::runtime::Runtime;

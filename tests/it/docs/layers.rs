@@ -1,4 +1,5 @@
-//! Checks the imports of `tidings-node` against its documented layers. Cargo enforces the order of the crates.
+//! Checks the imports of `tidings-tracker` and `tidings-node` against their documented layers. Cargo enforces the
+//! order of the crates.
 
 use super::{code, files, read, root, table};
 
@@ -8,11 +9,12 @@ fn node_modules_import_only_lower_layers() {
     let layers: Vec<&str> = rows.iter().filter_map(|row| code(&row[0]).first().copied()).collect();
     let level = |name: &str| layers.iter().position(|layer| *layer == name);
 
-    let node = root().join("src/node");
-    let (mut checked, mut upward) = (0, Vec::new());
-    for file in files(&node, "rs") {
-        let relative = file.strip_prefix(&node).unwrap();
-        let module = relative.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
+    let src = root().join("src");
+    let mut checked = 0;
+    let mut upward = Vec::new();
+    for file in ["tracker", "node"].iter().flat_map(|name| files(&src.join(name), "rs")) {
+        let relative = file.strip_prefix(&src).unwrap();
+        let module = relative.iter().nth(1).unwrap().to_str().unwrap().trim_end_matches(".rs");
         if module == "lib" || file.ends_with("tests.rs") {
             continue;
         }

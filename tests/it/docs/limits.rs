@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use syn::{BinOp, Expr, File, Item, Lit, Member};
-use tidings_common::config::Settings;
+use tidings_config::Settings;
 
 use super::{code, files, read, root, table};
 

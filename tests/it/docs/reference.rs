@@ -1,8 +1,8 @@
 //! Generates the reference pages for settings, metrics and the CLI. `UPDATE_GOLDEN=1` rewrites them.
 
 use clap::Command;
-use tidings_common::config::SECTIONS;
-use tidings_common::telemetry::{edge_metrics, metrics, probe_metrics};
+use tidings_config::SECTIONS;
+use tidings_telemetry::{edge_metrics, metrics, probe_metrics};
 use tidings_testkit::golden::assert_golden;
 
 const SETTINGS_INTRO: &str = r#"# Settings
@@ -18,7 +18,7 @@ Durations (`"250ms"`, `"30s"`, `"1h 30m"`) and sizes (`"1232B"`, `"64MiB"`) requ
 flags and variables. `"off"` unsets an optional key. Unknown keys and unknown `TIDINGS_*` variables are errors, except
 for Kubernetes service links. `tidings config` prints a template, and `tidings config check FILE` validates a file.
 
-Logging is configured by `TIDINGS_LOG` (a level, or directives such as `info,tidings_node::frontend=debug`) and
+Logging is configured by `TIDINGS_LOG` (a level, or directives such as `info,tidings_tracker::frontend=debug`) and
 `TIDINGS_LOG_FORMAT` (`plain` or `json`).
 "#;
 

@@ -1,10 +1,9 @@
 //! Announces and scrapes.
 
-use tidings_node::access::{FileLists, TorrentList};
-use tidings_node::frontend::http::{HttpAction, HttpOutcome};
-use tidings_node::router::FullScrapeError;
-use tidings_protocol::bencode;
-use tidings_protocol::{Counts, InfoHash};
+use tidings_protocol::{Counts, InfoHash, bencode};
+use tidings_tracker::access::{FileLists, TorrentList};
+use tidings_tracker::frontend::http::{HttpAction, HttpOutcome};
+use tidings_tracker::router::FullScrapeError;
 
 use super::harness::{Client, HASH, Reply, Tracker, context, options};
 
@@ -312,7 +311,7 @@ fn aborted_full_scrape_is_visibly_truncated() {
             let (sender, receiver) = tokio::sync::mpsc::channel(1);
             tokio::spawn(async move {
                 sender.send(Ok(vec![(InfoHash([1; 20]), Counts::default())])).await.unwrap();
-                sender.send(Err(tidings_node::router::Unavailable)).await.unwrap();
+                sender.send(Err(tidings_tracker::router::Unavailable)).await.unwrap();
             });
             Ok(receiver)
         })

@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use socket2::{Domain, Socket, Type};
-use tidings_node::frontend::http::{HttpAction, HttpContext, HttpOptions, HttpOutcome};
-use tidings_node::router::{FullScrapeError, FullScrapes, Router};
-use tidings_protocol::bencode;
-use tidings_protocol::{Announce, Event, Family, InfoHash, PeerAddr};
+use tidings_protocol::{Announce, Event, Family, InfoHash, PeerAddr, bencode};
 use tidings_testkit::wait::wait_until;
+use tidings_tracker::frontend::http::{HttpAction, HttpContext, HttpOptions, HttpOutcome};
+use tidings_tracker::router::{FullScrapeError, FullScrapes, Router};
 
 use super::harness::{Client, Tracker, context, options, start_owner};
 

@@ -7,14 +7,16 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 use tidings_common::clock::{Pauses, SystemClock};
-use tidings_common::config::Settings;
-use tidings_common::telemetry::trace::Traces;
-use tidings_node::access::{Access, Emergency, FileLists};
-use tidings_node::frontend::http::{HttpContext, HttpListener, HttpOptions, serve};
-use tidings_node::net::{bind, outbox::Outbox};
-use tidings_node::partition::OwnerThread;
-use tidings_node::router::Router;
-use tidings_node::server::{Core, frontends::http_context};
+use tidings_config::Settings;
+use tidings_node::server::Core;
+use tidings_node::server::frontends::http_context;
+use tidings_telemetry::trace::Traces;
+use tidings_tracker::access::{Access, Emergency, FileLists};
+use tidings_tracker::frontend::http::{HttpContext, HttpListener, HttpOptions, serve};
+use tidings_tracker::net::bind;
+use tidings_tracker::net::outbox::Outbox;
+use tidings_tracker::partition::OwnerThread;
+use tidings_tracker::router::Router;
 use tokio_util::sync::CancellationToken;
 
 /// A percent-encoded info hash.

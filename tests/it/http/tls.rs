@@ -10,9 +10,9 @@ use std::time::Duration;
 use ipnet::IpNet;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
-use tidings_common::config::{RateLimit, Settings};
-use tidings_node::access::{Access, Emergency, FileLists};
-use tidings_node::frontend::http::{HttpAction, HttpContext, HttpOutcome, Tls};
+use tidings_config::{RateLimit, Settings};
+use tidings_tracker::access::{Access, Emergency, FileLists};
+use tidings_tracker::frontend::http::{HttpAction, HttpContext, HttpOutcome, Tls};
 
 use super::harness::{Client, HASH, Tracker, context, options};
 

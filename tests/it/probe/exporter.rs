@@ -3,11 +3,10 @@
 use std::net::{SocketAddr, TcpListener};
 use std::process::{Child, Stdio};
 
-use tidings_testkit::http;
 use tidings_testkit::metrics::Metrics;
-use tidings_testkit::promtool;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
+use tidings_testkit::{http, promtool};
 
 use super::command;
 

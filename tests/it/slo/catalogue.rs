@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use tidings::slo;
-use tidings_common::telemetry::metrics::{self, Kind, Metric};
-use tidings_common::telemetry::{edge_metrics, probe_metrics};
+use tidings_telemetry::metrics::{self, Kind, Metric};
+use tidings_telemetry::{edge_metrics, probe_metrics};
+use tidings_tools::slo;
 
 use crate::slo::{read, rules};
 

@@ -6,12 +6,12 @@ use std::process::Command;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tidings::slo;
 use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network, REGIONS};
 use tidings_testkit::wait::{wait_for, wait_until};
+use tidings_tools::slo;
 
 use crate::slo::monitoring::{Alerts, Monitoring, shortened};
 use crate::slo::{rules, write_certificate};

@@ -13,12 +13,12 @@ mod shipped;
 use std::fs;
 use std::path::Path;
 
-use tidings_common::config::Settings;
-use tidings_common::slo;
+use tidings_config::Settings;
+use tidings_telemetry::slo;
 
 /// The rules with default settings.
 fn rules() -> String {
-    tidings::slo::rules(&Settings::default(), slo::RUNBOOK)
+    tidings_tools::slo::rules(&Settings::default(), slo::RUNBOOK)
 }
 
 /// Reads a file relative to the repository root.

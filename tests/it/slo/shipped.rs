@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::Command;
 
 use tempfile::TempDir;
-use tidings::slo;
 use tidings_testkit::binary::command;
 use tidings_testkit::golden::assert_golden;
+use tidings_tools::slo;
 
 use crate::slo::rules;
 

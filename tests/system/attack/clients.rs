@@ -4,12 +4,11 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
-use tidings_protocol::bencode;
 use tidings_protocol::udp::{
     Announce, ConnectionId, Options, Response, TransactionId, encode_announce, encode_connect, encode_scrape,
     parse_response,
 };
-use tidings_protocol::{Counts, Event, Family, InfoHash, PeerAddr};
+use tidings_protocol::{Counts, Event, Family, InfoHash, PeerAddr, bencode};
 
 /// The swarm shared by all well-behaved clients.
 pub const SWARM: InfoHash = InfoHash(*b"good clients in here");

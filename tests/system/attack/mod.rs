@@ -8,7 +8,8 @@ mod throttle;
 mod udp;
 
 use std::io::{ErrorKind, Read};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{scope, sleep};
 use std::time::Duration;
 

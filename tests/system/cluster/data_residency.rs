@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tidings_common::clock::SystemClock;
-use tidings_common::config;
 use tidings_common::faults;
+use tidings_config as config;
 use tidings_node::server::Node;
 use tidings_testkit::canary::Canary;
 use tidings_testkit::cluster::Cluster;

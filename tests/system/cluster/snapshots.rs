@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use tidings_common::clock::{Clock, Now, SystemClock};
-use tidings_node::partition::{OwnerIndex, SharedStatus};
 use tidings_node::server::Node;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_testkit::wait::eventually;
+use tidings_tracker::partition::{OwnerIndex, SharedStatus};
 
 const SWARMS: u8 = 100;
 

@@ -1,7 +1,8 @@
 //! Runs `tidings load` in one container per region.
 
 use std::process::{Child, Stdio};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_common::clock::{Clock, SystemClock};

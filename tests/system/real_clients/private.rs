@@ -2,11 +2,10 @@
 //! what the clients report.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::thread;
+use std::{fs, thread};
 
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;

@@ -1,4 +1,4 @@
-use tidings_common::config::Replicate;
+use tidings_config::Replicate;
 use tidings_swarm::Partition;
 
 use super::*;

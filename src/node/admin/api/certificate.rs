@@ -5,11 +5,11 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::Response;
 use tidings_api::{CertificateReport, CertificateRequest, Problem, check_note};
+use tidings_tracker::frontend::http::{CertificateInfo, SharedCertificate};
+use tidings_tracker::metadata::Audit;
 
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking};
 use crate::admin::state::AdminState;
-use crate::frontend::http::{CertificateInfo, SharedCertificate};
-use crate::metadata::Audit;
 
 /// Get the shared HTTPS certificate.
 #[utoipa::path(get, path = "/api/v1/certificate", responses((status = OK, body = CertificateReport)))]

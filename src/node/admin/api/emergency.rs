@@ -6,13 +6,13 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Response;
 use tidings_api::{EmergencyReport, EmergencyRequest, Problem, check_note};
+use tidings_tracker::metadata::Audit;
+use tidings_tracker::tables::{EmergencyStatus, MAX_EMERGENCY};
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking};
 use crate::admin::response::ok;
 use crate::admin::state::AdminState;
-use crate::metadata::Audit;
-use crate::tables::{EmergencyStatus, MAX_EMERGENCY};
 
 /// Get the state of emergency mode.
 #[utoipa::path(get, path = "/api/v1/emergency", responses((status = OK, body = EmergencyReport)))]

@@ -3,12 +3,11 @@
 use axum::http::StatusCode;
 use tidings_accounting::StorageError;
 use tidings_api::{InvalidNote, MAX_ACL_PAGE, MAX_PRIVATE_BATCH, UnknownAcl};
-
-use crate::frontend::http::ShareError;
-use crate::metadata::MetadataError;
-use crate::private::ManageError;
-use crate::tables::PlanError;
-use crate::tables::acl::AclError;
+use tidings_tracker::frontend::http::ShareError;
+use tidings_tracker::metadata::MetadataError;
+use tidings_tracker::private::ManageError;
+use tidings_tracker::tables::PlanError;
+use tidings_tracker::tables::acl::AclError;
 
 /// A failed admin API request. The message becomes the `detail` of the response.
 #[derive(Debug, thiserror::Error)]

@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use tidings_api::{EventsReport, NodeEvent};
-use tidings_common::telemetry::events::{self, Event};
+use tidings_telemetry::events::{self, Event};
 
 use crate::admin::context::Context;
 use crate::admin::fanout::{self, MemberReport, ReportRequest};

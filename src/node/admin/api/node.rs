@@ -9,15 +9,15 @@ use tidings_api::{
     Addresses, ByFamily, LastSnapshot, LimitsReport, MemoryReport, NodeReport, OwnerReport, PeersByRole,
     SnapshotsReport,
 };
-use tidings_common::telemetry::process::ProcessStats;
 use tidings_swarm::Totals;
+use tidings_telemetry::process::ProcessStats;
+use tidings_tracker::partition::OwnerHandle;
+use tidings_tracker::partition::snapshot::SnapshotStatus;
 
 use crate::admin::context::Context;
 use crate::admin::metrics;
 use crate::admin::response::ok;
 use crate::admin::state::AdminState;
-use crate::partition::OwnerHandle;
-use crate::partition::snapshot::SnapshotStatus;
 
 /// Get this node's addresses, counts, limits and snapshot status.
 #[utoipa::path(get, path = "/api/v1/node", responses((status = OK, body = NodeReport)))]

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::Response;
 use tidings_api::{PlanRequest, PlansReport, Problem, check_note};
+use tidings_tracker::metadata::Audit;
 
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking};
 use crate::admin::state::AdminState;
-use crate::metadata::Audit;
 
 /// List the published change plans.
 #[utoipa::path(

@@ -14,15 +14,15 @@ use tidings_api::{
     TokenKey, TokenRequest, TorrentInfo, TorrentPage, TorrentsRequest, Totals, UserInfo, UserPage, UsersRequest,
 };
 use tidings_protocol::InfoHash;
+use tidings_tracker::metadata::Index;
+use tidings_tracker::private::Private;
+use tidings_tracker::tables::directory::{Revoked, User};
 use utoipa::{IntoParams, IntoResponses};
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, segment};
 use crate::admin::response::{ok, problem};
 use crate::admin::state::AdminState;
-use crate::metadata::Index;
-use crate::private::Private;
-use crate::tables::directory::{Revoked, User};
 
 const DEFAULT_LIMIT: usize = 100;
 const MAX_TOKEN_ID_BYTES: usize = 256;

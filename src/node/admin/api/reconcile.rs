@@ -7,11 +7,11 @@ use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, HeaderMap};
 use axum::response::Response;
 use tidings_api::{MAX_RECONCILE_BATCH, MESSAGE_PACK, Problem, ReconcileReport, ReconcileRequest};
+use tidings_tracker::workers::run_blocking;
 
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody};
 use crate::admin::response::{ok, problem};
 use crate::admin::state::AdminState;
-use crate::workers::run_blocking;
 
 /// Merge peer records from announce events into the cluster.
 ///

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use tidings_api::{LinkHealth, LinkSummary, LoadSummary, MemberState, NodeSummary, ObjectiveSummary};
 use tidings_cluster::link::{LinkState, LinkStatus};
-use tidings_common::slo;
-use tidings_common::telemetry::process;
+use tidings_telemetry::{process, slo};
 
 use super::clients;
 use crate::admin::context::{ClusterView, Context};

@@ -11,12 +11,12 @@ use tidings_api::{Problem, RegionCounts, RegionHolders, SwarmPeers, SwarmReport}
 use tidings_cluster::RoutingTable;
 use tidings_protocol::{Counts, Family, InfoHash, InfoHashError};
 use tidings_swarm::{AddressFamily, Partition, Record, Role, Second, Store};
+use tidings_tracker::router::Unavailable;
 
 use crate::admin::context::Context;
 use crate::admin::fanout;
 use crate::admin::response::{ok, problem};
 use crate::admin::state::AdminState;
-use crate::router::Unavailable;
 
 /// Maximum number of evenly spaced records whose age is read. The owner serves no announces during the scan.
 const MAX_AGE_SAMPLES: usize = 10_000;

@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use tidings_api::{BusySwarm, SwarmsReport};
 use tidings_protocol::{Counts, Family};
 use tidings_swarm::SwarmKey;
+use tidings_tracker::partition::{OwnerIndex, Partitions};
 use tokio::time::timeout;
 
 use crate::admin::context::Context;
 use crate::admin::fanout::{self, MemberReport, ReportError, ReportRequest};
 use crate::admin::response::ok;
 use crate::admin::state::AdminState;
-use crate::partition::{OwnerIndex, Partitions};
 
 const MAX_SWARMS: usize = 20;
 

@@ -10,7 +10,7 @@ use hyper::StatusCode;
 use opentelemetry::trace::TraceId;
 use serde::{Deserialize, Serialize};
 use tidings_api::{ListedTrace, NodeSpan, Problem, TraceReport, TracesReport};
-use tidings_common::telemetry::trace::{TraceFilter, TraceParts, TraceReason, TraceSummary, Traces, parse_trace_id};
+use tidings_telemetry::trace::{TraceFilter, TraceParts, TraceReason, TraceSummary, Traces, parse_trace_id};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 

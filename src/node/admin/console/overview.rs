@@ -2,8 +2,8 @@
 
 use maud::{Markup, html};
 use tidings_api::{HistoryReport, MemberState, NodeRow, NodeSummary, NodesReport, ReportStatus};
-use tidings_common::config::Slo;
-use tidings_common::slo;
+use tidings_config::Slo;
+use tidings_telemetry::slo;
 
 use super::charts;
 use super::format::{count, millis, number, table_head, uptime};

@@ -1,7 +1,7 @@
 //! Layout and navigation shared by all console pages.
 
 use maud::{DOCTYPE, Markup, html};
-use tidings_common::config::Settings;
+use tidings_config::Settings;
 
 /// A page of the console.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,10 +4,10 @@ use bytesize::ByteSize;
 use maud::{Markup, html};
 use serde::Deserialize;
 use tidings_api::{UserInfo, UserPage};
+use tidings_tracker::private::Private;
 
 use super::format::{count, table_head, uptime};
 use crate::admin::api::private::{describe, user_page};
-use crate::private::Private;
 
 const PAGE_LEN: usize = 50;
 

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_api::MemberState;
 use tidings_cluster::link::{ClassStatus, LinkState, LinkStatus};
-use tidings_common::telemetry::exposition::Exposition;
-use tidings_common::telemetry::metrics as metric;
+use tidings_telemetry::exposition::Exposition;
+use tidings_telemetry::metrics as metric;
 
 use crate::admin::context::{ClusterView, Context};
 

@@ -7,21 +7,21 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_api::{WorkerState, WorkerStatus};
-use tidings_common::config::Limits;
-use tidings_common::telemetry::exposition::{Exposition, Format};
-use tidings_common::telemetry::metrics as metric;
-use tidings_common::telemetry::process::ProcessStats;
-use tidings_common::telemetry::trace::Transport;
+use tidings_config::Limits;
 use tidings_protocol::{Family, Source};
 use tidings_swarm::Totals;
+use tidings_telemetry::exposition::{Exposition, Format};
+use tidings_telemetry::metrics as metric;
+use tidings_telemetry::process::ProcessStats;
+use tidings_telemetry::trace::Transport;
+use tidings_tracker::frontend::http::{self, HttpMetrics};
+use tidings_tracker::frontend::udp::UdpOutcome;
+use tidings_tracker::net::kernel_queue;
+use tidings_tracker::net::outbox::Outbox;
+use tidings_tracker::partition::OwnerHandle;
+use tidings_tracker::partition::snapshot::SnapshotStatus;
 
 use crate::admin::context::Context;
-use crate::frontend::http::{self, HttpMetrics};
-use crate::frontend::udp::UdpOutcome;
-use crate::net::kernel_queue;
-use crate::net::outbox::Outbox;
-use crate::partition::OwnerHandle;
-use crate::partition::snapshot::SnapshotStatus;
 
 const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 

@@ -4,10 +4,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_accounting::Metrics;
-use tidings_common::telemetry::exposition::Exposition;
-use tidings_common::telemetry::metrics as metric;
-
-use crate::private::{Private, SiteMetrics};
+use tidings_telemetry::exposition::Exposition;
+use tidings_telemetry::metrics as metric;
+use tidings_tracker::private::{Private, SiteMetrics};
 
 pub(super) fn gather(out: &mut Exposition, private: &Private) {
     let sample = |(label, count): (&'static str, &AtomicU64)| ([label], count.load(Relaxed) as f64);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tidings_common::config::Settings;
+use tidings_config::Settings;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 

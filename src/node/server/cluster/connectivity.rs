@@ -11,11 +11,11 @@ use ractor::ActorRef;
 use tidings_api::{ManagerStatus, MemberState, MemberStatus};
 use tidings_cluster::membership::Seed;
 use tidings_cluster::{NodeDescriptor, NodeId};
-use tidings_common::config::Replicate;
+use tidings_config::Replicate;
+use tidings_tracker::partition::ManagerMessage;
 use tokio::time::sleep;
 
 use crate::admin::{ClusterView, Connectivity};
-use crate::partition::ManagerMessage;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const CHECKS_PER_DIAGNOSIS: u32 = 10;

@@ -6,7 +6,7 @@ use tidings_cluster::NodeDescriptor;
 use tidings_cluster::link::VERSIONS;
 use tidings_cluster::rpc::Hello;
 use tidings_common::clock::Clock;
-use tidings_common::config::Settings;
+use tidings_config::Settings;
 
 use super::advertise::AdvertisedAddrs;
 use super::error::ClusterError;

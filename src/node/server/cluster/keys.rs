@@ -15,12 +15,11 @@ use tidings_cluster::key_dir::{CA, CERT, CRL, GOSSIP_KEYS, KEY};
 use tidings_cluster::link::{IdentityProof, Links, Security};
 use tidings_cluster::{KeyDir, KeyDirError, Membership, NodeId, NodeVerifier, node_verifier};
 use tidings_common::clock::Clock;
-use tidings_common::config::Settings;
 use tidings_common::faults::IGNORE_CHANGED_FILES;
+use tidings_config::Settings;
+use tidings_tracker::workers::Workers;
 use tokio::sync::Notify;
 use tokio::time::{interval, sleep};
-
-use crate::workers::Workers;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

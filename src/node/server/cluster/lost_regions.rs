@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use tidings_api::MAX_AUTHOR;
 use tidings_cluster::{Member, Members, NodeId, Region};
-use tidings_common::config::Emergency;
+use tidings_config::Emergency;
+use tidings_tracker::metadata::Audit;
+use tidings_tracker::partition::{AnnounceMetrics, SharedStatus};
+use tidings_tracker::tables::EmergencyTable;
+use tidings_tracker::workers::run_blocking;
 use tokio::time::sleep;
-
-use crate::metadata::Audit;
-use crate::partition::{AnnounceMetrics, SharedStatus};
-use crate::tables::EmergencyTable;
-use crate::workers::run_blocking;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer gap between checks means that this node was paused and its view of the members is stale.

@@ -7,12 +7,12 @@ use chitchat::transport::Transport;
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::{Conflict, Members, Membership, MembershipConfig, PartitionSet};
 use tidings_common::clock::Clock;
-use tidings_common::config::Settings;
+use tidings_config::Settings;
+use tidings_tracker::partition::Gossip;
 use tokio::sync::watch;
 
 use super::error::ClusterError;
 use super::identity::Identity;
-use crate::partition::Gossip;
 
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
 

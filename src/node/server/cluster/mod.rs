@@ -26,9 +26,17 @@ use tidings_cluster::link::net::{Net, SystemNet};
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, Security, Services};
 use tidings_cluster::{Conflict, KeyDir, Members, Membership, NodeId, NodeIndex, SealedTransport};
 use tidings_common::clock::Clock;
-use tidings_common::config::Settings;
-use tidings_common::telemetry::trace::names;
+use tidings_config::Settings;
 use tidings_swarm::PartitionCount;
+use tidings_telemetry::trace::names;
+use tidings_tracker::metadata::MetadataService;
+use tidings_tracker::partition::{
+    AnnounceMetrics, Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedRoutes,
+    SharedStatus,
+};
+use tidings_tracker::router;
+use tidings_tracker::tables::Tables;
+use tidings_tracker::workers::Workers;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
@@ -36,14 +44,6 @@ use tracing::Instrument;
 
 use super::core::Core;
 use crate::admin::{ClusterView, Connectivity};
-use crate::metadata::MetadataService;
-use crate::partition::AnnounceMetrics;
-use crate::partition::{
-    Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedRoutes, SharedStatus,
-};
-use crate::router;
-use crate::tables::Tables;
-use crate::workers::Workers;
 
 /// Maximum wait at startup for other members, and again for links to the holders of all partitions.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);

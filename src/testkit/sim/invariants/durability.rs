@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings_common::config::Ack;
+use tidings_config::Ack;
 use tidings_swarm::Role;
 
 use crate::sim::World;

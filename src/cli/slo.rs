@@ -1,0 +1,68 @@
+//! Arguments and output of `tidings slo`.
+
+use std::path::PathBuf;
+
+use anyhow::Context;
+use clap::Subcommand;
+use tidings_telemetry::slo;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::print;
+use tidings_tools::slo::{dashboards, rules};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  Generate and validate rules for the default objectives
+    tidings slo rules > tidings.rules.yml && promtool check rules tidings.rules.yml
+
+  Use the objectives in a configuration file and link alerts to your own runbook
+    tidings slo rules --config tidings.toml --runbook https://wiki.example.org/tidings
+
+  Write dashboards for Grafana's file provider
+    tidings slo dashboards /var/lib/grafana/dashboards/tidings
+
+Regenerate both after an upgrade, because metrics can change between versions.")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Print Prometheus recording and alerting rules
+    Rules {
+        /// Configuration file to read the objectives from
+        #[arg(long, value_name = "FILE")]
+        config: Option<PathBuf>,
+        /// Runbook URL; each alert appends its lower-case name as the fragment
+        #[arg(long, value_name = "URL", default_value = slo::RUNBOOK)]
+        runbook: String,
+    },
+    /// Write Grafana dashboards as JSON files
+    Dashboards {
+        /// Output directory, created if missing
+        dir: PathBuf,
+    },
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        match self.action {
+            Action::Rules { config, runbook } => {
+                let settings = tidings_config::load_node(config.as_deref(), &[])?;
+                print(&rules(&settings, &runbook))?;
+            }
+            Action::Dashboards { dir } => {
+                std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+                for dashboard in dashboards() {
+                    let path = dir.join(dashboard.file_name());
+                    // Default permissions, because Grafana runs as another user.
+                    std::fs::write(&path, dashboard.json())
+                        .with_context(|| format!("cannot write {}", path.display()))?;
+                    print(&format!("{}\n", path.display()))?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,272 @@
+//! Arguments and output of `tidings trace`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use clap::Subcommand;
+use serde_json::json;
+use tidings_api::{ClientError, StatusCode, TraceReport, trace_tree};
+use tidings_common::files;
+use tidings_telemetry::trace::parse_trace_id;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{Reader, counted, print, print_json};
+use tidings_tools::runtime::block_on;
+use tidings_tools::target::AdminTarget;
+use tidings_tools::trace::list::{SeenTraces, table};
+use tidings_tools::trace::{AnnounceOptions, announce, otlp, waterfall};
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::admin::AdminArgs;
+
+const HELP: &str = "\
+Each node retains recent sampled, slow and failed traces in memory (telemetry.trace_buffer_size), so no collector is
+needed. The queried node gathers them from the others. Without --admin or --config, the address is
+TIDINGS_ADMIN__LISTEN or the default, 127.0.0.1:7070.
+
+Examples:
+  List recent traces, list slow ones, or follow new ones
+    tidings trace
+    tidings trace --slow --admin 10.0.0.1:7070
+    tidings trace --follow
+
+  Show a trace as a waterfall, or export it for Jaeger and similar tools
+    tidings trace 0af7651916cd43dd8448eb211c80319c
+    tidings trace 0af7651916cd43dd8448eb211c80319c --export trace.json
+
+  Send an announce and show its path through the cluster
+    tidings trace announce 5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed --at udp://10.0.0.1:6969
+
+Exit codes: 0 success; 1 trace not found, announce failed or node unreachable; 2 invalid usage, settings or token.";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    action: Option<Action>,
+    /// Trace to show (32 hex digits); lists traces if omitted
+    #[arg(value_name = "ID")]
+    id: Option<String>,
+    /// List slow announces only
+    #[arg(long, conflicts_with = "id")]
+    slow: bool,
+    /// List failed requests only; with --slow, list both kinds
+    #[arg(long, conflicts_with = "id")]
+    failed: bool,
+    /// Keep listing new traces until interrupted
+    #[arg(long, conflicts_with = "id")]
+    follow: bool,
+    /// Maximum number of traces to list
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    limit: u16,
+    #[command(flatten)]
+    common: Common,
+}
+
+// Options shared with the subcommand.
+#[derive(Clone, Debug, clap::Args)]
+struct Common {
+    #[command(flatten)]
+    node: AdminArgs,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+    /// Write the trace to a file as OTLP JSON
+    #[arg(long, value_name = "FILE", global = true)]
+    export: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    Announce(AnnounceArgs),
+}
+
+/// Send a traced announce and show its path through the cluster
+///
+/// This host's address must be in telemetry.trusted_probes on the receiving node. The announced peer accepts no
+/// connections and is stopped afterwards.
+#[derive(Debug, clap::Args)]
+struct AnnounceArgs {
+    /// Info hash (40 hex digits)
+    #[arg(value_name = "HASH")]
+    info_hash: String,
+    /// Tracker URL: udp://HOST:PORT, http://HOST:PORT/announce or https://HOST/announce; defaults to the queried node
+    #[arg(long, value_name = "URL")]
+    at: Option<String>,
+    /// Maximum time to wait for the complete trace
+    #[arg(long, value_name = "TIME", default_value = "3s", value_parser = humantime::parse_duration)]
+    wait: Duration,
+}
+
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        self.check().map_err(Failure::Settings)?;
+        let node = self.common.node.node()?;
+        block_on(self.show(&node))?
+    }
+
+    fn check(&self) -> anyhow::Result<()> {
+        let lists = self.action.is_none() && self.id.is_none();
+        anyhow::ensure!(
+            self.action.is_none() || !(self.slow || self.failed || self.follow),
+            "--slow, --failed and --follow cannot be used with announce"
+        );
+        anyhow::ensure!(!lists || self.common.export.is_none(), "--export requires a trace id");
+        if let Some(id) = &self.id {
+            anyhow::ensure!(parse_trace_id(id).is_some(), "invalid trace id {id:?}: expected 32 hexadecimal digits");
+        }
+        Ok(())
+    }
+
+    async fn show(self, node: &AdminTarget) -> Result<(), Failure> {
+        match (&self.action, &self.id) {
+            (Some(Action::Announce(args)), _) => {
+                let options =
+                    AnnounceOptions { info_hash: args.info_hash.clone(), at: args.at.clone(), wait: args.wait };
+                let announced = announce(&options, node).await?;
+                if !self.common.json {
+                    let peers = counted(announced.peers, "peer", "peers");
+                    print(&format!(
+                        "Announced {} at {}, which returned {peers}.\n\n",
+                        announced.info_hash, announced.url
+                    ))?;
+                }
+                show_trace(&self.common, &announced.report)
+            }
+            (None, Some(id)) => match node.client.trace(&id.to_lowercase()).await {
+                Ok(report) => show_trace(&self.common, &report),
+                Err(ClientError::Rejected { status: StatusCode::NOT_FOUND, detail }) => {
+                    Err(Failure::Run(anyhow!("{detail}. Run `tidings trace` to list the available traces")))
+                }
+                Err(error) => Err(node.failure(error)),
+            },
+            (None, None) => self.show_list(node).await,
+        }
+    }
+
+    async fn show_list(&self, node: &AdminTarget) -> Result<(), Failure> {
+        let (slow, failed) = (if self.slow { "slow&" } else { "" }, if self.failed { "failed&" } else { "" });
+        let query = format!("{slow}{failed}limit={}", self.limit);
+        if self.follow {
+            return self.follow(node, &query).await;
+        }
+        let report = node.client.traces(&query).await.map_err(|error| node.failure(error))?;
+        if self.common.json {
+            return print_json(&report);
+        }
+        let listed = &report.traces;
+        let mut text = if listed.is_empty() { "No matching traces.\n".into() } else { table(listed, true) };
+        text += &notes(&report.missing, &report.retention_disabled);
+        print(&text)?;
+        Ok(())
+    }
+
+    /// Prints new traces until standard output is closed.
+    async fn follow(&self, node: &AdminTarget, query: &str) -> Result<(), Failure> {
+        let (mut seen, mut ticks, mut head) = (SeenTraces::default(), interval(FOLLOW_INTERVAL), !self.common.json);
+        let mut connected = false;
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let report = match node.client.traces(query).await {
+                Ok(report) => report,
+                Err(error) if !connected => return Err(node.failure(error)),
+                // The node may be restarting.
+                Err(_) => continue,
+            };
+            connected = true;
+            let new = seen.filter_new(report.traces, report.missing.is_empty());
+            if new.is_empty() && !head {
+                continue;
+            }
+            let text = if self.common.json {
+                let lines = new.iter().filter_map(|trace| serde_json::to_string(trace).ok());
+                lines.map(|line| line + "\n").collect()
+            } else {
+                table(&new, std::mem::take(&mut head))
+            };
+            if print(&text)? == Reader::Gone {
+                return Ok(());
+            }
+        }
+    }
+}
+
+fn show_trace(common: &Common, report: &TraceReport) -> Result<(), Failure> {
+    let TraceReport { trace, spans, dropped_spans, missing, retention_disabled } = report;
+    let joined = trace_tree::join(spans, trace);
+    if let Some(file) = &common.export {
+        let mut text = serde_json::to_vec(&otlp::export(spans)).context("cannot write OTLP JSON")?;
+        text.push(b'\n');
+        files::replace(file, &text).with_context(|| format!("cannot write {}", file.display()))?;
+    }
+    if common.json {
+        let corrections: std::collections::BTreeMap<_, _> =
+            joined.corrections.iter().map(|(node, shift)| (node, *shift as i64)).collect();
+        let mut json = json!(report);
+        json["clock_corrections_nanos"] = json!(corrections);
+        return print_json(&json);
+    }
+    let mut text = waterfall::text(spans, &joined);
+    if *dropped_spans > 0 {
+        text += &format!("\nThe trace is too large. Spans dropped: {dropped_spans}.\n");
+    }
+    text += &notes(missing, retention_disabled);
+    if let Some(file) = &common.export {
+        text += &format!("\nWritten to {}.\n", file.display());
+    }
+    print(&text)?;
+    Ok(())
+}
+
+/// Lists the nodes that contributed no traces.
+fn notes(missing: &[String], retention_disabled: &[String]) -> String {
+    let mut notes = String::new();
+    if !missing.is_empty() {
+        notes += &format!("\nNo response from {}.\n", missing.join(", "));
+    }
+    if !retention_disabled.is_empty() {
+        let nodes = retention_disabled.join(", ");
+        notes += &format!(
+            "\nTrace retention is disabled on {nodes}: telemetry.trace_buffer_size is 0, or tracing is off.\n"
+        );
+    }
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Debug, Parser)]
+    struct Cli {
+        #[command(flatten)]
+        args: Args,
+    }
+
+    fn parse(line: &str) -> Result<Args, String> {
+        let line = std::iter::once("trace").chain(line.split_whitespace());
+        Cli::try_parse_from(line).map(|cli| cli.args).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn admin_flag_is_global() {
+        for line in ["--admin a:1 announce ff --at udp://h:1 --json", "announce ff --at udp://h:1 --admin a:1 --json"] {
+            let args = parse(line).unwrap();
+            assert_eq!((args.common.node.admin.as_deref(), args.common.json), (Some("a:1"), true), "{line}");
+            let Some(Action::Announce(announce)) = args.action else { panic!("no announce") };
+            assert_eq!((announce.info_hash.as_str(), announce.at.as_deref()), ("ff", Some("udp://h:1")));
+        }
+    }
+
+    #[test]
+    fn rejects_invalid_list_options() {
+        for line in ["0af7 --slow", "0af7 --follow", "--limit 0"] {
+            assert!(parse(line).is_err(), "{line}");
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! Locates and loads the node's settings file.
+
+use std::path::{Path, PathBuf};
+
+use crate::{Error, Settings};
+
+/// The settings file of all commands, unless `--config` or `TIDINGS_CONFIG` names another.
+pub const DEFAULT_FILE: &str = "/etc/tidings/tidings.toml";
+/// An empty value disables the settings file.
+const VARIABLE: &str = "TIDINGS_CONFIG";
+
+/// Returns the file to read: `explicit`, or else `TIDINGS_CONFIG`, or else [`DEFAULT_FILE`] if it exists.
+pub fn file(explicit: Option<&Path>) -> Option<PathBuf> {
+    match (explicit, std::env::var_os(VARIABLE)) {
+        (Some(file), _) => Some(file.to_owned()),
+        (None, Some(file)) => (!file.is_empty()).then(|| file.into()),
+        // If the directory is inaccessible, loading the file reports that.
+        (None, None) => Path::new(DEFAULT_FILE).try_exists().unwrap_or(true).then(|| DEFAULT_FILE.into()),
+    }
+}
+
+/// Loads the settings from [`file()`], the environment and `flags`.
+pub fn load_node(explicit: Option<&Path>, flags: &[String]) -> Result<Settings, Error> {
+    crate::load(file(explicit).as_deref(), std::env::vars_os(), flags)
+}

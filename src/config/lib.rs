@@ -1,0 +1,31 @@
+//! Layered node configuration. Flags override the environment, which overrides the file and the defaults.
+
+#![warn(unreachable_pub)]
+
+mod capacity;
+mod error;
+mod events;
+mod file;
+mod layers;
+mod load;
+mod off;
+mod private;
+mod range;
+mod reference;
+mod service_links;
+mod settings;
+mod size;
+mod suggest;
+mod validate;
+
+pub use error::{Error, Origin, Problem, ValidationError};
+pub use events::{EventForm, Events};
+pub use file::{DEFAULT_FILE, file, load_node};
+pub use load::load;
+pub use private::{Private, Unit3d};
+pub use reference::{KeyDocs, SECTIONS, Section, default_file};
+pub use service_links::service_links;
+pub use settings::{
+    AccessMode, Ack, Acl, Admin, Announce, Cluster, Emergency, LATENCY_BOUNDS, Limits, Node, RateLimit, Replicate,
+    Settings, Slo, Telemetry, Tls,
+};

@@ -1,0 +1,728 @@
+//! Node settings and their defaults.
+//!
+//! The doc comments are user documentation: `tidings config` and `docs/reference/settings.md` are generated from them.
+//! Ranges are appended from the validation table. The comment of an optional key ends with an `Example:`.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use documented::{Documented, DocumentedFields};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use serde::{Deserialize, Deserializer, Serialize, de};
+use utoipa::ToSchema;
+
+use super::events::Events;
+use super::private::{Private, Unit3d};
+use super::{off, size};
+
+/// The settings of a node, one field per TOML section. The defaults run a standalone tracker.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Settings {
+    pub node: Node,
+    pub announce: Announce,
+    pub tls: Tls,
+    pub admin: Admin,
+    pub limits: Limits,
+    pub rate_limit: RateLimit,
+    pub acl: Acl,
+    pub private: Private,
+    pub unit3d: Unit3d,
+    pub events: Events,
+    pub emergency: Emergency,
+    pub cluster: Cluster,
+    pub telemetry: Telemetry,
+    pub slo: Slo,
+}
+
+impl Settings {
+    /// Returns the path of the admin API token: `admin.token_file`, or `admin-token` in the data or keys directory.
+    pub fn admin_token_file(&self) -> Option<PathBuf> {
+        let dir = self.node.data_dir.as_ref().or(self.cluster.keys_dir.as_ref());
+        self.admin.token_file.clone().or_else(|| dir.map(|dir| dir.join("admin-token")))
+    }
+
+    /// Returns the path of the read-only token: `admin.read_token_file`, or `read-token` in the keys directory.
+    pub fn read_token_file(&self) -> Option<PathBuf> {
+        self.admin.read_token_file.clone().or_else(|| Some(self.cluster.keys_dir.as_ref()?.join("read-token")))
+    }
+
+    /// Returns the directory of the event files: `events.dir`, or `events` in the data directory.
+    pub fn events_dir(&self) -> Option<PathBuf> {
+        self.events.dir.clone().or_else(|| Some(self.node.data_dir.as_ref()?.join("events")))
+    }
+
+    /// Returns the value of `section.key` as it would be written in a file, or `None` if there is no such setting.
+    pub fn get(&self, name: &str) -> Option<toml::Value> {
+        let (section, key) = name.split_once('.')?;
+        toml::Table::try_from(self).ok()?.get(section)?.get(key).cloned()
+    }
+}
+
+/// Node identity and storage.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Node {
+    /// Node name, unique within the cluster: up to 64 letters, digits, `.`, `_` and `-`.
+    pub id: String,
+    /// Region (data centre or zone), in the same format as `id`. Each region keeps its own replicas.
+    pub region: String,
+    /// Directory for persistent state. If unset, peers and completed counts are lost on restart.
+    ///
+    /// Example: `"/var/lib/tidings"`
+    #[serde(with = "off")]
+    pub data_dir: Option<PathBuf>,
+    /// Interval at which snapshots are synced to disk. A power failure loses at most this much; a crash of the process
+    /// loses less than a second.
+    #[serde(with = "humantime_serde")]
+    pub snapshot_interval: Duration,
+    /// File with the snapshot encryption key (64 hex digits). Keep it on a different disk from `data_dir`. Without the
+    /// key, a node cannot read encrypted snapshots and recovers its peers from other nodes or new announces.
+    ///
+    /// Example: `"/etc/tidings/snapshot.key"`
+    #[serde(with = "off")]
+    pub snapshot_key_file: Option<PathBuf>,
+    /// How long startup retries transient errors before exiting with code 1: an unresolvable name, an unassigned
+    /// address, a port or data directory in use, a full disk or an unset clock.
+    #[serde(with = "humantime_serde")]
+    pub startup_timeout: Duration,
+    /// Minimum time for which a stopping node keeps answering clients after `/readyz` has begun to fail. Set it to the
+    /// time that a floating address or load balancer needs to move away.
+    #[serde(with = "humantime_serde")]
+    pub shutdown_delay: Duration,
+}
+
+impl Default for Node {
+    fn default() -> Self {
+        Self {
+            id: "tidings".into(),
+            region: "local".into(),
+            data_dir: None,
+            snapshot_interval: Duration::from_secs(30),
+            snapshot_key_file: None,
+            startup_timeout: Duration::from_secs(10),
+            shutdown_delay: Duration::ZERO,
+        }
+    }
+}
+
+/// Client-facing listeners and tracker replies.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Announce {
+    /// Listen addresses for UDP announces and scrapes (BEP 15). An empty list disables UDP. IPv6 sockets are IPv6-only.
+    /// A default address is skipped if the host lacks its family; configured addresses must exist.
+    pub udp_listen: Vec<SocketAddr>,
+    /// Listen addresses for UDP from trusted proxies that use the Simple Proxy Protocol, such as Cloudflare Spectrum.
+    /// Datagrams from other sources are dropped.
+    ///
+    /// Example: `["203.0.113.7:6970"]`
+    pub udp_proxy_listen: Vec<SocketAddr>,
+    /// Listen addresses for HTTP announces and scrapes (BEP 3), and for HTTPS if `[tls]` is configured. An empty list
+    /// disables HTTP. A default address is skipped if the host lacks its family; configured addresses must exist.
+    pub http_listen: Vec<SocketAddr>,
+    /// Announce interval sent to clients, with up to 10% jitter. Clients expect 5m to 3h.
+    #[serde(with = "humantime_serde")]
+    pub interval: Duration,
+    /// Minimum announce interval sent to clients. Must not exceed `interval`.
+    #[serde(with = "humantime_serde")]
+    pub min_interval: Duration,
+    /// Maximum number of peers per reply. With UDP enabled, 20 bytes plus 6 per peer must fit in
+    /// `limits.max_udp_reply_size`. IPv6 peers take 18 bytes each, so IPv6 replies may hold fewer.
+    pub max_numwant: u16,
+    /// Number of peers per reply if the client does not send `numwant`. Must not exceed `max_numwant`.
+    pub default_numwant: u16,
+    /// Time after its last announce at which a peer expires. Must cover `interval`, its jitter and a grace period.
+    /// The default also covers `min_interval`, for which some clients wait after a failed announce.
+    #[serde(with = "humantime_serde")]
+    pub peer_ttl: Duration,
+    /// Number of threads serving announces; 0 means one per CPU core.
+    pub threads: usize,
+    /// Networks of trusted reverse proxies. `proxy_header` is ignored in requests from other sources.
+    ///
+    /// Example: `["10.0.0.0/8", "fd00::/8"]`
+    #[serde(deserialize_with = "networks")]
+    pub trusted_proxies: Vec<IpNet>,
+    /// Header that carries the client address: `forwarded` (RFC 7239) or any header with a list of addresses. The
+    /// rightmost address that is not a trusted proxy is used.
+    pub proxy_header: String,
+    /// Take the client address from a PROXY protocol header (v1 or v2) instead of `proxy_header`. Connections from
+    /// trusted proxies that lack the header are closed.
+    pub proxy_protocol: bool,
+    /// Unix socket for HTTP from a local reverse proxy, which is treated as trusted. Accessible to the node's group.
+    ///
+    /// Example: `"/run/tidings/http.sock"`
+    #[serde(with = "off")]
+    pub http_socket: Option<PathBuf>,
+    /// Publish cluster-wide statistics at `/stats` and `/stats.json`: torrents, peers, announces and client software.
+    pub public_stats: bool,
+    /// Return every swarm for an HTTP scrape without an info hash. Expensive with many swarms.
+    pub full_scrape: bool,
+    /// Directory to which a full scrape is exported every ten minutes, as `scrape-ipv4.zst` and `scrape-ipv6.zst`, for
+    /// a web server to publish. The files cover the whole cluster.
+    ///
+    /// Example: `"/var/www/scrapes"`
+    #[serde(with = "off")]
+    pub full_scrape_dir: Option<PathBuf>,
+    /// Public IPv4 address substituted for peers that announce from this host or its private network.
+    ///
+    /// Example: `"203.0.113.7"`
+    #[serde(with = "off")]
+    pub external_ipv4: Option<Ipv4Addr>,
+    /// Public IPv6 address substituted for peers that announce from this host or its private network.
+    ///
+    /// Example: `"2001:db8::7"`
+    #[serde(with = "off")]
+    pub external_ipv6: Option<Ipv6Addr>,
+}
+
+impl Default for Announce {
+    fn default() -> Self {
+        Self {
+            udp_listen: default_listen(),
+            udp_proxy_listen: Vec::new(),
+            http_listen: default_listen(),
+            interval: Duration::from_mins(30),
+            min_interval: Duration::from_mins(15),
+            max_numwant: 200,
+            default_numwant: 50,
+            peer_ttl: Duration::from_mins(60),
+            threads: 0,
+            trusted_proxies: Vec::new(),
+            proxy_header: "x-forwarded-for".into(),
+            proxy_protocol: false,
+            http_socket: None,
+            public_stats: false,
+            full_scrape: false,
+            full_scrape_dir: None,
+            external_ipv4: None,
+            external_ipv6: None,
+        }
+    }
+}
+
+impl Announce {
+    /// Returns `interval` in seconds, as sent to clients.
+    pub fn interval_secs(&self) -> u32 {
+        saturating_secs(self.interval)
+    }
+
+    /// Returns `min_interval` in seconds, as sent to clients.
+    pub fn min_interval_secs(&self) -> u32 {
+        saturating_secs(self.min_interval)
+    }
+
+    /// Returns `peer_ttl` in seconds, as used by the store. Exact for validated settings.
+    pub fn peer_ttl_secs(&self) -> u16 {
+        self.peer_ttl.as_secs().try_into().unwrap_or(u16::MAX)
+    }
+}
+
+fn default_listen() -> Vec<SocketAddr> {
+    vec![(Ipv4Addr::UNSPECIFIED, 6969).into(), (Ipv6Addr::UNSPECIFIED, 6969).into()]
+}
+
+/// Accepts a bare address as the network of that single address.
+fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>, D::Error> {
+    let parse =
+        |text: &String| text.parse().or_else(|error| text.parse::<IpAddr>().map(IpNet::from).map_err(|_| error));
+    Vec::<String>::deserialize(deserializer)?.iter().map(parse).collect::<Result<_, _>>().map_err(de::Error::custom)
+}
+
+fn saturating_secs(duration: Duration) -> u32 {
+    duration.as_secs().try_into().unwrap_or(u32::MAX)
+}
+
+/// HTTPS. With a certificate, every `announce.http_listen` address accepts both TLS and plain HTTP.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Tls {
+    /// Certificate chain in PEM format. Reloaded when the file changes.
+    ///
+    /// Example: `"/etc/tidings/cert.pem"`
+    #[serde(with = "off")]
+    pub cert_file: Option<PathBuf>,
+    /// Private key in PEM format. A warning is logged if the file is world-readable.
+    ///
+    /// Example: `"/etc/tidings/key.pem"`
+    #[serde(with = "off")]
+    pub key_file: Option<PathBuf>,
+    /// Serve the cluster-wide certificate obtained by `tidings edge certificate` instead of local files. HTTPS
+    /// connections fail until it has been issued.
+    pub shared: bool,
+}
+
+/// The admin API: health checks, metrics, the JSON API and the console. Do not expose it to the internet.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Admin {
+    /// Listen address, or `"off"`. The default falls back to `[::1]:7070` on a host without 127.0.0.1.
+    #[serde(with = "off")]
+    pub listen: Option<SocketAddr>,
+    /// Additional names accepted in the `Host` header. IP addresses, single-label names, names under `.local`,
+    /// `.internal` and `.svc`, `node.id` and `cluster.advertise_host` are always accepted.
+    ///
+    /// Example: `["tracker-admin.example.org"]`
+    pub allowed_hosts: Vec<String>,
+    /// Networks with read access without a token, for example for Prometheus. Loopback and the listen address itself
+    /// always have read access. `/healthz` and `/readyz` need no authentication.
+    ///
+    /// Example: `["10.0.0.0/8"]`
+    #[serde(deserialize_with = "networks")]
+    pub trusted_readers: Vec<IpNet>,
+    /// File with the API token, which is required for remote access and for all writes. Created on first start.
+    /// Defaults to `admin-token` in `node.data_dir` or, if that is unset, in `cluster.keys_dir`.
+    ///
+    /// Example: `"/etc/tidings/admin-token"`
+    #[serde(with = "off")]
+    pub token_file: Option<PathBuf>,
+    /// File with a token that grants only read access, for Prometheus. Defaults to `read-token` in `cluster.keys_dir`,
+    /// which is the same on all nodes.
+    ///
+    /// Example: `"/etc/tidings/read-token"`
+    #[serde(with = "off")]
+    pub read_token_file: Option<PathBuf>,
+}
+
+impl Default for Admin {
+    fn default() -> Self {
+        Self {
+            listen: Some((Ipv4Addr::LOCALHOST, 7070).into()),
+            allowed_hosts: Vec::new(),
+            trusted_readers: Vec::new(),
+            token_file: None,
+            read_token_file: None,
+        }
+    }
+}
+
+/// Per-node resource limits. A host is an IPv4 address or an IPv6 /64.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Limits {
+    /// Maximum UDP reply size. The default avoids fragmentation on all IPv6 paths, and on IPv4 paths with an MTU of at
+    /// least 1260.
+    #[serde(with = "size")]
+    pub max_udp_reply_size: usize,
+    /// Maximum number of info hashes per HTTP scrape. UDP scrapes are limited by the reply size.
+    pub max_scrape_hashes: usize,
+    /// Maximum number of requests in flight per partition owner. Excess requests are dropped (UDP) or rejected (HTTP).
+    pub max_in_flight: usize,
+    /// Maximum number of swarms on this node; 0 derives the limit from the available memory, up to 20 million.
+    pub max_swarms: usize,
+    /// Maximum number of peers on this node; 0 derives the limit from the available memory, up to 50 million.
+    pub max_peers: usize,
+    /// Maximum number of peers per swarm.
+    pub max_peers_per_swarm: u32,
+    /// Maximum number of peers per host across all swarms; 0 means 2% of `max_peers`, but at least 1000. A client
+    /// counts once per torrent, and many clients may share an address.
+    pub max_peers_per_host: usize,
+    /// Maximum number of peers per host in one swarm. In swarms of more than 32 peers the count is approximate and may
+    /// include about 64 peers from other hosts.
+    pub max_swarm_peers_per_host: u32,
+    /// Maximum size of the changes queued for each unreachable node. On overflow, changes are dropped and that node
+    /// catches up through anti-entropy.
+    #[serde(with = "size")]
+    pub max_hint_queue_size: usize,
+    /// Maximum number of remote swarms in the stale cache, which serves announces when no holder is reachable.
+    pub max_stale_swarms: usize,
+    /// Maximum number of open HTTP connections.
+    pub max_http_connections: usize,
+    /// Maximum number of open HTTP connections per host; trusted proxies are exempt. At either connection limit, a new
+    /// connection evicts the longest-idle one.
+    pub max_http_connections_per_host: usize,
+    /// Timeout for idle HTTP connections.
+    #[serde(with = "humantime_serde")]
+    pub http_idle_timeout: Duration,
+    /// Maximum size of an HTTP request line and its headers.
+    #[serde(with = "size")]
+    pub max_http_header_size: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            max_udp_reply_size: 1232,
+            max_scrape_hashes: 74,
+            max_in_flight: 16_384,
+            max_swarms: 0,
+            max_peers: 0,
+            max_peers_per_swarm: 1_000_000,
+            max_peers_per_host: 0,
+            max_swarm_peers_per_host: 256,
+            max_hint_queue_size: 64 << 20,
+            max_stale_swarms: 65_536,
+            max_http_connections: 16_384,
+            max_http_connections_per_host: 1024,
+            http_idle_timeout: Duration::from_mins(1),
+            max_http_header_size: 16 << 10,
+        }
+    }
+}
+
+/// Rate limits, enforced per node across UDP and HTTP. Excess requests are dropped (UDP) or rejected with a retry
+/// time (HTTP).
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct RateLimit {
+    /// UDP connects and TLS handshakes per second per client; 0 disables the limit.
+    pub connects_per_second: u32,
+    /// Announces per second per client; 0 disables the limit. A client announces each torrent separately, and many
+    /// clients may share an address. `stopped` announces have a separate allowance of the same size.
+    pub announces_per_second: u32,
+    /// Scrapes per second per client; 0 disables the limit.
+    pub scrapes_per_second: u32,
+    /// Announces per second per torrent, across all clients; 0 disables the limit. Popular torrents receive thousands.
+    pub torrent_announces_per_second: u32,
+    /// Distinct unknown passkeys or invalid tokens per minute per client, in private mode; 0 disables the limit. The
+    /// burst is ten minutes. Beyond it, all credentials from that client are rejected.
+    pub guesses_per_minute: u32,
+    /// Burst size, as time at the allowed rate: 5m at 100 per second allows 30,000 requests at once. libtorrent
+    /// announces all its torrents at once when it starts. The limit per torrent uses at most 10s.
+    #[serde(with = "humantime_serde")]
+    pub burst: Duration,
+    /// Length of the IPv4 prefix that identifies a client.
+    pub ipv4_prefix_length: u8,
+    /// Length of the IPv6 prefix that identifies a client.
+    pub ipv6_prefix_length: u8,
+    /// Networks that are never rate-limited or blocked.
+    #[serde(deserialize_with = "networks")]
+    pub exempt_networks: Vec<IpNet>,
+}
+
+impl Default for RateLimit {
+    fn default() -> Self {
+        Self {
+            connects_per_second: 100,
+            announces_per_second: 100,
+            scrapes_per_second: 100,
+            torrent_announces_per_second: 0,
+            guesses_per_minute: 6,
+            burst: Duration::from_mins(5),
+            ipv4_prefix_length: 32,
+            ipv6_prefix_length: 64,
+            exempt_networks: private_networks(),
+        }
+    }
+}
+
+fn private_networks() -> Vec<IpNet> {
+    vec![
+        Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8).into(),
+        Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8).into(),
+        Ipv4Net::new_assert(Ipv4Addr::new(172, 16, 0, 0), 12).into(),
+        Ipv4Net::new_assert(Ipv4Addr::new(192, 168, 0, 0), 16).into(),
+        Ipv6Net::new_assert(Ipv6Addr::LOCALHOST, 128).into(),
+        Ipv6Net::new_assert(Ipv6Addr::new(0xfc00, 0, 0, 0, 0, 0, 0, 0), 7).into(),
+        Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10).into(),
+    ]
+}
+
+/// Local access control lists, reloaded on SIGHUP. They apply in addition to the cluster-wide lists of `tidings acl`.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Acl {
+    /// Torrent filter: `"off"` serves all torrents, `"allow"` only listed ones, `"deny"` all except listed ones.
+    pub mode: AccessMode,
+    /// Torrent list for `mode`: one info hash (40 hex digits) per line.
+    ///
+    /// Example: `"/etc/tidings/info-hashes.txt"`
+    #[serde(with = "off")]
+    pub torrents_file: Option<PathBuf>,
+    /// Blocked client networks: one CIDR prefix or address range per line, or a PeerGuardian text blocklist.
+    ///
+    /// Example: `"/etc/tidings/blocked.txt"`
+    #[serde(with = "off")]
+    pub blocked_networks_file: Option<PathBuf>,
+}
+
+/// Interpretation of the torrent list (`acl.mode`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AccessMode {
+    /// The list is ignored.
+    #[default]
+    Off,
+    /// Only listed torrents are served.
+    Allow,
+    /// Listed torrents are rejected.
+    Deny,
+}
+
+/// Load shedding in emergency mode, which `tidings emergency start` enables cluster-wide for a limited time. Full
+/// scrapes are disabled while it is active.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Emergency {
+    /// Announce interval in emergency mode, if longer than `announce.interval`. The peer TTL is extended to match.
+    #[serde(with = "humantime_serde")]
+    pub interval: Duration,
+    /// Divisor for the `[rate_limit]` rates.
+    pub rate_limit_divisor: u32,
+    /// Maximum requests per second per node; 0 disables the limit. Excess requests are dropped (UDP) or rejected
+    /// (HTTP).
+    pub max_requests_per_second: u32,
+    /// How long a region may have no partition holder before emergency mode starts automatically, for 15 minutes at a
+    /// time, so that the other regions can absorb its clients. `"0s"` disables the automatic start.
+    #[serde(with = "humantime_serde")]
+    pub region_loss_delay: Duration,
+    /// Minimum announces per second at a surviving node for emergency mode to start automatically. A cluster with less
+    /// load can absorb the clients of a lost region.
+    pub region_loss_min_rate: u32,
+}
+
+impl Default for Emergency {
+    fn default() -> Self {
+        Self {
+            interval: Duration::from_hours(1),
+            rate_limit_divisor: 4,
+            max_requests_per_second: 0,
+            region_loss_delay: Duration::from_mins(2),
+            region_loss_min_rate: 1000,
+        }
+    }
+}
+
+impl Emergency {
+    /// Returns `interval` in seconds, as sent to clients.
+    pub fn interval_secs(&self) -> u32 {
+        saturating_secs(self.interval)
+    }
+}
+
+/// Membership and replication. The node runs standalone unless `gossip_listen` is set.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Cluster {
+    /// Cluster name, in the same format as `node.id`. Nodes with a different cluster name are rejected.
+    pub name: String,
+    /// UDP listen address for membership gossip.
+    ///
+    /// Example: `"10.0.0.1:7071"`
+    #[serde(with = "off")]
+    pub gossip_listen: Option<SocketAddr>,
+    /// TCP listen address for RPC and replication between nodes.
+    ///
+    /// Example: `"10.0.0.1:7072"`
+    #[serde(with = "off")]
+    pub rpc_listen: Option<SocketAddr>,
+    /// Host name or IP address advertised to other nodes. Required if `gossip_listen` or `rpc_listen` is a wildcard
+    /// address. A name is resolved once, at startup. If it resolves only to loopback although the seeds are on other
+    /// hosts, the node advertises the local address of its route to them.
+    ///
+    /// Example: `"tidings-1.example.org"`
+    #[serde(with = "off")]
+    pub advertise_host: Option<String>,
+    /// UDP port advertised for gossip, if a NAT or a container runtime maps it; 0 for the port of `gossip_listen`.
+    pub advertise_gossip_port: u16,
+    /// TCP port advertised for RPC, if a NAT or a container runtime maps it; 0 for the port of `rpc_listen`.
+    pub advertise_rpc_port: u16,
+    /// Gossip addresses (`host:port`) through which a node discovers the cluster. The list may include the node itself.
+    /// Names are resolved in the background, and again periodically.
+    ///
+    /// Example: `["tidings-1.example.org:7071"]`
+    pub seeds: Vec<String>,
+    /// Directory with the node certificate and cluster keys, as created by `tidings cluster` or `tidings keys`.
+    ///
+    /// Example: `"/etc/tidings/keys"`
+    #[serde(with = "off")]
+    pub keys_dir: Option<PathBuf>,
+    /// Directory with the cluster's CA, whose subdirectory for this node is `keys_dir`. The node then renews its own
+    /// certificate.
+    ///
+    /// Example: `"/var/lib/tidings/authority"`
+    #[serde(with = "off")]
+    pub authority_dir: Option<PathBuf>,
+    /// TCP listen address at which this node, as the issuer, admits nodes with a join token and renews their
+    /// certificates. Requires `authority_dir`.
+    ///
+    /// Example: `"10.0.0.1:7073"`
+    #[serde(with = "off")]
+    pub join_listen: Option<SocketAddr>,
+    /// Address (`host:port`) of the issuer, from which this node fetches renewed certificates and rotated keys.
+    ///
+    /// Example: `"10.0.0.1:7073"`
+    #[serde(with = "off")]
+    pub issuer: Option<String>,
+    /// Validity of the certificates from `authority_dir`. Joined nodes renew theirs after a tenth of it, so the cluster
+    /// outlasts an outage of the issuer for the remaining nine tenths.
+    #[serde(with = "humantime_serde")]
+    pub certificate_validity: Duration,
+    /// Allow unauthenticated cluster traffic on non-loopback addresses. Any host that can reach them then has full read
+    /// and write access.
+    pub insecure: bool,
+    /// File with the shared cluster secret. Defaults to the secret in `keys_dir`. A warning is logged if the file is
+    /// world-readable.
+    ///
+    /// Example: `"/etc/tidings/secret"`
+    #[serde(with = "off")]
+    pub secret_file: Option<PathBuf>,
+    /// Number of partitions. Must be a power of two and identical on all nodes.
+    pub partitions: u16,
+    /// Number of copies of each partition per region. Must be identical on all nodes.
+    pub replicas_per_region: u8,
+    /// Share of the partitions relative to the other nodes in the region. A node of weight 0 is a gateway node: it
+    /// holds no partitions, forwards requests, and serves cached replies when no holder is reachable.
+    pub weight: u16,
+    /// Data residency policy for peers that announce in this region. Other regions receive all records (`"full"`), only
+    /// scrape counts (`"counts"`) or nothing (`"none"`). Must be identical within a region.
+    pub replicate: Replicate,
+    /// Acknowledge an announce once the owner has stored it (`"owner"`), or once a replica has too (`"replica"`).
+    pub ack: Ack,
+    /// Timeout for a request forwarded to another node, after which the next holder is tried. Each link adds an
+    /// allowance for its measured round-trip time, so distant regions need no higher value.
+    #[serde(with = "humantime_serde")]
+    pub request_timeout: Duration,
+    /// How long a node may be down before its partitions are reassigned.
+    #[serde(with = "humantime_serde")]
+    pub rebalance_delay: Duration,
+    /// Timeout for handing off partitions on shutdown.
+    #[serde(with = "humantime_serde")]
+    pub leave_timeout: Duration,
+}
+
+impl Default for Cluster {
+    fn default() -> Self {
+        Self {
+            name: "tidings".into(),
+            gossip_listen: None,
+            rpc_listen: None,
+            advertise_host: None,
+            advertise_gossip_port: 0,
+            advertise_rpc_port: 0,
+            seeds: Vec::new(),
+            keys_dir: None,
+            authority_dir: None,
+            join_listen: None,
+            issuer: None,
+            certificate_validity: Duration::from_secs(31_557_600),
+            insecure: false,
+            secret_file: None,
+            partitions: 256,
+            replicas_per_region: 2,
+            weight: 1,
+            replicate: Replicate::default(),
+            ack: Ack::default(),
+            request_timeout: Duration::from_millis(250),
+            rebalance_delay: Duration::from_mins(1),
+            leave_timeout: Duration::from_secs(30),
+        }
+    }
+}
+
+/// The data residency policy of a region (`cluster.replicate`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Replicate {
+    /// Peer records are replicated to all regions.
+    #[default]
+    Full,
+    /// Only peer counts leave the region.
+    Counts,
+    /// No peer data leaves the region.
+    None,
+}
+
+impl Replicate {
+    pub const ALL: [Self; 3] = [Self::Full, Self::Counts, Self::None];
+
+    /// Returns the value as written in the configuration.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Full => "full",
+            Self::Counts => "counts",
+            Self::None => "none",
+        }
+    }
+}
+
+/// The acknowledgement level for announces (`cluster.ack`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Ack {
+    /// Reply once the partition owner has stored the announce.
+    #[default]
+    Owner,
+    /// Reply once the owner and one replica have stored the announce.
+    Replica,
+}
+
+/// Tracing. The standard OpenTelemetry variables (`OTEL_EXPORTER_OTLP_ENDPOINT`, `OTEL_TRACES_SAMPLER` and others)
+/// take precedence over this section, even over `--set`.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Telemetry {
+    /// URL of a collector that accepts OTLP over plaintext gRPC. If unset, traces are only kept in memory.
+    ///
+    /// Example: `"http://127.0.0.1:4317"`
+    #[serde(with = "off")]
+    pub otlp_endpoint: Option<String>,
+    /// Memory for recent traces, which `tidings trace` reads without a collector. Half is reserved for slow and failed
+    /// announces. `"0B"` disables the buffer and, unless `otlp_endpoint` is set, all tracing.
+    #[serde(with = "size")]
+    pub trace_buffer_size: usize,
+    /// Fraction of announces sampled on arrival (head sampling), from 0.0 to 1.0.
+    pub sample_ratio: f64,
+    /// Latency at which an announce counts as slow. Slow and failed announces are traced retroactively (tail sampling),
+    /// in less detail.
+    #[serde(with = "humantime_serde")]
+    pub slow_threshold: Duration,
+    /// Maximum number of slow or failed announces traced per second.
+    pub max_slow_traces_per_second: u32,
+    /// Networks whose `traceparent` is honoured, in an HTTP header or in UDP URL data (BEP 41). These hosts can force
+    /// tracing of all their announces.
+    ///
+    /// Example: `["192.0.2.0/24", "2001:db8::/32"]`
+    #[serde(deserialize_with = "networks")]
+    pub trusted_probes: Vec<IpNet>,
+}
+
+impl Default for Telemetry {
+    fn default() -> Self {
+        Self {
+            otlp_endpoint: None,
+            trace_buffer_size: 8 << 20,
+            sample_ratio: 1e-4,
+            slow_threshold: Duration::from_millis(250),
+            max_slow_traces_per_second: 10,
+            trusted_probes: vec![IpAddr::from(Ipv4Addr::LOCALHOST).into(), IpAddr::from(Ipv6Addr::LOCALHOST).into()],
+        }
+    }
+}
+
+/// Valid SLO latency thresholds in milliseconds. Each is a bucket bound of the announce latency histogram.
+pub const LATENCY_BOUNDS: [u32; 10] = [1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500];
+
+/// Service-level objectives over 30 days, from which `tidings slo rules` generates Prometheus rules. They do not
+/// affect request handling. Each target is a fraction from 0.94 to 0.999999.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
+pub struct Slo {
+    /// Target fraction of requests that are neither dropped (by the kernel or the node) nor rejected for lack of
+    /// capacity.
+    pub availability: f64,
+    /// Target fraction of announces served without a tracker error and without stale data.
+    pub correctness: f64,
+    /// Target fraction of announces served within the latency threshold.
+    pub latency: f64,
+    /// Latency threshold for announces served within the region. Must be a histogram bucket bound: 1, 5, 10, 25, 50,
+    /// 100, 250, 500, 1000 or 2500 ms.
+    #[serde(with = "humantime_serde")]
+    pub region_latency_threshold: Duration,
+    /// Latency threshold for announces served by another region. Takes the same values as `region_latency_threshold`.
+    #[serde(with = "humantime_serde")]
+    pub cross_region_latency_threshold: Duration,
+}
+
+impl Default for Slo {
+    fn default() -> Self {
+        Self {
+            availability: 0.9995,
+            correctness: 0.999,
+            latency: 0.95,
+            region_latency_threshold: Duration::from_millis(100),
+            cross_region_latency_threshold: Duration::from_millis(250),
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Requests to the issuer.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+use rcgen::KeyPair;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WantsClientCert, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, SignatureScheme};
+use tidings_cluster::key_dir::{CA, CERT, KEY};
+use tidings_pki::{ISSUER_NAME, Pin, pin};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, MAX_REPLY_BYTES, Reply, Request};
+use super::token::JoinToken;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    #[error("cannot reach the issuer at {address} ({error}); check that its node is running and the port is open")]
+    Unreachable { address: String, error: io::Error },
+    #[error("the server at {0} is not this token's issuer: it is another service or cluster, or the CA was replaced")]
+    WrongAuthority(String),
+    #[error("TLS handshake with the issuer at {address} failed: {error}")]
+    Handshake { address: String, error: rustls::Error },
+    #[error("the issuer refused: {0}")]
+    Refused(String),
+    #[error("cannot read the node's keys: {0}")]
+    Keys(io::Error),
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+}
+
+/// Requests a certificate for `key`. Also returns this host's address on the route to the issuer.
+pub async fn join(token: &JoinToken, node: &str, key: &KeyPair) -> Result<(Enrollment, IpAddr), ClientError> {
+    let (secret, node, public_key) = (token.secret, node.to_owned(), key.public_key_raw().into());
+    let request = |local_ip| Request::Join { secret, node, public_key, local_ip };
+    exchange(&token.address, tls_config(vec![token.pin])?.with_no_client_auth(), request).await
+}
+
+/// Requests the current credentials of the node whose key directory is `dir`.
+pub(super) async fn refresh(address: &str, dir: &Path, node: &str) -> Result<Enrollment, ClientError> {
+    let read = |name| fs::read_to_string(dir.join(name)).map_err(ClientError::Keys);
+    let pins = pin::certificates(&read(CA)?).iter().filter_map(pin::of_certificate).collect();
+    let key = PrivateKeyDer::from_pem_slice(read(KEY)?.as_bytes());
+    let key = key.map_err(|error| ClientError::Keys(io::Error::other(error)))?;
+    let config = tls_config(pins)?.with_client_auth_cert(pin::certificates(&read(CERT)?), key)?;
+    Ok(exchange(address, config, |_| Request::Refresh { node: node.to_owned() }).await?.0)
+}
+
+async fn exchange(
+    address: &str,
+    config: ClientConfig,
+    request: impl FnOnce(IpAddr) -> Request,
+) -> Result<(Enrollment, IpAddr), ClientError> {
+    let exchange = async {
+        let stream = TcpStream::connect(address).await?;
+        let local = stream.local_addr()?.ip();
+        let name = ServerName::try_from(ISSUER_NAME).map_err(io::Error::other)?;
+        let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
+        message::write(&mut stream, &request(local)).await?;
+        Ok((message::read::<Reply>(&mut stream, MAX_REPLY_BYTES).await?, local))
+    };
+    let result = timeout(EXCHANGE_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let address = address.to_owned();
+    let (reply, local) = result.map_err(|error: io::Error| match error.downcast() {
+        Ok(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
+            ClientError::WrongAuthority(address)
+        }
+        Ok(error) => ClientError::Handshake { address, error },
+        Err(error) => ClientError::Unreachable { address, error },
+    })?;
+    Ok((reply.map_err(ClientError::Refused)?, local))
+}
+
+fn tls_config(pins: Vec<Pin>) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, rustls::Error> {
+    let provider = rustls::crypto::ring::default_provider();
+    let verifier = PinVerifier { pins, algorithms: provider.signature_verification_algorithms };
+    let builder =
+        ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&[&rustls::version::TLS13])?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)))
+}
+
+/// Accepts a server whose chain includes a pinned CA that has signed its certificate.
+#[derive(Debug)]
+struct PinVerifier {
+    pins: Vec<Pin>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for PinVerifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        pin::verify(leaf, chain, &self.pins)?;
+        verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Err(rustls::PeerIncompatible::Tls12NotOffered.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidings_pki as pki;
+
+    use super::*;
+
+    #[test]
+    fn accepts_only_the_issuer_of_the_pinned_authority() {
+        let [ours, theirs] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [ours, theirs] = [ours.path(), theirs.path()];
+        [ours, theirs].into_iter().for_each(|dir| pki::ensure(dir, &["a".into()]).unwrap());
+        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+        let verifier = PinVerifier { pins: vec![pki::current_pin(ours).unwrap()], algorithms };
+        let accepts = |chain: &str| {
+            let (chain, name) = (pin::certificates(chain), ISSUER_NAME.try_into().unwrap());
+            verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now()).is_ok()
+        };
+        let read = |name: &str| fs::read_to_string(ours.join(name)).unwrap();
+        assert!(accepts(&pki::issuer_identity(ours).unwrap().0));
+        assert!(!accepts(&(pki::issuer_identity(theirs).unwrap().0 + &read(CA))), "signed by another CA");
+        assert!(!accepts(&(read("a/node.pem") + &read(CA))), "an ordinary member");
+    }
+}

@@ -1,0 +1,50 @@
+//! Keeps a node's key directory current. The node reloads changed files by itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidings_config::Settings;
+use tidings_pki as pki;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::client;
+
+/// Also the time that a key rotation needs to reach all nodes.
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) async fn run(settings: Arc<Settings>) {
+    let interval = (settings.cluster.certificate_validity / 20).min(MAX_INTERVAL);
+    let mut is_failing = false;
+    loop {
+        // The first attempt waits too, because the issuer may be starting at the same time.
+        sleep(interval).await;
+        let result = refresh(settings.clone()).await;
+        match &result {
+            Ok(changed) if changed.is_empty() => {}
+            Ok(changed) => tracing::info!(event = "keys_refreshed", files = changed, "cluster keys updated"),
+            Err(_) if is_failing => {}
+            Err(error) => tracing::warn!(
+                event = "keys_refresh_failed",
+                "cannot refresh the cluster keys; the current certificate stays valid until it expires: {error:#}"
+            ),
+        }
+        is_failing = result.is_err();
+    }
+}
+
+/// Returns the names of the changed files, separated by commas.
+async fn refresh(settings: Arc<Settings>) -> anyhow::Result<String> {
+    let (id, cluster) = (settings.node.id.clone(), settings.cluster.clone());
+    match (cluster.authority_dir, cluster.issuer, cluster.keys_dir) {
+        (Some(dir), ..) => {
+            let renew = move || pki::with_dir(&dir, || pki::renew_own(&dir, &id, cluster.certificate_validity));
+            Ok(spawn_blocking(renew).await??)
+        }
+        (None, Some(issuer), Some(dir)) => {
+            let credentials = client::refresh(&issuer, &dir, &id).await?.credentials;
+            Ok(spawn_blocking(move || credentials.update(&dir, &id)).await??)
+        }
+        _ => Ok(String::new()),
+    }
+}

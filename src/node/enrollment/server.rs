@@ -1,0 +1,127 @@
+//! The issuer's listener.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
+use tidings_config::Settings;
+use tidings_pki::{self as pki, Credentials, JoiningHost, PkiError, Refusal, pin};
+use tidings_telemetry::http::accept_with_backoff;
+use tidings_tracker::partition::SharedStatus;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, MAX_REQUEST_BYTES, Reply, Request};
+use super::{CLUSTER_WIDE_SETTINGS, seeds};
+
+/// Limits handshakes to 50 per second, because they share a thread with gossip and replication. Together with
+/// [`EXCHANGE_TIMEOUT`], it also limits the open connections to 500.
+const ACCEPT_INTERVAL: Duration = Duration::from_millis(20);
+/// Age at which the TLS configuration is rebuilt, so that it follows a CA rotation.
+const TLS_MAX_AGE: Duration = Duration::from_secs(1);
+
+pub(super) struct Issuer {
+    /// `cluster.authority_dir`.
+    pub dir: PathBuf,
+    pub settings: Arc<Settings>,
+    pub status: Arc<SharedStatus>,
+}
+
+impl Issuer {
+    pub(super) async fn serve(self: Arc<Self>, listener: Arc<TcpListener>) {
+        let (mut connections, mut cached) = (JoinSet::new(), None);
+        loop {
+            let (stream, _) = accept_with_backoff(|| listener.accept()).await;
+            if cached.as_ref().is_none_or(|(built, _): &(Instant, _)| built.elapsed() >= TLS_MAX_AGE) {
+                cached = Some((Instant::now(), self.acceptor().await));
+            }
+            if let Some((_, Some(acceptor))) = &cached {
+                connections.spawn(timeout(EXCHANGE_TIMEOUT, self.clone().exchange(acceptor.clone(), stream)));
+            }
+            while connections.try_join_next().is_some() {}
+            sleep(ACCEPT_INTERVAL).await;
+        }
+    }
+
+    async fn acceptor(&self) -> Option<TlsAcceptor> {
+        let dir = self.dir.clone();
+        let config = spawn_blocking(move || tls_config(&dir)).await.ok()?;
+        let log = |error: &_| tracing::error!(event = "issuer_failed", "cannot load cluster.authority_dir: {error:#}");
+        Some(Arc::new(config.inspect_err(log).ok()?).into())
+    }
+
+    /// Errors affect only the client, which reports them.
+    async fn exchange(self: Arc<Self>, acceptor: TlsAcceptor, stream: TcpStream) -> std::io::Result<()> {
+        let address = stream.peer_addr()?.ip().to_canonical();
+        let mut stream = acceptor.accept(stream).await?;
+        let request = message::read(&mut stream, MAX_REQUEST_BYTES).await?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+        let reply = spawn_blocking(move || self.reply(&request, address, certificate.as_ref())).await?;
+        message::write(&mut stream, &reply).await?;
+        stream.shutdown().await
+    }
+
+    fn reply(&self, request: &Request, address: IpAddr, certificate: Option<&CertificateDer<'_>>) -> Reply {
+        match pki::with_dir(&self.dir, || self.credentials(request, address, certificate)) {
+            Ok(credentials) => Ok(Enrollment { credentials, seeds: self.seeds(), settings: self.shared_settings() }),
+            Err(PkiError::Refused(refusal)) => Err(refusal.to_string()),
+            Err(error) => {
+                tracing::error!(event = "issuer_failed", "cannot issue a certificate: {error}");
+                Err("internal error; see the issuer's log".into())
+            }
+        }
+    }
+
+    fn credentials(
+        &self,
+        request: &Request,
+        address: IpAddr,
+        certificate: Option<&CertificateDer<'_>>,
+    ) -> Result<Credentials, PkiError> {
+        let validity = self.settings.cluster.certificate_validity;
+        match request {
+            Request::Join { secret, node, public_key, local_ip } => {
+                let is_member =
+                    self.status.now.load().members.iter().any(|member| member.id.eq_ignore_ascii_case(node));
+                let host = JoiningHost { source: address, local: *local_ip };
+                let credentials = pki::enroll(&self.dir, secret, (node, public_key, host), is_member, validity)?;
+                tracing::info!(event = "node_enrolled", node, "issued a certificate to a joining node");
+                Ok(credentials)
+            }
+            Request::Refresh { node } => {
+                pki::refresh(&self.dir, node, certificate.ok_or(Refusal::NotMember)?, validity)
+            }
+        }
+    }
+
+    fn seeds(&self) -> Vec<String> {
+        seeds::live_members(&self.settings, &self.status).iter().map(SocketAddr::to_string).collect()
+    }
+
+    fn shared_settings(&self) -> Vec<String> {
+        let assignment = |name: &&str| Some(format!("{name}={}", self.settings.get(name)?));
+        CLUSTER_WIDE_SETTINGS.iter().filter_map(assignment).collect()
+    }
+}
+
+fn tls_config(dir: &Path) -> anyhow::Result<ServerConfig> {
+    let (chain, key) = pki::with_dir(dir, || pki::issuer_identity(dir))?;
+    let (chain, provider) = (pin::certificates(&chain), Arc::new(rustls::crypto::ring::default_provider()));
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(chain.iter().skip(1).cloned());
+    let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).allow_unauthenticated();
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .with_client_cert_verifier(clients.build()?)
+        .with_single_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes())?)?;
+    config.send_tls13_tickets = 0;
+    Ok(config)
+}

@@ -1,0 +1,44 @@
+//! Access to key directories that a running node shares with commands.
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::{io, panic, thread};
+
+use rustix::process::{Gid, Uid, geteuid};
+use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+
+use super::error::PkiError;
+use super::files::io_error;
+
+/// Runs `change` while holding an exclusive lock on `dir`, if that exists.
+///
+/// For root, `change` runs as the owner of `dir`. The node can then read the new files, and symbolic links in its
+/// directory cannot redirect root's writes.
+pub fn with_dir<T: Send, E: From<PkiError> + Send>(
+    dir: &Path,
+    change: impl FnOnce() -> Result<T, E> + Send,
+) -> Result<T, E> {
+    let Some(metadata) = fs::metadata(dir).ok().filter(fs::Metadata::is_dir) else { return change() };
+    let locked = || {
+        let lock = File::open(dir).and_then(|lock| lock.lock().map(|()| lock));
+        let _lock = lock.map_err(io_error("open", dir))?;
+        change()
+    };
+    if !geteuid().is_root() || metadata.uid() == 0 {
+        return locked();
+    }
+    // Linux keeps credentials per thread, so the rest of the process stays root.
+    let as_owner = || {
+        switch_user(&metadata).map_err(io_error("switch to the owner of", dir))?;
+        locked()
+    };
+    thread::scope(|scope| scope.spawn(as_owner).join().unwrap_or_else(|payload| panic::resume_unwind(payload)))
+}
+
+fn switch_user(owner: &fs::Metadata) -> io::Result<()> {
+    let (uid, gid) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
+    set_thread_groups(&[])?;
+    set_thread_res_gid(gid, gid, gid)?;
+    Ok(set_thread_res_uid(uid, uid, uid)?)
+}

@@ -1,0 +1,164 @@
+//! The cluster's certificate authority: issues node certificates and revocation lists (RFC 5280).
+
+use std::path::Path;
+use std::time::Duration;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PublicKeyData, RevocationReason,
+    RevokedCertParams, SerialNumber, date_time_ymd,
+};
+use tidings_cluster::NodeId;
+use tidings_cluster::key_dir::CA;
+use tidings_cluster::node_verifier::node_name;
+use tidings_common::clock::{Clock, SystemClock};
+
+use super::error::PkiError;
+use super::files::read;
+use super::pin::{self, Pin};
+
+/// File name of the CA's private key.
+pub(super) const CA_KEY: &str = "ca.key";
+/// File name of the incoming CA's private key during a rotation.
+pub(super) const CA_NEXT_KEY: &str = "ca.next.key";
+/// File name of the outgoing CA's private key during a rotation.
+pub(super) const CA_OLD_KEY: &str = "ca.old.key";
+
+/// The PKCS #8 encoding of an Ed25519 private key, up to its seed (RFC 8410, section 10.3).
+const ED25519_PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+const CA_VALIDITY_DAYS: u32 = 20 * 365;
+/// Tolerated lag of a node's clock behind the issuing host's. Certificates are backdated by this much.
+pub(super) const MAX_CLOCK_SKEW: Duration = DAY;
+pub const DAY: Duration = Duration::from_secs(24 * 3600);
+/// The year that denotes "no expiry" (RFC 5280, section 4.1.2.5).
+const NO_EXPIRY_YEAR: i32 = 9999;
+
+/// A CA with its PEM-encoded certificate and private key.
+pub(super) struct Authority {
+    pub(super) certificate: String,
+    pub(super) key: String,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+impl Authority {
+    /// Generates a self-signed CA. `now` is the time since the Unix epoch.
+    pub(super) fn new(now: Duration) -> Result<Self, PkiError> {
+        Self::with_key(KeyPair::generate()?, now)
+    }
+
+    /// Derives an Ed25519 CA from 32 bytes. Only its name and key identify a CA, so `now` need not match between hosts.
+    pub(super) fn from_seed(seed: &[u8], now: Duration) -> Result<Self, PkiError> {
+        Self::with_key(KeyPair::try_from([ED25519_PKCS8_PREFIX, seed].concat())?, now)
+    }
+
+    fn with_key(key: KeyPair, now: Duration) -> Result<Self, PkiError> {
+        let mut certificate = params();
+        set_validity(&mut certificate, now, DAY * CA_VALIDITY_DAYS);
+        let (certificate, text) = (certificate.self_signed(&key)?.pem(), key.serialize_pem());
+        Ok(Self { certificate, key: text, issuer: Issuer::new(params(), key) })
+    }
+
+    /// Loads the CA whose private key is `dir/key`. `certificate` is the whole `ca.pem` bundle, as nodes trust it.
+    pub(super) fn load(dir: &Path, key: &str) -> Result<Self, PkiError> {
+        let (certificate, path) = (read(&dir.join(CA))?, dir.join(key));
+        let text = read(&path)?;
+        let key = KeyPair::from_pem(&text).map_err(|error| PkiError::InvalidCaKey { path, error })?;
+        Ok(Self { certificate, key: text, issuer: Issuer::new(params(), key) })
+    }
+
+    /// Returns a new node certificate and its private key, both PEM-encoded.
+    pub(super) fn issue(&self, id: &NodeId, now: Duration, validity: Duration) -> Result<(String, String), PkiError> {
+        let key = KeyPair::generate()?;
+        Ok((self.sign(id, &key, now, validity)?, key.serialize_pem()))
+    }
+
+    /// Returns a PEM-encoded node certificate for an existing key.
+    pub(super) fn sign(
+        &self,
+        id: &NodeId,
+        key: &impl PublicKeyData,
+        now: Duration,
+        validity: Duration,
+    ) -> Result<String, PkiError> {
+        let mut params = CertificateParams::new([node_name(id)])?;
+        set_validity(&mut params, now, validity);
+        params.serial_number = Some(serial());
+        params.distinguished_name = name(id.as_str());
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        Ok(params.signed_by(key, &self.issuer)?.pem())
+    }
+
+    /// Returns a short-lived TLS server certificate and its private key, both PEM-encoded.
+    pub(super) fn issue_server(&self, host: &str, now: Duration) -> Result<(String, String), PkiError> {
+        let mut params = CertificateParams::new([host.to_owned()])?;
+        set_validity(&mut params, now, MAX_CLOCK_SKEW);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        let key = KeyPair::generate()?;
+        Ok((params.signed_by(&key, &self.issuer)?.pem(), key.serialize_pem()))
+    }
+
+    pub(super) fn pin(&self) -> Pin {
+        pin::of_key(&self.issuer.key().subject_public_key_info())
+    }
+
+    /// Returns a PEM-encoded CRL. It never expires: revocation is permanent, and availability must not depend on
+    /// timely CRL updates.
+    pub(super) fn revocation_list(&self, serials: &[Vec<u8>], now: Duration) -> Result<String, PkiError> {
+        let this_update = date_time_ymd(1970, 1, 1) + now;
+        let revoked = |serial: &Vec<u8>| RevokedCertParams {
+            serial_number: SerialNumber::from_slice(serial),
+            revocation_time: this_update,
+            reason_code: Some(RevocationReason::KeyCompromise),
+            invalidity_date: None,
+        };
+        let list = CertificateRevocationListParams {
+            this_update,
+            next_update: date_time_ymd(NO_EXPIRY_YEAR, 12, 31),
+            // Must increase with every CRL, even one with fewer entries.
+            crl_number: SerialNumber::from(now.as_millis() as u64),
+            issuing_distribution_point: None,
+            revoked_certs: serials.iter().map(revoked).collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        Ok(list.signed_by(&self.issuer)?.pem()?)
+    }
+}
+
+/// The time since the Unix epoch.
+pub(super) fn now() -> Duration {
+    Duration::from_millis(SystemClock::start().now().wall_millis)
+}
+
+/// The CA's parameters are constant, so the issuer can be reconstructed from the private key alone.
+fn params() -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = name("Tidings cluster authority");
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+/// Key file names of all CAs that nodes may currently trust.
+pub(super) fn keys(dir: &Path) -> impl Iterator<Item = &'static str> {
+    [CA_KEY, CA_NEXT_KEY, CA_OLD_KEY].into_iter().filter(move |name| dir.join(name).exists())
+}
+
+fn set_validity(params: &mut CertificateParams, now: Duration, validity: Duration) {
+    let epoch = date_time_ymd(1970, 1, 1);
+    params.not_before = epoch + now.saturating_sub(MAX_CLOCK_SKEW);
+    params.not_after = epoch + now + validity;
+}
+
+/// A random serial number, positive and without leading zeros (RFC 5280, section 4.1.2.2).
+fn serial() -> SerialNumber {
+    let mut bytes: [u8; 16] = rand::random();
+    bytes[0] = bytes[0] & 0x7f | 0x40;
+    SerialNumber::from_slice(&bytes)
+}
+
+fn name(common: &str) -> DistinguishedName {
+    let mut name = DistinguishedName::new();
+    name.push(DnType::CommonName, common);
+    name
+}

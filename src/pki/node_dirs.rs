@@ -1,0 +1,224 @@
+//! Per-node subdirectories of the cluster key directory.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+use tidings_cluster::NodeId;
+use tidings_cluster::key_dir::{CA, CERT, CRL, GOSSIP_KEYS, KEY, KeyDir, READ_TOKEN, SECRET};
+use tidings_cluster::node_verifier::server_name;
+use tidings_common::clock::SystemClock;
+use tidings_common::files::{Staged, TEMPORARY};
+
+use super::authority::{Authority, CA_KEY, now};
+use super::error::PkiError;
+use super::files::{io_error, publish, read, stage};
+use super::ledger::{ISSUED, LedgerEntry, REVOKED, read_ledger, record_issued};
+
+/// The files that all nodes share.
+#[derive(Clone, Deserialize, Serialize)]
+pub(super) struct SharedFiles {
+    gossip: String,
+    secret: String,
+    /// Empty if the operator has removed it.
+    read_token: String,
+    /// Empty if no certificate was ever revoked.
+    revoked: String,
+}
+
+impl SharedFiles {
+    pub(super) fn random() -> Self {
+        Self::generate(|_| rand::random::<[u8; 32]>())
+    }
+
+    /// `key` returns 32 bytes for each file name.
+    pub(super) fn generate<K: AsRef<[u8]>>(key: impl Fn(&str) -> K) -> Self {
+        let line = |name| format!("{}\n", hex::encode(key(name)));
+        Self { gossip: line(GOSSIP_KEYS), secret: line(SECRET), read_token: line(READ_TOKEN), revoked: String::new() }
+    }
+
+    /// Loads the files from the existing nodes.
+    pub(super) fn load(dir: &Path) -> Result<Self, PkiError> {
+        let read_token = match shared(dir, READ_TOKEN) {
+            Err(PkiError::NotFound(_)) => String::new(),
+            token => token?,
+        };
+        Ok(Self { gossip: shared(dir, GOSSIP_KEYS)?, secret: shared(dir, SECRET)?, read_token, revoked: revoked(dir)? })
+    }
+
+    /// Returns the name and contents of each file that exists.
+    pub(super) fn files(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        let Self { gossip, secret, read_token, revoked } = self;
+        let files = [(GOSSIP_KEYS, gossip), (SECRET, secret), (READ_TOKEN, read_token), (CRL, revoked)];
+        files.into_iter().map(|(name, text)| (name, text.as_str())).filter(|(_, text)| !text.is_empty())
+    }
+
+    /// Like [`Self::load`], but generates new keys if no node directory exists and `new` includes every node that was
+    /// ever issued a certificate. That happens after an interrupted first run or the loss of all node directories.
+    pub(super) fn load_or_random(dir: &Path, new: &[String]) -> Result<Self, PkiError> {
+        let issued = read_ledger(&dir.join(ISSUED))?;
+        if node_dirs(dir)?.is_empty() && !issued.is_empty() && issued.iter().all(|it| new.contains(&it.node)) {
+            return Ok(Self { revoked: revoked(dir)?, ..Self::random() });
+        }
+        Self::load(dir)
+    }
+}
+
+/// Returns the CRL file's contents, or an empty string if there is none.
+fn revoked(dir: &Path) -> Result<String, PkiError> {
+    let path = dir.join(CRL);
+    if path.exists() { read(&path) } else { Ok(String::new()) }
+}
+
+/// Rejects an ID that cannot be part of a certificate's DNS name.
+pub fn check_id(id: &str) -> Result<(), PkiError> {
+    server_name(&NodeId::from(id)).map(drop).ok_or_else(|| PkiError::InvalidNodeId(id.to_owned()))
+}
+
+/// Rejects invalid IDs, duplicates and IDs whose directory is in use.
+pub(super) fn check_new(dir: &Path, nodes: &[String]) -> Result<(), PkiError> {
+    let mut taken: Vec<String> =
+        node_dirs(dir).unwrap_or_default().iter().filter_map(|path| lower_name(path)).collect();
+    for id in nodes {
+        let path = dir.join(id);
+        check_id(id)?;
+        if !is_free(&path) {
+            return Err(PkiError::NodeExists(path));
+        }
+        let lower = id.to_lowercase();
+        if taken.contains(&lower) {
+            return Err(PkiError::DuplicateNodeId(id.clone()));
+        }
+        taken.push(lower);
+    }
+    Ok(())
+}
+
+/// Whether `path` is absent, an empty directory (such as a new container volume), or left over from a run that was
+/// interrupted before it wrote the certificate.
+fn is_free(path: &Path) -> bool {
+    const UNFINISHED: [&str; 8] = [CA, KEY, GOSSIP_KEYS, SECRET, READ_TOKEN, CRL, TEMPORARY, "lost+found"];
+    let is_unfinished = |entry: io::Result<fs::DirEntry>| {
+        entry.is_ok_and(|entry| UNFINISHED.iter().any(|name| entry.file_name() == *name))
+    };
+    match fs::symlink_metadata(path) {
+        Ok(found) => found.is_dir() && fs::read_dir(path).is_ok_and(|mut entries| entries.all(is_unfinished)),
+        Err(_) => true,
+    }
+}
+
+fn lower_name(path: &Path) -> Option<String> {
+    Some(path.file_name()?.to_str()?.to_lowercase())
+}
+
+/// Rejects a directory that already contains a CA.
+pub(super) fn check_no_authority(dir: &Path) -> Result<(), PkiError> {
+    match [CA, CA_KEY].map(|name| dir.join(name)).iter().find(|path| fs::symlink_metadata(path).is_ok()) {
+        Some(path) => Err(PkiError::AuthorityExists(path.clone())),
+        None => Ok(()),
+    }
+}
+
+/// Stages a node's directory and checks that the node can load it.
+pub(super) fn stage_node(
+    dir: &Path,
+    id: &str,
+    authority: &Authority,
+    shared: &SharedFiles,
+    validity: Duration,
+    staged: &mut Staged,
+) -> Result<(), PkiError> {
+    let (path, name) = (dir.join(id), NodeId::from(id));
+    let (certificate, key) = authority.issue(&name, now(), validity)?;
+    record_issued(dir, id, &certificate)?;
+    let mut files: Vec<(&str, &str)> = vec![(CA, &authority.certificate), (KEY, &key)];
+    files.extend(shared.files());
+    // Written last: the certificate marks the directory as complete.
+    files.push((CERT, &certificate));
+    let made = staged.dir(&path, &files).map_err(io_error("write", &path))?;
+    KeyDir::load(&made, &name, &SystemClock::start())?;
+    Ok(())
+}
+
+/// Replaces a node's certificate and private key, and checks that the node can load them. A revoked node also gets
+/// the shared files, which may have been rotated in the meantime.
+pub(super) fn renew_node(dir: &Path, id: &str, authority: &Authority, validity: Duration) -> Result<(), PkiError> {
+    let (path, name) = (dir.join(id), NodeId::from(id));
+    if !path.join(CERT).is_file() {
+        return Err(PkiError::NoCertificate(path));
+    }
+    let shared = if is_revoked(dir, id)? { Some(SharedFiles::load(dir)?) } else { None };
+    let (certificate, key) = authority.issue(&name, now(), validity)?;
+    record_issued(dir, id, &certificate)?;
+    let mut staged = Staged::default();
+    stage(&mut staged, &path.join(CERT), &certificate)?;
+    stage(&mut staged, &path.join(KEY), &key)?;
+    if let Some(shared) = &shared {
+        for (name, text) in shared.files().chain([(CA, &*authority.certificate)]) {
+            stage(&mut staged, &path.join(name), text)?;
+        }
+    }
+    publish(staged, &path)?;
+    KeyDir::load(&path, &name, &SystemClock::start())?;
+    Ok(())
+}
+
+/// Returns the unrevoked nodes, sorted. Only these receive new keys, because an attacker who controls a revoked node
+/// may still be able to read its directory.
+pub(super) fn members(dir: &Path) -> Result<Vec<String>, PkiError> {
+    let mut members = Vec::new();
+    for path in node_dirs(dir)? {
+        if let Some(id) = path.file_name().and_then(|name| name.to_str())
+            && !is_revoked(dir, id)?
+        {
+            members.push(id.to_owned());
+        }
+    }
+    Ok(members)
+}
+
+/// Whether the node's current certificate is revoked.
+pub(super) fn is_revoked(dir: &Path, id: &str) -> Result<bool, PkiError> {
+    let serial = fs::read(dir.join(id).join(CERT)).ok().and_then(|pem| Some(LedgerEntry::from_pem(&pem, id)?.serial));
+    Ok(read_ledger(&dir.join(REVOKED))?.iter().any(|revoked| serial.as_ref() == Some(&revoked.serial)))
+}
+
+/// Returns all node directories, sorted, including revoked nodes.
+pub(super) fn node_dirs(dir: &Path) -> Result<Vec<PathBuf>, PkiError> {
+    let unreadable = |error: io::Error| match error.kind() {
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => PkiError::NotADirectory(dir.to_owned()),
+        _ => io_error("read", dir)(error),
+    };
+    let mut dirs = Vec::new();
+    for entry in fs::read_dir(dir).map_err(unreadable)? {
+        let path = entry.map_err(unreadable)?.path();
+        // An interrupted run may have left a directory under a temporary name.
+        if path.join(CERT).is_file() && path.extension().is_none_or(|extension| extension != TEMPORARY) {
+            dirs.push(path);
+        }
+    }
+    dirs.sort();
+    Ok(dirs)
+}
+
+/// Returns the directories that hold the current shared keys: the members', or all if every node is revoked.
+pub(super) fn current_dirs(dir: &Path) -> Result<Vec<PathBuf>, PkiError> {
+    let members = members(dir)?;
+    if members.is_empty() { node_dirs(dir) } else { Ok(members.iter().map(|id| dir.join(id)).collect()) }
+}
+
+/// Reads a file that must be identical in all [`current_dirs`].
+pub(super) fn shared(dir: &Path, name: &str) -> Result<String, PkiError> {
+    let dirs = current_dirs(dir)?;
+    let Some((first, others)) = dirs.split_first() else {
+        return Err(PkiError::NoNodes(dir.to_owned()));
+    };
+    let text = read(&first.join(name))?;
+    for other in others {
+        if read(&other.join(name))? != text {
+            return Err(PkiError::SharedFileMismatch(first.join(name), other.join(name)));
+        }
+    }
+    Ok(text)
+}

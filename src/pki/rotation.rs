@@ -1,0 +1,168 @@
+//! Rotation of the symmetric keys that all nodes share.
+
+use std::path::Path;
+
+use tidings_cluster::gossip::keyring::MAX_KEYS;
+use tidings_cluster::key_dir::{GOSSIP_KEYS, SECRET};
+use tidings_common::files::Staged;
+
+use super::error::PkiError;
+use super::files::{publish, stage};
+use super::node_dirs::{current_dirs, shared};
+
+/// A completed rotation step and the number of node directories it updated.
+pub struct Rotation {
+    pub step: Step,
+    pub nodes: usize,
+}
+
+/// One of the three steps of a rotation without downtime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Step {
+    /// Accept the new key without using it yet
+    Add,
+    /// Use the new key and keep accepting the old one
+    Use,
+    /// Stop accepting the old key
+    Drop,
+}
+
+/// Prefix of the trailing comment that records the last step of a rotation in progress.
+const STEP_MARKER: &str = "# step: ";
+
+/// A file of hex-encoded keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct KeyFile {
+    /// Text before the first key. In the `secret` file, this is the placement key.
+    prefix: String,
+    /// The active key comes first.
+    keys: Vec<String>,
+    /// The last completed step, if a rotation is in progress.
+    last: Option<Step>,
+}
+
+/// Performs `step`, or by default the next step.
+pub fn rotate_shared_key(dir: &Path, kind: SharedKey, step: Option<Step>) -> Result<Rotation, PkiError> {
+    let mut keys = KeyFile::read(dir, kind)?;
+    let step = keys.next_step(step)?;
+    keys.apply(step, || hex::encode(rand::random::<[u8; 32]>())[..kind.digits()].to_owned());
+    Ok(Rotation { step, nodes: keys.write(dir, kind)? })
+}
+
+/// Replaces the placement key and returns the number of node directories updated.
+///
+/// This cannot be done gradually: nodes with different keys map swarms to different partitions and reject each other.
+pub fn replace_placement_key(dir: &Path) -> Result<usize, PkiError> {
+    let mut keys = KeyFile::read(dir, SharedKey::ConnectionIds)?;
+    keys.prefix = hex::encode(rand::random::<[u8; 16]>());
+    keys.write(dir, SharedKey::ConnectionIds)
+}
+
+/// A shared key that can be rotated without downtime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SharedKey {
+    Gossip,
+    ConnectionIds,
+}
+
+impl SharedKey {
+    pub fn file(self) -> &'static str {
+        match self {
+            Self::Gossip => GOSSIP_KEYS,
+            Self::ConnectionIds => SECRET,
+        }
+    }
+
+    /// Key length in hex digits.
+    fn digits(self) -> usize {
+        match self {
+            Self::Gossip => 64,
+            Self::ConnectionIds => 32,
+        }
+    }
+}
+
+impl Step {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Add => "add",
+            Self::Use => "use",
+            Self::Drop => "drop",
+        }
+    }
+
+    /// Returns this step, unless the operator requested a different one.
+    pub(super) fn check_requested(self, requested: Option<Self>) -> Result<Self, PkiError> {
+        match requested {
+            Some(requested) if requested != self => Err(PkiError::StepOutOfOrder { requested, next: self }),
+            _ => Ok(self),
+        }
+    }
+}
+
+impl KeyFile {
+    fn read(dir: &Path, kind: SharedKey) -> Result<Self, PkiError> {
+        let name = kind.file();
+        Self::parse(kind, &shared(dir, name)?).ok_or_else(|| PkiError::InvalidKeyFile { dir: dir.to_owned(), name })
+    }
+
+    /// Writes the file to all [`current_dirs`] and returns their number.
+    fn write(&self, dir: &Path, kind: SharedKey) -> Result<usize, PkiError> {
+        let (text, nodes) = (self.to_text(), current_dirs(dir)?);
+        let mut staged = Staged::default();
+        for node in &nodes {
+            stage(&mut staged, &node.join(kind.file()), &text)?;
+        }
+        publish(staged, dir)?;
+        Ok(nodes.len())
+    }
+
+    fn parse(kind: SharedKey, text: &str) -> Option<Self> {
+        let last = text.lines().find_map(|line| line.strip_prefix(STEP_MARKER)).and_then(|step| match step.trim() {
+            "add" => Some(Step::Add),
+            "use" => Some(Step::Use),
+            _ => None,
+        });
+        let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+        let mut keys: Vec<String> = lines.filter(|line| !line.is_empty()).map(str::to_owned).collect();
+        let first = keys.first_mut()?;
+        let prefix = match kind {
+            SharedKey::Gossip => String::new(),
+            SharedKey::ConnectionIds if first.is_char_boundary(32) => {
+                let key = first.split_off(32);
+                std::mem::replace(first, key)
+            }
+            SharedKey::ConnectionIds => return None,
+        };
+        let is_key = |key: &String| key.len() == kind.digits() && key.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let last = last.filter(|_| keys.len() > 1);
+        keys.iter().all(is_key).then_some(Self { prefix, keys, last })
+    }
+
+    fn to_text(&self) -> String {
+        let lines: String = self.keys.iter().map(|key| format!("{key}\n")).collect();
+        let mark = self.last.map(|step| format!("{STEP_MARKER}{}\n", step.name())).unwrap_or_default();
+        format!("{}{lines}{mark}", self.prefix)
+    }
+
+    fn next_step(&self, requested: Option<Step>) -> Result<Step, PkiError> {
+        let next = match (self.keys.len(), self.last) {
+            (0 | 1, _) => Step::Add,
+            (_, Some(Step::Add)) => Step::Use,
+            (_, Some(_)) => Step::Drop,
+            (MAX_KEYS.., None) if requested == Some(Step::Add) => return Err(PkiError::TooManyKeys),
+            // A hand-edited file has no step marker.
+            (_, None) => requested.ok_or(PkiError::AmbiguousStep)?,
+        };
+        next.check_requested(requested)
+    }
+
+    fn apply(&mut self, step: Step, new_key: impl FnOnce() -> String) {
+        match step {
+            Step::Add => self.keys.push(new_key()),
+            Step::Use => self.keys.rotate_right(1),
+            Step::Drop => self.keys.truncate(1),
+        }
+        self.last = (step != Step::Drop).then_some(step);
+    }
+}

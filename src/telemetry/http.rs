@@ -1,0 +1,141 @@
+//! Bounded HTTP/1 server for low-traffic endpoints such as the admin API and `/metrics`.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::header::{ACCEPT, CONTENT_TYPE};
+use axum::http::{HeaderMap, Request};
+use axum::response::{IntoResponse, Response};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::exposition::{Exposition, Format};
+
+/// Further connections wait in the listen backlog.
+const MAX_CONNECTIONS: usize = 64;
+const MAX_HEADER_BYTES: usize = 16 << 10;
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(5);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// Grace period for open connections at shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Socket addresses of a connection. [`serve`] adds them to the extensions of every request.
+#[derive(Clone, Copy, Debug)]
+pub struct ConnectionAddrs {
+    /// Address of the client.
+    pub remote: SocketAddr,
+    /// Address that the client connected to.
+    pub local: SocketAddr,
+}
+
+/// Calls `accept` until it succeeds, sleeping briefly after each error.
+///
+/// Errors such as `EMFILE` leave the listener readable, so an immediate retry would spin. Cancel safe if `accept` is.
+pub async fn accept_with_backoff<T, F>(mut accept: impl FnMut() -> F) -> T
+where
+    F: Future<Output = io::Result<T>>,
+{
+    loop {
+        match accept().await {
+            Ok(connection) => return connection,
+            Err(error) => tracing::debug!(%error, "accept failed"),
+        }
+        sleep(ACCEPT_BACKOFF).await;
+    }
+}
+
+/// Serves `router` on up to 64 concurrent connections until `shutdown` is cancelled.
+///
+/// Each connection carries one request and is closed at most `connection_timeout` after it was accepted. At shutdown
+/// the listener closes immediately and open connections get one second to finish.
+pub async fn serve(listener: TcpListener, router: Router, connection_timeout: Duration, shutdown: CancellationToken) {
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            (stream, remote) = accept_with_backoff(|| listener.accept()), if connections.len() < MAX_CONNECTIONS => {
+                connections.spawn(timeout(connection_timeout, serve_connection(stream, remote, router.clone())));
+            }
+            Some(_) = connections.join_next() => {}
+            () = shutdown.cancelled() => break,
+        }
+    }
+    drop(listener);
+    let _ = timeout(DRAIN_TIMEOUT, async { while connections.join_next().await.is_some() {} }).await;
+}
+
+async fn serve_connection(stream: TcpStream, remote: SocketAddr, router: Router) {
+    let Ok(local) = stream.local_addr() else { return };
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(ConnectionAddrs { remote, local });
+        router.call(request)
+    });
+    // Clients poll too rarely to benefit from keep-alive, and idle connections would count against the limit.
+    let connection = http1::Builder::new()
+        .keep_alive(false)
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_READ_TIMEOUT)
+        .max_buf_size(MAX_HEADER_BYTES)
+        .serve_connection(TokioIo::new(stream), service);
+    // A connection error affects only its own client.
+    let _ = connection.await;
+}
+
+/// Builds a metrics response in the exposition format selected by the request's `Accept` header.
+pub fn metrics_response(headers: &HeaderMap, encode: impl FnOnce(Format) -> Exposition) -> Response {
+    let format = Format::accepted(headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()));
+    ([(CONTENT_TYPE, format.content_type())], encode(format).text()).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Extension;
+    use axum::routing::get;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn accept_backs_off_after_errors() {
+        let mut results = [Err(io::Error::other("first")), Err(io::Error::other("second")), Ok(7)].into_iter();
+        let start = Instant::now();
+        assert_eq!(accept_with_backoff(|| std::future::ready(results.next().unwrap())).await, 7);
+        assert!(start.elapsed() >= 2 * ACCEPT_BACKOFF);
+    }
+
+    #[tokio::test]
+    async fn excess_connection_waits_for_free_slot() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let echo = async |Extension(addrs): Extension<ConnectionAddrs>| format!("{} {}", addrs.remote, addrs.local);
+        let router = Router::new().route("/", get(echo));
+        let shutdown = CancellationToken::new();
+        let server = tokio::spawn(serve(listener, router, Duration::from_secs(60), shutdown.clone()));
+
+        let mut idle = Vec::new();
+        for _ in 0..MAX_CONNECTIONS {
+            idle.push(TcpStream::connect(addr).await.unwrap());
+        }
+        let mut client = TcpStream::connect(addr).await.unwrap();
+        client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+        assert!(timeout(Duration::from_millis(200), client.read_u8()).await.is_err());
+
+        idle.clear();
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with(&format!("{} {addr}", client.local_addr().unwrap())), "{response}");
+
+        shutdown.cancel();
+        server.await.unwrap();
+    }
+}

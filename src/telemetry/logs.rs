@@ -1,0 +1,137 @@
+//! Logging to standard error.
+
+use std::env;
+use std::io::{self, IsTerminal};
+
+use tracing_subscriber::filter::{FilterExt, FilterFn, LevelFilter, Targets};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Layer, fmt, registry};
+
+use super::events;
+use super::trace::TraceExport;
+use super::trace::names::TARGET;
+
+/// Environment variable with the level, or with directives like `info,tidings_tracker::frontend=debug`.
+pub(crate) const LEVEL_VARIABLE: &str = "TIDINGS_LOG";
+/// Environment variable with the format: `plain` or `json`.
+pub(crate) const FORMAT_VARIABLE: &str = "TIDINGS_LOG_FORMAT";
+
+/// The log level or format in the environment is invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LogsError {
+    #[error(
+        "{LEVEL_VARIABLE}: invalid log level {0:?}: expected off, error, warn, info, debug, trace, or directives such \
+         as info,tidings_tracker::frontend=debug"
+    )]
+    Level(String),
+    #[error("{FORMAT_VARIABLE}: invalid log format {0:?}: expected plain or json")]
+    Format(String),
+}
+
+/// Log configuration.
+#[derive(Debug)]
+pub struct Logs {
+    filter: Targets,
+    json: bool,
+}
+
+impl Logs {
+    /// Reads the configuration from the environment; the default is level `info` in plain text.
+    ///
+    /// # Errors
+    /// Fails if the level or format is invalid.
+    pub fn from_env() -> Result<Self, LogsError> {
+        let text = |name| env::var_os(name).map(|value| value.to_string_lossy().into_owned()).unwrap_or_default();
+        Self::new(&text(LEVEL_VARIABLE), &text(FORMAT_VARIABLE))
+    }
+
+    /// Takes a level or directives, and a format; an empty string selects the default.
+    ///
+    /// # Errors
+    /// Fails if the level or format is invalid.
+    pub fn new(level: &str, format: &str) -> Result<Self, LogsError> {
+        // `Targets` would parse an empty directive as `error`, and whitespace as part of the target.
+        let level = level.split(',').map(str::trim).filter(|part| !part.is_empty()).collect::<Vec<_>>().join(",");
+        let level = level.as_str();
+        // A single word that is not a level would be parsed as a module name, which turns all other logs off.
+        let is_word = !level.is_empty() && !level.contains(['=', ',']);
+        let is_incomplete = |directive: &str| directive.starts_with('=') || directive.ends_with('=');
+        if is_word && level.parse::<LevelFilter>().is_err() || level.split(',').any(is_incomplete) {
+            return Err(LogsError::Level(level.into()));
+        }
+        // These dependencies are noisy at info level, and their spans would prefix every line.
+        let default_level = if is_word { level } else { "info" };
+        let directives = if level.contains(['=', ',']) {
+            level.to_owned()
+        } else {
+            format!("{default_level},chitchat=error,ractor=error,hyper=warn,rustls=warn")
+        };
+        let filter = directives.parse();
+        let json = match format {
+            "" | "plain" => false,
+            "json" => true,
+            _ => return Err(LogsError::Format(format.into())),
+        };
+        Ok(Self { filter: filter.map_err(|_| LogsError::Level(level.into()))?, json })
+    }
+
+    /// Installs the global subscriber: log output, the recent-events buffer and, optionally, span export. Does nothing
+    /// if a subscriber is already installed.
+    pub fn install(self, traces: Option<&TraceExport>) {
+        let lines = fmt::layer().with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
+        let lines = if self.json { lines.json().boxed() } else { lines.boxed() };
+        // Spans made for export would otherwise prefix every line.
+        let filter = self.filter.and(FilterFn::new(|metadata| metadata.target() != TARGET));
+        let subscriber =
+            registry().with(lines.with_filter(filter)).with(traces.map(|traces| traces.layer())).with(events::layer());
+        // The only error is that a subscriber is already installed.
+        let _ = subscriber.try_init();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn valid_levels_directives_and_formats_are_accepted() {
+        for level in [
+            "",
+            "off",
+            "error",
+            "warn",
+            "info",
+            "DEBUG",
+            "trace",
+            "warn,tidings_tracker::frontend=debug",
+            "tidings=info",
+        ] {
+            for format in ["", "plain", "json"] {
+                assert!(Logs::new(level, format).is_ok(), "{level:?} {format:?}");
+            }
+        }
+        let filter = Logs::new("", "").unwrap().filter.to_string();
+        assert!(filter.contains("chitchat=error") && filter.ends_with("info"), "{filter}");
+        assert_eq!(Logs::new("tidings=debug", "").unwrap().filter.to_string(), "tidings=debug");
+        let filter = |level| Logs::new(level, "").unwrap().filter.to_string();
+        assert_eq!(filter("warn,, tidings=info,"), filter("warn,tidings=info"));
+    }
+
+    #[test]
+    fn tidings_directive_matches_every_crate() {
+        let enabled = |level, target| Logs::new(level, "").unwrap().filter.would_enable(target, &tracing::Level::DEBUG);
+        for target in ["tidings::serve", "tidings_tracker::frontend", module_path!()] {
+            assert!(enabled("tidings=debug", target) && enabled("debug", target) && !enabled("", target), "{target}");
+        }
+        assert!(!enabled("tidings=debug", "hyper") && !enabled("tidings_node=debug", "tidings_cluster::link"));
+    }
+
+    #[test]
+    fn invalid_levels_and_formats_are_errors() {
+        for level in ["inof", "verbose", "tidings=loud", "=,="] {
+            assert_eq!(Logs::new(level, "").unwrap_err(), LogsError::Level(level.into()));
+        }
+        assert_eq!(Logs::new("", "JSONL").unwrap_err(), LogsError::Format("JSONL".into()));
+    }
+}

@@ -1,0 +1,69 @@
+//! Tracer state shared by all spans of a node.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, SystemTime};
+
+use opentelemetry::trace::{SpanId, TraceId};
+use tidings_common::clock::Clock;
+
+use super::options::TraceOptions;
+use super::queue::Queue;
+use super::sample::Limiter;
+use crate::pseudonyms::Pseudonyms;
+
+/// Interval between wall clock readings. In between, span times follow the monotonic clock.
+const ANCHOR_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) struct Inner {
+    pub(super) queue: Arc<Queue>,
+    pub(super) options: TraceOptions,
+    pub(super) clock: Arc<dyn Clock>,
+    /// Unix time at uptime zero in microseconds, as of the last wall clock reading.
+    pub(super) anchor: AtomicU64,
+    /// Uptime of the last wall clock reading, in seconds.
+    pub(super) anchored: AtomicU64,
+    pub(super) limiter: Limiter,
+    pub(super) clients: Pseudonyms,
+    pub(super) random: fn() -> u64,
+}
+
+impl Inner {
+    pub(super) fn now(&self) -> Duration {
+        self.clock.uptime()
+    }
+
+    /// Returns the Unix time at uptime zero.
+    pub(super) fn anchor(&self) -> Duration {
+        Duration::from_micros(self.anchor.load(Relaxed))
+    }
+
+    pub(super) fn anchor_at(&self, uptime: Duration) {
+        let since = self.clock.started().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        self.anchor.store(u64::try_from(since.as_micros()).unwrap_or_default(), Relaxed);
+        self.anchored.store(uptime.as_secs(), Relaxed);
+    }
+
+    pub(super) fn refresh_anchor(&self, uptime: Duration) {
+        if uptime.as_secs().saturating_sub(self.anchored.load(Relaxed)) >= ANCHOR_INTERVAL.as_secs() {
+            self.anchor_at(uptime);
+        }
+    }
+
+    pub(super) fn new_trace(&self) -> TraceId {
+        let (high, low) = ((self.random)(), (self.random)());
+        // An all-zero ID is invalid.
+        TraceId::from(u128::from(high) << 64 | u128::from(low.max(1)))
+    }
+
+    pub(super) fn new_span(&self) -> SpanId {
+        SpanId::from((self.random)().max(1))
+    }
+
+    /// The pseudonym of a client for this day.
+    pub(super) fn client(&self, address: IpAddr) -> String {
+        format!("keyed-{:016x}", self.clients.name(address, self.clock.now()))
+    }
+}

@@ -1,0 +1,193 @@
+//! Sampling decisions and trace creation.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use opentelemetry::trace::{SpanKind, TraceId};
+use tidings_common::clock::Clock;
+
+use super::announce::{AnnounceSummary, BatchTimes, RequestTrace, Transport, Unsampled};
+use super::buffer::TraceBuffer;
+use super::context::{Parent, TraceContext};
+use super::export::TraceExport;
+use super::inner::Inner;
+use super::names::span;
+use super::options::TraceOptions;
+use super::queue::{Queue, SpanCounts};
+use super::report::{TraceFilter, TraceParts, TraceSummary};
+use super::sample::{Countdown, Limiter};
+use super::span::OpenSpan;
+use crate::pseudonyms::Pseudonyms;
+
+/// A node's tracer. Cheap to clone. When disabled, it reads neither the clock nor the random source.
+#[derive(Clone, Default)]
+pub struct Traces(pub(super) Option<Arc<Inner>>);
+
+impl Traces {
+    /// Returns a disabled tracer.
+    pub fn off() -> Self {
+        Self(None)
+    }
+
+    /// Creates a tracer that feeds `export`. `random` must be a cryptographically secure, uniform source.
+    pub fn new(export: &TraceExport, clock: Arc<dyn Clock>, random: fn() -> u64) -> Self {
+        Self::to(export.queue.clone(), export.options.clone(), clock, random)
+    }
+
+    pub(super) fn to(queue: Arc<Queue>, options: TraceOptions, clock: Arc<dyn Clock>, random: fn() -> u64) -> Self {
+        let inner = Inner {
+            queue,
+            limiter: Limiter::new(options.slow_per_second),
+            options,
+            anchor: AtomicU64::new(0),
+            anchored: AtomicU64::new(0),
+            clients: Pseudonyms::new(random),
+            random,
+            clock,
+        };
+        inner.anchor_at(inner.clock.uptime());
+        Self(Some(Arc::new(inner)))
+    }
+
+    /// Erases the client pseudonym key if it has expired.
+    pub fn forget_clients(&self) {
+        if let Some(inner) = &self.0 {
+            inner.clients.forget(inner.clock.now());
+        }
+    }
+
+    /// Returns whether tracing is enabled.
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Returns a head sampler for the configured ratio, which costs one subtraction per announce.
+    pub fn countdown(&self) -> Countdown {
+        match &self.0 {
+            None => Countdown::never(),
+            Some(inner) => Countdown::new(inner.options.ratio, inner.random),
+        }
+    }
+
+    /// Makes a stateless head sampling decision, for callers that cannot keep a [`Countdown`].
+    pub fn sample(&self) -> bool {
+        self.0.as_ref().is_some_and(|inner| {
+            let ratio = inner.options.ratio;
+            ratio >= 1.0 || (ratio > 0.0 && ((inner.random)() as f64) < ratio * 2f64.powi(64))
+        })
+    }
+
+    /// Returns whether `telemetry.trusted_probes` lists any network.
+    #[inline]
+    pub fn has_probes(&self) -> bool {
+        self.0.as_ref().is_some_and(|inner| !inner.options.probes.is_empty())
+    }
+
+    /// Returns whether the `traceparent` of `client`, a canonical address, is honoured.
+    pub fn trusts(&self, client: IpAddr) -> bool {
+        self.0.as_ref().is_some_and(|inner| inner.options.probes.iter().any(|probes| probes.contains(&client)))
+    }
+
+    /// Starts the trace of an announce received at uptime `received`, if this node (`chosen`) or a trusted probe
+    /// (`parent`) sampled it.
+    pub fn start_announce(
+        &self,
+        chosen: bool,
+        parent: Option<Parent>,
+        received: Duration,
+        transport: Transport,
+        client: IpAddr,
+    ) -> Option<Box<RequestTrace>> {
+        let inner = self.0.as_ref()?;
+        let traced = match parent {
+            Some(parent) if inner.options.follow_parent => parent.sampled,
+            _ => chosen,
+        };
+        if !traced {
+            return None;
+        }
+        inner.refresh_anchor(received);
+        let parent = parent.filter(|parent| parent.sampled).map(|parent| parent.context);
+        Some(Box::new(RequestTrace::at_frontend(inner, parent, received, transport, Some(client))))
+    }
+
+    /// Starts the server span of a traced RPC.
+    pub fn start_server(&self, method: &'static str, caller: TraceContext) -> Option<Box<RequestTrace>> {
+        let inner = self.0.as_ref()?;
+        Some(Box::new(RequestTrace::at_server(inner, method, caller)))
+    }
+
+    /// Starts the trace of a replication batch created at uptime `made`, linked to the spans that caused its changes.
+    pub fn start_batch(&self, made: Duration, of: &[TraceContext]) -> Option<Box<RequestTrace>> {
+        let inner = self.0.as_ref().filter(|_| !of.is_empty())?;
+        let mut root = OpenSpan::begin(inner, span::REPLICATE, SpanKind::Internal, None, made);
+        of.iter().for_each(|of| root.link(*of));
+        Some(Box::new(RequestTrace::of(root)))
+    }
+
+    /// Returns whether the time between two uptimes reaches `telemetry.slow_threshold`.
+    #[inline]
+    pub fn is_slow(&self, received: Duration, answered: Duration) -> bool {
+        self.0.as_ref().is_some_and(|inner| answered.saturating_sub(received) >= inner.options.slow)
+    }
+
+    /// Takes a permit from the tail sampling rate limit. Returns `false` if none is left.
+    pub fn allows_unsampled(&self, now: Duration) -> bool {
+        self.0.as_ref().is_some_and(|inner| inner.limiter.allow(now))
+    }
+
+    /// The uptime, for [`BatchTimes`]; zero if nothing is traced.
+    #[inline]
+    pub fn now(&self) -> Duration {
+        self.0.as_ref().map_or(Duration::ZERO, |inner| inner.now())
+    }
+
+    /// Returns the span counters and the queue capacity, or `None` if tracing is disabled.
+    pub fn counts(&self) -> Option<(&SpanCounts, usize)> {
+        self.0.as_ref().map(|inner| (inner.queue.counts(), inner.queue.limit()))
+    }
+
+    /// Lists matching traces, newest first, or returns `None` if the trace buffer is disabled.
+    ///
+    /// May block on the low-priority export thread.
+    pub fn recent(&self, filter: &TraceFilter) -> Option<Vec<TraceSummary>> {
+        self.inspect(|buffer| buffer.list(filter))
+    }
+
+    /// Returns this node's spans of a trace, or `None` if the trace buffer is disabled.
+    ///
+    /// May block on the low-priority export thread.
+    pub fn parts(&self, trace: TraceId) -> Option<TraceParts> {
+        self.inspect(|buffer| buffer.parts(trace))
+    }
+
+    fn inspect<T>(&self, inspect: impl FnOnce(&TraceBuffer) -> T) -> Option<T> {
+        self.0.as_ref()?.queue.recent(inspect)
+    }
+
+    /// Tail-samples a slow or failed announce from its batch timestamps and returns the root span's context.
+    ///
+    /// Check [`Traces::allows_unsampled`] first. `client` and `summary` may be `None` if no longer available.
+    pub fn record_unsampled(
+        &self,
+        record: BatchTimes,
+        reason: Unsampled,
+        transport: Transport,
+        client: Option<IpAddr>,
+        summary: Option<&AnnounceSummary<'_>>,
+        node: Option<String>,
+    ) -> Option<TraceContext> {
+        let inner = self.0.as_ref()?;
+        Some(RequestTrace::record_unsampled(inner, record, reason, transport, client, summary, node))
+    }
+}
+
+impl fmt::Debug for Traces {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.is_on() { "Traces(on)" } else { "Traces(off)" })
+    }
+}

@@ -1,0 +1,26 @@
+//! `tidings demo`: a local multi-process cluster with simulated clients and failure injection.
+//!
+//! Nodes are child processes that connect through a relay, which can isolate regions. Actions arrive from the
+//! keyboard or the control socket, and each produces a report of its effect on the clients.
+
+mod clients;
+mod cluster;
+mod control;
+mod cuts;
+mod members;
+mod nodes;
+mod relay;
+mod remote;
+mod report;
+mod request;
+mod run;
+mod screen;
+mod spawn;
+mod topology;
+mod workdir;
+
+pub use self::remote::send;
+pub use self::request::{Request, Response};
+pub use self::run::{Options, run};
+pub use self::spawn::exec;
+pub use self::topology::{MAX_NODES, REGIONS};

@@ -1,0 +1,192 @@
+//! Node processes and their settings files.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, ExitStatus, Stdio};
+
+use anyhow::Context;
+use rustix::process::{Pid, Signal, kill_process};
+use tidings_api::{ApiClient, Token};
+use tidings_pki::ensure;
+
+use super::spawn;
+use super::topology::{ADMIN_PORT, ANNOUNCE_PORT, GOSSIP_PORT, NodeSpec, RPC_PORT};
+use crate::failure::Failure;
+
+/// Log lines shown when a node exits unexpectedly.
+const LOG_TAIL_LINES: usize = 3;
+
+/// The processes of a demo. They are killed on drop.
+pub(super) struct Nodes {
+    dir: PathBuf,
+    is_private: bool,
+    list: Vec<Node>,
+}
+
+struct Node {
+    spec: NodeSpec,
+    child: Option<Child>,
+    paused: bool,
+}
+
+impl Nodes {
+    /// Keys, settings and logs are stored in `dir`.
+    pub(super) fn new(dir: &Path, is_private: bool) -> Self {
+        Self { dir: dir.to_owned(), is_private, list: Vec::new() }
+    }
+
+    /// Creates keys and settings for `nodes`, with the other nodes of `all` as seeds.
+    pub(super) fn add(&mut self, nodes: &[NodeSpec], all: &[NodeSpec]) -> Result<(), Failure> {
+        let ids: Vec<String> = nodes.iter().map(|node| node.id.clone()).collect();
+        ensure(&self.keys(), &ids)?;
+        for node in nodes {
+            let path = self.file(&node.id, "toml");
+            let data_dir = self.is_private.then(|| self.file(&node.id, "data"));
+            fs::write(&path, settings(node, all, &self.keys(), data_dir.as_deref()))
+                .with_context(|| format!("cannot write {}", path.display()))?;
+            self.list.push(Node { spec: node.clone(), child: None, paused: false });
+        }
+        Ok(())
+    }
+
+    /// Starts a node. Must be called on the main thread, because of the parent-death signal set by [`spawn`].
+    pub(super) fn start(&mut self, id: &str) -> anyhow::Result<()> {
+        let (settings, log) = (self.file(id, "toml"), self.file(id, "log"));
+        let Some(node) = self.list.iter_mut().find(|node| node.spec.id == id) else { return Ok(()) };
+        let log = File::options().create(true).append(true).open(&log).context("cannot open the node log")?;
+        let settings = settings.to_string_lossy();
+        let mut command = spawn::command(&["serve", "--config", &settings]);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        node.child = Some(command.spawn().with_context(|| format!("cannot start {id}"))?);
+        node.paused = false;
+        Ok(())
+    }
+
+    /// Does nothing if the node is not running.
+    pub(super) fn signal(&mut self, id: &str, signal: Signal) {
+        let Some(node) = self.list.iter_mut().find(|node| node.spec.id == id) else { return };
+        let Some(child) = &mut node.child else { return };
+        // The process may have just exited.
+        let _ = kill_process(Pid::from_child(child), signal);
+        match signal {
+            Signal::STOP => node.paused = true,
+            Signal::CONT => node.paused = false,
+            Signal::KILL => {
+                let _ = child.wait();
+                (node.child, node.paused) = (None, false);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the ID, exit status and log tail of each node that has exited since the last call.
+    pub(super) fn reap(&mut self) -> Vec<(String, ExitStatus, String)> {
+        let mut exited = Vec::new();
+        for node in &mut self.list {
+            let Some(Ok(Some(status))) = node.child.as_mut().map(Child::try_wait) else { continue };
+            (node.child, node.paused) = (None, false);
+            exited.push((node.spec.id.clone(), status));
+        }
+        exited.into_iter().map(|(id, status)| (id.clone(), status, self.log_tail(&id))).collect()
+    }
+
+    pub(super) fn find(&self, id: &str) -> Option<&NodeSpec> {
+        self.list.iter().map(|node| &node.spec).find(|node| node.id == id)
+    }
+
+    /// Returns `None` if the node is stopped.
+    pub(super) fn pid(&self, id: &str) -> Option<u32> {
+        let node = self.list.iter().find(|node| node.spec.id == id)?;
+        node.child.as_ref().map(Child::id)
+    }
+
+    /// Returns the nodes that are running and not paused.
+    pub(super) fn active(&self) -> Vec<NodeSpec> {
+        self.list.iter().filter(|node| node.child.is_some() && !node.paused).map(|node| node.spec.clone()).collect()
+    }
+
+    pub(super) fn stopped(&self) -> Vec<String> {
+        self.list.iter().filter(|node| node.child.is_none()).map(|node| node.spec.id.clone()).collect()
+    }
+
+    pub(super) fn paused(&self) -> Vec<String> {
+        self.list.iter().filter(|node| node.paused).map(|node| node.spec.id.clone()).collect()
+    }
+
+    /// Returns a client with the node's admin token, which exists once the node has started.
+    pub(super) fn admin_client(&self, node: &NodeSpec) -> anyhow::Result<ApiClient> {
+        let settings = tidings_config::load(Some(&self.file(&node.id, "toml")), [], &[])?;
+        let token = settings.admin_token_file().map(|file| Token::read(&file)).transpose()?;
+        Ok(ApiClient::new(&node.admin(), token))
+    }
+
+    fn log_tail(&self, id: &str) -> String {
+        let log = fs::read_to_string(self.file(id, "log")).unwrap_or_default();
+        let lines: Vec<&str> = log.lines().collect();
+        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
+    }
+
+    pub(super) fn file(&self, id: &str, extension: &str) -> PathBuf {
+        self.dir.join(format!("{id}.{extension}"))
+    }
+
+    fn keys(&self) -> PathBuf {
+        self.dir.join("keys")
+    }
+}
+
+impl Drop for Nodes {
+    fn drop(&mut self) {
+        let ids: Vec<String> = self.list.iter().map(|node| node.spec.id.clone()).collect();
+        ids.iter().for_each(|id| self.signal(id, Signal::KILL));
+    }
+}
+
+/// Generates a node's settings file:
+///
+/// - `ack = "replica"`, so that losing one node loses no acknowledged announce;
+/// - a short rebalance delay, so that rebalancing can be watched;
+/// - replies large enough for the largest swarm, so that the census is exact;
+/// - tracing of local probes, for `tidings trace announce`;
+/// - private mode, if there is a data directory.
+fn settings(node: &NodeSpec, all: &[NodeSpec], keys: &Path, data_dir: Option<&Path>) -> String {
+    let private = |dir: &Path| {
+        format!("data_dir = {}\n\n[private]\nenabled = true\n", toml::Value::from(&*dir.to_string_lossy()))
+    };
+    let private = data_dir.map(private).unwrap_or_default();
+    let NodeSpec { id, region, ip, advertised } = node;
+    let others = all.iter().filter(|other| other.id != *id);
+    let seeds: Vec<String> = others.map(|other| format!("{}:{GOSSIP_PORT}", other.advertised)).collect();
+    let keys = toml::Value::from(keys.join(id).to_string_lossy().into_owned());
+    format!(
+        "[node]\nid = {id:?}\nregion = {region:?}\n{private}\n\
+         [announce]\nudp_listen = [\"{ip}:{ANNOUNCE_PORT}\"]\nhttp_listen = [\"{ip}:{ANNOUNCE_PORT}\"]\n\
+         threads = 1\nmax_numwant = 600\n\n\
+         [admin]\nlisten = \"{ip}:{ADMIN_PORT}\"\n\n\
+         [limits]\nmax_udp_reply_size = \"4000B\"\n\n\
+         [cluster]\nname = \"demo\"\ngossip_listen = \"{ip}:{GOSSIP_PORT}\"\nrpc_listen = \"{ip}:{RPC_PORT}\"\n\
+         advertise_host = \"{advertised}\"\nseeds = {seeds:?}\nkeys_dir = {keys}\n\
+         ack = \"replica\"\nrebalance_delay = \"10s\"\nleave_timeout = \"5s\"\n\n\
+         [telemetry]\ntrusted_probes = [\"127.0.0.0/8\"]\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use tidings_config as config;
+
+    use super::*;
+    use crate::demo::topology::Topology;
+
+    #[test]
+    fn generated_settings_are_valid() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let topology = Topology::new(3, 2).unwrap();
+        let path = dir.path().join("settings.toml");
+        for node in &topology.nodes {
+            fs::write(&path, settings(node, &topology.nodes, dir.path(), Some(dir.path()))).unwrap();
+            let settings = config::load(Some(&path), [], &[]).unwrap();
+            assert_eq!((settings.node.id.as_str(), settings.cluster.seeds.len()), (node.id.as_str(), 2));
+        }
+    }
+}

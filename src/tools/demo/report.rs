@@ -1,0 +1,153 @@
+//! Action reports and demo status, as JSON and text.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::output::columns;
+use crate::top::{NodeView, View};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ActionReport {
+    /// A sentence describing the action.
+    pub action: String,
+    /// Time until all active nodes had the correct membership and, except after a kill, pause or cut, all their
+    /// partitions. `None` on timeout.
+    pub convergence_seconds: Option<f64>,
+    /// Statistics of all regions since the action started.
+    pub clients: ClientStats,
+    /// `None` if a node did not respond to the census, or the tracker is private.
+    pub peers: Option<PeerCounts>,
+    /// Replies sent without a replica's acknowledgement because it timed out, since the demo started.
+    pub unreplicated_replies: u64,
+}
+
+/// Client statistics over a time window.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ClientStats {
+    pub seconds: f64,
+    /// Valid responses.
+    pub responses: u64,
+    /// Requests that failed after all retries.
+    pub errors: u64,
+    /// Retransmissions after a timeout.
+    pub retries: u64,
+    /// Measured from the scheduled send time.
+    pub max_latency_seconds: f64,
+}
+
+/// Peers whose announce was acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerCounts {
+    pub acknowledged: u64,
+    /// Acknowledged peers that their region no longer returns.
+    pub missing: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Status {
+    pub pid: u32,
+    pub announce_urls: Vec<String>,
+    pub admin_urls: Vec<String>,
+    /// Regions that are cut off.
+    pub cut: Vec<String>,
+    /// Nodes that were killed or have exited.
+    pub stopped: Vec<String>,
+    pub paused: Vec<String>,
+    /// Since the clients started.
+    pub clients: ClientStats,
+    pub cluster: View,
+}
+
+impl fmt::Display for ActionReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.convergence_seconds {
+            Some(seconds) => writeln!(f, "{} The cluster converged in {seconds:.1} s.", self.action)?,
+            None => writeln!(f, "{} The cluster has not converged yet.", self.action)?,
+        }
+        write!(f, "  Clients since then: {}", self.clients)?;
+        match self.peers {
+            Some(PeerCounts { acknowledged, missing }) => {
+                write!(f, "; {missing} of {acknowledged} acknowledged peers missing.")?;
+                let unreplicated = self.unreplicated_replies;
+                if missing > 0 && unreplicated > 0 {
+                    write!(f, " {unreplicated} replies were sent unreplicated after a replica timed out.")?;
+                }
+                Ok(())
+            }
+            None => write!(f, "; peer loss was not measured."),
+        }
+    }
+}
+
+impl fmt::Display for ClientStats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { responses, errors, retries, max_latency_seconds, .. } = self;
+        write!(
+            f,
+            "{responses} responses, {errors} errors, {retries} retries, max latency {:.0} ms",
+            max_latency_seconds * 1e3
+        )
+    }
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&table(&self.cluster))?;
+        for (label, target) in [("cut off", &self.cut), ("stopped", &self.stopped), ("paused", &self.paused)] {
+            if !target.is_empty() {
+                writeln!(f, "{label}: {}", target.join(", "))?;
+            }
+        }
+        write!(f, "Clients in {:.0} s: {}", self.clients.seconds, self.clients)
+    }
+}
+
+pub(super) const HEADER: [&str; 6] = ["NODE", "REGION", "STATE", "ANNOUNCES/S", "PEERS", "HELD"];
+
+/// Formats one row per node, with a dash for unknown values.
+pub(super) fn rows(view: &View) -> Vec<[String; 6]> {
+    let number = |value: Option<u64>| value.map_or("-".into(), |value| value.to_string());
+    let row = |node: &NodeView| {
+        [
+            node.id.clone(),
+            node.region.clone(),
+            node.state_text(),
+            node.announces_per_second.map_or("-".into(), |rate| format!("{rate:.0}")),
+            number(node.peers),
+            number(node.held),
+        ]
+    };
+    view.nodes.iter().map(row).collect()
+}
+
+fn table(view: &View) -> String {
+    columns(&HEADER, &rows(view))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_action_report() {
+        let clients = ClientStats { seconds: 3.0, responses: 900, errors: 0, retries: 4, max_latency_seconds: 0.1204 };
+        let mut report = ActionReport {
+            action: "eu-1 was killed.".into(),
+            convergence_seconds: Some(0.52),
+            clients,
+            peers: Some(PeerCounts { acknowledged: 6000, missing: 0 }),
+            unreplicated_replies: 7,
+        };
+        assert_eq!(
+            report.to_string(),
+            "eu-1 was killed. The cluster converged in 0.5 s.\n  Clients since then: 900 responses, 0 errors, \
+             4 retries, max latency 120 ms; 0 of 6000 acknowledged peers missing."
+        );
+        report.peers = Some(PeerCounts { acknowledged: 6000, missing: 5 });
+        assert!(report.to_string().ends_with("missing. 7 replies were sent unreplicated after a replica timed out."));
+        (report.convergence_seconds, report.peers) = (None, None);
+        assert!(report.to_string().contains("The cluster has not converged yet."));
+        assert!(report.to_string().ends_with("peer loss was not measured."));
+    }
+}

@@ -1,0 +1,46 @@
+//! `tidings doctor`: reports configuration problems of a host and its cluster, with suggested fixes.
+//!
+//! Each group of checks first gathers facts, then evaluates them without I/O, so that faults are easy to test.
+
+mod cluster;
+mod files;
+mod host;
+mod network;
+mod ports;
+mod report;
+#[cfg(test)]
+mod tests;
+
+use anyhow::Context;
+use tidings_config::Settings;
+use tidings_node::server::AdvertisedAddrs;
+use tidings_tracker::frontend::http::HttpOptions;
+
+use self::cluster::ClusterFacts;
+use self::files::FileFacts;
+use self::host::HostFacts;
+use self::network::NetworkFacts;
+pub use self::report::{Check, Report};
+use crate::target::AdminTarget;
+
+/// Runs all checks. `local` is the node that `settings` describe, or `None` if its admin API is disabled.
+pub async fn diagnose(
+    settings: &Settings,
+    local: Option<AdminTarget>,
+    others: &[AdminTarget],
+) -> anyhow::Result<Report> {
+    let proxies = HttpOptions::new(settings).context("announce.proxy_header")?.proxies;
+    let mut report = Report::default();
+    HostFacts::gather(settings).check(settings, &mut report);
+    NetworkFacts::gather().check(settings, &mut report);
+    FileFacts::gather(settings).check(settings, &mut report);
+    cluster::check_advertised(AdvertisedAddrs::resolve(settings).await, &mut report);
+
+    let cluster = ClusterFacts::gather(local, others).await;
+    match cluster.local {
+        Some(_) => ports::check(&ports::gather(settings, &proxies).await, &mut report),
+        None => report.skip(Check::Ports, &cluster.local_error),
+    }
+    cluster.check(settings.node.snapshot_interval.as_secs(), &mut report);
+    Ok(report)
+}

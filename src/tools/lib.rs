@@ -1,0 +1,16 @@
+//! Operator tools: the demo, `top`, `doctor`, trace views, and the Prometheus rules and Grafana dashboards.
+//!
+//! Each tool takes validated options. The `tidings` crate parses them from the command line.
+
+#![warn(unreachable_pub)]
+
+pub mod demo;
+pub mod doctor;
+pub mod failure;
+pub mod output;
+pub mod runtime;
+pub mod slo;
+pub mod target;
+mod terminal;
+pub mod top;
+pub mod trace;

@@ -1,0 +1,54 @@
+//! Text, JSON and tables on standard output.
+
+use std::io::{self, Write};
+
+use anyhow::Context;
+use comfy_table::{CellAlignment, Table, presets};
+
+use super::failure::Failure;
+
+/// State of the process that reads standard output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reader {
+    Open,
+    /// The pipe was closed, as by `head`. This is not an error.
+    Gone,
+}
+
+/// Writes and flushes `text`. Unlike `print!`, it does not panic on a closed pipe.
+pub fn print(text: &str) -> Result<Reader, Failure> {
+    let mut output = io::stdout();
+    match output.write_all(text.as_bytes()).and_then(|()| output.flush()) {
+        Ok(()) => Ok(Reader::Open),
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Reader::Gone),
+        Err(error) => Err(anyhow::Error::new(error).context("cannot write to standard output").into()),
+    }
+}
+
+pub fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
+    let json = serde_json::to_string_pretty(value).context("cannot serialize the output as JSON")?;
+    print(&(json + "\n")).map(drop)
+}
+
+/// Formats a count with the matching noun: "1 entry", "2 entries".
+pub fn counted(count: usize, singular: &str, plural: &str) -> String {
+    format!("{count} {}", if count == 1 { singular } else { plural })
+}
+
+/// Renders a borderless, left-aligned table.
+pub fn columns<const N: usize>(header: &[&str; N], rows: &[[String; N]]) -> String {
+    aligned_columns(header, rows, &[])
+}
+
+/// Renders a borderless table in which the columns at the indexes `right_aligned` are aligned to the right.
+pub fn aligned_columns<const N: usize>(header: &[&str; N], rows: &[[String; N]], right_aligned: &[usize]) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header(header).add_rows(rows);
+    for (index, column) in table.column_iter_mut().enumerate() {
+        column.set_padding((0, 2));
+        if right_aligned.contains(&index) {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+    }
+    table.trim_fmt() + "\n"
+}

@@ -1,0 +1,55 @@
+//! Async runtime and signal handling for subcommands.
+
+use anyhow::Context;
+use tokio::runtime::Builder;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+/// Runs `work` on this thread without waiting for blocking tasks afterwards. A DNS lookup cannot be cancelled and
+/// would otherwise delay the exit long past the command's timeout.
+pub fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
+    let runtime = Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;
+    let done = runtime.block_on(work);
+    runtime.shutdown_background();
+    Ok(done)
+}
+
+/// Returns a token that is cancelled on SIGINT or SIGTERM. Must be called within a runtime.
+pub fn shutdown_token() -> anyhow::Result<CancellationToken> {
+    let token = CancellationToken::new();
+    for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
+        let (mut signal, token) = (signal(kind).context("cannot install a signal handler")?, token.clone());
+        tokio::spawn(async move {
+            signal.recv().await;
+            token.cancel();
+        });
+    }
+    Ok(token)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use tokio::sync::oneshot;
+    use tokio::task::spawn_blocking;
+
+    use super::*;
+
+    #[test]
+    fn does_not_wait_for_blocking_tasks() {
+        let (end, ended) = mpsc::channel();
+        // Tokio runs DNS lookups as blocking tasks.
+        let lookup = async {
+            let (start, started) = oneshot::channel();
+            spawn_blocking(move || {
+                start.send(()).unwrap();
+                ended.recv_timeout(Duration::from_secs(10))
+            });
+            started.await.unwrap();
+        };
+        block_on(lookup).unwrap();
+        assert!(end.send(()).is_ok(), "waited for the blocking task");
+    }
+}

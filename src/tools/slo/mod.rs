@@ -1,0 +1,9 @@
+//! `tidings slo`: generates Prometheus rules and Grafana dashboards.
+
+mod alert;
+mod alerts;
+mod dashboards;
+mod rules;
+
+pub use dashboards::dashboards;
+pub use rules::rules;

@@ -1,0 +1,108 @@
+//! Sampled client statistics: top talkers and client software.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+use tidings_common::clock::Now;
+use tidings_swarm::{Busiest, SAMPLED};
+use tidings_telemetry::pseudonyms::Pseudonyms;
+
+/// Client software by peer id prefix (BEP 20).
+const PROGRAMS: [([u8; 3], &str); 21] = [
+    (*b"-AZ", "vuze"),
+    (*b"-BC", "bitcomet"),
+    (*b"-BI", "biglybt"),
+    (*b"-BT", "bittorrent"),
+    (*b"-DE", "deluge"),
+    (*b"-FD", "free_download_manager"),
+    (*b"-FW", "frostwire"),
+    (*b"-KT", "ktorrent"),
+    (*b"-LT", "libtorrent"),
+    (*b"-PI", "picotorrent"),
+    (*b"-SD", "xunlei"),
+    (*b"-TR", "transmission"),
+    (*b"-UE", "utorrent"),
+    (*b"-UM", "utorrent"),
+    (*b"-UT", "utorrent"),
+    (*b"-UW", "utorrent"),
+    (*b"-WW", "webtorrent"),
+    (*b"-XL", "xunlei"),
+    (*b"-lt", "rtorrent"),
+    (*b"-qB", "qbittorrent"),
+    (*b"A2-", "aria2"),
+];
+const OTHER: &str = "other";
+
+/// Counts of sampled requests. Shared by all threads.
+pub struct ClientStats {
+    names: Pseudonyms,
+    busiest: Mutex<Busiest<u64>>,
+    programs: [AtomicU64; PROGRAMS.len() + 1],
+}
+
+impl ClientStats {
+    /// `random` generates the daily keys that turn client addresses into pseudonyms.
+    pub fn new(random: fn() -> u64) -> Self {
+        Self { names: Pseudonyms::new(random), busiest: Mutex::default(), programs: Default::default() }
+    }
+
+    /// Erases the pseudonym key if it has expired.
+    pub fn forget(&self, now: Now) {
+        self.names.forget(now);
+    }
+
+    /// Counts a sampled request, which represents [`SAMPLED`] requests. Only announces have a peer id.
+    pub fn count(&self, client: IpAddr, peer_id: Option<&[u8; 20]>, now: Now) {
+        self.busiest.lock().count(self.names.name(client, now), now.uptime);
+        if let Some(peer_id) = peer_id {
+            self.programs[program(peer_id)].fetch_add(SAMPLED as u64, Relaxed);
+        }
+    }
+
+    /// Returns the top `limit` clients of the last five to ten minutes, each as its daily pseudonym and a lower bound
+    /// on its requests per second.
+    pub fn busiest(&self, now: Now, limit: usize) -> Vec<(u64, f64)> {
+        self.busiest.lock().list(now.uptime, limit)
+    }
+
+    /// Estimated announces since startup, by client software.
+    pub fn programs(&self) -> BTreeMap<&'static str, u64> {
+        let names = PROGRAMS.iter().map(|(_, name)| *name).chain([OTHER]);
+        let mut sums = BTreeMap::new();
+        names.zip(&self.programs).for_each(|(name, count)| *sums.entry(name).or_default() += count.load(Relaxed));
+        sums
+    }
+}
+
+/// Index into `ClientStats::programs`.
+fn program(peer_id: &[u8; 20]) -> usize {
+    PROGRAMS.iter().position(|(code, _)| peer_id.starts_with(code)).unwrap_or(PROGRAMS.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn counts_by_software_and_pseudonym() {
+        let stats = ClientStats::new(rand::random);
+        let now = Now { uptime: Duration::from_secs(10), ..Now::default() };
+        let [one, two]: [IpAddr; 2] = ["192.0.2.1", "192.0.2.2"].map(|ip| ip.parse().unwrap());
+        for peer_id in
+            [b"-qB5110-abcdefghijkl", b"-qB4650-abcdefghijkl", b"-zz1000-abcdefghijkl", b"A2-1-37-0-abcdefghij"]
+        {
+            stats.count(one, Some(peer_id), now);
+        }
+        stats.count(two, None, now);
+        let programs = stats.programs();
+        assert_eq!(["qbittorrent", "aria2", OTHER, "utorrent"].map(|name| programs[name]), [32, 16, 16, 0]);
+        let busiest = stats.busiest(now, 5);
+        assert_eq!(busiest.len(), 2);
+        assert!(busiest[0].0 == stats.names.name(one, now) && busiest[0].1 > busiest[1].1, "{busiest:?}");
+    }
+}

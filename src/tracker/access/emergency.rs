@@ -1,0 +1,187 @@
+//! Emergency mode: temporary, cluster-wide load shedding through longer announce intervals and lower rate limits.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::time::Duration;
+
+use tidings_common::clock::Now;
+use tidings_config::Settings;
+
+use super::interval::AnnounceIntervals;
+
+/// Upper bound of `announce.peer_ttl`, in seconds.
+const MAX_TTL: u32 = 32_000;
+/// Burst tolerance of the node-wide rate limit.
+const BURST_TOLERANCE: Duration = Duration::from_millis(200);
+
+/// Emergency mode state and the parameters that depend on it. Shared by all threads.
+#[derive(Debug)]
+pub struct Emergency {
+    /// Uptime at which emergency mode expires, in milliseconds; negative if it expired before startup.
+    end: AtomicI64,
+    /// Normal mode, then emergency mode.
+    intervals: [AnnounceIntervals; 2],
+    /// Normal mode, then emergency mode, in seconds.
+    peer_ttls: [u16; 2],
+    rate_limit_divisor: u32,
+    /// GCRA emission interval of the node-wide rate limit, in nanoseconds; 0 if unlimited.
+    cost: u64,
+    /// GCRA theoretical arrival time, in nanoseconds of uptime.
+    used: AtomicU64,
+}
+
+impl Emergency {
+    /// Creates the state with emergency mode off.
+    pub fn new(settings: &Settings) -> Self {
+        let (announce, emergency) = (&settings.announce, &settings.emergency);
+        let longer = emergency.interval_secs().max(announce.interval_secs());
+        // Extend the TTL by the added interval plus 10 % jitter. That must fit in three quarters of the TTL, because
+        // renewals in the first quarter are not replicated (`Record::renewal_due`).
+        let extra = ((longer - announce.interval_secs()) * 11 * 4).div_ceil(10 * 3);
+        let longer_ttl = (u32::from(announce.peer_ttl_secs()) + extra).min(MAX_TTL) as u16;
+        let peer_ttls = [announce.peer_ttl_secs(), longer_ttl.max(announce.peer_ttl_secs())];
+        Self {
+            end: AtomicI64::new(i64::MIN),
+            intervals: [
+                AnnounceIntervals::new(announce.interval_secs(), announce.min_interval_secs(), peer_ttls[0]),
+                AnnounceIntervals::new(longer, announce.min_interval_secs(), peer_ttls[1]),
+            ],
+            peer_ttls,
+            rate_limit_divisor: emergency.rate_limit_divisor,
+            cost: 1_000_000_000u64.checked_div(emergency.max_requests_per_second.into()).unwrap_or_default(),
+            used: AtomicU64::new(0),
+        }
+    }
+
+    /// Sets the expiry time, in milliseconds since the Unix epoch. It may be in the past.
+    pub fn set_end(&self, end: u64, now: Now) {
+        let end = millis(now.uptime).saturating_add_unsigned(end).saturating_sub_unsigned(now.wall_millis);
+        self.end.store(end, Relaxed);
+    }
+
+    #[inline]
+    pub fn is_on(&self, uptime: Duration) -> bool {
+        millis(uptime) < self.end.load(Relaxed)
+    }
+
+    /// Time until emergency mode expires; zero if it is off.
+    pub fn remaining(&self, uptime: Duration) -> Duration {
+        let left = self.end.load(Relaxed).saturating_sub(millis(uptime));
+        Duration::from_millis(left.try_into().unwrap_or(0))
+    }
+
+    /// The announce intervals in effect at `uptime`.
+    #[inline]
+    pub fn intervals(&self, uptime: Duration) -> AnnounceIntervals {
+        self.intervals[usize::from(self.is_on(uptime))]
+    }
+
+    /// Peer TTL in seconds. It stays extended for one more TTL after emergency mode, because clients keep the long
+    /// interval until their next announce.
+    pub fn peer_ttl(&self, uptime: Duration) -> u16 {
+        let [normal, longer] = self.peer_ttls;
+        let until = self.end.load(Relaxed).saturating_add(i64::from(longer) * 1000);
+        if millis(uptime) < until { longer } else { normal }
+    }
+
+    /// Divisor for the per-client rate limits.
+    pub(super) fn rate_limit_divisor(&self, uptime: Duration) -> u32 {
+        if self.is_on(uptime) { self.rate_limit_divisor } else { 1 }
+    }
+
+    /// Charges a request to the node-wide rate limit; `false` if the limit is exceeded.
+    pub(super) fn admits(&self, uptime: Duration) -> bool {
+        let now = uptime.as_nanos() as u64;
+        let take = |used: u64| {
+            let used = used.max(now) + self.cost;
+            (used <= now + self.cost.max(BURST_TOLERANCE.as_nanos() as u64)).then_some(used)
+        };
+        self.cost == 0 || self.used.fetch_update(Relaxed, Relaxed, take).is_ok()
+    }
+}
+
+fn millis(uptime: Duration) -> i64 {
+    uptime.as_millis() as i64
+}
+
+#[cfg(test)]
+mod tests {
+    use tidings_config as config;
+
+    use super::*;
+
+    /// Process start time, in milliseconds since the Unix epoch.
+    const START: u64 = 1_700_000_000_000;
+
+    const fn at(second: u64) -> Duration {
+        Duration::from_secs(second)
+    }
+
+    /// Sets the expiry to `end` at time `now`, both in seconds of uptime.
+    fn end(emergency: &Emergency, end: i64, now: u64) {
+        let now = Now { uptime: at(now), wall_millis: START + now * 1000 };
+        emergency.set_end(START.saturating_add_signed(end * 1000), now);
+    }
+
+    #[test]
+    fn extends_interval_and_peer_ttl() {
+        let emergency = Emergency::new(&Settings::default());
+        assert_eq!(
+            (emergency.intervals(at(5)).normal, emergency.peer_ttl(at(5)), emergency.remaining(at(5))),
+            (1800, 3600, at(0))
+        );
+        end(&emergency, 100, 10);
+        assert_eq!(
+            (emergency.intervals(at(99)).normal, emergency.peer_ttl(at(99)), emergency.remaining(at(99))),
+            (3600, 6240, at(1))
+        );
+        assert_eq!((emergency.intervals(at(100)).normal, emergency.remaining(at(101))), (1800, at(0)));
+        assert_eq!([6339, 6340].map(|second| emergency.peer_ttl(at(second))), [6240, 3600]);
+    }
+
+    #[test]
+    fn extended_ttl_survives_restart() {
+        let emergency = Emergency::new(&Settings::default());
+        end(&emergency, -10, 0);
+        assert!(!emergency.is_on(at(0)));
+        assert_eq!([0, 6229, 6230].map(|second| emergency.peer_ttl(at(second))), [6240, 6240, 3600]);
+    }
+
+    #[test]
+    fn peer_ttl_exceeds_every_interval() {
+        let emergency = Emergency::new(&Settings::default());
+        end(&emergency, 100, 0);
+        // In emergency mode, and long after it.
+        for uptime in [at(0), at(10_000)] {
+            let [normal, stale] = [emergency.intervals(uptime).normal, emergency.intervals(uptime).stale];
+            let ttl = u32::from(emergency.peer_ttl(uptime));
+            assert!(normal < stale && stale + stale / 10 < ttl, "{stale} s, and a lifetime of {ttl} s");
+            let min_interval = Settings::default().announce.min_interval_secs();
+            assert!(stale + stale / 10 + min_interval + 59 <= ttl, "a client may wait this long after one failure");
+            assert!(normal + normal / 10 <= ttl * 3 / 4, "replicas may lag by a quarter of the TTL");
+        }
+        // Right after expiry the TTL is still extended, but it may shrink before the next announce.
+        assert_eq!(emergency.intervals(at(100)).stale, emergency.intervals(at(10_000)).stale);
+    }
+
+    #[test]
+    fn enforces_node_wide_rate_limit() {
+        let emergency = config::Emergency { max_requests_per_second: 1000, ..config::Emergency::default() };
+        let emergency = Emergency::new(&Settings { emergency, ..Settings::default() });
+        // 4,000 a second for three seconds.
+        let admitted = (0..12_000).filter(|quarter| emergency.admits(Duration::from_micros(250 * quarter))).count();
+        assert!((3000..=3201).contains(&admitted), "{admitted}");
+        let unlimited = Emergency::new(&Settings::default());
+        assert!((0..10_000).all(|_| unlimited.admits(Duration::ZERO)));
+    }
+
+    #[test]
+    fn low_rates_admit_requests() {
+        for rate in 1..=6 {
+            let emergency = config::Emergency { max_requests_per_second: rate, ..config::Emergency::default() };
+            let emergency = Emergency::new(&Settings { emergency, ..Settings::default() });
+            let admitted = (0..10_000).filter(|millis| emergency.admits(Duration::from_millis(*millis))).count() as u32;
+            assert!((10 * rate..=10 * rate + 1).contains(&admitted), "{admitted} in 10 s at {rate}/s");
+        }
+    }
+}

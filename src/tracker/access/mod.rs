@@ -1,0 +1,263 @@
+//! Access control: network blocklists, rate limits, torrent and client lists, and emergency mode.
+//!
+//! Every client request passes [`Admission::check`] on the node that receives it. Forwarded requests are not rechecked.
+
+mod admission;
+mod client_stats;
+mod emergency;
+mod info_hashes;
+mod interval;
+mod layered_hashes;
+mod list_file;
+mod networks;
+mod rate_limits;
+mod replicated;
+mod torrents;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) use admission::RawAnnounce;
+pub use admission::{Admission, ClientRequest, Operation, Rejection};
+use arc_swap::{ArcSwap, Guard};
+pub(crate) use client_stats::ClientStats;
+pub use emergency::Emergency;
+pub use interval::Freshness;
+use ipnet::IpNet;
+pub(crate) use layered_hashes::LayeredHashes;
+pub use list_file::{ListError, first_field, read_list, without_comment};
+pub(crate) use networks::Networks;
+pub use networks::{BlocklistEntry, parse_blocklist_line, read_networks};
+use rate_limits::{RateLimits, RequestKind};
+pub(crate) use replicated::{AGENT_PREFIX, NetworkIndex, ReplicatedLists};
+use tidings_config::Settings;
+use tidings_protocol::InfoHash;
+pub use torrents::TorrentList;
+
+/// Access rules and rate limiter state, shared by all threads.
+pub struct Access {
+    lists: ArcSwap<AccessLists>,
+    /// Includes the node's listen addresses, so that neither a flood nor a blocklist that covers the data centre can
+    /// fail its readiness checks.
+    exempt: Networks,
+    rates: RateLimits,
+    emergency: Arc<Emergency>,
+    stats: ClientStats,
+}
+
+/// Lists loaded from local files. A reload replaces them atomically.
+#[derive(Debug, Default)]
+pub struct FileLists {
+    pub torrents: TorrentList,
+    pub blocked: Networks,
+}
+
+/// The local and the cluster-wide access lists.
+#[derive(Clone, Debug, Default)]
+pub struct AccessLists {
+    files: Arc<FileLists>,
+    replicated: Arc<ReplicatedLists>,
+}
+
+impl FileLists {
+    /// Loads the configured list files.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or has an invalid line.
+    pub fn load(settings: &Settings) -> Result<Self, ListError> {
+        let blocked = match &settings.acl.blocked_networks_file {
+            Some(path) => Networks::load(path)?,
+            None => Networks::default(),
+        };
+        Ok(Self { torrents: TorrentList::load(&settings.acl)?, blocked })
+    }
+
+    /// Whether neither list is in use.
+    pub fn is_off(&self) -> bool {
+        matches!(self.torrents, TorrentList::Off) && self.blocked.is_empty()
+    }
+}
+
+impl AccessLists {
+    /// Whether requests for `info_hash` are served.
+    #[inline]
+    pub fn permits(&self, info_hash: &InfoHash) -> bool {
+        let is_allowed = || match &self.files.torrents {
+            TorrentList::Allow(hashes) => {
+                hashes.contains(info_hash)
+                    || self.replicated.allowed.contains(info_hash)
+                    || tidings_protocol::health_check::is_reserved(info_hash)
+            }
+            torrents => torrents.permits(info_hash),
+        };
+        !self.replicated.denied.contains(info_hash) && is_allowed()
+    }
+
+    /// Whether [`Self::permits`] can return `false`.
+    #[inline]
+    pub(crate) fn filters_torrents(&self) -> bool {
+        !matches!(self.files.torrents, TorrentList::Off) || !self.replicated.denied.is_empty()
+    }
+
+    /// Prefetches the filter words that [`Self::permits`] reads, so that the cache misses of a batch overlap.
+    pub fn prefetch(&self, info_hashes: &[InfoHash]) {
+        self.files.torrents.prefetch(info_hashes);
+        self.replicated.denied.prefetch(info_hashes);
+    }
+
+    /// Whether the peer id has no blocked prefix. `peer_id` is called only if any prefix is blocked.
+    #[inline]
+    pub(crate) fn permits_peer_id(&self, peer_id: impl FnOnce() -> Option<[u8; 20]>) -> bool {
+        self.replicated.permits_peer_id(peer_id)
+    }
+
+    /// Whether the HTTP `User-Agent` has no blocked prefix.
+    pub(crate) fn permits_user_agent(&self, agent: &[u8]) -> bool {
+        self.replicated.permits_user_agent(agent)
+    }
+
+    fn blocklist_is_empty(&self) -> bool {
+        self.files.blocked.is_empty() && self.replicated.blocked.is_empty()
+    }
+
+    pub(crate) fn blocks(&self, client: IpAddr) -> bool {
+        self.files.blocked.contains(client) || self.replicated.blocked.contains(client)
+    }
+}
+
+impl Access {
+    /// `seed` must be random and secret: an attacker who knows it can craft collisions with other clients' rate limits.
+    pub fn new(files: FileLists, settings: &Settings, seed: u64, emergency: Arc<Emergency>) -> Self {
+        let Settings { announce, rate_limit, .. } = settings;
+        // Readiness checks reach a wildcard listener over loopback.
+        let own = announce.udp_listen.iter().chain(&announce.http_listen).map(|addr| match addr.ip().to_canonical() {
+            ip if !ip.is_unspecified() => IpNet::from(ip),
+            IpAddr::V4(_) => IpNet::from(IpAddr::from(Ipv4Addr::LOCALHOST)),
+            IpAddr::V6(_) => IpNet::from(IpAddr::from(Ipv6Addr::LOCALHOST)),
+        });
+        let exempt = rate_limit.exempt_networks.iter().copied().chain(own).collect();
+        let lists = AccessLists { files: Arc::new(files), ..AccessLists::default() };
+        Self {
+            lists: ArcSwap::from_pointee(lists),
+            exempt,
+            rates: RateLimits::new(rate_limit, seed),
+            emergency,
+            stats: ClientStats::new(rand::random),
+        }
+    }
+
+    /// Borrows the current lists. Hold the guard only briefly.
+    #[inline]
+    pub fn lists(&self) -> Guard<Arc<AccessLists>> {
+        self.lists.load()
+    }
+
+    /// Returns the current lists as a snapshot that may be held indefinitely.
+    pub fn all_lists(&self) -> Arc<AccessLists> {
+        self.lists.load_full()
+    }
+
+    /// Replaces the file-based lists for subsequent requests.
+    pub fn replace(&self, files: FileLists) {
+        let files = Arc::new(files);
+        self.lists.rcu(|lists| AccessLists { files: files.clone(), replicated: lists.replicated.clone() });
+    }
+
+    /// Updates the cluster-wide lists atomically. `update` is retried if another thread gets in between.
+    pub(crate) fn update_replicated(&self, update: impl Fn(&mut ReplicatedLists)) {
+        self.lists.rcu(|lists| {
+            let mut lists = AccessLists::clone(lists);
+            update(Arc::make_mut(&mut lists.replicated));
+            lists
+        });
+    }
+
+    /// Whether a client may present a credential. A limit that still admitted correct ones would not slow a guesser.
+    pub(crate) fn may_guess(&self, client: IpAddr, uptime: Duration) -> bool {
+        !self.rates.is_exhausted(RequestKind::Guess, client, uptime) || self.exempt.contains(client)
+    }
+
+    /// Charges a wrong credential to its client.
+    pub(crate) fn charge_guess(&self, client: IpAddr, uptime: Duration) {
+        self.rates.allow(RequestKind::Guess, client, uptime, 1);
+    }
+
+    pub fn stats(&self) -> &ClientStats {
+        &self.stats
+    }
+
+    pub fn emergency(&self) -> &Emergency {
+        &self.emergency
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidings_common::clock::Now;
+    use tidings_config::{self as config, RateLimit};
+
+    use super::*;
+
+    const ANNOUNCE: Operation<'_> = Operation::Announce {
+        info_hash: &InfoHash([7; 20]),
+        event: tidings_protocol::Event::None,
+        raw: RawAnnounce::Udp { datagram: &[] },
+    };
+    const NOW: Now = Now { uptime: Duration::from_secs(5), wall_millis: 5_000 };
+
+    fn check(access: &Access, operation: Operation<'_>, ip: &str) -> Result<(), Rejection> {
+        Admission::new(access, NOW.uptime).check(&ClientRequest { ip: ip.parse().unwrap(), operation }).map(|_| ())
+    }
+
+    #[test]
+    fn only_exempt_clients_bypass_address_rules() {
+        let rate_limit = RateLimit { announces_per_second: 1, burst: Duration::from_secs(1), ..RateLimit::default() };
+        let settings = Settings { rate_limit, ..Settings::default() };
+        let blocked = ["203.0.113.0/24", "127.0.0.0/8"].into_iter().map(|net| net.parse::<IpNet>().unwrap());
+        let lists = FileLists { blocked: blocked.collect(), ..FileLists::default() };
+        let access = Access::new(lists, &settings, 7, Arc::new(Emergency::new(&settings)));
+        let admit = |ip| check(&access, ANNOUNCE, ip);
+        assert_eq!(admit("203.0.113.9"), Err(Rejection::BlockedNetwork));
+        assert_eq!([admit("198.51.100.1"), admit("198.51.100.1")], [Ok(()), Err(Rejection::ClientRateLimit)]);
+        // Published blocklists may contain all private networks, including the node's own address.
+        assert_eq!([admit("127.0.0.1"), admit("127.0.0.1")], [Ok(()); 2]);
+        access.replace(FileLists::default());
+        assert_eq!(admit("203.0.113.9"), Ok(()));
+        let request = ClientRequest { ip: [203, 0, 113, 10].into(), operation: ANNOUNCE };
+        let admit_after = |millis| Admission::new(&access, NOW.uptime + Duration::from_millis(millis)).check(&request);
+        access.emergency.set_end(NOW.wall_millis + 60_000, NOW);
+        let results = [0, 3_900, 4_100].map(|millis| admit_after(millis).map(|_| ()));
+        assert_eq!(results, [Ok(()), Err(Rejection::ClientRateLimit), Ok(())], "the limit is now 0.25 per second");
+    }
+
+    #[test]
+    fn floods_cannot_fail_readiness_checks() {
+        let rate_limit = RateLimit {
+            connects_per_second: 1,
+            torrent_announces_per_second: 1,
+            burst: Duration::from_secs(1),
+            ..RateLimit::default()
+        };
+        let announce =
+            config::Announce { udp_listen: vec!["[2001:db8::1]:6969".parse().unwrap()], ..Default::default() };
+        let emergency = config::Emergency { max_requests_per_second: 1, ..Default::default() };
+        let settings = Settings { announce, rate_limit, emergency, ..Settings::default() };
+        let access = Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings)));
+        let [own, loopback, neighbour] = ["2001:db8::1", "127.0.0.1", "2001:db8::2"];
+        let admit = |operation, ip| check(&access, operation, ip);
+
+        assert_eq!(admit(ANNOUNCE, neighbour), Ok(()));
+        assert_eq!([(); 50].map(|()| admit(ANNOUNCE, neighbour)), [Err(Rejection::TorrentRateLimit); 50]);
+        assert_eq!([own, loopback].map(|ip| admit(ANNOUNCE, ip)), [Ok(()); 2]);
+
+        // Spoofed connects from the node's own /64.
+        assert_eq!([(); 2].map(|()| admit(Operation::Connect, neighbour)), [Ok(()), Err(Rejection::ClientRateLimit)]);
+        assert_eq!(admit(Operation::Connect, own), Ok(()));
+
+        access.emergency.set_end(6_000, NOW);
+        assert_eq!(admit(Operation::Scrape, "203.0.113.1"), Ok(()), "uses up the node-wide limit");
+        assert_eq!(admit(ANNOUNCE, neighbour), Err(Rejection::EmergencyRateLimit));
+        assert_eq!(admit(ANNOUNCE, own), Ok(()));
+    }
+}

@@ -1,0 +1,114 @@
+//! The file-based torrent allow or deny list.
+
+use std::path::Path;
+
+use tidings_config::{AccessMode, Acl};
+use tidings_protocol::InfoHash;
+
+use super::info_hashes::InfoHashes;
+use super::list_file::{ListError, first_field, read_list};
+
+/// An allow list or deny list of info hashes.
+#[derive(Clone, Debug, Default)]
+pub enum TorrentList {
+    /// Every info hash is served.
+    #[default]
+    Off,
+    /// Only the listed info hashes are served.
+    Allow(InfoHashes),
+    /// The listed info hashes are rejected.
+    Deny(InfoHashes),
+}
+
+impl TorrentList {
+    /// Loads the configured file, which has one hexadecimal info hash per line, optionally followed by a name.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or has an invalid line.
+    pub fn load(settings: &Acl) -> Result<Self, ListError> {
+        match (settings.mode, &settings.torrents_file) {
+            (AccessMode::Allow, Some(path)) => load(path).map(Self::Allow),
+            (AccessMode::Allow, None) => Ok(Self::Allow(InfoHashes::default())),
+            (AccessMode::Deny, Some(path)) => load(path).map(Self::Deny),
+            _ => Ok(Self::Off),
+        }
+    }
+
+    /// Prefetches the filter words that [`Self::permits`] reads for these hashes.
+    pub fn prefetch(&self, info_hashes: &[InfoHash]) {
+        if let Self::Allow(hashes) | Self::Deny(hashes) = self {
+            hashes.prefetch(info_hashes);
+        }
+    }
+
+    /// Whether requests for `info_hash` are served.
+    #[inline]
+    pub fn permits(&self, info_hash: &InfoHash) -> bool {
+        match self {
+            Self::Off => true,
+            Self::Allow(hashes) => hashes.contains(info_hash),
+            Self::Deny(hashes) => !hashes.contains(info_hash),
+        }
+    }
+}
+
+fn load(path: &Path) -> Result<InfoHashes, ListError> {
+    let mut hashes: Vec<InfoHash> = Vec::new();
+    read_list(path, "acl.torrents_file", "an info hash of 40 hexadecimal digits", |line| {
+        let hash = std::str::from_utf8(first_field(line)).ok().and_then(|text| text.parse::<InfoHash>().ok());
+        hashes.extend(hash);
+        hash.is_some()
+    })?;
+    Ok(hashes.into_iter().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use super::*;
+
+    const LISTED: InfoHash = InfoHash([0xab; 20]);
+    const OTHER: InfoHash = InfoHash([0xcd; 20]);
+
+    fn list(mode: AccessMode, content: &[u8]) -> Result<TorrentList, ListError> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), content).unwrap();
+        TorrentList::load(&Acl { mode, torrents_file: Some(file.path().to_owned()), ..Acl::default() })
+    }
+
+    #[test]
+    fn applies_allow_and_deny_modes() {
+        let content = format!("# ours\n\n  {LISTED}  # caf\u{e9}\r\n");
+        let [allow, deny] = [AccessMode::Allow, AccessMode::Deny].map(|mode| list(mode, content.as_bytes()).unwrap());
+        assert!(allow.permits(&LISTED) && !allow.permits(&OTHER));
+        assert!(!deny.permits(&LISTED) && deny.permits(&OTHER));
+        assert!(TorrentList::Off.permits(&LISTED));
+        // An empty list permits nothing, or everything.
+        assert!(!list(AccessMode::Allow, b"").unwrap().permits(&OTHER));
+        assert!(list(AccessMode::Deny, b"").unwrap().permits(&OTHER));
+    }
+
+    #[test]
+    fn accepts_names_after_hashes() {
+        for name in [" Some name", "\tSome #1", ",name", ";name", "#name"] {
+            assert!(list(AccessMode::Allow, format!("{LISTED}{name}").as_bytes()).unwrap().permits(&LISTED), "{name}");
+        }
+    }
+
+    #[test]
+    fn accepts_non_utf8_comments() {
+        let content = b"# caf\xe9\nabababababababababababababababababababab\n";
+        assert!(list(AccessMode::Allow, content).unwrap().permits(&LISTED));
+    }
+
+    #[test]
+    fn errors_include_file_and_line() {
+        let error = list(AccessMode::Deny, format!("{LISTED}\n\n{LISTED}00\n").as_bytes()).unwrap_err().to_string();
+        assert!(error.contains(":3: expected an info hash"), "{error}");
+        let settings =
+            Acl { mode: AccessMode::Allow, torrents_file: Some(PathBuf::from("/nonexistent/list")), ..Acl::default() };
+        let error = TorrentList::load(&settings).unwrap_err().to_string();
+        assert!(error.contains("/nonexistent/list") && error.contains("acl.torrents_file"), "{error}");
+    }
+}

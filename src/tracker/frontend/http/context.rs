@@ -1,0 +1,119 @@
+//! Settings and shared state of the HTTP listeners.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use hyper::header::{HeaderName, HeaderValue, InvalidHeaderName};
+use tidings_config::Settings;
+use tidings_protocol::Family;
+use tidings_telemetry::trace::Traces;
+use tokio::sync::mpsc;
+
+use super::client_addr::ProxyRules;
+use super::connections::Connections;
+use super::metrics::HttpMetrics;
+use super::tls::Tls;
+use crate::access::Access;
+use crate::frontend::external::ExternalAddrs;
+use crate::partition::AnnounceMetrics;
+use crate::private::Private;
+use crate::router::{self, FullScrapeError, Router};
+
+/// A running full scrape: batches of swarms, in the order of their info hashes.
+type Batches = mpsc::Receiver<router::FullScrapeBatch>;
+
+/// Starts a full scrape of one address family, subject to a concurrency limit.
+pub type FullScrape = dyn Fn(Family) -> BoxFuture<'static, Result<Batches, FullScrapeError>> + Send + Sync;
+
+/// Timeout from accept to the end of the first request, including the TLS handshake.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The settings of the frontend.
+#[derive(Clone, Debug)]
+pub struct HttpOptions {
+    /// Minimum announce interval, in seconds.
+    pub min_interval: u32,
+    /// Maximum peers per reply.
+    pub max_peers: u16,
+    /// Peers per reply if the client does not specify a number.
+    pub default_peers: u16,
+    /// Maximum info hashes per scrape.
+    pub max_scrape_hashes: usize,
+    /// Maximum open connections across all listeners.
+    pub max_connections: usize,
+    /// Maximum open connections per IPv4 address or IPv6 /64. Trusted proxies are exempt.
+    pub max_connections_per_address: usize,
+    /// Timeout for a connection's first complete request; capped by the idle timeout.
+    pub first_request_timeout: Duration,
+    /// Timeout between complete requests.
+    pub idle_timeout: Duration,
+    /// Maximum size of the request line and headers, in bytes.
+    pub max_header_bytes: usize,
+    pub proxies: ProxyRules,
+    pub external: ExternalAddrs,
+    /// Node id and region, reported on request.
+    pub answered_by: [HeaderValue; 2],
+}
+
+impl HttpOptions {
+    /// # Errors
+    /// Fails if `announce.proxy_header` is not a valid header name.
+    pub fn new(settings: &Settings) -> Result<Self, InvalidHeaderName> {
+        let Settings { announce, limits, node, .. } = settings;
+        // Validated node and region names are always legal header values.
+        let name = |name: &str| HeaderValue::from_str(name).unwrap_or_else(|_| HeaderValue::from_static("-"));
+        Ok(Self {
+            min_interval: announce.min_interval_secs(),
+            max_peers: announce.max_numwant,
+            default_peers: announce.default_numwant,
+            max_scrape_hashes: limits.max_scrape_hashes,
+            max_connections: limits.max_http_connections,
+            max_connections_per_address: limits.max_http_connections_per_host,
+            first_request_timeout: FIRST_REQUEST_TIMEOUT,
+            idle_timeout: limits.http_idle_timeout,
+            max_header_bytes: limits.max_http_header_size,
+            proxies: ProxyRules {
+                trusted: announce.trusted_proxies.clone(),
+                header: HeaderName::from_bytes(announce.proxy_header.as_bytes())?,
+                proxy_protocol: announce.proxy_protocol,
+            },
+            external: ExternalAddrs { ipv4: announce.external_ipv4, ipv6: announce.external_ipv6 },
+            answered_by: [name(&node.id), name(&node.region)],
+        })
+    }
+}
+
+/// Rendered bodies of `/stats.json` and `/stats`.
+#[derive(Debug, Default)]
+pub struct StatisticsPages {
+    pub json: Bytes,
+    pub html: Bytes,
+}
+
+/// Renders the public statistics.
+pub(crate) type StatisticsSource = dyn Fn() -> BoxFuture<'static, Arc<StatisticsPages>> + Send + Sync;
+
+/// State shared by all HTTP listeners.
+pub struct HttpContext {
+    /// Not reloadable.
+    pub options: HttpOptions,
+    pub router: Router,
+    pub access: Arc<Access>,
+    /// If set, every listener accepts TLS as well as plain connections.
+    pub tls: Option<Arc<Tls>>,
+    /// If set, a scrape without an info hash lists every swarm.
+    pub full_scrape: Option<Box<FullScrape>>,
+    /// If set, `/stats` and `/stats.json` are public. Set late, because the pages depend on the rest of the node.
+    pub statistics: OnceLock<Box<StatisticsSource>>,
+    /// Set before the first request in private mode.
+    pub private: OnceLock<Arc<Private>>,
+    /// Random source for jitter and sampling; uniform over all of `u32`.
+    pub random: fn() -> u32,
+    pub traces: Traces,
+    /// Announce latency metrics.
+    pub announce_metrics: Arc<AnnounceMetrics>,
+    pub connections: Arc<Connections>,
+    pub metrics: Arc<HttpMetrics>,
+}

@@ -1,0 +1,161 @@
+//! The HTTP frontend: BEP 3, 7, 21, 23, 24, 31 and 48 over HTTP/1.0, 1.1 and 2, plain and TLS.
+
+mod activity;
+mod body;
+mod client_addr;
+mod connection;
+mod connections;
+mod context;
+mod failure;
+mod forwarded;
+mod listener;
+mod metrics;
+mod paced;
+mod proxy_protocol;
+mod request_line;
+mod service;
+mod shared_certificate;
+mod site;
+mod stream;
+mod tls;
+
+use std::io;
+use std::net::{IpAddr, TcpListener};
+use std::os::unix::net::UnixListener;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+pub use client_addr::ProxyRules;
+use connection::Protocols;
+pub use connections::Connections;
+pub use context::{FullScrape, HttpContext, HttpOptions, StatisticsPages};
+use listener::{DeferredListener, Listener};
+pub use metrics::{HttpAction, HttpMetrics, HttpOutcome};
+pub use proxy_protocol::read_client;
+pub use shared_certificate::{CertificateInfo, ShareError, SharedCertificate};
+use tidings_common::clock::Pauses;
+use tidings_telemetry::http::accept_with_backoff;
+pub use tls::{LoadedCertificate, Tls, TlsError};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::net::bind::TCP_BACKLOG;
+use crate::net::yield_once;
+
+/// Grace period for in-flight requests at shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum connections accepted in a row. Their announces then reach an owner together, while its code is in the cache.
+const ACCEPT_BATCH: usize = 16;
+
+/// A bound listening socket.
+pub enum HttpListener {
+    Tcp(TcpListener),
+    /// For local proxies, which must supply the client address per request or per connection.
+    Unix(UnixListener),
+    /// Accepts only TLS with a client certificate.
+    Mutual(TcpListener),
+}
+
+impl HttpListener {
+    /// Closes the connections in the accept queue and returns their number.
+    ///
+    /// # Errors
+    /// Fails if the listener cannot be made non-blocking.
+    pub fn close_pending(&self) -> io::Result<usize> {
+        // Other listeners are never inherited.
+        let Self::Tcp(listener) = self else { return Ok(0) };
+        listener.set_nonblocking(true)?;
+        // Linux queues one more than the backlog.
+        Ok((0..=TCP_BACKLOG).map_while(|_| listener.accept().ok()).count())
+    }
+}
+
+/// Serves `listener` on the current runtime until shutdown, then drains the open connections. `pauses` must monitor the
+/// current thread.
+///
+/// # Errors
+/// Fails if the listener cannot be registered with the runtime.
+pub async fn serve(
+    listener: HttpListener,
+    context: Arc<HttpContext>,
+    pauses: Arc<Pauses>,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
+    let protocols = Protocols::new(context.clone(), pauses, matches!(listener, HttpListener::Mutual(_)));
+    match listener {
+        HttpListener::Tcp(listener) | HttpListener::Mutual(listener) => {
+            accept_loop(DeferredListener::new(listener)?, context, protocols, shutdown).await;
+        }
+        HttpListener::Unix(listener) => {
+            listener.set_nonblocking(true)?;
+            accept_loop(tokio::net::UnixListener::from_std(listener)?, context, protocols, shutdown).await;
+        }
+    }
+    Ok(())
+}
+
+async fn accept_loop(
+    listener: impl Listener,
+    context: Arc<HttpContext>,
+    protocols: Protocols,
+    shutdown: CancellationToken,
+) {
+    // Every poll of a connection locks its token, so threads must not share one.
+    let shutdown = shutdown.child_token();
+    let protocols = Arc::new(protocols);
+    let (mut connections, mut batch) = (JoinSet::new(), 0);
+    loop {
+        let (stream, remote) = tokio::select! {
+            accepted = accept_with_backoff(|| accept(&listener, &context.metrics)) => accepted,
+            Some(ended) = connections.join_next() => {
+                report_panic(&context.metrics, ended);
+                continue;
+            }
+            () = shutdown.cancelled() => break,
+        };
+        let client = remote.filter(|remote| !context.options.proxies.is_proxy(*remote));
+        let Some(slot) = context.connections.admit(client, &context.metrics) else {
+            context.metrics.connections_rejected.fetch_add(1, Relaxed);
+            continue;
+        };
+        let (protocols, stop, registration) = (protocols.clone(), shutdown.clone(), slot.registration());
+        let is_full = slot.is_last;
+        let task = connections.spawn(async move {
+            protocols.run(stream, remote, slot.activity(), stop).await;
+        });
+        registration.set(task);
+        // At a limit, an evicted connection must close its descriptor before another one is accepted.
+        batch += 1;
+        if batch == ACCEPT_BATCH || is_full {
+            batch = 0;
+            yield_once().await;
+        }
+    }
+    drop(listener);
+    let drained = async {
+        while let Some(ended) = connections.join_next().await {
+            report_panic(&context.metrics, ended);
+        }
+    };
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
+}
+
+/// Accepts a connection and counts errors. Aborted connections are skipped, so that clients cannot trigger the backoff.
+async fn accept<L: Listener>(listener: &L, metrics: &HttpMetrics) -> io::Result<(L::Stream, Option<IpAddr>)> {
+    loop {
+        match listener.accept().await {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+            result => return result.inspect_err(|_| _ = metrics.accept_errors.fetch_add(1, Relaxed)),
+        }
+    }
+}
+
+fn report_panic(metrics: &HttpMetrics, ended: Result<(), tokio::task::JoinError>) {
+    if let Err(error) = ended
+        && error.is_panic()
+    {
+        metrics.connection_panics.fetch_add(1, Relaxed);
+        tracing::error!("HTTP connection task panicked; please report this bug: {error}");
+    }
+}

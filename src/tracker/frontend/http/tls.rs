@@ -1,0 +1,334 @@
+//! TLS server configuration with hot certificate reloading.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
+use rustls::crypto::ring;
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
+use rustls::{RootCertStore, ServerConfig};
+
+/// Interval between checks for changed certificate files.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A certificate or private key is unusable.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    /// A file cannot be read, or is not PEM.
+    #[error("cannot read {what} from {}: {error}; check {setting}", path.display())]
+    Read {
+        /// The expected content, such as "a private key".
+        what: &'static str,
+        path: PathBuf,
+        /// The setting that specifies `path`.
+        setting: &'static str,
+        error: pem::Error,
+    },
+    /// The key does not match the certificate, or has an unsupported type.
+    #[error("cannot serve TLS with {} and {}: {error}", cert.display(), key.display())]
+    Pair { cert: PathBuf, key: PathBuf, error: rustls::Error },
+    /// The cluster-wide certificate or its key is malformed, mismatched or unsupported.
+    #[error("the certificate and its key cannot be used: {0}")]
+    Shared(String),
+    /// The file with the CAs for client certificates is unusable.
+    #[error("cannot use the CAs in {}: {error}; check private.client_ca_file", path.display())]
+    ClientCa { path: PathBuf, error: Box<dyn std::error::Error + Send + Sync> },
+}
+
+/// A TLS configuration with a replaceable certificate. Open connections are not affected by a replacement.
+#[derive(Debug)]
+pub struct Tls {
+    config: Arc<ServerConfig>,
+    /// Requires a client certificate.
+    mutual: OnceLock<Arc<ServerConfig>>,
+    current: Arc<CurrentCertificate>,
+    /// `None` if the certificate is distributed through the cluster.
+    files: Option<Files>,
+}
+
+#[derive(Debug)]
+struct Files {
+    cert: PathBuf,
+    key: PathBuf,
+    /// Change times of the files when they were last read, whether valid or not.
+    last_read: Mutex<ChangeTimes>,
+}
+
+/// A certificate that has been reloaded but not installed yet.
+#[derive(Debug)]
+pub struct LoadedCertificate {
+    key: CertifiedKey,
+    change_times: ChangeTimes,
+}
+
+/// The `ctime` of the certificate and key files, which also covers permission changes; `None` if `stat` fails.
+type ChangeTimes = [Option<(i64, i64)>; 2];
+
+#[derive(Debug)]
+struct CurrentCertificate(ArcSwapOption<CertifiedKey>);
+
+impl ResolvesServerCert for CurrentCertificate {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.0.load_full()
+    }
+}
+
+impl Tls {
+    /// Reads the certificate chain in `cert` and its private key in `key`, both PEM.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or not PEM, or if the key does not match the certificate.
+    pub fn load(cert: &Path, key: &Path) -> Result<Self, TlsError> {
+        let last_read = change_times(cert, key).into();
+        let served = read(cert, key)?;
+        let files = Files { cert: cert.to_owned(), key: key.to_owned(), last_read };
+        let pair_error = |error| TlsError::Pair { cert: cert.to_owned(), key: key.to_owned(), error };
+        Self::new(Some(served.into()), Some(files)).map_err(pair_error)
+    }
+
+    /// Creates a configuration without a certificate. Handshakes fail until [`Self::serve`] provides one.
+    ///
+    /// # Errors
+    /// Fails if the crypto provider cannot be initialised.
+    pub fn shared() -> Result<Self, TlsError> {
+        Self::new(None, None).map_err(|error| TlsError::Shared(error.to_string()))
+    }
+
+    fn new(served: Option<Arc<CertifiedKey>>, files: Option<Files>) -> Result<Self, rustls::Error> {
+        let current = Arc::new(CurrentCertificate(served.into()));
+        let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_cert_resolver(current.clone());
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        config.ticketer = ring::Ticketer::new()?;
+        Ok(Self { config: Arc::new(config), mutual: OnceLock::new(), current, files })
+    }
+
+    pub fn config(&self) -> Arc<ServerConfig> {
+        self.config.clone()
+    }
+
+    /// Reads the CAs, in PEM, whose certificates [`Self::mutual_config`] accepts.
+    pub fn load_client_cas(&self, path: &Path) -> Result<(), TlsError> {
+        let build = || {
+            let (mut roots, provider) = (RootCertStore::empty(), Arc::new(ring::default_provider()));
+            for certificate in CertificateDer::pem_file_iter(path)? {
+                roots.add(certificate?)?;
+            }
+            let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build()?;
+            let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+            Ok(builder.with_client_cert_verifier(verifier).with_cert_resolver(self.current.clone()))
+        };
+        let mut config = build().map_err(|error| TlsError::ClientCa { path: path.to_owned(), error })?;
+        config.alpn_protocols.clone_from(&self.config.alpn_protocols);
+        // A resumed session would outlive its certificate.
+        config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+        self.mutual.get_or_init(|| Arc::new(config));
+        Ok(())
+    }
+
+    pub(super) fn mutual_config(&self) -> Option<Arc<ServerConfig>> {
+        self.mutual.get().cloned()
+    }
+
+    /// Uses `certificate` for all subsequent handshakes.
+    pub fn serve(&self, certificate: CertifiedKey) {
+        self.current.0.store(Some(Arc::new(certificate)));
+    }
+
+    /// Rereads the certificate files, if there are any. Has no effect until the result is passed to [`Self::install`].
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or the pair is invalid.
+    pub fn load_again(&self) -> Result<Option<LoadedCertificate>, TlsError> {
+        let Some(files) = &self.files else { return Ok(None) };
+        let change_times = change_times(&files.cert, &files.key);
+        match read(&files.cert, &files.key) {
+            Ok(key) => Ok(Some(LoadedCertificate { key, change_times })),
+            Err(error) => {
+                // I/O errors are retried, because they can clear without the files changing.
+                if !matches!(error, TlsError::Read { error: pem::Error::Io(_), .. }) {
+                    *files.last_read.lock() = change_times;
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Uses a reloaded certificate for all subsequent handshakes.
+    pub fn install(&self, certificate: LoadedCertificate) {
+        if let Some(files) = &self.files {
+            *files.last_read.lock() = certificate.change_times;
+        }
+        self.serve(certificate.key);
+    }
+
+    /// Rereads and installs the certificate files.
+    ///
+    /// # Errors
+    /// Fails, keeping the current certificate, if a file is unreadable or the pair is invalid.
+    pub fn reload(&self) -> Result<(), TlsError> {
+        self.load_again()?.into_iter().for_each(|loaded| self.install(loaded));
+        Ok(())
+    }
+
+    /// Reloads the certificate if a file has changed since it was last read, and returns whether it did.
+    ///
+    /// # Errors
+    /// Fails, keeping the current certificate, if a file is unreadable or the pair is invalid.
+    pub(crate) fn reload_if_changed(&self) -> Result<bool, TlsError> {
+        let has_changed = |files: &Files| change_times(&files.cert, &files.key) != *files.last_read.lock();
+        if !self.files.as_ref().is_some_and(has_changed) || tidings_common::faults::IGNORE_CHANGED_FILES.is_on() {
+            return Ok(false);
+        }
+        self.reload().map(|()| true)
+    }
+
+    /// The `tls-reload` worker: checks for changed files every ten seconds.
+    pub async fn watch(self: Arc<Self>) {
+        let mut last_error = None;
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let tls = self.clone();
+            match tokio::task::spawn_blocking(move || tls.reload_if_changed()).await {
+                Ok(Ok(false)) => {}
+                Ok(Ok(true)) => {
+                    last_error = None;
+                    tracing::info!(event = "certificate_reloaded", worker = "tls-reload", "TLS certificate reloaded");
+                }
+                // I/O errors recur on every check; log them once.
+                Ok(Err(error)) if last_error.as_ref() == Some(&error.to_string()) => {}
+                Ok(Err(error)) => {
+                    tracing::warn!(
+                        event = "certificate_reload_failed",
+                        worker = "tls-reload",
+                        "TLS reload failed, keeping the current certificate: {error}"
+                    );
+                    last_error = Some(error.to_string());
+                }
+                Err(error) => tracing::error!(
+                    event = "certificate_reload_failed",
+                    worker = "tls-reload",
+                    "TLS reload task failed: {error}"
+                ),
+            }
+        }
+    }
+}
+
+fn change_times(cert: &Path, key: &Path) -> ChangeTimes {
+    [cert, key].map(|path| std::fs::metadata(path).map(|metadata| (metadata.ctime(), metadata.ctime_nsec())).ok())
+}
+
+/// Parses a PEM certificate chain and private key.
+///
+/// # Errors
+/// Fails if either is malformed or they do not match.
+pub(crate) fn parse_pair(chain: &str, key: &str) -> Result<CertifiedKey, TlsError> {
+    let shared = |error: &dyn std::fmt::Display| TlsError::Shared(error.to_string());
+    let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>();
+    let chain = chain.map_err(|error| shared(&error))?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| shared(&error))?;
+    CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| shared(&error))
+}
+
+fn read(cert: &Path, key: &Path) -> Result<CertifiedKey, TlsError> {
+    let read_error = |what, path: &Path, setting| {
+        let path = path.to_owned();
+        move |error| TlsError::Read { what, path, setting, error }
+    };
+    let chain = CertificateDer::pem_file_iter(cert)
+        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+        .and_then(|chain| if chain.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(chain) })
+        .map_err(read_error("a certificate", cert, "tls.cert_file"))?;
+    let private = PrivateKeyDer::from_pem_file(key).map_err(read_error("a private key", key, "tls.key_file"))?;
+    CertifiedKey::from_der(chain, private, &ring::default_provider()).map_err(|error| TlsError::Pair {
+        cert: cert.to_owned(),
+        key: key.to_owned(),
+        error,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Writes a new self-signed certificate and its key to `directory`, and returns their paths.
+    fn write_pair(directory: &Path) -> (PathBuf, PathBuf) {
+        let pair = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let (cert, key) = (directory.join("cert.pem"), directory.join("key.pem"));
+        std::fs::write(&cert, pair.cert.pem()).unwrap();
+        std::fs::write(&key, pair.signing_key.serialize_pem()).unwrap();
+        (cert, key)
+    }
+
+    fn served(tls: &Tls) -> Vec<u8> {
+        tls.current.0.load_full().unwrap().cert[0].to_vec()
+    }
+
+    #[test]
+    fn reloads_only_valid_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let (cert, key) = write_pair(directory.path());
+        let tls = Tls::load(&cert, &key).unwrap();
+        let first = served(&tls);
+        assert!(!tls.reload_if_changed().unwrap());
+
+        write_pair(directory.path());
+        tls.reload().unwrap();
+        let second = served(&tls);
+        assert_ne!(first, second);
+
+        std::fs::write(&cert, "no certificate").unwrap();
+        let error = tls.reload().unwrap_err().to_string();
+        assert!(error.contains("cert.pem") && error.contains("tls.cert_file"), "{error}");
+        assert_eq!(served(&tls), second);
+        assert!(!tls.reload_if_changed().unwrap(), "a broken file is read once, not every ten seconds");
+    }
+
+    #[test]
+    fn permission_change_triggers_reload() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let directory = tempfile::tempdir().unwrap();
+        let (cert, key) = write_pair(directory.path());
+        let tls = Tls::load(&cert, &key).unwrap();
+        let before = change_times(&cert, &key);
+        // The clock of a file system may advance only every few milliseconds.
+        while change_times(&cert, &key) == before {
+            std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o640)).unwrap();
+        }
+        assert!(tls.reload_if_changed().unwrap());
+        assert!(!tls.reload_if_changed().unwrap());
+    }
+
+    #[test]
+    fn retries_after_io_error() {
+        let directory = tempfile::tempdir().unwrap();
+        let (cert, key) = write_pair(directory.path());
+        let tls = Tls::load(&cert, &key).unwrap();
+        std::fs::remove_file(&key).unwrap();
+        for _ in 0..2 {
+            assert!(matches!(tls.reload_if_changed(), Err(TlsError::Read { error: pem::Error::Io(_), .. })));
+        }
+    }
+
+    #[test]
+    fn rejects_mismatched_or_missing_key() {
+        let (ours, theirs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (cert, _) = write_pair(ours.path());
+        let (_, key) = write_pair(theirs.path());
+        assert!(matches!(Tls::load(&cert, &key), Err(TlsError::Pair { .. })));
+        assert!(matches!(
+            Tls::load(&cert, Path::new("/nonexistent")),
+            Err(TlsError::Read { setting: "tls.key_file", .. })
+        ));
+    }
+}

@@ -1,0 +1,40 @@
+//! Shared state of the UDP frontends.
+
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwap;
+use tidings_common::clock::Clock;
+use tidings_protocol::answered_by::AnsweredBy;
+use tidings_telemetry::trace::Traces;
+
+use super::connection_id::ConnectionIds;
+use super::metrics::UdpMetrics;
+use crate::access::Access;
+use crate::frontend::external::ExternalAddrs;
+use crate::partition::AnnounceMetrics;
+use crate::private::Private;
+use crate::router::Router;
+
+/// State and settings shared by the UDP frontends of all threads.
+pub struct UdpContext {
+    pub router: Router,
+    /// Replaced on reload.
+    pub connection_ids: ArcSwap<ConnectionIds>,
+    pub access: Arc<Access>,
+    pub external: ExternalAddrs,
+    /// Peers per reply if the client does not specify a number.
+    pub default_peers: u16,
+    /// Maximum peers per reply.
+    pub max_peers: u16,
+    /// Maximum reply size, in bytes.
+    pub reply_bytes: usize,
+    /// Identity of this node, reported on request.
+    pub answered_by: AnsweredBy,
+    pub clock: Arc<dyn Clock>,
+    pub traces: Traces,
+    pub announce_metrics: Arc<AnnounceMetrics>,
+    /// Set before the first request in private mode.
+    pub private: OnceLock<Arc<Private>>,
+    /// Indexed by address family.
+    pub metrics: [UdpMetrics; 2],
+}

@@ -1,0 +1,16 @@
+//! UDP frontends (BEP 15). Direct and proxied sockets share one protocol handler and differ only in their I/O.
+
+mod arrivals;
+mod connection_id;
+mod context;
+mod direct;
+mod handler;
+mod metrics;
+mod proxied;
+
+pub use arrivals::Arrivals;
+pub use connection_id::ConnectionIds;
+pub use context::UdpContext;
+pub use direct::UdpFrontend;
+pub use metrics::UdpOutcome;
+pub use proxied::ProxiedFrontend;

@@ -1,0 +1,119 @@
+//! UDP frontend for datagrams that a scrubbing service relays with a Simple Proxy Protocol header.
+//!
+//! Proxies use dedicated sockets, so direct traffic pays nothing for this feature. Requests are not batched: each costs
+//! about as much as an HTTP request without the text parsing.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use tidings_common::clock::Pauses;
+use tidings_protocol::Family;
+use tidings_protocol::spp::{self, HEADER_LEN};
+use tidings_swarm::Sampler;
+use tidings_telemetry::trace::RequestTrace;
+use tidings_telemetry::trace::names::span;
+use tokio::net::UdpSocket;
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+
+use super::context::UdpContext;
+use super::handler::{Disposition, Handler, MAX_REQUEST_BYTES};
+use super::metrics::{BatchCounts, UdpOutcome};
+use crate::private::Denial;
+
+/// Maximum concurrent requests per socket.
+const MAX_IN_FLIGHT: usize = 1024;
+/// Delay after a receive error that may persist, such as `ENOMEM`.
+const ERROR_BACKOFF: Duration = Duration::from_millis(10);
+
+/// Frontend for one proxy-facing socket.
+pub struct ProxiedFrontend {
+    pub context: Arc<UdpContext>,
+    /// Trusted proxy networks. Datagrams from other sources are dropped.
+    pub proxies: Vec<IpNet>,
+    /// Pause detector of the serving thread.
+    pub pauses: Arc<Pauses>,
+}
+
+impl ProxiedFrontend {
+    /// Serves `socket` until the task is aborted.
+    pub async fn run(self: Arc<Self>, socket: Arc<UdpSocket>) {
+        let in_flight = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
+        let mut buffer = vec![0; HEADER_LEN + MAX_REQUEST_BYTES];
+        let (mut countdown, mut sampler) = (self.context.traces.countdown(), Sampler::default());
+        loop {
+            let Ok((length, proxy)) = socket.recv_from(&mut buffer).await else {
+                sleep(ERROR_BACKOFF).await;
+                continue;
+            };
+            let is_trusted = self.proxies.iter().any(|net| net.contains(&proxy.ip().to_canonical()));
+            let Some((&header, client, datagram)) = spp::split(&buffer[..length]).filter(|_| is_trusted) else {
+                self.count(proxy, UdpOutcome::Unanswerable);
+                continue;
+            };
+            // The semaphore is never closed.
+            let Ok(permit) = in_flight.clone().acquire_owned().await else { return };
+
+            let now = self.context.clock.now();
+            self.pauses.observe(now.uptime);
+            let late = self.pauses.since(Duration::ZERO, now.uptime);
+            let handler = Handler::new(&self.context, now, late, self.context.reply_bytes - HEADER_LEN);
+            let disposition = handler.handle(datagram, client.ip(), &mut countdown);
+            let outcome = disposition.outcome();
+            if sampler.sample(1).next().is_some() {
+                handler.count_client(datagram, client.ip(), outcome);
+            }
+
+            let (frontend, socket) = (self.clone(), socket.clone());
+            tokio::spawn(async move {
+                let _permit = permit;
+                let mut reply = header.to_vec();
+                let Ok(trace) = frontend.write_reply(disposition, client.ip(), now.uptime, &mut reply).await else {
+                    return frontend.count(client, UdpOutcome::Shed);
+                };
+                frontend.count(client, outcome);
+                if reply.len() > HEADER_LEN {
+                    // To the client, a failed send is ordinary packet loss.
+                    let _: io::Result<_> = socket.send_to(&reply, proxy).await;
+                }
+                if let Some(trace) = trace {
+                    trace.finish_with(span::REPLY);
+                }
+            });
+        }
+    }
+
+    /// Appends the reply, if there is one. Returns the trace to finish once it is sent.
+    async fn write_reply(
+        &self,
+        disposition: Disposition,
+        client: IpAddr,
+        received: Duration,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Box<RequestTrace>>, Denial> {
+        let UdpContext { router, access, .. } = &*self.context;
+        match disposition {
+            Disposition::Drop(_) => {}
+            Disposition::Reply(_, reply) => reply.write(out),
+            Disposition::Scrape(scrape) => {
+                let counts = router.scrape(Family::of(client), &scrape.info_hashes).await?;
+                scrape.write_reply(out, &counts, &access.lists());
+            }
+            Disposition::Announce(announce) => return announce.serve(None, &self.context, client, received, out).await,
+            Disposition::Private(pending) => {
+                let (announce, permit) = *pending;
+                return announce.serve(Some(permit), &self.context, client, received, out).await;
+            }
+        }
+        Ok(None)
+    }
+
+    fn count(&self, source: SocketAddr, outcome: UdpOutcome) {
+        let mut counts = BatchCounts::default();
+        counts.count(outcome, 1);
+        self.context.metrics[Family::of(source.ip()) as usize].add(&counts);
+    }
+}

@@ -1,0 +1,390 @@
+//! Safe wrappers for system calls without a suitable crate: `recvmmsg`, `sendmmsg`, socket options, `adjtimex`,
+//! `madvise`, `malloc_trim` and inherited descriptors. This is the only module with `unsafe` code.
+
+#![allow(unsafe_code, reason = "system calls that take pointers")]
+
+use std::mem::{MaybeUninit, zeroed};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::ops::Range;
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::{io, ptr};
+
+use libc::{c_int, iovec, mmsghdr, sockaddr_in6};
+use socket2::{SockAddr, Socket};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+/// Size of the largest supported socket address.
+const NAME_LEN: usize = size_of::<sockaddr_in6>();
+/// Control buffer size per datagram, in 64-bit words; enough for `in6_pktinfo`.
+const CONTROL_WORDS: usize = 5;
+const CONTROL_LEN: usize = CONTROL_WORDS * 8;
+
+/// The remote and local address of a received datagram, as needed to reply. The remote address stays in the kernel's
+/// format, so replying needs no conversion.
+#[derive(Clone, Copy)]
+pub struct Endpoint {
+    /// A `sockaddr_in` or `sockaddr_in6`.
+    name: [u8; NAME_LEN],
+    name_len: u8,
+    /// Set on wildcard sockets, so that the reply is sent from the request's destination address.
+    local: Option<Local>,
+}
+
+/// A local address; for IPv6, with the index of the receiving interface.
+#[derive(Clone, Copy)]
+enum Local {
+    V4([u8; 4]),
+    V6([u8; 16], u32),
+}
+
+impl Endpoint {
+    /// The remote IP address in canonical form, and the remote port. `None` for an address of neither IP family.
+    pub fn remote(&self) -> Option<SocketAddr> {
+        let name = &self.name[..usize::from(self.name_len)];
+        let port = u16::from_be_bytes(name.get(2..4)?.try_into().ok()?);
+        let ip: IpAddr = match c_int::from(u16::from_ne_bytes(name.get(..2)?.try_into().ok()?)) {
+            libc::AF_INET => Ipv4Addr::from(<[u8; 4]>::try_from(name.get(4..8)?).ok()?).into(),
+            libc::AF_INET6 => Ipv6Addr::from(<[u8; 16]>::try_from(name.get(8..24)?).ok()?).into(),
+            _ => return None,
+        };
+        Some(SocketAddr::new(ip.to_canonical(), port))
+    }
+}
+
+impl From<SocketAddr> for Endpoint {
+    fn from(addr: SocketAddr) -> Self {
+        let mut name = [0; NAME_LEN];
+        name[2..4].copy_from_slice(&addr.port().to_be_bytes());
+        let (family, name_len) = match addr {
+            SocketAddr::V4(addr) => {
+                name[4..8].copy_from_slice(&addr.ip().octets());
+                (libc::AF_INET, size_of::<libc::sockaddr_in>())
+            }
+            SocketAddr::V6(addr) => {
+                name[4..8].copy_from_slice(&addr.flowinfo().to_ne_bytes());
+                name[8..24].copy_from_slice(&addr.ip().octets());
+                name[24..].copy_from_slice(&SocketAddrV6::scope_id(&addr).to_ne_bytes());
+                (libc::AF_INET6, NAME_LEN)
+            }
+        };
+        name[..2].copy_from_slice(&(family as u16).to_ne_bytes());
+        Self { name, name_len: name_len as u8, local: None }
+    }
+}
+
+/// Makes the kernel report the destination address of each datagram.
+pub(crate) fn enable_packet_info(socket: BorrowedFd<'_>, ipv6: bool) -> io::Result<()> {
+    let (level, option) =
+        if ipv6 { (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO) } else { (libc::IPPROTO_IP, libc::IP_PKTINFO) };
+    set_int(socket, level, option, 1)
+}
+
+/// Sets the receive buffer size. It is capped at `net.core.rmem_max` unless the process has `CAP_NET_ADMIN`.
+pub(crate) fn set_receive_buffer(socket: BorrowedFd<'_>, bytes: c_int) -> io::Result<()> {
+    set_int(socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, bytes)
+        .or_else(|_| set_int(socket, libc::SOL_SOCKET, libc::SO_RCVBUF, bytes))
+}
+
+/// Delivers datagrams larger than the path MTU without relying on ICMP, which can be spoofed. Routers may fragment
+/// IPv4, and IPv6 is fragmented at the minimum MTU of 1280 bytes (RFC 8200).
+pub(crate) fn allow_fragments(socket: BorrowedFd<'_>, ipv6: bool) -> io::Result<()> {
+    let v4 = || set_int(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_OMIT);
+    if ipv6 { set_int(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU, 1280) } else { v4() }
+}
+
+/// A listener that, unlike tokio's, does not register the connections it accepts with the I/O driver.
+pub(crate) struct Acceptor(AsyncFd<Socket>);
+
+impl Acceptor {
+    /// Registers a non-blocking listener with the current runtime.
+    pub(crate) fn new(listener: Socket) -> io::Result<Self> {
+        // SAFETY: a `Socket` owns one open descriptor for its whole life, and `Acceptor` never replaces the socket.
+        Ok(Self(unsafe { AsyncFd::register_with_interest(listener, Interest::READABLE) }?))
+    }
+
+    /// Returns a non-blocking connection and its remote address.
+    pub(crate) async fn accept(&self) -> io::Result<(Socket, SockAddr)> {
+        let accept = |listener: &Socket| listener.accept4(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC);
+        self.0.async_io(Interest::READABLE, accept).await
+    }
+}
+
+/// Makes a listener accept a connection only once it has data, or after a second without any (tcp(7)).
+pub(crate) fn defer_accept(listener: BorrowedFd<'_>) -> io::Result<()> {
+    set_int(listener, libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT, 1)
+}
+
+/// Allows or forbids new transparent huge pages in an address range. Errors are ignored: the kernel may lack them, and
+/// the range may have been unmapped.
+pub fn advise_huge_pages(range: &Range<u64>, allowed: bool) {
+    let advice = if allowed { libc::MADV_HUGEPAGE } else { libc::MADV_NOHUGEPAGE };
+    let (start, len) = (ptr::without_provenance_mut(range.start as usize), (range.end - range.start) as usize);
+    // SAFETY: this advice alters neither the contents nor the validity of the range; the kernel checks its bounds.
+    unsafe { libc::madvise(start, len, advice) };
+}
+
+/// Returns the free pages of the heap to the kernel (malloc_trim(3)). Only glibc needs this.
+pub fn trim_heap() {
+    // SAFETY: the call takes no pointer and is thread-safe.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0)
+    };
+}
+
+/// Takes over the file descriptors that a service manager has passed to this process (sd_listen_fds(3)). Later calls
+/// return none.
+pub(crate) fn passed_descriptors() -> Vec<OwnedFd> {
+    static TAKEN: AtomicBool = AtomicBool::new(false);
+    if TAKEN.swap(true, Relaxed) {
+        return Vec::new();
+    }
+    let passed = sd_notify::listen_fds().into_iter().flatten();
+    // SAFETY: `listen_fds` has just set a flag on each descriptor, so they are open. `LISTEN_PID` assigns them to this
+    // process, and `TAKEN` ensures that they get only one owner.
+    passed.map(|descriptor| unsafe { OwnedFd::from_raw_fd(descriptor) }).collect()
+}
+
+/// Whether the system clock is synchronised to a time source; `None` if `adjtimex` fails.
+pub fn is_clock_synchronised() -> Option<bool> {
+    let mut state = MaybeUninit::<libc::timex>::zeroed();
+    // SAFETY: zeros are valid for all fields, which are integers; with no modes set, the call only fills them.
+    let result = unsafe { libc::adjtimex(state.as_mut_ptr()) };
+    (result >= 0).then_some(result != libc::TIME_ERROR)
+}
+
+fn set_int(socket: BorrowedFd<'_>, level: c_int, option: c_int, value: c_int) -> io::Result<()> {
+    let (pointer, len) = (ptr::from_ref(&value).cast(), size_of::<c_int>() as libc::socklen_t);
+    // SAFETY: the pointer and length describe `value`, which the call only reads.
+    let result = unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, pointer, len) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Buffers for one `recvmmsg`.
+pub struct Receiver {
+    /// `headers` point into `iovecs`, `names` and `controls`, and `iovecs` into `data`. None of them is ever resized or
+    /// handed out mutably, so the pointers, which are set again before each call, are valid during the call.
+    data: Box<[u8]>,
+    names: Box<[[u8; NAME_LEN]]>,
+    controls: Box<[[u64; CONTROL_WORDS]]>,
+    iovecs: Box<[iovec]>,
+    headers: Box<[mmsghdr]>,
+    datagram_len: usize,
+    with_packet_info: bool,
+}
+
+// SAFETY: the raw pointers in `iovecs` and `headers` point into boxes that the same struct owns and moves along with.
+unsafe impl Send for Receiver {}
+
+impl Receiver {
+    /// Allocates buffers for `count` datagrams of up to `datagram_len` bytes.
+    pub fn new(count: usize, datagram_len: usize, with_packet_info: bool) -> Self {
+        // SAFETY: all-zero bytes are valid for both structs of integers and raw pointers.
+        let (iovec, header) = unsafe { (zeroed::<iovec>(), zeroed::<mmsghdr>()) };
+        Self {
+            data: vec![0; count * datagram_len].into(),
+            names: vec![[0; NAME_LEN]; count].into(),
+            controls: vec![[0; CONTROL_WORDS]; count].into(),
+            iovecs: vec![iovec; count].into(),
+            headers: vec![header; count].into(),
+            datagram_len,
+            with_packet_info,
+        }
+    }
+
+    /// Maximum number of datagrams per call.
+    pub fn capacity(&self) -> usize {
+        self.headers.len()
+    }
+
+    /// Receives queued datagrams without blocking and returns their number.
+    ///
+    /// # Errors
+    /// Returns the OS error; [`io::ErrorKind::WouldBlock`] if the queue is empty.
+    pub fn receive(&mut self, socket: BorrowedFd<'_>) -> io::Result<usize> {
+        let datagrams = self.data.chunks_exact_mut(self.datagram_len);
+        let buffers = datagrams.zip(&mut self.iovecs).zip(self.names.iter_mut().zip(&mut self.controls));
+        for (header, ((data, iovec), (name, control))) in self.headers.iter_mut().zip(buffers) {
+            iovec.iov_base = data.as_mut_ptr().cast();
+            iovec.iov_len = data.len();
+            let header = &mut header.msg_hdr;
+            header.msg_iov = iovec;
+            header.msg_iovlen = 1;
+            header.msg_name = name.as_mut_ptr().cast();
+            header.msg_namelen = NAME_LEN as libc::socklen_t;
+            if self.with_packet_info {
+                header.msg_control = control.as_mut_ptr().cast();
+                header.msg_controllen = CONTROL_LEN as _;
+            }
+        }
+        let count = self.headers.len() as libc::c_uint;
+        // SAFETY: `headers` holds `count` headers, whose pointers and lengths were just set to buffers that live in
+        // `self`, which is borrowed mutably for the whole call.
+        let received = unsafe {
+            libc::recvmmsg(
+                socket.as_raw_fd(),
+                self.headers.as_mut_ptr(),
+                count,
+                libc::MSG_DONTWAIT as _,
+                ptr::null_mut(),
+            )
+        };
+        usize::try_from(received).map_err(|_| io::Error::last_os_error())
+    }
+
+    /// Returns a datagram from the last [`Receiver::receive`], truncated to the size of its buffer.
+    ///
+    /// # Panics
+    /// Panics if `at` is not less than [`Receiver::capacity`].
+    pub fn datagram(&self, at: usize) -> (&[u8], Endpoint) {
+        let header = &self.headers[at];
+        let start = at * self.datagram_len;
+        let len = (header.msg_len as usize).min(self.datagram_len);
+        let name_len = (header.msg_hdr.msg_namelen as usize).min(NAME_LEN) as u8;
+        let local = if self.with_packet_info { self.local(at) } else { None };
+        (&self.data[start..start + len], Endpoint { name: self.names[at], name_len, local })
+    }
+
+    /// Whether a datagram from the last [`Receiver::receive`] was longer than its buffer.
+    pub fn is_truncated(&self, at: usize) -> bool {
+        self.headers.get(at).is_some_and(|header| header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0)
+    }
+
+    /// Reads the destination address from the first control message; no other message type is enabled.
+    fn local(&self, at: usize) -> Option<Local> {
+        let header = &self.headers[at].msg_hdr;
+        if header.msg_flags & libc::MSG_CTRUNC != 0 {
+            return None;
+        }
+        // SAFETY: the kernel wrote `msg_controllen` bytes of well-formed control messages into `controls[at]`;
+        // CMSG_FIRSTHDR returns null or a header within them. The data is read unaligned, and only after checking the
+        // message's type and length.
+        unsafe {
+            let message = libc::CMSG_FIRSTHDR(header).as_ref()?;
+            let len = message.cmsg_len as usize;
+            let data = libc::CMSG_DATA(message);
+            match (message.cmsg_level, message.cmsg_type) {
+                (libc::IPPROTO_IP, libc::IP_PKTINFO)
+                    if len >= libc::CMSG_LEN(size_of::<libc::in_pktinfo>() as u32) as usize =>
+                {
+                    let info = data.cast::<libc::in_pktinfo>().read_unaligned();
+                    Some(Local::V4(info.ipi_spec_dst.s_addr.to_ne_bytes()))
+                }
+                (libc::IPPROTO_IPV6, libc::IPV6_PKTINFO)
+                    if len >= libc::CMSG_LEN(size_of::<libc::in6_pktinfo>() as u32) as usize =>
+                {
+                    let info = data.cast::<libc::in6_pktinfo>().read_unaligned();
+                    Some(Local::V6(info.ipi6_addr.s6_addr, info.ipi6_ifindex as u32))
+                }
+                _ => None,
+            }
+        }
+    }
+}
+
+/// Buffers for one `sendmmsg`. Their pointers are valid only during a call.
+pub(crate) struct Sender {
+    iovecs: Box<[MaybeUninit<iovec>]>,
+    headers: Box<[MaybeUninit<mmsghdr>]>,
+    controls: Box<[[u64; CONTROL_WORDS]]>,
+}
+
+// SAFETY: the raw pointers in `iovecs` and `headers` are read only by the call that has just written them.
+unsafe impl Send for Sender {}
+
+impl Sender {
+    /// Allocates buffers for `count` datagrams per call.
+    pub(crate) fn new(count: usize) -> Self {
+        Self {
+            iovecs: vec![MaybeUninit::uninit(); count].into(),
+            headers: vec![MaybeUninit::uninit(); count].into(),
+            controls: vec![[0; CONTROL_WORDS]; count].into(),
+        }
+    }
+
+    /// Sends one batch of datagrams without blocking and returns how many the kernel accepted.
+    ///
+    /// # Errors
+    /// Returns the OS error for the first datagram; the others were not attempted.
+    pub(crate) fn send<'a>(
+        &mut self,
+        socket: BorrowedFd<'_>,
+        datagrams: impl Iterator<Item = (&'a [u8], &'a Endpoint)>,
+    ) -> io::Result<usize> {
+        let mut count = 0;
+        let buffers = self.headers.iter_mut().zip(&mut self.iovecs).zip(&mut self.controls);
+        for ((data, to), ((header, iovec), control)) in datagrams.zip(buffers) {
+            let iovec = iovec.write(iovec { iov_base: data.as_ptr().cast_mut().cast(), iov_len: data.len() });
+            // SAFETY: all-zero bytes are valid for this struct of integers and raw pointers.
+            let header = header.write(unsafe { zeroed() });
+            header.msg_hdr.msg_iov = iovec;
+            header.msg_hdr.msg_iovlen = 1;
+            header.msg_hdr.msg_name = to.name.as_ptr().cast_mut().cast();
+            header.msg_hdr.msg_namelen = u32::from(to.name_len);
+            if let Some(local) = to.local {
+                header.msg_hdr.msg_control = control.as_mut_ptr().cast();
+                header.msg_hdr.msg_controllen = CONTROL_LEN as _;
+                write_packet_info(&mut header.msg_hdr, local);
+            }
+            count += 1;
+        }
+        // SAFETY: the first `count` headers were written above; they point to `count` iovecs and controls in `self` and
+        // to data and names that are borrowed for 'a, which outlives the call. The kernel only reads them, but for
+        // `msg_len`, which lies in `headers`.
+        let sent = unsafe {
+            libc::sendmmsg(
+                socket.as_raw_fd(),
+                self.headers.as_mut_ptr().cast(),
+                count,
+                (libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL) as _,
+            )
+        };
+        usize::try_from(sent).map_err(|_| io::Error::last_os_error())
+    }
+}
+
+/// Writes a control message that sets the source address, into the control buffer of `CONTROL_LEN` bytes that `header`
+/// points to.
+fn write_packet_info(header: &mut libc::msghdr, local: Local) {
+    /// Writes a single control message.
+    ///
+    /// # Safety
+    /// `header` points to a control buffer of `CONTROL_LEN` bytes, and `T` has no padding and at most 20 bytes.
+    unsafe fn write<T>(header: &mut libc::msghdr, level: c_int, kind: c_int, info: T) {
+        const { assert!(size_of::<T>() <= CONTROL_LEN - size_of::<libc::cmsghdr>()) };
+        // SAFETY: by the contract above CMSG_FIRSTHDR is not null, and the message with a `T` fits behind it.
+        unsafe {
+            let message = libc::CMSG_FIRSTHDR(header);
+            (*message).cmsg_level = level;
+            (*message).cmsg_type = kind;
+            (*message).cmsg_len = libc::CMSG_LEN(size_of::<T>() as u32) as _;
+            libc::CMSG_DATA(message).cast::<T>().write_unaligned(info);
+            header.msg_controllen = libc::CMSG_SPACE(size_of::<T>() as u32) as _;
+        }
+    }
+    // SAFETY: the only caller has set the control buffer; both structs are plain integers of 12 and 20 bytes.
+    unsafe {
+        match local {
+            Local::V4(ip) => {
+                let spec = libc::in_addr { s_addr: u32::from_ne_bytes(ip) };
+                let info =
+                    libc::in_pktinfo { ipi_ifindex: 0, ipi_spec_dst: spec, ipi_addr: libc::in_addr { s_addr: 0 } };
+                write(header, libc::IPPROTO_IP, libc::IP_PKTINFO, info);
+            }
+            Local::V6(ip, interface) => {
+                // Only a link-local address needs its interface; for others routing may choose another one.
+                let link_local = Ipv6Addr::from(ip).is_unicast_link_local();
+                let interface = if link_local { interface } else { 0 };
+                let info =
+                    libc::in6_pktinfo { ipi6_addr: libc::in6_addr { s6_addr: ip }, ipi6_ifindex: interface as _ };
+                write(header, libc::IPPROTO_IPV6, libc::IPV6_PKTINFO, info);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

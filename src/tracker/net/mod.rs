@@ -1,0 +1,13 @@
+//! Protocol-independent socket I/O: binding, handover across restarts, and batched datagrams.
+
+pub mod bind;
+pub mod families;
+pub mod inherited;
+mod kernel;
+pub mod kernel_queue;
+pub mod outbox;
+mod yield_once;
+
+pub(crate) use kernel::{Acceptor, Endpoint, defer_accept};
+pub use kernel::{Receiver, advise_huge_pages, is_clock_synchronised, trim_heap};
+pub(crate) use yield_once::yield_once;

@@ -1,0 +1,168 @@
+//! Per-thread queue of UDP replies, sent in batches with `sendmmsg`.
+
+use std::io;
+use std::net::UdpSocket;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::{Mutex, MutexGuard};
+use tidings_telemetry::trace::RequestTrace;
+use tidings_telemetry::trace::names::span;
+use tokio::sync::Notify;
+
+use super::kernel::{Endpoint, Sender};
+
+/// Maximum datagrams per `sendmmsg`.
+const MAX_BATCH: usize = 64;
+/// Queue length at which a writer flushes immediately.
+const MAX_QUEUED: usize = 4 * MAX_BATCH;
+
+/// The outbox of one thread. Frontends and owners on that thread share it. Only replies from other nodes are written by
+/// another thread, so its lock is rarely contended.
+pub struct Outbox {
+    queue: Mutex<Queue>,
+    flush: Notify,
+    sent: AtomicU64,
+    dropped: AtomicU64,
+}
+
+struct Queue {
+    sockets: Arc<[UdpSocket]>,
+    /// Concatenated reply payloads.
+    bytes: Vec<u8>,
+    replies: Vec<Reply>,
+    /// Traces to finish at the next flush; usually empty.
+    #[expect(clippy::vec_box, reason = "traces are large and already boxed")]
+    traced: Vec<Box<RequestTrace>>,
+    sender: Sender,
+    /// A frontend of this thread will call [`Outbox::flush`] soon.
+    flush_due: bool,
+}
+
+struct Reply {
+    end: usize,
+    socket: u8,
+    to: Endpoint,
+}
+
+/// The outbox, locked for a batch of replies.
+pub struct Writer<'a> {
+    outbox: &'a Outbox,
+    queue: MutexGuard<'a, Queue>,
+}
+
+impl Outbox {
+    /// Creates an outbox. Replies select a socket by its index in `sockets`.
+    pub fn new(sockets: Arc<[UdpSocket]>) -> Self {
+        let queue = Queue {
+            sockets,
+            bytes: Vec::new(),
+            replies: Vec::with_capacity(MAX_QUEUED),
+            traced: Vec::new(),
+            sender: Sender::new(MAX_BATCH),
+            flush_due: false,
+        };
+        Self { queue: Mutex::new(queue), flush: Notify::new(), sent: AtomicU64::new(0), dropped: AtomicU64::new(0) }
+    }
+
+    /// Locks the outbox for writing.
+    pub fn writer(&self) -> Writer<'_> {
+        Writer { outbox: self, queue: self.queue.lock() }
+    }
+
+    /// Sends all queued replies.
+    pub fn flush(&self) {
+        self.queue.lock().flush(self);
+    }
+
+    /// Waits until replies are queued with no flush pending, as when an owner serves another thread's frontend.
+    pub async fn written(&self) {
+        self.flush.notified().await;
+    }
+
+    /// Datagrams sent since startup.
+    pub fn sent(&self) -> u64 {
+        self.sent.load(Relaxed)
+    }
+
+    /// Datagrams that failed to send since startup.
+    pub fn dropped(&self) -> u64 {
+        self.dropped.load(Relaxed)
+    }
+}
+
+impl Writer<'_> {
+    /// Queues the reply that `write` appends, for the socket at index `socket`.
+    pub fn reply(&mut self, socket: u8, to: &Endpoint, write: impl FnOnce(&mut Vec<u8>)) {
+        // Discard any partial reply left by a writer that panicked.
+        let start = self.queue.replies.last().map_or(0, |reply| reply.end);
+        self.queue.bytes.truncate(start);
+        write(&mut self.queue.bytes);
+        let end = self.queue.bytes.len();
+        if end > start {
+            self.queue.replies.push(Reply { end, socket, to: *to });
+        }
+        if self.queue.replies.len() >= MAX_QUEUED {
+            self.queue.flush(self.outbox);
+        }
+    }
+
+    /// Marks the last reply as traced. Its trace ends when the reply is sent.
+    pub fn traced(&mut self, trace: Box<RequestTrace>) {
+        self.queue.traced.push(trace);
+    }
+
+    /// Promises that the caller will flush this outbox after yielding to the owners.
+    pub(crate) fn promise_flush(&mut self) {
+        self.queue.flush_due = true;
+    }
+
+    /// Unlocks the outbox, and wakes the thread's flush task unless a flush has been promised.
+    pub fn finish(self) {
+        let empty = self.queue.replies.is_empty() && self.queue.traced.is_empty();
+        if !self.queue.flush_due && !empty {
+            self.outbox.flush.notify_one();
+        }
+    }
+}
+
+impl Queue {
+    fn flush(&mut self, outbox: &Outbox) {
+        self.flush_due = false;
+        let mut next = 0;
+        let (mut sent, mut dropped) = (0, 0);
+        while let Some(first) = self.replies.get(next) {
+            let Some(socket) = self.sockets.get(usize::from(first.socket)) else {
+                next += 1;
+                continue;
+            };
+            let mut start = next.checked_sub(1).map_or(0, |before| self.replies[before].end);
+            let same_socket = self.replies[next..].iter().take_while(|reply| reply.socket == first.socket);
+            let datagrams = same_socket.map(|reply| {
+                let data = &self.bytes[start..reply.end];
+                start = reply.end;
+                (data, &reply.to)
+            });
+            match self.sender.send(socket.as_fd(), datagrams) {
+                Ok(count) => {
+                    sent += count;
+                    next += count;
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                // Full send buffer, unreachable network, port 0 or a firewall rule. UDP is lossy anyway, so drop this
+                // datagram instead of delaying the rest.
+                Err(_) => {
+                    dropped += 1;
+                    next += 1;
+                }
+            }
+        }
+        self.replies.clear();
+        self.bytes.clear();
+        self.traced.drain(..).for_each(|trace| trace.finish_with(span::REPLY));
+        outbox.sent.fetch_add(sent as u64, Relaxed);
+        outbox.dropped.fetch_add(dropped, Relaxed);
+    }
+}

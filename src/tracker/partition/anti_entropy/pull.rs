@@ -1,0 +1,252 @@
+//! Synchronises the local copy of a partition from a remote copy. Used for joins, catch-up after a restart, and repair
+//! of missed deltas.
+//!
+//! 1. Compare digests to find the windows of stamps in which the copies differ.
+//! 2. Fetch the windows in which they have little in common, such as the time of an outage.
+//! 3. Reconcile the other windows and the completed counts with sketches.
+//!
+//! A pull is one-way; the remote copy is repaired by its own pulls. The source may keep changing, because later changes
+//! arrive as deltas.
+
+mod compare;
+#[cfg(test)]
+mod tests;
+mod transfer;
+
+use std::time::Duration;
+
+use tidings_cluster::rpc::{PullReply, PullRequest, RejectReason, Selection, Window};
+use tidings_common::faults;
+use tidings_swarm::EPOCH_MILLIS;
+use tidings_telemetry::trace::names;
+use tracing::{Instrument, field};
+
+use self::compare::Comparison;
+use super::copy::{LocalCopy, OwnerUnavailable};
+use super::digest;
+use crate::partition::merge::MergeCounts;
+
+/// Younger records are not compared, because they may still be in flight.
+const LAG_MILLIS: u64 = 3_000;
+
+/// Records this close to expiry, or within a tenth of a short TTL, are not compared: copies expire at different times.
+const EXPIRY_MARGIN_MILLIS: u64 = 60_000;
+
+/// Error returned by [`pull`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PullError {
+    #[error("remote node is unreachable: {0}")]
+    Unreachable(String),
+    #[error("remote node rejected the request: {0}")]
+    Refused(#[from] RejectReason),
+    #[error("malformed reply from remote node")]
+    Malformed,
+    #[error(transparent)]
+    Overloaded(#[from] OwnerUnavailable),
+    /// A repair would compete with queued deltas, and fetch the records that they carry.
+    #[error("replication is backlogged")]
+    Backlogged,
+    #[error("pull timed out")]
+    TimedOut,
+}
+
+impl PullError {
+    /// Returns the value for the `error.type` span attribute.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Unreachable(_) => "unreachable",
+            Self::Refused(_) => "refused",
+            Self::Malformed => "malformed",
+            Self::Overloaded(_) => "overloaded",
+            Self::Backlogged => "backlogged",
+            Self::TimedOut => "timeout",
+        }
+    }
+}
+
+/// The source of a pull.
+pub trait RemoteCopy: Sync {
+    /// Sends a request, with a timeout.
+    fn call(&self, request: PullRequest) -> impl Future<Output = Result<Response, PullError>> + Send;
+}
+
+/// The result of [`RemoteCopy::call`].
+#[derive(Debug)]
+pub struct Response {
+    pub reply: PullReply,
+    /// One of the two nodes has a backlog of deltas for the other.
+    pub backlogged: bool,
+}
+
+/// The occasion of a pull, which determines what it covers.
+///
+/// Only a `thorough` comparison checks the completed counts of otherwise equal copies, and scrubs a suspect digest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PullKind {
+    /// This node does not hold the partition yet. Covers all records, including the newest.
+    Handoff,
+    /// A comparison after an event that may have caused divergence.
+    Urgent { thorough: bool },
+    /// A periodic comparison. It covers whole epochs only.
+    Regular { thorough: bool },
+}
+
+/// The result of a pull.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PullReport {
+    /// The local copy probably has records that the remote copy lacks.
+    pub is_ahead: bool,
+    /// The local digest was corrupt and has been rebuilt.
+    pub digest_rebuilt: bool,
+    /// Merge results of the received records.
+    pub merged: MergeCounts,
+    /// Size of the received records.
+    pub bytes: u64,
+}
+
+impl PullReport {
+    /// Returns whether one of the copies lacked records.
+    pub fn differed(&self) -> bool {
+        self.is_ahead || self.merged.changed + self.merged.rejected > 0
+    }
+}
+
+/// Fetches and merges the records that the local copy of a partition is missing. `peer_ttl` is in seconds.
+///
+/// # Errors
+/// Returns the first error from either copy. Records that were already merged are kept.
+pub async fn pull(
+    remote: &impl RemoteCopy,
+    local: &impl LocalCopy,
+    kind: PullKind,
+    peer_ttl: u16,
+) -> Result<PullReport, PullError> {
+    let settled = settled_window(local.now().wall_millis, peer_ttl, kind);
+    let mut pull = Pull { remote, local, kind, settled, report: PullReport::default() };
+    match kind {
+        PullKind::Handoff => pull.hand_off().await?,
+        PullKind::Urgent { thorough } | PullKind::Regular { thorough } => pull.repair(thorough).await?,
+    }
+    Ok(pull.report)
+}
+
+/// Returns the stamps that are neither in flight nor about to expire. Both nodes use the puller's window.
+fn settled_window(wall_millis: u64, peer_ttl: u16, kind: PullKind) -> Window {
+    let ttl = u64::from(peer_ttl) * 1_000;
+    let from = wall_millis.saturating_sub(ttl - EXPIRY_MARGIN_MILLIS.min(ttl / 10)).next_multiple_of(EPOCH_MILLIS);
+    let to = match kind {
+        _ if faults::DIGEST_UNSTABLE.is_on() => wall_millis + LAG_MILLIS,
+        PullKind::Urgent { .. } => wall_millis.saturating_sub(LAG_MILLIS),
+        _ => wall_millis.saturating_sub(LAG_MILLIS) / EPOCH_MILLIS * EPOCH_MILLIS,
+    };
+    Window { from: from.min(to), to }
+}
+
+/// A pull in progress.
+struct Pull<'a, R, L> {
+    remote: &'a R,
+    local: &'a L,
+    kind: PullKind,
+    settled: Window,
+    report: PullReport,
+}
+
+/// Delay of the next request while deltas are backlogged.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(500);
+
+/// Maximum pauses before a handoff starts regardless of a backlog, so that a saturated link cannot prevent it.
+const MAX_BACKLOG_PAUSES: u32 = 10;
+
+/// A handoff does not wait for a larger difference to vanish.
+const MAX_IN_FLIGHT_DIFFERENCES: usize = 128;
+
+impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
+    async fn hand_off(&mut self) -> Result<(), PullError> {
+        let mut comparison = self.locate(vec![Window::ALL], true).await?;
+        // Hints for a restarted node would otherwise be transferred twice.
+        for _ in 0..MAX_BACKLOG_PAUSES {
+            if !comparison.backlogged || comparison.is_small() {
+                break;
+            }
+            self.local.pause(BACKLOG_PAUSE).await;
+            comparison = self.locate(vec![Window::ALL], true).await?;
+        }
+        // A snapshot and hints often leave nothing to transfer, and waiting for the deltas in flight saves the scans.
+        if !comparison.is_small() && comparison.min_differences() <= MAX_IN_FLIGHT_DIFFERENCES {
+            comparison = self.confirm(comparison).await?;
+        }
+        if !comparison.is_equal() {
+            self.transfer(comparison, Window::ALL).await?;
+        }
+        Ok(())
+    }
+
+    async fn repair(&mut self, thorough: bool) -> Result<(), PullError> {
+        let (partition, Window { from, to }) = (self.local.partition(), self.settled);
+        if faults::CORRUPT_DIGEST.take() {
+            self.local.visit(move |partitions, _| digest::corrupt(partitions, partition, from.midpoint(to))).await?;
+        }
+        let comparison = self.confirm(self.locate(vec![self.settled], thorough).await?).await?;
+        if comparison.is_equal() {
+            return Ok(());
+        }
+        let windows = comparison.windows();
+        let span = tracing::info_span!(
+            target: names::TARGET,
+            names::span::REPAIR,
+            tidings.partition = partition.0,
+            tidings.records = field::Empty,
+            "error.type" = field::Empty,
+        );
+        let result = self.transfer(comparison, self.settled).instrument(span.clone()).await;
+        span.record("tidings.records", self.report.merged.kept);
+        result.inspect_err(|error| _ = span.record("error.type", error.kind()))?;
+        drop(span);
+
+        // A difference that survives the transfer means that the remote copy is behind, or that a digest is wrong.
+        let rest = self.confirm(self.locate(windows, thorough).await?).await?;
+        if thorough && rest.is_confirmed() && self.report.merged.changed + self.report.merged.rejected == 0 {
+            self.report.digest_rebuilt = digest::scrub(self.local).await?;
+        }
+        self.report.is_ahead = rest.is_ahead() && !self.report.digest_rebuilt;
+        Ok(())
+    }
+
+    /// Transfers what the local copy lacks according to `comparison`, which covered `scope`.
+    async fn transfer(&mut self, mut comparison: Comparison, scope: Window) -> Result<(), PullError> {
+        let lopsided: Vec<_> = comparison.records.extract_if(.., |(_, sides)| sides.is_lopsided()).collect();
+        self.report.is_ahead = lopsided.iter().any(|(_, sides)| sides.ours.count() > 0);
+        let nonempty = lopsided.iter().filter(|(_, sides)| sides.theirs.count() > 0);
+        let windows = coalesce(nonempty.map(|(window, _)| *window).collect());
+        let completed = Some(self.settled);
+        if windows == [scope] {
+            return self.fetch(Selection { buckets: u64::MAX, windows, completed }).await;
+        }
+        if !windows.is_empty() {
+            self.fetch(Selection { buckets: u64::MAX, windows, completed: None }).await?;
+            // Renewals have replaced their older records, which settles most of the other windows.
+            comparison = self.locate(comparison.windows(), true).await?;
+        }
+        let mut windows = comparison.windows();
+        if self.kind == PullKind::Handoff {
+            // A peer that announces during the transfer moves into this window.
+            windows.push(Window { from: self.settled.to, to: u64::MAX });
+        } else if comparison.is_equal() {
+            return Ok(());
+        }
+        self.reconcile(Selection { buckets: u64::MAX, windows: coalesce(windows), completed }, &comparison).await
+    }
+}
+
+/// Sorts windows, and joins those that touch or overlap.
+fn coalesce(mut windows: Vec<Window>) -> Vec<Window> {
+    windows.sort_unstable();
+    windows.dedup_by(|next, kept| {
+        let touches = next.from <= kept.to;
+        if touches {
+            kept.to = kept.to.max(next.to);
+        }
+        touches
+    });
+    windows
+}

@@ -1,0 +1,133 @@
+//! Failover detection and repair.
+//!
+//! A dead node may have had deltas from other regions that it had not relayed within its region, and deltas of its own
+//! region that it had not sent to the others.
+//!
+//! Invariant: when a partition's leader in a region (its first candidate there) dies, the new leader and the leaders of
+//! the other regions compare their copies. No other node needs to act.
+
+use std::collections::BTreeMap;
+
+use tidings_cluster::{NodeId, Region, RoutingTable, TableNode};
+use tidings_swarm::{Partition, PartitionCount};
+use tidings_telemetry::trace::names;
+
+/// Returns the comparisons, as partition and partner, that a routing change requires of this node.
+pub(crate) fn comparisons(
+    before: &RoutingTable,
+    after: &RoutingTable,
+    partitions: PartitionCount,
+) -> Vec<(Partition, NodeId)> {
+    let mut found = Vec::new();
+    // A node that is not a member leads nothing.
+    let Some(own_region) = after.own_region() else { return found };
+    let me = after.node(after.me());
+    for partition in partitions.iter() {
+        let (old, new) = (leaders(before, partition), leaders(after, partition));
+        if new.get(own_region).is_none_or(|leader| leader.id != me.id) {
+            continue;
+        }
+        let replaced = |region: &Region| old.get(region).is_some_and(|leader| is_gone(after, leader));
+        for (region, leader) in new.iter().filter(|(region, _)| **region != own_region) {
+            if replaced(region) || replaced(own_region) {
+                found.push((partition, leader.id.clone()));
+            }
+        }
+    }
+    found
+}
+
+/// Logs failovers to this node, and returns the number of partitions affected.
+pub(crate) fn log_failovers(before: &RoutingTable, after: &RoutingTable, partitions: PartitionCount) -> u64 {
+    let mut failed_over: BTreeMap<&NodeId, u64> = BTreeMap::new();
+    for partition in partitions.iter() {
+        let Some(&owner) = before.in_region(partition).first() else { continue };
+        let owner = before.node(owner);
+        let leads = after.in_region(partition).first() == Some(&after.me());
+        // If the owner was this node, it is not gone: a leader is alive.
+        if leads && is_gone(after, owner) {
+            *failed_over.entry(&owner.id).or_default() += 1;
+        }
+    }
+    for (node, partitions) in &failed_over {
+        tracing::warn!(
+            event = "partitions_failed_over",
+            %node,
+            partitions,
+            "node is down; its partitions failed over to this node"
+        );
+        tracing::info_span!(target: names::TARGET, names::span::FAILOVER, tidings.node = %node, tidings.partitions = partitions);
+    }
+    failed_over.values().sum()
+}
+
+/// Returns whether a node is dead, removed or restarted. Gossip may never report a restarted node as dead.
+fn is_gone(table: &RoutingTable, node: &TableNode) -> bool {
+    let now = table.index_of(&node.id).map(|now| table.node(now));
+    now.is_none_or(|now| !now.alive || now.incarnation != node.incarnation)
+}
+
+/// The first candidate of each region.
+fn leaders(table: &RoutingTable, partition: Partition) -> BTreeMap<&Region, &TableNode> {
+    let mut leaders = BTreeMap::new();
+    for node in table.candidates(partition).iter().map(|at| table.node(*at)) {
+        leaders.entry(&node.region).or_insert(node);
+    }
+    leaders
+}
+
+#[cfg(test)]
+mod tests {
+    use tidings_cluster::Member;
+
+    use super::*;
+    use crate::partition::manager::testing::{self, PARTITIONS, member, newcomer};
+
+    /// The routing table of `me` in a four-node cluster, with one member optionally replaced.
+    fn table(me: &str, changed: Option<Member>) -> RoutingTable {
+        let now = |id: &str| changed.clone().filter(|changed| changed.id.as_str() == id).unwrap_or_else(|| member(id));
+        testing::table(me, ["ap-1", "ap-2", "eu-1", "eu-2"].map(now))
+    }
+
+    fn dead(id: &str) -> Option<Member> {
+        Some(Member { alive: false, ..member(id) })
+    }
+
+    #[test]
+    fn region_leaders_compare_after_failover() {
+        let led_by = |table: &RoutingTable, at: Partition, id: &str| {
+            leaders(table, at).values().any(|leader| leader.id.as_str() == id)
+        };
+        let before = table("eu-2", None);
+        let lost: Vec<Partition> = PARTITIONS.iter().filter(|at| led_by(&before, *at, "eu-1")).collect();
+        assert!(!lost.is_empty());
+
+        // Gossip may miss a quick restart.
+        let restarted = Some(Member { incarnation: 2, ..newcomer("eu-1") });
+        for gone in [dead("eu-1"), restarted] {
+            let found = comparisons(&before, &table("eu-2", gone.clone()), PARTITIONS);
+            assert_eq!(
+                found.iter().map(|(at, _)| *at).collect::<Vec<_>>(),
+                lost,
+                "the new leader must compare all failed-over partitions"
+            );
+            let leads = |(at, node): &(Partition, NodeId)| led_by(&before, *at, node.as_str());
+            assert!(found.iter().all(|it| leads(it) && it.1.as_str().starts_with("ap")));
+
+            let mut elsewhere: Vec<Partition> = Vec::new();
+            for me in ["ap-1", "ap-2"] {
+                let found = comparisons(&table(me, None), &table(me, gone.clone()), PARTITIONS);
+                assert!(found.iter().all(|(_, node)| node.as_str() == "eu-2"), "{found:?}");
+                elsewhere.extend(found.iter().map(|(at, _)| *at));
+            }
+            elsewhere.sort_unstable();
+            assert_eq!(elsewhere, lost, "one node of the other region must compare each partition");
+        }
+    }
+
+    #[test]
+    fn no_comparisons_without_failover() {
+        assert_eq!(comparisons(&table("eu-2", None), &table("eu-2", None), PARTITIONS), []);
+        assert_eq!(comparisons(&table("eu-2", dead("eu-1")), &table("eu-2", None), PARTITIONS), []);
+    }
+}

@@ -1,0 +1,422 @@
+//! The partition manager, an actor that reconciles held partitions with placement.
+//!
+//! It tracks membership, builds the routes, pulls assigned partitions, schedules comparisons and releases partitions
+//! after handoff.
+//!
+//! Invariants:
+//! * All state changes run in the actor, so routes, holdings and the comparison schedule are consistent after each
+//!   message. Only pulls and drops run in separate tasks, which report back by message.
+//! * A tick that changes the held partitions both advertises the change and applies it to the routes.
+//! * A leaving node starts no pulls, since it is assigned nothing, and never drops released data.
+
+mod comparisons;
+mod failover;
+mod holdings;
+mod pull_job;
+mod status;
+#[cfg(test)]
+mod testing;
+mod topology;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use ractor::{Actor, ActorProcessingErr, ActorRef};
+use tidings_api::ManagerStatus;
+use tidings_cluster::gossip::clocks::Clocks;
+use tidings_cluster::link::{Link, Links};
+use tidings_cluster::{Members, NodeId, PartitionSet};
+use tidings_common::clock::Clock;
+use tidings_swarm::{Partition, PartitionCount};
+use tidings_telemetry::trace::{Traces, names};
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use self::comparisons::Comparisons;
+use self::holdings::Holdings;
+use self::pull_job::PullJob;
+pub use self::status::SharedStatus;
+use self::topology::{OwnState, Topology};
+use crate::access::Emergency;
+use crate::partition::anti_entropy::pull::{PullError, PullKind, PullReport};
+use crate::partition::owner::{OwnerIndex, Owners};
+use crate::partition::replication::SharedRoutes;
+use crate::partition::serving::OwnedCopy;
+
+/// The manager's interface to gossip.
+pub trait Gossip: Send + Sync + 'static {
+    /// Advertises which partitions this node holds.
+    fn set_held(&self, held: PartitionSet);
+    /// Advertises that this node is leaving.
+    fn set_leaving(&self);
+    /// Returns the measured clock offsets of other nodes.
+    fn clocks(&self) -> &Clocks;
+}
+
+pub struct ManagerArguments {
+    /// The name of this node.
+    pub me: NodeId,
+    /// Whether this node was configured with seeds, so that other nodes may hold its partitions already.
+    pub has_seeds: bool,
+    pub partitions: PartitionCount,
+    /// Replicas in each region.
+    pub replicas: u8,
+    /// Source of the current peer TTL.
+    pub emergency: Arc<Emergency>,
+    /// Maximum bytes of deltas queued per remote node.
+    pub hint_bytes: usize,
+    /// Timeout for a replica's acknowledgement while a client waits. Shorter than the forwarding node's timeout.
+    pub ack_timeout: Duration,
+    /// Time a node may be down before its partitions are reassigned.
+    pub rebalance_delay: Duration,
+    /// Shared routes. The manager is their only writer.
+    pub routes: SharedRoutes,
+    pub links: Arc<Links>,
+    pub owners: Arc<Owners>,
+    pub gossip: Arc<dyn Gossip>,
+    pub clock: Arc<dyn Clock>,
+    /// Tracer for delta batches.
+    pub traces: Traces,
+    /// Status published at every tick.
+    pub status: Arc<SharedStatus>,
+}
+
+/// Interval between [`ManagerMessage::Tick`] messages.
+pub const MANAGER_TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// Time the membership must be stable before a partition without a holder counts as new.
+const SETTLE_DELAY: Duration = Duration::from_secs(2);
+/// Settle delay for a node that has seeds but has found no other member, and so may be partitioned.
+const ISOLATED_SETTLE_DELAY: Duration = Duration::from_secs(10);
+/// Time allowed for gossip to spread that a leaving node has released all partitions.
+const LEAVE_GRACE_PERIOD: Duration = Duration::from_millis(1500);
+/// Maximum time that a pull waits for a restarted owner to be restored from its snapshot.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub enum ManagerMessage {
+    /// The membership has changed.
+    Members(Arc<Members>),
+    /// [`MANAGER_TICK_INTERVAL`] has passed.
+    Tick,
+    /// A pull or a comparison has ended.
+    PullFinished(Partition, PullKind, Result<PullReport, PullError>),
+    /// The data of a released partition has been dropped.
+    Dropped(Partition),
+    /// Another node has dropped changes that it had queued for this one.
+    Compare(NodeId),
+    /// An owner has failed and was replaced by an empty one. The token is cancelled once its snapshot is restored.
+    Replaced(OwnerIndex, Option<CancellationToken>),
+    /// Whether other nodes are unable to connect to this one.
+    Unreachable(bool),
+    /// Starts a graceful leave. The sender is notified when the node may stop.
+    Leave(oneshot::Sender<()>),
+}
+
+pub struct PartitionManager;
+
+pub struct ManagerState {
+    arguments: Arc<ManagerArguments>,
+    /// The members as gossip reports them.
+    members: Arc<Members>,
+    topology: Topology,
+    holdings: Holdings,
+    comparisons: Comparisons,
+    /// For each restarted owner, a token that is cancelled once its snapshot is restored.
+    restores: BTreeMap<OwnerIndex, CancellationToken>,
+    started: Duration,
+    /// When the membership last changed.
+    members_changed: Duration,
+    leave: Option<PendingLeave>,
+    /// No deltas can arrive, so the held partitions are neither advertised nor served.
+    unreachable: bool,
+}
+
+/// The pending leave of this node.
+struct PendingLeave {
+    done: Option<oneshot::Sender<()>>,
+    /// Uptime since which the node has held no partitions and had no undelivered deltas.
+    empty_since: Option<Duration>,
+}
+
+impl Actor for PartitionManager {
+    type Msg = ManagerMessage;
+    type State = ManagerState;
+    type Arguments = ManagerArguments;
+
+    async fn pre_start(
+        &self,
+        _: ActorRef<ManagerMessage>,
+        arguments: ManagerArguments,
+    ) -> Result<ManagerState, ActorProcessingErr> {
+        let arguments = Arc::new(arguments);
+        let now = arguments.clock.uptime();
+        Ok(ManagerState {
+            members: Arc::default(),
+            topology: Topology::new(arguments.clone()),
+            holdings: Holdings::new(arguments.partitions),
+            comparisons: Comparisons::default(),
+            restores: BTreeMap::new(),
+            started: now,
+            members_changed: now,
+            leave: None,
+            unreachable: false,
+            arguments,
+        })
+    }
+
+    async fn handle(
+        &self,
+        myself: ActorRef<ManagerMessage>,
+        message: ManagerMessage,
+        state: &mut ManagerState,
+    ) -> Result<(), ActorProcessingErr> {
+        match message {
+            ManagerMessage::Members(members) => {
+                state.members_changed = state.now();
+                let _span = membership_span(&state.members, &members).entered();
+                state.members = members;
+                state.refresh_routes();
+            }
+            ManagerMessage::Tick => state.tick(&myself).await,
+            ManagerMessage::PullFinished(partition, kind, pulled) => state.pull_ended(partition, kind, pulled),
+            ManagerMessage::Dropped(partition) => state.holdings.drop_ended(partition),
+            ManagerMessage::Compare(node) => state.comparisons.changes_dropped(node, state.now()),
+            ManagerMessage::Replaced(owner, restore) => state.owner_replaced(owner, restore),
+            ManagerMessage::Unreachable(unreachable) => state.set_unreachable(unreachable),
+            ManagerMessage::Leave(done) => {
+                tracing::info!(event = "leave_started", "leaving the cluster, handing partitions to other nodes");
+                state.leave = Some(PendingLeave { done: Some(done), empty_since: None });
+                state.arguments.gossip.set_leaving();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the span for a membership change; disabled if only the sets of held partitions changed.
+fn membership_span(before: &Members, after: &Members) -> tracing::Span {
+    fn all(members: &Members) -> BTreeSet<(&NodeId, u64, bool, bool)> {
+        members.0.iter().map(|it| (&it.id, it.incarnation, it.alive, it.leaving)).collect()
+    }
+    let (before, after) = (all(before), all(after));
+    if before == after {
+        return tracing::Span::none();
+    }
+
+    let names = |some: BTreeSet<(&NodeId, u64, bool, bool)>| {
+        let names: BTreeSet<&str> = some.iter().map(|(id, ..)| id.as_str()).collect();
+        names.into_iter().collect::<Vec<_>>().join(" ")
+    };
+    tracing::info_span!(
+        target: names::TARGET,
+        names::span::MEMBERSHIP,
+        tidings.members = after.iter().filter(|(.., alive, _)| *alive).count(),
+        tidings.changed = names(&before ^ &after),
+    )
+}
+
+impl ManagerState {
+    fn now(&self) -> Duration {
+        self.arguments.clock.uptime()
+    }
+
+    async fn tick(&mut self, myself: &ActorRef<ManagerMessage>) {
+        self.refresh_routes();
+        self.start_pulls(myself);
+        self.release_surplus(myself);
+        self.start_comparisons(myself);
+
+        self.topology.redirect_hints();
+        for remote in self.topology.remotes() {
+            remote.queue.tick();
+            if remote.queue.take_gap() {
+                pull_job::request_comparison(&remote.link);
+            }
+        }
+
+        if let Some(held) = self.holdings.take_unadvertised().filter(|_| !self.unreachable) {
+            self.arguments.gossip.set_held(held);
+            self.refresh_routes();
+        }
+
+        self.complete_leave();
+        let ahead_after_handoff = self.holdings.complete_handoff(&self.arguments.routes.load().table);
+        if ahead_after_handoff || self.comparisons.take_is_ahead(self.now()) {
+            // For example announces that this node accepted while it knew of no other node.
+            self.topology.remotes().for_each(|remote| pull_job::request_comparison(&remote.link));
+        }
+        self.publish_status();
+    }
+
+    /// Returns the partitions that this node advertises and serves.
+    fn served(&self) -> PartitionSet {
+        if self.unreachable { PartitionSet::default() } else { self.holdings.held().clone() }
+    }
+
+    /// Withdraws or restores the held partitions. Their data stays, in case the other holders fail.
+    fn set_unreachable(&mut self, unreachable: bool) {
+        self.unreachable = unreachable;
+        self.arguments.gossip.set_held(self.served());
+        self.refresh_routes();
+        if !unreachable && !self.holdings.held().is_empty() {
+            // Other nodes may have taken over partitions without being able to pull them from here.
+            let now = self.now();
+            for remote in self.topology.remotes() {
+                self.comparisons.node_reconnected(remote.link.target().id.clone(), now);
+                pull_job::request_comparison(&remote.link);
+            }
+        }
+    }
+
+    /// Rebuilds the routes if their inputs changed, and schedules the resulting comparisons.
+    fn refresh_routes(&mut self) {
+        let now = self.now();
+        let own = OwnState { held: &self.served(), leaving: self.leave.is_some() };
+        let changes = self.topology.refresh(&self.members, own, now);
+        for node in changes.reconnected {
+            self.comparisons.node_reconnected(node, now);
+        }
+
+        let Some((before, after)) = changes.routes else { return };
+        let partitions = self.arguments.partitions;
+        let failed_over = failover::log_failovers(&before.table, &after.table, partitions);
+        self.arguments.status.failovers.fetch_add(failed_over, Relaxed);
+        for (partition, node) in failover::comparisons(&before.table, &after.table, partitions) {
+            self.comparisons.leader_died(partition, node, now);
+        }
+    }
+
+    /// Serves or pulls the assigned partitions that this node does not hold.
+    fn start_pulls(&mut self, myself: &ActorRef<ManagerMessage>) {
+        let now = self.now();
+        let routes = self.arguments.routes.load_full();
+        for (partition, link) in self.holdings.start_pulls(&routes, self.is_settled(now), now) {
+            self.spawn_pull(myself, partition, PullKind::Handoff, link);
+        }
+    }
+
+    /// Whether other nodes have had time to advertise what they hold.
+    fn is_settled(&self, now: Duration) -> bool {
+        let settle = if self.members.0.len() <= 1 { ISOLATED_SETTLE_DELAY } else { SETTLE_DELAY };
+        !self.arguments.has_seeds || now.saturating_sub(self.members_changed.max(self.started)) >= settle
+    }
+
+    fn spawn_pull(&self, myself: &ActorRef<ManagerMessage>, partition: Partition, kind: PullKind, link: Arc<Link>) {
+        let (myself, arguments) = (myself.clone(), &self.arguments);
+        let routes = arguments.routes.load();
+        let shareable_only =
+            routes.table.index_of(&link.target().id).is_some_and(|node| routes.table.crosses_residency_boundary(node));
+        let local =
+            OwnedCopy { partition, owners: arguments.owners.clone(), clock: arguments.clock.clone(), shareable_only };
+        let peer_ttl = arguments.emergency.peer_ttl(self.now());
+        let job = PullJob { kind, local, link, routes: arguments.routes.clone(), peer_ttl };
+        let restore = self.restores.get(&arguments.owners.owner_of(partition, arguments.owners.load().len())).cloned();
+        tokio::spawn(async move {
+            // An earlier pull would fetch what is on disk.
+            if let Some(restore) = restore {
+                let _ = tokio::time::timeout(RESTORE_TIMEOUT, restore.cancelled()).await;
+                // After a timeout, later pulls need not wait again.
+                restore.cancel();
+            }
+            let pulled = job.run().await;
+            // The manager stops only at node shutdown.
+            let _ = myself.cast(ManagerMessage::PullFinished(partition, kind, pulled));
+        });
+    }
+
+    fn pull_ended(&mut self, partition: Partition, kind: PullKind, pulled: Result<PullReport, PullError>) {
+        let now = self.now();
+        if let Ok(pulled) = &pulled {
+            self.arguments.status.count_pull(pulled, kind == PullKind::Handoff);
+        }
+        match kind {
+            PullKind::Handoff => self.holdings.pull_ended(partition, pulled.as_ref().ok(), now),
+            _ => self.comparisons.finished(partition, pulled.as_ref(), now),
+        }
+    }
+
+    /// Marks a failed owner's partitions as missing. Replicas serve them until they are pulled again.
+    fn owner_replaced(&mut self, owner: OwnerIndex, restore: Option<CancellationToken>) {
+        self.restores.extend(restore.map(|restore| (owner, restore)));
+        let owners = self.arguments.owners.load().len();
+        self.holdings.lose(|partition| self.arguments.owners.owner_of(partition, owners) == owner);
+        self.refresh_routes();
+    }
+
+    /// Releases partitions held by all their assigned nodes, and drops released data after its retention period.
+    fn release_surplus(&mut self, myself: &ActorRef<ManagerMessage>) {
+        let now = self.now();
+        let leaving = self.leave.is_some();
+        let comparing = self.comparisons.partners();
+        let may_have_diverged = |node: &NodeId| comparing.contains(node) || self.topology.may_have_diverged(node, now);
+        self.holdings.release_surplus(&self.arguments.routes.load().table, leaving, may_have_diverged, now);
+        if leaving {
+            return;
+        }
+
+        for partition in self.holdings.start_drops(now) {
+            let (myself, owners) = (myself.clone(), self.arguments.owners.clone());
+            tokio::spawn(async move {
+                pull_job::drop_partition(&owners, partition).await;
+                let _ = myself.cast(ManagerMessage::Dropped(partition));
+            });
+        }
+    }
+
+    /// Starts due comparisons. Once cross-region comparisons finish, requests comparisons from the other nodes of this
+    /// region to propagate the fetched records.
+    fn start_comparisons(&mut self, myself: &ActorRef<ManagerMessage>) {
+        let routes = self.arguments.routes.load_full();
+        let records = self.arguments.owners.records();
+        for (partition, kind, link) in self.comparisons.start_due(&routes, self.holdings.held(), records, self.now()) {
+            self.spawn_pull(myself, partition, kind, link);
+        }
+
+        if self.comparisons.take_cross_region_done() {
+            let table = &routes.table;
+            let in_region = table.indexes().filter(|node| table.is_in_own_region(*node));
+            for remote in in_region.filter_map(|node| routes.remote(node)) {
+                pull_job::request_comparison(&remote.link);
+            }
+        }
+    }
+
+    /// Completes a pending leave [`LEAVE_GRACE_PERIOD`] after the last handoff was advertised.
+    fn complete_leave(&mut self) {
+        let now = self.now();
+        let Some(leave) = &mut self.leave else { return };
+        let delivered = self.topology.remotes().all(|remote| remote.queue.is_empty() || !remote.link.is_routable());
+        if !(self.holdings.is_empty_and_advertised() && delivered) {
+            leave.empty_since = None;
+            return;
+        }
+
+        let since = *leave.empty_since.get_or_insert(now);
+        if now.saturating_sub(since) >= LEAVE_GRACE_PERIOD
+            && let Some(done) = leave.done.take()
+        {
+            tracing::info!(event = "leave_completed", "all partitions are handed over");
+            // The caller may have timed out.
+            let _ = done.send(());
+        }
+    }
+
+    fn publish_status(&self) {
+        let routes = self.arguments.routes.load();
+        let summary = self.topology.summary();
+        self.arguments.status.proven.store(Arc::new(self.topology.proven_members()));
+        self.arguments.status.now.store(Arc::new(ManagerStatus {
+            fingerprint: format!("{:016x}", routes.table.fingerprint()),
+            partitions: self.arguments.partitions.get(),
+            members: status::member_statuses(&routes, self.topology.members(), &summary.owned),
+            assigned: summary.assigned,
+            held: self.holdings.held().len(),
+            under_replicated: summary.under_replicated,
+            transfers: self.holdings.transfers(self.now()),
+            dropping: self.holdings.dropping(),
+            pending_comparisons: self.comparisons.waiting(),
+            leaving: self.leave.is_some(),
+        }));
+    }
+}

@@ -1,0 +1,124 @@
+//! Runs a pull over a link against the local owners.
+//!
+//! Invariants:
+//! * Every request and the whole pull have a timeout, so a job always ends and reports back.
+//! * A job changes the data of its own partition only, and only by the merge law.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidings_cluster::link::{Class, Link, LinkError};
+use tidings_cluster::rpc::{PullRequest, ReplicationReply, ReplicationRequest};
+use tidings_swarm::Partition;
+use tidings_telemetry::trace::names;
+use tracing::{Instrument, Span, field};
+
+use crate::partition::SharedRoutes;
+use crate::partition::anti_entropy::pull::{self, PullError, PullKind, PullReport, RemoteCopy, Response};
+use crate::partition::owner::Owners;
+use crate::partition::serving::OwnedCopy;
+
+/// Timeout for one request. Generous, because concurrent pulls share a link that may be slow; the link detects a dead
+/// node much sooner.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Timeout for a whole pull.
+const PULL_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Swarms dropped per owner visit.
+const DROP_STEP: usize = 256;
+
+pub(crate) struct PullJob {
+    pub kind: PullKind,
+    pub local: OwnedCopy,
+    /// Link to the source node.
+    pub link: Arc<Link>,
+    pub routes: SharedRoutes,
+    /// Peer TTL in seconds.
+    pub peer_ttl: u16,
+}
+
+impl PullJob {
+    pub(crate) async fn run(self) -> Result<PullReport, PullError> {
+        let (partition, handoff) = (self.local.partition, self.kind == PullKind::Handoff);
+        let from = &self.link.target().id;
+        if handoff {
+            tracing::debug!(event = "pull_started", %partition, %from, "pulling a partition");
+        } else {
+            tracing::debug!(event = "comparison_started", %partition, with = %from, "comparing a partition");
+        }
+        let span = self.span();
+        let pull = pull::pull(&self, &self.local, self.kind, self.peer_ttl).instrument(span.clone());
+        let pulled = tokio::time::timeout(PULL_TIMEOUT, pull).await.unwrap_or(Err(PullError::TimedOut));
+        match &pulled {
+            Ok(PullReport { is_ahead, digest_rebuilt, merged, bytes }) => {
+                span.record("tidings.records", merged.kept);
+                span.record("tidings.bytes", bytes);
+                self.local.owners.merged.add(merged);
+                if *digest_rebuilt {
+                    tracing::warn!(event = "digest_rebuilt", %partition, "digest did not match its records; rebuilt");
+                }
+                let event = if handoff { "pull_finished" } else { "comparison_finished" };
+                tracing::debug!(event, %partition, %from, is_ahead, merged.changed, bytes, "pulled from another copy");
+            }
+            Err(error) => {
+                span.record("error.type", error.kind());
+                let event = if handoff { "pull_failed" } else { "comparison_failed" };
+                tracing::debug!(event, %partition, %from, %error, "a pull failed");
+            }
+        }
+        pulled
+    }
+
+    /// Returns the span of a handoff. Comparisons usually find nothing, so only their repairs are traced.
+    fn span(&self) -> Span {
+        if self.kind != PullKind::Handoff {
+            return Span::none();
+        }
+        tracing::info_span!(
+            target: names::TARGET,
+            names::span::HANDOFF,
+            tidings.partition = self.local.partition.0,
+            "server.address" = %self.link.target().id,
+            tidings.records = field::Empty,
+            tidings.bytes = field::Empty,
+            "error.type" = field::Empty,
+        )
+    }
+}
+
+/// Drops the data of a partition, in steps.
+pub(crate) async fn drop_partition(owners: &Owners, partition: Partition) {
+    let step = || {
+        owners.visit(partition, move |partitions, _| {
+            partitions.log.invalidate();
+            let v4 = partitions.v4.drop_partition_step(partition, DROP_STEP);
+            partitions.v6.drop_partition_step(partition, DROP_STEP) && v4
+        })
+    };
+    // If the owner is overloaded or was replaced, the remaining records expire normally.
+    while step().await == Some(false) {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Requests that the remote node compare its partitions with this node.
+pub(crate) fn request_comparison(link: &Link) {
+    // Best effort: the next regular comparison covers a lost request.
+    link.notify(Class::Request, &ReplicationRequest::Compare, REQUEST_TIMEOUT);
+}
+
+impl RemoteCopy for PullJob {
+    async fn call(&self, request: PullRequest) -> Result<Response, PullError> {
+        let request = ReplicationRequest::Pull(self.local.partition, request);
+        match self.link.call(Class::Bulk, &request, REQUEST_TIMEOUT).await {
+            Ok(ReplicationReply::Pull { reply, backlogged }) => {
+                let backlogged = backlogged || self.routes.load().is_backlogged(&self.link.target().id);
+                Ok(Response { reply, backlogged })
+            }
+            Ok(_) => Err(PullError::Malformed),
+            Err(LinkError::Rejected(reason)) => Err(PullError::Refused(reason)),
+            Err(error) => Err(PullError::Unreachable(error.to_string())),
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Partition storage: owner actors, replication, anti-entropy, handoff and snapshots.
+
+pub mod anti_entropy;
+mod manager;
+pub mod merge;
+mod owner;
+pub mod record_codec;
+mod replication;
+pub(crate) mod serving;
+pub mod snapshot;
+#[cfg(test)]
+mod testing;
+
+pub use manager::{Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedStatus};
+pub(crate) use owner::{
+    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, Overloaded, OwnerMessage, PartialReplies, RemoteBatch, ReplyData,
+    ReplyWriter, TracedReply, summary,
+};
+pub use owner::{
+    AnnounceMetrics, OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, StartOwner, Supervisor,
+    SupervisorArguments, UdpClient,
+};
+pub use replication::{Replication, Route, Routes, SharedRoutes};
+
+#[cfg(test)]
+pub(crate) use self::{
+    owner::OwnerStatus,
+    replication::{DeltaQueue, RemoteHandle},
+};

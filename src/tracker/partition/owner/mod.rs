@@ -1,0 +1,29 @@
+//! Partition owner actors, their messages, handles and supervisor.
+
+mod actor;
+mod backlog;
+mod clock_history;
+mod handle;
+mod message;
+mod metrics;
+mod partitions;
+mod reply;
+mod supervisor;
+mod sweep;
+#[cfg(test)]
+mod tests;
+mod torrent_count;
+
+pub use actor::OwnerContext;
+pub(crate) use handle::Overloaded;
+#[cfg(test)]
+pub(crate) use handle::OwnerStatus;
+pub use handle::{OwnerHandle, OwnerIndex, Owners};
+pub use message::UdpClient;
+pub(crate) use message::{
+    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage, RemoteBatch, TracedReply, summary,
+};
+pub use metrics::AnnounceMetrics;
+pub use partitions::Partitions;
+pub(crate) use reply::{PartialReplies, ReplyData, ReplyWriter};
+pub use supervisor::{OwnerThread, StartOwner, Supervisor, SupervisorArguments};

@@ -1,0 +1,304 @@
+//! Announce replies over UDP, HTTP and RPC, sent immediately or after a replica's acknowledgement.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidings_cluster::NodeIndex;
+use tidings_cluster::link::ReplyTo;
+use tidings_cluster::rpc::{TrackerReply, announces};
+use tidings_protocol::{AnnounceReply, Counts, Family, PeerList, Source, udp};
+use tidings_swarm::PartitionCount;
+use tidings_telemetry::trace::names::span;
+use tidings_telemetry::trace::{BatchTimes, ReplySource, RequestTrace, TraceContext, Traces, Transport, Unsampled};
+
+use super::actor::OwnerContext;
+use super::message::{AnnounceReplyTo, AnnounceRequest};
+use super::metrics::{AnnounceMetrics, Tally};
+use crate::net::outbox::{Outbox, Writer};
+use crate::partition::replication::OnAck;
+
+/// Size of an RPC reply with 30 IPv4 peers.
+const TYPICAL_REPLY_BYTES: usize = 200;
+
+/// Transport-independent content of an announce reply.
+#[derive(Clone, Copy)]
+pub struct ReplyData<'a> {
+    /// The swarm's counts.
+    pub counts: Counts,
+    /// Peers in the compact form of the announce's family.
+    pub peers: &'a [u8],
+    /// The interval for UDP clients, in seconds, jitter included.
+    pub interval: u32,
+    /// Origin of the data, for tracing.
+    pub from: ReplySource,
+}
+
+/// Writes the replies of a batch: UDP replies into an outbox, RPC replies into one message. Neither is sent before
+/// [`ReplyWriter::finish`].
+pub struct ReplyWriter<'a> {
+    /// `None` if the batch has no UDP announces.
+    pub udp: Option<Writer<'a>>,
+    /// UDP replies written so far.
+    pub tally: Tally,
+    /// The last traced UDP reply, used as the exemplar.
+    traced: Option<(Family, Source, TraceContext)>,
+    part: Vec<u8>,
+    /// Traces of the replies in `part`.
+    #[expect(clippy::vec_box, reason = "traces are already boxed, and far larger than a reply")]
+    part_traces: Vec<Box<RequestTrace>>,
+}
+
+impl<'a> ReplyWriter<'a> {
+    /// Creates a writer, locking `outbox`.
+    pub fn new(outbox: Option<&'a Outbox>) -> Self {
+        let udp = outbox.map(Outbox::writer);
+        Self { udp, tally: Tally::default(), traced: None, part: Vec::new(), part_traces: Vec::new() }
+    }
+
+    /// Reserves space for this many typical RPC replies.
+    pub(crate) fn reserve_for_remote(&mut self, replies: usize) {
+        self.part.reserve(replies * TYPICAL_REPLY_BYTES);
+    }
+
+    /// Sends the RPC reply, and queues UDP replies for the next outbox flush. Returns the current uptime if there were
+    /// UDP replies.
+    pub fn finish(
+        self,
+        remote: Option<&PartialReplies>,
+        times: BatchTimes,
+        announce_metrics: &AnnounceMetrics,
+        traces: &Traces,
+    ) -> Option<Duration> {
+        if let Some(writer) = self.udp {
+            writer.finish();
+        }
+        let answered = (!self.tally.is_empty()).then(|| announce_metrics.now());
+        if let Some(answered) = answered {
+            announce_metrics.udp(&self.tally, times.received, answered);
+            if let Some((family, source, trace)) = self.traced {
+                announce_metrics.traced(Transport::Udp, family, source, answered.saturating_sub(times.received), trace);
+            }
+        }
+        if let Some(replies) = remote {
+            // Read the clock before sending, so that the caller's span encloses this one.
+            let end = traces.now();
+            replies.send(&TrackerReply::Announces(self.part.into()));
+            self.part_traces.into_iter().for_each(|trace| trace.finish_at(end));
+        }
+        answered
+    }
+}
+
+impl AnnounceRequest {
+    /// Writes the reply to this announce.
+    pub fn answer(self, answer: &ReplyData<'_>, out: &mut ReplyWriter<'_>) {
+        let Self { announce, source, reply_to, mut trace, .. } = self;
+        let family = announce.peer.family();
+        if let Some(trace) = &mut trace {
+            trace.answered(answer.peers.len() / family.stride(), answer.from);
+        }
+        match reply_to {
+            AnnounceReplyTo::Udp(client) => {
+                let Some(writer) = &mut out.udp else { return };
+                writer.reply(client.socket, &client.endpoint, |out| {
+                    udp::write_announce(out, client.transaction_id, answer.interval, &answer.counts);
+                    out.extend_from_slice(answer.peers);
+                });
+                out.tally.add(family, source);
+                if let Some(trace) = trace {
+                    out.traced = Some((family, source, trace.context()));
+                    writer.traced(trace);
+                }
+            }
+            AnnounceReplyTo::Remote(index) => {
+                announces::push_reply(&mut out.part, index, &answer.counts, |out| {
+                    out.extend_from_slice(answer.peers);
+                });
+                out.part_traces.extend(trace);
+            }
+            AnnounceReplyTo::Channel(waiting) => {
+                let peers = PeerList { family, compact: answer.peers.to_vec() };
+                let stale = source == Source::Stale;
+                let reply = AnnounceReply { counts: answer.counts, peers, source, stale };
+                // If the client has disconnected, the trace is dropped here and exported as lost.
+                let _ = waiting.send((reply, trace));
+            }
+            AnnounceReplyTo::Answered => {}
+        }
+    }
+}
+
+/// Traces the unsampled UDP announces of a slow batch, subject to the trace rate limit.
+pub(crate) fn trace_slow(
+    requests: &[AnnounceRequest],
+    times: BatchTimes,
+    answered: Duration,
+    announce_metrics: &AnnounceMetrics,
+    traces: &Traces,
+    partitions: PartitionCount,
+) {
+    if !traces.is_slow(times.received, answered) {
+        return;
+    }
+    for request in requests.iter().filter(|request| request.trace.is_none()) {
+        if !matches!(request.reply_to, AnnounceReplyTo::Udp(_)) {
+            continue;
+        }
+        if !traces.allows_unsampled(answered) {
+            return;
+        }
+        let summary = request.summary(partitions);
+        let client = request.client();
+        let trace = traces.record_unsampled(times, Unsampled::Slow, Transport::Udp, client, Some(&summary), None);
+        if let Some(trace) = trace {
+            let (family, took) = (request.announce.peer.family(), answered.saturating_sub(times.received));
+            announce_metrics.traced(Transport::Udp, family, request.source, took, trace);
+        }
+    }
+}
+
+/// A multi-part RPC reply to which several owners contribute. Dropping it before the last part fails the request.
+pub struct PartialReplies {
+    reply: ReplyTo<TrackerReply>,
+    /// Remaining parts. Locked while sending, so that the part flagged as last is sent last.
+    left: Mutex<usize>,
+}
+
+impl PartialReplies {
+    pub fn new(reply: ReplyTo<TrackerReply>, parts: usize) -> Arc<Self> {
+        Arc::new(Self { reply, left: Mutex::new(parts) })
+    }
+
+    /// Increases the number of expected parts.
+    pub fn reserve(&self, more: usize) {
+        *self.left.lock() += more;
+    }
+
+    /// Sends a part, completing the reply if it is the last.
+    pub fn send(&self, part: &TrackerReply) {
+        let mut left = self.left.lock();
+        *left = left.saturating_sub(1);
+        self.reply.send(part, *left == 0);
+    }
+}
+
+/// State needed to send deferred replies.
+pub(crate) struct ReplyContext {
+    /// Outbox of the thread that received the announces.
+    outbox: Arc<Outbox>,
+    announce_metrics: Arc<AnnounceMetrics>,
+    traces: Traces,
+    partitions: PartitionCount,
+    times: BatchTimes,
+    /// Reply channel, if another node forwarded the batch.
+    remote: Option<Arc<PartialReplies>>,
+}
+
+impl ReplyContext {
+    pub(crate) fn new(
+        common: &OwnerContext,
+        outbox: &Arc<Outbox>,
+        times: BatchTimes,
+        remote: Option<&Arc<PartialReplies>>,
+    ) -> Self {
+        Self {
+            outbox: outbox.clone(),
+            announce_metrics: common.announce_metrics.clone(),
+            traces: common.traces.clone(),
+            partitions: common.partitions,
+            times,
+            remote: remote.cloned(),
+        }
+    }
+}
+
+/// Replies of one batch that wait for the same replica.
+pub(crate) struct PendingReplies {
+    context: ReplyContext,
+    requests: Vec<AnnounceRequest>,
+    replies: Vec<StoredReply>,
+    /// Concatenated peer lists of all replies.
+    peers: Vec<u8>,
+}
+
+struct StoredReply {
+    counts: Counts,
+    interval: u32,
+    /// End offset of this reply's peer list.
+    end: usize,
+}
+
+impl PendingReplies {
+    fn new(context: ReplyContext) -> Self {
+        Self { context, requests: Vec::new(), replies: Vec::new(), peers: Vec::new() }
+    }
+
+    fn push(&mut self, request: AnnounceRequest, answer: &ReplyData<'_>) {
+        self.requests.push(request);
+        self.peers.extend_from_slice(answer.peers);
+        self.replies.push(StoredReply { counts: answer.counts, interval: answer.interval, end: self.peers.len() });
+    }
+
+    /// Sends the replies, whether or not the replica has their changes.
+    pub(crate) fn release(self, replicated: bool) {
+        let Self { context, requests, replies, peers } = self;
+        let ReplyContext { outbox, announce_metrics: metrics, traces, partitions, times, remote } = context;
+        if !replicated {
+            metrics.unreplicated.fetch_add(requests.len() as u64, Relaxed);
+        }
+        trace_slow(&requests, times, metrics.now(), &metrics, &traces, partitions);
+        let mut out = ReplyWriter::new(Some(&outbox));
+        let mut start = 0;
+        for (mut request, StoredReply { counts, interval, end }) in requests.into_iter().zip(replies) {
+            if let Some(trace) = &mut request.trace {
+                trace.steps().step(span::ACKNOWLEDGE);
+            }
+            let answer = ReplyData { counts, peers: &peers[start..end], interval, from: ReplySource::Local };
+            request.answer(&answer, &mut out);
+            start = end;
+        }
+        out.finish(remote.as_deref(), times, &metrics, &traces);
+    }
+}
+
+/// Replies deferred until a replica acknowledges (`cluster.ack = "replica"`), grouped by replica.
+#[derive(Default)]
+pub(crate) struct PendingAcks {
+    by_replica: BTreeMap<NodeIndex, PendingReplies>,
+}
+
+impl PendingAcks {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_replica.is_empty()
+    }
+
+    /// Returns the number of replicas with pending replies.
+    pub(crate) fn len(&self) -> usize {
+        self.by_replica.len()
+    }
+
+    /// Defers a reply until `replica` acknowledges. `context` is called once per replica.
+    pub(crate) fn push(
+        &mut self,
+        replica: NodeIndex,
+        request: AnnounceRequest,
+        answer: &ReplyData<'_>,
+        context: impl FnOnce() -> ReplyContext,
+    ) {
+        self.by_replica.entry(replica).or_insert_with(|| PendingReplies::new(context())).push(request, answer);
+    }
+
+    /// Removes the replies pending on `replica`, and returns a callback that sends them.
+    pub(crate) fn on_ack(&mut self, replica: NodeIndex) -> Option<OnAck> {
+        let pending = self.by_replica.remove(&replica)?;
+        Some(Box::new(move |replicated| pending.release(replicated)))
+    }
+
+    /// Sends all remaining replies, counting them as unreplicated.
+    pub(crate) fn release(self) {
+        self.by_replica.into_values().for_each(|pending| pending.release(false));
+    }
+}

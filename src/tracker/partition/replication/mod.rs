@@ -1,0 +1,336 @@
+//! Delta replication. Each replica in the region receives a batch at every tick (20 ms), and one node of each other
+//! region at every fifth tick.
+
+mod ack;
+mod coalesce;
+mod queue;
+mod routes;
+mod window;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use tidings_cluster::{NodeId, NodeIndex, RoutingTable};
+use tidings_common::clock::Now;
+use tidings_common::faults;
+use tidings_config::Ack;
+use tidings_protocol::InfoHash;
+use tidings_swarm::{AddressFamily, Partition, PartitionCount, Record, Second, V4, V6};
+use tidings_telemetry::trace::TraceContext;
+
+pub(crate) use self::ack::OnAck;
+use self::ack::PendingAck;
+pub(crate) use self::queue::DeltaQueue;
+pub(crate) use self::routes::RemoteHandle;
+pub use self::routes::{Route, Routes, SharedRoutes};
+use crate::partition::record_codec::RecordBatch;
+
+/// One changed record.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordChange<F: AddressFamily> {
+    /// The keyed hash of the info hash.
+    pub hash: u64,
+    pub info_hash: InfoHash,
+    /// The record after the change.
+    pub record: Record<F>,
+    /// Received from another region. Not sent to further regions, because the origin does that.
+    pub forwarded: bool,
+}
+
+/// The span of a traced announce that changed a record.
+#[derive(Clone, Copy, Debug)]
+pub struct Cause {
+    /// The keyed hash of the record's info hash.
+    pub hash: u64,
+    pub context: TraceContext,
+    /// The record came from another region.
+    pub forwarded: bool,
+}
+
+/// Changes of an owner that are not queued yet.
+#[derive(Debug, Default)]
+pub struct Changes {
+    pub v4: Vec<RecordChange<V4>>,
+    pub v6: Vec<RecordChange<V6>>,
+    /// Spans of the changes that are traced, usually none.
+    pub causes: Vec<Cause>,
+}
+
+/// An owner's buffered deltas for other regions, by destination node.
+#[derive(Default)]
+pub struct CrossRegion {
+    batches: BTreeMap<NodeId, RecordBatch>,
+    /// Ticks since the last flush.
+    ticks: u32,
+}
+
+/// Owner ticks between cross-region flushes: 100 ms at 20 ms per tick.
+const CROSS_REGION_TICKS: u32 = 5;
+/// Soft limit on the size of a batch, which the last record may exceed. Small batches spread evenly over
+/// parallel connections, and merging one does not hold up announces.
+const MAX_BATCH_BYTES: usize = 8 << 10;
+
+/// Queues changes for the nodes that hold their partitions.
+pub struct Replication {
+    routes: SharedRoutes,
+    partitions: PartitionCount,
+    ack: Ack,
+    /// Records queued for nodes of this region since startup.
+    pub records: AtomicU64,
+    /// Records queued for nodes of other regions since startup.
+    pub cross_region_records: AtomicU64,
+}
+
+/// The batches of one flush for the nodes of this region, by node.
+struct OutgoingDeltas<'a> {
+    routes: &'a Routes,
+    batches: Vec<Vec<RecordBatch>>,
+}
+
+impl OutgoingDeltas<'_> {
+    fn batch(&mut self, node: NodeIndex) -> &mut RecordBatch {
+        let batches = &mut self.batches[node.index()];
+        if batches.last().is_none_or(|batch| batch.bytes().len() >= MAX_BATCH_BYTES) {
+            batches.push(RecordBatch::default());
+        }
+        let last = batches.len() - 1;
+        &mut batches[last]
+    }
+}
+
+impl Replication {
+    pub fn new(routes: SharedRoutes, partitions: PartitionCount, ack: Ack) -> Self {
+        Self { routes, partitions, ack, records: AtomicU64::new(0), cross_region_records: AtomicU64::new(0) }
+    }
+
+    /// Whether replies may have to wait for replicas.
+    pub(crate) fn waits_for_replica(&self) -> bool {
+        self.ack == Ack::Replica && !self.routes.load().table.is_alone()
+    }
+
+    /// Returns whether this is a gateway node with no replication target, because all holders have left the placement.
+    pub(crate) fn is_stranded(&self) -> bool {
+        let table = &self.routes.load().table;
+        // A region with assigned nodes for one partition has them for every partition.
+        let partition = Partition(0);
+        table.nodes().get(table.me().index()).is_some_and(|me| me.is_gateway)
+            && table.replicas(partition).is_empty()
+            && table.first_in_other_regions(partition).iter().all(|node| table.crosses_residency_boundary(*node))
+    }
+
+    /// Returns the replica that must acknowledge a change before the reply is sent.
+    ///
+    /// Prefers reachable holders: a replica that is still pulling the partition could not serve it after a failover.
+    pub(crate) fn replica_to_wait_for(&self, hash: u64) -> Option<NodeIndex> {
+        if self.ack == Ack::Owner {
+            return None;
+        }
+        let routes = self.routes.load();
+        let mut replicas = holders_first(&routes.table, self.partitions.partition(hash));
+        replicas.find(|node| routes.remote(*node).is_some_and(|remote| remote.link.is_routable()))
+    }
+
+    /// Queues `changes` for the replicas. Call at every tick, and whenever replies await an acknowledgement.
+    ///
+    /// `on_ack` supplies the callback to run once a replica has acknowledged all its batches.
+    pub fn flush(
+        &self,
+        changes: &mut Changes,
+        cross_region: &mut CrossRegion,
+        now: Now,
+        mut on_ack: impl FnMut(NodeIndex) -> Option<OnAck>,
+    ) {
+        let routes = self.routes.load();
+        if routes.table.is_alone() {
+            changes.v4.clear();
+            changes.v6.clear();
+            changes.causes.clear();
+            cross_region.batches.clear();
+            return;
+        }
+        let batches = routes.table.indexes().map(|_| Vec::new()).collect();
+        let mut out = OutgoingDeltas { routes: &routes, batches };
+        self.distribute(&mut changes.v4, &mut out, cross_region, now);
+        self.distribute(&mut changes.v6, &mut out, cross_region, now);
+        self.distribute_causes(&mut changes.causes, &mut out, cross_region);
+
+        for (node, batches) in routes.table.indexes().zip(out.batches).filter(|(_, batches)| !batches.is_empty()) {
+            let Some(remote) = routes.remote(node) else { continue };
+            let ack = on_ack(node).map(PendingAck::new);
+            for batch in batches {
+                self.records.fetch_add(batch.records as u64, Relaxed);
+                remote.queue.push(batch, false, now.uptime, ack.clone());
+            }
+        }
+    }
+
+    /// Queues the buffered cross-region deltas when they are due. Call at every tick.
+    pub(crate) fn flush_cross_region(&self, cross_region: &mut CrossRegion, now: Now) {
+        cross_region.ticks += 1;
+        if cross_region.ticks < CROSS_REGION_TICKS || cross_region.batches.is_empty() {
+            return;
+        }
+        cross_region.ticks = 0;
+        let routes = self.routes.load();
+        for (id, batch) in std::mem::take(&mut cross_region.batches) {
+            let Some(remote) = routes.table.index_of(&id).and_then(|node| routes.remote(node)) else { continue };
+            self.push_cross_region(remote, batch, now.uptime);
+        }
+    }
+
+    fn push_cross_region(&self, remote: &RemoteHandle, batch: RecordBatch, now: std::time::Duration) {
+        self.cross_region_records.fetch_add(batch.records as u64, Relaxed);
+        remote.queue.push(batch, true, now, None);
+    }
+
+    fn distribute<F: AddressFamily>(
+        &self,
+        changes: &mut Vec<RecordChange<F>>,
+        out: &mut OutgoingDeltas<'_>,
+        cross_region: &mut CrossRegion,
+        now: Now,
+    ) {
+        let (routes, second) = (out.routes, Second::new(now.uptime.as_secs()));
+        for RecordChange { hash, info_hash, record, forwarded } in changes.drain(..) {
+            let partition = self.partitions.partition(hash);
+            for &node in routes.table.replicas(partition) {
+                out.batch(node).push_one(&info_hash, &record, second);
+            }
+            if forwarded || record.stamp.is_region_local() && !faults::VIOLATE_RESIDENCY.is_on() {
+                continue;
+            }
+            for &node in routes.table.first_in_other_regions(partition) {
+                let id = &routes.table.node(node).id;
+                let Some(batch) = cross_region.batches.get_mut(id) else {
+                    cross_region.batches.entry(id.clone()).or_default().push_one(&info_hash, &record, second);
+                    continue;
+                };
+                batch.push_one(&info_hash, &record, second);
+                if batch.bytes().len() >= MAX_BATCH_BYTES
+                    && let Some(remote) = routes.remote(node)
+                {
+                    self.push_cross_region(remote, std::mem::take(batch), now.uptime);
+                }
+            }
+        }
+    }
+
+    /// Links the span of each traced change to one batch per destination.
+    fn distribute_causes(&self, causes: &mut Vec<Cause>, out: &mut OutgoingDeltas<'_>, cross_region: &mut CrossRegion) {
+        let routes = out.routes;
+        for Cause { hash, context, forwarded } in causes.drain(..) {
+            let partition = self.partitions.partition(hash);
+            for &node in routes.table.replicas(partition) {
+                if let Some(batch) = out.batches[node.index()].last_mut() {
+                    batch.caused_by(context);
+                }
+            }
+            for &node in routes.table.first_in_other_regions(partition).iter().filter(|_| !forwarded) {
+                if let Some(batch) = cross_region.batches.get_mut(&routes.table.node(node).id) {
+                    batch.caused_by(context);
+                }
+            }
+        }
+    }
+}
+
+/// Iterates over the replicas of a partition, holders first.
+fn holders_first(table: &RoutingTable, partition: Partition) -> impl Iterator<Item = NodeIndex> {
+    let holders = table.in_region(partition).iter().filter(|node| **node != table.me());
+    holders.chain(table.replicas(partition)).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arc_swap::ArcSwap;
+    use tidings_cluster::{Member, Members, PartitionSet, Placement, StableMembership};
+    use tidings_config::Replicate;
+    use tidings_protocol::{InfoHash, PeerAddr};
+    use tidings_swarm::{HlcTime, Record, Role, Stamp, V4};
+
+    use super::*;
+
+    const PARTITIONS: PartitionCount = PartitionCount::new(4);
+
+    fn member(id: &str) -> Member {
+        Member { held: PartitionSet::all(PARTITIONS), ..Member::example(id) }
+    }
+
+    /// The routing table of eu-1.
+    fn table(members: Vec<Member>, copies: u8) -> RoutingTable {
+        table_without(members, copies, &[])
+    }
+
+    /// The routing table of eu-1, with `gone` excluded from placement.
+    fn table_without(members: Vec<Member>, copies: u8, gone: &[&str]) -> RoutingTable {
+        let counting = members.iter().filter(|member| !gone.contains(&member.id.as_str())).cloned().collect();
+        let mut stability = StableMembership::new(std::time::Duration::from_secs(60));
+        let assigned = stability.update(Default::default(), &Members(counting));
+        let placement = Placement::compute(&assigned, PARTITIONS, copies);
+        RoutingTable::build(&"eu-1".into(), &Members(members), &placement, PARTITIONS)
+    }
+
+    fn routes() -> Routes {
+        Routes::new(table(["ap-1", "eu-1", "eu-2"].map(member).into(), 2), vec![None, None, None])
+    }
+
+    #[test]
+    fn ack_prefers_holder_over_joining_node() {
+        // The joining node is assigned the partition but does not hold it yet.
+        for joining in ["eu-2", "eu-3"] {
+            let mut members = ["eu-1", "eu-2", "eu-3"].map(member);
+            for member in members.iter_mut().filter(|member| member.id.as_str() == joining) {
+                member.held = PartitionSet::default();
+            }
+            let table = table(members.into(), 3);
+            for partition in PARTITIONS.iter() {
+                let order = holders_first(&table, partition).map(|node| table.node(node).id.clone());
+                let order: Vec<_> = order.collect();
+                assert_ne!(order[0].as_str(), joining);
+                assert!(order.iter().any(|node| node.as_str() == joining), "missing as a fallback");
+                assert!(order.iter().all(|node| node.as_str() != "eu-1"));
+            }
+        }
+    }
+
+    #[test]
+    fn gateway_without_assigned_nodes_is_stranded() {
+        let is_stranded = |weight: u16, replicate: Replicate, gone: &[&str]| {
+            let me = Member { weight, held: PartitionSet::default(), ..member("eu-1") };
+            let others = ["eu-2", "us-1"].map(|id| Member { alive: false, ..member(id) });
+            let members = [me].into_iter().chain(others).map(|member| Member { replicate, ..member }).collect();
+            let routes = Routes::new(table_without(members, 2, gone), vec![None, None, None]);
+            Replication::new(Arc::new(ArcSwap::from_pointee(routes)), PARTITIONS, Ack::Owner).is_stranded()
+        };
+        assert!(!is_stranded(0, Replicate::Full, &[]), "hints are queued for dead nodes");
+        assert!(!is_stranded(0, Replicate::Full, &["eu-2"]), "deltas go to the other region");
+        assert!(is_stranded(0, Replicate::Full, &["eu-2", "us-1"]));
+        assert!(is_stranded(0, Replicate::Counts, &["eu-2"]), "records are confined to the region");
+        assert!(!is_stranded(1, Replicate::Full, &["eu-2", "us-1"]), "not a gateway node");
+    }
+
+    #[test]
+    fn large_flush_splits_into_bounded_batches() {
+        let routes = routes();
+        let replication = Replication::new(Arc::new(ArcSwap::from_pointee(self::routes())), PARTITIONS, Ack::Owner);
+        let change = |number: u32| {
+            let key = V4::key(PeerAddr::new(number.to_be_bytes().into(), 1)).unwrap();
+            let mut info_hash = InfoHash([0; 20]);
+            info_hash.0[..4].copy_from_slice(&number.to_be_bytes());
+            let stamp = Stamp::new(HlcTime::from_millis(1), Role::Seeder, false);
+            let record = Record { stamp, seen: Second::new(0), key };
+            RecordChange { hash: number.into(), info_hash, record, forwarded: true }
+        };
+        let mut changes: Vec<RecordChange<V4>> = (1 << 24..(1 << 24) + 100_000).map(change).collect();
+        let mut out = OutgoingDeltas { routes: &routes, batches: routes.table.indexes().map(|_| Vec::new()).collect() };
+        replication.distribute(&mut changes, &mut out, &mut CrossRegion::default(), Now::default());
+
+        let replica = &out.batches[routes.table.index_of(&"eu-2".into()).unwrap().index()];
+        assert_eq!(replica.iter().map(|batch| batch.records).sum::<usize>(), 100_000);
+        // A batch exceeds the limit by at most one record and its entry header.
+        assert!(replica.iter().all(|batch| batch.bytes().len() < MAX_BATCH_BYTES + 64));
+    }
+}

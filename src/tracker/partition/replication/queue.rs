@@ -1,0 +1,487 @@
+//! Per-node queue of unacknowledged deltas. While the node is down, it serves as the hint queue.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use tidings_cluster::link::{Class, Completion, Link, LinkError};
+use tidings_cluster::rpc::{RejectReason, ReplicationReply, ReplicationRequest};
+use tidings_common::clock::Clock;
+use tidings_common::faults;
+use tidings_telemetry::trace::{ErrorType, RequestTrace, Traces, names};
+
+use super::MAX_BATCH_BYTES;
+use super::ack::PendingAck;
+use super::coalesce::Coalescer;
+use super::window::{MAX_WINDOW, Window};
+use crate::partition::record_codec::RecordBatch;
+
+/// Maximum requests in flight, however small they are.
+const MAX_IN_FLIGHT: usize = 1024;
+/// Timeout for a node that answers pings but never acknowledges a batch. The link detects all other failures.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(120);
+/// The lag above which the queue is backlogged.
+const BACKLOG_LAG: Duration = Duration::from_secs(2);
+/// Maximum batches coalesced per tick, which takes a few milliseconds.
+const COALESCED_PER_TICK: usize = 64;
+/// Minimum timeout for a batch with pending replies, however long it was queued.
+const MIN_ACK_TIMEOUT: Duration = Duration::from_millis(1);
+
+/// Orders batches by creation time, then by a serial number.
+type Position = (Duration, u64);
+
+/// The deltas of one request.
+struct Batch {
+    bytes: Vec<u8>,
+    record_count: usize,
+    created: Duration,
+    forward: bool,
+    ack: Option<PendingAck>,
+    /// Non-empty if any record comes from a traced announce.
+    traces: Vec<RequestTrace>,
+}
+
+impl Batch {
+    /// Returns whether `more` can be appended. Record ages are relative to the second of creation, which must match.
+    fn can_append(&self, more: &Self) -> bool {
+        self.bytes.len() + more.bytes.len() <= MAX_BATCH_BYTES
+            && self.ack.is_none()
+            && more.ack.is_none()
+            && self.forward == more.forward
+            && self.created.as_secs() == more.created.as_secs()
+    }
+
+    fn append(&mut self, more: Self) {
+        // Spare capacity would not count against the limit of the queue.
+        self.bytes.reserve_exact(more.bytes.len());
+        self.bytes.extend_from_slice(&more.bytes);
+        self.record_count += more.record_count;
+        self.traces.extend(more.traces);
+    }
+}
+
+/// Bounded queue of delta batches for one remote node.
+///
+/// A batch is sent again only if its connection breaks, the node rejects it, or a client has waited for it in vain.
+/// Batches may be duplicated or reordered, which is safe because merging is idempotent and commutative.
+pub struct DeltaQueue {
+    limit: usize,
+    /// Acknowledgement timeout while a client reply is pending.
+    ack_timeout: Duration,
+    link: Arc<Link>,
+    clock: Arc<dyn Clock>,
+    traces: Traces,
+    state: Mutex<QueueState>,
+}
+
+#[derive(Default)]
+struct QueueState {
+    /// Batches with pending client replies. Sent first, so that they do not queue behind hints after a reconnect.
+    urgent: VecDeque<Batch>,
+    waiting: BTreeMap<Position, Batch>,
+    in_flight: BTreeSet<Position>,
+    serial: u64,
+    /// Total size of `urgent` and `waiting`.
+    queued_bytes: usize,
+    in_flight_bytes: usize,
+    /// To a distant node, grows with acknowledgements, so that it fills the path without flooding it. To a nearby node,
+    /// grows with new deltas only, so that a backlog never crowds announces out of the receiver's mailboxes.
+    window: Window,
+    /// The current coalescing pass, and the last batch that it has visited.
+    pass: Option<(Coalescer, Position)>,
+    /// Bytes queued since the last pass began.
+    uncoalesced_bytes: usize,
+    /// Deltas were dropped, so the remote node needs a comparison.
+    gap: bool,
+    /// The queue for a later incarnation of the node, which has replaced this one.
+    successor: Option<Arc<DeltaQueue>>,
+    counts: QueueStatus,
+}
+
+/// The state of a queue, for status and metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QueueStatus {
+    /// Number of queued and in-flight batches.
+    pub batches: usize,
+    /// Total size of queued and in-flight batches.
+    pub bytes: usize,
+    /// Age of the oldest queued or in-flight batch.
+    pub lag: Duration,
+    /// Total records acknowledged.
+    pub delivered: u64,
+    /// Total bytes acknowledged.
+    pub delivered_bytes: u64,
+    /// Total records dropped because the queue overflowed or their batch was rejected as malformed.
+    pub dropped: u64,
+    /// Total batches requeued for a retry.
+    pub resent: u64,
+}
+
+impl QueueState {
+    fn bytes(&self) -> usize {
+        self.queued_bytes + self.in_flight_bytes
+    }
+
+    fn lag(&self, now: Duration) -> Duration {
+        let positions = self.waiting.keys().next().into_iter().chain(self.in_flight.first());
+        let oldest = positions.map(|position| position.0).chain(self.urgent.front().map(|batch| batch.created)).min();
+        oldest.map(|created| now.saturating_sub(created)).unwrap_or_default()
+    }
+
+    fn position(&mut self, batch: &Batch) -> Position {
+        self.serial += 1;
+        (batch.created, self.serial)
+    }
+
+    fn insert(&mut self, batch: Batch) {
+        self.queued_bytes += batch.bytes.len();
+        self.uncoalesced_bytes = self.uncoalesced_bytes.saturating_add(batch.bytes.len());
+        let position = self.position(&batch);
+        match self.waiting.range_mut(..position).next_back() {
+            _ if batch.ack.is_some() => self.urgent.push_back(batch),
+            Some((_, previous)) if previous.can_append(&batch) => previous.append(batch),
+            _ => drop(self.waiting.insert(position, batch)),
+        }
+    }
+
+    fn pop_urgent_if(&mut self, condition: impl FnOnce(&Batch) -> bool) -> Option<Batch> {
+        let batch = self.urgent.pop_front_if(|batch| condition(batch))?;
+        self.queued_bytes -= batch.bytes.len();
+        Some(batch)
+    }
+
+    fn pop_waiting_if(&mut self, condition: impl FnOnce(&Batch) -> bool) -> Option<Batch> {
+        let batch = self.waiting.first_entry().filter(|first| condition(first.get()))?.remove();
+        self.queued_bytes -= batch.bytes.len();
+        Some(batch)
+    }
+
+    /// Takes the oldest batch, sparing urgent ones until last.
+    fn pop(&mut self) -> Option<Batch> {
+        self.pop_waiting_if(|_| true).or_else(|| self.pop_urgent_if(|_| true))
+    }
+
+    /// Takes the next batch to send, and counts it as in flight. Urgent batches may exceed `window`.
+    fn next(&mut self, window: usize) -> Option<(Position, Batch)> {
+        if self.in_flight.len() >= MAX_IN_FLIGHT || self.in_flight_bytes >= MAX_WINDOW {
+            return None;
+        }
+        let has_room = self.in_flight_bytes < window;
+        let mut batch = self.pop_urgent_if(|_| true).or_else(|| self.pop_waiting_if(|_| has_room))?;
+        while let Some(more) = self.pop_waiting_if(|more| batch.can_append(more)) {
+            batch.append(more);
+        }
+        let position = self.position(&batch);
+        self.in_flight.insert(position);
+        self.in_flight_bytes += batch.bytes.len();
+        Some((position, batch))
+    }
+
+    /// Coalesces one batch; `None` if there is nothing to do. A pass begins once a third of a backlog is new, which
+    /// keeps the cost per delta constant.
+    fn coalesce_next(&mut self, now: Duration) -> Option<()> {
+        if self.pass.is_none() && self.uncoalesced_bytes > self.queued_bytes / 3 && self.lag(now) > BACKLOG_LAG {
+            self.uncoalesced_bytes = 0;
+            let records = self.waiting.values().map(|batch| batch.record_count).sum();
+            self.pass = Some((Coalescer::new(records), (Duration::MAX, 0)));
+        }
+        let (mut coalescer, visited) = self.pass.take()?;
+        let (&position, batch) = self.waiting.range_mut(..visited).next_back()?;
+        let kept = coalescer.filter(&batch.bytes, batch.forward);
+        if kept.records < batch.record_count {
+            self.queued_bytes = self.queued_bytes - batch.bytes.len() + kept.bytes().len();
+            (batch.record_count, batch.bytes) = (kept.records, kept.bytes().to_vec());
+        }
+        // The oldest batch stays even if empty: the node is still that far behind.
+        if kept.is_empty() && self.waiting.range(..position).next().is_some() {
+            self.waiting.remove(&position).into_iter().flat_map(|batch| batch.traces).for_each(RequestTrace::finish);
+        }
+        self.pass = Some((coalescer, position));
+        Some(())
+    }
+}
+
+impl DeltaQueue {
+    /// Creates a queue of at most `limit` bytes. Client replies wait at most `ack_timeout` for an acknowledgement.
+    pub fn new(
+        link: Arc<Link>,
+        limit: usize,
+        ack_timeout: Duration,
+        clock: Arc<dyn Clock>,
+        traces: Traces,
+    ) -> Arc<Self> {
+        Arc::new(Self { limit, ack_timeout, link, clock, traces, state: Mutex::default() })
+    }
+
+    /// Enqueues a batch and sends as much as the window allows. `ack` completes when the batch is acknowledged or the
+    /// node is found unreachable.
+    pub fn push(self: &Arc<Self>, batch: RecordBatch, forward: bool, now: Duration, ack: Option<PendingAck>) {
+        let record_count = batch.records;
+        let mut trace = self.traces.start_batch(now, &batch.causes);
+        if let Some(trace) = &mut trace {
+            trace.root().set(names::key::RECORDS, record_count as i64);
+            trace.root().set(names::key::CROSS_REGION, forward);
+        }
+        let traces = trace.into_iter().map(|trace| *trace).collect();
+        if !self.link.is_distant() {
+            self.state.lock().window.grow(batch.bytes().len());
+        }
+        let mut bytes = batch.into_bytes();
+        bytes.shrink_to_fit();
+        self.add(Batch { bytes, record_count, created: now, forward, ack, traces });
+        self.pump();
+    }
+
+    fn add(&self, batch: Batch) {
+        let mut state = self.state.lock();
+        if let Some(successor) = state.successor.clone() {
+            drop(state);
+            return successor.add(batch);
+        }
+        state.insert(batch);
+        if state.bytes() <= self.limit {
+            return;
+        }
+        // Drop an eighth at once, so that the loss is a contiguous range of stamps, which is cheap to repair.
+        let mut released: Vec<PendingAck> = Vec::new();
+        while state.bytes() > self.limit - self.limit / 8
+            && let Some(mut batch) = state.pop()
+        {
+            batch.traces.iter_mut().for_each(|trace| trace.fail(ErrorType::QueueFull));
+            state.counts.dropped += batch.record_count as u64;
+            released.extend(batch.ack);
+        }
+        state.gap |= !faults::OVERFLOW_UNNOTICED.is_on();
+        // Callbacks send replies, so run them outside the lock.
+        drop(state);
+        released.into_iter().for_each(PendingAck::miss);
+    }
+
+    /// Coalesces part of a backlog, and resumes sending after a reconnect or a rejection.
+    pub(crate) fn tick(self: &Arc<Self>) {
+        let now = self.clock.uptime();
+        for _ in 0..COALESCED_PER_TICK {
+            let mut state = self.state.lock();
+            if state.coalesce_next(now).is_none() {
+                break;
+            }
+            // Serving threads wait for one batch at most.
+            MutexGuard::unlock_fair(state);
+        }
+        self.pump();
+    }
+
+    /// Sends queued batches until the window is full.
+    fn pump(self: &Arc<Self>) {
+        let now = self.clock.uptime();
+        let mut state = self.state.lock();
+        if let Some(successor) = state.successor.clone() {
+            // The calling owner still uses the old routes.
+            drop(state);
+            return successor.pump();
+        }
+        let window = state.window.advance(now, self.link.round_trip());
+        let window = if self.link.is_connected(Class::Deltas) { window } else { 0 };
+        // Stop at the first failure, because a batch that fails immediately is requeued.
+        let resent = state.counts.resent;
+        while self.link.is_routable()
+            && state.counts.resent == resent
+            && let Some((position, batch)) = state.next(window)
+        {
+            MutexGuard::unlocked(&mut state, || self.send(position, batch));
+        }
+
+        // Clients wait neither for an unreachable node, nor beyond their timeout for one that has filled the window.
+        let is_hopeless = |batch: &Batch| !self.link.is_routable() || batch.created + self.ack_timeout <= now;
+        let mut released: Vec<PendingAck> = Vec::new();
+        while let Some(mut batch) = state.pop_urgent_if(is_hopeless) {
+            released.extend(batch.ack.take());
+            state.insert(batch);
+        }
+        drop(state);
+        released.into_iter().for_each(PendingAck::miss);
+    }
+
+    fn send(self: &Arc<Self>, position: Position, mut batch: Batch) {
+        let waited = self.clock.uptime().saturating_sub(batch.created);
+        let records = std::mem::take(&mut batch.bytes);
+        let request = ReplicationRequest::Deltas {
+            forward: batch.forward,
+            waited: waited.as_secs() as u32,
+            records: records.into(),
+        };
+        let (class, timeout) = match batch.ack {
+            // No allowance for distance: the router would give up on the owner first, and fail the announce.
+            Some(_) => (Class::Request, self.ack_timeout.saturating_sub(waited).max(MIN_ACK_TIMEOUT)),
+            None => (Class::Deltas, STUCK_TIMEOUT),
+        };
+        let link = self.link.clone();
+        let call =
+            |trace: &mut RequestTrace| (0, trace.begin_call(names::span::CALL_DELTAS, link.target().id.to_string()));
+        let spans: Vec<_> = batch.traces.iter_mut().map(call).collect();
+        // Keep the request for a retry; the link encodes it during the call.
+        let mut flight = InFlightBatch { queue: self.clone(), position, batch: Some(batch), request: request.clone() };
+        if faults::LOSE_LARGE_BATCHES.is_on() && flight.bytes() > faults::LARGE_BATCH {
+            return flight.delivered();
+        }
+        link.send_traced(class, &request, &spans, timeout, Box::new(flight));
+    }
+
+    /// Moves all batches and the gap flag to the queue of the node's next incarnation.
+    ///
+    /// A restarted node pulls its partitions, but its sources may lack deltas that had no other recipient or were
+    /// addressed to its whole region.
+    pub(crate) fn move_to(&self, to: &Arc<Self>) {
+        let mut state = self.state.lock();
+        state.successor = Some(to.clone());
+        let batches: Vec<_> = std::iter::from_fn(|| state.pop()).collect();
+        let gap = std::mem::take(&mut state.gap);
+        drop(state);
+        to.state.lock().gap |= gap;
+        batches.into_iter().for_each(|batch| to.add(batch));
+    }
+
+    /// Moves as many cross-region batches as fit to the queue of another node in the same remote region.
+    pub(crate) fn redirect_cross_region(&self, to: &Arc<Self>) {
+        loop {
+            let room = to.limit.saturating_sub(to.state.lock().bytes());
+            let batch = self.state.lock().pop_waiting_if(|batch| batch.forward && batch.bytes.len() <= room);
+            let Some(batch) = batch else { return };
+            to.add(batch);
+        }
+    }
+
+    /// Returns and clears the flag for dropped deltas. Returns false while the node is unreachable, or while a repair
+    /// would fetch what is still queued.
+    pub(crate) fn take_gap(&self) -> bool {
+        self.link.is_routable() && !self.is_backlogged() && std::mem::take(&mut self.state.lock().gap)
+    }
+
+    /// Whether deltas are being delivered more than 2 s late. Hints for an unreachable node do not count: if only this
+    /// direction has failed, that node's repairs are the only way for it to get the changes.
+    pub fn is_backlogged(&self) -> bool {
+        self.link.is_routable() && self.status().lag > BACKLOG_LAG
+    }
+
+    /// Whether everything has been delivered.
+    pub fn is_empty(&self) -> bool {
+        self.status().batches == 0
+    }
+
+    pub fn status(&self) -> QueueStatus {
+        let now = self.clock.uptime();
+        let state = self.state.lock();
+        QueueStatus {
+            batches: state.urgent.len() + state.waiting.len() + state.in_flight.len(),
+            bytes: state.bytes(),
+            lag: state.lag(now),
+            ..state.counts
+        }
+    }
+}
+
+/// A batch in flight.
+struct InFlightBatch {
+    queue: Arc<DeltaQueue>,
+    position: Position,
+    batch: Option<Batch>,
+    request: ReplicationRequest,
+}
+
+impl InFlightBatch {
+    fn bytes(&self) -> usize {
+        match &self.request {
+            ReplicationRequest::Deltas { records, .. } => records.len(),
+            _ => 0,
+        }
+    }
+
+    /// Frees the batch's share of the window, and returns the locked queue.
+    fn release(&self) -> MutexGuard<'_, QueueState> {
+        let mut state = self.queue.state.lock();
+        state.in_flight.remove(&self.position);
+        state.in_flight_bytes -= self.bytes();
+        state
+    }
+
+    fn delivered(&mut self) {
+        let Some(batch) = self.batch.take() else { return };
+        let bytes = self.bytes();
+        {
+            let mut state = self.release();
+            state.counts.delivered += batch.record_count as u64;
+            state.counts.delivered_bytes += bytes as u64;
+            if self.queue.link.is_distant() {
+                state.window.grow(bytes);
+            }
+        }
+        batch.traces.into_iter().for_each(RequestTrace::finish);
+        drop(batch.ack);
+        self.queue.pump();
+    }
+
+    /// Drops the batch and flags a gap, so that anti-entropy repairs the loss.
+    fn undeliverable(&mut self) {
+        let Some(mut batch) = self.batch.take() else { return };
+        batch.traces.iter_mut().for_each(|trace| trace.fail(ErrorType::MergeFailed));
+        let successor = {
+            let mut state = self.release();
+            state.counts.dropped += batch.record_count as u64;
+            state.gap |= state.successor.is_none();
+            state.successor.clone()
+        };
+        if let Some(successor) = successor {
+            successor.state.lock().gap = true;
+        }
+        if let Some(ack) = batch.ack {
+            ack.miss();
+        }
+    }
+
+    /// Requeues the batch for a retry.
+    fn requeue(&mut self, error: ErrorType) {
+        let Some(mut batch) = self.batch.take() else { return };
+        batch.traces.iter_mut().for_each(|trace| trace.end_call(Some(error)));
+        // The client does not wait for the retry: the owner has the announce, and the replica will receive it.
+        let ack = batch.ack.take();
+        if let ReplicationRequest::Deltas { records, .. } = &self.request {
+            batch.bytes = records.to_vec();
+        }
+        // Under one lock, so that the queue never appears empty.
+        let mut state = self.release();
+        state.counts.resent += 1;
+        match state.successor.clone() {
+            Some(successor) => MutexGuard::unlocked(&mut state, || successor.add(batch)),
+            None => state.insert(batch),
+        }
+        drop(state);
+        if let Some(ack) = ack {
+            ack.miss();
+        }
+    }
+}
+
+impl Completion for InFlightBatch {
+    type Reply = ReplicationReply;
+
+    fn reply(&mut self, reply: ReplicationReply, _last: bool) {
+        match reply {
+            ReplicationReply::Done => self.delivered(),
+            _ => self.requeue(ErrorType::UnexpectedReply),
+        }
+    }
+
+    fn failed(mut self: Box<Self>, error: LinkError) {
+        match error {
+            // The request could not be encoded or decoded, so a retry would fail too.
+            LinkError::Rejected(RejectReason::Malformed) => self.undeliverable(),
+            error => self.requeue(ErrorType::Link(error.kind())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod memory_net;
+#[cfg(test)]
+mod tests;

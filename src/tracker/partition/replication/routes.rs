@@ -1,0 +1,109 @@
+//! The routing table, combined with a link and a delta queue for each remote node.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use tidings_cluster::link::Link;
+use tidings_cluster::{NodeId, NodeIndex, RoutingTable};
+use tidings_config::Replicate;
+use tidings_protocol::Source;
+use tidings_swarm::Partition;
+
+use super::queue::DeltaQueue;
+
+/// The current routes. Load once per batch.
+pub type SharedRoutes = Arc<ArcSwap<Routes>>;
+
+/// The routes of one view of the membership.
+pub struct Routes {
+    /// Holders and assigned nodes of each partition.
+    pub table: RoutingTable,
+    /// Indexed by [`NodeIndex`]; `None` for the local node.
+    remotes: Vec<Option<RemoteHandle>>,
+}
+
+/// The link and delta queue of a remote node.
+#[derive(Clone)]
+pub struct RemoteHandle {
+    pub link: Arc<Link>,
+    /// Deltas that the node has not acknowledged.
+    pub queue: Arc<DeltaQueue>,
+}
+
+/// The next hop of a request.
+#[derive(Clone, Copy)]
+pub enum Route<'a> {
+    /// A local owner, serving in the given role.
+    Here(Source),
+    /// A remote node, serving in the given role.
+    Node(NodeIndex, &'a Arc<Link>, Source),
+    /// No holder of the partition is reachable.
+    NoHolder,
+}
+
+impl Routes {
+    /// Creates routes. `remotes` must be in the order of the table's nodes.
+    pub fn new(table: RoutingTable, remotes: Vec<Option<RemoteHandle>>) -> Self {
+        Self { table, remotes }
+    }
+
+    /// Returns a node's link and queue; `None` for the local node.
+    pub fn remote(&self, node: NodeIndex) -> Option<&RemoteHandle> {
+        self.remotes.get(node.index())?.as_ref()
+    }
+
+    /// Returns whether deltas for `node` are backlogged.
+    pub(crate) fn is_backlogged(&self, node: &NodeId) -> bool {
+        self.table.index_of(node).and_then(|node| self.remote(node)).is_some_and(|remote| remote.queue.is_backlogged())
+    }
+
+    /// Returns the size of the unacknowledged deltas for all nodes.
+    pub fn queued_bytes(&self) -> usize {
+        self.remotes.iter().flatten().map(|remote| remote.queue.status().bytes).sum()
+    }
+
+    /// Returns whether every partition has a reachable holder.
+    pub fn all_partitions_reachable(&self) -> bool {
+        self.table.partitions().iter().all(|partition| !matches!(self.next(partition, &[]), Route::NoHolder))
+    }
+
+    /// Returns the first reachable holder of a partition in each other region that shares only peer counts.
+    pub(crate) fn count_only_holders(&self, partition: Partition) -> Vec<NodeIndex> {
+        let mut found: Vec<NodeIndex> = Vec::new();
+        for &node in &self.table.candidates(partition)[self.table.in_region(partition).len()..] {
+            let it = self.table.node(node);
+            let is_new = found.iter().all(|found| self.table.node(*found).region != it.region);
+            let is_reachable = || self.remote(node).is_some_and(|remote| remote.link.is_routable());
+            if it.replicate == Replicate::Counts && is_new && is_reachable() {
+                found.push(node);
+            }
+        }
+        found
+    }
+
+    /// Returns the first reachable holder of a partition that is not in `tried`.
+    pub fn next(&self, partition: Partition, tried: &[NodeId]) -> Route<'_> {
+        if self.table.is_alone() {
+            return Route::Here(Source::Owner);
+        }
+        let in_region = self.table.in_region(partition).len();
+        let source = |at| match at {
+            at if at >= in_region => Source::RemoteRegion,
+            0 => Source::Owner,
+            _ => Source::Replica,
+        };
+        let candidates = self.table.candidates(partition).iter().enumerate();
+        for (at, &node) in candidates.filter(|(_, node)| !tried.contains(&self.table.node(**node).id)) {
+            if node == self.table.me() {
+                return Route::Here(source(at));
+            }
+            if at >= in_region && self.table.crosses_residency_boundary(node) {
+                continue;
+            }
+            if let Some(remote) = self.remote(node).filter(|remote| remote.link.is_routable()) {
+                return Route::Node(node, &remote.link, source(at));
+            }
+        }
+        Route::NoHolder
+    }
+}

@@ -1,0 +1,180 @@
+//! Server side of replication and anti-entropy: merges incoming deltas, and gives pulls access to the owners.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidings_cluster::rpc::RejectReason;
+use tidings_common::clock::{Clock, Now};
+use tidings_protocol::InfoHash;
+use tidings_swarm::{KeyedHash, Partition};
+use tidings_telemetry::trace::Steps;
+use tidings_telemetry::trace::names::span;
+
+use crate::partition::anti_entropy::copy::{LocalCopy, OwnerUnavailable};
+use crate::partition::merge::{self, AnyRecord, MergeCounts};
+use crate::partition::owner::{OwnerMessage, Owners, Partitions};
+use crate::partition::record_codec::{self, Malformed, RecordBatch};
+use crate::partition::replication::{Cause, RecordChange};
+
+/// Returns whether a batch contains records that data residency confines to their region.
+pub(crate) fn has_region_local(batch: &[u8]) -> bool {
+    record_codec::swarms(batch).map_while(Result::ok).any(|swarm| swarm.has_region_local())
+}
+
+/// Incoming deltas, validated and split by owner in one pass. Nothing is merged if any entry is malformed.
+struct ParsedDeltas {
+    /// One batch per owner, possibly empty.
+    by_owner: Vec<RecordBatch>,
+}
+
+impl ParsedDeltas {
+    fn parse(bytes: &[u8], owners: &Owners, count: usize) -> Result<Self, Malformed> {
+        let mut by_owner = vec![RecordBatch::default(); count];
+        for swarm in record_codec::swarms(bytes) {
+            let swarm = swarm?;
+            let owner = owners.owner_of(owners.partition(owners.hash(&swarm.info_hash)), count);
+            if let Some(batch) = by_owner.get_mut(owner.0) {
+                batch.push_swarm(&swarm);
+            }
+        }
+        Ok(Self { by_owner })
+    }
+}
+
+/// Merges deltas from another node, and calls `done` once every owner has merged or shed its share.
+///
+/// If `forward` is set, the deltas come from another region, and records that change the store are relayed within this
+/// region. `steps` records the merge in the batch's trace.
+pub(crate) fn merge_deltas(
+    owners: &Owners,
+    forward: bool,
+    waited: u32,
+    bytes: &[u8],
+    steps: Option<&Steps>,
+    done: impl FnOnce(Result<(), RejectReason>) + Send + 'static,
+) {
+    let handles = owners.load();
+    let Ok(ParsedDeltas { by_owner }) = ParsedDeltas::parse(bytes, owners, handles.len()) else {
+        return done(Err(RejectReason::Malformed));
+    };
+    let running = by_owner.iter().filter(|batch| !batch.is_empty()).count();
+    if running == 0 {
+        return done(Ok(()));
+    }
+
+    let pending = Arc::new(Mutex::new(PendingMerges { running, rejected: false, done: Some(done) }));
+    for (handle, batch) in handles.iter().zip(by_owner).filter(|(_, batch)| !batch.is_empty()) {
+        let (merged, hash, steps) = (pending.clone(), owners.hasher(), steps.map(Steps::fork));
+        let totals = owners.merged.clone();
+        let merge = OwnerMessage::Visit(Box::new(move |partitions, now| {
+            let mut changed = Vec::new();
+            let mut steps = steps;
+            if let Some(steps) = &mut steps {
+                steps.restart();
+            }
+            let counts = merge::merge_deltas(batch.checked(), waited, partitions, now, |info_hash, record| {
+                if forward {
+                    changed.push((*info_hash, record));
+                }
+            });
+            totals.add(&counts);
+
+            let context = steps.map(|mut steps| steps.step(span::MERGE));
+            for (info_hash, record) in changed {
+                let hash = hash.info_hash(&info_hash);
+                queue(partitions, hash, info_hash, record, true);
+                if let Some(context) = context {
+                    partitions.changes.causes.push(Cause { hash, context, forwarded: true });
+                }
+            }
+            PendingMerges::ended(&merged, true);
+        }));
+        if handle.send(merge).is_err() {
+            PendingMerges::ended(&pending, false);
+        }
+    }
+}
+
+/// Merges records from the event stream, or only counts what they would change. On a clustered node, `replicate_with`
+/// is its hasher, and changes are replicated like those of announces.
+pub(crate) fn reconcile(
+    batch: &RecordBatch,
+    dry_run: bool,
+    replicate_with: Option<KeyedHash>,
+    partitions: &mut Partitions,
+    now: Now,
+) -> MergeCounts {
+    if dry_run {
+        return merge::preview_deltas(batch.checked(), partitions, now);
+    }
+    let mut changed = Vec::new();
+    let counts = merge::merge_deltas(batch.checked(), 0, partitions, now, |info_hash, record| {
+        changed.extend(replicate_with.map(|hasher| (hasher.info_hash(info_hash), *info_hash, record)));
+    });
+    changed.into_iter().for_each(|(hash, info_hash, record)| queue(partitions, hash, info_hash, record, false));
+    counts
+}
+
+/// Queues a record for this region's replicas and, unless it was `forwarded` from another region, for the other regions.
+fn queue(partitions: &mut Partitions, hash: u64, info_hash: InfoHash, record: AnyRecord, forwarded: bool) {
+    match record {
+        AnyRecord::V4(record) => partitions.changes.v4.push(RecordChange { hash, info_hash, record, forwarded }),
+        AnyRecord::V6(record) => partitions.changes.v6.push(RecordChange { hash, info_hash, record, forwarded }),
+    }
+}
+
+/// Tracks the owners that are still merging their share of a request.
+struct PendingMerges<F> {
+    running: usize,
+    rejected: bool,
+    done: Option<F>,
+}
+
+impl<F: FnOnce(Result<(), RejectReason>)> PendingMerges<F> {
+    fn ended(pending: &Mutex<Self>, merged: bool) {
+        let mut it = pending.lock();
+        it.running -= 1;
+        it.rejected |= !merged;
+        let result = if it.rejected { Err(RejectReason::Overloaded) } else { Ok(()) };
+        let done = if it.running == 0 { it.done.take() } else { None };
+        drop(it);
+        if let Some(done) = done {
+            done(result);
+        }
+    }
+}
+
+/// The local copy of a partition, accessed through its owner.
+pub(crate) struct OwnedCopy {
+    pub partition: Partition,
+    pub owners: Arc<Owners>,
+    pub clock: Arc<dyn Clock>,
+    /// Data residency restricts the records exchanged with the other node.
+    pub shareable_only: bool,
+}
+
+impl LocalCopy for OwnedCopy {
+    fn partition(&self) -> Partition {
+        self.partition
+    }
+
+    fn shareable_only(&self) -> bool {
+        self.shareable_only
+    }
+
+    async fn visit<T: Send + 'static>(
+        &self,
+        visit: impl FnOnce(&mut Partitions, Now) -> T + Send + 'static,
+    ) -> Result<T, OwnerUnavailable> {
+        self.owners.visit(self.partition, visit).await.ok_or(OwnerUnavailable)
+    }
+
+    fn now(&self) -> Now {
+        self.clock.now()
+    }
+
+    async fn pause(&self, time: Duration) {
+        tokio::time::sleep(time).await;
+    }
+}

@@ -1,0 +1,354 @@
+//! The snapshot thread: appends each owner's changes to its file, and compacts one file at a time.
+//!
+//! Invariants:
+//! * Only a restored actor is written, so no file is replaced before its records are in memory.
+//! * During a compaction, changes go to both the old and the new file.
+//! * Nothing is appended to a file after an error in it, so a partly written frame is always the last.
+//! * Files of an earlier layout are removed only when every owner has its own file.
+
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tidings_common::clock::Now;
+use tidings_swarm::Totals;
+use tidings_telemetry::trace::names;
+
+use super::base::{BaseCursor, MAX_STEP};
+use super::context::{Context, MAX_CLOCK_STEP, Stop, records, totals, visit_blocking};
+use super::file::SnapshotFile;
+use super::replay::RestoreCounts;
+use super::restore::{Restored, restore};
+use crate::partition::OwnerHandle;
+
+/// Interval at which changes are written, and so about the most that a crash of the process loses.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(200);
+/// Pause between the steps of a compaction, which leaves most of the owner's time to announces.
+const STEP_PAUSE: Duration = Duration::from_millis(1);
+/// Consecutive failed restores after which an owner starts empty, to break the crash loop.
+const MAX_FAILED_RESTORES: u8 = 3;
+
+#[derive(Debug, thiserror::Error)]
+enum WriteError {
+    #[error("cannot write to node.data_dir: {0}")]
+    Disk(#[from] io::Error),
+    /// Only the new file is affected, for example because the disk has no room for a second copy.
+    #[error("cannot write to node.data_dir: {0}")]
+    Compaction(io::Error),
+    #[error("a partition owner failed or timed out")]
+    Owner,
+}
+
+pub(super) struct SnapshotWriter {
+    context: Context,
+    /// Indexed by owner.
+    slots: Vec<Slot>,
+    compaction: Option<Compaction>,
+    /// The owner whose file was compacted last. Owners take turns.
+    last_compacted: usize,
+    last_flush: Now,
+}
+
+/// The snapshot of one owner.
+struct Slot {
+    /// The actor that was restored.
+    handle: OwnerHandle,
+    /// `None` until a compaction has written a file to which changes can be appended.
+    file: Option<SnapshotFile>,
+    /// IPv4 and IPv6 totals at the last flush.
+    totals: [Totals; 2],
+    /// Uptime of the first error since the last compaction.
+    failing_since: Option<Duration>,
+    /// Uptime before which no compaction starts.
+    retry_at: Duration,
+    failed_restores: u8,
+}
+
+impl Slot {
+    fn new(context: &Context, owner: usize, handle: OwnerHandle, restored: &mut Restored) -> Self {
+        let has_expired = restored.counts.expired + restored.counts.rejected > 0;
+        let tail = restored.tails.remove(&owner);
+        // If the file cannot be opened, a compaction replaces it or reports the error.
+        let file = tail.and_then(|tail| SnapshotFile::resume(context, owner, tail, has_expired).ok());
+        let (totals, failing_since, retry_at, failed_restores) = Default::default();
+        Self { handle, file, totals, failing_since, retry_at, failed_restores }
+    }
+}
+
+/// A new file in progress.
+struct Compaction {
+    owner: usize,
+    file: SnapshotFile,
+    cursor: BaseCursor,
+    began: Duration,
+    span: tracing::Span,
+}
+
+impl SnapshotWriter {
+    /// Restores all owners and enables their change logs.
+    pub(super) fn restore(context: Context) -> Self {
+        let (began, handles) = (context.clock.now(), Vec::clone(&context.owners.load()));
+        let mut restored = restore(&context, &handles, None);
+        if let Restored { counts: RestoreCounts { kept: peers, expired, rejected }, files: files @ 1.., .. } = restored
+        {
+            let took = context.uptime().saturating_sub(began.uptime);
+            tracing::info!(
+                event = "restore_finished",
+                peers,
+                expired,
+                rejected,
+                files,
+                ?took,
+                "restored the peers of the last run",
+            );
+        }
+        let slot = |(owner, handle)| Slot::new(&context, owner, handle, &mut restored);
+        let slots = handles.into_iter().enumerate().map(slot).collect();
+        let mut writer = Self { context, slots, compaction: None, last_compacted: 0, last_flush: began };
+        writer.flush();
+        writer
+    }
+
+    /// Runs until a stop is requested.
+    pub(super) fn run(mut self) {
+        let mut last_sync = self.context.uptime();
+        loop {
+            if self.compaction.is_none() {
+                self.start_due_compaction();
+            }
+            let woken = self.context.control.wait(if self.compaction.is_some() { STEP_PAUSE } else { FLUSH_INTERVAL });
+            if woken.stop == Some(Stop::Immediately) {
+                return self.abort_compaction();
+            }
+            self.refill_restarted();
+            drop(woken.refills);
+            if woken.stop.is_some() {
+                return self.finish();
+            }
+
+            let now = self.context.uptime();
+            if self.compaction.is_none() || now >= self.last_flush.uptime + FLUSH_INTERVAL {
+                self.flush();
+            }
+            if now >= last_sync + self.context.config.interval {
+                last_sync = now;
+                self.sync();
+            }
+            self.step();
+        }
+    }
+
+    /// Syncs the last changes, then replaces missing and outdated files without pauses.
+    fn finish(mut self) {
+        self.abort_compaction();
+        self.flush();
+        self.sync();
+        for owner in 0..self.slots.len() {
+            if self.slots[owner].file.as_ref().is_none_or(|file| file.is_outdated) {
+                self.start_compaction(owner);
+            }
+            while self.compaction.is_some() {
+                if self.context.control.wait(Duration::ZERO).stop == Some(Stop::Immediately) {
+                    return self.abort_compaction();
+                }
+                self.step();
+            }
+        }
+    }
+
+    fn refill_restarted(&mut self) {
+        let handles = std::sync::Arc::clone(&self.context.owners.load());
+        for owner in 0..self.slots.len() {
+            if handles[owner].actor().get_id() != self.slots[owner].handle.actor().get_id() {
+                self.refill(owner, &handles);
+            }
+        }
+    }
+
+    fn refill(&mut self, owner: usize, handles: &[OwnerHandle]) {
+        self.close(owner);
+        let (context, failures) = (&self.context, self.slots[owner].failed_restores);
+        let mut restored = if failures < MAX_FAILED_RESTORES {
+            let restored = restore(context, handles, Some(owner));
+            let peers = restored.counts.kept;
+            tracing::info!(event = "owner_refilled", owner, peers, "refilled a partition owner from its snapshot");
+            restored
+        } else {
+            tracing::error!(
+                event = "refill_abandoned",
+                owner,
+                "partition owner keeps crashing while loading its snapshot; starting empty",
+            );
+            // On failure, the next compaction overwrites the file.
+            let _ = context.dir.quarantine(owner, context.clock.now().wall_millis);
+            Restored::default()
+        };
+        let mut slot = Slot::new(context, owner, handles[owner].clone(), &mut restored);
+        slot.failed_restores = if restored.owner_failed { failures + 1 } else { 0 };
+        // The new actor has been serving without a change log.
+        slot.file.iter_mut().for_each(|file| file.is_outdated = true);
+        self.slots[owner] = slot;
+    }
+
+    /// Writes the buffered changes of all owners.
+    fn flush(&mut self) {
+        let now = self.context.clock.now();
+        let before = std::mem::replace(&mut self.last_flush, now);
+        let expected = Duration::from_millis(before.wall_millis) + now.uptime.saturating_sub(before.uptime);
+        if Duration::from_millis(now.wall_millis).abs_diff(expected) > MAX_CLOCK_STEP {
+            // The times in the files no longer give the ages of their records.
+            self.abort_compaction();
+            self.slots.iter_mut().flat_map(|slot| &mut slot.file).for_each(|file| file.is_outdated = true);
+        }
+        for owner in 0..self.slots.len() {
+            // Without an open file, the changes are discarded and nothing can be lost.
+            if let Err(error) = self.flush_owner(owner)
+                && (self.slots[owner].file.is_some() || self.is_compacting(owner))
+            {
+                self.fail(owner, &error);
+            }
+        }
+    }
+
+    fn flush_owner(&mut self, owner: usize) -> Result<(), WriteError> {
+        let slot = &mut self.slots[owner];
+        let taken = visit_blocking(&slot.handle, |partitions, now| (partitions.log.take(), totals(partitions), now));
+        let (log, totals, now) = taken.ok_or(WriteError::Owner)?;
+        slot.totals = totals;
+        let new = self.compaction.as_mut().filter(|it| it.owner == owner).map(|it| &mut it.file);
+        slot.file.as_mut().map_or(Ok(()), |file| file.append_log(&log, now))?;
+        new.map_or(Ok(()), |file| file.append_log(&log, now)).map_err(WriteError::Compaction)
+    }
+
+    /// Makes the files durable, enforces retention and publishes the status.
+    fn sync(&mut self) {
+        let (now, owners) = (self.context.clock.now(), self.slots.len());
+        for owner in 0..owners {
+            let (slot, dir) = (&mut self.slots[owner], &self.context.dir);
+            if slot.failing_since.is_some_and(|since| now.uptime > since + self.context.peer_ttl()) {
+                // These files must not keep expired addresses any longer. Their space may be what compaction lacks.
+                dir.remove(|number| number == owner || number >= owners);
+            }
+            // Writes to a deleted file succeed, so look it up as well.
+            if let Some(Err(error)) = slot.file.as_mut().map(|file| file.sync().and(dir.snapshot(owner).metadata())) {
+                self.fail(owner, &error.into());
+            }
+        }
+
+        let (dir, status) = (&self.context.dir, &self.context.control.status);
+        // Retried at the next sync.
+        let _ = dir.remove_old_corrupt(now.wall_millis);
+        if let Ok((all, available)) = dir.disk() {
+            status.disk_bytes.store(all, Relaxed);
+            status.disk_available_bytes.store(available, Relaxed);
+        }
+        if let Some(files) = self.slots.iter().map(|slot| slot.file.as_ref()).collect::<Option<Vec<_>>>() {
+            status.last_bytes.store(files.iter().map(|file| file.bytes()).sum(), Relaxed);
+            status.last_records.store(self.slots.iter().flat_map(|slot| slot.totals).map(records).sum(), Relaxed);
+            status.last_millis.store(files.iter().map(|file| file.complete_until).min().unwrap_or(0), Relaxed);
+        }
+    }
+
+    fn start_due_compaction(&mut self) {
+        let (now, interval, ttl) = (self.context.clock.now(), self.context.config.interval, self.context.peer_ttl());
+        let is_due = |slot: &Slot| match &slot.file {
+            Some(file) if slot.failing_since.is_none() => file.needs_compaction(slot.totals, now, interval, ttl),
+            _ => now.uptime >= slot.retry_at,
+        };
+        let mut turns = (1..=self.slots.len()).map(|turn| (self.last_compacted + turn) % self.slots.len());
+        if let Some(owner) = turns.find(|owner| is_due(&self.slots[*owner])) {
+            self.start_compaction(owner);
+        }
+    }
+
+    fn start_compaction(&mut self, owner: usize) {
+        self.last_compacted = owner;
+        // Earlier changes and gaps concern only the old file.
+        let flushed = self.flush_owner(owner);
+        let create = |()| SnapshotFile::create(&self.context, owner, self.slots[owner].totals);
+        match flushed.map(create).and_then(|created| created.map_err(WriteError::Compaction)) {
+            Ok(file) => {
+                let span = tracing::info_span!(target: names::TARGET, names::span::SNAPSHOT);
+                let cursor = BaseCursor::new(self.context.owners.partitions());
+                self.compaction = Some(Compaction { owner, file, cursor, began: self.context.uptime(), span });
+            }
+            Err(error) => self.fail(owner, &error),
+        }
+    }
+
+    /// Advances the compaction, if there is one.
+    fn step(&mut self) {
+        let Some(compaction) = self.compaction.take() else { return };
+        let owner = compaction.owner;
+        match self.advance(compaction) {
+            Ok(unfinished) => self.compaction = unfinished,
+            Err(error) => self.fail(owner, &error),
+        }
+    }
+
+    fn advance(&mut self, mut compaction: Compaction) -> Result<Option<Compaction>, WriteError> {
+        let Compaction { owner, cursor, .. } = compaction;
+        let slot = &mut self.slots[owner];
+        let copied = visit_blocking(&slot.handle, move |partitions, now| cursor.step(partitions, now, MAX_STEP));
+        let (frame, next) = copied.ok_or(WriteError::Owner)?;
+        compaction.file.append(&frame).map_err(WriteError::Compaction)?;
+        if let Some(cursor) = next {
+            return Ok(Some(Compaction { cursor, ..compaction }));
+        }
+
+        let Compaction { mut file, began, span, .. } = compaction;
+        let _span = span.entered();
+        file.end_base(frame.at).map_err(WriteError::Compaction)?;
+        self.context.dir.publish(owner)?;
+        let took = self.context.uptime().saturating_sub(began);
+        self.context.control.status.last_duration_millis.store(took.as_micros().div_ceil(1_000) as u64, Relaxed);
+        tracing::debug!(event = "snapshot_compacted", owner, bytes = file.bytes(), ?took, "compacted a snapshot");
+        slot.file = Some(file);
+        if slot.failing_since.take().is_some() && !self.is_failing() {
+            tracing::info!("snapshot writes recovered");
+        }
+        if self.slots.iter().all(|slot| slot.file.is_some()) {
+            self.context.dir.remove(|number| number >= self.slots.len());
+        }
+        Ok(None)
+    }
+
+    fn is_compacting(&self, owner: usize) -> bool {
+        self.compaction.as_ref().is_some_and(|compaction| compaction.owner == owner)
+    }
+
+    fn abort_compaction(&mut self) {
+        if let Some(compaction) = self.compaction.take() {
+            self.context.dir.discard(compaction.owner);
+        }
+    }
+
+    /// Stops writing an owner's files. Its published file remains.
+    fn close(&mut self, owner: usize) {
+        self.slots[owner].file = None;
+        self.discard_new_file(owner);
+    }
+
+    fn discard_new_file(&mut self, owner: usize) {
+        self.compaction.take_if(|compaction| compaction.owner == owner);
+        self.context.dir.discard(owner);
+    }
+
+    fn is_failing(&self) -> bool {
+        self.slots.iter().any(|slot| slot.failing_since.is_some())
+    }
+
+    fn fail(&mut self, owner: usize, error: &WriteError) {
+        match error {
+            WriteError::Compaction(_) => self.discard_new_file(owner),
+            WriteError::Disk(_) | WriteError::Owner => self.close(owner),
+        }
+        self.context.control.status.errors.fetch_add(1, Relaxed);
+        if !self.is_failing() {
+            tracing::error!(failure = %error, "cannot write a snapshot; the node keeps serving and will retry");
+        }
+        let (slot, now) = (&mut self.slots[owner], self.context.uptime());
+        slot.failing_since.get_or_insert(now);
+        slot.retry_at = now + self.context.config.interval;
+    }
+}

@@ -1,0 +1,200 @@
+//! Dispatches announces from frontends to local owners and remote nodes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use arc_swap::Guard;
+use tidings_cluster::NodeIndex;
+use tidings_protocol::private::UserCounters;
+use tidings_protocol::{Announce, AnnounceReply, Source};
+use tidings_telemetry::trace::names::span;
+use tidings_telemetry::trace::{BatchTimes, RequestTrace};
+use tokio::sync::oneshot;
+
+use super::budget::{Budget, MAX_TIMEOUTS, max_extension};
+use super::forward::Forwarding;
+use super::{OWNER_TIMEOUT, Router, Unavailable, receive};
+use crate::net::outbox::Outbox;
+use crate::partition::{
+    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerHandle, OwnerIndex, OwnerMessage, Route, Routes, TracedReply,
+};
+
+/// Owners and routes, loaded once per batch.
+pub struct RoutingSnapshot<'a> {
+    router: &'a Router,
+    owners: Guard<Arc<Vec<OwnerHandle>>>,
+    routes: Option<Guard<Arc<Routes>>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Destination {
+    /// A local owner.
+    Owner(OwnerIndex),
+    /// A remote node.
+    Node(NodeIndex),
+    /// No holder of the partition is reachable.
+    NoHolder,
+}
+
+/// A batch of announces, grouped by destination.
+#[derive(Default)]
+pub(crate) struct RoutedBatch {
+    by_owner: Vec<Vec<AnnounceRequest>>,
+    by_node: Vec<Vec<AnnounceRequest>>,
+    no_holder: Vec<AnnounceRequest>,
+}
+
+impl RoutingSnapshot<'_> {
+    fn route(&self, hash: u64) -> (Destination, Source) {
+        let partition = self.router.owners.partition(hash);
+        let owner = || Destination::Owner(self.router.owners.owner_of(partition, self.owners.len()));
+        match self.routes.as_ref().map(|routes| routes.next(partition, &[])) {
+            None => (owner(), Source::Owner),
+            Some(Route::Here(source)) => (owner(), source),
+            Some(Route::Node(node, _, source)) => (Destination::Node(node), source),
+            Some(Route::NoHolder) => (Destination::NoHolder, Source::Stale),
+        }
+    }
+}
+
+impl RoutedBatch {
+    /// Routes an announce and sets its `source` accordingly.
+    #[inline]
+    pub(crate) fn push(&mut self, mut request: AnnounceRequest, snapshot: &RoutingSnapshot<'_>) {
+        let (destination, source) = snapshot.route(request.hash);
+        request.source = source;
+        let list = match destination {
+            Destination::Owner(owner) => list_at(&mut self.by_owner, owner.0),
+            Destination::Node(node) => list_at(&mut self.by_node, node.index()),
+            Destination::NoHolder => &mut self.no_holder,
+        };
+        list.push(request);
+    }
+
+    /// Sends every announce to its destination, and returns the number shed.
+    ///
+    /// Forwarded announces reply through `outbox`; local owners use their own thread's outbox.
+    pub(crate) fn dispatch(
+        &mut self,
+        snapshot: &RoutingSnapshot<'_>,
+        outbox: &Arc<Outbox>,
+        times: BatchTimes,
+    ) -> usize {
+        let router = snapshot.router;
+        let mut shed = 0;
+        for (at, list) in self.by_owner.iter_mut().enumerate().filter(|(_, list)| !list.is_empty()) {
+            shed += router.send_to_owner(snapshot.owners.get(at), take(list), times);
+        }
+        let Some(routes) = &snapshot.routes else { return shed };
+        for (node, list) in routes.table.indexes().zip(&mut self.by_node).filter(|(_, list)| !list.is_empty()) {
+            let forwarding = Forwarding::new(router, take(list), Some(outbox.clone()), times);
+            forwarding.into_iter().for_each(|forwarding| forwarding.send(routes, node));
+        }
+        if !self.no_holder.is_empty() {
+            let requests = std::mem::take(&mut self.no_holder);
+            let forwarding = Forwarding::new(router, requests, Some(outbox.clone()), times);
+            forwarding.into_iter().for_each(Forwarding::answer_stale);
+        }
+        shed
+    }
+}
+
+fn list_at(lists: &mut Vec<Vec<AnnounceRequest>>, at: usize) -> &mut Vec<AnnounceRequest> {
+    if lists.len() <= at {
+        lists.resize_with(at + 1, Vec::new);
+    }
+    &mut lists[at]
+}
+
+/// Takes a list and preallocates the same length for the next batch. Regrowing it costs a busy node 1 % of its CPU.
+fn take(list: &mut Vec<AnnounceRequest>) -> Vec<AnnounceRequest> {
+    let next = Vec::with_capacity(list.len());
+    std::mem::replace(list, next)
+}
+
+impl Router {
+    pub fn snapshot(&self) -> RoutingSnapshot<'_> {
+        RoutingSnapshot { router: self, owners: self.owners.load(), routes: self.routes() }
+    }
+
+    /// Applies an announce on the local or remote owner, and returns the reply.
+    ///
+    /// # Errors
+    /// [`Unavailable`] if the local owner is overloaded or times out, and no other node replies.
+    pub async fn announce(&self, announce: Announce) -> Result<AnnounceReply, Unavailable> {
+        let times = BatchTimes { received: self.clock.uptime(), ..BatchTimes::default() };
+        self.announce_traced(announce, None, None, times).await.map(|(reply, _)| reply)
+    }
+
+    /// Like [`Router::announce`], but carries a trace, which the caller finishes after writing the response.
+    ///
+    /// # Errors
+    /// [`Unavailable`] if the local owner is overloaded or times out, and no other node replies.
+    pub(crate) async fn announce_traced(
+        &self,
+        announce: Announce,
+        user: Option<Box<UserCounters>>,
+        mut trace: Option<Box<RequestTrace>>,
+        times: BatchTimes,
+    ) -> Result<TracedReply, Unavailable> {
+        let hash = self.owners.hash(&announce.info_hash);
+        let (reply, receiver) = oneshot::channel();
+        let timeout = {
+            let snapshot = self.snapshot();
+            let (destination, source) = snapshot.route(hash);
+            if let Some(trace) = &mut trace {
+                trace.steps().step(span::ROUTE);
+            }
+            let request =
+                AnnounceRequest { announce, hash, source, reply_to: AnnounceReplyTo::Channel(reply), trace, user };
+            match (destination, &self.cluster, &snapshot.routes) {
+                (Destination::Owner(owner), ..) => {
+                    self.send_to_owner(snapshot.owners.get(owner.0), vec![request], times);
+                    OWNER_TIMEOUT
+                }
+                (destination, Some(cluster), Some(routes)) => {
+                    let forwarding = Forwarding::new(self, vec![request], None, times).ok_or(Unavailable)?;
+                    match destination {
+                        Destination::Node(node) => forwarding.send(routes, node),
+                        _ => forwarding.answer_stale(),
+                    }
+                    // The last attempt may fall back to a local owner.
+                    cluster.request_timeout * MAX_TIMEOUTS
+                        + max_extension(routes, self.owners.partition(hash))
+                        + OWNER_TIMEOUT
+                }
+                // A standalone node has only local destinations.
+                _ => return Err(Unavailable),
+            }
+        };
+        let (reply, mut trace) = receive(receiver, timeout).await?;
+        if let Some(trace) = &mut trace {
+            trace.steps().restart();
+        }
+        Ok((reply, trace))
+    }
+
+    /// Sends announces that could not be forwarded to local owners.
+    pub(super) fn send_to_owners(&self, requests: Vec<AnnounceRequest>, times: BatchTimes, budget: &Budget) {
+        let (due, until) = (budget.due(), times.received + self.max_age() + budget.extension());
+        for (owner, requests) in self.owners.group_by_owner(requests, |request| request.hash) {
+            self.send_batch(Some(&owner), AnnounceBatch { requests, times, due, until, remote: None });
+        }
+    }
+
+    fn send_to_owner(&self, owner: Option<&OwnerHandle>, requests: Vec<AnnounceRequest>, times: BatchTimes) -> usize {
+        let until = times.received + self.max_age();
+        self.send_batch(owner, AnnounceBatch { requests, times, due: Duration::MAX, until, remote: None })
+    }
+
+    /// Returns the number of announces shed.
+    fn send_batch(&self, owner: Option<&OwnerHandle>, batch: AnnounceBatch) -> usize {
+        let count = batch.requests.len();
+        if owner.is_some_and(|owner| owner.send(OwnerMessage::Announces(batch)).is_ok()) {
+            return 0;
+        }
+        self.owners.shed.fetch_add(count as u64, Relaxed);
+        count
+    }
+}

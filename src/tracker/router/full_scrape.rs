@@ -1,0 +1,277 @@
+//! Full scrapes: streams the counts of all swarms in the cluster, in batches.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use tidings_cluster::link::{Class, Link};
+use tidings_cluster::rpc::{ListCursor, TrackerReply, TrackerRequest};
+use tidings_cluster::{NodeIndex, PartitionSet};
+use tidings_protocol::{Counts, Family, InfoHash};
+use tidings_swarm::{AddressFamily, Store};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::{Instant, timeout};
+
+use super::{Router, Unavailable};
+use crate::partition::{OwnerIndex, Partitions, Route};
+use crate::workers::run_blocking;
+
+/// Swarms per batch; takes owners a few dozen microseconds.
+const BATCH_SIZE: usize = 512;
+/// Info hashes from which a page of a node's list is complete.
+const PAGE_SIZE: usize = 16 * BATCH_SIZE;
+/// Timeout for a page from another node, before the allowance for its link.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Batches requested at once, so that distant holders cost one round trip for all of them.
+const CONCURRENT_BATCHES: usize = 16;
+/// Maximum batches buffered for a slow reader.
+const MAX_BUFFERED_BATCHES: usize = 2;
+/// Maximum concurrent full scrapes per node.
+const MAX_CONCURRENT: usize = 16;
+/// Time for which new full scrapes reuse an info hash list. Counts are never cached.
+const LIST_TTL: Duration = Duration::from_secs(30);
+/// Timeout for a whole full scrape, including time spent waiting for the client.
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Swarms and their counts, or an error that ends the stream if an owner timed out.
+pub type FullScrapeBatch = Result<Vec<(InfoHash, Counts)>, Unavailable>;
+
+/// Error returned by [`FullScrapes::start`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FullScrapeError {
+    /// The concurrency limit is reached, or older scrapes still use both lists of the family.
+    #[error("too many concurrent full scrapes, try again later")]
+    Busy,
+    /// An owner is overloaded or timed out.
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+}
+
+/// Runs full scrapes with bounded memory.
+///
+/// Each scrape iterates over a list of all info hashes (20 bytes per swarm). Scrapes that start within 30 seconds share
+/// a list, and there are at most two lists per family.
+pub struct FullScrapes {
+    router: Router,
+    readers: Arc<Semaphore>,
+    /// Indexed by family. Locked while a list is built, so that concurrent scrapes share the result.
+    lists: [Mutex<Lists>; 2],
+}
+
+/// Weak references, so that a list is freed when its last scrape ends.
+#[derive(Default)]
+struct Lists {
+    newest: Weak<List>,
+    older: Weak<List>,
+}
+
+struct List {
+    info_hashes: Vec<InfoHash>,
+    created: Instant,
+}
+
+impl FullScrapes {
+    pub fn new(router: Router) -> Self {
+        Self { router, readers: Arc::new(Semaphore::new(MAX_CONCURRENT)), lists: Default::default() }
+    }
+
+    /// Streams all non-empty swarms of a family, sorted by info hash as bencoded dictionaries require (BEP 3).
+    ///
+    /// Stops when the receiver is dropped, or with an error after ten minutes.
+    ///
+    /// # Errors
+    /// Fails if too many full scrapes are running or an owner or holder is unavailable.
+    pub async fn start(&self, family: Family) -> Result<mpsc::Receiver<FullScrapeBatch>, FullScrapeError> {
+        let permit = self.readers.clone().try_acquire_owned().map_err(|_| FullScrapeError::Busy)?;
+        let list = self.list(family).await?;
+        let (batches, receiver) = mpsc::channel(MAX_BUFFERED_BATCHES);
+        tokio::spawn(walk(self.router.clone(), family, list, permit, batches));
+        Ok(receiver)
+    }
+
+    /// Returns the number of info hash lists in memory.
+    pub async fn lists(&self) -> usize {
+        let mut alive = 0;
+        for lists in &self.lists {
+            let lists = lists.lock().await;
+            alive += [&lists.newest, &lists.older].iter().filter(|list| list.strong_count() > 0).count();
+        }
+        alive
+    }
+
+    /// Returns the sorted info hashes of a family, cached for up to [`LIST_TTL`].
+    async fn list(&self, family: Family) -> Result<Arc<List>, FullScrapeError> {
+        let mut lists = self.lists[family as usize].lock().await;
+        if let Some(newest) = lists.newest.upgrade() {
+            if newest.created.elapsed() < LIST_TTL {
+                return Ok(newest);
+            }
+            if lists.older.strong_count() > 0 {
+                return Err(FullScrapeError::Busy);
+            }
+        }
+        let info_hashes = timeout(SCRAPE_TIMEOUT, self.router.info_hashes(family)).await.unwrap_or(Err(Unavailable))?;
+        let list = Arc::new(List { info_hashes, created: Instant::now() });
+        // Rotate only now, because building the list may fail.
+        if lists.older.strong_count() == 0 {
+            lists.older = std::mem::take(&mut lists.newest);
+        }
+        lists.newest = Arc::downgrade(&list);
+        Ok(list)
+    }
+}
+
+/// Sends the swarms of `list` as fast as they are read.
+async fn walk(
+    router: Router,
+    family: Family,
+    list: Arc<List>,
+    permit: OwnedSemaphorePermit,
+    batches: mpsc::Sender<FullScrapeBatch>,
+) {
+    let walked =
+        timeout(SCRAPE_TIMEOUT, router.walk(family, &list.info_hashes, &batches)).await.unwrap_or(Err(Unavailable));
+    drop((list, permit));
+    if let Err(unavailable) = walked {
+        // The client may have disconnected.
+        let _ = batches.send(Err(unavailable)).await;
+    }
+}
+
+impl Router {
+    /// Lists each partition at the node that would serve it.
+    async fn info_hashes(&self, family: Family) -> Result<Vec<InfoHash>, Unavailable> {
+        self.require_holders()?;
+        let mut info_hashes = Vec::new();
+        for (link, partitions) in self.list_sources() {
+            let mut next = Some(ListCursor::START);
+            while let Some(cursor) = next {
+                let page;
+                (page, next) = match &link {
+                    Some(link) => remote_page(link, family, cursor).await?,
+                    None => self.local_page(family, cursor).await?,
+                };
+                let is_wanted = |it: &InfoHash| partitions.contains(self.owners.partition(self.owners.hash(it)));
+                info_hashes.extend(page.into_iter().filter(is_wanted));
+            }
+        }
+        // Sorting millions of hashes would stall the announces of this thread.
+        let sorted = run_blocking(move || {
+            info_hashes.sort_unstable();
+            // A swarm that moved during the walk was seen twice.
+            info_hashes.dedup();
+            info_hashes.shrink_to_fit();
+            info_hashes
+        });
+        Ok(sorted.await)
+    }
+
+    /// Groups the partitions by the link to their first reachable holder; `None` stands for this node.
+    fn list_sources(&self) -> Vec<(Option<Arc<Link>>, PartitionSet)> {
+        let routes = self.routes();
+        let mut sources = BTreeMap::<Option<NodeIndex>, (_, PartitionSet)>::new();
+        for partition in self.owners.partitions().iter() {
+            let (node, link) = match routes.as_ref().map(|routes| routes.next(partition, &[])) {
+                Some(Route::Node(node, link, _)) => (Some(node), Some(link.clone())),
+                _ => (None, None),
+            };
+            sources.entry(node).or_insert((link, PartitionSet::default())).1.insert(partition);
+        }
+        sources.into_values().collect()
+    }
+
+    /// Returns a page of this node's swarms, and the cursor of the next one.
+    pub(super) async fn local_page(&self, family: Family, mut cursor: ListCursor) -> Result<Page, Unavailable> {
+        let mut page = Vec::new();
+        while cursor.owner < self.owners.load().len() {
+            if page.len() >= PAGE_SIZE {
+                return Ok((page, Some(cursor)));
+            }
+            // Descending order, so that concurrent removals skip no swarm (`Store::swarm`).
+            let list = move |partitions: &mut Partitions, _| list_batch(partitions, family, cursor.end);
+            let (found, end) = self.visit_owner(OwnerIndex(cursor.owner), list).await?;
+            page.extend(found);
+            cursor = match end {
+                0 => ListCursor { owner: cursor.owner + 1, ..ListCursor::START },
+                end => ListCursor { end, ..cursor },
+            };
+        }
+        Ok((page, None))
+    }
+
+    async fn walk(
+        &self,
+        family: Family,
+        info_hashes: &[InfoHash],
+        batches: &mpsc::Sender<FullScrapeBatch>,
+    ) -> Result<(), Unavailable> {
+        // Groups complete before anything is sent, because timeouts would expire while a slow client stalls the stream.
+        for group in info_hashes.chunks(BATCH_SIZE * CONCURRENT_BATCHES) {
+            let counts = try_join_all(group.chunks(BATCH_SIZE).map(|chunk| self.scrape(family, chunk))).await?;
+            self.require_holders()?;
+            for (info_hashes, counts) in group.chunks(BATCH_SIZE).zip(counts) {
+                let swarms = info_hashes.iter().copied().zip(counts);
+                // Hide swarms that contain only tombstones.
+                let live = swarms.filter(|(_, counts)| counts.seeders + counts.leechers > 0);
+                if batches.send(Ok(live.collect())).await.is_err() {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Without a holder, the swarms of a partition would be missing from a result that looks complete.
+    fn require_holders(&self) -> Result<(), Unavailable> {
+        self.routes().is_none_or(|routes| routes.all_partitions_reachable()).then_some(()).ok_or(Unavailable)
+    }
+}
+
+/// Info hashes, and the cursor at which more follow.
+type Page = (Vec<InfoHash>, Option<ListCursor>);
+
+async fn remote_page(link: &Link, family: Family, cursor: ListCursor) -> Result<Page, Unavailable> {
+    let request = TrackerRequest::InfoHashes { v6: family == Family::V6, cursor };
+    match link.call(Class::Bulk, &request, link.timeout(PAGE_TIMEOUT)).await {
+        Ok(TrackerReply::InfoHashes { info_hashes, next }) => {
+            Ok((info_hashes.as_chunks().0.iter().copied().map(InfoHash).collect(), next))
+        }
+        _ => Err(Unavailable),
+    }
+}
+
+/// The info hashes of up to [`BATCH_SIZE`] swarms below the position `end`, and where to continue.
+fn list_batch(partitions: &Partitions, family: Family, end: usize) -> (Vec<InfoHash>, usize) {
+    fn of<F: AddressFamily>(store: &Store<F>, end: usize) -> (Vec<InfoHash>, usize) {
+        let end = end.min(store.len());
+        let start = end.saturating_sub(BATCH_SIZE);
+        ((start..end).filter_map(|at| store.swarm(at)).map(|(info_hash, ..)| info_hash).collect(), start)
+    }
+    match family {
+        Family::V4 => of(&partitions.v4, end),
+        Family::V6 => of(&partitions.v6, end),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidings_common::clock::SystemClock;
+    use tidings_swarm::{KeyedHash, PartitionCount};
+
+    use super::*;
+    use crate::partition::Owners;
+    use crate::router::tests::idle_owner;
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_listing_occupies_no_slot() {
+        let owners = Arc::new(Owners::new(KeyedHash::new(&[1; 16]), PartitionCount::new(4)));
+        let scrapes = FullScrapes::new(Router::new(owners.clone(), None, Arc::new(SystemClock::start())));
+        let _in_use = scrapes.list(Family::V4).await.ok().unwrap();
+        tokio::time::advance(LIST_TTL).await;
+        owners.set(OwnerIndex(0), &idle_owner(0).await);
+        for _ in 0..2 {
+            assert_eq!(scrapes.list(Family::V4).await.err(), Some(FullScrapeError::Unavailable(Unavailable)));
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Routes requests to a holder of their partition: a local owner or a remote node.
+//!
+//! On timeout, a request fails over to the next holder, first within the region and then in other regions. As a last
+//! resort, this node replies from stale local data.
+
+mod budget;
+mod dispatch;
+mod forward;
+mod full_scrape;
+mod lateness;
+mod reconcile;
+mod sample;
+mod scrape;
+mod service;
+mod stale;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+pub(crate) use dispatch::{RoutedBatch, RoutingSnapshot};
+pub use full_scrape::{FullScrapeBatch, FullScrapeError, FullScrapes};
+pub use service::{ReplicationService, TrackerService};
+pub use stale::StaleCache;
+use tidings_cluster::NodeIndex;
+use tidings_cluster::rpc::announces::Sent;
+use tidings_common::clock::Clock;
+use tidings_protocol::InfoHash;
+use tidings_telemetry::trace::Traces;
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::oneshot::{self};
+use tokio::time::timeout;
+
+use crate::access::Emergency;
+use crate::net::yield_once;
+use crate::partition::{
+    AnnounceMetrics, Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, Route, Routes, SharedRoutes,
+};
+
+/// Timeout for requests to a local owner.
+pub const OWNER_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Older announces are dropped: this node was paused, and the client has retried elsewhere.
+const MAX_AGE: Duration = Duration::from_secs(1);
+/// Raises [`MAX_AGE`] to this multiple of the RPC timeout, if that is longer.
+const MAX_AGE_FACTOR: u32 = 4;
+
+/// Error for a request that no owner served in time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the tracker is overloaded, try again later")]
+pub struct Unavailable;
+
+/// Routing state of a clustered node.
+pub struct ClusterRouting {
+    /// The incarnation of this node.
+    pub incarnation: u64,
+    pub routes: SharedRoutes,
+    /// Timeout for one request to a remote node, before the allowance for its link.
+    pub request_timeout: Duration,
+    /// Recent replies from remote nodes, served when no holder is reachable.
+    pub stale: StaleCache,
+    /// Source of the current announce interval.
+    pub emergency: Arc<Emergency>,
+    pub clock: Arc<dyn Clock>,
+    /// Tracer for announces forwarded to or from this node.
+    pub traces: Traces,
+    pub announce_metrics: Arc<AnnounceMetrics>,
+    pub metrics: RouterMetrics,
+}
+
+/// Forwarding counters since node startup.
+#[derive(Debug, Default)]
+pub struct RouterMetrics {
+    /// Announces sent to a node of this region.
+    pub forwarded: AtomicU64,
+    /// Announces sent to a node of another region.
+    pub forwarded_cross_region: AtomicU64,
+    /// Announces retried on another node.
+    pub retried: AtomicU64,
+    /// Announces answered from stale local data because no holder replied.
+    pub last_resort: AtomicU64,
+    /// Announces served on behalf of other nodes.
+    pub served: AtomicU64,
+    /// Incoming batches that violated another region's data residency policy.
+    pub residency_violations: AtomicU64,
+}
+
+/// Routes requests. Cheap to clone.
+#[derive(Clone)]
+pub struct Router {
+    owners: Arc<Owners>,
+    cluster: Option<Arc<ClusterRouting>>,
+    clock: Arc<dyn Clock>,
+}
+
+impl Router {
+    /// Evicts expired entries from the stale cache.
+    pub fn evict_stale_cache(&self) {
+        if let Some(cluster) = &self.cluster {
+            cluster.stale.evict_expired(self.clock.uptime());
+        }
+    }
+
+    /// Creates a router. `cluster` is `None` on a standalone node.
+    pub fn new(owners: Arc<Owners>, cluster: Option<Arc<ClusterRouting>>, clock: Arc<dyn Clock>) -> Self {
+        Self { owners, cluster, clock }
+    }
+
+    /// The owners of this node.
+    pub fn owners(&self) -> &Arc<Owners> {
+        &self.owners
+    }
+
+    /// The cluster routing state; `None` on a standalone node.
+    pub fn cluster(&self) -> Option<&Arc<ClusterRouting>> {
+        self.cluster.as_ref()
+    }
+
+    /// Runs a closure on the local owner of an info hash, and returns its result.
+    ///
+    /// # Errors
+    /// [`Unavailable`] if the owner is overloaded or does not reply within 250 ms.
+    pub async fn visit<T: Send + 'static>(
+        &self,
+        info_hash: &InfoHash,
+        visit: impl FnOnce(&mut Partitions, tidings_common::clock::Now) -> T + Send + 'static,
+    ) -> Result<T, Unavailable> {
+        self.visit_owner(self.owners.owner_of_swarm(self.owners.hash(info_hash)), visit).await
+    }
+
+    /// Runs a closure on a local owner, and returns its result.
+    ///
+    /// # Errors
+    /// [`Unavailable`] if the owner does not exist, is overloaded or does not reply within 250 ms.
+    pub async fn visit_owner<T: Send + 'static>(
+        &self,
+        owner: OwnerIndex,
+        visit: impl FnOnce(&mut Partitions, tidings_common::clock::Now) -> T + Send + 'static,
+    ) -> Result<T, Unavailable> {
+        let (reply, receiver) = oneshot::channel();
+        let visit = OwnerMessage::Visit(Box::new(move |partitions, now| {
+            // The caller may have timed out.
+            let _ = reply.send(visit(partitions, now));
+        }));
+        self.send(self.owners.load().get(owner.0).ok_or(Unavailable)?, visit)?;
+        receive(receiver, OWNER_TIMEOUT).await
+    }
+
+    /// Loads the current routes; `None` on a standalone node.
+    pub fn routes(&self) -> Option<arc_swap::Guard<Arc<Routes>>> {
+        self.cluster.as_ref().map(|cluster| cluster.routes.load())
+    }
+
+    /// Returns the most that distant holders can add to the latency of an announce. Zero if this node serves it.
+    pub fn distance_allowance(&self, info_hash: &InfoHash) -> Duration {
+        let partition = self.owners.partition(self.owners.hash(info_hash));
+        let routes = self.routes().filter(|routes| matches!(routes.next(partition, &[]), Route::Node(..)));
+        routes.map_or(Duration::ZERO, |routes| budget::max_extension(&routes, partition))
+    }
+
+    /// Maximum time between receiving and applying an announce, not counting attempts on long links.
+    fn max_age(&self) -> Duration {
+        self.cluster.as_ref().map_or(MAX_AGE, |cluster| MAX_AGE.max(cluster.request_timeout * MAX_AGE_FACTOR))
+    }
+
+    fn send(&self, owner: &OwnerHandle, message: OwnerMessage) -> Result<(), Unavailable> {
+        let weight = message.weight() as u64;
+        owner.send(message).map_err(|Overloaded| {
+            self.owners.shed.fetch_add(weight, Relaxed);
+            Unavailable
+        })
+    }
+}
+
+impl ClusterRouting {
+    /// Returns the timestamps from which the receiver detects late requests. Both arguments are uptimes.
+    fn sent(&self, received: Duration, now: Duration) -> Sent {
+        let millis = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        let age_millis = u16::try_from(now.as_millis().saturating_sub(received.as_millis())).unwrap_or(u16::MAX);
+        Sent { incarnation: self.incarnation, millis, age_millis }
+    }
+
+    fn count_forwarded(&self, routes: &Routes, node: NodeIndex, announces: usize, is_retry: bool) {
+        let same_region = routes.table.is_in_own_region(node);
+        let counter = if same_region { &self.metrics.forwarded } else { &self.metrics.forwarded_cross_region };
+        counter.fetch_add(announces as u64, Relaxed);
+        if is_retry {
+            self.metrics.retried.fetch_add(announces as u64, Relaxed);
+        }
+    }
+}
+
+/// Waits for a reply. An owner on this thread usually replies after one yield, which avoids creating a timer.
+async fn receive<T>(mut receiver: oneshot::Receiver<T>, limit: Duration) -> Result<T, Unavailable> {
+    yield_once().await;
+    match receiver.try_recv() {
+        Ok(reply) => return Ok(reply),
+        Err(TryRecvError::Closed) => return Err(Unavailable),
+        Err(TryRecvError::Empty) => {}
+    }
+    match timeout(limit, receiver).await {
+        Ok(Ok(reply)) => Ok(reply),
+        Ok(Err(_)) | Err(_) => Err(Unavailable),
+    }
+}

@@ -1,0 +1,159 @@
+//! Routes records from the event stream to the owners of their partitions.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tidings_api::{PeerRecord, ReconcileCounts};
+use tidings_cluster::NodeId;
+use tidings_cluster::link::Class;
+use tidings_cluster::rpc::{RejectReason, ReplicationReply, ReplicationRequest};
+use tidings_protocol::{InfoHash, PeerAddr, Source};
+use tidings_swarm::{AddressFamily, MAX_SKEW, Record, Second, Stamp, V4, V6};
+
+use super::{Router, Unavailable};
+use crate::partition::merge::MergeCounts;
+use crate::partition::record_codec::{self, RecordBatch};
+use crate::partition::{Route, serving};
+
+/// Timeout of one attempt, before the allowance for the link.
+const RPC_TIMEOUT: Duration = Duration::from_secs(4);
+/// Records per visit to an owner. Announces wait for at most one visit.
+const VISIT_RECORDS: usize = 512;
+
+/// A validated record.
+struct Restored {
+    info_hash: InfoHash,
+    peer: PeerAddr,
+    stamp: Stamp,
+    age: u16,
+}
+
+/// The records for one holder; `None` is this node.
+type Group = (Option<NodeId>, Vec<Restored>);
+
+impl Restored {
+    fn encode<F: AddressFamily>(&self, batch: &mut RecordBatch) {
+        let now = Second::default();
+        if let Some(key) = F::key(self.peer) {
+            batch.push_one(&self.info_hash, &Record::<F> { stamp: self.stamp, seen: now.minus(self.age), key }, now);
+        }
+    }
+}
+
+fn encode(records: &[Restored]) -> Vec<u8> {
+    let mut batch = RecordBatch::default();
+    for record in records {
+        record.encode::<V4>(&mut batch);
+        record.encode::<V6>(&mut batch);
+    }
+    batch.into_bytes()
+}
+
+impl Router {
+    /// Merges records on their owners, which replicate the changes as usual. `region` is this node's.
+    ///
+    /// # Errors
+    /// [`Unavailable`] if a partition has no responsive holder. Other records may have been merged.
+    pub async fn reconcile(
+        &self,
+        records: Vec<PeerRecord>,
+        region: &str,
+        dry_run: bool,
+    ) -> Result<ReconcileCounts, Unavailable> {
+        let (now, mut counts) = (self.clock.now().wall_millis, ReconcileCounts::default());
+        let mut pending = Vec::with_capacity(records.len());
+        for record in records {
+            let stamp = Stamp::from_bits(u64::from_be_bytes(record.stamp.0));
+            // An owner would restamp it, which could resurrect a stopped peer on every run.
+            if stamp.time().millis().max(record.time) > now + MAX_SKEW.as_millis() as u64 || record.address.port() == 0
+            {
+                counts.invalid += 1;
+            } else if stamp.is_region_local() && record.region.as_deref() != Some(region) {
+                counts.confined += 1;
+            } else {
+                let age = now.saturating_sub(record.time).div_ceil(1000).min(Second::MAX_AGE.into()) as u16;
+                let peer = PeerAddr::new(record.address.ip(), record.address.port());
+                pending.push(Restored { info_hash: InfoHash(record.info_hash.0), peer, stamp, age });
+            }
+        }
+        let (mut merged, mut tried) = (MergeCounts::default(), Vec::new());
+        while !pending.is_empty() {
+            let groups = self.group_by_holder(std::mem::take(&mut pending), &tried)?;
+            let attempts = groups.iter().map(|(node, records)| self.reconcile_at(node.as_ref(), records, dry_run));
+            let results = join_all(attempts).await;
+            for ((node, records), result) in groups.into_iter().zip(results) {
+                match result {
+                    Some(more) => merged += more,
+                    None => {
+                        tried.push(node.ok_or(Unavailable)?);
+                        pending.extend(records);
+                    }
+                }
+            }
+        }
+        let MergeCounts { kept, changed, expired, rejected, .. } = merged;
+        Ok(ReconcileCounts { changed, unchanged: kept.saturating_sub(changed), expired, rejected, ..counts })
+    }
+
+    /// Groups records by their next holder.
+    fn group_by_holder(&self, records: Vec<Restored>, tried: &[NodeId]) -> Result<Vec<Group>, Unavailable> {
+        let Some(routes) = self.routes() else { return Ok(vec![(None, records)]) };
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for record in records {
+            let node = match routes.next(self.owners.partition(self.owners.hash(&record.info_hash)), tried) {
+                Route::Here(_) => None,
+                Route::Node(_, _, Source::RemoteRegion) if record.stamp.is_region_local() => return Err(Unavailable),
+                Route::Node(node, ..) => Some(node),
+                Route::NoHolder => return Err(Unavailable),
+            };
+            groups.entry(node).or_default().push(record);
+        }
+        Ok(groups
+            .into_iter()
+            .map(|(node, records)| (node.map(|it| routes.table.node(it).id.clone()), records))
+            .collect())
+    }
+
+    async fn reconcile_at(&self, node: Option<&NodeId>, records: &[Restored], dry_run: bool) -> Option<MergeCounts> {
+        let records = encode(records);
+        let Some(node) = node else { return self.reconcile_here(&records, dry_run).await.ok() };
+        let link = self.routes().and_then(|routes| Some(routes.remote(routes.table.index_of(node)?)?.link.clone()))?;
+        let request = ReplicationRequest::Reconcile { dry_run, records: records.into() };
+        match link.call(Class::Bulk, &request, link.timeout(RPC_TIMEOUT)).await {
+            Ok(ReplicationReply::Reconciled { kept, changed, expired, rejected }) => {
+                Some(MergeCounts { kept, changed, expired, rejected, ahead: 0 })
+            }
+            _ => None,
+        }
+    }
+
+    /// Merges packed records on this node's owners. Nothing is merged unless it holds all their partitions.
+    pub(super) async fn reconcile_here(&self, records: &[u8], dry_run: bool) -> Result<MergeCounts, RejectReason> {
+        let (owners, mut counts) = (&self.owners, MergeCounts::default());
+        let mut visits = BTreeMap::<_, Vec<(_, RecordBatch)>>::new();
+        {
+            let (routes, owner_count) = (self.routes(), owners.load().len());
+            for swarm in record_codec::swarms(records) {
+                let swarm = swarm.map_err(|_| RejectReason::Malformed)?;
+                let partition = owners.partition(owners.hash(&swarm.info_hash));
+                if routes.as_ref().is_some_and(|it| !it.table.is_alone() && !it.table.is_held_here(partition)) {
+                    return Err(RejectReason::NotHeld);
+                }
+                let batches = visits.entry(owners.owner_of(partition, owner_count)).or_default();
+                match batches.last_mut().filter(|(_, batch)| batch.records < VISIT_RECORDS) {
+                    Some((_, batch)) => batch.push_swarm(&swarm),
+                    None => batches.push_mut((partition, RecordBatch::default())).1.push_swarm(&swarm),
+                }
+            }
+        }
+        let replicate_with = self.cluster.is_some().then(|| owners.hasher());
+        for (partition, batch) in visits.into_values().flatten() {
+            let merged = owners.visit(partition, move |partitions, now| {
+                serving::reconcile(&batch, dry_run, replicate_with, partitions, now)
+            });
+            counts += merged.await.ok_or(RejectReason::Overloaded)?;
+        }
+        Ok(counts)
+    }
+}

@@ -1,0 +1,288 @@
+//! The tracker and replication RPC services, which serve other nodes from the local owners.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use ractor::ActorRef;
+use tidings_cluster::NodeId;
+use tidings_cluster::link::{ReplyTo, Service};
+use tidings_cluster::rpc::{
+    RejectReason, ReplicationReply, ReplicationRequest, TrackerReply, TrackerRequest, announces,
+};
+use tidings_config::Replicate;
+use tidings_protocol::{Family, InfoHash, Source};
+use tidings_swarm::Partition;
+use tidings_telemetry::trace::names::span;
+use tidings_telemetry::trace::{BatchTimes, ErrorType, RequestTrace};
+
+use super::lateness::Lateness;
+use super::{ClusterRouting, Router, Unavailable};
+use crate::partition::anti_entropy::source;
+use crate::partition::merge::MergeCounts;
+use crate::partition::{
+    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, ManagerMessage, OwnerMessage, PartialReplies, RemoteBatch,
+    serving, summary,
+};
+
+/// Maximum number of info hashes in a forwarded scrape.
+const MAX_SCRAPE_HASHES: usize = 10_000;
+
+/// Serves forwarded announces and scrapes.
+pub struct TrackerService {
+    router: Router,
+    lateness: Lateness,
+}
+
+impl Service for TrackerService {
+    type Request = TrackerRequest;
+
+    fn handle(&self, from: &NodeId, request: TrackerRequest, reply: ReplyTo<TrackerReply>) {
+        let Some(cluster) = self.router.cluster.as_ref() else { return };
+        let is_restricted = crosses_residency_boundary(cluster, from);
+        match request {
+            // Peers and swarm lists never cross a residency boundary, and counts only if this region shares them.
+            TrackerRequest::Announces(_) | TrackerRequest::Ipv4Peers { .. } | TrackerRequest::InfoHashes { .. }
+                if is_restricted =>
+            {
+                reply.reject(RejectReason::NotHeld);
+            }
+            TrackerRequest::Scrape { .. }
+                if is_restricted && cluster.routes.load().table.replicate() == Replicate::None =>
+            {
+                reply.reject(RejectReason::NotHeld);
+            }
+            TrackerRequest::Announces(packed) => self.announces(cluster, from, &packed, reply),
+            TrackerRequest::Scrape { v6, info_hashes } => self.scrape(v6, &info_hashes, reply),
+            TrackerRequest::Ipv4Peers { info_hash, uploader, num_want } => {
+                self.respond(reply, move |router| async move {
+                    let peers = router.local_ipv4_peers(InfoHash(info_hash.into_array()), uploader, num_want).await?;
+                    Ok(TrackerReply::Peers(peers.into()))
+                })
+            }
+            TrackerRequest::InfoHashes { v6, cursor } => self.respond(reply, move |router| async move {
+                let (page, next) = router.local_page(family(v6), cursor).await?;
+                let info_hashes: Vec<u8> = page.iter().flat_map(|info_hash| info_hash.0).collect();
+                Ok(TrackerReply::InfoHashes { info_hashes: info_hashes.into(), next })
+            }),
+        }
+    }
+}
+
+impl TrackerService {
+    pub fn new(router: Router) -> Self {
+        Self { router, lateness: Lateness::default() }
+    }
+
+    /// Groups the announces by owner. Each owner sends its own part of the reply.
+    fn announces(&self, cluster: &ClusterRouting, from: &NodeId, packed: &[u8], reply: ReplyTo<TrackerReply>) {
+        let Ok((sent, announces)) = announces::announces(packed) else { return reply.reject(RejectReason::Malformed) };
+        let now = cluster.clock.uptime();
+        let mut traces = OpenTraces::start(cluster, &reply);
+        let routes = cluster.routes.load();
+        let delay = self.lateness.delay(from, sent, now, cluster.request_timeout);
+        // The link back to the sender has the same round trip, and so tells how long the sender waits.
+        let sender = routes.table.index_of(from).and_then(|node| routes.remote(node));
+        if delay > sender.map_or(cluster.request_timeout, |sender| sender.link.timeout(cluster.request_timeout)) {
+            traces.fail(ErrorType::Late);
+            return reply.reject(RejectReason::Overloaded);
+        }
+
+        let owners = &self.router.owners;
+        let requests = announces.into_iter().enumerate().filter_map(|(index, (announce, user))| {
+            let (index, hash) = (index as u16, owners.hash(&announce.info_hash));
+            let partition = owners.partition(hash);
+            // The sender retries unanswered announces on the next holder.
+            if !routes.table.is_held_here(partition) {
+                return None;
+            }
+            let mut trace = traces.take(index);
+            if let Some(trace) = &mut trace {
+                trace.describe(&summary(&announce, partition));
+            }
+            let reply_to = AnnounceReplyTo::Remote(index);
+            Some(AnnounceRequest { announce, hash, source: Source::Owner, reply_to, trace, user })
+        });
+        let groups: Vec<_> = owners.group_by_owner(requests, |request| request.hash).collect();
+        traces.fail(ErrorType::NotHeld);
+        if groups.is_empty() {
+            return reply.reject(RejectReason::NotHeld);
+        }
+
+        let remote = RemoteBatch {
+            replies: PartialReplies::new(reply, groups.len()),
+            incarnation: sent.incarnation,
+            received_millis: sent.millis.saturating_sub(sent.age_millis.into()),
+        };
+        let until = now + cluster.request_timeout;
+        let due = until.saturating_sub(delay + Duration::from_millis(sent.age_millis.into()));
+        let times = BatchTimes { received: now, dispatched: now, began: now };
+        for (owner, requests) in groups {
+            let count = requests.len() as u64;
+            let batch = AnnounceBatch { requests, times, due, until, remote: Some(remote.clone()) };
+            // An overloaded owner sends an empty part.
+            if self.router.send(&owner, OwnerMessage::Announces(batch)).is_ok() {
+                cluster.metrics.served.fetch_add(count, Relaxed);
+            }
+        }
+    }
+
+    fn scrape(&self, v6: bool, packed: &[u8], reply: ReplyTo<TrackerReply>) {
+        let (info_hashes, rest) = packed.as_chunks::<20>();
+        if !rest.is_empty() || info_hashes.len() > MAX_SCRAPE_HASHES {
+            return reply.reject(RejectReason::Malformed);
+        }
+        let info_hashes = info_hashes.iter().map(|bytes| InfoHash(*bytes));
+        let keys: Vec<_> = info_hashes.map(|info_hash| self.router.owners.key(info_hash)).collect();
+        self.respond(reply, move |router| async move {
+            let counts = router.scrape_local(family(v6), &keys).await?;
+            let counts = counts.iter().map(|it| [it.seeders, it.leechers, it.partial_seeds, it.completed]);
+            Ok(TrackerReply::Counts(counts.collect()))
+        });
+    }
+
+    /// Replies with the result of a query of the local owners.
+    fn respond<F>(&self, reply: ReplyTo<TrackerReply>, query: impl FnOnce(Router) -> F)
+    where
+        F: Future<Output = Result<TrackerReply, Unavailable>> + Send + 'static,
+    {
+        let query = query(self.router.clone());
+        tokio::spawn(async move {
+            match query.await {
+                Ok(result) => reply.send(&result, true),
+                Err(Unavailable) => reply.reject(RejectReason::Overloaded),
+            }
+        });
+    }
+}
+
+fn family(v6: bool) -> Family {
+    if v6 { Family::V6 } else { Family::V4 }
+}
+
+/// Merges deltas and serves pulls.
+pub struct ReplicationService {
+    router: Router,
+    manager: ActorRef<ManagerMessage>,
+}
+
+impl ReplicationService {
+    pub fn new(router: Router, manager: ActorRef<ManagerMessage>) -> Self {
+        Self { router, manager }
+    }
+
+    /// A node may pull a partition that is held here. Within the region it must also be receiving deltas already, or
+    /// it could miss the changes between its pull and the first delta.
+    fn may_pull(&self, cluster: &ClusterRouting, partition: Partition, from: &NodeId) -> bool {
+        let routes = cluster.routes.load();
+        let table = &routes.table;
+        let Some(node) = table.index_of(from) else { return false };
+        let replicated = table.replicas(partition).contains(&node) || !table.is_in_own_region(node);
+        self.router.owners.partitions().contains(partition) && table.is_held_here(partition) && replicated
+    }
+}
+
+impl Service for ReplicationService {
+    type Request = ReplicationRequest;
+
+    fn handle(&self, from: &NodeId, request: ReplicationRequest, reply: ReplyTo<ReplicationReply>) {
+        let Some(cluster) = self.router.cluster.as_ref() else { return };
+        let shareable_only = crosses_residency_boundary(cluster, from);
+        let owners = self.router.owners.clone();
+        match request {
+            ReplicationRequest::Deltas { records, .. } | ReplicationRequest::Reconcile { records, .. }
+                if shareable_only && serving::has_region_local(&records) =>
+            {
+                cluster.metrics.residency_violations.fetch_add(1, Relaxed);
+                reply.reject(RejectReason::Malformed);
+            }
+            ReplicationRequest::Compare => {
+                let _ = self.manager.cast(ManagerMessage::Compare(from.clone()));
+                reply.send(&ReplicationReply::Done, true);
+            }
+            ReplicationRequest::Deltas { forward, waited, records } => {
+                let caller = reply.traces().first().copied();
+                let mut trace = caller.and_then(|(_, caller)| cluster.traces.start_server(span::CALL_DELTAS, caller));
+                let steps = trace.as_mut().map(|trace| trace.fork_steps());
+                serving::merge_deltas(&owners, forward, waited, &records, steps.as_deref(), move |done| match done {
+                    Ok(()) => {
+                        // The span must end before the caller's does.
+                        trace.into_iter().for_each(|trace| trace.finish());
+                        reply.send(&ReplicationReply::Done, true);
+                    }
+                    Err(reason) => {
+                        if let Some(trace) = &mut trace {
+                            trace.fail(ErrorType::MergeFailed);
+                        }
+                        reply.reject(reason);
+                    }
+                });
+            }
+            ReplicationRequest::Reconcile { dry_run, records } => {
+                let router = self.router.clone();
+                tokio::spawn(async move {
+                    match router.reconcile_here(&records, dry_run).await {
+                        Ok(MergeCounts { kept, changed, expired, rejected, .. }) => {
+                            reply.send(&ReplicationReply::Reconciled { kept, changed, expired, rejected }, true);
+                        }
+                        Err(reason) => reply.reject(reason),
+                    }
+                });
+            }
+            ReplicationRequest::Pull(partition, _) if !self.may_pull(cluster, partition, from) => {
+                reply.reject(RejectReason::NotHeld);
+            }
+            ReplicationRequest::Pull(partition, request) => {
+                let copy = serving::OwnedCopy { partition, owners, clock: cluster.clock.clone(), shareable_only };
+                let backlogged = cluster.routes.load().is_backlogged(from);
+                tokio::spawn(async move {
+                    match source::serve(&copy, request).await {
+                        Ok(served) => reply.send(&ReplicationReply::Pull { reply: served, backlogged }, true),
+                        Err(reason) => reply.reject(reason),
+                    }
+                });
+            }
+        }
+    }
+}
+
+impl Router {
+    /// Whether to serve the RPCs of a node. A valid certificate is not enough: the node may have been removed, or be
+    /// excluded by its clock or settings. Until the first member is discovered, any node is accepted.
+    pub fn accepts_requests_from(&self, node: &NodeId) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| {
+            let table = &cluster.routes.load().table;
+            table.nodes().len() <= 1 || table.index_of(node).is_some()
+        })
+    }
+}
+
+fn crosses_residency_boundary(cluster: &ClusterRouting, node: &NodeId) -> bool {
+    let table = &cluster.routes.load().table;
+    match table.index_of(node) {
+        Some(node) => table.crosses_residency_boundary(node),
+        // An undiscovered node may be in any region.
+        None => table.replicate() != Replicate::Full,
+    }
+}
+
+/// Server spans of the sampled announces in a request, by position.
+struct OpenTraces(Vec<(u16, Box<RequestTrace>)>);
+
+impl OpenTraces {
+    fn start(cluster: &ClusterRouting, reply: &ReplyTo<TrackerReply>) -> Self {
+        let start = |(position, caller): &(u16, _)| {
+            Some((*position, cluster.traces.start_server(span::CALL_ANNOUNCES, *caller)?))
+        };
+        Self(reply.traces().iter().filter_map(start).collect())
+    }
+
+    fn take(&mut self, index: u16) -> Option<Box<RequestTrace>> {
+        let at = self.0.iter().position(|(position, _)| *position == index)?;
+        Some(self.0.swap_remove(at).1)
+    }
+
+    /// Marks the remaining spans as failed.
+    fn fail(&mut self, error: ErrorType) {
+        self.0.iter_mut().for_each(|(_, trace)| trace.fail(error));
+    }
+}

@@ -1,0 +1,193 @@
+//! Router tests for node `a`, including route changes while requests are in flight.
+
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use ractor::{Actor, ActorProcessingErr, ActorRef};
+use tidings_cluster::link::{self, Class, Links, Service, Services, testing};
+use tidings_cluster::rpc::announces::{self, Sent};
+use tidings_cluster::rpc::{RejectReason, TrackerReply, TrackerRequest};
+use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMembers};
+use tidings_common::clock::SystemClock;
+use tidings_config::Settings;
+use tidings_protocol::{Announce, Event, Family, PeerAddr, Source};
+use tidings_swarm::{KeyedHash, PartitionCount};
+use tidings_telemetry::trace::BatchTimes;
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::net::outbox::Outbox;
+use crate::partition::{AnnounceReplyTo, AnnounceRequest, DeltaQueue, OwnerStatus, RemoteHandle};
+
+const PARTITIONS: PartitionCount = PartitionCount::new(1);
+/// Long enough never to expire in a passing test.
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// An owner that ignores all messages.
+struct Idle;
+
+impl Actor for Idle {
+    type Msg = OwnerMessage;
+    type State = ();
+    type Arguments = ();
+
+    async fn pre_start(&self, _: ActorRef<OwnerMessage>, (): ()) -> Result<(), ActorProcessingErr> {
+        Ok(())
+    }
+}
+
+/// Starts an owner that accepts `limit` requests and never completes any.
+pub(crate) async fn idle_owner(limit: usize) -> OwnerHandle {
+    OwnerHandle::new(Idle::spawn(None, Idle, ()).await.unwrap().0, Arc::new(OwnerStatus::default()), limit)
+}
+
+/// Hands each request's reply handle to the test.
+struct CapturingService(mpsc::UnboundedSender<link::ReplyTo<TrackerReply>>);
+
+impl Service for CapturingService {
+    type Request = TrackerRequest;
+
+    fn handle(&self, _: &NodeId, _: TrackerRequest, reply: link::ReplyTo<TrackerReply>) {
+        self.0.send(reply).unwrap();
+    }
+}
+
+/// Starts a remote node, and returns the reply handles of its incoming requests.
+async fn node(id: &str) -> (Arc<Links>, mpsc::UnboundedReceiver<link::ReplyTo<TrackerReply>>) {
+    let (sender, requests) = mpsc::unbounded_channel();
+    (testing::start(testing::config(id), Arc::new(CapturingService(sender))).await, requests)
+}
+
+/// The routes of `a`, where each of `holders` holds all partitions.
+fn routes(links: Option<&Links>, members: &[&str], holders: &[&str]) -> Routes {
+    let member = |id: &&str| Member {
+        region: "eu".into(),
+        held: if holders.contains(id) { PartitionSet::all(PARTITIONS) } else { PartitionSet::default() },
+        ..Member::example(id)
+    };
+    let members = Members(members.iter().map(member).collect());
+    let placement = Placement::compute(&StableMembers::default(), PARTITIONS, 1);
+    let remote = |member: &Member| {
+        let (link, clock) = (links?.link(&member.id)?, Arc::new(SystemClock::start()));
+        Some(RemoteHandle { queue: DeltaQueue::new(link.clone(), 0, TEST_TIMEOUT, clock, Traces::off()), link })
+    };
+    let remotes = members.0.iter().map(remote).collect();
+    Routes::new(RoutingTable::build(&"a".into(), &members, &placement, PARTITIONS), remotes)
+}
+
+fn router(routes: Routes) -> Router {
+    let clock = Arc::new(SystemClock::start());
+    let cluster = ClusterRouting {
+        incarnation: 1,
+        routes: Arc::new(ArcSwap::from_pointee(routes)),
+        request_timeout: TEST_TIMEOUT,
+        stale: StaleCache::new(0, TEST_TIMEOUT),
+        emergency: Arc::new(Emergency::new(&Settings::default())),
+        clock: clock.clone(),
+        traces: Traces::off(),
+        announce_metrics: Arc::new(AnnounceMetrics::new(clock.clone())),
+        metrics: RouterMetrics::default(),
+    };
+    let owners = Arc::new(Owners::new(KeyedHash::new(&[1; 16]), PARTITIONS));
+    Router::new(owners, Some(Arc::new(cluster)), clock)
+}
+
+fn announce() -> Announce {
+    let peer = PeerAddr::new([10, 0, 0, 1].into(), 80);
+    Announce { info_hash: InfoHash([7; 20]), peer, event: Event::None, seeder: false, num_want: 50 }
+}
+
+/// Routes an announce, replaces the routes, and then dispatches it.
+fn send(router: &Router, meanwhile: Routes) {
+    let snapshot = router.snapshot();
+    let (announce, mut batch) = (announce(), RoutedBatch::default());
+    let hash = router.owners.hash(&announce.info_hash);
+    let request = AnnounceRequest {
+        announce,
+        hash,
+        source: Source::Owner,
+        reply_to: AnnounceReplyTo::Answered,
+        trace: None,
+        user: None,
+    };
+    batch.push(request, &snapshot);
+    router.cluster.as_ref().unwrap().routes.store(Arc::new(meanwhile));
+    let times = BatchTimes { received: router.clock.uptime(), ..BatchTimes::default() };
+    batch.dispatch(&snapshot, &Arc::new(Outbox::new(Vec::new().into())), times);
+}
+
+async fn next(requests: &mut mpsc::UnboundedReceiver<link::ReplyTo<TrackerReply>>) -> link::ReplyTo<TrackerReply> {
+    timeout(TEST_TIMEOUT, requests.recv()).await.expect("timed out waiting for a request").unwrap()
+}
+
+#[tokio::test]
+async fn dispatch_survives_shrinking_routing_table() {
+    let ((a, _), (c, mut requests)) = (node("a").await, node("c").await);
+    testing::connect(&a, &[("c", &c)]).await;
+    let router = router(routes(Some(&a), &["a", "b", "c"], &["c"]));
+    send(&router, routes(Some(&a), &["a", "b"], &[]));
+    next(&mut requests).await;
+}
+
+#[tokio::test]
+async fn retry_tracks_tried_nodes_by_id() {
+    let ((a, _), (b, mut of_b), (c, mut of_c)) = (node("a").await, node("b").await, node("c").await);
+    testing::connect(&a, &[("b", &b), ("c", &c)]).await;
+    let router = router(routes(Some(&a), &["a", "b", "c"], &["b", "c"]));
+    send(&router, routes(Some(&a), &["a", "c"], &["c"]));
+    // Dropping the reply handle rejects the request.
+    drop(next(&mut of_b).await);
+    next(&mut of_c).await;
+
+    router.cluster.as_ref().unwrap().routes.store(Arc::new(routes(Some(&a), &["a", "b", "c"], &["b", "c"])));
+    let scrape = {
+        let router = router.clone();
+        tokio::spawn(async move { router.scrape(Family::V4, &[InfoHash([7; 20])]).await })
+    };
+    let rejected = next(&mut of_b).await;
+    router.cluster.as_ref().unwrap().routes.store(Arc::new(routes(Some(&a), &["a", "c"], &["c"])));
+    drop(rejected);
+    next(&mut of_c).await;
+    scrape.abort();
+}
+
+#[tokio::test]
+async fn rejects_requests_from_non_members() {
+    let router = router(routes(None, &["a", "b"], &["a"]));
+    let a = testing::start(testing::config("a"), services(&router)).await;
+    for (name, refusal) in [("b", RejectReason::Malformed), ("c", RejectReason::NotHeld)] {
+        let (other, _) = node(name).await;
+        testing::connect(&other, &[("a", &a)]).await;
+        let reply = other
+            .link(&"a".into())
+            .unwrap()
+            .call(Class::Request, &TrackerRequest::Announces(Vec::new().into()), TEST_TIMEOUT)
+            .await;
+        assert_eq!(reply, Err(refusal.into()), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn forwarded_announces_count_as_shed_or_served() {
+    let router = router(routes(None, &["a", "b"], &["a"]));
+    let a = testing::start(testing::config("a"), services(&router)).await;
+    let (b, _) = node("b").await;
+    testing::connect(&b, &[("a", &a)]).await;
+    let mut packed = announces::begin(Sent { incarnation: 1, millis: 0, age_millis: 0 }, 3);
+    (0..3).for_each(|_| announces::push_announce(&mut packed, &announce(), None));
+    let request = TrackerRequest::Announces(packed.into());
+    let cluster = router.cluster.as_ref().unwrap();
+    for (limit, shed, served) in [(0, 3, 0), (3, 3, 3)] {
+        router.owners.set(OwnerIndex(0), &idle_owner(limit).await);
+        let _: Result<TrackerReply, _> =
+            b.link(&"a".into()).unwrap().call(Class::Request, &request, TEST_TIMEOUT).await;
+        assert_eq!((router.owners.shed.load(Relaxed), cluster.metrics.served.load(Relaxed)), (shed, served));
+    }
+}
+
+fn services(router: &Router) -> Arc<Services> {
+    let members = router.clone();
+    let services = Services::new(move |node| members.accepts_requests_from(node));
+    services.register(TrackerService::new(router.clone()));
+    Arc::new(services)
+}

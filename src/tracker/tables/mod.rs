@@ -1,0 +1,58 @@
+//! The node's [metadata](crate::metadata) tables: their schemas, and their effects on the running node.
+
+pub mod acl;
+mod certificate;
+pub mod directory;
+mod emergency;
+mod plans;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tidings_common::clock::Clock;
+
+use self::acl::Acls;
+pub use self::certificate::CertificateSchema;
+use self::directory::Directory;
+pub use self::emergency::{EmergencyStatus, EmergencyTable, MAX_EMERGENCY};
+pub use self::plans::PlanError;
+pub(crate) use self::plans::PlanTable;
+use crate::access::Access;
+use crate::metadata::{Metadata, MetadataError, Table};
+
+/// All replicated tables of a node.
+pub struct Tables {
+    pub metadata: Arc<Metadata>,
+    pub acls: Acls,
+    pub emergency: EmergencyTable,
+    pub certificate: Arc<Table<CertificateSchema>>,
+    pub plans: PlanTable,
+    /// `None` in public mode.
+    pub directory: Option<Directory>,
+}
+
+impl Tables {
+    /// Opens the tables in `dir`, or in memory, and keeps `access` up to date. `writer` must be a fresh random number.
+    ///
+    /// # Errors
+    /// If the database file is locked or unreadable.
+    pub fn open(
+        dir: Option<&Path>,
+        access: &Arc<Access>,
+        clock: &Arc<dyn Clock>,
+        writer: u64,
+        is_private: bool,
+    ) -> Result<Self, MetadataError> {
+        let mut metadata = Metadata::new(dir, clock.clone(), writer);
+        Ok(Self {
+            acls: Acls::open(&mut metadata, access)?,
+            emergency: EmergencyTable::open(&mut metadata, access.clone(), clock.clone())?,
+            certificate: metadata.open_table(|_| {})?,
+            plans: PlanTable::open(&mut metadata, clock.clone())?,
+            directory: is_private.then(|| Directory::open(&mut metadata)).transpose()?,
+            metadata: Arc::new(metadata),
+        })
+    }
+}
