@@ -3,19 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tidings_cluster::rpc::RejectReason;
 use tidings_common::clock::{Clock, Now};
-use tidings_protocol::InfoHash;
 use tidings_swarm::{KeyedHash, Partition};
 use tidings_telemetry::trace::Steps;
-use tidings_telemetry::trace::names::span;
 
 use crate::partition::anti_entropy::copy::{LocalCopy, OwnerUnavailable};
-use crate::partition::merge::{self, AnyRecord, MergeCounts};
-use crate::partition::owner::{OwnerMessage, Owners, Partitions};
+use crate::partition::merge::{self, MergeCounts};
+use crate::partition::owner::{DeltaAck, DeltaBatch, OwnerMessage, Owners, Partitions};
 use crate::partition::record_codec::{self, Malformed, RecordBatch};
-use crate::partition::replication::{Cause, RecordChange};
 
 /// Returns whether a batch contains records that data residency confines to their region.
 pub(crate) fn has_region_local(batch: &[u8]) -> bool {
@@ -58,41 +54,18 @@ pub(crate) fn merge_deltas(
     let Ok(ParsedDeltas { by_owner }) = ParsedDeltas::parse(bytes, owners, handles.len()) else {
         return done(Err(RejectReason::Malformed));
     };
-    let running = by_owner.iter().filter(|batch| !batch.is_empty()).count();
-    if running == 0 {
-        return done(Ok(()));
-    }
-
-    let pending = Arc::new(Mutex::new(PendingMerges { running, rejected: false, done: Some(done) }));
-    for (handle, batch) in handles.iter().zip(by_owner).filter(|(_, batch)| !batch.is_empty()) {
-        let (merged, hash, steps) = (pending.clone(), owners.hasher(), steps.map(Steps::fork));
-        let totals = owners.merged.clone();
-        let merge = OwnerMessage::Visit(Box::new(move |partitions, now| {
-            let mut changed = Vec::new();
-            let mut steps = steps;
-            if let Some(steps) = &mut steps {
-                steps.restart();
-            }
-            let counts = merge::merge_deltas(batch.checked(), waited, partitions, now, |info_hash, record| {
-                if forward {
-                    changed.push((*info_hash, record));
-                }
-            });
-            totals.add(&counts);
-
-            let context = steps.map(|mut steps| steps.step(span::MERGE));
-            for (info_hash, record) in changed {
-                let hash = hash.info_hash(&info_hash);
-                queue(partitions, hash, info_hash, record, true);
-                if let Some(context) = context {
-                    partitions.changes.causes.push(Cause { hash, context, forwarded: true });
-                }
-            }
-            PendingMerges::ended(&merged, true);
-        }));
-        if handle.send(merge).is_err() {
-            PendingMerges::ended(&pending, false);
-        }
+    let ack = DeltaAck::new(done);
+    for (handle, records) in handles.iter().zip(by_owner).filter(|(_, records)| !records.is_empty()) {
+        let deltas = DeltaBatch {
+            records,
+            waited,
+            relay: forward,
+            steps: steps.map(Steps::fork),
+            totals: owners.merged.clone(),
+            ack: ack.share(),
+        };
+        // A batch that is shed fails the acknowledgement.
+        let _ = handle.send(OwnerMessage::Deltas(Box::new(deltas)));
     }
 }
 
@@ -112,37 +85,10 @@ pub(crate) fn reconcile(
     let counts = merge::merge_deltas(batch.checked(), 0, partitions, now, |info_hash, record| {
         changed.extend(replicate_with.map(|hasher| (hasher.info_hash(info_hash), *info_hash, record)));
     });
-    changed.into_iter().for_each(|(hash, info_hash, record)| queue(partitions, hash, info_hash, record, false));
+    for (hash, info_hash, record) in changed {
+        partitions.queue_change(hash, info_hash, record, false);
+    }
     counts
-}
-
-/// Queues a record for this region's replicas and, unless it was `forwarded` from another region, for the other regions.
-fn queue(partitions: &mut Partitions, hash: u64, info_hash: InfoHash, record: AnyRecord, forwarded: bool) {
-    match record {
-        AnyRecord::V4(record) => partitions.changes.v4.push(RecordChange { hash, info_hash, record, forwarded }),
-        AnyRecord::V6(record) => partitions.changes.v6.push(RecordChange { hash, info_hash, record, forwarded }),
-    }
-}
-
-/// Tracks the owners that are still merging their share of a request.
-struct PendingMerges<F> {
-    running: usize,
-    rejected: bool,
-    done: Option<F>,
-}
-
-impl<F: FnOnce(Result<(), RejectReason>)> PendingMerges<F> {
-    fn ended(pending: &Mutex<Self>, merged: bool) {
-        let mut it = pending.lock();
-        it.running -= 1;
-        it.rejected |= !merged;
-        let result = if it.rejected { Err(RejectReason::Overloaded) } else { Ok(()) };
-        let done = if it.running == 0 { it.done.take() } else { None };
-        drop(it);
-        if let Some(done) = done {
-            done(result);
-        }
-    }
 }
 
 /// The local copy of a partition, accessed through its owner.

@@ -141,6 +141,7 @@ impl Actor for Owner {
         }
         match message {
             OwnerMessage::Announces(batch) => state.handle_announces(batch, now),
+            OwnerMessage::Deltas(deltas) => deltas.merge(&mut state.partitions, state.common.hash, now),
             OwnerMessage::Scrape(family, keys, reply) => {
                 // The caller may have timed out.
                 let _ = reply.send(keys.iter().map(|key| state.partitions.counts(family, key)).collect());

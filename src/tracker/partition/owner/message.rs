@@ -12,6 +12,7 @@ use tidings_swarm::{Partition, PartitionCount, SwarmKey};
 use tidings_telemetry::trace::{AnnounceSummary, BatchTimes, ErrorType, RequestTrace};
 use tokio::sync::oneshot;
 
+use super::deltas::DeltaBatch;
 use super::partitions::Partitions;
 use super::reply::PartialReplies;
 use crate::net::Endpoint;
@@ -20,11 +21,13 @@ use crate::net::Endpoint;
 pub enum OwnerMessage {
     /// Announces, from this node's frontends or from another node.
     Announces(AnnounceBatch),
+    /// Changes that the owner on another node has replicated.
+    Deltas(Box<DeltaBatch>),
     /// Requests the counts of the given swarms.
     Scrape(Family, Vec<SwarmKey>, oneshot::Sender<Vec<Counts>>),
     /// Flushes deltas and expires peers.
     Tick,
-    /// Runs a closure. Used by replication, anti-entropy, snapshots and the admin API.
+    /// Runs a closure. Used by the scans and queries of anti-entropy, the reconciler, snapshots and the admin API.
     Visit(Visit),
 }
 

@@ -3,6 +3,7 @@
 mod actor;
 mod backlog;
 mod clock_history;
+mod deltas;
 mod handle;
 mod message;
 mod metrics;
@@ -15,6 +16,7 @@ mod tests;
 mod torrent_count;
 
 pub use actor::OwnerContext;
+pub(crate) use deltas::{DeltaAck, DeltaBatch};
 pub(crate) use handle::Overloaded;
 #[cfg(test)]
 pub(crate) use handle::OwnerStatus;

@@ -8,7 +8,8 @@ use tidings_swarm::{
     Busiest, ClockAhead, Hlc, HlcTime, KeyedHash, PartitionCount, Quota, Sampler, Store, SwarmKey, V4, V6,
 };
 
-use crate::partition::replication::Changes;
+use crate::partition::merge::AnyRecord;
+use crate::partition::replication::{Changes, RecordChange};
 use crate::partition::snapshot::ChangeLog;
 
 /// The stores and pending deltas of one owner.
@@ -47,6 +48,15 @@ impl Partitions {
     pub(crate) fn set_peer_ttl(&mut self, peer_ttl: u16) {
         self.v4.set_ttl(peer_ttl);
         self.v6.set_ttl(peer_ttl);
+    }
+
+    /// Queues a record for this region's replicas and, unless it was `forwarded` from another region, for the other
+    /// regions.
+    pub(crate) fn queue_change(&mut self, hash: u64, info_hash: InfoHash, record: AnyRecord, forwarded: bool) {
+        match record {
+            AnyRecord::V4(record) => self.changes.v4.push(RecordChange { hash, info_hash, record, forwarded }),
+            AnyRecord::V6(record) => self.changes.v6.push(RecordChange { hash, info_hash, record, forwarded }),
+        }
     }
 
     /// Removes all records and pending deltas, and returns the number of records removed.
