@@ -100,12 +100,12 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
             }
         };
         let workers = enrollment::start(&node, join_listener);
-        if let (Some(site), Some(private)) = (site, node.context().http.private.get()) {
+        if let (Some(site), Some(private)) = (site, node.context().http.private.as_ref()) {
             site.start(private, &workers);
         }
         // A broken standard output must not stop the tracker.
         let http = &node.context().http;
-        if let Err(error) = print(&banner(node.addrs(), http.tls.is_some(), http.private.get().is_some())) {
+        if let Err(error) = print(&banner(node.addrs(), http.tls.is_some(), http.private.is_some())) {
             tracing::warn!("{error}");
         }
         tracing::debug!(event = "node_started", "node started");

@@ -83,7 +83,7 @@ impl Readiness {
                 connectivity: cluster.connectivity.clone(),
                 contact: parking_lot::Mutex::default(),
             }),
-            private: context.http.private.get().cloned(),
+            private: context.http.private.clone(),
             cache: TtlCache::new(REPORT_TTL),
         }
     }

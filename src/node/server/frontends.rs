@@ -6,10 +6,11 @@ use arc_swap::ArcSwap;
 use hyper::header::InvalidHeaderName;
 use tidings_config::Settings;
 use tidings_protocol::answered_by::AnsweredBy;
-use tidings_tracker::access::{Access, FileLists};
+use tidings_tracker::access::Access;
 use tidings_tracker::frontend::external::ExternalAddrs;
 use tidings_tracker::frontend::http::{Connections, FullScrape, HttpContext, HttpMetrics, HttpOptions, Tls};
 use tidings_tracker::frontend::udp::{ConnectionIds, UdpContext};
+use tidings_tracker::private::Private;
 use tidings_tracker::router::FullScrapes;
 
 use super::core::Core;
@@ -21,24 +22,26 @@ pub struct Frontends {
 }
 
 impl Frontends {
+    /// With `private`, both frontends require credentials.
+    ///
     /// # Errors
     /// If `announce.proxy_header` is not a valid header name.
     pub fn new(
         settings: &Settings,
         core: &Core,
         secret: &Secret,
-        lists: FileLists,
+        access: Arc<Access>,
+        private: Option<Arc<Private>>,
         tls: Option<Arc<Tls>>,
     ) -> Result<Self, InvalidHeaderName> {
         let options = HttpOptions::new(settings)?;
-        let access = Arc::new(Access::new(lists, settings, rand::random(), core.common.emergency.clone()));
-        let udp = udp_context(settings, core, secret, access.clone());
-        let http = http_context(options, core, access, tls, settings.announce.full_scrape);
+        let udp = udp_context(settings, core, secret, access.clone(), private.clone());
+        let http = http_context(options, core, access, private, tls, settings.announce.full_scrape);
         Ok(Self { udp: Arc::new(udp), http: Arc::new(http) })
     }
 }
 
-fn udp_context(settings: &Settings, core: &Core, secret: &Secret, access: Arc<Access>) -> UdpContext {
+fn udp_context(settings: &Settings, core: &Core, secret: &Secret, access: Arc<Access>, private: Option<Arc<Private>>) -> UdpContext {
     let announce = &settings.announce;
     UdpContext {
         router: core.router.clone(),
@@ -52,7 +55,7 @@ fn udp_context(settings: &Settings, core: &Core, secret: &Secret, access: Arc<Ac
         clock: core.common.clock.clone(),
         traces: core.common.traces.clone(),
         announce_metrics: core.common.announce_metrics.clone(),
-        private: OnceLock::new(),
+        private,
         metrics: Default::default(),
     }
 }
@@ -62,6 +65,7 @@ pub fn http_context(
     options: HttpOptions,
     core: &Core,
     access: Arc<Access>,
+    private: Option<Arc<Private>>,
     tls: Option<Arc<Tls>>,
     full_scrape: bool,
 ) -> HttpContext {
@@ -75,7 +79,7 @@ pub fn http_context(
     let connections = Arc::new(Connections::new(options.max_connections, options.max_connections_per_address));
     HttpContext {
         statistics: OnceLock::new(),
-        private: OnceLock::new(),
+        private,
         options,
         router: core.router.clone(),
         access,

@@ -32,6 +32,7 @@ use tidings_common::clock::Clock;
 use tidings_config::Settings;
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::trace::{TraceExport, Traces};
+use tidings_tracker::access::Access;
 use tidings_tracker::frontend::http::SharedCertificate;
 use tidings_tracker::net::inherited::{self, InheritedSockets};
 use tidings_tracker::partition::snapshot::{self, DataDir, Snapshots};
@@ -111,11 +112,14 @@ impl Node {
         let core = Core::new(&settings, key, identity.as_ref().map(|identity| &identity.me), clock, traces);
         tracing::debug!(event = "core_built", partitions = settings.cluster.partitions, "core built");
 
-        let frontends = Frontends::new(&settings, &core, &files.secret, files.lists, files.tls.clone())?;
-        let tables = retry.attempt(async || open_tables(&settings, &frontends, &core)).await?;
-        let private = retry.attempt(async || private::open(&settings, &core, &frontends, &tables, key).await).await?;
+        let access = Arc::new(Access::new(files.lists, &settings, rand::random(), core.common.emergency.clone()));
+        let tables = retry.attempt(async || open_tables(&settings, &access, &core)).await?;
+        let private = retry.attempt(async || private::open(&settings, &core, &access, &tables, key).await).await?;
+        let frontends = Frontends::new(&settings, &core, &files.secret, access, private.clone(), files.tls.clone())?;
         let accounting = core.workers.group();
-        private.iter().for_each(|private| spawn_accounting(&accounting, &private.accounting));
+        if let Some(private) = &private {
+            spawn_accounting(&accounting, &private.accounting);
+        }
         let exporter = core.workers.group();
         let incarnation = identity.as_ref().map_or_else(|| core.common.clock.now().wall_millis, |it| it.me.incarnation);
         retry.attempt(async || events::start(&settings, &core, incarnation, key, &exporter)).await?;
@@ -253,7 +257,7 @@ impl Node {
         self.background.stop().await;
         self.threads.stop_frontends().await;
         tracing::debug!(event = "frontends_stopped", "frontends stopped");
-        if let Some(private) = self.context.http.private.get() {
+        if let Some(private) = self.context.http.private.as_ref() {
             private.accounting.flush().await;
         }
         self.accounting.stop().await;
@@ -331,8 +335,8 @@ async fn start_owners(
     Ok(supervisor)
 }
 
-fn open_tables(settings: &Settings, frontends: &Frontends, core: &Core) -> Result<Tables, StartError> {
-    let (dir, access) = (settings.node.data_dir.as_deref(), &frontends.http.access);
+fn open_tables(settings: &Settings, access: &Arc<Access>, core: &Core) -> Result<Tables, StartError> {
+    let dir = settings.node.data_dir.as_deref();
     Ok(Tables::open(dir, access, &core.common.clock, rand::random(), settings.private.enabled)?)
 }
 

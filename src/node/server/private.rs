@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use tidings_accounting::{Accounting, Options, Storage};
 use tidings_config::Settings;
+use tidings_tracker::access::Access;
 use tidings_tracker::private::Private;
 use tidings_tracker::tables::Tables;
 use tidings_tracker::workers::{Workers, run_blocking};
 
 use super::core::Core;
 use super::error::StartError;
-use super::frontends::Frontends;
 
-/// Opens the accounts, and makes the frontends require credentials. Returns `None` in public mode.
+/// Opens the accounts. Returns `None` in public mode.
 pub(super) async fn open(
     settings: &Settings,
     core: &Core,
-    frontends: &Frontends,
+    access: &Arc<Access>,
     tables: &Tables,
     cluster_key: &[u8; 16],
 ) -> Result<Option<Arc<Private>>, StartError> {
@@ -30,11 +30,9 @@ pub(super) async fn open(
         retention: private.journal_retention,
     };
     let opened = run_blocking(move || Accounting::open(storage, clock, rand::random(), options)).await;
-    let (access, clock) = (frontends.http.access.clone(), core.common.clock.clone());
-    let private = Arc::new(Private::new(settings, directory, Arc::new(opened?), access, clock, cluster_key));
-    frontends.http.private.get_or_init(|| private.clone());
-    frontends.udp.private.get_or_init(|| private.clone());
-    Ok(Some(private))
+    let accounting = Arc::new(opened?);
+    let clock = core.common.clock.clone();
+    Ok(Some(Arc::new(Private::new(settings, directory, accounting, access.clone(), clock, cluster_key))))
 }
 
 /// Starts the workers that store and settle announces.

@@ -37,7 +37,7 @@ pub fn context(options: HttpOptions) -> HttpContext {
     let emergency = Arc::new(Emergency::new(&Settings::default()));
     let access = Arc::new(Access::new(FileLists::default(), &Settings::default(), 9, emergency));
     // The middle of the range, so that there is no jitter.
-    HttpContext { random: || 1 << 31, ..http_context(options, &core(), access, None, false) }
+    HttpContext { random: || 1 << 31, ..http_context(options, &core(), access, None, None, false) }
 }
 
 /// Starts an owner for `router` on the current runtime.

@@ -34,7 +34,7 @@ impl FromRequestParts<Arc<AdminState>> for Enabled {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, state: &Arc<AdminState>) -> Result<Self, Response> {
-        let private = state.context.http.private.get().cloned().map(Self);
+        let private = state.context.http.private.clone().map(Self);
         Authorized::from_request_parts(parts, state).await?;
         private.ok_or_else(|| problem(StatusCode::NOT_FOUND, "private mode is off: set private.enabled = true"))
     }

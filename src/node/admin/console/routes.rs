@@ -129,7 +129,7 @@ async fn users(
     State(console): State<Arc<Console>>,
     query: Result<Query<users::UserQuery>, QueryRejection>,
 ) -> Response {
-    let content = match console.state.context.http.private.get() {
+    let content = match console.state.context.http.private.as_ref() {
         Some(private) => users::content(private, &query.map(|Query(query)| query).unwrap_or_default()).await,
         None => console.content(View::Users, "").await,
     };

@@ -52,7 +52,7 @@ pub(super) fn gather(context: &Context, format: Format) -> Exposition {
     if let Some(view) = &context.cluster {
         cluster::gather(&mut out, context, view);
     }
-    if let Some(private) = context.http.private.get() {
+    if let Some(private) = context.http.private.as_ref() {
         private::gather(&mut out, private);
     }
     events(&mut out, context);

@@ -107,8 +107,8 @@ pub struct HttpContext {
     pub full_scrape: Option<Box<FullScrape>>,
     /// If set, `/stats` and `/stats.json` are public. Set late, because the pages depend on the rest of the node.
     pub statistics: OnceLock<Box<StatisticsSource>>,
-    /// Set before the first request in private mode.
-    pub private: OnceLock<Arc<Private>>,
+    /// `None` in public mode.
+    pub private: Option<Arc<Private>>,
     /// Random source for jitter and sampling; uniform over all of `u32`.
     pub random: fn() -> u32,
     pub traces: Traces,

@@ -88,7 +88,7 @@ impl Session {
         let action = match path.strip_suffix('/').unwrap_or(path) {
             "/announce" => HttpAction::Announce,
             "/scrape" => HttpAction::Scrape,
-            _ => match self.context.private.get().map(|private| (private, split_path(path.as_bytes()))) {
+            _ => match self.context.private.as_ref().map(|private| (private, split_path(path.as_bytes()))) {
                 Some((_, Some((Endpoint::Announce, _)))) => HttpAction::Announce,
                 Some((_, Some((Endpoint::Scrape, _)))) => HttpAction::Scrape,
                 Some((private, None)) if site::split(path).is_some() => {
@@ -199,7 +199,7 @@ impl Session {
         let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
         // Torrents often list the tracker's web page (trap 32) or the path of other tracker software.
         if matches!(last, "announce" | "announce.php" | "scrape" | "scrape.php") || query.contains("info_hash=") {
-            let failure = self.context.private.get().map_or(Failure::WrongPath, |_| Failure::WrongPrivatePath);
+            let failure = self.context.private.as_ref().map_or(Failure::WrongPath, |_| Failure::WrongPrivatePath);
             return self.reply(HttpAction::Other, Err(failure));
         }
         if path == "/" {
@@ -245,7 +245,7 @@ impl Session {
             },
         });
         let route = |user| self.route(announce, user, headers, client, received);
-        let served = match private.get().filter(|_| !health_check::is_reserved(&announce.info_hash)) {
+        let served = match private.as_ref().filter(|_| !health_check::is_reserved(&announce.info_hash)) {
             None => {
                 admitted?;
                 Served::public(route(None).await?)
@@ -336,7 +336,7 @@ impl Session {
             admission.check(&ClientRequest { ip: client, operation: Operation::Scrape })?;
             hashes.retain(|hash| admission.lists().permits(hash));
         }
-        match self.context.private.get() {
+        match self.context.private.as_ref() {
             Some(_) if is_full_scrape => return Err(Failure::FullScrapeDisabled),
             Some(private) => private.authorize_scrape(self.credential(uri), client, &mut hashes)?,
             None if is_full_scrape => return self.full_scrape(family).await,

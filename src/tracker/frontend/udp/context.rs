@@ -1,6 +1,6 @@
 //! Shared state of the UDP frontends.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use tidings_common::clock::Clock;
@@ -33,8 +33,8 @@ pub struct UdpContext {
     pub clock: Arc<dyn Clock>,
     pub traces: Traces,
     pub announce_metrics: Arc<AnnounceMetrics>,
-    /// Set before the first request in private mode.
-    pub private: OnceLock<Arc<Private>>,
+    /// `None` in public mode.
+    pub private: Option<Arc<Private>>,
     /// Indexed by address family.
     pub metrics: [UdpMetrics; 2],
 }

@@ -81,7 +81,7 @@ impl<'a> Handler<'a> {
             late,
             max_reply_bytes,
             has_probes: context.traces.has_probes(),
-            private: context.private.get(),
+            private: context.private.as_ref(),
         }
     }
 
