@@ -9,7 +9,6 @@ use anyhow::Context;
 use tidings_common::clock::SystemClock;
 use tidings_common::systemd::{notify_ready, notify_reloading, notify_stopping};
 use tidings_config::{self as config, Settings};
-use tidings_node::enrollment;
 use tidings_node::server::descriptors::{fit_connections, raise_limit};
 use tidings_node::server::{Addrs, ClusterError, Node, StartError};
 use tidings_telemetry::logs::Logs;
@@ -79,7 +78,6 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
             let more = others.len();
             tracing::info!("ignoring Kubernetes service link variables: {first} and {more} more");
         }
-        enrollment::add_remembered_seeds(&mut settings);
         let lowered = fit_connections(&mut settings, raise_limit());
         for advice in settings.advice().iter().chain(&lowered).chain(traces.iter().flat_map(TraceExport::advice)) {
             tracing::warn!("{advice}");
@@ -91,15 +89,7 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
             () = signals.stop() => return Ok(()),
             node = Node::start(settings, clock, traces.as_ref()) => node.map_err(|error| startup_failure(error, has_keys))?,
         };
-        // Bound after the node, which waits for a predecessor to release the data directory.
-        let join_listener = match enrollment::bind(&node.context().settings).await {
-            Ok(listener) => listener,
-            Err(error) => {
-                node.stop().await;
-                return Err(Failure::Run(anyhow::Error::new(error).context("cannot listen on cluster.join_listen")));
-            }
-        };
-        let workers = enrollment::start(&node, join_listener);
+        let workers = node.context().workers.group();
         if let (Some(site), Some(private)) = (site, node.context().http.private.as_ref()) {
             site.start(private, &workers);
         }

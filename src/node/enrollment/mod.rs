@@ -11,17 +11,15 @@ mod seeds;
 mod server;
 mod token;
 
-use std::io;
 use std::sync::Arc;
 
 pub use client::{ClientError, join};
-pub use seeds::add_remembered_seeds;
-use tidings_config::Settings;
+pub(crate) use seeds::add_remembered_seeds;
 use tidings_tracker::workers::Workers;
 pub use token::JoinToken;
 use tokio::net::TcpListener;
 
-use crate::server::Node;
+use crate::admin::Context;
 
 /// Settings that a joining node copies from the issuer.
 pub const CLUSTER_WIDE_SETTINGS: [&str; 13] = [
@@ -40,16 +38,10 @@ pub const CLUSTER_WIDE_SETTINGS: [&str; 13] = [
     "private.upload_factor",
 ];
 
-/// Binds `cluster.join_listen`, if it is set.
-pub async fn bind(settings: &Settings) -> io::Result<Option<TcpListener>> {
-    let Some(addr) = settings.cluster.join_listen else { return Ok(None) };
-    TcpListener::bind(addr).await.map(Some)
-}
-
-/// Starts the workers that the node's settings ask for. They stop when the result is dropped.
-pub fn start(node: &Node, listener: Option<TcpListener>) -> Workers {
-    let context = node.context();
-    let (workers, settings) = (context.workers.group(), Arc::new(context.settings.clone()));
+/// Starts the workers that the node's settings ask for. `listener` is bound to `cluster.join_listen`.
+pub(crate) fn start(context: &Context, listener: Option<TcpListener>) -> Workers {
+    let workers = context.workers.group();
+    let settings = Arc::new(context.settings.clone());
     if let (Some(listener), Some(cluster), Some(dir)) = (listener, &context.cluster, &settings.cluster.authority_dir) {
         let issuer = server::Issuer { dir: dir.clone(), settings: settings.clone(), status: cluster.status.clone() };
         workers.spawn("issuer", (Arc::new(issuer), Arc::new(listener)), |(issuer, listener)| issuer.serve(listener));

@@ -32,7 +32,7 @@ fn read(settings: &Settings) -> Vec<SocketAddr> {
 }
 
 /// Adds the remembered members to `cluster.seeds`.
-pub fn add_remembered_seeds(settings: &mut Settings) {
+pub(crate) fn add_remembered_seeds(settings: &mut Settings) {
     for seed in read(settings).iter().map(SocketAddr::to_string) {
         if !settings.cluster.seeds.contains(&seed) {
             settings.cluster.seeds.push(seed);

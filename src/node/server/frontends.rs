@@ -41,7 +41,13 @@ impl Frontends {
     }
 }
 
-fn udp_context(settings: &Settings, core: &Core, secret: &Secret, access: Arc<Access>, private: Option<Arc<Private>>) -> UdpContext {
+fn udp_context(
+    settings: &Settings,
+    core: &Core,
+    secret: &Secret,
+    access: Arc<Access>,
+    private: Option<Arc<Private>>,
+) -> UdpContext {
     let announce = &settings.announce;
     UdpContext {
         router: core.router.clone(),

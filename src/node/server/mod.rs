@@ -59,8 +59,8 @@ pub use self::sockets::BindError;
 use self::sockets::Sockets;
 use self::startup_retry::StartupRetry;
 use self::threads::Threads;
-use crate::admin;
 pub use crate::admin::Addrs;
+use crate::{admin, enrollment};
 
 /// With one owner per thread, every long batch delays the rest of the thread. More than two measurably reduce batch
 /// size and throughput.
@@ -76,6 +76,8 @@ pub struct Node {
     threads: Threads,
     cluster: Option<Cluster>,
     admin: Option<admin::Server>,
+    /// The issuer and certificate renewal. Stopped first, so that no node joins through one that is leaving.
+    enrollment: Workers,
     background: Workers,
     /// Separate from `background`, because requests need them until the frontends have drained.
     accounting: Workers,
@@ -94,6 +96,7 @@ impl Node {
         export: Option<&TraceExport>,
     ) -> Result<Self, StartError> {
         settings.limits.fit_into(memory::available());
+        enrollment::add_remembered_seeds(&mut settings);
         // Files and sockets come first, so that configuration errors surface before anything runs.
         let retry = StartupRetry::new(settings.node.startup_timeout);
         let files = retry.attempt(async || Files::load(&settings, &*clock)).await?;
@@ -103,6 +106,7 @@ impl Node {
         tracing::debug!(event = "files_loaded", "files loaded");
 
         let (sockets, admin_listener) = bind_sockets(&settings, identity.as_ref(), &retry).await?;
+        let join_listener = retry.attempt(async || Ok(sockets::bind_join(settings.cluster.join_listen)?)).await?;
         let mut addrs = sockets.addrs.clone();
         addrs.admin = admin_listener.as_ref().map(TcpListener::local_addr).transpose()?;
         tracing::debug!(event = "sockets_bound", ?addrs, threads = sockets.per_thread.len(), "sockets bound");
@@ -181,6 +185,7 @@ impl Node {
         tracing::debug!(event = "admin_started", addr = ?context.addrs.admin, "admin server started");
 
         Ok(Self {
+            enrollment: enrollment::start(&context, join_listener),
             context,
             frontends,
             supervisor,
@@ -246,6 +251,7 @@ impl Node {
 
     /// Shuts down gracefully: turns unready, hands off partitions, drains the frontends, and completes the snapshot.
     pub async fn stop(self) {
+        self.enrollment.stop().await;
         if let Some(admin) = &self.admin {
             admin.stopping();
         }

@@ -230,6 +230,16 @@ pub(crate) fn bind_admin(addr: SocketAddr) -> Result<TcpListener, BindError> {
     bind::tcp(addr, false).map_err(|error| failed("TCP", addr, "admin.listen", error))
 }
 
+/// Binds `cluster.join_listen`, if it is set. Must be called within a runtime.
+pub(crate) fn bind_join(addr: Option<SocketAddr>) -> Result<Option<tokio::net::TcpListener>, BindError> {
+    let Some(addr) = addr else { return Ok(None) };
+    let listener = std::net::TcpListener::bind(addr).and_then(|listener| {
+        listener.set_nonblocking(true)?;
+        tokio::net::TcpListener::from_std(listener)
+    });
+    listener.map(Some).map_err(|error| failed("TCP", addr, "cluster.join_listen", error))
+}
+
 /// Test-binds the cluster addresses, so that a conflict surfaces before any component has started.
 ///
 /// # Errors
