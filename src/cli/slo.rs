@@ -7,7 +7,7 @@ use clap::Subcommand;
 use tidings_telemetry::slo;
 use tidings_tools::failure::Failure;
 use tidings_tools::output::print;
-use tidings_tools::slo::{dashboards, rules};
+use tidings_tools::slo::{DASHBOARDS, rules};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -54,10 +54,10 @@ impl Args {
             }
             Action::Dashboards { dir } => {
                 std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
-                for dashboard in dashboards() {
-                    let path = dir.join(dashboard.file_name());
+                for dashboard in DASHBOARDS {
+                    let path = dir.join(dashboard.file_name);
                     // Default permissions, because Grafana runs as another user.
-                    std::fs::write(&path, dashboard.json())
+                    std::fs::write(&path, dashboard.json)
                         .with_context(|| format!("cannot write {}", path.display()))?;
                     print(&format!("{}\n", path.display()))?;
                 }

@@ -2,11 +2,9 @@
 
 use std::fs;
 
-use serde_json::Value;
 use tempfile::TempDir;
 use tidings_testkit::binary::command;
 use tidings_testkit::tracker::TrackerProcess;
-use tidings_tools::slo::dashboards;
 
 /// Runs a command that must succeed, and returns its combined output.
 fn run(settings: &str, arguments: &[&str]) -> String {
@@ -45,49 +43,4 @@ fn generates_completions_and_man_pages_for_nested_commands() {
     let dir = TempDir::new().unwrap();
     run("", &["generate", "man", dir.path().to_str().unwrap()]);
     assert!(fs::read_to_string(dir.path().join("tidings-cluster-token-create.1")).unwrap().contains("ttl"));
-}
-
-#[test]
-fn dashboard_panels_can_be_drawn() {
-    let mut exemplars = 0;
-    assert!(dashboards().iter().any(|dashboard| dashboard.json().contains("$node")), "no node variable");
-    for dashboard in dashboards() {
-        let json: Value = serde_json::from_str(&dashboard.json()).unwrap();
-        for panel in json["panels"].as_array().unwrap() {
-            assert!(panel["description"].as_str().is_some_and(|text| !text.is_empty()), "{panel}");
-            assert!(panel["type"] != "status-history" || panel["maxDataPoints"] == 100, "{panel}");
-            exemplars += panel["targets"].as_array().unwrap().iter().filter(|it| it["exemplar"] == true).count();
-        }
-        assert_eq!(json["panels"].to_string().contains("$node"), json["templating"].to_string().contains("\"node\""));
-    }
-    assert!(exemplars > 0);
-}
-
-fn read(path: &str) -> String {
-    fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
-}
-
-#[test]
-fn cluster_example_persists_access_lists() {
-    let guide = read("docs/guide/cluster.md");
-    let example = guide.split_once("```toml\n").unwrap().1.split_once("```").unwrap().0;
-    assert!(example.contains("\ndata_dir = "), "{example}");
-}
-
-#[test]
-fn cluster_guide_creates_the_directory_before_copying_keys() {
-    let guide = read("docs/guide/cluster.md");
-    assert!(guide.split_once("/etc/tidings/keys").unwrap().0.contains("mkdir -p /etc/tidings"));
-}
-
-#[test]
-fn prometheus_scrapes_edge_agents() {
-    assert!(read("deploy/observability/prometheus.yml").contains("job_name: tidings-edge\n"));
-}
-
-#[test]
-fn dashboards_count_only_own_alerts() {
-    for query in dashboards().iter().flat_map(|it| &it.panels).flat_map(|it| &it.queries) {
-        assert!(!query.expr.contains("ALERTS") || query.expr.contains("alertname=~\"Tidings"), "{}", query.expr);
-    }
 }

@@ -5,5 +5,5 @@ mod alerts;
 mod dashboards;
 mod rules;
 
-pub use dashboards::dashboards;
+pub use dashboards::{DASHBOARDS, Dashboard};
 pub use rules::rules;

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use tidings_telemetry::metrics::{self, Kind, Metric};
 use tidings_telemetry::{edge_metrics, probe_metrics};
-use tidings_tools::slo;
 
 use crate::slo::{read, rules};
 
@@ -16,8 +15,7 @@ fn rules_and_dashboards_use_metrics_that_exist() {
     let rules = rules();
     let expressions = expressions(&rules);
     assert!(expressions.len() > 50, "only {} expressions are found", expressions.len());
-    let queries = slo::dashboards().into_iter().flat_map(|dashboard| dashboard.panels).flat_map(|panel| panel.queries);
-    let queries: Vec<String> = queries.map(|query| query.expr).collect();
+    let queries: Vec<String> = super::dashboards::queries().into_iter().map(|query| query.expr).collect();
     assert!(queries.len() > 50, "only {} queries are found", queries.len());
     let wrong: BTreeSet<String> = expressions.iter().chain(&queries).flat_map(|expr| unknown(expr, &rules)).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");

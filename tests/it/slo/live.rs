@@ -11,8 +11,8 @@ use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network, REGIONS};
 use tidings_testkit::wait::{wait_for, wait_until};
-use tidings_tools::slo;
 
+use super::dashboards::{self, Query};
 use crate::slo::monitoring::{Alerts, Monitoring, shortened};
 use crate::slo::{rules, write_certificate};
 
@@ -146,9 +146,8 @@ fn every_query_returns_data(monitoring: &Monitoring) {
     let recorded = rules();
     let recorded = recorded.lines().filter_map(|line| line.trim_start().strip_prefix("- record: "));
     let mut queries: Vec<String> = recorded.filter(|name| !name.contains("ratio_rate")).map(str::to_owned).collect();
-    let panels = slo::dashboards().into_iter().flat_map(|dashboard| dashboard.panels);
-    let needed =
-        panels.flat_map(|panel| panel.queries).filter(|query| query.empty.is_none_or(|why| why.contains("prober")));
+    let needs_data = |query: &Query| query.no_value.as_ref().is_none_or(|text| text.contains("prober"));
+    let needed = dashboards::queries().into_iter().filter(needs_data);
     queries.extend(needed.map(|query| shortened(&query.expr)));
     for query in queries {
         wait_until(&format!("{query} returns data"), || !monitoring.query(&query).is_empty());

@@ -3,6 +3,7 @@
 mod cases;
 mod catalogue;
 mod commands;
+mod dashboards;
 mod inhibition;
 mod live;
 mod monitoring;

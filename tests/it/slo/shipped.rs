@@ -7,7 +7,7 @@ use std::process::Command;
 use tempfile::TempDir;
 use tidings_testkit::binary::command;
 use tidings_testkit::golden::assert_golden;
-use tidings_tools::slo;
+use tidings_tools::slo::DASHBOARDS;
 
 use crate::slo::rules;
 
@@ -16,13 +16,8 @@ const DIR: &str = "deploy/observability";
 #[test]
 fn rules_and_dashboards_are_up_to_date() {
     assert_golden(&format!("{DIR}/tidings.rules.yml"), &rules());
-    let dashboards = slo::dashboards();
-    for dashboard in &dashboards {
-        let file = format!("{DIR}/dashboards/{}", dashboard.file_name());
-        assert_golden(&file, &dashboard.json());
-    }
     let shipped = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(DIR).join("dashboards")).unwrap();
-    assert_eq!(shipped.count(), dashboards.len(), "a dashboard is shipped that is no longer generated");
+    assert_eq!(shipped.count(), DASHBOARDS.len(), "a dashboard is missing from DASHBOARDS");
 }
 
 #[test]
@@ -47,7 +42,7 @@ fn cli_generates_rules_and_dashboards() {
     assert!(error.contains("slo.region_latency_threshold cannot be 70ms"), "{error}");
 
     let (code, listed, _) = run(&["dashboards", &path("new/dashboards")]);
-    assert_eq!((code, listed.lines().count()), (Some(0), slo::dashboards().len()));
+    assert_eq!((code, listed.lines().count()), (Some(0), DASHBOARDS.len()));
     for file in listed.lines() {
         serde_json::from_str::<serde_json::Value>(&fs::read_to_string(file).unwrap()).unwrap();
     }
