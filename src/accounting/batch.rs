@@ -1,8 +1,7 @@
 //! Batches of entries, and the vectors that describe sets of them.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
+use tidings_cluster::VersionVector;
 
 use crate::entry::{Entry, Stamp};
 
@@ -45,37 +44,5 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     bytes
 }
 
-/// A version vector: for each origin, the stamp up to which a set has all entries.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Vector(BTreeMap<Origin, Stamp>);
-
-impl Vector {
-    pub(crate) fn get(&self, origin: Origin) -> Stamp {
-        self.0.get(&origin).copied().unwrap_or_default()
-    }
-
-    pub(crate) fn advance(&mut self, origin: Origin, stamp: Stamp) {
-        if stamp > self.get(origin) {
-            self.0.insert(origin, stamp);
-        }
-    }
-
-    pub(crate) fn merge(&mut self, other: &Self) {
-        other.iter().for_each(|(origin, stamp)| self.advance(origin, stamp));
-    }
-
-    pub(crate) fn covers(&self, other: &Self) -> bool {
-        other.iter().all(|(origin, stamp)| stamp <= self.get(origin))
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Origin, Stamp)> {
-        self.0.iter().map(|(origin, stamp)| (*origin, *stamp))
-    }
-
-    /// Returns a copy in which no origin is beyond its `limit`.
-    pub(crate) fn capped(&self, limit: impl Fn(Origin) -> Stamp) -> Self {
-        let mut capped = Self::default();
-        self.iter().for_each(|(origin, stamp)| capped.advance(origin, stamp.min(limit(origin))));
-        capped
-    }
-}
+/// For each origin, the stamp up to which a set has all entries.
+pub(crate) type Vector = VersionVector<Stamp>;

@@ -297,7 +297,7 @@ impl Accounting {
             log.parked.insert((origin, batch.after), bytes);
             return;
         }
-        let horizon = log.settled.iter().map(|(_, stamp)| stamp).max().unwrap_or_default();
+        let horizon = log.settled.max_stamp();
         let mut next = Some((batch, bytes));
         while let Some((batch, bytes)) = next.filter(|_| !self.is_filled_to(&log, 3)) {
             if batch.last() > log.received.get(origin) {

@@ -10,6 +10,7 @@ pub mod membership;
 pub mod node_verifier;
 pub mod placement;
 pub mod rpc;
+mod version_vector;
 
 pub use gossip::SealedTransport;
 pub use key_dir::{KeyDir, KeyDirError};
@@ -19,3 +20,4 @@ pub use membership::{
 };
 pub use node_verifier::NodeVerifier;
 pub use placement::{NodeIndex, Placement, RoutingTable, StableMember, StableMembers, StableMembership, TableNode};
+pub use version_vector::VersionVector;

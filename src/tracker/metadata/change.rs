@@ -1,7 +1,5 @@
 //! Changes, their versions, and their encoding on disk and on the wire.
 
-use std::collections::BTreeMap;
-
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
@@ -30,35 +28,19 @@ impl Version {
     pub fn wall_millis(self) -> u64 {
         self.stamp / 1000
     }
+
+    /// Returns the latest version of each writer in `vector`.
+    pub(super) fn latest_in(vector: &VersionVector) -> impl ExactSizeIterator<Item = Self> {
+        vector.iter().map(|(writer, stamp)| Self { stamp, writer })
+    }
+
+    pub(super) fn is_covered_by(self, vector: &VersionVector) -> bool {
+        self.stamp <= vector.get(self.writer)
+    }
 }
 
 /// The greatest stamp of each writer.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub struct VersionVector(BTreeMap<u64, u64>);
-
-impl VersionVector {
-    pub(super) fn stamp(&self, writer: u64) -> u64 {
-        self.0.get(&writer).copied().unwrap_or(0)
-    }
-
-    pub(super) fn max_stamp(&self) -> u64 {
-        self.0.values().copied().max().unwrap_or(0)
-    }
-
-    pub(super) fn covers(&self, version: Version) -> bool {
-        version.stamp <= self.stamp(version.writer)
-    }
-
-    pub(super) fn advance(&mut self, version: Version) {
-        if !self.covers(version) {
-            self.0.insert(version.writer, version.stamp);
-        }
-    }
-
-    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = Version> {
-        self.0.iter().map(|(&writer, &stamp)| Version { stamp, writer })
-    }
-}
+pub(super) type VersionVector = tidings_cluster::VersionVector<u64>;
 
 /// The author of a change and their reason for it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]

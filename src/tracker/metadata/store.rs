@@ -84,7 +84,7 @@ impl Store {
             let mut vector = VersionVector::default();
             for entry in vectors.range((table, 0)..=(table, u64::MAX)).map_err(storage)? {
                 let (key, stamp) = entry.map_err(storage)?;
-                vector.advance(Version { stamp: stamp.value(), writer: key.value().1 });
+                vector.advance(key.value().1, stamp.value());
             }
             Ok(vector)
         })

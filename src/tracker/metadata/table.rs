@@ -78,7 +78,7 @@ struct LogSummary {
 impl LogSummary {
     fn record<S: Schema>(&mut self, change: &Change<S>) {
         let header = &change.header;
-        self.stored.advance(header.version);
+        self.stored.advance(header.version.writer, header.version.stamp);
         self.truncated_before = self.truncated_before.max(header.truncates_before().unwrap_or_default());
         self.changes += 1;
         self.stored_rows += change.len();
@@ -347,7 +347,7 @@ impl<S: Schema> Table<S> {
             return Ok(());
         }
 
-        seen.iter().for_each(|version| next.log.seen.advance(*version));
+        seen.iter().for_each(|version| next.log.seen.advance(version.writer, version.stamp));
         let truncate_before = changes.iter().filter_map(|change| change.header.truncates_before()).max();
         (batch.seen, batch.truncate_before) = (seen, truncate_before);
         for change in &changes {

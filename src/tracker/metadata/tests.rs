@@ -192,7 +192,7 @@ fn remote_put(stamp: u64, puts: Vec<(u32, u32)>) -> Change<Numbers> {
 fn merge(node: &TestNode, changes: impl IntoIterator<Item = Change<Numbers>>) -> Result<(), MetadataError> {
     let (mut encoded, mut seen) = (Vec::new(), VersionVector::default());
     for change in changes {
-        seen.advance(change.header.version);
+        seen.advance(change.header.version.writer, change.header.version.stamp);
         encoded.push(ByteBuf::from(change.encode().unwrap()));
     }
     node.table.merge(&encoded, &seen)

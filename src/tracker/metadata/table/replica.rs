@@ -84,9 +84,10 @@ impl<S: Schema> Replica for Table<S> {
         let log = &self.snapshot().log;
         let start = |Version { writer, .. }| {
             let resume = after.map_or(0, |after| after.stamp.saturating_add((writer <= after.writer).into()));
-            Version { stamp: resume.max(seen.stamp(writer) + 1), writer }
+            Version { stamp: resume.max(seen.get(writer) + 1), writer }
         };
-        let starts: Vec<_> = log.stored.iter().filter(|latest| !seen.covers(*latest)).map(start).collect();
+        let starts: Vec<_> =
+            Version::latest_in(&log.stored).filter(|latest| !latest.is_covered_by(seen)).map(start).collect();
         let (changes, next) = self.shared.store.read_from(S::NAME, &starts, MAX_PAGE_ITEMS, MAX_CHANGE_BYTES)?;
         Ok(ChangePage { changes, next, seen: log.seen.clone(), checksum: log.checksum })
     }
@@ -95,9 +96,9 @@ impl<S: Schema> Replica for Table<S> {
         let mut changes = changes.iter().map(|bytes| Change::<S>::decode(bytes)).collect::<Result<Vec<_>>>()?;
         let mut writer = self.lock()?;
         let log = self.snapshot().log.clone();
-        let is_new = |version| !log.seen.covers(version) && version >= log.truncated_before;
+        let is_new = |version: Version| !version.is_covered_by(&log.seen) && version >= log.truncated_before;
         changes.retain(|change| is_new(change.header.version));
-        let seen: Vec<_> = seen.iter().filter(|version| !log.seen.covers(*version)).collect();
+        let seen: Vec<_> = Version::latest_in(seen).filter(|version| !version.is_covered_by(&log.seen)).collect();
         let incoming = || changes.iter().map(|change| change.header.version).chain(seen.iter().copied());
 
         // Several nodes can fill a table concurrently and must still converge. Only a faulty node sends far more.
@@ -106,7 +107,7 @@ impl<S: Schema> Replica for Table<S> {
         if only_grows && log.live_rows > 2 * S::MAX_ROWS {
             return Err(MetadataError::TableFull { table: S::NAME, max: S::MAX_ROWS });
         }
-        let versions = incoming().chain(log.seen.iter()).chain(log.stored.iter());
+        let versions = incoming().chain(Version::latest_in(&log.seen)).chain(Version::latest_in(&log.stored));
         if versions.map(|version| version.writer).collect::<BTreeSet<_>>().len() > MAX_WRITERS {
             return Err(MetadataError::TooManyWriters { table: S::NAME, max: MAX_WRITERS });
         }
@@ -159,7 +160,7 @@ impl<S: Schema> Replica for Table<S> {
 
     fn purge(&self, keys: &[ByteBuf], seen: &VersionVector) -> Result<()> {
         let keys = keys.iter().map(|key| decode(key)).collect::<Result<BTreeSet<S::Key>>>()?;
-        self.rewrite_log(&mut *self.lock()?, |key, version| seen.covers(version) && keys.contains(key))
+        self.rewrite_log(&mut *self.lock()?, |key, version| version.is_covered_by(seen) && keys.contains(key))
     }
 
     fn needs_compaction(&self) -> bool {
@@ -184,7 +185,7 @@ impl<S: Schema> Table<S> {
         let expiry = self.now_stamp().saturating_sub(TOMBSTONE_TTL.as_micros() as u64);
         let (mut batch, mut newer_keys, mut purged) = (WriteBatch::default(), BTreeSet::new(), BTreeSet::new());
         // The vector does not cover the puts of an interrupted pull, so only tombstones keep those from returning.
-        let is_complete = next.log.stored.iter().all(|version| next.log.seen.covers(version));
+        let is_complete = Version::latest_in(&next.log.stored).all(|version| version.is_covered_by(&next.log.seen));
         (next.log.changes, next.log.stored_rows) = (0, 0);
         self.scan(Version::default(), |mut change| {
             let (version, len_before) = (change.header.version, change.len());
@@ -193,7 +194,7 @@ impl<S: Schema> Table<S> {
             change.puts.retain(|(key, _)| newer_keys.insert(key.clone()));
             purged.extend(change.puts.extract_if(.., |(key, _)| is_stale(key, version)).map(|(key, _)| key));
             // Even when empty, a replacement discards older changes, and an uncovered change marks an interrupted pull.
-            let is_marker = change.header.truncates_before().is_some() || !next.log.seen.covers(version);
+            let is_marker = change.header.truncates_before().is_some() || !version.is_covered_by(&next.log.seen);
             if change.len() == 0 && next.log.changes >= HISTORY_LEN && !is_marker {
                 batch.remove.push(version);
                 return Ok(());
