@@ -15,8 +15,6 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use super::sealed::SnapshotKey;
 
 const MAGIC: [u8; 8] = *b"TIDSNAP\n";
-/// The magic of encrypted files in version 1.
-const SEALED_V1_MAGIC: [u8; 8] = *b"TIDSEAL\n";
 const VERSION: u16 = 2;
 const HEADER_LEN: u64 = 27;
 const FRAME_HEAD_LEN: u64 = 20;
@@ -140,11 +138,10 @@ pub(super) struct FrameReader<R> {
 impl<R: Read + Seek> FrameReader<R> {
     /// Reads the file header. `key` is ignored if the file is not encrypted.
     pub(super) fn open(mut source: R, key: Option<&SnapshotKey>) -> Result<Self, SnapshotError> {
-        let version = match array(&mut source)? {
-            MAGIC => u16::from_le_bytes(array(&mut source)?),
-            SEALED_V1_MAGIC => 1,
-            _ => return Err(SnapshotError::NotASnapshot),
-        };
+        if array(&mut source)? != MAGIC {
+            return Err(SnapshotError::NotASnapshot);
+        }
+        let version = u16::from_le_bytes(array(&mut source)?);
         if version != VERSION {
             return Err(SnapshotError::Version(version));
         }

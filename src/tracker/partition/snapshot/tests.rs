@@ -324,10 +324,8 @@ fn encrypted_frames_are_bound_to_key_file_and_offset() {
 }
 
 #[test]
-fn version_1_files_are_recognised() {
-    for start in [b"TIDSNAP\n\x01\x00", b"TIDSEAL\n.."] {
-        assert!(matches!(FrameReader::open(Cursor::new(start), None), Err(SnapshotError::Version(1))));
-    }
+fn other_versions_are_recognised() {
+    assert!(matches!(FrameReader::open(Cursor::new(b"TIDSNAP\n\x01\x00"), None), Err(SnapshotError::Version(1))));
 }
 
 #[test]
