@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tidings_api::{WorkerState, WorkerStatus};
 pub use tidings_common::database::run_blocking;
@@ -74,7 +75,7 @@ impl Workers {
         F: Future<Output = ()> + Send + 'static,
     {
         let (slot, stop, max_backoff) = (self.registry.register(name), self.stop_token(), self.max_backoff);
-        self.tasks.spawn(async move {
+        self.spawn_task(async move {
             let mut backoff = MIN_BACKOFF;
             while !stop.is_cancelled() {
                 slot.set_state(WorkerState::Running);
@@ -101,7 +102,7 @@ impl Workers {
     {
         let (slot, stop) = (self.registry.register(name), self.stop_token());
         let worker = run(stop.clone());
-        self.tasks.spawn(async move {
+        self.spawn_task(async move {
             let error = exit_cause(worker).await;
             if stop.is_cancelled() {
                 slot.set_state(WorkerState::Stopped);
@@ -109,6 +110,11 @@ impl Workers {
                 slot.record_failure(WorkerState::Failed, error);
             }
         });
+    }
+
+    /// Boxed, so that tokio's task machinery is compiled once rather than for each worker.
+    fn spawn_task(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(task.boxed());
     }
 
     /// Registers an actor, thread or task that is managed elsewhere. It has failed once `exited` completes.

@@ -133,7 +133,7 @@ impl<S: Schema> Change<S> {
         self.puts.extend(copy.puts);
         keep_first_per_key(&mut self.puts);
         self.deletes.extend(copy.deletes);
-        self.deletes.sort();
+        self.deletes.sort_unstable();
         self.deletes.dedup();
         self.validate()?;
         Ok(self.len() - len_before)

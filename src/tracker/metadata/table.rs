@@ -3,7 +3,6 @@
 mod replica;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +25,7 @@ type Result<T> = std::result::Result<T, MetadataError>;
 type Observer<S> = Box<dyn Fn(&TableSnapshot<S>) + Send + Sync>;
 /// Keys with their new value, or with `None` if deleted.
 type Updates<S> = Vec<(<S as Schema>::Key, Option<<S as Schema>::Value>)>;
-type ChangesByVersion<S> = BTreeMap<Version, Change<S>>;
+type StoredCopies<S> = Vec<Option<Change<S>>>;
 
 /// A requested write. If a key is repeated, its first value counts.
 pub enum Mutation<S: Schema> {
@@ -328,12 +327,12 @@ impl<S: Schema> Table<S> {
     fn commit(&self, writer: &mut WriterState, mut changes: Vec<Change<S>>, seen: Vec<Version>) -> Result<()> {
         changes.sort_by_key(|change| Reverse(change.header.version));
         changes.dedup_by_key(|change| change.header.version);
-        let (updates, mut duplicates) = self.resolve_conflicts(&changes)?;
+        let (updates, copies) = self.resolve_conflicts(&changes)?;
         let (mut next, mut batch) = (self.snapshot().fork(), WriteBatch::default());
         // After an interrupted pull, the stored copy of a change may have been compacted against changes that never
         // arrived. The vector may cover it only together with the rows of the new copy.
-        for change in std::mem::take(&mut changes) {
-            let Some(mut stored) = duplicates.remove(&change.header.version) else {
+        for (change, copy) in std::mem::take(&mut changes).into_iter().zip(copies) {
+            let Some(mut stored) = copy else {
                 changes.push(change);
                 continue;
             };
@@ -371,34 +370,41 @@ impl<S: Schema> Table<S> {
         Ok(())
     }
 
-    /// Returns the winning updates of `changes` (given newest first), and any stored copies of these changes.
+    /// Returns the winning updates of `changes` (given newest first), and the stored copy of each change, if any.
     ///
     /// The index holds no versions, which keeps it small. Instead this reads the stored changes that are newer than the
     /// oldest incoming one: none for a local write, and only concurrent writes otherwise.
-    fn resolve_conflicts(&self, changes: &[Change<S>]) -> Result<(Updates<S>, ChangesByVersion<S>)> {
+    fn resolve_conflicts(&self, changes: &[Change<S>]) -> Result<(Updates<S>, StoredCopies<S>)> {
         let mut candidates = Vec::new();
         for Change { header, puts, deletes } in changes {
             candidates.extend(puts.iter().map(|(key, value)| (key, (header.version, Some(value)))));
             candidates.extend(deletes.iter().map(|key| (key, (header.version, None))));
         }
         keep_first_per_key(&mut candidates);
-        let mut winners: BTreeMap<_, _> = candidates.into_iter().collect();
-        let mut stored = BTreeMap::new();
+        let mut is_superseded = vec![false; candidates.len()];
+        let mut stored: Vec<_> = changes.iter().map(|_| None).collect();
         if let Some(oldest) = changes.last() {
             self.scan(oldest.header.version, |change| {
                 let version = change.header.version;
                 for key in change.puts.iter().map(|(key, _)| key).chain(&change.deletes) {
-                    if winners.get::<S::Key>(key).is_some_and(|(incoming, _)| *incoming <= version) {
-                        winners.remove::<S::Key>(key);
+                    if let Ok(at) = candidates.binary_search_by_key(&key, |(key, _)| key) {
+                        let (_, (incoming, _)) = candidates[at];
+                        is_superseded[at] |= incoming <= version;
                     }
                 }
-                if changes.binary_search_by(|incoming| version.cmp(&incoming.header.version)).is_ok() {
-                    stored.insert(version, change);
+                if let Ok(at) = changes.binary_search_by(|incoming| version.cmp(&incoming.header.version)) {
+                    stored[at] = Some(change);
                 }
                 Ok(())
             })?;
         }
-        Ok((winners.into_iter().map(|(key, (_, value))| (key.clone(), value.cloned())).collect(), stored))
+        let mut updates = Vec::new();
+        for ((key, (_, value)), is_superseded) in candidates.into_iter().zip(is_superseded) {
+            if !is_superseded {
+                updates.push((key.clone(), value.cloned()));
+            }
+        }
+        Ok((updates, stored))
     }
 
     /// Visits the stored changes with versions from `oldest` on, newest first.

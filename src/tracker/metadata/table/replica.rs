@@ -1,6 +1,6 @@
 //! Type-erased table operations for synchronization and compaction.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,9 @@ use tidings_swarm::MAX_SKEW;
 
 use super::{HISTORY_LEN, Result, Table, WriterState};
 use crate::metadata::MetadataError;
-use crate::metadata::change::{Change, MAX_CHANGE_BYTES, Version, VersionVector, decode, encode, stable_hash};
+use crate::metadata::change::{
+    Change, MAX_CHANGE_BYTES, Version, VersionVector, decode, encode, keep_first_per_key, stable_hash,
+};
 use crate::metadata::schema::{Index, Row, Schema};
 use crate::metadata::store::WriteBatch;
 
@@ -143,12 +145,14 @@ impl<S: Schema> Replica for Table<S> {
         if end.is_some() && end <= after {
             return Err(MetadataError::Malformed);
         }
-        let remote = remote.rows.iter().map(|row| decode::<Row<S>>(row)).collect::<Result<BTreeMap<_, _>>>()?;
+        let mut remote = remote.rows.iter().map(|row| decode(row)).collect::<Result<Vec<Row<S>>>>()?;
+        keep_first_per_key(&mut remote);
+        let remote_value = |key: &S::Key| Some(&remote[remote.binary_search_by(|(other, _)| other.cmp(key)).ok()?].1);
         let (snapshot, mut stale) = (self.snapshot(), Vec::new());
         loop {
             let mut local = snapshot.index.page(after.as_ref(), MAX_PAGE_ITEMS);
             local.retain(|(key, _)| end.as_ref().is_none_or(|end| key <= end));
-            for (key, _) in local.iter().filter(|(key, value)| remote.get(key) != Some(value)) {
+            for (key, _) in local.iter().filter(|(key, value)| remote_value(key) != Some(value)) {
                 stale.push(encode(key)?.into());
             }
             if local.len() < MAX_PAGE_ITEMS {
@@ -159,8 +163,11 @@ impl<S: Schema> Replica for Table<S> {
     }
 
     fn purge(&self, keys: &[ByteBuf], seen: &VersionVector) -> Result<()> {
-        let keys = keys.iter().map(|key| decode(key)).collect::<Result<BTreeSet<S::Key>>>()?;
-        self.rewrite_log(&mut *self.lock()?, |key, version| version.is_covered_by(seen) && keys.contains(key))
+        let mut keys = keys.iter().map(|key| decode(key)).collect::<Result<Vec<S::Key>>>()?;
+        keys.sort_unstable();
+        self.rewrite_log(&mut *self.lock()?, |key, version| {
+            version.is_covered_by(seen) && keys.binary_search(key).is_ok()
+        })
     }
 
     fn needs_compaction(&self) -> bool {
