@@ -8,10 +8,12 @@ mod cluster;
 mod config;
 mod demo;
 mod doctor;
+#[cfg_attr(not(feature = "edge"), path = "edge_disabled.rs")]
 mod edge;
 mod emergency;
 mod events;
 mod generate;
+mod help;
 mod keys;
 mod load;
 mod private;
@@ -21,11 +23,12 @@ mod slo;
 mod status;
 mod top;
 mod trace;
+mod unit3d;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 /// A clustered BitTorrent tracker
 ///
@@ -150,12 +153,13 @@ Exit codes:
 
 /// Returns the command-line definition, from which the documentation is generated and checked.
 pub fn command() -> clap::Command {
-    <Cli as clap::CommandFactory>::command()
+    help::with_groups(Cli::command())
 }
 
 /// Parses the process arguments and runs the subcommand.
 pub fn main() -> ExitCode {
-    let cli = Cli::parse_from(acl::escape_peer_id_prefixes(std::env::args_os().collect()));
+    let matches = command().get_matches_from(acl::escape_peer_id_prefixes(std::env::args_os().collect()));
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     tidings_common::faults::init_from_env();
     let done = match cli.command {
         None => cli.serve.run(),
@@ -194,8 +198,6 @@ pub fn main() -> ExitCode {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

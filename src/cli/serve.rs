@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -19,6 +20,8 @@ use tidings_tools::output::print;
 use tokio::runtime::Builder;
 use tokio::signal::unix::SignalKind;
 use tokio::signal::{self};
+
+use crate::unit3d;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -64,7 +67,7 @@ impl Args {
 const SERVING: &str = "serving clients";
 
 fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Failure> {
-    let site = tidings_unit3d::Config::load(&settings.unit3d).map_err(|error| Failure::Settings(error.into()))?;
+    let site = unit3d::Config::load(&settings.unit3d).map_err(|error| Failure::Settings(anyhow::anyhow!(error)))?;
     let control = Builder::new_multi_thread()
         .worker_threads(1)
         .thread_name("control")
@@ -103,7 +106,7 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
         tokio::spawn(feed_watchdog(node.context().event_loops.clone()));
         let reason = run_until_stopped(&node, &mut signals).await?;
         notify_stopping();
-        tracing::debug!(event = "shutdown_started", reason, "shutting down");
+        tracing::debug!(event = "shutdown_started", ?reason, "shutting down");
         // A separate task, because stopping the node blocks this thread while it joins the node's threads.
         tokio::spawn(async move {
             signals.interrupted().await;
@@ -111,13 +114,21 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
             std::process::exit(1);
         });
         workers.stop().await;
-        node.stop().await;
+        match reason {
+            StopReason::Signal | StopReason::Leave => node.stop().await,
+            StopReason::NetworkLost => node.stop_without_handoff().await,
+        }
         tracing::debug!(event = "node_stopped", "node stopped");
         if let Some(traces) = traces {
             traces.stop();
             tracing::debug!(event = "trace_export_stopped", "last spans exported");
         }
-        Ok(())
+        match reason {
+            StopReason::Signal | StopReason::Leave => Ok(()),
+            StopReason::NetworkLost => Err(Failure::Run(anyhow::anyhow!(
+                "all network interfaces were removed; exiting, so that a restart can join the current network"
+            ))),
+        }
     });
     // A running name lookup cannot be cancelled, and its result is no longer needed.
     control.shutdown_background();
@@ -138,24 +149,33 @@ fn conflict_failure(error: anyhow::Error, has_keys: bool) -> Failure {
     if has_keys { Failure::Run(error) } else { Failure::Settings(error) }
 }
 
-/// Reloads on SIGHUP until the node has to stop, then returns the reason for the log.
-async fn run_until_stopped(node: &Node, signals: &mut Signals) -> Result<&'static str, Failure> {
+#[derive(Clone, Copy, Debug)]
+enum StopReason {
+    Signal,
+    Leave,
+    NetworkLost,
+}
+
+/// Reloads on SIGHUP until the node has to stop.
+async fn run_until_stopped(node: &Node, signals: &mut Signals) -> Result<StopReason, Failure> {
+    let mut network_lost = pin!(node.network_lost());
     loop {
         let signal = tokio::select! {
             signal = signals.next() => signal,
-            () = node.leave_requested() => return Ok("leave"),
+            () = node.leave_requested() => return Ok(StopReason::Leave),
             () = node.failed() => {
                 return Err(Failure::Run(anyhow::anyhow!(
                     "the partition manager crashed, which is a bug: please report it with the log, and restart the node"
                 )));
             }
+            () = &mut network_lost => return Ok(StopReason::NetworkLost),
             conflict = node.conflict() => {
                 let has_keys = node.context().settings.cluster.keys_dir.is_some();
                 return Err(conflict_failure(anyhow::anyhow!("{conflict}"), has_keys));
             }
         };
         match signal {
-            Signal::Stop => return Ok("signal"),
+            Signal::Stop => return Ok(StopReason::Signal),
             Signal::Reload => reload(node),
         }
     }

@@ -2,8 +2,6 @@
 
 use std::process::ExitCode;
 
-use tidings_edge::certificate::CertificateError;
-use tidings_edge::plans::PlanError;
 use tidings_pki::PkiError;
 
 /// A subcommand error, classified by exit code.
@@ -31,24 +29,6 @@ impl From<PkiError> for Failure {
         match error {
             PkiError::Io { .. } | PkiError::Certificate(_) => Self::Run(error.into()),
             _ => Self::Settings(error.into()),
-        }
-    }
-}
-
-impl From<CertificateError> for Failure {
-    fn from(error: CertificateError) -> Self {
-        match error {
-            CertificateError::NoCertificate | CertificateError::ReadPem { .. } => Self::Settings(error.into()),
-            _ => Self::Run(error.into()),
-        }
-    }
-}
-
-impl From<PlanError> for Failure {
-    fn from(error: PlanError) -> Self {
-        match error {
-            PlanError::NotConfigured | PlanError::Rejected(_) | PlanError::Token(_) => Self::Settings(error.into()),
-            _ => Self::Run(error.into()),
         }
     }
 }

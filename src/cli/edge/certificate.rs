@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use clap::Subcommand;
 use tidings_common::clock::SystemClock;
-use tidings_edge::certificate::{CertificateAgent, revoke_file};
+use tidings_edge::certificate::{CertificateAgent, CertificateError, revoke_file};
 use tidings_edge::dns::DnsSettings;
 use tidings_tools::failure::Failure;
 use tidings_tools::output::print;
 
-use super::{invalid, run_agent};
+use super::{failed, invalid, run_agent};
 
 /// Obtain, renew and revoke the HTTPS certificate shared by all nodes
 ///
@@ -75,10 +75,11 @@ impl CertificateArgs {
             let clock = Arc::new(SystemClock::start());
             let agent = CertificateAgent::new(settings.clone(), name, servers, webhook, clock, shutdown.clone());
             match self.command {
-                Command::Run { interval, once } => Ok(agent.run(interval, once).await?),
+                Command::Run { interval, once } => agent.run(interval, once).await.map_err(failure),
                 Command::Rotate { revoke } => rotate(agent, &settings.names, revoke).await,
                 Command::Revoke { file } => {
-                    shutdown.run_until_cancelled(revoke_file(&settings, &file)).await.context("interrupted")??;
+                    let revoked = shutdown.run_until_cancelled(revoke_file(&settings, &file)).await;
+                    revoked.context("interrupted")?.map_err(failure)?;
                     print("Certificate revoked.\n").map(drop)
                 }
             }
@@ -88,7 +89,7 @@ impl CertificateArgs {
 
 async fn rotate(mut agent: CertificateAgent, names: &[String], revoke: bool) -> Result<(), Failure> {
     print(&format!("Rotating the certificate for {}.\n", names.join(", ")))?;
-    agent.rotate(revoke).await?;
+    agent.rotate(revoke).await.map_err(failure)?;
     print("Installed a new certificate and private key.\n")?;
     if revoke {
         let hint = "revocation failed; retry with `tidings edge certificate revoke FILE`, here or at the site that \
@@ -97,4 +98,11 @@ async fn rotate(mut agent: CertificateAgent, names: &[String], revoke: bool) -> 
         print("Revoked the previous certificate.\n")?;
     }
     Ok(())
+}
+
+fn failure(error: CertificateError) -> Failure {
+    match error {
+        CertificateError::NoCertificate | CertificateError::ReadPem { .. } => invalid(error),
+        _ => failed(error),
+    }
 }

@@ -9,13 +9,14 @@ use clap::Subcommand;
 use tidings_api::check_note;
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_edge::plans::{
-    Approvals, AuditRecord, Draft, Execution, NAMESPACE, Operation, PlanOutcome, Routes, Submission, verify_audit_log,
+    Approvals, AuditRecord, Draft, Execution, NAMESPACE, Operation, PlanError, PlanOutcome, Routes, Submission,
+    verify_audit_log,
 };
 use tidings_tools::failure::Failure;
 use tidings_tools::output::print;
 use tidings_tools::runtime::block_on;
 
-use super::{ConfigArg, invalid};
+use super::{ConfigArg, failed, invalid};
 
 /// Draft a change plan for approval
 ///
@@ -95,7 +96,8 @@ impl PlanArgs {
             PlanCommand::Emergency { duration } => Operation::Emergency(duration),
         };
         let now = SystemClock::start().now().wall_millis;
-        let draft = Draft::new(settings.plans()?, &operation, self.by, self.reason, self.break_glass, now)?;
+        let plans = settings.plans().map_err(failure)?;
+        let draft = Draft::new(plans, &operation, self.by, self.reason, self.break_glass, now).map_err(failure)?;
         for site in draft.plan.changes.keys() {
             eprintln!("{site}: {} → {}", draft.before.site(site), draft.after.site(site));
         }
@@ -139,11 +141,11 @@ impl ExecuteArgs {
         let signatures = self.signatures.iter().map(read).collect::<Result<_, _>>()?;
         let submission = Submission { plan: read(&self.plan)?, signatures };
         let clock = SystemClock::start();
-        let execution = Execution::new(&settings, &submission, &clock)?;
+        let execution = Execution::new(&settings, &submission, &clock).map_err(failure)?;
         if self.dry_run {
             return print("Plan is valid. Not published (dry run).\n").map(drop);
         }
-        let plan = block_on(execution.run(self.wait))??;
+        let plan = block_on(execution.run(self.wait))?.map_err(failure)?;
         if plan.emergency > 0 {
             print("Emergency mode started.\n")?;
         }
@@ -174,7 +176,7 @@ enum AuditCommand {
 
 impl AuditArgs {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let (records, head) = verify_audit_log(self.config.load()?.plans()?)?;
+        let (records, head) = self.config.load()?.plans().and_then(verify_audit_log).map_err(failure)?;
         let text = match self.command {
             AuditCommand::Show => records.iter().map(format_record).collect(),
             AuditCommand::Verify => {
@@ -198,4 +200,11 @@ fn format_record(record: &AuditRecord) -> String {
     let (changes, author, reason) =
         record.plan().map(|plan| (plan.summary(), plan.author, plan.reason)).unwrap_or_default();
     format!("{time}  {author}: {reason}  ({changes})  approved by [{approvers}]  {outcome}\n")
+}
+
+fn failure(error: PlanError) -> Failure {
+    match error {
+        PlanError::NotConfigured | PlanError::Rejected(_) | PlanError::Token(_) => invalid(error),
+        _ => failed(error),
+    }
 }

@@ -13,6 +13,7 @@ mod files;
 pub mod frontends;
 mod heap;
 mod memory;
+mod network;
 mod owner_restarts;
 mod private;
 mod scrape_files;
@@ -59,8 +60,8 @@ pub use self::sockets::BindError;
 use self::sockets::Sockets;
 use self::startup_retry::StartupRetry;
 use self::threads::Threads;
+use crate::admin;
 pub use crate::admin::Addrs;
-use crate::{admin, enrollment};
 
 /// With one owner per thread, every long batch delays the rest of the thread. More than two measurably reduce batch
 /// size and throughput.
@@ -96,7 +97,7 @@ impl Node {
         export: Option<&TraceExport>,
     ) -> Result<Self, StartError> {
         settings.limits.fit_into(memory::available());
-        enrollment::add_remembered_seeds(&mut settings);
+        crate::enrollment::add_remembered_seeds(&mut settings);
         // Files and sockets come first, so that configuration errors surface before anything runs.
         let retry = StartupRetry::new(settings.node.startup_timeout);
         let files = retry.attempt(async || Files::load(&settings, &*clock)).await?;
@@ -185,7 +186,7 @@ impl Node {
         tracing::debug!(event = "admin_started", addr = ?context.addrs.admin, "admin server started");
 
         Ok(Self {
-            enrollment: enrollment::start(&context, join_listener),
+            enrollment: crate::enrollment::start(&context, join_listener),
             context,
             frontends,
             supervisor,
@@ -237,6 +238,16 @@ impl Node {
         }
     }
 
+    /// Waits until the node's network interfaces have been removed. A node that listens only on loopback needs none.
+    pub async fn network_lost(&self) {
+        let Addrs { udp, http, .. } = self.addrs();
+        let mut listeners = udp.iter().chain(http).chain(&self.context.settings.cluster.gossip_listen);
+        if listeners.all(|addr| addr.ip().is_loopback()) {
+            std::future::pending::<()>().await;
+        }
+        network::lost().await;
+    }
+
     /// Waits for a conflict that requires the node to stop.
     pub async fn conflict(&self) -> Conflict {
         let Some(cluster) = &self.cluster else { return std::future::pending().await };
@@ -260,6 +271,12 @@ impl Node {
         if let Some(cluster) = &self.cluster {
             cluster.leave().await;
         }
+        self.stop_without_handoff().await;
+    }
+
+    /// Drains the frontends and completes the snapshot, for a node that cannot reach anyone to hand off to.
+    pub async fn stop_without_handoff(self) {
+        self.enrollment.stop().await;
         self.background.stop().await;
         self.threads.stop_frontends().await;
         tracing::debug!(event = "frontends_stopped", "frontends stopped");

@@ -115,7 +115,7 @@ impl Tls {
         self.config.clone()
     }
 
-    /// Reads the CAs, in PEM, whose certificates [`Self::mutual_config`] accepts.
+    /// Reads the CAs, in PEM, whose certificates the mutual TLS listener accepts.
     pub fn load_client_cas(&self, path: &Path) -> Result<(), TlsError> {
         let build = || {
             let (mut roots, provider) = (RootCertStore::empty(), Arc::new(ring::default_provider()));

@@ -70,7 +70,7 @@ impl OwnerHandle {
     /// Sends a message.
     ///
     /// # Errors
-    /// [`Overloaded`] if the limit is reached or the actor has stopped. The message is shed and its waiters notified.
+    /// If the limit is reached or the actor has stopped. The message is shed and its waiters notified.
     pub fn send(&self, message: OwnerMessage) -> Result<(), Overloaded> {
         let weight = message.weight();
         if self.status.in_flight.fetch_add(weight, Relaxed) + weight > self.limit {

@@ -1,0 +1,52 @@
+//! The top-level help, which lists the subcommands in groups. clap itself has only one heading for them.
+
+use std::fmt::Write;
+
+use clap::Command;
+
+/// Headings and their subcommands.
+const GROUPS: [(&str, &[&str]); 7] = [
+    ("Run", &["demo", "serve", "config"]),
+    ("Manage a cluster", &["cluster", "leave", "keys", "acl", "emergency", "edge"]),
+    ("Observe and debug", &["status", "top", "trace", "doctor", "slo"]),
+    ("Test a tracker", &["probe", "load"]),
+    ("Private trackers", &["user", "torrent", "token"]),
+    ("Announce events", &["events", "reconcile"]),
+    ("Other", &["generate", "help"]),
+];
+
+/// clap adds this subcommand only when it builds the command.
+const HELP_SUMMARY: &str = "Print the help of a command";
+
+pub(crate) fn with_groups(command: Command) -> Command {
+    let header = *command.get_styles().get_header();
+    let literal = *command.get_styles().get_literal();
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    for (heading, names) in GROUPS {
+        // Writing to a string cannot fail.
+        let _ = writeln!(template, "\n{header}{heading}:{header:#}");
+        for name in names {
+            let summary = command.find_subcommand(name).and_then(Command::get_about);
+            let summary = summary.map_or(HELP_SUMMARY.to_owned(), ToString::to_string);
+            let _ = writeln!(template, "  {literal}{name:<11}{literal:#}{summary}");
+        }
+    }
+    let _ = write!(template, "\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    command.help_template(template)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_subcommand_is_in_one_group() {
+        let mut command = crate::command();
+        command.build();
+        let mut defined: Vec<_> = command.get_subcommands().map(Command::get_name).collect();
+        let mut grouped: Vec<_> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+        defined.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, defined);
+    }
+}
