@@ -23,7 +23,7 @@ region's nodes. Otherwise this is a real cluster: each node is a separate proces
 
 Examples:
   tidings demo                                     six nodes in three regions, until q or Ctrl-C
-  tidings demo kill eu-1                           from a second terminal
+  tidings demo kill eu-2                           from a second terminal
   tidings demo cut us && tidings demo heal
   tidings demo status --json
   tidings demo --nodes 4 --regions 2 --rate 200

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::anyhow;
-use tidings_tools::doctor::{Check, diagnose};
+use tidings_config::Settings;
+use tidings_tools::doctor::{Check, LocalNode, diagnose};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{counted, print, print_json};
 use tidings_tools::runtime::block_on;
@@ -31,7 +32,7 @@ pub(crate) struct Args {
     /// The node's settings file [default: /etc/tidings/tidings.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Admin API address of another node to compare with; can be repeated
+    /// Admin API address of another node to check and compare with; can be repeated
     #[arg(long, value_name = "HOST:PORT")]
     admin: Vec<String>,
     /// File with the API token, required for remote access and used for all nodes
@@ -49,7 +50,12 @@ impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let settings = tidings_config::load_node(self.config.as_deref(), &[])?;
         let target = |admin, config| AdminArgs { admin, config, token_file: self.token_file.clone() }.node();
-        let local = settings.admin.listen.map(|_| target(None, self.config.clone())).transpose()?;
+        let has_settings = tidings_config::file(self.config.as_deref()).is_some() || settings != Settings::default();
+        let local = match settings.admin.listen {
+            None => LocalNode::WithoutAdminApi,
+            Some(_) if has_settings || self.admin.is_empty() => LocalNode::Expected(target(None, self.config.clone())?),
+            Some(_) => LocalNode::Optional(target(None, None)?),
+        };
         let others = self.admin.iter().map(|addr| target(Some(addr.clone()), None)).collect::<Result<Vec<_>, _>>()?;
 
         let mut report = block_on(diagnose(&settings, local, &others))??;

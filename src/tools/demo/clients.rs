@@ -7,12 +7,13 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidings_api::ApiClient;
 use tidings_load::LiveLoad;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use super::members::Members;
-use super::report::{ClientStats, PeerCounts};
+use super::report::{ClientStats, CreditCounts, PeerCounts};
 
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -123,6 +124,11 @@ impl Clients {
             peers.missing += census.missing;
         }
         Some(peers)
+    }
+
+    /// Counts lost credit using one node per region. Returns `None` if a node is missing, unresponsive or public.
+    pub(super) async fn audit(&self, admin: impl Fn(&str) -> Option<ApiClient>) -> Option<CreditCounts> {
+        self.members.as_ref()?.audit(admin).await
     }
 
     fn counts(&self) -> [u64; 3] {

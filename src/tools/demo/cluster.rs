@@ -22,6 +22,7 @@ use super::request::{Request, Response};
 use super::topology::{MAX_NODES, NodeSpec, Topology};
 use crate::top::{Source, View};
 
+const STARTING: &str = "the demo is still starting";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -76,6 +77,8 @@ impl Demo {
     /// Executes a request and waits for the cluster to converge.
     pub(super) async fn handle(&self, request: &Request) -> Response {
         match request {
+            // Scripts poll the status to wait for the demo.
+            Request::Status if self.clients.borrow().is_none() => return Response::Rejected(STARTING.into()),
             Request::Status => return Response::Status(self.status()),
             Request::Quit => {
                 self.quit_requested.set(true);
@@ -85,7 +88,7 @@ impl Demo {
         }
         let _guard = self.action_lock.lock().await;
         let Some(clients) = self.clients.borrow().clone() else {
-            return Response::Rejected("the demo is still starting".into());
+            return Response::Rejected(STARTING.into());
         };
         clients.mark();
         let started = Instant::now();
@@ -95,12 +98,14 @@ impl Demo {
         };
         let converged = self.wait_for_convergence(require_partitions, started).await;
         sleep(SETTLE_TIME.saturating_sub(started.elapsed())).await;
-        let peers = clients.census(|region| self.tracker(region)).await;
+        let peers = clients.census(|region| Some(self.node_for(region)?.announce())).await;
+        let credit = clients.audit(|region| self.nodes.borrow().admin_client(&self.node_for(region)?).ok()).await;
         Response::Done(ActionReport {
             action,
             convergence_seconds: converged.map(|time| time.as_secs_f64()),
             clients: clients.stats_since_mark(),
             peers,
+            credit,
             unreplicated_replies: self.unreplicated.borrow().values().sum(),
         })
     }
@@ -268,10 +273,10 @@ impl Demo {
     }
 
     /// Picks an active node for a region's census, preferably in that region.
-    fn tracker(&self, region: &str) -> Option<SocketAddr> {
+    fn node_for(&self, region: &str) -> Option<NodeSpec> {
         let active = self.nodes.borrow().active();
         let local = active.iter().find(|node| node.region == region);
-        local.or(active.first()).map(NodeSpec::announce)
+        local.or(active.first()).cloned()
     }
 
     fn signal(&self, id: &str, signal: Signal) {

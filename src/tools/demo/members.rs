@@ -1,6 +1,6 @@
 //! The users and torrents of `tidings demo --private`, and their simulated HTTP clients.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -8,24 +8,32 @@ use std::time::Duration;
 
 use anyhow::Context;
 use rand::seq::IndexedRandom;
-use tidings_api::{ApiClient, SavedUser, TorrentInfo, TorrentSpec, TorrentsRequest, UserSpec, UsersRequest};
+use tidings_api::{ApiClient, SavedUser, TorrentInfo, TorrentSpec, TorrentsRequest, UserPage, UserSpec, UsersRequest};
 use tidings_protocol::client::{HttpClient, read_announce};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::report::CreditCounts;
+
 const USERS: [&str; 8] = ["ann", "bob", "cleo", "dan", "eve", "finn", "gus", "hana"];
+/// The user who has all torrents from the start.
+const SEEDER: u32 = 1;
 const TORRENTS: usize = 5;
 const TORRENT_BYTES: u64 = 700 << 20;
 const MAX_BYTES_PER_SECOND: f64 = 8e6;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(10);
+const AUDIT_INTERVAL: Duration = Duration::from_millis(500);
 const ATTEMPTS: usize = 4;
-/// Time for the users and torrents to reach all nodes.
+/// Time for users and torrents to reach all nodes.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(1500);
 
 /// One client for each user and torrent. They run until the demo ends.
 #[derive(Default)]
 pub(super) struct Members {
-    trackers: std::cell::RefCell<BTreeMap<String, Vec<SocketAddr>>>,
+    trackers: RefCell<BTreeMap<String, Vec<SocketAddr>>>,
+    /// For each region and user, the uploaded bytes that the tracker has acknowledged.
+    uploaded: RefCell<BTreeMap<(&'static str, u32), u64>>,
     /// Responses, errors and retries.
     pub counts: [Cell<u64>; 3],
     pub max_latency: Cell<Duration>,
@@ -62,7 +70,7 @@ impl Members {
                 let (SavedUser { id, passkey, .. }, port) = (user, 50_000 + user.id);
                 let passkey = passkey.as_deref().unwrap_or_default();
                 let target = format!("/announce/{passkey}?info_hash={hash}&peer_id=-TD0100-{id:012}&port={port}");
-                spawn_local(members.clone().run_client(region, target, *id == 1, interval));
+                spawn_local(members.clone().run_client(region, *id, target, interval));
             }
         }
         Ok(members)
@@ -72,10 +80,32 @@ impl Members {
         self.trackers.borrow_mut().insert(region.into(), trackers.into());
     }
 
-    async fn run_client(self: Rc<Self>, region: &'static str, target: String, is_seeder: bool, interval: Duration) {
-        let size = if is_seeder { 0 } else { TORRENT_BYTES };
+    /// Compares each user's acknowledged uploads with the total at the node that `admin` picks for the user's region.
+    /// Returns `None` if there is no such node, or it does not respond.
+    pub(super) async fn audit(&self, admin: impl Fn(&str) -> Option<ApiClient>) -> Option<CreditCounts> {
+        let acknowledged = self.uploaded.borrow().clone();
+        // The clients may have announced to another node, so credit is missing only if it does not arrive.
+        let deadline = Instant::now() + AUDIT_TIMEOUT;
+        loop {
+            let mut credit = CreditCounts::default();
+            for (&(region, id), &bytes) in &acknowledged {
+                let page: UserPage = admin(region)?.get("/api/v1/private/users").await.ok()?;
+                let credited = page.users.iter().find(|user| user.id == id).map_or(0, |user| user.totals.raw_uploaded);
+                credit.acknowledged_bytes += bytes;
+                credit.missing_bytes += bytes.saturating_sub(credited);
+            }
+            if credit.missing_bytes == 0 || Instant::now() >= deadline {
+                return Some(credit);
+            }
+            sleep(AUDIT_INTERVAL).await;
+        }
+    }
+
+    async fn run_client(self: Rc<Self>, region: &'static str, user: u32, target: String, interval: Duration) {
+        let size = if user == SEEDER { 0 } else { TORRENT_BYTES };
         let step = || (rand::random::<f64>() * MAX_BYTES_PER_SECOND * interval.as_secs_f64()) as u64;
         let (mut uploaded, mut downloaded, mut event, mut connection) = (0, 0, "&event=started", None);
+        let mut acknowledged = 0;
         loop {
             let target =
                 format!("{target}&uploaded={uploaded}&downloaded={downloaded}&left={}{event}", size - downloaded);
@@ -86,6 +116,10 @@ impl Members {
             let [responses, errors, retries] = &self.counts;
             retries.update(|count| count + failures.min(ATTEMPTS - 1) as u64);
             if failures < ATTEMPTS { responses } else { errors }.update(|count| count + 1);
+            if failures < ATTEMPTS {
+                *self.uploaded.borrow_mut().entry((region, user)).or_default() += uploaded - acknowledged;
+                acknowledged = uploaded;
+            }
             self.max_latency.update(|max| max.max(began.elapsed()));
             sleep(interval).await;
             (uploaded, downloaded, event) = (uploaded + step() / 4, size.min(downloaded + step()), "");

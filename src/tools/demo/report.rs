@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
 use crate::output::columns;
@@ -18,6 +19,8 @@ pub struct ActionReport {
     pub clients: ClientStats,
     /// `None` if a node did not respond to the census, or the tracker is private.
     pub peers: Option<PeerCounts>,
+    /// `None` if a node did not report the totals, or the tracker is public.
+    pub credit: Option<CreditCounts>,
     /// Replies sent without a replica's acknowledgement because it timed out, since the demo started.
     pub unreplicated_replies: u64,
 }
@@ -44,6 +47,14 @@ pub struct PeerCounts {
     pub missing: u64,
 }
 
+/// Uploads that a private tracker has acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreditCounts {
+    pub acknowledged_bytes: u64,
+    /// Acknowledged bytes that the totals in the user's region lack.
+    pub missing_bytes: u64,
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Status {
     pub pid: u32,
@@ -66,6 +77,10 @@ impl fmt::Display for ActionReport {
             None => writeln!(f, "{} The cluster has not converged yet.", self.action)?,
         }
         write!(f, "  Clients since then: {}", self.clients)?;
+        if let Some(CreditCounts { acknowledged_bytes, missing_bytes }) = self.credit {
+            let [missing, acknowledged] = [missing_bytes, acknowledged_bytes].map(ByteSize);
+            return write!(f, "; {missing} of {acknowledged} of acknowledged upload credit missing.");
+        }
         match self.peers {
             Some(PeerCounts { acknowledged, missing }) => {
                 write!(f, "; {missing} of {acknowledged} acknowledged peers missing.")?;
@@ -75,7 +90,7 @@ impl fmt::Display for ActionReport {
                 }
                 Ok(())
             }
-            None => write!(f, "; peer loss was not measured."),
+            None => write!(f, "; losses were not measured, because a node did not respond."),
         }
     }
 }
@@ -137,6 +152,7 @@ mod tests {
             convergence_seconds: Some(0.52),
             clients,
             peers: Some(PeerCounts { acknowledged: 6000, missing: 0 }),
+            credit: None,
             unreplicated_replies: 7,
         };
         assert_eq!(
@@ -148,6 +164,6 @@ mod tests {
         assert!(report.to_string().ends_with("missing. 7 replies were sent unreplicated after a replica timed out."));
         (report.convergence_seconds, report.peers) = (None, None);
         assert!(report.to_string().contains("The cluster has not converged yet."));
-        assert!(report.to_string().ends_with("peer loss was not measured."));
+        assert!(report.to_string().ends_with("losses were not measured, because a node did not respond."));
     }
 }

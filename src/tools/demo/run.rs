@@ -21,7 +21,7 @@ use super::members::Members;
 use super::nodes::Nodes;
 use super::relay::Relay;
 use super::request::{Request, Response};
-use super::screen::{KeyAction, Keys, Screen};
+use super::screen::{KEY_LIST, KeyAction, Keys, Screen};
 use super::topology::{Topology, round_trip};
 use super::workdir::{self, WorkDir};
 use crate::failure::Failure;
@@ -156,10 +156,13 @@ fn banner(demo: &Demo, options: &Options, ready: Duration) -> String {
     if let Some(admin) = status.admin_urls.first() {
         text += &format!("Console: {admin}/console/\n");
     }
-    // The command for the totals needs the first node.
-    let victim = demo.topology.borrow().nodes.get(usize::from(options.private)).map(|node| node.id.clone());
-    let victim = victim.unwrap_or_else(|| "eu-1".into());
-    text + &format!("In another terminal: tidings demo kill {victim}, or tidings demo --help\n")
+    // The console and the command for the totals need the first node.
+    match demo.topology.borrow().nodes.get(1) {
+        Some(victim) => {
+            text + &format!("In another terminal: tidings demo kill {}, or tidings demo --help\n", victim.id)
+        }
+        None => text + "In another terminal: tidings demo join eu, or tidings demo --help\n",
+    }
 }
 
 /// The user interface: a live table with key bindings on a terminal, otherwise plain lines.
@@ -217,7 +220,7 @@ impl Ui {
         let regions = demo.topology.borrow().regions;
         match self.keys.press(key, &status, regions) {
             KeyAction::Nothing => {}
-            KeyAction::Help => self.print("Press an action key, then pick a target. See `tidings demo --help`.")?,
+            KeyAction::Help => self.print(KEY_LIST)?,
             KeyAction::Do(Request::Status) => self.print(&status.to_string())?,
             KeyAction::Do(request) => {
                 let (demo, events) = (demo.clone(), events.clone());

@@ -21,7 +21,17 @@ const FOOTER_LINES: u16 = 3;
 const SPARE_ROWS: u16 = 2;
 /// Keys that select menu entries, in order.
 const CHOICES: &str = "123456789abcdefghijklmnopqrstuvwxyz";
-const HELP: &str = "k kill  p pause, resume  r restart  c cut  h heal  j join  s status  ? help  q quit";
+const HELP: &str = "k kill  p pause  r restart  c cut  h heal  j join  s status  ? help  q quit";
+
+/// Printed for `?`.
+pub(super) const KEY_LIST: &str = "\
+Press a key, then the digit of a node or region:
+  k  kill a node (SIGKILL)         c  cut a region off from the others
+  p  pause or resume a node        j  add a node to a region
+  r  restart a node
+These keys act at once:
+  h  reconnect all regions         q  quit
+  s  print the status              ?  print this list";
 
 /// The terminal, which is restored on drop.
 pub(super) struct Screen {
@@ -201,6 +211,13 @@ mod tests {
             "k kill  p pause",
         ] {
             assert!(buffer.contains(part), "{part} is not in\n{buffer}");
+        }
+    }
+
+    #[test]
+    fn key_list_explains_every_key() {
+        for entry in HELP.split("  ") {
+            assert!(KEY_LIST.contains(&format!("  {}  ", &entry[..1])), "{entry}");
         }
     }
 

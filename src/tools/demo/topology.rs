@@ -1,7 +1,7 @@
 //! Node names, regions and addresses.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -58,6 +58,7 @@ pub(super) struct Topology {
 impl Topology {
     /// Reserves an unused loopback network and spreads the nodes evenly over the regions.
     pub(super) fn new(nodes: usize, regions: usize) -> Result<Self, Failure> {
+        check_ports()?;
         let (net, reserved) = reserve()?;
         let regions = &REGIONS[..regions.min(REGIONS.len())];
         let mut topology = Self { net, regions, nodes: Vec::new(), _reserved: reserved };
@@ -91,6 +92,28 @@ impl Topology {
 pub(super) fn round_trip(a: &str, b: &str) -> Duration {
     let [a, b] = [a, b].map(|region| REGIONS.iter().position(|name| *name == region).unwrap_or_default());
     Duration::from_millis(ROUND_TRIPS[a.max(b)].get(a.min(b)).copied().unwrap_or_default())
+}
+
+/// Fails if another program listens on one of the nodes' ports on all addresses.
+fn check_ports() -> Result<(), Failure> {
+    // Only a wildcard listener can conflict at an address that no demo uses. It is random, so that demos which start
+    // at the same time do not see each other.
+    let ip = Ipv4Addr::new(127, NETS.end, rand::random(), rand::random_range(1..255));
+    let results = [
+        ("UDP", ANNOUNCE_PORT, UdpSocket::bind((ip, ANNOUNCE_PORT)).map(drop)),
+        ("TCP", ANNOUNCE_PORT, TcpListener::bind((ip, ANNOUNCE_PORT)).map(drop)),
+        ("TCP", ADMIN_PORT, TcpListener::bind((ip, ADMIN_PORT)).map(drop)),
+        ("UDP", GOSSIP_PORT, UdpSocket::bind((ip, GOSSIP_PORT)).map(drop)),
+        ("TCP", RPC_PORT, TcpListener::bind((ip, RPC_PORT)).map(drop)),
+    ];
+    for (transport, port, result) in results {
+        if result.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
+            return Err(Failure::Run(anyhow!(
+                "the demo needs {transport} port {port}; stop the program that `ss -lntup sport = :{port}` shows"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Finds an unused network and returns it with the socket that reserves it.

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use tidings_api::{ApiClient, ClientError, ClusterStatus, MemberState};
 use tidings_node::server::{AdvertisedAddrs, ClusterError};
 
+use super::LocalNode;
 use super::report::{Check, Report};
 use crate::target::AdminTarget;
 
@@ -63,11 +64,15 @@ pub(crate) struct ClusterFacts {
 }
 
 impl ClusterFacts {
-    pub(crate) async fn gather(local: Option<AdminTarget>, others: &[AdminTarget]) -> Self {
+    pub(crate) async fn gather(local: LocalNode, others: &[AdminTarget]) -> Self {
         let mut it = Self::default();
         match local {
-            None => it.local_error = "the admin API is disabled (admin.listen is off)".into(),
-            Some(AdminTarget { client, address, .. }) => match fetch(&client).await {
+            LocalNode::WithoutAdminApi => it.local_error = "the admin API is disabled (admin.listen is off)".into(),
+            LocalNode::Optional(target) => match fetch(&target.client).await {
+                Ok(node) => it.local = Some(node),
+                Err(_) => it.local_error = "this host has no node; use --config to name the settings of one".into(),
+            },
+            LocalNode::Expected(AdminTarget { client, address, .. }) => match fetch(&client).await {
                 Ok(node) => it.local = Some(node),
                 Err(error) => {
                     it.local_error = format!("cannot reach the node at {address}");
@@ -97,10 +102,12 @@ impl ClusterFacts {
         }
         match &self.local {
             None => {
-                report.skip(Check::Clock, format!("skew between nodes: {}", self.local_error));
-                report.skip(Check::Settings, &self.local_error);
-                report.skip(Check::Membership, &self.local_error);
-                if self.unreachable.is_empty() {
+                if all.is_empty() {
+                    report.skip(Check::Clock, format!("skew between nodes: {}", self.local_error));
+                    report.skip(Check::Settings, &self.local_error);
+                    report.skip(Check::Membership, &self.local_error);
+                }
+                if all.is_empty() && self.unreachable.is_empty() {
                     report.skip(Check::Readiness, &self.local_error);
                 }
                 report.skip(Check::Snapshot, &self.local_error);

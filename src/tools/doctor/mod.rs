@@ -23,12 +23,18 @@ use self::network::NetworkFacts;
 pub use self::report::{Check, Report};
 use crate::target::AdminTarget;
 
-/// Runs all checks. `local` is the node that `settings` describe, or `None` if its admin API is disabled.
-pub async fn diagnose(
-    settings: &Settings,
-    local: Option<AdminTarget>,
-    others: &[AdminTarget],
-) -> anyhow::Result<Report> {
+/// The node that the settings describe.
+pub enum LocalNode {
+    /// Its admin API is disabled.
+    WithoutAdminApi,
+    /// It should be running.
+    Expected(AdminTarget),
+    /// This host has no settings, so it may only be the place from which other nodes are checked.
+    Optional(AdminTarget),
+}
+
+/// Runs all checks.
+pub async fn diagnose(settings: &Settings, local: LocalNode, others: &[AdminTarget]) -> anyhow::Result<Report> {
     let proxies = HttpOptions::new(settings).context("announce.proxy_header")?.proxies;
     let mut report = Report::default();
     HostFacts::gather(settings).check(settings, &mut report);
