@@ -378,3 +378,6 @@ fn add<'a>(
         format!("UPDATE ({}) d STRAIGHT_JOIN {table} ON {join} SET {}{more}", rows.join(" UNION ALL "), list(sums));
     (!rows.is_empty()).then_some(sql)
 }
+
+#[cfg(test)]
+mod tests;

@@ -8,6 +8,8 @@ mod denial;
 mod manage;
 mod permit;
 mod site;
+#[cfg(test)]
+mod tests;
 mod tokens;
 mod tracker_id;
 

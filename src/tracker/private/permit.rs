@@ -38,13 +38,13 @@ pub(crate) struct PrivateAnnounce<'a> {
 /// What to do for an authorized announce.
 pub(crate) struct Permit {
     private: Arc<Private>,
-    entry: Option<(AccountId, Report)>,
+    pub(super) entry: Option<(AccountId, Report)>,
     /// Whether the announce reaches the swarm.
-    is_routed: bool,
+    pub(super) is_routed: bool,
     /// Whether the client may see the swarm's peers and counts.
-    sees_swarm: bool,
+    pub(super) sees_swarm: bool,
     is_stop: bool,
-    warning: Option<&'static str>,
+    pub(super) warning: Option<&'static str>,
 }
 
 /// The result of an authorized announce.
