@@ -21,7 +21,7 @@ jobs:
       packages: write
     env:
       ARCH: ${{ matrix.arch }}
-      FEATURES: kafka,route53
+      FEATURES: edge,kafka,route53,unit3d
     steps:
       - uses: actions/checkout@v4
       - name: Check that the tag matches the version
@@ -41,7 +41,7 @@ jobs:
         run: |
           IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"${{ github.token }}"
-          docker build --target prebuilt --tag "$IMAGE:$GITHUB_REF_NAME-$ARCH" --file Dockerfile target/image
+          docker build --target tidings --tag "$IMAGE:$GITHUB_REF_NAME-$ARCH" --file deploy/docker/prebuilt.Dockerfile target/image
           docker push "$IMAGE:$GITHUB_REF_NAME-$ARCH"
 
   publish:

@@ -1,0 +1,16 @@
+# The images of the top-level Dockerfile, from the files that deploy/docker/build writes to target/image/.
+FROM scratch AS tidings
+COPY tidings /usr/bin/tidings
+# Empty mount points, from which volumes inherit their owner.
+COPY --chown=65532:65532 owned/ /
+# An unprivileged UID that is normally unused on hosts.
+USER 65532:65532
+EXPOSE 6969/tcp 6969/udp
+STOPSIGNAL SIGTERM
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
+    CMD ["/usr/bin/tidings", "probe", "--target", "udp://127.0.0.1:6969", "--health", "--quiet"]
+ENTRYPOINT ["/usr/bin/tidings"]
+CMD ["serve"]
+
+FROM scratch AS keepalived
+COPY keepalived/ /
