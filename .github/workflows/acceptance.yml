@@ -20,10 +20,18 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [node, cluster, wan, scale, soak, containers, clients, edge, fuzz]
+        suite: [node, cluster, wan, scale, soak, containers, clients, edge, deploy, private, events, fuzz]
     steps:
       - uses: actions/checkout@v4
+        with:
+          # Some scenarios build earlier commits.
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$PWD"
       - run: apt-get update && apt-get install -y docker.io docker-compose && service docker start
+      # Tansu's client, Kubernetes, Helm and OpenTofu come from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
       - run: tests/acceptance ${{ matrix.suite }}
       - uses: actions/upload-artifact@v4
         if: always()

@@ -3,8 +3,10 @@
 use std::fmt::Write as _;
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
+
+use socket2::{Domain, Socket, Type};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -42,8 +44,23 @@ pub fn send(addr: SocketAddr, request: &str, headers: &str) -> io::Result<Reply>
 
 /// [`send`] with a body; `headers` must contain its length.
 pub fn send_with_body(addr: SocketAddr, request: &str, headers: &str, body: &[u8]) -> io::Result<Reply> {
-    let mut stream = TcpStream::connect_timeout(&addr, TIMEOUT)?;
+    let stream = TcpStream::connect_timeout(&addr, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
+    exchange(stream, request, headers, body)
+}
+
+/// Like [`get`], from the address `source`.
+#[track_caller]
+pub fn get_from(source: IpAddr, addr: SocketAddr, target: &str) -> Reply {
+    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None).unwrap();
+    socket.bind(&SocketAddr::new(source, 0).into()).unwrap();
+    socket.connect_timeout(&addr.into(), TIMEOUT).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    exchange(socket, &format!("GET {target}"), "", b"").unwrap()
+}
+
+/// [`send_with_body`] on an open connection.
+pub fn exchange(mut stream: impl Read + Write, request: &str, headers: &str, body: &[u8]) -> io::Result<Reply> {
     let head = format!("{request} HTTP/1.1\r\nhost: tracker\r\nconnection: close\r\n{headers}\r\n");
     let sent = stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(body));
     let mut reply = Vec::new();

@@ -21,6 +21,7 @@ pub mod network;
 pub mod openapi;
 pub mod pinned;
 pub mod promtool;
+pub mod readme;
 pub mod routed_path;
 pub mod sim;
 pub mod torrent;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::figures::{Figures, is_full_scale};
+use super::figures::{Figures, choose, is_full_scale};
 use super::wait::wait_until;
 
 /// Duration of a load that the test interrupts when its scenario is complete.
@@ -31,6 +31,18 @@ pub fn end_after_scenario(load: &mut Child) {
         std::thread::sleep(COOLDOWN);
         interrupt(load);
     }
+}
+
+/// Returns the number of peers that a killed node may lose, given how many replies it sent unreplicated.
+///
+/// # Panics
+/// If there are more than one brief stall explains, because the node then does not wait for its replica.
+#[track_caller]
+pub fn excused_losses(unreplicated: u64) -> u64 {
+    // One second of a node's announces on a busy machine, and a tenth of a second at full scale.
+    let max = choose(150, 200);
+    assert!(unreplicated <= max, "{unreplicated} replies were sent unreplicated (bound: {max})");
+    unreplicated
 }
 
 /// The JSON report of `tidings load`.

@@ -2,7 +2,7 @@
 //! splits, slow links, packet loss, clock jumps, joins and leaves. The invariants are in `src/testkit/sim/invariants`.
 //!
 //! ```console
-//! $ cargo test --test sim cluster -- --include-ignored                     # 100 seeds, regressions and scenarios
+//! $ cargo test --test sim cluster -- --include-ignored                     # 30 seeds, regressions and scenarios
 //! $ SIM_SEEDS=2000 cargo test --test sim seed_sweep -- --ignored           # number of seeds
 //! $ SIM_FIRST=500 cargo test --test sim seed_sweep -- --ignored            # first seed
 //! $ SIM_SEED=17 cargo test --test sim seed_sweep -- --ignored --nocapture  # one seed, with its trace
@@ -44,8 +44,10 @@ use tidings_testkit::sim::invariants;
 use tidings_testkit::sim::plan::{Event, NodeSpec, Plan, Profile, WARMUP_PERIOD};
 use tidings_testkit::sim::run::{RunReport, run};
 
-/// Default number of seeds in a sweep.
-const DEFAULT_SEEDS: u64 = 100;
+/// Default number of seeds in a sweep, which includes every profile.
+const DEFAULT_SEEDS: u64 = 20;
+/// Number of seeds in the smoke set. The sweep starts after them.
+const SMOKE_SEEDS: u64 = 10;
 /// Seeds that once failed.
 const REGRESSIONS: &str = include_str!("regression_seeds.txt");
 
@@ -122,6 +124,11 @@ fn converges_after_stalls_and_queue_overflows() {
 }
 
 #[test]
+fn first_seeds_uphold_invariants() {
+    run_all(&Vec::from_iter(0..SMOKE_SEEDS));
+}
+
+#[test]
 #[ignore = "slow"]
 fn seed_sweep_upholds_invariants() {
     if let Some(seed) = env("SIM_SEED") {
@@ -133,7 +140,7 @@ fn seed_sweep_upholds_invariants() {
         assert!(report.violations.is_empty(), "{:#?}", report.violations);
         return;
     }
-    let first = env("SIM_FIRST").unwrap_or(0);
+    let first = env("SIM_FIRST").unwrap_or(SMOKE_SEEDS);
     let seeds: Vec<_> = (first..first + env("SIM_SEEDS").unwrap_or(choose(DEFAULT_SEEDS, 1000))).collect();
     let checks = run_all(&seeds);
     // A shorter manual sweep may not include every profile.

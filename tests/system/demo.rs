@@ -1,16 +1,19 @@
 //! End-to-end tests of `tidings demo` and `tidings top`.
 
 use std::fs::{self, File};
+use std::net::UdpSocket;
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
-use std::process::{Child, ExitStatus, Output};
+use std::process::{Child, Command, ExitStatus, Output};
 
 use procfs::process::{Process, all_processes};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
-use tidings_testkit::binary::command;
-use tidings_testkit::http;
+use tidings_testkit::binary::{binary, command};
+use tidings_testkit::namespace::Namespace;
 use tidings_testkit::wait::{assert_converges, wait_for, wait_until};
+use tidings_testkit::{http, readme};
 
 /// A demo process with a private runtime directory.
 struct Demo {
@@ -21,16 +24,24 @@ struct Demo {
 impl Demo {
     fn start(runtime: TempDir, args: &[&str]) -> Self {
         let mut command = command(None);
+        command.args(["demo", "--no-input"]).args(args);
+        Self::spawn(runtime, command).ready()
+    }
+
+    fn spawn(runtime: TempDir, mut command: Command) -> Self {
         let log = |name: &str| File::create(runtime.path().join(name)).unwrap();
-        command.args(["demo", "--no-input"]).args(args).env("XDG_RUNTIME_DIR", runtime.path());
+        command.env("XDG_RUNTIME_DIR", runtime.path());
         let child = command.stdout(log("stdout")).stderr(log("stderr")).spawn().unwrap();
-        let mut demo = Self { child, runtime };
+        Self { child, runtime }
+    }
+
+    fn ready(mut self) -> Self {
         wait_until("the demo is ready", || {
-            let ended = demo.child.try_wait().unwrap();
-            assert!(ended.is_none(), "the demo ended with {ended:?}: {}", demo.output());
-            demo.output().contains("are ready after")
+            let ended = self.child.try_wait().unwrap();
+            assert!(ended.is_none(), "the demo ended with {ended:?}: {}", self.output());
+            self.output().contains("are ready after")
         });
-        demo
+        self
     }
 
     /// Standard output followed by standard error.
@@ -222,6 +233,81 @@ fn check_top_and_trace_during_cut(demo: &Demo) {
 }
 
 #[test]
+fn status_fails_until_the_demo_accepts_actions() {
+    let runtime = TempDir::new().unwrap();
+    let mut command = command(None);
+    command.args(["demo", "--nodes", "2", "--regions", "1", "--rate", "20"]);
+    let demo = Demo::spawn(runtime, command);
+    wait_until("the status succeeds", || demo.run(&["demo", "status"]).status.success());
+    demo.control(&["kill", "eu-2"]);
+}
+
+#[test]
+fn suggested_commands_work() {
+    let demo = Demo::start(TempDir::new().unwrap(), &["--nodes", "2", "--regions", "1", "--rate", "20"]);
+    let output = demo.output();
+    let after = |prefix: &str| output.lines().find_map(|line| line.strip_prefix(prefix)).unwrap();
+    let (admin, path) = after("Console: http://").split_once('/').unwrap();
+    let doctor = demo.run(&["doctor", "--admin", admin, "--json"]);
+    let report: Value = serde_json::from_slice(&doctor.stdout).unwrap();
+    assert!(!report["findings"].to_string().contains("cannot reach"), "{report}");
+
+    let (kill, _) = after("In another terminal: tidings ").split_once(',').unwrap();
+    assert!(demo.run(&Vec::from_iter(kill.split(' '))).status.success());
+    assert_eq!(http::get(admin.parse().unwrap(), &format!("/{path}")).status, 200);
+}
+
+/// A namespace gives the demo the addresses that the README shows.
+#[test]
+#[ignore = "needs root, ip, curl"]
+fn readme_transcript_runs_literally() {
+    let host = Namespace::create();
+    host.ip(&["link", "set", "lo", "up"]);
+    let start = &readme::steps("Quick start")[0].command;
+    let args = start.strip_prefix("cargo run --").unwrap().split('#').next().unwrap().split_whitespace();
+    let mut command = host.command(&binary());
+    command.args(args);
+    let demo = Demo::spawn(TempDir::new().unwrap(), command).ready();
+    let clone = TempDir::new().unwrap();
+    fs::create_dir_all(clone.path().join("target/debug")).unwrap();
+    symlink(binary(), clone.path().join("target/debug/tidings")).unwrap();
+
+    let steps = readme::steps("Losing a node");
+    let script: String = steps.iter().map(|step| format!("{}\n", step.command)).collect();
+    let mut shell = host.command("bash".as_ref());
+    shell.args(["-ec", &script]).current_dir(clone.path()).env("XDG_RUNTIME_DIR", demo.runtime.path());
+    let output = shell.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let printed = String::from_utf8(output.stdout).unwrap();
+    let shown: Vec<_> = steps.iter().flat_map(|step| &step.output).collect();
+    assert!(shown.iter().any(|line| line.ends_with("which returned 1 peer.")));
+    for line in shown {
+        let is_printed = match line.split_whitespace().next() {
+            // Whether the announce is forwarded depends on the demo's random keys.
+            None | Some("…" | "tidings.Rpc/Announces") => true,
+            Some("Announced") => printed.contains(line),
+            Some("Clients") => printed.contains(" 0 errors, ") && printed.contains("; 0 of "),
+            // The rest of the line has times and IDs.
+            Some(word) => printed.lines().any(|line| line.split_whitespace().next() == Some(word)),
+        };
+        assert!(is_printed, "{line:?} is not in\n{printed}");
+    }
+}
+
+#[test]
+#[ignore = "needs root, ip"]
+fn port_in_use_is_named_before_any_node_starts() {
+    let host = Namespace::create();
+    host.ip(&["link", "set", "lo", "up"]);
+    let _other_tracker = host.enter(|| UdpSocket::bind("0.0.0.0:6969").unwrap());
+    let runtime = TempDir::new().unwrap();
+    let output = host.command(&binary()).arg("demo").env("XDG_RUNTIME_DIR", runtime.path()).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.starts_with("error: the demo needs UDP port 6969; stop") && error.lines().count() == 1, "{error}");
+}
+
+#[test]
 #[ignore = "slow"]
 fn sigkill_leaves_no_orphans() {
     let mut demo = Demo::start(TempDir::new().unwrap(), &["--nodes", "2", "--regions", "1", "--rate", "50"]);
@@ -257,7 +343,11 @@ fn private_demo_keeps_counting_after_a_kill() {
         users.as_array().unwrap().iter().map(|user| user["totals"]["uploaded"].as_u64().unwrap()).min().unwrap()
     };
     wait_until("all users have uploaded", || uploaded() > 0);
-    assert_eq!(demo.control(&["kill", "eu-2"])["clients"]["errors"], 0);
+    let report = demo.control(&["kill", "eu-2"]);
+    assert_eq!(report["clients"]["errors"], 0);
+    assert!(report["credit"]["acknowledged_bytes"].as_u64() > Some(0), "{report}");
+    assert_eq!(report["credit"]["missing_bytes"], 0, "{report}");
+    wait_until("the credit is printed", || demo.output().contains("; 0 B of "));
     let before = uploaded();
     wait_until("the totals grow", || uploaded() > before);
 }

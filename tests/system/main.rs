@@ -13,6 +13,7 @@ mod host;
 mod private;
 mod real_clients;
 mod scale;
+mod smoke;
 mod soak;
 mod under_load;
 mod wan;

@@ -10,14 +10,13 @@ use rand::{Rng, SeedableRng};
 use tempfile::{NamedTempFile, TempDir};
 use tidings_config::{RateLimit, Settings};
 use tidings_testkit::binary::command;
-use tidings_testkit::comparison::{MeasuredTracker, median, pin_to_core};
+use tidings_testkit::comparison::{Comparison, Variant};
 use tidings_testkit::figures::{Figures, choose, cores};
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
 use tidings_tracker::access::{Access, Admission, ClientRequest, Emergency, FileLists, Operation};
 
-/// Measurements per tracker and round.
-const TURNS: usize = 10;
+const LIST_LENGTH: usize = 5_000_000;
 
 /// A list of random info hashes for `tidings acl import`.
 fn deny_list(count: usize) -> NamedTempFile {
@@ -49,7 +48,7 @@ fn imported_dir(list: &NamedTempFile) -> TempDir {
 #[test]
 #[ignore = "acceptance"]
 fn large_list_fits_memory_budget() {
-    let [with, without] = [imported_dir(&deny_list(choose(1000, 5_000_000))), TempDir::new().unwrap()];
+    let [with, without] = [imported_dir(&deny_list(LIST_LENGTH)), TempDir::new().unwrap()];
     let memory = |dir: &TempDir| TrackerProcess::start(&[format!("node.data_dir={}", dir.path().display())]).memory().0;
     let list = memory(&with).saturating_sub(memory(&without));
     let mut figures = Figures::default();
@@ -90,66 +89,44 @@ fn forged_addresses_take_no_memory() {
 #[test]
 #[ignore = "acceptance"]
 fn limits_and_lists_cost_little_cpu() {
-    let (seconds, cores, count) = (choose(1, 2), cores(), choose(1000, 5_000_000));
-    pin_to_core(cores[1]);
-    let list = deny_list(count);
-    let population = choose("--swarms 100 --peers 2000 --sources 256", "--swarms 100000 --peers 500000 --sources 4096");
-    let base = |dir: &TempDir| {
+    let list = deny_list(LIST_LENGTH);
+    let listed = imported_dir(&list);
+    let empty = TempDir::new().unwrap();
+    let unlimited =
+        ["rate_limit.connects_per_second=0", "rate_limit.announces_per_second=0", "rate_limit.scrapes_per_second=0"];
+    // The load stays below these limits, but every request still pays for the lookup.
+    let limited = [
+        "rate_limit.exempt_networks=[]",
+        "rate_limit.connects_per_second=10000",
+        "rate_limit.announces_per_second=10000",
+        "rate_limit.burst=3600s",
+    ];
+    let comparison = Comparison {
+        baseline: (&empty, &unlimited[..]),
+        variants: vec![Variant {
+            name: "with limits and a deny list",
+            config: (&listed, &limited),
+            min_ratio: Some(0.97),
+        }],
+        population: "--swarms 100000 --peers 500000 --sources 4096",
+        rounds: 9,
+        turns: 10,
+    };
+    let start = |(dir, limits): &(&TempDir, &[&str])| {
         let dir = format!("node.data_dir={}", dir.path().display());
-        vec!["announce.threads=1".to_owned(), "node.snapshot_interval=3600s".to_owned(), dir]
+        let settings = [&["announce.threads=1", "node.snapshot_interval=3600s", &dir], *limits].concat();
+        TrackerProcess::start_with(cores()[0], &Vec::from_iter(settings.into_iter().map(str::to_owned)), &[])
     };
-    let [listed, empty] = [imported_dir(&list), TempDir::new().unwrap()];
-    let off = || {
-        let unlimited = [
-            "rate_limit.connects_per_second=0",
-            "rate_limit.announces_per_second=0",
-            "rate_limit.scrapes_per_second=0",
-        ];
-        [base(&empty), unlimited.map(str::to_owned).into()].concat()
-    };
-    let on = || {
-        // The load stays below these limits, but every request still pays for the lookup.
-        let limited = [
-            "rate_limit.exempt_networks=[]",
-            "rate_limit.connects_per_second=10000",
-            "rate_limit.announces_per_second=10000",
-            "rate_limit.burst=3600s",
-        ];
-        [base(&listed), limited.map(str::to_owned).into()].concat()
-    };
-    let mut ratios = Vec::new();
-    for round in 0..choose(1, 9) {
-        let start = |settings: Vec<String>| TrackerProcess::start_with(cores[0], &settings, &[]);
-        let trackers = if round % 2 == 0 {
-            [start(off()), start(on())]
-        } else {
-            let last = start(on());
-            [start(off()), last]
-        };
-        let mut compared = trackers.map(|tracker| MeasuredTracker::new(tracker, cores[1], population, seconds));
-        for turn in 0..choose(1, TURNS) {
-            for at in 0..2 {
-                compared[(turn + at) % 2].measure(cores[1], population, seconds);
-            }
-        }
-        let [plain, full] = compared.each_ref().map(MeasuredTracker::rate);
-        println!("round {round}: {plain:.0} replies per CPU second without, {full:.0} with limits and list");
-        ratios.push(full / plain);
-    }
+    let mut figures = Figures::default();
+    comparison.run(&mut figures, start, |_, _, _| {});
 
     // During a reload, both the old and the new list are in memory.
     let listed = ["acl.mode=deny".to_owned(), format!("acl.torrents_file={}", list.path().display())];
-    let tracker = TrackerProcess::start_with(cores[0], &listed, &[]);
+    let tracker = TrackerProcess::start_with(cores()[0], &listed, &[]);
     let before = tracker.memory().0;
     tracker.signal(rustix::process::Signal::HUP);
     wait_until("the list is reloaded", || tracker.log().contains("access lists"));
     let (after, peak) = tracker.memory();
     println!("RSS in bytes: {before} before a reload, {after} after, {peak} at peak");
-
-    println!("ratio to baseline per round: {ratios:.3?}");
-    let ratio = median(ratios);
-    let mut figures = Figures::default();
-    let share = format!("{ratio:.3}");
-    figures.timing("replies per CPU second with limits and a deny list", share, "≥ 0.97 of baseline", ratio >= 0.97);
     figures.assert_passed();
 }

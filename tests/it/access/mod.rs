@@ -9,7 +9,6 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use rustix::process::Signal;
-use socket2::{Domain, Socket, Type};
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
@@ -59,15 +58,8 @@ fn replies(
 
 /// Sends an HTTP request from `127.0.7.{host}` and returns the raw response.
 fn get(tracker: SocketAddr, host: u8, target: &str) -> String {
-    use std::io::{Read, Write};
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-    socket.bind(&SocketAddr::from((Ipv4Addr::new(127, 0, 7, host), 0)).into()).unwrap();
-    socket.connect(&tracker.into()).unwrap();
-    let mut stream = std::net::TcpStream::from(socket);
-    write!(stream, "GET {target} HTTP/1.1\r\nhost: tracker\r\nconnection: close\r\n\r\n").unwrap();
-    let mut reply = Vec::new();
-    stream.read_to_end(&mut reply).unwrap();
-    String::from_utf8_lossy(&reply).into_owned()
+    let reply = http::get_from(Ipv4Addr::new(127, 0, 7, host).into(), tracker, target);
+    format!("{}\r\n\r\n{}", reply.head, reply.text())
 }
 
 #[test]

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
-use tidings_testkit::comparison::{MeasuredTracker, finish_load, pin_to_core, spawn_load};
-use tidings_testkit::figures::{Figures, choose, cores};
+use tidings_testkit::comparison::{Work, finish_load, pin_to_core, spawn_load};
+use tidings_testkit::figures::{Figures, cores};
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
@@ -46,11 +46,11 @@ fn cpu_usage(tracker: &TrackerProcess, seconds: u64) -> f64 {
 #[test]
 #[ignore = "acceptance"]
 fn console_and_top_use_little_cpu() {
-    let (cores, seconds) = (cores(), choose(1, 15));
+    let (cores, seconds) = (cores(), 15);
     pin_to_core(cores[1]);
-    let population = choose("--swarms 100 --peers 2000", "--swarms 100000 --peers 500000");
+    let population = "--swarms 100000 --peers 500000";
     let tracker = TrackerProcess::start_with(cores[0], &["announce.threads=1".to_owned()], &[]);
-    let tracker = MeasuredTracker::new(tracker, cores[1], population, seconds).tracker;
+    Work::measure(&tracker, population, seconds);
 
     let cpu_usage = || cpu_usage(&tracker, seconds);
     let alone = cpu_usage();
@@ -124,25 +124,25 @@ fn with_and_without_scrapes(tracker: &TrackerProcess, windows: u64, length: Dura
 #[test]
 #[ignore = "acceptance"]
 fn scraping_a_full_node_is_cheap() {
-    let (cores, count) = (cores(), choose(100, 16_384));
+    let (cores, count) = (cores(), 16_384);
     pin_to_core(cores[1]);
-    let (peers, swarms, needed) = choose((2000, 100, 1000.0), (16_000_000, 1_000_000, 1e7));
+    let (peers, swarms, needed) = (16_000_000, 1_000_000, 1e7);
     let settings = ["announce.threads=1", "limits.http_idle_timeout=3600s", "limits.max_peers=20000000"];
     let tracker = TrackerProcess::start_with(cores[0], &settings.map(str::to_owned), &[]);
     let population = format!("--sources 512 --swarms {swarms} --peers {peers}");
-    let mut tracker = MeasuredTracker::new(tracker, cores[1], &population, choose(1, 30));
-    let held = |tracker: &MeasuredTracker| tracker.tracker.metrics().sum("tidings_peers", &[]);
+    Work::measure(&tracker, &population, 30);
+    let held = |tracker: &TrackerProcess| tracker.metrics().sum("tidings_peers", &[]);
     for _ in 0..40 {
         if held(&tracker) < needed {
-            tracker.measure(cores[1], &population, choose(1, 15));
+            Work::measure(&tracker, &population, 15);
         }
     }
-    let (held, admin) = (held(&tracker), tracker.tracker.admin);
-    let connections = connections(tracker.tracker.http[0], count);
-    let open = || tracker.tracker.metrics().sum("tidings_http_connections", &[]);
+    let (held, admin) = (held(&tracker), tracker.admin);
+    let connections = connections(tracker.http[0], count);
+    let open = || tracker.metrics().sum("tidings_http_connections", &[]);
     wait_until("all connections are accepted", || open() >= count as f64);
 
-    let mut elapsed: Vec<Duration> = (0..choose(20, 500))
+    let mut elapsed: Vec<Duration> = (0..500)
         .map(|_| {
             let start = Instant::now();
             assert_eq!(http::get(admin, "/metrics").status, 200);
@@ -151,10 +151,10 @@ fn scraping_a_full_node_is_cheap() {
         .collect();
     elapsed.sort_unstable();
     let slow = elapsed[elapsed.len() * 99 / 100];
-    let (windows, length) = choose((2, 1), (60, 2));
+    let (windows, length) = (60, 2);
     let population = format!("{population} --duration {}s", windows * length + 2);
-    let load = spawn_load(cores[1], &tracker.tracker, &population);
-    let ratio = with_and_without_scrapes(&tracker.tracker, windows, Duration::from_secs(length));
+    let load = spawn_load(&tracker, &population);
+    let ratio = with_and_without_scrapes(&tracker, windows, Duration::from_secs(length));
     finish_load(load);
     drop(connections);
 

@@ -1,6 +1,6 @@
 //! HTTP from a proxy on the same host, over a Unix socket.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -11,10 +11,8 @@ use tidings_testkit::tracker::TrackerProcess;
 fn send(socket: &Path, before: &str, header: &str, port: u16) -> String {
     let mut stream = UnixStream::connect(socket).unwrap();
     let target = http::announce_target(&[7; 20], port, "");
-    write!(stream, "{before}GET {target} HTTP/1.1\r\nhost: tracker\r\nconnection: close\r\n{header}\r\n").unwrap();
-    let mut reply = Vec::new();
-    stream.read_to_end(&mut reply).unwrap();
-    String::from_utf8_lossy(&reply).into_owned()
+    stream.write_all(before.as_bytes()).unwrap();
+    http::exchange(stream, &format!("GET {target}"), header, b"").unwrap().text()
 }
 
 #[test]

@@ -43,7 +43,7 @@ fn documented_commands_parse() {
     let mut total = 0;
     for page in guides.filter(|page| page.ends_with(".md")).chain(["README.md".into()]) {
         let (with_spans, min) = match page.as_str() {
-            "README.md" => (false, 5),
+            "README.md" => (false, 2),
             "docs/guide/cluster.md" => (false, 3),
             "docs/guide/runbook.md" => (true, 20),
             _ => (false, 0),

@@ -95,6 +95,28 @@ fn replication(receiver: &Receiver, of: &[ExportedSpan]) -> Vec<Vec<ExportedSpan
 }
 
 #[test]
+fn trace_crosses_two_nodes_over_otlp() {
+    let receiver = Receiver::start();
+    let settings = [
+        "cluster.replicas_per_region=1",
+        "cluster.request_timeout=2s",
+        &receiver.setting(),
+        "telemetry.trusted_probes=[\"127.0.0.0/8\"]",
+    ];
+    let mut cluster = Cluster::new(Network::loopback(), &settings);
+    cluster.environment = FAST_EXPORT.to_vec();
+    cluster.start_node("eu-1");
+    cluster.start_node("eu-2");
+    cluster.wait_ready();
+
+    let client = Client::new(cluster.announce("eu-1"));
+    let (_, caller, spans) = forwarded(&receiver, |info_hash, caller| {
+        probe::udp(&client, &Announce { info_hash, ..leecher(4001) }, caller);
+    });
+    check_announce(&spans, &caller, "udp");
+}
+
+#[test]
 #[ignore = "needs promtool"]
 fn a_forwarded_announce_is_one_trace() {
     let receiver = Receiver::start();

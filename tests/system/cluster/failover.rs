@@ -7,6 +7,7 @@ use rustix::process::Signal;
 use tidings_common::faults;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::load_report::excused_losses;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
@@ -53,7 +54,7 @@ fn kill(mut cluster: Cluster, stops: f64, unflushed: u64) {
     let unreplicated = cluster.unreplicated("eu-1");
     let load = Load::start(&cluster, "eu", survivors, &["eu-2", "us-1", "ap-2"], &population(stops));
     sleep(Duration::from_secs(choose(4, 10)));
-    let max_lost = unflushed + cluster.unreplicated("eu-1") - unreplicated;
+    let max_lost = unflushed + excused_losses(cluster.unreplicated("eu-1") - unreplicated);
     cluster.signal("eu-1", Signal::KILL);
     let failed = now_millis();
     let report = load.finish();

@@ -125,7 +125,6 @@ fn wait_for_cluster(hosts: &[&Host<'_>]) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn hosts_join_and_restart_without_issuer() {
     let network = Network::loopback();
     let [mut eu, mut us, mut ap] = ["eu-1", "us-1", "ap-1"].map(|id| Host::new(&network, id));

@@ -39,27 +39,33 @@ impl Cluster {
         Self::start_with(Compose::any().expect("Docker Compose is not installed"), &[])
     }
 
-    /// Starts the cluster with additional environment variables on every node.
-    pub fn start_with(compose: Compose, environment: &[(&str, &str)]) -> Self {
+    /// Prepares a project without starting it.
+    pub fn new(compose: Compose, image: String) -> Self {
         // The project name, networks and ports derive from the process id.
         static RUNNING: Mutex<()> = Mutex::new(());
         let exclusive = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
         engine::remove_stale();
-        let settings = TempDir::new().unwrap();
-        // All peers of a load share one address, and the default limit at this memory size is 84,000 per host.
-        let variables = "TIDINGS_CLUSTER__ACK: replica, TIDINGS_LIMITS__MAX_PEERS_PER_HOST: 1000000";
-        let extra: String = environment.iter().map(|(name, value)| format!(", {name}: {value}")).collect();
-        let nodes = NODES.map(|node| format!("  {node}: {{environment: {{{variables}{extra}}}}}\n"));
-        fs::write(settings.path().join("override.yml"), format!("services:\n{}", nodes.concat())).unwrap();
-        let mut cluster = Self {
+        Self {
             name: engine::project(),
-            image: engine::image(),
+            image,
             healthy_after: Duration::ZERO,
             compose,
-            settings,
+            settings: TempDir::new().unwrap(),
             number: std::process::id() % 100,
             _exclusive: exclusive,
-        };
+        }
+    }
+
+    /// Starts the cluster with additional environment variables on every node, and without the simulated clients.
+    pub fn start_with(compose: Compose, environment: &[(&str, &str)]) -> Self {
+        let mut cluster = Self::new(compose, engine::image());
+        // All peers of a load share one address, and the default limit at this memory size is 84,000 per host.
+        let variables = "TIDINGS_CLUSTER__ACK: replica, TIDINGS_LIMITS__MAX_PEERS_PER_HOST: 1000000, \
+                         TIDINGS_TELEMETRY__SAMPLE_RATIO: '0.0001'";
+        let extra: String = environment.iter().map(|(name, value)| format!(", {name}: {value}")).collect();
+        let nodes = NODES.map(|node| format!("  {node}: {{environment: {{{variables}{extra}}}}}\n"));
+        let text = format!("services:\n  clients: {{profiles: [unused]}}\n{}", nodes.concat());
+        fs::write(cluster.settings.path().join("override.yml"), text).unwrap();
         // These profiles' images may be unavailable, but every Compose version must accept their definitions.
         cluster.compose(&["--profile", "observability", "--profile", "events", "config", "--quiet"]);
         let start = Instant::now();
@@ -73,11 +79,21 @@ impl Cluster {
     /// Runs Docker Compose for this cluster.
     pub fn compose(&self, arguments: &[&str]) -> String {
         let mut command = self.compose.command(env!("CARGO_MANIFEST_DIR").as_ref());
-        command.args(["--project-name", &self.name, "--file", "docker-compose.yml", "--file"]);
+        command.args(["--file", "docker-compose.yml", "--file"]);
         command.arg(self.settings.path().join("override.yml")).args(arguments);
-        command.env("CLUSTER_IMAGE", &self.image).env("CLUSTER_NAME", &self.name);
-        command.env("CLUSTER_NET", self.net()).env("CLUSTER_PORTS", (100 + self.number).to_string());
-        engine::output(&mut command)
+        engine::output(command.envs(self.variables()))
+    }
+
+    /// Returns the variables that separate this project from others.
+    pub fn variables(&self) -> [(&'static str, String); 6] {
+        [
+            ("COMPOSE_PROJECT_NAME", self.name.clone()),
+            ("CLUSTER_IMAGE", self.image.clone()),
+            ("CLUSTER_NAME", self.name.clone()),
+            ("CLUSTER_NET", self.net()),
+            ("CLUSTER_PORTS", (100 + self.number).to_string()),
+            ("CLUSTER_ADMIN_PORTS", (200 + self.number).to_string()),
+        ]
     }
 
     fn net(&self) -> String {
@@ -97,6 +113,11 @@ impl Cluster {
     /// Returns the host address at which a node's frontends are published.
     pub fn published(&self, node: &str) -> SocketAddr {
         format!("127.0.0.1:{}{}", 100 + self.number, host(node)).parse().unwrap()
+    }
+
+    /// Returns the host address at which a node's console is published.
+    pub fn console(&self, node: &str) -> SocketAddr {
+        format!("127.0.0.1:{}{}", 200 + self.number, host(node)).parse().unwrap()
     }
 
     /// Returns a node's container name.

@@ -11,6 +11,8 @@ const COMPOSE_LABEL: &str = "com.docker.compose.project";
 /// Prefix of test project names, followed by the PID.
 const PROJECT_PREFIX: &str = "tidings-test-";
 const COMMAND_TIMEOUT_SECS: u32 = 600;
+/// The Docker configuration directory in which `tests/setup` puts the Compose plugin if the host has none.
+pub const TOOLS_CONFIG: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../tools/docker");
 
 /// Returns the image under test: `CLUSTER_IMAGE`, or the default name used by `deploy/docker/build`.
 pub fn image() -> String {
@@ -43,8 +45,8 @@ impl Compose {
     fn all() -> &'static [Installation] {
         static ALL: OnceLock<Vec<Installation>> = OnceLock::new();
         ALL.get_or_init(|| {
-            let tools = concat!(env!("CARGO_TARGET_TMPDIR"), "/../tools/docker");
-            let all = [&["docker-compose"][..], &["docker", "compose"], &["docker", "--config", tools, "compose"]];
+            let all =
+                [&["docker-compose"][..], &["docker", "compose"], &["docker", "--config", TOOLS_CONFIG, "compose"]];
             let version = |args: &[&str]| {
                 let printed = run(command(COMMAND_TIMEOUT_SECS, args[0]).args(&args[1..]).args(["version", "--short"]));
                 let version = String::from_utf8_lossy(&printed.stdout).trim().trim_start_matches('v').to_owned();

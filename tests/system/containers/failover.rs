@@ -5,27 +5,27 @@ use std::time::Duration;
 
 use tidings_common::faults;
 use tidings_testkit::figures::{Figures, choose, is_full_scale};
-use tidings_testkit::load_report::MAX_LOAD_SECS;
+use tidings_testkit::load_report::{MAX_LOAD_SECS, excused_losses};
 
 use super::cluster::{Cluster, NODES};
 use super::engine::{Compose, docker};
 use super::load::{self, LoadSpec, Loads, all_but};
 
 #[test]
-#[ignore = "needs docker"]
+#[ignore = "acceptance"]
 fn killed_node_loses_no_peers() {
     kill(&Cluster::start());
 }
 
 #[test]
-#[ignore = "needs docker, fault-injection"]
+#[ignore = "acceptance"]
 #[should_panic(expected = "acknowledged peers missing")]
 fn detects_injected_peer_loss() {
     kill(&Cluster::start_with(Compose::any().unwrap(), &[(faults::LOSE_PEERS_VAR, "1")]));
 }
 
 #[test]
-#[ignore = "needs docker"]
+#[ignore = "acceptance"]
 fn paused_node_loses_no_peers() {
     let cluster = Cluster::start();
     let mut figures = Figures::default();
@@ -67,7 +67,7 @@ fn fail(cluster: &Cluster, figures: &mut Figures, command: &str, node: &str, the
     let mut loads = Loads::start(cluster, &spec);
     sleep(Duration::from_secs(choose(4, 6)));
     // A paused node keeps its unreplicated records.
-    let max_lost = if command == "pause" { 0 } else { cluster.unreplicated(node) - unreplicated };
+    let max_lost = if command == "pause" { 0 } else { excused_losses(cluster.unreplicated(node) - unreplicated) };
     let failed_at = load::now_millis();
     docker(&[command, &cluster.container(node)]);
     then();

@@ -3,17 +3,19 @@
 use std::time::Duration;
 
 use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::wait::wait_until;
 
 use super::cluster::{Cluster, NODES};
 use super::engine::{self, Compose, docker};
 
 /// Complete contents of the image.
-const FILES: [&str; 15] = [
+const FILES: [&str; 16] = [
     "all-keys/",
     "all-keys/ap-1/",
     "all-keys/ap-2/",
     "all-keys/eu-1/",
     "all-keys/eu-2/",
+    "all-keys/eu-3/",
     "all-keys/us-1/",
     "all-keys/us-2/",
     "data/",
@@ -78,6 +80,7 @@ fn lifecycle(cluster: &Cluster) {
     assert!(NODES.iter().all(|node| status.contains(node)), "{status}");
     check_key_isolation(cluster);
     exec(&["probe", "--target", "udp://eu-1:6969", "--target", "udp://ap-2:6969"]);
+    check_network_loss(cluster);
     check_teardown(cluster, &mut figures);
     figures.assert_passed();
 }
@@ -117,6 +120,15 @@ fn check_key_isolation(cluster: &Cluster) {
     cluster.compose(&["run", "--rm", "-T", "keys", "keys", "renew", "/all-keys", "--node", "ap-2"]);
     let after = certificates();
     assert!(after[0] == before[0] && after[1] != before[1], "only the certificate of ap-2 must change");
+}
+
+/// Checks that a node follows its keepalived container into the network namespace that a restart gives it.
+fn check_network_loss(cluster: &Cluster) {
+    let started_at = || docker(&["inspect", "--format", "{{.State.StartedAt}}", &cluster.container("eu-2")]);
+    let before = started_at();
+    docker(&["restart", "--time", "0", &cluster.keepalived("eu-2")]);
+    wait_until("eu-2 restarts", || started_at() != before);
+    cluster.wait_ready();
 }
 
 fn check_teardown(cluster: &Cluster, figures: &mut Figures) {

@@ -1,6 +1,6 @@
 //! The cluster of `docker-compose.yml` under failures and operator actions.
 //!
-//! Each test starts its own cluster from the image `CLUSTER_IMAGE`, which `tests/run` and `tests/acceptance` build.
+//! Each test starts its own cluster from the image `CLUSTER_IMAGE`, which `tests/run --full` and `tests/acceptance` build.
 
 mod cluster;
 mod engine;
@@ -9,4 +9,6 @@ mod failover;
 mod image;
 mod load;
 mod network_partition;
+mod offline;
+mod readme;
 mod rolling;

@@ -16,7 +16,7 @@ const ISOLATED: [&str; 2] = ["eu-1", "eu-2"];
 const MAX_CONVERGENCE_TIME: Duration = Duration::from_secs(30);
 
 #[test]
-#[ignore = "needs docker"]
+#[ignore = "acceptance"]
 fn isolated_region_serves_and_catches_up() {
     let cluster = &Cluster::start();
     let seconds = choose(10, 60);

@@ -11,7 +11,7 @@ use super::engine::docker;
 use super::load::{self, LoadSpec, Loads};
 
 #[test]
-#[ignore = "needs docker"]
+#[ignore = "acceptance"]
 fn rolling_restart_loses_no_peers() {
     let cluster = &Cluster::start();
     let spec = LoadSpec {

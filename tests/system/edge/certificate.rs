@@ -248,7 +248,7 @@ fn renewal_survives_agent_crashes() {
 }
 
 #[test]
-#[ignore = "needs root, knotd, named, pdns_server, pdnsutil, python3, setpriv, pebble, curl"]
+#[ignore = "acceptance"]
 fn rotation_replaces_key_and_optionally_revokes() {
     let nodes = &SIX_NODES[1..4];
     let cluster = start(nodes);

@@ -178,7 +178,7 @@ fn same_records(file: &Path) -> bool {
 }
 
 #[test]
-#[ignore = "needs root, pdns_server, pdnsutil, python3, setpriv"]
+#[ignore = "acceptance"]
 fn powerdns_splits_traffic_by_weight() {
     let temporary = TempDir::new().unwrap();
     let dir = temporary.path();

@@ -32,7 +32,7 @@ impl Timeline {
 }
 
 #[test]
-#[ignore = "needs root, ip, bird, birdc, ssh-keygen, knotd, named, pdns_server, pdnsutil, python3, setpriv"]
+#[ignore = "acceptance"]
 fn clients_survive_regional_outage() {
     let _guard = exclusive();
     let mut sites = Sites::start_cluster();

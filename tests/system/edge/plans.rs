@@ -172,7 +172,7 @@ fn sites_execute_only_approved_plans() {
 }
 
 #[test]
-#[ignore = "needs root, ip, bird, birdc, ssh-keygen"]
+#[ignore = "acceptance"]
 fn commands_report_the_effect_of_a_plan() {
     let _guard = exclusive();
     let sites = Sites::start_cluster();

@@ -151,7 +151,7 @@ fn inject(event: Event, sites: &mut [Site], at: usize) {
 }
 
 #[test]
-#[ignore = "needs root, ip, bird, birdc"]
+#[ignore = "acceptance"]
 fn random_faults_never_remove_last_route() {
     let seed = env_number("SEED", rand::random_range(0..1_000_000));
     println!("SEED={seed}");
@@ -176,7 +176,7 @@ fn random_faults_never_remove_last_route() {
 }
 
 #[test]
-#[ignore = "needs root, ip, bird"]
+#[ignore = "acceptance"]
 fn flapping_tracker_is_damped() {
     let _guard = exclusive();
     let mut sites = Sites::start();

@@ -137,7 +137,7 @@ fn foreign_records_never_change_and_name_resolves() {
 }
 
 #[test]
-#[ignore = "needs root, knotd, named, pdns_server, pdnsutil, python3, setpriv"]
+#[ignore = "acceptance"]
 fn cname_is_reported_and_kept() {
     let cases = [
         Case::new("a.tracker.test", &["@ 600 CNAME ns1.tracker.test."]),
@@ -155,7 +155,7 @@ fn cname_is_reported_and_kept() {
 }
 
 #[test]
-#[ignore = "needs root, pdns_server, pdnsutil, python3, setpriv"]
+#[ignore = "acceptance"]
 fn weights_without_lua_keep_addresses() {
     let dir = TempDir::new().unwrap();
     let server = Server::new(dir.path(), 3);
@@ -195,7 +195,7 @@ fn documented_configurations_are_valid() {
 
 /// PowerDNS 5.1 rejects any request that names LUA records, unless `enable-lua-record-updates` is set.
 #[test]
-#[ignore = "needs root, pdns_server, pdnsutil, python3, setpriv"]
+#[ignore = "acceptance"]
 fn update_without_weights_leaves_lua_records_alone() {
     let dir = TempDir::new().unwrap();
     let server = Server::with_records(dir.path(), 3, "announce 60 LUA LOC \"latlonloc()\"\n");

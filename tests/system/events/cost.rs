@@ -1,44 +1,73 @@
 //! CPU time of the sinks and of the reconciler. `BASELINE_BINARY` is a build without the event stream.
 
-use std::process::Stdio;
+use std::net::SocketAddr;
 
-use tidings_testkit::binary::command;
-use tidings_testkit::comparison::{finish_load, median, pin_to_core};
-use tidings_testkit::figures::{Figures, choose, cores};
+use tidings_testkit::comparison::{Comparison, Subject, Variant, Work, median, pin_to_core};
+use tidings_testkit::figures::{Figures, cores};
 
 use super::broker::Broker;
 use super::*;
 
 const POPULATION: &str = "--swarms 100000 --peers 500000";
 
-/// Starts a node on its own core, with snapshots as in production.
-fn node(program: PathBuf, settings: &[&str]) -> Cluster {
-    let mut cluster = Cluster::new(Network::loopback(), &[&["announce.threads=1"], settings].concat());
-    cluster.binary = program;
-    launch(&mut cluster, "eu-1", &[]);
-    cluster.wait_ready();
-    if let Some(core) = cores()[0] {
-        let pin = ["-a", "-p", "-c", &core.to_string(), &cluster.pid("eu-1").to_string()];
-        assert!(Command::new("taskset").args(pin).output().unwrap().status.success());
-    }
-    cluster
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Export {
+    /// `BASELINE_BINARY`.
+    NotBuilt,
+    Off,
+    Files,
+    Kafka,
 }
 
-/// Returns the CPU time of all threads.
-fn cpu_seconds(cluster: &Cluster) -> f64 {
-    cluster.metric("eu-1", "process_cpu_seconds_total", &[])
+/// A node on its own core, with snapshots as in production.
+struct Node {
+    cluster: Cluster,
+    export: Export,
+    broker: Option<Broker>,
 }
 
-/// Saturates a node. Returns its replies and CPU seconds, including the export of their events.
-fn measure(cluster: &Cluster, has_events: bool) -> [f64; 2] {
-    let (before, mut load) = (cpu_seconds(cluster), command(cores()[1]));
-    load.args(["load", "--json", "--duration", "2s", "--target", &format!("udp://{}", cluster.announce("eu-1"))]);
-    let load = load.args(POPULATION.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let replies = finish_load(load)["load"]["responses"].as_f64().unwrap();
-    if has_events {
-        wait_for_export(cluster, &["eu-1"], 1);
+impl Node {
+    fn start(export: Export, start_broker: fn() -> Broker) -> Self {
+        let broker = (export == Export::Kafka).then(start_broker);
+        let broker_setting = broker.as_ref().map(Broker::setting);
+        let mut settings = vec!["announce.threads=1"];
+        if matches!(export, Export::Files | Export::Kafka) {
+            settings.extend([ENABLED, RECOVERY]);
+        }
+        settings.extend(broker_setting.as_deref());
+        let mut cluster = Cluster::new(Network::loopback(), &settings);
+        if export == Export::NotBuilt {
+            cluster.binary = std::env::var_os("BASELINE_BINARY").expect("BASELINE_BINARY is not set").into();
+        }
+        launch(&mut cluster, "eu-1", &[]);
+        cluster.wait_ready();
+        if let Some(core) = cores()[0] {
+            let pin = ["-a", "-p", "-c", &core.to_string(), &cluster.pid("eu-1").to_string()];
+            assert!(Command::new("taskset").args(pin).output().unwrap().status.success());
+        }
+        Self { cluster, export, broker }
     }
-    [replies, cpu_seconds(cluster) - before]
+
+    fn count(&self, metric: &str) -> u64 {
+        count(&self.cluster, &["eu-1"], metric)
+    }
+
+    fn saturate(&self) -> Work {
+        Work::measure(self, POPULATION, 2)
+    }
+}
+
+impl Subject for Node {
+    fn udp(&self) -> SocketAddr {
+        self.cluster.announce("eu-1")
+    }
+
+    fn cpu_seconds(&self) -> f64 {
+        if matches!(self.export, Export::Files | Export::Kafka) && self.cluster.replies_from("eu-1", "owner") > 0.0 {
+            wait_for_export(&self.cluster, &["eu-1"], 1);
+        }
+        self.cluster.metric("eu-1", "process_cpu_seconds_total", &[])
+    }
 }
 
 /// Returns the events per CPU second of the reconciler and the node together.
@@ -47,48 +76,43 @@ fn reconcile_rate(source: &str, events: u64) -> f64 {
         let stat = procfs::process::Process::myself().unwrap().stat().unwrap();
         (stat.cutime + stat.cstime) as f64 / procfs::ticks_per_second() as f64
     };
-    let target = node(binary(), &[]);
-    let before = children() + cpu_seconds(&target);
-    let result = summary(&reconcile(&target, "eu-1", &format!("{source} --rate 0")).output().unwrap());
+    let target = Node::start(Export::Off, Broker::mock);
+    let before = children() + target.cpu_seconds();
+    let result = summary(&reconcile(&target.cluster, "eu-1", &format!("{source} --rate 0")).output().unwrap());
     let applied = result["changed"].as_f64().unwrap() + result["unchanged"].as_f64().unwrap();
     assert!(applied == events as f64, "{events} were written: {result}");
-    applied / (children() + cpu_seconds(&target) - before)
+    applied / (children() + target.cpu_seconds() - before)
 }
 
 #[test]
 #[ignore = "acceptance"]
 fn export_is_cheap() {
-    pin_to_core(cores()[1]);
-    let baseline = PathBuf::from(std::env::var_os("BASELINE_BINARY").expect("BASELINE_BINARY is not set"));
-    let (mut figures, mut ratios) = (Figures::default(), [const { Vec::new() }; 3]);
-    for _ in 0..choose(1, 5) {
-        // Memory layout affects speed, so each round has new processes. Tansu could not keep up with this load.
-        let broker = Broker::mock();
-        let nodes = [
-            node(baseline.clone(), &[]),
-            node(binary(), &[]),
-            node(binary(), &[ENABLED, RECOVERY]),
-            node(binary(), &[ENABLED, RECOVERY, &broker.setting()]),
-        ];
-        let mut totals = [[0.0; 2]; 4];
-        // The first turn is a warm-up.
-        for (turn, at) in (0..5).flat_map(|turn| (0..4).map(move |at| (turn, (at + turn) % 4))) {
-            let [replies, cpu] = measure(&nodes[at], at >= 2);
-            if turn > 0 {
-                totals[at] = [totals[at][0] + replies, totals[at][1] + cpu];
-            }
+    let comparison = Comparison {
+        baseline: Export::NotBuilt,
+        variants: vec![
+            Variant { name: "with events off", config: Export::Off, min_ratio: Some(0.98) },
+            Variant { name: "with files", config: Export::Files, min_ratio: None },
+            Variant { name: "with Kafka", config: Export::Kafka, min_ratio: Some(0.65) },
+        ],
+        population: POPULATION,
+        rounds: 5,
+        turns: 4,
+    };
+    let verify = |export: &Export, node: &Node, work: Work| {
+        if matches!(export, Export::Files | Export::Kafka) {
+            assert_eq!(node.count("dropped_total"), 0);
         }
-        let [written, delivered] = ["written_total", "delivered_total"].map(|it| count(&nodes[3], &["eu-1"], it));
-        assert!(written == delivered && written as f64 > totals[3][0], "every announce is sent");
-        assert_eq!([2, 3].map(|at| count(&nodes[at], &["eu-1"], "dropped_total")), [0, 0]);
-        let [before, off, files, kafka] = totals.map(|[replies, cpu]| replies / cpu);
-        println!("replies per CPU second: {before:.0} before, {off:.0} off, {files:.0} files, {kafka:.0} Kafka");
-        [off, files, kafka].into_iter().zip(&mut ratios).for_each(|(rate, all)| all.push(rate / before));
-    }
-    let [off, files, kafka] = ratios.map(median);
-    figures.timing("replies per CPU second with events off, of before", format!("{off:.3}"), "≥ 0.98", off >= 0.98);
-    figures.note("with files", format!("{files:.3}"));
-    figures.timing("with Kafka", format!("{kafka:.3}"), "≥ 0.65", kafka >= 0.65);
+        if *export == Export::Kafka {
+            let written = node.count("written_total");
+            assert!(
+                written == node.count("delivered_total") && written as f64 > work.replies,
+                "every announce is sent"
+            );
+        }
+    };
+    let mut figures = Figures::default();
+    // Tansu could not keep up with this load.
+    comparison.run(&mut figures, |export| Node::start(*export, Broker::mock), verify);
     figures.assert_passed();
 }
 
@@ -96,25 +120,26 @@ fn export_is_cheap() {
 #[ignore = "acceptance"]
 fn replay_is_twice_as_fast_as_serving() {
     pin_to_core(cores()[1]);
-    let (broker, mut figures, mut ratios) = (Broker::start(), Figures::default(), [const { Vec::new() }; 2]);
-    let [server, files, kafka] =
-        [&[][..], &[ENABLED, RECOVERY], &[ENABLED, RECOVERY, &broker.setting()]].map(|it| node(binary(), it));
+    let [server, files, kafka] = [Export::Off, Export::Files, Export::Kafka].map(|it| Node::start(it, Broker::start));
     for _ in 0..4 {
-        measure(&server, false);
-        measure(&files, true);
-        measure(&kafka, true);
-    }
-    let sources = [events_dir(&files, "eu-1").display().to_string(), format!("--brokers {}", broker.address)];
-    let events = [&files, &kafka].map(|it| count(it, &["eu-1"], "written_total"));
-    for _ in 0..choose(1, 5) {
-        for at in 0..2 {
-            let (before, replayed, after) =
-                (measure(&server, false), reconcile_rate(&sources[at], events[at]), measure(&server, false));
-            let served = (before[0] + after[0]) / (before[1] + after[1]);
-            println!("per CPU second: {served:.0} replies, {replayed:.0} events from {}", sources[at]);
-            ratios[at].push(replayed / served);
+        for node in [&server, &files, &kafka] {
+            node.saturate();
         }
     }
+    let brokers = format!("--brokers {}", kafka.broker.as_ref().unwrap().address);
+    let sources = [events_dir(&files.cluster, "eu-1").display().to_string(), brokers];
+    let events = [&files, &kafka].map(|node| node.count("written_total"));
+    let mut ratios = [const { Vec::new() }; 2];
+    for _ in 0..5 {
+        for at in 0..2 {
+            let mut served = server.saturate();
+            let replayed = reconcile_rate(&sources[at], events[at]);
+            served += server.saturate();
+            println!("per CPU second: {:.0} replies, {replayed:.0} events from {}", served.rate(), sources[at]);
+            ratios[at].push(replayed / served.rate());
+        }
+    }
+    let mut figures = Figures::default();
     for (name, ratio) in ["files", "Kafka"].into_iter().zip(ratios.map(median)) {
         figures.timing(
             &format!("events from {name} per CPU second, of replies"),

@@ -2,14 +2,13 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::spawn;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 use tidings_testkit::canary::Canary;
 use tidings_testkit::http;
@@ -59,16 +58,10 @@ fn collector() -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
 
 /// Announces over HTTP from the client's address.
 fn announce_by_http(tracker: SocketAddr, client: &Canary) {
-    let socket = Socket::new(Domain::for_address(tracker), Type::STREAM, None).unwrap();
-    socket.bind(&SocketAddr::new(client.address, 0).into()).unwrap();
-    socket.connect(&tracker.into()).unwrap();
-    let mut stream = TcpStream::from(socket);
     let target = http::announce_target(&HASH, 7001, "")
         .replace("-TR4060-0123456789ab", str::from_utf8(&client.peer_id).unwrap());
-    write!(stream, "GET {target} HTTP/1.1\r\nhost: tracker\r\nconnection: close\r\n\r\n").unwrap();
-    let mut reply = Vec::new();
-    stream.read_to_end(&mut reply).unwrap();
-    assert!(reply.windows(8).any(|part| part == b"interval"), "{}", String::from_utf8_lossy(&reply));
+    let reply = http::get_from(client.address, tracker, &target);
+    assert!(reply.contains(b"interval"), "{}", reply.text());
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod disk;
 mod doctor;
 mod families;
 mod mtu;
+mod network_loss;
 mod output;
 mod per_host_limits;
 mod resource_exhaustion;

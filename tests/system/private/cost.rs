@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tidings_protocol::client::parse_head;
 use tidings_testkit::comparison::pin_to_core;
-use tidings_testkit::figures::{Figures, choose, cores};
+use tidings_testkit::figures::{Figures, cores};
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -32,11 +32,11 @@ struct Subject {
 }
 
 fn users() -> u64 {
-    choose(100, 100_000)
+    100_000
 }
 
 fn peers() -> u64 {
-    choose(5000, 5_000_000)
+    5_000_000
 }
 
 impl Subject {
@@ -106,7 +106,7 @@ impl Subject {
             }
             open = keep_alive.then_some(stream);
             // The load saturates the node, which sheds requests if it is also kept off its core.
-            if reply.ends_with(b"8:retry ini10ee") {
+            if (5..=10).any(|minutes| reply.ends_with(format!("8:retry ini{minutes}ee").as_bytes())) {
                 self.shed.set(self.shed.get() + 1);
                 retry = Some(request);
                 continue;
@@ -124,7 +124,7 @@ impl Subject {
 
     fn load(&self, announces: u64, keep_alive: bool) {
         let (addr, end) = (self.site.announce("eu-1"), self.sent.get() + announces);
-        block_on(join_all((0..choose(32, CONNECTIONS)).map(|_| self.announce_until(addr, end, keep_alive))));
+        block_on(join_all((0..CONNECTIONS).map(|_| self.announce_until(addr, end, keep_alive))));
     }
 
     /// Returns the CPU seconds of all threads of all nodes, once a running checkpoint has ended.
@@ -138,7 +138,7 @@ impl Subject {
         };
         loop {
             let before = total();
-            sleep(Duration::from_millis(choose(100, 1500)));
+            sleep(Duration::from_millis(1500));
             if total() - before < 40 {
                 return total() as f64 / procfs::ticks_per_second() as f64;
             }
@@ -148,7 +148,7 @@ impl Subject {
 
 /// Returns the CPU microseconds per public and per private announce. Each measurement spans whole checkpoints.
 fn compare(subjects: &[Subject; 2], keep_alive: bool) -> [f64; 2] {
-    let (before, announces) = (subjects.each_ref().map(Subject::cpu_seconds), choose(2000, 520_000));
+    let (before, announces) = (subjects.each_ref().map(Subject::cpu_seconds), 520_000);
     for subject in (0..ROUNDS).flat_map(|_| subjects) {
         subject.load(announces / ROUNDS, keep_alive);
     }

@@ -28,7 +28,7 @@ fn udp_ipv4_transmission_to_aria2() {
 }
 
 #[test]
-#[ignore = "needs root, ip, transmission-daemon, transmission-remote, aria2c"]
+#[ignore = "acceptance"]
 fn udp_ipv4_aria2_to_transmission() {
     transfer(Scheme::Udp4, Aria2, Transmission);
 }
@@ -36,7 +36,7 @@ fn udp_ipv4_aria2_to_transmission() {
 // aria2 1.36 does not use UDP trackers over IPv6. Transmission 3.00 announces, but parses the returned peers as IPv4,
 // so it depends on the other client to connect.
 #[test]
-#[ignore = "needs root, ip, transmission-daemon, transmission-remote, libtorrent"]
+#[ignore = "acceptance"]
 fn udp_ipv6_transmission_to_libtorrent() {
     transfer(Scheme::Udp6, Transmission, Libtorrent);
 }
@@ -48,7 +48,7 @@ fn udp_ipv6_libtorrent_to_libtorrent() {
 }
 
 #[test]
-#[ignore = "needs root, ip, transmission-daemon, transmission-remote, aria2c"]
+#[ignore = "acceptance"]
 fn http_ipv4_transmission_to_aria2() {
     transfer(Scheme::Http4, Transmission, Aria2);
 }
@@ -66,7 +66,7 @@ fn http_ipv6_transmission_to_aria2() {
 }
 
 #[test]
-#[ignore = "needs root, ip, transmission-daemon, transmission-remote, aria2c"]
+#[ignore = "acceptance"]
 fn http_ipv6_aria2_to_transmission() {
     transfer(Scheme::Http6, Aria2, Transmission);
 }
@@ -78,7 +78,7 @@ fn https_transmission_to_aria2() {
 }
 
 #[test]
-#[ignore = "needs root, ip, transmission-daemon, transmission-remote, aria2c"]
+#[ignore = "acceptance"]
 fn https_aria2_to_transmission() {
     transfer(Scheme::Https4, Aria2, Transmission);
 }

@@ -124,19 +124,19 @@ fn transfer_via_proxy(proxy: Proxy, seeder: Client, leecher: Client) {
 }
 
 #[test]
-#[ignore = "needs root, ip, haproxy, transmission-daemon, transmission-remote, aria2c"]
+#[ignore = "acceptance"]
 fn haproxy_x_forwarded_for_transmission_to_aria2() {
     transfer_via_proxy(Proxy::Haproxy { forwarded: false }, Transmission, Aria2);
 }
 
 #[test]
-#[ignore = "needs root, ip, haproxy, transmission-daemon, transmission-remote, libtorrent"]
+#[ignore = "acceptance"]
 fn haproxy_forwarded_libtorrent_to_transmission() {
     transfer_via_proxy(Proxy::Haproxy { forwarded: true }, Libtorrent, Transmission);
 }
 
 #[test]
-#[ignore = "needs root, ip, haproxy, transmission-daemon, transmission-remote, aria2c"]
+#[ignore = "acceptance"]
 fn haproxy_proxy_protocol_1_aria2_to_transmission() {
     transfer_via_proxy(Proxy::HaproxyTcp { send: "send-proxy" }, Aria2, Transmission);
 }
@@ -148,13 +148,13 @@ fn haproxy_proxy_protocol_2_transmission_to_libtorrent() {
 }
 
 #[test]
-#[ignore = "needs root, ip, nginx, aria2c, libtorrent"]
+#[ignore = "acceptance"]
 fn nginx_x_forwarded_for_aria2_to_libtorrent() {
     transfer_via_proxy(Proxy::Nginx { forwarded: false }, Aria2, Libtorrent);
 }
 
 #[test]
-#[ignore = "needs root, ip, nginx, transmission-daemon, transmission-remote, libtorrent"]
+#[ignore = "acceptance"]
 fn nginx_forwarded_transmission_to_libtorrent() {
     transfer_via_proxy(Proxy::Nginx { forwarded: true }, Transmission, Libtorrent);
 }
@@ -183,13 +183,13 @@ fn transfer_over_small_mtu(seeder: Client, leecher: Client) {
 }
 
 #[test]
-#[ignore = "needs root, ip, transmission-daemon, transmission-remote, libtorrent"]
+#[ignore = "acceptance"]
 fn mtu_1200_transmission_to_libtorrent() {
     transfer_over_small_mtu(Transmission, Libtorrent);
 }
 
 #[test]
-#[ignore = "needs root, ip, aria2c, libtorrent"]
+#[ignore = "acceptance"]
 fn mtu_1200_libtorrent_to_aria2() {
     transfer_over_small_mtu(Libtorrent, Aria2);
 }

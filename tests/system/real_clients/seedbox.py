@@ -1,4 +1,6 @@
-"""Seeds many torrents with libtorrent, and stops them all on SIGTERM: seedbox.py ANNOUNCE_URL COUNT DIRECTORY
+"""Seeds many torrents with libtorrent, and stops them all on SIGTERM.
+
+    seedbox.py ANNOUNCE_URL COUNT DIRECTORY [RECEIVE_BUFFER_BYTES]
 
 Prints "acknowledged N" whenever the number of torrents that have received a reply grows.
 """
@@ -9,10 +11,10 @@ import time
 
 import libtorrent as lt
 
-url, count, directory = sys.argv[1:]
+url, count, directory, *receive_buffer = sys.argv[1:]
 stopped = []
-signal.signal(signal.SIGTERM, lambda *_: stopped.append(True))
-session = lt.session({
+signal.signal(signal.SIGTERM, lambda *_: stopped.append(time.monotonic()))
+settings = {
     "alert_mask": lt.alert.category_t.tracker_notification,
     "alert_queue_size": 100_000,
     "enable_dht": False,
@@ -20,10 +22,10 @@ session = lt.session({
     "enable_natpmp": False,
     "enable_upnp": False,
     "listen_interfaces": "127.0.0.1:0",
-    # With the default buffer, libtorrent 2.1.1 drops most replies to its own burst, and it sends "stopped" only for
-    # torrents that got a reply. The kernel caps this value at net.core.rmem_max.
-    "recv_socket_buffer_size": 4 << 20,
-})
+}
+if receive_buffer:
+    settings["recv_socket_buffer_size"] = int(receive_buffer[0])
+session = lt.session(settings)
 for number in range(int(count)):
     info = {b"name": b"file-%d" % number, b"length": 1, b"piece length": 16384, b"pieces": bytes(20)}
     torrent = lt.add_torrent_params()
@@ -36,7 +38,8 @@ for number in range(int(count)):
 print("libtorrent", lt.__version__, flush=True)
 
 acknowledged = set()
-while not stopped:
+# Outstanding replies are collected for a second after the signal.
+while not stopped or time.monotonic() < stopped[0] + 1:
     replies = {alert.torrent_name for alert in session.pop_alerts() if isinstance(alert, lt.tracker_reply_alert)}
     if replies - acknowledged:
         acknowledged |= replies
@@ -44,5 +47,6 @@ while not stopped:
     time.sleep(0.1)
 # A session that is destroyed sends no "stopped" over UDP, so it is paused and kept until the process is killed.
 session.pause()
+print("paused with", len(acknowledged), flush=True)
 while True:
     signal.pause()

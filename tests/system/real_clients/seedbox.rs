@@ -14,6 +14,8 @@ use super::process::{Process, wait_until};
 
 const TORRENTS: u32 = 5_000;
 const TIME_LIMIT: Duration = Duration::from_secs(60);
+/// In bytes. The kernel caps it at `net.core.rmem_max`.
+const LARGE_RECEIVE_BUFFER: u32 = 4 << 20;
 /// Python with libtorrent 2.1, from `tests/setup clients`.
 const PYTHON_LIBTORRENT_2_1: &str = "libtorrent_python";
 
@@ -41,6 +43,33 @@ fn over_udp_in_emergency_mode() {
     start_and_stop(PYTHON_LIBTORRENT_2_1, "udp", true);
 }
 
+/// libtorrent 2.1.1 drops most replies to its own burst, and sends `stopped` only for torrents that got one.
+#[test]
+#[ignore = "acceptance"]
+fn over_udp_with_default_buffer_leaves_only_unacknowledged_peers() {
+    let directory = tempfile::tempdir().unwrap();
+    let tracker = TrackerProcess::start(&["rate_limit.exempt_networks=[]".into()]);
+    let url = format!("udp://{}/announce", tracker.udp[0]);
+    let client = Process::start("seedbox", seedbox(PYTHON_LIBTORRENT_2_1, &url, directory.path()), directory.path());
+    let mut figures = Figures::default();
+    check_peers(&mut figures, &tracker, "peers after the start", TORRENTS);
+
+    client.signal(Signal::TERM);
+    let count = || client.output().lines().find_map(|line| line.strip_prefix("paused with ")?.parse::<u32>().ok());
+    wait_until("the client is paused", || count().is_some(), &[&client]);
+    let acknowledged = count().unwrap();
+    figures.check("replies that the client received", acknowledged, "> 0", acknowledged > 0);
+    check_peers(&mut figures, &tracker, "peers after the stop", TORRENTS - acknowledged);
+    figures.assert_passed();
+}
+
+fn seedbox(python: &str, url: &str, directory: &Path) -> Command {
+    let mut command = Command::new(python);
+    command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/real_clients/seedbox.py"));
+    command.arg(url).arg(TORRENTS.to_string()).arg(directory);
+    command
+}
+
 fn start_and_stop(python: &str, scheme: &str, emergency: bool) {
     let directory = tempfile::tempdir().unwrap();
     let token = directory.path().join("admin-token");
@@ -50,9 +79,8 @@ fn start_and_stop(python: &str, scheme: &str, emergency: bool) {
         start_emergency_mode(&tracker, &token);
     }
     let address = if scheme == "udp" { tracker.udp[0] } else { tracker.http[0] };
-    let mut command = Command::new(python);
-    command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/real_clients/seedbox.py"));
-    command.arg(format!("{scheme}://{address}/announce")).arg(TORRENTS.to_string()).arg(directory.path());
+    let mut command = seedbox(python, &format!("{scheme}://{address}/announce"), directory.path());
+    command.arg(LARGE_RECEIVE_BUFFER.to_string());
     let client = Process::start("seedbox", command, directory.path());
 
     let mut figures = Figures::default();

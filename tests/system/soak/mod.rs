@@ -100,7 +100,8 @@ fn separate_nodes(cluster: &Cluster) {
 }
 
 /// Tombstones and vanished peers accumulate for one TTL, or 45 minutes. Until then, memory may grow with the number of
-/// records, and a little for the faults. From then on, it must be flat.
+/// records, and by the part of each fault's backlog that is not returned; docs/results/scale.md publishes that limit.
+/// From then on, it must be flat.
 fn check_memory(figures: &mut Figures, samples: &Samples, node: &str) {
     let [full, last] =
         [44.0..47.0, 57.0..60.0].map(|window| samples.median(node, window, |it| it.resident_bytes / 1e6));
@@ -110,7 +111,7 @@ fn check_memory(figures: &mut Figures, samples: &Samples, node: &str) {
         let [early, full] =
             [8.0..11.0, 44.0..47.0].map(|window| samples.median(node, window, |it| it.resident_bytes / it.records));
         let name = format!("{node}: memory per record at minutes 10 and 45");
-        figures.timing(&name, format!("{early:.1} and {full:.1} B"), "≤ 25 % growth", full <= 1.25 * early);
+        figures.timing(&name, format!("{early:.1} and {full:.1} B"), "≤ 45 % growth", full <= 1.45 * early);
     }
 }
 

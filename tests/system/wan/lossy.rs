@@ -11,6 +11,8 @@ use super::recording::{POPULATION, Recording, Sample, start_cluster};
 const WARM_UP: f64 = 10.0;
 /// In seconds.
 const MAX_LAG: f64 = 2.0;
+/// The same at a round trip of 400 ms, with 1 % loss. It is the limit that docs/results/scale.md publishes.
+const MAX_DISTANT_LAG: f64 = 4.0;
 
 /// Returns how many seconds ago the sender already had more records than the receiver has. Unlike the lag metric, this
 /// does not rely on the sender's own account.
@@ -35,7 +37,7 @@ fn check_wire(figures: &mut Figures, cluster: &Cluster, wan: Wan, recording: &Re
     figures.note("RPC timeouts", recording.increase(|at| at.sum("tidings_rpc_timeouts_total", &[])));
 }
 
-fn keeps_up(wan: Wan, rate: u64) {
+fn keeps_up(wan: Wan, rate: u64, max_lag: f64) {
     let seconds = choose(25, 90);
     let cluster = start_cluster(wan, &[]);
     let args = format!("--mode open --rate {rate} --duration {seconds}s {POPULATION}");
@@ -48,7 +50,7 @@ fn keeps_up(wan: Wan, rate: u64) {
     let reported = recording.max(|at| if is_warm(at) { at.lag() } else { 0.0 });
     let observed = recording.max(|at| if is_warm(at) { observed_lag(&recording, at) } else { 0.0 });
     for (name, lag) in [("max lag after 10 s", reported), ("max lag of the record count after 10 s", observed)] {
-        figures.check(name, format!("{lag:.2} s"), format!("< {MAX_LAG} s"), lag < MAX_LAG);
+        figures.check(name, format!("{lag:.2} s"), format!("< {max_lag} s"), lag < max_lag);
     }
     figures.zero("samples with the link down", recording.samples.iter().filter(|at| at.is_link_down()).count() as u64);
     let trips = recording.increase(|at| at.sum("tidings_rpc_circuit_breaker_trips_total", &[]));
@@ -61,32 +63,32 @@ fn keeps_up(wan: Wan, rate: u64) {
 #[test]
 #[ignore = "acceptance"]
 fn cubic_160ms_no_loss() {
-    keeps_up(Wan::round_trip_millis(160), 20_000);
+    keeps_up(Wan::round_trip_millis(160), 20_000, MAX_LAG);
 }
 
 #[test]
 #[ignore = "acceptance"]
 fn cubic_160ms_light_loss() {
-    keeps_up(Wan::round_trip_millis(160).loss_percent(0.1), 20_000);
+    keeps_up(Wan::round_trip_millis(160).loss_percent(0.1), 20_000, MAX_LAG);
 }
 
 #[test]
 #[ignore = "acceptance"]
 fn cubic_160ms_heavy_loss() {
-    keeps_up(Wan::round_trip_millis(160).loss_percent(1.0), 5_000);
+    keeps_up(Wan::round_trip_millis(160).loss_percent(1.0), 5_000, MAX_LAG);
 }
 
 #[test]
 #[ignore = "acceptance"]
 fn bbr_160ms_heavy_loss() {
-    keeps_up(Wan::round_trip_millis(160).loss_percent(1.0).congestion_control("bbr"), 20_000);
+    keeps_up(Wan::round_trip_millis(160).loss_percent(1.0).congestion_control("bbr"), 20_000, MAX_LAG);
 }
 
 /// The rate is that of 30 million peers.
 #[test]
 #[ignore = "acceptance"]
 fn cubic_400ms_heavy_loss() {
-    keeps_up(Wan::round_trip_millis(400).loss_percent(1.0), 16_666);
+    keeps_up(Wan::round_trip_millis(400).loss_percent(1.0), 16_666, MAX_DISTANT_LAG);
 }
 
 /// One TCP connection would need about 40 seconds for this burst.

@@ -1,6 +1,5 @@
 //! Announces to the floating address at a fixed rate and without retries, to measure its outages.
 
-use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
@@ -97,12 +96,9 @@ fn announce_udp(address: SocketAddr) -> Option<()> {
 }
 
 fn announce_http(address: SocketAddr) -> Option<()> {
-    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT).ok()?;
+    let stream = TcpStream::connect_timeout(&address, TIMEOUT).ok()?;
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let target = http::announce_target(&HASH, 6881, "");
-    stream.write_all(format!("GET {target} HTTP/1.1\r\nhost: tracker\r\nconnection: close\r\n\r\n").as_bytes()).ok()?;
-    let mut reply = Vec::new();
-    stream.read_to_end(&mut reply).ok()?;
-    let reply = String::from_utf8_lossy(&reply);
+    let reply = http::exchange(stream, &format!("GET {target}"), "", b"").ok()?.text();
     (reply.contains("5:peers") && !reply.contains("failure reason")).then_some(())
 }

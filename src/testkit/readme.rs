@@ -1,0 +1,24 @@
+//! The commands in the README, for tests that run them.
+
+const README: &str = include_str!("../../README.md");
+
+/// A command and the output that the README shows for it.
+#[derive(Debug)]
+pub struct Step {
+    pub command: String,
+    pub output: Vec<&'static str>,
+}
+
+/// Returns the steps of the first `console` block under a second-level heading.
+pub fn steps(heading: &str) -> Vec<Step> {
+    let (_, section) = README.split_once(&format!("\n## {heading}\n")).unwrap_or_else(|| panic!("no {heading:?}"));
+    let (block, _) = section.split_once("```console\n").unwrap().1.split_once("```").unwrap();
+    let mut steps: Vec<Step> = Vec::new();
+    for line in block.lines() {
+        match line.strip_prefix("$ ") {
+            Some(command) => steps.push(Step { command: command.to_owned(), output: Vec::new() }),
+            None => steps.last_mut().unwrap().output.push(line),
+        }
+    }
+    steps
+}
