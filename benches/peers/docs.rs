@@ -7,13 +7,11 @@ use anyhow::{Context, Result};
 use crate::chart;
 use crate::report::Report;
 
-/// Updates the results page, its chart and the tables in the README.
+/// Updates the results page, its chart and the table in the README.
 pub fn write(report: &Report) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     if !report.connections.0.is_empty() {
-        for page in ["README.md", "docs/results/performance.md"] {
-            replace_section(&root.join(page), "connections", &report.connections_table())?;
-        }
+        replace_section(&root.join("docs/results/performance.md"), "connections", &report.connections_table())?;
     }
     if report.udp.0.is_empty() {
         return Ok(());
