@@ -46,7 +46,8 @@ fn cpu_usage(tracker: &TrackerProcess, seconds: u64) -> f64 {
 #[test]
 #[ignore = "acceptance"]
 fn console_and_top_use_little_cpu() {
-    let (cores, seconds) = (cores(), 15);
+    let cores = cores();
+    let seconds = 15;
     pin_to_core(cores[1]);
     let population = "--swarms 100000 --peers 500000";
     let tracker = TrackerProcess::start_with(cores[0], &["announce.threads=1".to_owned()], &[]);
@@ -124,9 +125,12 @@ fn with_and_without_scrapes(tracker: &TrackerProcess, windows: u64, length: Dura
 #[test]
 #[ignore = "acceptance"]
 fn scraping_a_full_node_is_cheap() {
-    let (cores, count) = (cores(), 16_384);
+    let cores = cores();
+    let count = 16_384;
     pin_to_core(cores[1]);
-    let (peers, swarms, needed) = (16_000_000, 1_000_000, 1e7);
+    let peers = 16_000_000;
+    let swarms = 1_000_000;
+    let needed = 1e7;
     let settings = ["announce.threads=1", "limits.http_idle_timeout=3600s", "limits.max_peers=20000000"];
     let tracker = TrackerProcess::start_with(cores[0], &settings.map(str::to_owned), &[]);
     let population = format!("--sources 512 --swarms {swarms} --peers {peers}");
@@ -137,7 +141,8 @@ fn scraping_a_full_node_is_cheap() {
             Work::measure(&tracker, &population, 15);
         }
     }
-    let (held, admin) = (held(&tracker), tracker.admin);
+    let held = held(&tracker);
+    let admin = tracker.admin;
     let connections = connections(tracker.http[0], count);
     let open = || tracker.metrics().sum("tidings_http_connections", &[]);
     wait_until("all connections are accepted", || open() >= count as f64);
@@ -151,7 +156,8 @@ fn scraping_a_full_node_is_cheap() {
         .collect();
     elapsed.sort_unstable();
     let slow = elapsed[elapsed.len() * 99 / 100];
-    let (windows, length) = (60, 2);
+    let windows = 60;
+    let length = 2;
     let population = format!("{population} --duration {}s", windows * length + 2);
     let load = spawn_load(&tracker, &population);
     let ratio = with_and_without_scrapes(&tracker, windows, Duration::from_secs(length));
