@@ -94,7 +94,7 @@ struct ChangeOptions {
     #[arg(long, value_name = "TEXT")]
     reason: String,
     /// Author to record with the change
-    #[arg(long, value_name = "NAME", env = "USER", default_value = "operator")]
+    #[arg(long, value_name = "NAME", env = "USER", hide_env_values = true, default_value = "operator")]
     by: String,
     /// Show the effect without applying the change
     #[arg(long)]

@@ -52,7 +52,7 @@ struct Note {
     #[arg(long, value_name = "TEXT")]
     reason: String,
     /// Author to record with the change
-    #[arg(long, value_name = "NAME", env = "USER", default_value = "operator")]
+    #[arg(long, value_name = "NAME", env = "USER", hide_env_values = true, default_value = "operator")]
     by: String,
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct PlanArgs {
     #[arg(long, value_name = "TEXT")]
     reason: String,
     /// Author of the change, recorded in the audit log
-    #[arg(long, value_name = "NAME", env = "USER", default_value = "operator")]
+    #[arg(long, value_name = "NAME", env = "USER", hide_env_values = true, default_value = "operator")]
     by: String,
     /// Require only one approval and allow withdrawing all but one site. Site changes revert after 15 minutes
     #[arg(long)]
