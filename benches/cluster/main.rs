@@ -122,7 +122,7 @@ impl Bench {
             let routed = self.cost(&mut pair)?;
             let shares = metrics(1)?;
             let share = shares[r#"tidings_routed_announces_total{route="region"}"#]
-                / shares[r#"tidings_requests_total{transport="udp",family="ipv4",action="announce",outcome="ok"}"#];
+                / shares[r#"tidings_requests_total{transport="udp",family="ipv4",action="announce",outcome="ok",reason="served"}"#];
             drop(pair);
             // Announces that were not routed cost as much as local ones.
             let routed = (routed - (1.0 - share) * local) / share;

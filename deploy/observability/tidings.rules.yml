@@ -11,7 +11,7 @@ groups:
       slo: availability
   - record: tidings:slo_bad:rate5m
     expr: |-
-      (sum(rate(tidings_requests_total{outcome=~"shed|late|unavailable"}[5m])) or vector(0))
+      (sum(rate(tidings_requests_total{outcome="failed"}[5m])) or vector(0))
       + (sum(rate(tidings_udp_receive_dropped_total[5m])) or vector(0))
       + (sum(rate(tidings_udp_replies_dropped_total[5m])) or vector(0))
     labels:
@@ -19,7 +19,7 @@ groups:
   - record: tidings:slo_total:rate5m
     expr: |-
       (sum(rate(tidings_requests_total{action="announce",outcome="ok"}[5m])) or vector(0))
-      + (sum(rate(tidings_requests_total{outcome=~"shed|late|unavailable"}[5m])) or vector(0))
+      + (sum(rate(tidings_requests_total{outcome="failed"}[5m])) or vector(0))
       + (sum(rate(tidings_udp_receive_dropped_total[5m])) or vector(0))
       + (sum(rate(tidings_udp_replies_dropped_total[5m])) or vector(0))
     labels:
@@ -31,7 +31,7 @@ groups:
       slo: correctness
   - record: tidings:slo_bad:rate5m
     expr: |-
-      (sum(rate(tidings_requests_total{outcome="bad_proxy"}[5m])) or vector(0))
+      (sum(rate(tidings_requests_total{reason="bad_proxy"}[5m])) or vector(0))
       + (sum(rate(tidings_stale_replies_total[5m])) or vector(0))
       + (sum(rate(tidings_http_connection_panics_total[5m])) or vector(0))
     labels:
@@ -39,7 +39,7 @@ groups:
   - record: tidings:slo_total:rate5m
     expr: |-
       (sum(rate(tidings_requests_total{action="announce",outcome="ok"}[5m])) or vector(0))
-      + (sum(rate(tidings_requests_total{outcome="bad_proxy"}[5m])) or vector(0))
+      + (sum(rate(tidings_requests_total{reason="bad_proxy"}[5m])) or vector(0))
     labels:
       slo: correctness
   - record: tidings:slo_objective:ratio
@@ -354,8 +354,8 @@ groups:
       runbook_url: "https://github.com/tidings-tracker/tidings/blob/main/docs/guide/runbook.md#tidingsallnodesdown"
   - alert: TidingsNodeDown
     expr: |-
-      max by (node) (last_over_time(tidings_cluster_node_alive[3h]) and on (job, instance) up == 1) == 0
-      unless on (node) max by (node) (last_over_time(tidings_cluster_node_leaving[3h]) and on (job, instance) up == 1) == 1
+      max by (node) (label_replace(tidings_condition{condition="node_down"}, "node", "$1", "subject", "(.*)"))
+      unless on (node) max by (node) (tidings_cluster_node_alive) == 1
     for: 2m
     labels:
       severity: page
@@ -649,7 +649,7 @@ groups:
     expr: |-
       sum by (instance) (increase(tidings_accounting_anomalies_total{kind=~"late|gap"}[30m])) > 0
       or sum by (instance) (rate(tidings_accounting_announces_total{outcome="local"}[5m])) > 0
-        and on (instance) sum by (instance) (tidings_cluster_members) > 1
+        and on (instance) sum by (instance) (tidings_cluster_members{state!="left"}) > 1
     for: 10m
     labels:
       severity: ticket

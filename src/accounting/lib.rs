@@ -21,11 +21,13 @@ mod settlement;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod timeline;
 
 pub use account::{Account, Baseline, Observation, Stream, Totals};
 pub use batch::{Batch, Origin};
 pub use entry::{AccountId, Client, Counters, Entry, Factors, Report, Stamp};
 pub use ledger::{Changes, Page};
 pub use replication::{AccountingRequest, AccountingService};
-pub use service::{Accounting, Metrics, Options, Unrecorded};
+pub use service::{Accounting, Metrics, Options, Recorded, Unrecorded};
 pub use storage::{Storage, StorageError};
+pub use timeline::{Timeline, Write};

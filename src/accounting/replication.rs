@@ -14,6 +14,7 @@ use serde_bytes::ByteBuf;
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{Class, Completion, Link, LinkError, Links, ReplyTo, Service};
 use tidings_cluster::rpc::{RejectReason, Request, ServiceId};
+use tidings_common::clock::Clock;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -22,6 +23,7 @@ use crate::checkpoint::{Manifest, Row, Snapshot};
 use crate::entry::{AccountId, Stamp};
 use crate::service::{Accounting, PAGE_BYTES};
 use crate::storage::StorageError;
+use crate::timeline::Write;
 
 #[cfg(test)]
 mod tests;
@@ -126,26 +128,55 @@ impl Remote {
     }
 }
 
-struct Acknowledgement(mpsc::Sender<()>);
+/// Reports the answer of one node to a push.
+struct Acknowledgement {
+    node: NodeId,
+    answers: mpsc::Sender<(NodeId, Option<LinkError>)>,
+}
 
 impl Completion for Acknowledgement {
     type Reply = AccountingReply;
 
     fn reply(&mut self, _: AccountingReply, _: bool) {
-        let _ = self.0.try_send(());
+        // The announces may have been released already.
+        let _ = self.answers.try_send((self.node.clone(), None));
     }
 
-    fn failed(self: Box<Self>, _: LinkError) {}
+    fn failed(self: Box<Self>, error: LinkError) {
+        let _ = self.answers.try_send((self.node, Some(error)));
+    }
 }
 
-/// Sends a batch to all nodes. The result completes with `true` once any has stored it, or with `false` once all have
-/// failed.
-pub(crate) fn push(links: Option<&Arc<Links>>, batch: Vec<u8>) -> impl Future<Output = bool> + use<> {
-    let (request, (sender, mut receiver)) = (AccountingRequest::Push(batch.into()), mpsc::channel(1));
-    for link in links.iter().flat_map(|links| sorted(links)) {
-        link.send(Class::Deltas, &request, link.timeout(PUSH_TIMEOUT), Box::new(Acknowledgement(sender.clone())));
+/// Sends a batch to all nodes. The result completes once any has stored it or all have failed, with the answers so far.
+pub(crate) fn push(
+    links: Option<&Arc<Links>>,
+    batch: Vec<u8>,
+    clock: Arc<dyn Clock>,
+) -> impl Future<Output = Vec<Write>> + use<> {
+    let request = AccountingRequest::Push(batch.into());
+    let links = links.map(|links| sorted(links)).unwrap_or_default();
+    let (answers, mut receiver) = mpsc::channel(links.len().max(1));
+    let sent = clock.uptime();
+    for link in links {
+        let acknowledgement = Acknowledgement { node: link.target().id.clone(), answers: answers.clone() };
+        link.send(Class::Deltas, &request, link.timeout(PUSH_TIMEOUT), Box::new(acknowledgement));
     }
-    async move { receiver.recv().await.is_some() }
+    async move {
+        let mut writes = Vec::new();
+        while let Some((node, error)) = receiver.recv().await {
+            let error = error.map(|error| match error {
+                LinkError::Rejected(RejectReason::Overloaded) => "not_stored",
+                error => error.kind(),
+            });
+            let write = Write { node: Some(node), during: sent..clock.uptime(), error };
+            if error.is_none() {
+                // The nodes that have failed meanwhile did not hold up the announces.
+                return vec![write];
+            }
+            writes.push(write);
+        }
+        writes
+    }
 }
 
 /// Returns the links in an order that is the same in every run of a simulation.
@@ -337,6 +368,10 @@ impl Service for AccountingService {
                 let Some(batch) = Batch::decode(&bytes) else { return reply.reject(RejectReason::Malformed) };
                 let (origin, last) = (batch.origin, batch.last());
                 accounting.receive(batch, bytes.into_vec());
+                // Otherwise every announce at the sender would wait for this disk until the timeout.
+                if accounting.is_stalled() {
+                    return reply.reject(RejectReason::Overloaded);
+                }
                 tokio::spawn(async move {
                     match accounting.wait_until_stored(origin, last).await {
                         true => reply.send(&AccountingReply::Done, true),

@@ -10,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidings_cluster::link::Links;
 use tidings_common::clock::Clock;
+use tidings_common::disk::DiskMonitor;
 use tokio::sync::{Notify, OnceCell, SetOnce, watch};
 use tokio::time::{sleep, timeout};
 
@@ -20,6 +21,7 @@ use crate::journal::Record;
 use crate::ledger::{Changes, Ledger, Page};
 use crate::replication::{self, Remotes};
 use crate::storage::{Storage, StorageError};
+use crate::timeline::{Timeline, Write};
 
 /// Minimum time between two batches. Announces wait that long so that they share a disk sync and an RPC.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
@@ -29,6 +31,8 @@ const MAX_UNWRITTEN_BYTES: usize = 64 << 20;
 /// Maximum size of the batches that wait for a missing predecessor. Beyond it, they are dropped and fetched later.
 const MAX_PARKED_BYTES: usize = 16 << 20;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A write that has lasted this long is stalled. Other nodes then stop waiting for this one.
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Stamps of other nodes advance the local clock only if they are at most this far ahead.
 const MAX_CLOCK_LEAD: Duration = Duration::from_mins(1);
@@ -70,6 +74,20 @@ pub struct Metrics {
 #[error("the tracker cannot record your announce, try again later")]
 pub struct Unrecorded;
 
+/// The result of [`Accounting::record_timed`].
+pub struct Recorded {
+    /// The stamp of the stored announce.
+    pub result: Result<Stamp, Unrecorded>,
+    outcome: Option<Arc<Outcome>>,
+}
+
+impl Recorded {
+    /// Returns what the announce has waited for; `None` if it was turned down because the queues were full.
+    pub fn timeline(&self) -> Option<&Timeline> {
+        self.outcome.as_ref()?.signal.get().filter(|timeline| !timeline.writes.is_empty())
+    }
+}
+
 /// The accounts of all users, as known to one node.
 pub struct Accounting {
     origin: Origin,
@@ -83,6 +101,7 @@ pub struct Accounting {
     /// Held while the checkpoint is updated or replaced.
     pub(crate) settling: tokio::sync::Mutex<()>,
     pub(crate) metrics: Metrics,
+    journal_disk: DiskMonitor,
     open: Mutex<OpenBatch>,
     has_entries: Notify,
     has_records: Notify,
@@ -102,7 +121,7 @@ struct OpenBatch {
 /// Whether a batch was stored.
 #[derive(Default)]
 struct Outcome {
-    signal: SetOnce<bool>,
+    signal: SetOnce<Timeline>,
     relayed: OnceCell<bool>,
 }
 
@@ -110,7 +129,7 @@ impl Outcome {
     /// Only one announce waits for the signal, and wakes the others from its own thread. Waking each from the control
     /// thread would cost a system call and a context switch.
     async fn wait(&self) -> bool {
-        *self.relayed.get_or_init(|| async { *self.signal.wait().await }).await
+        *self.relayed.get_or_init(|| async { self.signal.wait().await.is_stored() }).await
     }
 }
 
@@ -136,7 +155,7 @@ struct Confirmation(Arc<Outcome>);
 
 impl Drop for Confirmation {
     fn drop(&mut self) {
-        let _ = self.0.signal.set(false);
+        let _ = self.0.signal.set(Timeline::default());
     }
 }
 
@@ -167,6 +186,7 @@ impl Accounting {
             log: Mutex::default(),
             settling: tokio::sync::Mutex::default(),
             metrics: Metrics::default(),
+            journal_disk: DiskMonitor::default(),
             open: Mutex::default(),
             has_entries: Notify::new(),
             has_records: Notify::new(),
@@ -200,12 +220,17 @@ impl Accounting {
     /// # Errors
     /// If no node has stored it in time, or the queues are full.
     pub async fn record(&self, account: AccountId, report: Report) -> Result<Stamp, Unrecorded> {
+        self.record_timed(account, report).await.result
+    }
+
+    /// Like [`record`](Self::record), but also tells what the announce has waited for.
+    pub async fn record_timed(&self, account: AccountId, report: Report) -> Recorded {
         let now = self.now();
         let (stamp, outcome) = {
             let mut open = self.open.lock();
             if open.entries.len() >= MAX_BATCH_ENTRIES {
                 self.metrics.unrecorded.fetch_add(1, Relaxed);
-                return Err(Unrecorded);
+                return Recorded { result: Err(Unrecorded), outcome: None };
             }
             let echo = report.echo.filter(|echo| echo.since(now) <= MAX_CLOCK_LEAD).unwrap_or_default();
             let stamp = now.max(Stamp(open.clock.max(echo).0 + 1));
@@ -216,7 +241,8 @@ impl Accounting {
             }
             (stamp, open.outcome.clone())
         };
-        if outcome.wait().await { Ok(stamp) } else { Err(Unrecorded) }
+        let result = if outcome.wait().await { Ok(stamp) } else { Err(Unrecorded) };
+        Recorded { result, outcome: Some(outcome) }
     }
 
     /// Groups new entries into batches, and sends them to the journal and to all other nodes. Never returns.
@@ -248,22 +274,31 @@ impl Accounting {
         self.append(&mut log, batch, bytes.clone());
         drop(log);
 
-        let (this, replicated) = (self.clone(), replication::push(self.links.get(), bytes));
+        let sealed = self.clock.uptime();
+        let pushed = replication::push(self.links.get(), bytes, self.clock.clone());
+        let this = self.clone();
         tokio::spawn(async move {
-            let Metrics { replicated: on_replica, local, unrecorded, .. } = &this.metrics;
-            let is_replicated = replicated.await;
-            let is_stored = is_replicated || this.wait_until_stored(this.origin, last).await;
-            let counter = if is_replicated {
-                on_replica
-            } else if is_stored {
-                local
-            } else {
-                unrecorded
-            };
+            let mut timeline = Timeline { sealed, writes: pushed.await };
+            let mut counter = &this.metrics.replicated;
+            if !timeline.is_stored() {
+                timeline.writes.push(this.local_write(last).await);
+                counter = if timeline.is_stored() { &this.metrics.local } else { &this.metrics.unrecorded };
+            }
             counter.fetch_add(len, Relaxed);
-            let _ = confirmation.0.signal.set(is_stored);
+            let _ = confirmation.0.signal.set(timeline);
         });
         clock
+    }
+
+    /// Waits for this node's entries up to `stamp` to reach its own disk.
+    async fn local_write(&self, stamp: Stamp) -> Write {
+        let began = self.clock.uptime();
+        let error = match self.wait_until_stored(self.origin, stamp).await {
+            true => None,
+            false if self.log.lock().is_failing => Some("write_failed"),
+            false => Some("timeout"),
+        };
+        Write { node: None, during: began..self.clock.uptime(), error }
     }
 
     /// Whether either queue has reached this many quarters of its bound.
@@ -345,7 +380,10 @@ impl Accounting {
 
     fn write_journal(&self) -> bool {
         let mut records = std::mem::take(&mut self.log.lock().unwritten);
+        self.journal_disk.begin(self.clock.uptime());
         let result = self.storage.journal.append(&records);
+        self.journal_disk.end(self.clock.uptime());
+        self.journal_disk.set_error(result.as_ref().err().map(|error| error.cause().to_string()));
         let mut log = self.log.lock();
         let was_failing = std::mem::replace(&mut log.is_failing, result.is_err());
         if let Err(error) = &result {
@@ -377,6 +415,16 @@ impl Accounting {
     /// Returns the wall-clock time.
     pub fn now(&self) -> Stamp {
         Stamp::from_millis(self.clock.now().wall_millis)
+    }
+
+    /// Returns the state of the writes to the journal.
+    pub fn journal_disk(&self) -> &DiskMonitor {
+        &self.journal_disk
+    }
+
+    /// Whether a write to the journal has been in progress for a second.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.journal_disk.current(self.clock.uptime()) >= STALL_THRESHOLD
     }
 
     /// Returns the counters.

@@ -13,8 +13,9 @@ use tokio::time::timeout;
 
 use crate::{
     AclName, AclPage, AclReport, AclRequest, AclResponse, CertificateReport, CertificateRequest, ClusterStatus,
-    EmergencyReport, EmergencyRequest, EventsReport, MESSAGE_PACK, NodeReport, NodesReport, PartitionsReport,
-    PlanRequest, PlansReport, Problem, ReconcileReport, ReconcileRequest, SiteReport, Token, TraceReport, TracesReport,
+    EmergencyReport, EmergencyRequest, EventsReport, LookupReport, MESSAGE_PACK, NodeReport, NodesReport,
+    PartitionsReport, PlanRequest, PlansReport, Problem, ReconcileReport, ReconcileRequest, SiteReport, Token,
+    TraceReport, TracesReport, WatchReport, WatchRequest,
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -126,7 +127,8 @@ impl ApiClient {
         self.get("/api/v1/partitions").await
     }
 
-    /// Lists recent traces. `query` is a URL query with any of `slow`, `failed` and `limit=N`.
+    /// Lists recent traces. `query` is a URL query with any of `slow`, `failed`, `refused`, `cluster`, `node=ID`,
+    /// `watch=ID` and `limit=N`.
     pub async fn traces(&self, query: &str) -> Result<TracesReport, ClientError> {
         self.get(&format!("/api/v1/traces?{query}")).await
     }
@@ -135,6 +137,22 @@ impl ApiClient {
     pub async fn trace(&self, id: &str) -> Result<TraceReport, ClientError> {
         // The node queries the cluster twice: for the trace, and for those that link to it.
         self.clone().with_timeout(self.timeout * 2).get(&format!("/api/v1/traces/{id}")).await
+    }
+
+    /// Asks all nodes about an info hash, a magnet link, an IP address, or a user's name or ID. Addresses and users
+    /// need the token.
+    pub async fn lookup(&self, subject: &str) -> Result<LookupReport, ClientError> {
+        self.fetch(self.request(Method::GET, "/api/v1/lookup").await?.query(&[("subject", subject)])).await
+    }
+
+    /// Starts or renews a watch on all nodes, which then trace the announces of its subject.
+    pub async fn watch(&self, request: &WatchRequest) -> Result<WatchReport, ClientError> {
+        self.post("/api/v1/watches", request).await
+    }
+
+    /// Stops expecting a node that is down. A running node is rejected with 409, and an unknown one with 404.
+    pub async fn remove_member(&self, node: &str) -> Result<ClusterStatus, ClientError> {
+        self.delete(&format!("/api/v1/cluster/members/{node}")).await
     }
 
     /// Makes the node hand off its partitions and stop. Does not wait for the handoff.

@@ -6,7 +6,7 @@ use tidings_telemetry::events::Event;
 use utoipa::ToSchema;
 use utoipa::openapi::{ObjectBuilder, OneOfBuilder, Ref, Schema, Type};
 
-use crate::BusyClient;
+use crate::{BusyClient, Condition};
 
 /// Response of `GET /api/v1/cluster`: one node's view of the cluster.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
@@ -15,20 +15,13 @@ pub struct ClusterStatus {
     pub node: String,
     /// Region of the reporting node.
     pub region: String,
-    /// Description of a conflict that keeps this or another node out of the cluster.
-    pub conflict: Option<String>,
-    /// Lasting network faults between this node and others, most important first.
+    /// The conditions that the reporting node has raised, errors first. `/api/v1/nodes` has those of all nodes.
     #[serde(default)]
-    pub network_faults: Vec<String>,
+    pub conditions: Vec<Condition>,
     /// Clock skew of every node seen in the last minute, member or not.
     pub clocks: Vec<ClockStatus>,
     /// The client with the highest request rate on the reporting node.
     pub busiest_client: Option<BusyClient>,
-    /// Capacity limits that the reporting node has reached: `swarms`, `peers` or both.
-    pub limits_reached: Vec<String>,
-    /// Time until emergency mode expires; 0 if inactive.
-    #[serde(default)]
-    pub emergency_seconds: u64,
     /// Membership and placement; absent on a standalone node.
     #[serde(flatten)]
     #[schema(schema_with = all_or_none)]
@@ -87,13 +80,20 @@ pub enum MemberState {
     Unreachable,
     /// Handing off its partitions before it stops.
     Leaving,
-    /// Declared dead by the failure detector.
+    /// Has left, or was revoked or removed. It is listed until gossip forgets it.
+    Left,
+    /// Declared dead by the failure detector. It is listed until it returns or is removed.
     Down,
 }
 
 impl MemberState {
     /// All states, in declaration order.
-    pub const ALL: [Self; 4] = [Self::Up, Self::Unreachable, Self::Leaving, Self::Down];
+    pub const ALL: [Self; 5] = [Self::Up, Self::Unreachable, Self::Leaving, Self::Left, Self::Down];
+
+    /// Whether the member is running, according to gossip or its link.
+    pub const fn is_alive(self) -> bool {
+        !matches!(self, Self::Left | Self::Down)
+    }
 
     /// Returns the name used in JSON and metric labels.
     pub const fn as_str(self) -> &'static str {
@@ -101,6 +101,7 @@ impl MemberState {
             Self::Up => "up",
             Self::Unreachable => "unreachable",
             Self::Leaving => "leaving",
+            Self::Left => "left",
             Self::Down => "down",
         }
     }
@@ -120,7 +121,7 @@ pub struct MemberStatus {
     pub state: MemberState,
     /// Data residency policy of the member's region.
     pub replicate: Replicate,
-    /// Start time of the member, in milliseconds since the Unix epoch.
+    /// Start time of the member, in milliseconds since the Unix epoch; 0 once gossip has forgotten it.
     pub incarnation: u64,
     /// Number of partitions that the member owns in its region.
     pub owned: usize,

@@ -38,7 +38,7 @@ pub struct HistoryPoint {
     pub time_unix_seconds: u64,
     /// Announces served to the node's own clients.
     pub announces_per_second: f64,
-    /// Requests that were dropped, expired or found no owner.
+    /// Valid requests that the node failed to serve.
     pub errors_per_second: f64,
     /// 99th percentile of the announce latency; null without announces.
     pub p99_millis: Option<f64>,

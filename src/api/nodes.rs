@@ -1,9 +1,9 @@
-//! Cluster-wide node summaries and warnings.
+//! Cluster-wide node summaries.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{ClientProgram, MemberState, SiteReport, Transfer};
+use crate::{ClientProgram, Condition, MemberState, SiteReport, Transfer};
 
 /// Response of `GET /api/v1/nodes`, which one node collects from all others.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
@@ -17,10 +17,26 @@ pub struct NodesReport {
     pub timeout_millis: u64,
     /// Number of partitions in the cluster.
     pub partitions: u16,
-    /// All nodes, sorted by region and id.
+    /// All nodes except those that have left, sorted by region and id.
     pub nodes: Vec<NodeRow>,
-    /// Conditions that need attention, most severe first.
-    pub warnings: Vec<Warning>,
+    /// The conditions of all nodes, without duplicates, errors first.
+    #[serde(default)]
+    pub conditions: Vec<Condition>,
+}
+
+impl NodesReport {
+    /// Returns the requests of the last minute that were not served, summed over all nodes, most frequent first.
+    pub fn unserved(&self) -> Vec<UnservedRequests> {
+        let mut sums: Vec<UnservedRequests> = Vec::new();
+        for requests in self.nodes.iter().filter_map(|node| node.report.as_ref()).flat_map(|it| &it.unserved) {
+            match sums.iter_mut().find(|sum| sum.reason == requests.reason) {
+                Some(sum) => sum.count += requests.count,
+                None => sums.push(requests.clone()),
+            }
+        }
+        sums.sort_by_key(|sum| std::cmp::Reverse(sum.count));
+        sums
+    }
 }
 
 /// A node and the summary that it reported.
@@ -77,10 +93,10 @@ pub struct NodeSummary {
     pub peers: u64,
     /// Number of peers that are seeders.
     pub seeders: u64,
-    /// Capacity limits that the node has reached: `swarms`, `peers` or both.
-    pub limits_reached: Vec<String>,
-    /// Background workers that have failed at least once since the node started.
-    pub failed_workers: Vec<crate::WorkerStatus>,
+    /// The conditions that the node has raised, errors first.
+    pub conditions: Vec<Condition>,
+    /// Requests of the last minute that were not served, by reason, most frequent first.
+    pub unserved: Vec<UnservedRequests>,
     /// Announces by client program since the node started.
     pub programs: Vec<ClientProgram>,
     /// Replies sent without the replica acknowledgement that `cluster.ack` requires, since the node started.
@@ -97,13 +113,6 @@ pub struct NodeSummary {
     pub under_replicated: u64,
     /// Inbound handoffs in progress.
     pub transfers: Vec<Transfer>,
-    /// Time until emergency mode expires; 0 if inactive.
-    pub emergency_seconds: u64,
-    /// Description of a conflict that keeps this or another node out of the cluster.
-    pub conflict: Option<String>,
-    /// Lasting network faults between this node and others, most important first.
-    #[serde(default)]
-    pub network_faults: Vec<String>,
     /// Last report of the site's edge agent; null without an agent.
     pub site: Option<SiteReport>,
     /// Links to other nodes, at most 1,024.
@@ -116,16 +125,27 @@ pub struct NodeSummary {
 pub struct LoadSummary {
     /// Announces served to the node's own clients.
     pub announces_per_second: f64,
-    /// Requests that were dropped, expired or found no owner.
+    /// Valid requests that the node failed to serve.
     pub errors_per_second: f64,
-    /// Requests shed because an owner's queue was full; included in `errors_per_second`.
-    pub shed_per_second: f64,
+    /// Requests that a list, a rate limit or private mode turned down.
+    pub refused_per_second: f64,
     /// Announces served from the stale cache because no holder was reachable.
     pub stale_per_second: f64,
     /// Median time from receipt of an announce to its reply; null without announces.
     pub p50_millis: Option<f64>,
     /// 99th percentile of the time from receipt of an announce to its reply; null without announces.
     pub p99_millis: Option<f64>,
+}
+
+/// The number of requests that were not served for one reason.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct UnservedRequests {
+    /// `refused`, `invalid` or `failed`.
+    pub outcome: String,
+    /// The `reason` label of `tidings_requests_total`.
+    pub reason: String,
+    /// Number of requests.
+    pub count: u64,
 }
 
 /// Event counts for one service-level objective.
@@ -171,47 +191,4 @@ pub enum LinkHealth {
     Connecting,
     /// The handshake was rejected.
     Rejected,
-}
-
-/// A condition that needs an operator's attention.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
-pub struct Warning {
-    /// Machine-readable category.
-    pub kind: WarningKind,
-    /// Id of the affected node or region.
-    pub subject: String,
-    /// Human-readable description.
-    pub message: String,
-}
-
-/// Category of a warning.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum WarningKind {
-    /// A node is down.
-    NodeDown,
-    /// A live node did not return its summary in time.
-    NotResponding,
-    /// Gossip and the link disagree on whether a node is reachable.
-    LostGossip,
-    /// A region has too few copies of some partitions.
-    UnderReplicated,
-    /// A node is serving announces from its stale cache.
-    StaleResponses,
-    /// A node is shedding requests.
-    Shedding,
-    /// A node's clock differs from most others.
-    ClockSkew,
-    /// A conflict keeps a node out of the cluster.
-    Conflict,
-    /// A node cannot reach its seeds, or traffic between two nodes is partly blocked.
-    NetworkFault,
-    /// Emergency mode is active.
-    Emergency,
-    /// A site's clients are steered to other sites.
-    SiteDepreferenced,
-    /// A node has reached its limit of swarms or peers.
-    LimitReached,
-    /// A background worker of a node has failed.
-    WorkerFailed,
 }

@@ -1,6 +1,8 @@
 //! Recent traces, collected from all nodes.
 
 use serde::{Deserialize, Serialize};
+use tidings_telemetry::outcome::Reason;
+use tidings_telemetry::trace::names::key;
 use tidings_telemetry::trace::{SpanRecord, TraceSummary};
 use utoipa::ToSchema;
 
@@ -54,4 +56,32 @@ pub struct NodeSpan {
     /// The span, flattened in JSON.
     #[serde(flatten)]
     pub record: SpanRecord,
+}
+
+impl NodeSpan {
+    /// Returns the attributes worth showing beside the span, without the `tidings.` prefix. Those that repeat its name
+    /// or error, or are the same in every trace, are left out.
+    pub fn shown_attributes(&self) -> Vec<(&str, String)> {
+        const HIDDEN: [&str; 7] = [
+            "error.type",
+            "http.request.method",
+            "http.route",
+            "rpc.method",
+            "rpc.status_code",
+            "rpc.system.name",
+            "tidings.sampling.reason",
+        ];
+        let shown = self.record.attributes.iter().filter(|(key, _)| !HIDDEN.contains(&key.as_str()));
+        let text = |value: &serde_json::Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        shown.map(|(key, value)| (key.strip_prefix("tidings.").unwrap_or(key), text(value))).collect()
+    }
+
+    /// Explains why the span's request was not served, or else its warning.
+    pub fn explanation(&self) -> Option<String> {
+        let attribute = |key| self.record.attributes.get(key).and_then(|value| value.as_str());
+        // Only a request's own span has an outcome. The error of an RPC span may have the same name as a reason.
+        let failure = self.record.error.as_deref().filter(|_| attribute(key::OUTCOME).is_some());
+        let reason = Reason::from_label(failure.or(attribute(key::WARNING))?)?;
+        Some(format!("{}: {}", reason.label(), reason.explanation()))
+    }
 }

@@ -8,7 +8,7 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Run", &["demo", "serve", "config"]),
     ("Manage a cluster", &["cluster", "leave", "keys", "acl", "emergency", "edge"]),
-    ("Observe and debug", &["status", "top", "trace", "doctor", "slo"]),
+    ("Observe and debug", &["status", "top", "lookup", "trace", "doctor", "slo"]),
     ("Test a tracker", &["probe", "load"]),
     ("Private trackers", &["user", "torrent", "token"]),
     ("Announce events", &["events", "reconcile"]),

@@ -16,6 +16,7 @@ mod generate;
 mod help;
 mod keys;
 mod load;
+mod lookup;
 mod private;
 mod probe;
 mod serve;
@@ -53,7 +54,7 @@ enum Command {
     Config(config::Args),
     /// Create or join a cluster, and manage join tokens
     Cluster(cluster::Args),
-    /// Show cluster members, partitions and handoffs
+    /// Show the members and the health of the cluster
     Status(status::Args),
     /// Hand off a node's partitions and shut it down
     Leave(status::LeaveArgs),
@@ -113,6 +114,8 @@ enum Command {
     Top(top::Args),
     /// Run a local cluster with simulated clients and inject failures
     Demo(demo::Args),
+    /// Explain why a torrent, client or user gets no peers
+    Lookup(lookup::Args),
     /// Show recent traces without a collector
     Trace(trace::Args),
     /// Check this host and its cluster for configuration problems
@@ -141,6 +144,7 @@ Examples:
   tidings doctor                                         report configuration problems
   tidings acl add denied-torrents HASH --reason TEXT     block a torrent on all nodes
   tidings emergency start --for 1h --reason TEXT         shed load for an hour
+  tidings lookup HASH                                    find out why a torrent gets no peers
   tidings trace --slow                                   list slow announces
 
 Announce URLs: udp://HOST:6969/announce, http://HOST:6969/announce
@@ -182,6 +186,7 @@ pub fn main() -> ExitCode {
         Some(Command::Slo(args)) => args.run(),
         Some(Command::Top(args)) => args.run(),
         Some(Command::Demo(args)) => args.run(),
+        Some(Command::Lookup(args)) => args.run(),
         Some(Command::Trace(args)) => args.run(),
         Some(Command::Doctor(args)) => args.run(),
         Some(Command::Edge(args)) => args.run(),

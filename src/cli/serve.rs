@@ -55,9 +55,8 @@ impl Args {
         let logs = Logs::from_env().map_err(|error| Failure::Settings(error.into()))?;
         let settings = tidings_config::load_node(self.config.as_deref(), &self.set)?;
         let variable = |name: &str| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned());
-        let options = TraceOptions::new(&settings, variable);
-        let traces = options.and_then(|options| options.map(TraceExport::start).transpose());
-        let traces = traces.map_err(|error| Failure::Settings(error.into()))?;
+        let traces = TraceOptions::new(&settings, variable).map(TraceExport::start).transpose();
+        let traces = traces.context("cannot start the thread for traces")?;
         logs.install(traces.as_ref());
         serve(settings, traces)
     }
@@ -94,7 +93,7 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
         };
         let workers = node.context().workers.group();
         if let (Some(site), Some(private)) = (site, node.context().http.private.as_ref()) {
-            site.start(private, &workers);
+            site.start(private, &node.context().outcomes, &workers);
         }
         // A broken standard output must not stop the tracker.
         let http = &node.context().http;

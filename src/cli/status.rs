@@ -1,13 +1,12 @@
 //! `tidings status` and `tidings leave`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::anyhow;
-use humantime::format_duration;
-use tidings_api::{ApiClient, BusyClient, ClockStatus, ClusterStatus, MemberState, MemberStatus};
+use tidings_api::{ApiClient, BusyClient, ClockStatus, ClusterStatus, ManagerStatus, MemberStatus, Severity, Transfer};
 use tidings_config::Replicate;
 use tidings_tools::failure::Failure;
+use tidings_tools::health;
 use tidings_tools::output::{columns, counted, print, print_json};
 
 use super::admin::AdminArgs;
@@ -18,10 +17,11 @@ const BUSY_CLIENT_RATE: f64 = 10.0;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Shows one node's view of the cluster. Without --admin, that is the node on this host.
+Shows one node's view of the members, and the health conditions of all nodes that it reaches. Without --admin, that is
+the node on this host.
 
-Exit codes: 0 all members are up and all partitions are fully replicated; 1 the cluster is degraded or the node is
-unreachable; 2 invalid usage, settings or token.
+Exit codes: 0 no condition is an error; 1 a condition is an error, or the node is unreachable; 2 invalid usage, settings
+or token.
 
 Examples:
   tidings status
@@ -62,60 +62,42 @@ impl LeaveArgs {
 
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let status = self.node.call(ApiClient::cluster)?;
+        let (mut status, nodes) = self.node.call(async |client| tokio::try_join!(client.cluster(), client.nodes()))?;
+        status.conditions.clone_from(&nodes.conditions);
         if self.json {
             print_json(&status)?;
         } else {
-            print(&table(&status))?;
+            print(&(table(&status) + &health::unserved(&nodes.unserved())))?;
         }
-        if is_healthy(&status) {
-            return Ok(());
+        match status.conditions.iter().filter(|condition| condition.severity == Severity::Error).count() {
+            0 => Ok(()),
+            errors => {
+                Err(Failure::Run(anyhow!("the cluster is degraded: {} above", counted(errors, "error", "errors"))))
+            }
         }
-        Err(Failure::Run(anyhow!("the cluster is degraded: see the status above")))
     }
-}
-
-fn is_healthy(status: &ClusterStatus) -> bool {
-    status.conflict.is_none()
-        && status.network_faults.is_empty()
-        && status.cluster.as_ref().is_none_or(|cluster| {
-            cluster.under_replicated == 0 && cluster.members.iter().all(|member| member.state == MemberState::Up)
-        })
 }
 
 fn table(status: &ClusterStatus) -> String {
-    let ClusterStatus {
-        node, region, conflict, network_faults, clocks, busiest_client, limits_reached, cluster, ..
-    } = status;
-    let busiest = busiest_client.as_ref().filter(|busiest| busiest.requests_per_second >= BUSY_CLIENT_RATE);
-    let busiest = busiest.map_or(String::new(), |BusyClient { client, requests_per_second }| {
-        format!("Busiest client of {node}: {client}, {requests_per_second:.0} requests/s.\n")
-    });
-    let full = match &limits_reached[..] {
-        [] => String::new(),
-        limits => format!("{node} has reached its limit of {}.\n", limits.join(" and ")),
+    let ClusterStatus { node, conditions, busiest_client, cluster, .. } = status;
+    let mut out = match cluster {
+        Some(cluster) => members_table(&cluster.members, &status.clocks) + &placement(status, cluster),
+        None => format!("{node} is a standalone node.\n"),
     };
-    let notices = match status.emergency_seconds {
-        0 => full,
-        seconds => {
-            format!("{full}Emergency mode is active for another {}.\n", format_duration(Duration::from_secs(seconds)))
-        }
-    };
-    let Some(cluster) = cluster else {
-        return format!("{node} is a standalone node.\n{notices}{busiest}");
-    };
-    let mut out = members_table(&cluster.members, clocks);
-    for clock in clocks.iter().filter(|clock| clock.rejected) {
-        let ClockStatus { node: other, skew_seconds, .. } = clock;
-        out += &format!("\n{other} is rejected: clock skew of {skew_seconds:+.1} s relative to {node}.\n");
+    if let Some(BusyClient { client, requests_per_second }) = busiest_client
+        && *requests_per_second >= BUSY_CLIENT_RATE
+    {
+        out += &format!("Busiest client of {node}: {client}, {requests_per_second:.0} requests/s.\n");
     }
-    for fault in network_faults {
-        out += &format!("\nNetwork fault: {fault}.\n");
+    if conditions.is_empty() {
+        out + "No health condition is raised.\n"
+    } else {
+        out + "\n" + &health::list(conditions)
     }
-    if let Some(conflict) = conflict {
-        out += &format!("\nCluster conflict: {conflict}.\n");
-    }
-    out += &format!(
+}
+
+fn placement(ClusterStatus { node, region, .. }: &ClusterStatus, cluster: &ManagerStatus) -> String {
+    let mut out = format!(
         "\n{}, placement {}; {} under-replicated in {region}.\n",
         counted(cluster.partitions.into(), "partition", "partitions"),
         cluster.fingerprint,
@@ -125,18 +107,20 @@ fn table(status: &ClusterStatus) -> String {
         let shared = if replicate == Replicate::Counts { "only peer counts" } else { "no peer data" };
         out += &format!("Data residency: {region} shares {shared} with other regions.\n");
     }
-    let progress = bar(cluster.held.min(cluster.assigned), cluster.assigned);
-    out += &format!("{node} holds {} of {}  {progress}\n", cluster.held, cluster.assigned);
-    for transfer in &cluster.transfers {
-        out += &format!(
-            "  partition {} from {} for {:.1} s\n",
-            transfer.partition, transfer.from, transfer.elapsed_seconds
-        );
+    // A node also holds the partitions that it is handing off.
+    let held = cluster.held.min(cluster.assigned);
+    out += &format!("{node} holds {held} of {}  {}\n", cluster.assigned, bar(held, cluster.assigned));
+    for Transfer { partition, from, elapsed_seconds } in &cluster.transfers {
+        out += &format!("  partition {partition} from {from} for {elapsed_seconds:.1} s\n");
     }
     if cluster.leaving {
         out += &format!("{node} is leaving the cluster.\n");
     }
-    out + &notices + &busiest
+    let mut holders = cluster.members.iter().filter(|member| member.state.is_alive() && member.held > 0);
+    if let (Some(only), None) = (holders.next(), holders.next()) {
+        out += &format!("{} is the only node that holds data.\n", only.id);
+    }
+    out
 }
 
 /// Returns the regions that have a data residency policy.
@@ -146,7 +130,7 @@ fn restricted_regions(members: &[MemberStatus]) -> BTreeMap<&str, Replicate> {
 }
 
 fn members_table(members: &[MemberStatus], clocks: &[ClockStatus]) -> String {
-    let head = ["NODE", "REGION", "STATE", "OWNED", "HELD", "LAG", "SKEW", "QUEUED", "INCARNATION", "ADDRESS"];
+    let head = ["NODE", "REGION", "STATE", "OWNED", "HELD", "LAG", "SKEW", "QUEUED", "ADDRESS"];
     let clock = |id: &str| clocks.iter().find(|clock| clock.node == id);
     let rows = members.iter().map(|member| {
         [
@@ -158,7 +142,6 @@ fn members_table(members: &[MemberStatus], clocks: &[ClockStatus]) -> String {
             member.lag_seconds.map_or("-".to_owned(), |lag| format!("{lag:.1} s")),
             clock(&member.id).map_or("-".to_owned(), |clock| format!("{:+.1} s", clock.skew_seconds)),
             indicatif::HumanBytes(member.queued_bytes as u64).to_string(),
-            member.incarnation.to_string(),
             member.address.clone(),
         ]
     });
@@ -193,11 +176,11 @@ mod tests {
         let status = parse(serde_json::json!({
             "node": "eu-1", "region": "eu", "fingerprint": "00ff", "partitions": 256, "assigned": 256, "held": 128,
             "under_replicated": 3, "leaving": false, "dropping": 0, "pending_comparisons": 0,
-            "conflict": "the clock of node eu-3 is wrong",
+            "conditions": [{"name": "conflict", "severity": "error", "subject": "eu-1", "cause": "the clocks differ",
+                            "runbook": "https://example.org/#conflict", "reported_by": "eu-1", "unready": false}],
             "clocks": [{"node": "eu-2", "skew_seconds": -0.24, "rejected": false},
                        {"node": "eu-3", "skew_seconds": 120.0, "rejected": true}],
             "transfers": [{"partition": 7, "from": "eu-2", "elapsed_seconds": 1.25}],
-            "limits_reached": ["swarms", "peers"],
             "members": [
                 member(serde_json::json!({"id": "eu-1", "region": "eu", "state": "up", "owned": 100, "held": 128,
                  "lag_seconds": null, "queued_bytes": 0, "incarnation": 5})),
@@ -209,18 +192,16 @@ mod tests {
         for part in [
             "eu-2  eu      down",
             "2.0 s  -0.2 s",
-            "eu-3 is rejected: clock skew of +120.0 s relative to eu-1",
-            "Cluster conflict: the clock of node eu-3 is wrong.",
+            "error: conflict (eu-1): the clocks differ.\n  https://example.org/#conflict",
             "2.00 KiB",
             "3 under-replicated in eu",
             "Data residency: eu shares only peer counts with other regions.",
             "[############............] 50%",
             "partition 7 from eu-2 for 1.2 s",
-            "eu-1 has reached its limit of swarms and peers.",
+            "eu-1 is the only node that holds data.",
         ] {
             assert!(shown.contains(part), "{part} is not in\n{shown}");
         }
-        assert!(!is_healthy(&status));
     }
 
     #[test]
@@ -228,13 +209,12 @@ mod tests {
         let busiest = |rate: f64| serde_json::json!({"client": "keyed-07", "requests_per_second": rate});
         let status = |rate| {
             parse(serde_json::json!({
-                "node": "tidings", "region": "local", "clocks": [], "limits_reached": [],
+                "node": "tidings", "region": "local", "clocks": [],
                 "busiest_client": busiest(rate),
             }))
         };
         assert!(table(&status(812.3)).contains("keyed-07, 812 requests/s"));
         let status = status(1.0);
-        assert_eq!(table(&status), "tidings is a standalone node.\n");
-        assert!(is_healthy(&status));
+        assert_eq!(table(&status), "tidings is a standalone node.\nNo health condition is raised.\n");
     }
 }

@@ -20,8 +20,8 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::admin::AdminArgs;
 
 const HELP: &str = "\
-Each node retains recent sampled, slow and failed traces in memory (telemetry.trace_buffer_size), so no collector is
-needed. The queried node gathers them from the others. Without --admin or --config, the address is
+Each node retains recent sampled, slow, failed and refused traces in memory (telemetry.trace_buffer_size), so no
+collector is needed. The queried node gathers them from the others. Without --admin or --config, the address is
 TIDINGS_ADMIN__LISTEN or the default, 127.0.0.1:7070.
 
 Examples:
@@ -47,12 +47,8 @@ pub(crate) struct Args {
     /// Trace to show (32 hex digits); lists traces if omitted
     #[arg(value_name = "ID")]
     id: Option<String>,
-    /// List slow announces only
-    #[arg(long, conflicts_with = "id")]
-    slow: bool,
-    /// List failed requests only; with --slow, list both kinds
-    #[arg(long, conflicts_with = "id")]
-    failed: bool,
+    #[command(flatten)]
+    kinds: Kinds,
     /// Keep listing new traces until interrupted
     #[arg(long, conflicts_with = "id")]
     follow: bool,
@@ -61,6 +57,31 @@ pub(crate) struct Args {
     limit: u16,
     #[command(flatten)]
     common: Common,
+}
+
+// Traces of any chosen kind are listed; if none is chosen, those of all client requests.
+#[derive(Debug, clap::Args)]
+struct Kinds {
+    /// List slow announces
+    #[arg(long, conflicts_with = "id")]
+    slow: bool,
+    /// List failed requests, and those with a failed attempt
+    #[arg(long, conflicts_with = "id")]
+    failed: bool,
+    /// List refused and invalid requests, and announces with a warning
+    #[arg(long, conflicts_with = "id")]
+    refused: bool,
+    /// List cluster operations, such as handoffs and snapshots
+    #[arg(long, conflicts_with = "id")]
+    cluster: bool,
+}
+
+impl Kinds {
+    /// Returns the API's query parameters for the chosen kinds.
+    fn chosen(&self) -> Vec<&'static str> {
+        let all = [("slow", self.slow), ("failed", self.failed), ("refused", self.refused), ("cluster", self.cluster)];
+        all.into_iter().filter(|(_, is_chosen)| *is_chosen).map(|(name, _)| name).collect()
+    }
 }
 
 // Options shared with the subcommand.
@@ -110,8 +131,8 @@ impl Args {
     fn check(&self) -> anyhow::Result<()> {
         let lists = self.action.is_none() && self.id.is_none();
         anyhow::ensure!(
-            self.action.is_none() || !(self.slow || self.failed || self.follow),
-            "--slow, --failed and --follow cannot be used with announce"
+            self.action.is_none() || self.kinds.chosen().is_empty() && !self.follow,
+            "--slow, --failed, --refused, --cluster and --follow cannot be used with announce"
         );
         anyhow::ensure!(!lists || self.common.export.is_none(), "--export requires a trace id");
         if let Some(id) = &self.id {
@@ -147,8 +168,7 @@ impl Args {
     }
 
     async fn show_list(&self, node: &AdminTarget) -> Result<(), Failure> {
-        let (slow, failed) = (if self.slow { "slow&" } else { "" }, if self.failed { "failed&" } else { "" });
-        let query = format!("{slow}{failed}limit={}", self.limit);
+        let query = format!("limit={}&{}", self.limit, self.kinds.chosen().join("&"));
         if self.follow {
             return self.follow(node, &query).await;
         }

@@ -10,6 +10,7 @@ mod disabled {
     use std::sync::Arc;
 
     use tidings_config::Unit3d;
+    use tidings_tracker::outcomes::Outcomes;
     use tidings_tracker::private::Private;
     use tidings_tracker::workers::Workers;
 
@@ -24,7 +25,7 @@ mod disabled {
             Ok(None)
         }
 
-        pub(crate) fn start(self, _: &Arc<Private>, _: &Workers) {
+        pub(crate) fn start(self, _: &Arc<Private>, _: &Arc<Outcomes>, _: &Workers) {
             match self {}
         }
     }

@@ -5,6 +5,7 @@
 pub mod clock;
 #[cfg(feature = "database")]
 pub mod database;
+pub mod disk;
 pub mod faults;
 pub mod files;
 pub mod systemd;

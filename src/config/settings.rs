@@ -653,7 +653,8 @@ pub enum Ack {
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct Telemetry {
-    /// URL of a collector that accepts OTLP over plaintext gRPC. If unset, traces are only kept in memory.
+    /// URL of an OTLP collector, with `http://` or `https://`. The protocol is gRPC, or HTTP if the port is 4318 or the URL
+    /// has a path. If unset, traces are only kept in memory. The `OTEL_*` variables add headers and certificates.
     ///
     /// Example: `"http://127.0.0.1:4317"`
     #[serde(with = "off")]
@@ -668,7 +669,8 @@ pub struct Telemetry {
     /// in less detail.
     #[serde(with = "humantime_serde")]
     pub slow_threshold: Duration,
-    /// Maximum number of slow or failed announces traced per second.
+    /// Maximum number of slow or failed announces traced per second. Refusals have their own limit of two per second and
+    /// reason, unless this is 0.
     pub max_slow_traces_per_second: u32,
     /// Networks whose `traceparent` is honoured, in an HTTP header or in UDP URL data (BEP 41). These hosts can force
     /// tracing of all their announces.

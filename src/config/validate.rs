@@ -344,14 +344,6 @@ impl Settings {
             ["telemetry.sample_ratio"],
             "telemetry.sample_ratio cannot be {ratio}: expected 0.0 (none) to 1.0 (every announce)"
         );
-        if let Some(endpoint) = &self.telemetry.otlp_endpoint {
-            ensure!(
-                endpoint.strip_prefix("http://").is_some_and(|host| !host.is_empty()),
-                ["telemetry.otlp_endpoint"],
-                "telemetry.otlp_endpoint cannot be {endpoint:?}: expected a plaintext OTLP/gRPC URL, such as \
-                 http://127.0.0.1:4317"
-            );
-        }
         Ok(())
     }
 

@@ -8,10 +8,10 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use maud::{DOCTYPE, html};
 use serde::Serialize;
-use tidings_api::{MemberState, NodeSummary, NodesReport};
+use tidings_api::NodesReport;
 use tidings_tracker::frontend::http::StatisticsPages;
 
-use crate::admin::{Context, TtlCache, gather_nodes};
+use crate::admin::{ClusterTotals, Context, TtlCache, gather_nodes};
 
 /// The pages are public, so the request rate must not determine the fan-out rate.
 const CACHE_TTL: Duration = Duration::from_secs(10);
@@ -50,39 +50,23 @@ pub(crate) fn statistics(context: &Arc<Context>) -> impl Fn() -> BoxFuture<'stat
 
 impl Statistics {
     fn new(report: &NodesReport, replicas: u64) -> Self {
-        let reports = || report.nodes.iter().filter_map(|node| Some((node, node.report.as_ref()?)));
-        let mut totals = Self::default();
-        let mut regions: Vec<&str> = report.nodes.iter().map(|node| &*node.region).collect();
-        regions.dedup();
-        for region in regions {
-            // Each region has `copies` copies of every peer, except for peers withheld by data residency.
-            let holds = |report: &NodeSummary| report.held > 0;
-            let holders = || {
-                let here = reports().filter(|(node, report)| node.region == region && holds(report));
-                here.filter(|(node, _)| node.state != MemberState::Down).map(|(_, report)| report)
-            };
-            let copies = replicas.min(holders().count() as u64).max(1);
-            let sum = |count: fn(&NodeSummary) -> u64| holders().map(count).sum::<u64>() / copies;
-            totals.torrents = totals.torrents.max(sum(|report| report.torrents));
-            let peers = sum(|report| report.peers);
-            if peers >= totals.peers {
-                totals.peers = peers;
-                totals.seeders = sum(|report| report.seeders).min(peers);
-                totals.leechers = peers - totals.seeders;
-            }
-        }
+        let reports = || report.nodes.iter().filter_map(|node| node.report.as_ref());
+        let ClusterTotals { torrents, peers, seeders } = ClusterTotals::new(report, replicas);
         let mut announces: BTreeMap<&str, u64> = BTreeMap::new();
-        for program in reports().flat_map(|(_, report)| &report.programs) {
+        for program in reports().flat_map(|report| &report.programs) {
             *announces.entry(&program.program).or_default() += program.announces;
         }
         let all = announces.values().sum::<u64>().max(1) as f64;
         // Sampling does not justify more precision than 0.01 %.
         let share = |announces: u64| (announces as f64 / all * 10_000.0).round() / 10_000.0;
         Self {
-            announces_per_second: reports().map(|(_, report)| report.load.announces_per_second).sum::<f64>().round(),
-            uptime_seconds: reports().map(|(_, report)| report.uptime_seconds).max().unwrap_or_default(),
+            announces_per_second: reports().map(|report| report.load.announces_per_second).sum::<f64>().round(),
+            uptime_seconds: reports().map(|report| report.uptime_seconds).max().unwrap_or_default(),
             programs: announces.into_iter().map(|(program, count)| (program.into(), share(count))).collect(),
-            ..totals
+            torrents,
+            peers,
+            seeders,
+            leechers: peers - seeders,
         }
     }
 
@@ -131,7 +115,7 @@ impl Statistics {
 
 #[cfg(test)]
 mod tests {
-    use tidings_api::{ClientProgram, LoadSummary, NodeRow, ReportStatus};
+    use tidings_api::{ClientProgram, LoadSummary, MemberState, NodeRow, NodeSummary, ReportStatus};
 
     use super::*;
 
@@ -163,7 +147,7 @@ mod tests {
             timeout_millis: 0,
             partitions: 4,
             nodes,
-            warnings: Vec::new(),
+            conditions: Vec::new(),
         };
         let statistics = Statistics::new(&report, 2);
         let expected = Statistics {

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use tidings_protocol::client::is_private;
+use tidings_protocol::is_private;
 use tidings_protocol::{Counts, PeerAddr};
 
 use crate::error::ProbeError;

@@ -37,6 +37,7 @@ pub mod client;
 pub mod fuzz;
 pub mod health_check;
 pub mod private;
+pub mod proxy_protocol;
 pub mod query;
 pub mod spp;
 pub mod udp;
@@ -44,7 +45,9 @@ pub mod udp;
 mod announce;
 mod info_hash;
 mod peer_addr;
+mod private_addr;
 
 pub use announce::{Announce, AnnounceReply, Counts, Event, PeerList, Source};
 pub use info_hash::{InfoHash, InfoHashError};
 pub use peer_addr::{Family, PeerAddr};
+pub use private_addr::{is_private, is_private_peer, retain_reachable};

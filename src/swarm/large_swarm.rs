@@ -201,13 +201,12 @@ impl<F: AddressFamily> LargeSwarm<F> {
     /// Examines at most `want` + [`MAX_SKIPPED`] records per class from a random offset, so it can miss live peers when
     /// nearly all have expired. Returns whether that may have happened.
     pub(crate) fn select(&self, selection: &PeerSelection<F>, out: &mut Vec<u8>) -> bool {
-        let &PeerSelection { requester, role, want, now, ttl, random } = selection;
+        let &PeerSelection { role, want, random, .. } = selection;
         let (leechers, uploaders) = self.live();
-        let alive = |record: &Record<F>| record.key != requester && !record.expired(now, ttl);
         let mut left = want;
         let mut take = |window: &mut Window<'_, F>, limit: usize| {
             left -= window.take(limit.min(left), |record| {
-                let alive = alive(record);
+                let alive = selection.admits(record);
                 if alive {
                     out.extend_from_slice(record.key.as_ref());
                 }

@@ -26,4 +26,4 @@ pub use partition::{Partition, PartitionCount, SwarmKey};
 pub use quota::{Quota, Totals};
 pub use record::{AddressFamily, Record, Second, V4, V6};
 pub use stamp::{ClockAhead, Hlc, HlcTime, MAX_SKEW, Role, Stamp};
-pub use store::{AppliedAnnounce, Merged, Store};
+pub use store::{AppliedAnnounce, Limit, Merged, Store};

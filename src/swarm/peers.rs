@@ -5,7 +5,7 @@
 use std::hint::black_box;
 use std::ops::RangeInclusive;
 
-use tidings_protocol::Counts;
+use tidings_protocol::{Counts, is_private_peer};
 
 use super::hash::KeyedHash;
 use super::large_swarm::{LargeSwarm, push};
@@ -197,12 +197,12 @@ impl<F: AddressFamily> Peers<F> {
         if let Self::Large(large) = self {
             return large.select(selection, out);
         }
-        let &PeerSelection { requester, role, want, now, ttl, random } = selection;
+        let &PeerSelection { requester, role, want, random, .. } = selection;
         // Branchless filter: write every key, but advance only past eligible ones.
         let (mut keys, mut count) = ([requester; MAX_SMALL], 0);
         for record in self.records() {
             keys[count] = record.key;
-            count += usize::from((record.key != requester) & !record.expired(now, ttl) & eligible(role, record.role()));
+            count += usize::from(selection.admits(record) & eligible(role, record.role()));
         }
         let start = ((random >> 32) * count as u64) >> 32;
         let (last, first) = keys[..count].split_at(start as usize);
@@ -261,4 +261,15 @@ pub(crate) struct PeerSelection<F: AddressFamily> {
     pub ttl: u16,
     /// Source of the random start offsets.
     pub random: u64,
+    /// The requester is on the internet, from where private addresses cannot be reached.
+    pub is_public: bool,
+}
+
+impl<F: AddressFamily> PeerSelection<F> {
+    /// Whether a record is live, reachable, and not the requester's own.
+    #[inline]
+    pub(crate) fn admits(&self, record: &Record<F>) -> bool {
+        let is_unreachable = self.is_public & is_private_peer(record.key.as_ref());
+        (record.key != self.requester) & !record.expired(self.now, self.ttl) & !is_unreachable
+    }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 pub use replicated::Merged;
-use tidings_protocol::{Announce, Counts, Event, InfoHash};
+use tidings_protocol::{Announce, Counts, Event, InfoHash, is_private_peer};
 
 use self::expiry::SweepCursor;
 use super::digest::Digest;
@@ -30,6 +30,17 @@ struct Swarm<F: AddressFamily> {
     peers: Peers<F>,
 }
 
+/// A limit on stored peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    /// Swarms or peers on the node.
+    Node,
+    /// Peers in one swarm.
+    Swarm,
+    /// Peers of one host, in a swarm or on the node.
+    Host,
+}
+
 /// The result of [`Store::announce`]. Valid as input to [`Store::select`] until the store is next modified.
 #[derive(Debug)]
 pub struct AppliedAnnounce<F: AddressFamily> {
@@ -40,6 +51,8 @@ pub struct AppliedAnnounce<F: AddressFamily> {
     pub change: Option<Record<F>>,
     /// The stamp of the peer's record. `None` if the announce was not stored.
     pub stamp: Option<Stamp>,
+    /// The limit that kept a new peer from being stored.
+    pub refused_by: Option<Limit>,
     role: Role,
     at: Option<usize>,
     key: F::Key,
@@ -160,9 +173,10 @@ impl<F: AddressFamily> Store<F> {
         let alive = known.filter(|record| !record.expired(now, self.ttl) && record.role() != Role::Stopped);
         let is_noop = role == Role::Stopped && alive.is_none() && !self.keeps_all_stops;
         let is_superseded = known.is_some_and(|record| record.stamp.time() > time);
-        if is_noop || is_superseded || known.is_none() && !(self.admits(at) && self.admits_host(at, key)) {
+        let refused_by = if known.is_none() && !is_noop { self.limit_for_new_peer(at, key) } else { None };
+        if is_noop || is_superseded || refused_by.is_some() {
             let counts = at.map(|at| self.counts_at(at)).unwrap_or_default();
-            return AppliedAnnounce { counts, change: None, stamp: None, role, at, key };
+            return AppliedAnnounce { counts, change: None, stamp: None, refused_by, role, at, key };
         }
         let before = if role == Role::Stopped { known.filter(|record| !record.expired(now, self.ttl)) } else { alive };
         let counted = before.is_some_and(|old| old.stamp.counted());
@@ -186,32 +200,36 @@ impl<F: AddressFamily> Store<F> {
             counts: self.counts_at(at),
             change: unchanged.is_none().then_some(record),
             stamp: Some(stamp),
+            refused_by: None,
             role,
             at: Some(at),
             key,
         }
     }
 
-    /// Appends up to `want` peers in compact form for the announcing peer, or none if it has stopped. Removes a few
-    /// expired records if they may have hidden live ones.
+    /// Appends up to `want` peers in compact form for the announcing peer, or none if it has stopped. A peer with a
+    /// public address gets no private ones. Removes a few expired records if they may have hidden live ones.
     pub fn select(&mut self, outcome: &AppliedAnnounce<F>, want: usize, now: Second, random: u64, out: &mut Vec<u8>) {
         if let Some(at) = outcome.at
             && outcome.role != Role::Stopped
         {
             let &AppliedAnnounce { key: requester, role, .. } = outcome;
-            let selection = PeerSelection { requester, role, want, now, ttl: self.ttl, random };
+            let is_public = !is_private_peer(requester.as_ref());
+            let selection = PeerSelection { requester, role, want, now, ttl: self.ttl, random, is_public };
             if self.swarms[at].peers.select(&selection, out) {
                 self.expire_where_selected(at, random, now);
             }
         }
     }
 
-    /// Returns up to `want` peers in compact form, for a client with `role` that is not in the swarm.
+    /// Returns up to `want` peers in compact form, for a client with `role` that is not in the swarm. Private
+    /// addresses are included.
     pub fn sample(&self, key: &SwarmKey, role: Role, want: usize, now: Second, random: u64) -> Vec<u8> {
         let mut out = Vec::new();
         if let Some(at) = self.find(key.hash, &key.info_hash) {
             // No peer has port 0.
-            let selection = PeerSelection { requester: F::Key::default(), role, want, now, ttl: self.ttl, random };
+            let requester = F::Key::default();
+            let selection = PeerSelection { requester, role, want, now, ttl: self.ttl, random, is_public: false };
             self.swarms[at].peers.select(&selection, &mut out);
         }
         out
@@ -305,6 +323,14 @@ impl<F: AddressFamily> Store<F> {
         let admitted = room && quota.records.load(Relaxed) < quota.max_records;
         self.totals.refused += u64::from(!admitted);
         admitted
+    }
+
+    fn limit_for_new_peer(&mut self, at: Option<usize>, key: F::Key) -> Option<Limit> {
+        if !self.admits(at) {
+            let is_swarm_full = at.is_some_and(|at| self.swarms[at].peers.records().len() >= self.quota.max_per_swarm);
+            return Some(if is_swarm_full { Limit::Swarm } else { Limit::Node });
+        }
+        (!self.admits_host(at, key)).then_some(Limit::Host)
     }
 
     /// Whether the per-host limits allow another peer. Replicated records skip this check: their origin has applied

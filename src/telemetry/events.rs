@@ -23,11 +23,13 @@ const MAX_TEXT_LEN: usize = 240;
 const REPEATED: [&str; 3] = ["comparison_finished", "link_refused", "owner_refilled"];
 
 /// Captured event names with their minimum severity, which excludes debug lines that reuse a name.
-const NAMES: [(&str, Level); 29] = [
+const NAMES: [(&str, Level); 31] = [
     ("certificates_revoked", Level::DEBUG),
     ("clock_refused", Level::DEBUG),
     ("clock_skewed", Level::DEBUG),
     ("comparison_finished", Level::DEBUG),
+    ("condition_cleared", Level::DEBUG),
+    ("condition_raised", Level::DEBUG),
     ("conflict_detected", Level::DEBUG),
     ("gossip_restarted", Level::DEBUG),
     ("handoff_completed", Level::DEBUG),
@@ -129,7 +131,7 @@ struct Line {
 impl Line {
     /// A comparison that found nothing to repair.
     fn is_idle(&self) -> bool {
-        self.fields.get("buckets_differed").is_some_and(|differed| differed == "0")
+        self.name == "comparison_finished" && self.fields.get("merged.changed").is_none_or(|changed| changed == "0")
     }
 
     fn event(self, level: Level, time_unix_millis: u64) -> Event {
@@ -181,9 +183,9 @@ mod tests {
             tracing::debug!(event = "leave_started", "the lesser of two lines");
             let long = "ß".repeat(MAX_TEXT_LEN);
             tracing::info!(event = "partitions_failed_over", node = %"eu-2", partitions = 43, "a node is down, {long}");
-            tracing::debug!(event = "comparison_finished", buckets_differed = 0, "equal");
+            tracing::debug!(event = "comparison_finished", merged.changed = 0, "equal");
             for partition in 0..9 {
-                tracing::debug!(event = "comparison_finished", partition, buckets_differed = 1, "repaired");
+                tracing::debug!(event = "comparison_finished", partition, merged.changed = 1, "repaired");
             }
         });
         // Other tests of this process may add to the list.

@@ -1,7 +1,11 @@
 //! Bounded HTTP/1 server for low-traffic endpoints such as the admin API and `/metrics`.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use axum::Router;
@@ -13,15 +17,19 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use tidings_protocol::proxy_protocol;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::exposition::{Exposition, Format};
 
 /// Further connections wait in the listen backlog.
 const MAX_CONNECTIONS: usize = 64;
+/// At the limit, a connection that has sent no request for this long is closed to make room.
+const EVICTION_DELAY: Duration = Duration::from_millis(50);
 const MAX_HEADER_BYTES: usize = 16 << 10;
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
@@ -35,6 +43,8 @@ pub struct ConnectionAddrs {
     pub remote: SocketAddr,
     /// Address that the client connected to.
     pub local: SocketAddr,
+    /// The connection began with a PROXY header, so `remote` says nothing about who sent the request.
+    pub is_proxied: bool,
 }
 
 /// Calls `accept` until it succeeds, sleeping briefly after each error.
@@ -55,14 +65,28 @@ where
 
 /// Serves `router` on up to 64 concurrent connections until `shutdown` is cancelled.
 ///
-/// Each connection carries one request and is closed at most `connection_timeout` after it was accepted. At shutdown
-/// the listener closes immediately and open connections get one second to finish.
+/// Each connection carries one request and is closed at most `connection_timeout` after it was accepted. It may begin
+/// with a PROXY header, which is skipped. Idle connections give way to new ones, so that they cannot fail health checks.
+/// At shutdown the listener closes immediately and open connections get one second to finish.
 pub async fn serve(listener: TcpListener, router: Router, connection_timeout: Duration, shutdown: CancellationToken) {
     let mut connections = JoinSet::new();
+    let mut idle: VecDeque<Opened> = VecDeque::new();
     loop {
+        idle.retain(Opened::is_idle);
+        let has_room = connections.len() < MAX_CONNECTIONS;
+        let eviction = idle.front().filter(|_| !has_room).map(|oldest| oldest.at + EVICTION_DELAY);
         tokio::select! {
-            (stream, remote) = accept_with_backoff(|| listener.accept()), if connections.len() < MAX_CONNECTIONS => {
-                connections.spawn(timeout(connection_timeout, serve_connection(stream, remote, router.clone())));
+            (stream, remote) = accept_with_backoff(|| listener.accept()), if has_room => {
+                let has_request = Arc::<AtomicBool>::default();
+                let served = serve_connection(stream, remote, router.clone(), has_request.clone());
+                let task = connections.spawn(timeout(connection_timeout, served));
+                idle.push_back(Opened { at: Instant::now(), task, has_request });
+            }
+            () = sleep_until(eviction.unwrap_or_else(Instant::now)), if eviction.is_some() => {
+                if let Some(oldest) = idle.pop_front().filter(Opened::is_idle) {
+                    oldest.task.abort();
+                    connections.join_next().await;
+                }
             }
             Some(_) = connections.join_next() => {}
             () = shutdown.cancelled() => break,
@@ -72,11 +96,36 @@ pub async fn serve(listener: TcpListener, router: Router, connection_timeout: Du
     let _ = timeout(DRAIN_TIMEOUT, async { while connections.join_next().await.is_some() {} }).await;
 }
 
-async fn serve_connection(stream: TcpStream, remote: SocketAddr, router: Router) {
+/// An accepted connection.
+struct Opened {
+    at: Instant,
+    task: AbortHandle,
+    has_request: Arc<AtomicBool>,
+}
+
+impl Opened {
+    fn is_idle(&self) -> bool {
+        !self.has_request.load(Relaxed) && !self.task.is_finished()
+    }
+}
+
+/// Consumes a PROXY header, and returns whether there was one. Senders write it in one piece.
+async fn skip_proxy_header(stream: &mut BufReader<TcpStream>) -> io::Result<bool> {
+    let is_proxied = proxy_protocol::starts_header(stream.fill_buf().await?);
+    if is_proxied {
+        proxy_protocol::read_client(stream).await?;
+    }
+    Ok(is_proxied)
+}
+
+async fn serve_connection(stream: TcpStream, remote: SocketAddr, router: Router, has_request: Arc<AtomicBool>) {
     let Ok(local) = stream.local_addr() else { return };
+    let mut stream = BufReader::new(stream);
+    let Ok(Ok(is_proxied)) = timeout(HEADER_READ_TIMEOUT, skip_proxy_header(&mut stream)).await else { return };
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(ConnectionAddrs { remote, local });
+        has_request.store(true, Relaxed);
+        request.extensions_mut().insert(ConnectionAddrs { remote, local, is_proxied });
         router.call(request)
     });
     // Clients poll too rarely to benefit from keep-alive, and idle connections would count against the limit.
@@ -101,7 +150,6 @@ mod tests {
     use axum::Extension;
     use axum::routing::get;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::time::Instant;
 
     use super::*;
 
@@ -114,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn excess_connection_waits_for_free_slot() {
+    async fn idle_connections_give_way_to_a_request() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let echo = async |Extension(addrs): Extension<ConnectionAddrs>| format!("{} {}", addrs.remote, addrs.local);
@@ -123,16 +171,13 @@ mod tests {
         let server = tokio::spawn(serve(listener, router, Duration::from_secs(60), shutdown.clone()));
 
         let mut idle = Vec::new();
-        for _ in 0..MAX_CONNECTIONS {
+        for _ in 0..MAX_CONNECTIONS + 40 {
             idle.push(TcpStream::connect(addr).await.unwrap());
         }
         let mut client = TcpStream::connect(addr).await.unwrap();
         client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-        assert!(timeout(Duration::from_millis(200), client.read_u8()).await.is_err());
-
-        idle.clear();
         let mut response = String::new();
-        client.read_to_string(&mut response).await.unwrap();
+        timeout(HEADER_READ_TIMEOUT / 2, client.read_to_string(&mut response)).await.unwrap().unwrap();
         assert!(response.ends_with(&format!("{} {addr}", client.local_addr().unwrap())), "{response}");
 
         shutdown.cancel();

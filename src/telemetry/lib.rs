@@ -11,6 +11,7 @@ pub mod histogram;
 pub mod http;
 pub mod logs;
 pub mod metrics;
+pub mod outcome;
 pub mod probe_metrics;
 pub mod process;
 pub mod pseudonyms;

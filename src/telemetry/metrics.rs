@@ -51,16 +51,27 @@ pub const BUILD_INFO: Metric = gauge("tidings_build_info", &["version"], "Build 
 
 pub const NODE_INFO: Metric = gauge("tidings_node_info", &["node", "region"], "Node ID and region; always 1.");
 
+pub const CONDITION: Metric = gauge(
+    "tidings_condition",
+    &["condition", "subject", "severity"],
+    "1 for each health condition that this node has raised. The subject is a node, a link or a region.",
+);
+
 pub const REQUESTS: Metric = counter(
     "tidings_requests_total",
-    &["transport", "family", "action", "outcome"],
-    "Client requests by outcome. The family label is the address family of the packet or connection.",
+    &["transport", "family", "action", "outcome", "reason"],
+    "Client requests, counted when the reply is written or abandoned. The outcome is ok, refused, invalid or failed.",
+);
+pub const ANNOUNCE_WARNINGS: Metric = counter(
+    "tidings_announce_warnings_total",
+    &["reason"],
+    "Announces that were served, but whose peer was not stored, got a wrong address or was kept out of its swarm.",
 );
 pub const ANNOUNCE_DURATION: Metric = histogram(
     "tidings_announce_duration_seconds",
     &["transport", "family", "source"],
-    "Announce latency since the socket read (per batch for UDP), by reply source: owner, replica, remote_region or \
-     stale.",
+    "Time from the socket read to the reply of a served announce, including accounting, by reply source: owner, \
+     replica, remote_region or stale.",
 );
 pub const REQUESTS_SHED: Metric = counter(
     "tidings_requests_shed_total",
@@ -210,7 +221,7 @@ pub const DATA_DISK_AVAILABLE: Metric = gauge(
 pub const MEMBERS: Metric = gauge(
     "tidings_cluster_members",
     &["state"],
-    "Cluster members by state: up, unreachable (alive in gossip but not over RPC), leaving or down.",
+    "Cluster members by state: up, unreachable (alive in gossip but not over RPC), leaving, left or down.",
 );
 pub const NODE_ALIVE: Metric = gauge(
     "tidings_cluster_node_alive",
@@ -360,8 +371,6 @@ pub const TRACE_QUEUE: Metric = gauge("tidings_trace_queue_spans", &[], "Spans w
 pub const TRACE_QUEUE_LIMIT: Metric =
     gauge("tidings_trace_queue_limit_spans", &[], "Maximum spans waiting; spans above it are dropped.");
 
-pub const PRIVATE_DENIALS: Metric =
-    counter("tidings_private_denials_total", &["reason"], "Requests that private mode has denied.");
 pub const ACCOUNTING_ANNOUNCES: Metric = counter(
     "tidings_accounting_announces_total",
     &["outcome"],

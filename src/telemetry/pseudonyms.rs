@@ -43,17 +43,27 @@ impl Pseudonyms {
 
     /// Returns the client's pseudonym for the current UTC day.
     pub fn name(&self, client: IpAddr, now: Now) -> u64 {
+        let hasher = self.hasher(now);
+        match client.to_canonical() {
+            IpAddr::V4(address) => hasher.hash(&address.octets()),
+            IpAddr::V6(address) => hasher.hash(&address.octets()[..8]),
+        }
+    }
+
+    /// Returns the pseudonym of a private tracker's user for the current UTC day.
+    pub fn user_name(&self, user: u32, now: Now) -> u64 {
+        // Longer than any address, so that the two kinds never coincide.
+        self.hasher(now).hash(&u128::from(user).to_be_bytes())
+    }
+
+    fn hasher(&self, now: Now) -> SipHasher13 {
         let mut key = self.key.lock();
         let day = now.wall_millis / MILLIS_PER_DAY;
         if key.day != day {
             *key = Key { day, words: Zeroizing::new([(self.random)(), (self.random)()]) };
         }
         let [first, second] = *key.words;
-        let hasher = SipHasher13::new_with_keys(first, second);
-        match client.to_canonical() {
-            IpAddr::V4(address) => hasher.hash(&address.octets()),
-            IpAddr::V6(address) => hasher.hash(&address.octets()[..8]),
-        }
+        SipHasher13::new_with_keys(first, second)
     }
 }
 

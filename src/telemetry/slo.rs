@@ -32,10 +32,10 @@ const CROSS_REGION: &str = r#"source="remote_region""#;
 /// Returns the availability, correctness, in-region latency and cross-region latency objectives, in that order.
 pub fn objectives(slo: &Slo) -> [Objective; 4] {
     let dropped = [rate("tidings_udp_receive_dropped_total"), rate("tidings_udp_replies_dropped_total")].join("\n+ ");
-    let failed = rate(r#"tidings_requests_total{outcome=~"shed|late|unavailable"}"#);
+    let failed = rate(r#"tidings_requests_total{outcome="failed"}"#);
     let answered = rate(r#"tidings_requests_total{action="announce",outcome="ok"}"#);
     let wrong = [
-        rate(r#"tidings_requests_total{outcome="bad_proxy"}"#),
+        rate(r#"tidings_requests_total{reason="bad_proxy"}"#),
         rate("tidings_stale_replies_total"),
         rate("tidings_http_connection_panics_total"),
     ];

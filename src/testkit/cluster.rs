@@ -254,7 +254,7 @@ pub fn readiness(status: Option<Value>, running: usize) -> Result<(), String> {
     let status = status.ok_or("unreachable")?;
     let (held, assigned, under_replicated) = (&status["held"], &status["assigned"], &status["under_replicated"]);
     let members = status["members"].as_array().ok_or("no member list")?;
-    let is_settled = members.iter().all(|member| member["state"] == "up" || member["state"] == "down");
+    let is_settled = members.iter().all(|member| ["up", "left", "down"].iter().any(|state| member["state"] == *state));
     let up = members.iter().filter(|member| member["state"] == "up").count();
     if is_settled && up == running && held == assigned && under_replicated == 0 && assigned.as_u64() > Some(0) {
         return Ok(());

@@ -7,6 +7,8 @@
 pub mod demo;
 pub mod doctor;
 pub mod failure;
+pub mod health;
+pub mod lookup;
 pub mod output;
 pub mod runtime;
 pub mod slo;

@@ -9,6 +9,7 @@ pub mod access;
 pub mod frontend;
 pub mod metadata;
 pub mod net;
+pub mod outcomes;
 pub mod partition;
 pub mod private;
 pub mod router;

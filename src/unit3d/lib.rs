@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use sqlx::ConnectOptions;
 use sqlx::mysql::MySqlConnectOptions;
 use tidings_config::Unit3d;
+use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::private::{Private, Site, SiteMetrics};
 use tidings_tracker::tables::directory::{PasskeyDigest, passkey_digest};
 use tidings_tracker::workers::Workers;
@@ -66,6 +67,7 @@ pub struct Config {
 struct Adapter {
     config: Config,
     private: Arc<Private>,
+    outcomes: Arc<Outcomes>,
     metrics: Arc<SiteMetrics>,
     rates: Mutex<reports::Rates>,
     /// No node can become the writer, so this one syncs the directory without the lease.
@@ -99,11 +101,12 @@ impl Config {
     }
 
     /// Attaches the adapter to a node. Its workers run on the current runtime until `workers` stops.
-    pub fn start(self, private: &Arc<Private>, workers: &Workers) {
+    pub fn start(self, private: &Arc<Private>, outcomes: &Arc<Outcomes>, workers: &Workers) {
         let (key, metrics) = (self.key, Arc::<SiteMetrics>::default());
         let adapter = Arc::new(Adapter {
             config: self,
             private: private.clone(),
+            outcomes: outcomes.clone(),
             metrics: metrics.clone(),
             rates: Mutex::new(reports::Rates::new(private.accounting.now())),
             lacks_ledger: AtomicBool::new(false),

@@ -66,7 +66,7 @@ pub(crate) async fn run(adapter: Arc<Adapter>) {
             sleep(SAMPLE_INTERVAL).await;
             let Metrics { replicated, local, unrecorded, .. } = adapter.private.accounting.metrics();
             let answered = replicated.load(Relaxed) + local.load(Relaxed);
-            let failed = unrecorded.load(Relaxed) + adapter.private.denials().map(|(_, count)| count).sum::<u64>();
+            let failed = unrecorded.load(Relaxed) + adapter.outcomes.refused_announces();
             adapter.rates.lock().sample([answered + failed, answered], adapter.private.accounting.now());
         }
     };

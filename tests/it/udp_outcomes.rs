@@ -12,7 +12,9 @@ use tidings_protocol::udp::{
     parse_response,
 };
 use tidings_protocol::{Event, Family, InfoHash};
-use tidings_tracker::frontend::udp::UdpOutcome;
+use tidings_telemetry::outcome::{Action, Reason};
+use tidings_telemetry::trace::Transport;
+use tidings_testkit::wait::wait_until;
 
 const TRANSACTION: TransactionId = TransactionId(7);
 
@@ -77,21 +79,25 @@ async fn counts_each_datagram_once() {
     socket.send(&[0; 4000]).unwrap();
     assert_eq!(action(&reply(&connect)), 0);
 
-    let count = |outcome| node.context().udp.metrics[Family::V4 as usize].get(outcome);
-    for (outcome, expected) in [
-        (UdpOutcome::Connect, 2),
-        (UdpOutcome::Announce, 2),
-        (UdpOutcome::Scrape, 1),
-        (UdpOutcome::Malformed, 2),
-        (UdpOutcome::BadConnectionId, 1),
-        (UdpOutcome::Unanswerable, 1),
-        (UdpOutcome::Forbidden, 0),
-        (UdpOutcome::Shed, 0),
-    ] {
-        assert_eq!(count(outcome), expected, "{outcome:?}");
-    }
-    assert!(
-        UdpOutcome::ALL.iter().all(|(outcome, ..)| node.context().udp.metrics[Family::V6 as usize].get(*outcome) == 0)
-    );
+    let counted = |family| {
+        let all = Action::ALL.into_iter().flat_map(|action| Reason::ALL.map(|reason| (action, reason)));
+        let count = |(action, reason)| {
+            (action, reason, node.context().outcomes.requests(Transport::Udp, family, action, reason))
+        };
+        all.map(count).filter(|(.., count)| *count > 0).collect::<Vec<_>>()
+    };
+    // A request is counted after its reply is written.
+    wait_until("all are counted", || counted(Family::V4).iter().map(|(.., count)| count).sum::<u64>() >= 9);
+    let expected = [
+        (Action::Connect, Reason::Served, 2),
+        (Action::Announce, Reason::Served, 2),
+        (Action::Announce, Reason::Malformed, 1),
+        (Action::Scrape, Reason::Served, 1),
+        (Action::Scrape, Reason::BadConnectionId, 1),
+        (Action::Other, Reason::Malformed, 1),
+        (Action::Other, Reason::Discarded, 1),
+    ];
+    assert_eq!(counted(Family::V4), expected);
+    assert_eq!(counted(Family::V6), []);
     node.stop().await;
 }

@@ -6,6 +6,7 @@ mod attack;
 mod cluster;
 mod containers;
 mod demo;
+mod diagnosis;
 mod edge;
 #[cfg(feature = "kafka")]
 mod events;

@@ -19,6 +19,7 @@ use tidings_tools::output::print;
 use tidings_tools::runtime::block_on;
 
 use self::node::{NodeArgs, assignment};
+use crate::admin::AdminArgs;
 
 /// Subdirectories of the data directory.
 const AUTHORITY_DIR: &str = "authority";
@@ -89,6 +90,20 @@ enum Command {
         /// The node's ID
         node: String,
     },
+    /// Stop expecting a node that is down and will not return
+    ///
+    /// A node that dies is reported as down until it returns or is removed. If a removed node starts again, it rejoins;
+    /// `tidings cluster revoke` prevents that.
+    Remove {
+        /// The node's ID
+        node: String,
+        /// Admin API of a running node: HOST:PORT, or an http:// or https:// URL
+        #[arg(long, value_name = "ADDRESS")]
+        admin: Option<String>,
+        /// File with that node's API token (a copy of admin.token_file)
+        #[arg(long, value_name = "FILE")]
+        token_file: Option<PathBuf>,
+    },
     /// Print the token that grants read access to the admin API of every node, for Prometheus
     ReadToken,
 }
@@ -106,6 +121,12 @@ impl Args {
             Command::Bootstrap { node, secret_file, seeds } => bootstrap(&node, &file, &read(&secret_file)?, seeds)?,
             Command::Token(command) => return command.run(&load()?),
             Command::Revoke { node } => revoke(&load()?, node)?,
+            Command::Remove { node, admin, token_file } => {
+                pki::check_id(&node)?;
+                let target = AdminArgs { admin, config: self.config.clone(), token_file };
+                target.call(async |client| client.remove_member(&node).await)?;
+                format!("Removed {node}. The cluster no longer expects it.\n")
+            }
             Command::ReadToken => {
                 let missing = || Failure::Settings(anyhow!("this node has no {READ_TOKEN}: it is not in a cluster"));
                 read(&load()?.read_token_file().ok_or_else(missing)?)?
@@ -198,7 +219,7 @@ fn revoke(settings: &Settings, node: String) -> Result<String, Failure> {
     pki::with_dir(dir, || pki::revoke(dir, std::slice::from_ref(&node)))?;
     Ok(format!(
         "Revoked {node}. All nodes close their links to it within seconds, and its ID is free.\n\
-         Unless it has left the cluster, it is listed as down until 15 minutes after it stops.\n\
+         If `tidings status` lists it as down, run `tidings cluster remove {node}`.\n\
          If the host was compromised, revoke the join tokens and rotate the shared keys: tidings keys rotate --help\n"
     ))
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
 use tidings_load::{Arrivals, FIRST_PORT, MAX_PEERS_PER_ADDRESS, Mix, Spec, Target, Transport};
-use tidings_protocol::client::{Scheme, TrackerUrl, is_private};
+use tidings_protocol::client::{Scheme, TrackerUrl};
+use tidings_protocol::is_private;
 
 const EXAMPLES: &str = "\
 Examples:

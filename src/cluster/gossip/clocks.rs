@@ -20,6 +20,8 @@ use crate::membership::member::NodeId;
 const READING_TTL: Duration = Duration::from_secs(60);
 /// Window in which the least delayed datagram determines the reading.
 const BEST_READING_WINDOW: Duration = Duration::from_secs(3);
+/// A node's claim to be starved expires after this long without a datagram, as the node may have stopped since.
+const STARVED_TTL: Duration = Duration::from_secs(10);
 /// Maximum nodes tracked.
 const MAX_NODES: usize = 1024;
 
@@ -37,6 +39,8 @@ pub struct SealHeader {
     pub node: NodeId,
     /// The sender holds partitions.
     pub established: bool,
+    /// The sender is starved of CPU.
+    pub starved: bool,
 }
 
 /// The estimated clock offset of another node.
@@ -60,11 +64,13 @@ fn exceeds_max_skew(millis: i64) -> bool {
     millis.unsigned_abs() > MAX_SKEW_MILLIS
 }
 
-/// Clock offsets of other nodes, plus the `established` flag for outgoing datagram headers.
+/// Clock offsets of other nodes, plus the flags for outgoing datagram headers.
 #[derive(Debug, Default)]
 pub struct Clocks {
     /// This node holds partitions.
     established: AtomicBool,
+    /// This node is starved of CPU.
+    starved: AtomicBool,
     known: Mutex<HashMap<NodeId, KnownClock>>,
 }
 
@@ -79,6 +85,7 @@ struct KnownClock {
     /// Uptime at the most recent datagram.
     last_seen: Duration,
     established: bool,
+    starved: bool,
     warned: SkewLevel,
 }
 
@@ -101,6 +108,22 @@ impl Clocks {
 
     pub(super) fn established(&self) -> bool {
         self.established.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether outgoing datagrams mark this node as starved of CPU. Such a node may fail to answer any request,
+    /// but still sends gossip now and then.
+    pub fn set_starved(&self, starved: bool) {
+        self.starved.store(starved, Ordering::Relaxed);
+    }
+
+    pub(super) fn starved(&self) -> bool {
+        self.starved.load(Ordering::Relaxed)
+    }
+
+    /// Whether a node has said within the last ten seconds that it is starved of CPU.
+    pub fn is_starved(&self, node: &NodeId, uptime: Duration) -> bool {
+        let known = self.known.lock();
+        known.get(node).is_some_and(|known| known.starved && uptime.saturating_sub(known.last_seen) <= STARVED_TTL)
     }
 
     /// Updates the sender's offset from an authenticated header, and warns about large offsets.
@@ -146,6 +169,7 @@ impl KnownClock {
             measured: uptime,
             last_seen: uptime,
             established: sealed.established,
+            starved: sealed.starved,
             warned: SkewLevel::Normal,
         }
     }

@@ -2,13 +2,14 @@
 //!
 //! ```text
 //! version 1 B | nonce 24 B | XChaCha20-Poly1305( header | payload ) | tag 16 B
-//! header: session 8 B | counter 8 B | wall time 8 B | established 1 B | length of the node's id 1 B | the node's id
+//! header: session 8 B | counter 8 B | wall time 8 B | flags 1 B | length of the node's id 1 B | the node's id
 //! ```
 //!
 //! Integers are big-endian. The associated data is the version and the cluster name. The session is chosen randomly at
 //! startup, and the counter increases with every datagram. The wall time, in milliseconds since the Unix epoch, must be
 //! within [`MAX_SKEW`], which bounds replays to a node that has forgotten the sender; it also feeds [`Clocks`]. The
-//! recipient is not authenticated, because all gossip is meant for all members.
+//! recipient is not authenticated, because all gossip is meant for all members. Flag 1 means that the sender holds
+//! partitions, and flag 2 that it is starved of CPU.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,6 +40,10 @@ const HEADER_LEN: usize = 26;
 /// Maximum length of a node id in bytes, as enforced for `node.id`.
 const MAX_ID: usize = 64;
 const TAG_LEN: usize = 16;
+const ESTABLISHED: u8 = 1;
+const STARVED: u8 = 2;
+/// A datagram that may have waited longer to be read says nothing about the sender's clock.
+const MAX_MEASURED_DELAY: Duration = Duration::from_millis(750);
 /// Minimum interval between log lines for one rejection reason.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -67,6 +72,9 @@ pub enum OpenError {
     Own,
     #[error("more than {MAX_SENDERS} recent sender sessions")]
     TooManySenders,
+    /// The timestamp is too old, but may have been valid on arrival.
+    #[error("it was read too late: this process was paused or is starved of CPU")]
+    Late,
 }
 
 /// Datagrams received, by outcome.
@@ -85,6 +93,8 @@ pub struct SealCounts {
     pub own: u64,
     /// From a new sender while the replay table was full.
     pub too_many_senders: u64,
+    /// Left in the socket for so long that the timestamp expired.
+    pub late: u64,
 }
 
 /// Seals and opens the datagrams of one node.
@@ -103,7 +113,7 @@ pub struct Seal {
     no_notice_until: AtomicU64,
 }
 
-const REASONS: usize = 6;
+const REASONS: usize = 7;
 
 #[derive(Default)]
 struct RejectionCounter {
@@ -121,6 +131,7 @@ impl OpenError {
             Self::Replayed => 3,
             Self::Own => 4,
             Self::TooManySenders => 5,
+            Self::Late => 6,
         }
     }
 }
@@ -168,7 +179,9 @@ impl Seal {
         for number in [self.session, counter, self.clock.now().wall_millis] {
             plain.extend_from_slice(&number.to_be_bytes());
         }
-        plain.extend_from_slice(&[self.clocks.established().into(), id.len() as u8]);
+        let established = if self.clocks.established() { ESTABLISHED } else { 0 };
+        let starved = if self.clocks.starved() { STARVED } else { 0 };
+        plain.extend_from_slice(&[established | starved, id.len() as u8]);
         plain.extend_from_slice(id);
         plain.extend_from_slice(payload);
         let message = Payload { msg: &plain, aad: &self.associated };
@@ -182,7 +195,17 @@ impl Seal {
     /// Fails if the datagram is malformed, unauthentic, replayed, outside the skew limit or sent by this node, or if
     /// the replay table is full.
     pub fn open(&self, datagram: &[u8], from: SocketAddr) -> Result<Vec<u8>, OpenError> {
-        let opened = self.try_open(datagram);
+        self.open_queued(datagram, from, Duration::ZERO)
+    }
+
+    /// Like [`open`](Self::open), for a datagram that has waited in the socket for up to `queued`.
+    pub(super) fn open_queued(
+        &self,
+        datagram: &[u8],
+        from: SocketAddr,
+        queued: Duration,
+    ) -> Result<Vec<u8>, OpenError> {
+        let opened = self.try_open(datagram, queued);
         match opened {
             Ok(_) => _ = self.opened.fetch_add(1, Ordering::Relaxed),
             Err(error) => self.record_rejection(error, from),
@@ -206,7 +229,7 @@ impl Seal {
         }
     }
 
-    fn try_open(&self, datagram: &[u8]) -> Result<Vec<u8>, OpenError> {
+    fn try_open(&self, datagram: &[u8], queued: Duration) -> Result<Vec<u8>, OpenError> {
         let rest = datagram.strip_prefix(&[VERSION]).ok_or(OpenError::Malformed)?;
         let (nonce, sealed) = rest.split_at_checked(NONCE_LEN).ok_or(OpenError::Malformed)?;
         if sealed.len() < HEADER_LEN + TAG_LEN {
@@ -224,6 +247,10 @@ impl Seal {
         }
         let (now, allowed) = (self.clock.now(), MAX_SKEW.as_millis() as u64);
         let difference = now.wall_millis.abs_diff(sealed.wall);
+        let is_timely = queued <= MAX_MEASURED_DELAY;
+        if difference > allowed && !is_timely {
+            return Err(OpenError::Late);
+        }
         if difference > allowed {
             self.clocks.measure(&sealed, now);
             return Err(OpenError::TooOld { difference_secs: difference / 1000, empty: payload.is_empty() });
@@ -234,8 +261,14 @@ impl Seal {
             Err(ReplayError::Replayed) => return Err(OpenError::Replayed),
             Err(ReplayError::Full) => return Err(OpenError::TooManySenders),
         }
-        self.clocks.measure(&sealed, now);
+        if is_timely {
+            self.clocks.measure(&sealed, now);
+        }
         Ok(payload)
+    }
+
+    pub(super) fn uptime(&self) -> Duration {
+        self.clock.uptime()
     }
 
     /// Returns an empty datagram from which a node with a skewed clock can measure its offset, or `None` if rate
@@ -256,10 +289,10 @@ impl Seal {
 
     /// Datagrams received since the start, by outcome.
     pub fn counts(&self) -> SealCounts {
-        let [malformed, bad_key_or_cluster, too_old, replayed, own, too_many_senders] =
+        let [malformed, bad_key_or_cluster, too_old, replayed, own, too_many_senders, late] =
             self.reasons.each_ref().map(|reason| reason.count.load(Ordering::Relaxed));
         let opened = self.opened.load(Ordering::Relaxed);
-        SealCounts { opened, malformed, bad_key_or_cluster, too_old, replayed, own, too_many_senders }
+        SealCounts { opened, malformed, bad_key_or_cluster, too_old, replayed, own, too_many_senders, late }
     }
 }
 
@@ -272,9 +305,15 @@ fn header(plain: &[u8]) -> Option<(SealHeader, usize)> {
     if !id.bytes().all(|byte| byte.is_ascii_graphic()) {
         return None;
     }
-    let established = *plain.get(HEADER_LEN - 2)? != 0;
-    let sealed =
-        SealHeader { session: number(0)?, counter: number(8)?, wall: number(16)?, node: NodeId::from(id), established };
+    let flags = *plain.get(HEADER_LEN - 2)?;
+    let sealed = SealHeader {
+        session: number(0)?,
+        counter: number(8)?,
+        wall: number(16)?,
+        node: NodeId::from(id),
+        established: flags & ESTABLISHED != 0,
+        starved: flags & STARVED != 0,
+    };
     Some((sealed, length))
 }
 

@@ -31,6 +31,8 @@ const CODEC_TIMEOUT: Duration = Duration::from_millis(200);
 const MAX_FAILURES: u32 = 50;
 /// Backoff after a receive error.
 const FAILURE_BACKOFF: Duration = Duration::from_millis(100);
+/// Interval at which an idle socket is confirmed to be empty.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A transport for chitchat that seals every datagram.
 pub struct SealedTransport {
@@ -80,6 +82,7 @@ impl Transport for SealedTransport {
             reassembler: Reassembler::default(),
             decoding: None,
             failures: 0,
+            empty_at: self.seal.uptime(),
             buffer,
         }))
     }
@@ -99,6 +102,8 @@ struct SealedSocket {
     decoding: Option<SocketAddr>,
     /// Consecutive receive errors. A field, because chitchat cancels `recv` every round.
     failures: u32,
+    /// Uptime at which `outer` was last seen empty. No datagram has been queued for longer.
+    empty_at: Duration,
     buffer: Box<[u8]>,
 }
 
@@ -163,9 +168,18 @@ impl Socket for SealedSocket {
 impl SealedSocket {
     /// Receives a datagram. If it completes a message, passes that to the codec and returns the sender. Cancel safe.
     async fn receive(&mut self) -> io::Result<Option<SocketAddr>> {
-        let (length, from) = self.outer.recv_from(&mut self.buffer).await?;
+        let now = self.seal.uptime();
+        // Tokio's readiness would be out of date after a pause, so ask the kernel.
+        if rustix::io::ioctl_fionread(&self.outer) == Ok(0) {
+            self.empty_at = now;
+        }
+        let Ok(received) = timeout(IDLE_CHECK_INTERVAL, self.outer.recv_from(&mut self.buffer)).await else {
+            return Ok(None);
+        };
+        let (length, from) = received?;
         self.failures = 0;
-        let payload = match self.seal.open(&self.buffer[..length], from) {
+        let queued = self.seal.uptime().saturating_sub(self.empty_at);
+        let payload = match self.seal.open_queued(&self.buffer[..length], from, queued) {
             Ok(payload) if !payload.is_empty() => payload,
             Err(OpenError::TooOld { empty: false, .. }) => {
                 if let Some(notice) = self.seal.clock_notice() {

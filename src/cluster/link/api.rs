@@ -7,8 +7,9 @@ use serde::de::DeserializeOwned;
 use crate::NodeId;
 use crate::rpc::{self, FrameError, RejectReason};
 
-/// Lowest and highest RPC protocol version that this build supports. Version 3 adds history reports.
-pub const VERSIONS: [u16; 2] = [2, 3];
+/// Lowest and highest RPC protocol version that this build supports. Version 3 adds history reports, and
+/// version 4 lookups, watches and trace filters.
+pub const VERSIONS: [u16; 2] = [2, 4];
 
 /// Identity and address of the node at the other end of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +73,7 @@ pub enum LinkError {
 
 impl LinkError {
     /// Returns the error type recorded in spans.
-    pub fn kind(&self) -> &'static str {
+    pub const fn kind(&self) -> &'static str {
         match self {
             Self::NotConnected => "not_connected",
             Self::Overloaded => "queue_full",

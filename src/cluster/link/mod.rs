@@ -43,4 +43,4 @@ pub use outbound::Link;
 pub use security::{IdentityProof, Security, Verify};
 pub use server_side::{IncomingRequest, ReplyTo};
 pub use service::{Dispatch, Service, Services};
-pub use status::{ClassStatus, InboundStatus, LinkState, LinkStatus, RoundTrip};
+pub use status::{ClassStatus, ConnectFailure, InboundStatus, LinkState, LinkStatus, RoundTrip};

@@ -1,6 +1,7 @@
 //! Outbound links: sending requests and reconnecting.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU16};
@@ -21,7 +22,7 @@ use super::outgoing::PushError;
 use super::path::Path;
 use super::pool::Pool;
 use super::shared::Shared;
-use super::status::{LinkState, LinkStatus};
+use super::status::{ConnectFailure, LinkState, LinkStatus};
 use crate::rpc::{self, RejectReason, Request};
 
 /// A connection that lasts this long resets the reconnect backoff.
@@ -36,6 +37,7 @@ pub struct Link {
     deltas: Pool,
     version: AtomicU16,
     refusal: Mutex<Option<String>>,
+    connect_failure: Mutex<Option<ConnectFailure>>,
     revoked: AtomicBool,
 }
 
@@ -51,6 +53,7 @@ impl Link {
             path,
             version: AtomicU16::new(0),
             refusal: Mutex::default(),
+            connect_failure: Mutex::default(),
             revoked: AtomicBool::new(false),
         }
     }
@@ -73,6 +76,16 @@ impl Link {
     /// Returns the lowest round-trip time of the last ten seconds. Zero until the first handshake has completed.
     pub fn round_trip(&self) -> Duration {
         self.path.round_trip()
+    }
+
+    /// Returns the median round-trip time of the last ten seconds, up to two seconds.
+    pub fn median_round_trip(&self) -> Duration {
+        self.path.median_round_trip()
+    }
+
+    /// Returns why the node cannot be connected to; `None` from the next successful handshake.
+    pub fn connect_failure(&self) -> Option<ConnectFailure> {
+        *self.connect_failure.lock()
     }
 
     /// Whether the round-trip time is at least [`LinkLimits::distant_round_trip`].
@@ -254,21 +267,42 @@ impl Link {
     async fn open(&self, channel: &Channel, shared: &Shared) -> Result<Established, HandshakeError> {
         let limits = &shared.limits;
         let RemoteNode { id, incarnation, addr } = &self.target;
+        let mut is_accepted = false;
         let opening = async {
             let stream = timeout(self.timeout(limits.connect_timeout), shared.net.connect(*addr))
                 .await
                 .map_err(|_| HandshakeError::Timeout)?;
+            is_accepted = stream.is_ok();
             let security = shared.security.borrow().clone();
             let stream = stream.map_err(CloseReason::Io)?;
             handshake::initiate(&shared.hello, &security, stream, id, *incarnation, channel.class, channel.index).await
         };
         let opened = timeout(self.timeout(limits.handshake_timeout), opening).await;
-        let (established, round_trip) = opened.map_err(|_| HandshakeError::Timeout)??;
+        let opened = opened.unwrap_or(Err(HandshakeError::Timeout));
+        if channel.class == Class::Request {
+            self.record_attempt(opened.as_ref().err(), is_accepted);
+        }
+        let (established, round_trip) = opened?;
         if !channel.is_extra() {
             self.path.set_same_region(established.same_region);
             self.path.add_sample(round_trip);
         }
         Ok(established)
+    }
+
+    /// `is_accepted` is whether the TCP connection was established.
+    fn record_attempt(&self, error: Option<&HandshakeError>, is_accepted: bool) {
+        let mut failure = self.connect_failure.lock();
+        *failure = match error {
+            Some(HandshakeError::Timeout) if is_accepted => Some(ConnectFailure::Silent),
+            _ if is_accepted => None,
+            Some(HandshakeError::Closed(CloseReason::Io(error))) if error.kind() == ErrorKind::ConnectionRefused => {
+                Some(ConnectFailure::Refused)
+            }
+            // The listen queue of a paused process fills up, after which its host stops answering.
+            _ if *failure == Some(ConnectFailure::Silent) => Some(ConnectFailure::Silent),
+            _ => Some(ConnectFailure::NoAnswer),
+        };
     }
 
     async fn run_connection(&self, channel: &Channel, opened: Established, shared: &Shared) -> CloseReason {

@@ -63,6 +63,10 @@ impl Path {
         Duration::from_micros(self.min_micros.load(Relaxed))
     }
 
+    pub(super) fn median_round_trip(&self) -> Duration {
+        Duration::from_micros(self.median_micros.load(Relaxed))
+    }
+
     pub(super) fn is_distant(&self) -> bool {
         !self.is_neighbour.load(Relaxed) && self.round_trip() >= self.distant_round_trip
     }
@@ -72,7 +76,7 @@ impl Path {
         if !self.is_distant() || faults::FIXED_TIMEOUTS.is_on() {
             return base;
         }
-        base.saturating_add(Duration::from_micros(self.median_micros.load(Relaxed)) * TIMEOUT_ROUND_TRIPS)
+        base.saturating_add(self.median_round_trip() * TIMEOUT_ROUND_TRIPS)
     }
 
     pub(super) fn received(&self, now: Instant) {

@@ -20,6 +20,17 @@ pub enum LinkState {
     Rejected,
 }
 
+/// Why the last attempt to connect to a node failed, unless the handshake was rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectFailure {
+    /// The host refused the connection: nothing listens on the port, or a firewall rejects it.
+    Refused,
+    /// The host accepted the connection, but the handshake timed out.
+    Silent,
+    /// The host did not answer, or there is no route to it.
+    NoAnswer,
+}
+
 /// Snapshot of one link.
 #[derive(Clone, Debug)]
 pub struct LinkStatus {

@@ -258,11 +258,10 @@ fn validates_sample_ratio_and_endpoint() {
     for ratio in [0.0, 1e-4, 1.0] {
         accepted(|it| it.telemetry.sample_ratio = ratio);
     }
-    for endpoint in ["https://collector:4317", "collector:4317", "http://", ""] {
-        let rejected = rejected(|it| it.telemetry.otlp_endpoint = Some(endpoint.into()));
-        assert!(rejected.contains("such as http://127.0.0.1:4317"), "{rejected}");
+    // A bad endpoint is a warning at startup, never an outage.
+    for endpoint in ["https://collector:4317", "http://[::1]:4317", "collector:4317", "http://"] {
+        accepted(|it| it.telemetry.otlp_endpoint = Some(endpoint.into()));
     }
-    accepted(|it| it.telemetry.otlp_endpoint = Some("http://[::1]:4317".into()));
 }
 
 #[test]

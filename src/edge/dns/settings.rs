@@ -12,7 +12,8 @@ use domain::tsig::{Algorithm, Key};
 use domain::utils::base64;
 use reqwest::Url;
 use serde::Deserialize;
-use tidings_protocol::client::{TrackerUrl, is_private};
+use tidings_protocol::client::TrackerUrl;
+use tidings_protocol::is_private;
 
 use super::changeset::{Records, SERVICES_PREFIX};
 use super::error::DnsError;

@@ -102,8 +102,10 @@ impl Auth {
 
     /// Whether the client may read without a token.
     fn is_trusted(&self, addrs: ConnectionAddrs) -> bool {
-        let (remote, local) = (addrs.remote.ip().to_canonical(), addrs.local.ip().to_canonical());
-        remote.is_loopback() || remote == local || self.readers.iter().any(|net| net.contains(&remote))
+        let remote = addrs.remote.ip().to_canonical();
+        let is_this_host = remote.is_loopback() || remote == addrs.local.ip().to_canonical();
+        // A load balancer in a trusted network may be relaying for anyone.
+        !addrs.is_proxied && (is_this_host || self.readers.iter().any(|net| net.contains(&remote)))
     }
 
     fn has_read_token(&self, headers: &HeaderMap) -> bool {
@@ -159,7 +161,7 @@ mod tests {
 
     fn connection(remote: &str, local: &str) -> ConnectionAddrs {
         let addr = |ip: &str| (ip.parse::<IpAddr>().unwrap(), 7070).into();
-        ConnectionAddrs { remote: addr(remote), local: addr(local) }
+        ConnectionAddrs { remote: addr(remote), local: addr(local), is_proxied: false }
     }
 
     fn check(path: &str, headers: &[(&str, &str)]) -> Result<(), AuthError> {

@@ -9,20 +9,22 @@ use parking_lot::Mutex;
 use tidings_api::{ReconcileCounts, SiteReport};
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::Links;
-use tidings_cluster::{Conflict, Membership, SealedTransport};
+use tidings_cluster::{Conflict, Membership, NodeId, SealedTransport};
 use tidings_common::clock::Clock;
 use tidings_config::Settings;
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_tracker::frontend::http::{HttpContext, SharedCertificate};
 use tidings_tracker::frontend::udp::UdpContext;
 use tidings_tracker::net::outbox::Outbox;
+use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
-use tidings_tracker::partition::{AnnounceMetrics, Replication, SharedStatus};
+use tidings_tracker::partition::{Replication, SharedStatus};
 use tidings_tracker::router::Router;
 use tidings_tracker::tables::Tables;
 use tidings_tracker::workers::WorkerRegistry;
 use tokio::sync::{Notify, watch};
 
+use super::health::Health;
 use super::load::LoadMeter;
 
 /// The components of a node that the admin API and the statistics page report on.
@@ -40,9 +42,10 @@ pub struct Context {
     pub udp_receive_bytes: usize,
     /// Event loops of the serving threads and the control runtime.
     pub event_loops: Vec<Arc<EventLoop>>,
-    pub announce_metrics: Arc<AnnounceMetrics>,
+    pub outcomes: Arc<Outcomes>,
     /// Recent request rates and latencies.
     pub load: LoadMeter,
+    pub health: Health,
     /// `None` without a data directory.
     pub snapshots: Option<Arc<SnapshotStatus>>,
     /// `None` on a standalone node.
@@ -94,6 +97,7 @@ pub struct ClusterView {
     /// Clock offsets of remote nodes.
     pub clocks: Arc<Clocks>,
     pub connectivity: Arc<ArcSwap<Connectivity>>,
+    pub clock: Arc<dyn Clock>,
 }
 
 /// The state of the network between this node and the others.
@@ -101,6 +105,14 @@ pub struct ClusterView {
 pub struct Connectivity {
     /// Set, with an explanation, while this node reaches other holders but no node reaches it.
     pub unreachable: Option<String>,
-    /// Descriptions of lasting faults, most important first.
-    pub faults: Vec<String>,
+    /// Lasting faults, most important first.
+    pub faults: Vec<NetworkFault>,
+}
+
+/// A lasting fault between this node and another.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NetworkFault {
+    /// The other node, or this one if the fault affects all its links.
+    pub node: NodeId,
+    pub description: String,
 }

@@ -7,15 +7,18 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-use tidings_api::MemberStatus;
+use tidings_api::{MemberState, MemberStatus};
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{Class, Link, LinkError};
 use tidings_cluster::rpc::{self, Request, ServiceId, TrackerReply, TrackerRequest};
 use tidings_common::clock::Clock;
 use tidings_protocol::{Family, InfoHash};
+use tidings_telemetry::trace::TraceFilter;
+use tidings_tracker::outcomes::Subject;
 use tokio::sync::Mutex;
 
 use super::context::Context;
+use super::members;
 
 /// Timeout for a remote node, before the allowance for its link.
 const REMOTE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -33,20 +36,28 @@ pub enum ReportRequest {
     Node,
     /// Recent log events.
     Events,
-    /// Up to `limit` recent traces, newest first. If both filters are set, either may match.
-    Traces { slow: bool, failed: bool, limit: u16 },
+    /// Recent traces, newest first.
+    FindTraces(TraceFilter),
     /// The local spans of the given traces. Only the first 32 IDs are looked up.
     Spans(Vec<[u8; 16]>),
     /// The busiest swarms.
     Swarms,
     /// The load of the last hour.
     History,
+    /// What the node knows about a torrent, client or user.
+    Lookup(Subject),
+    /// Starts or renews a watch. The reply is whether the node now traces the subject.
+    Watch { id: u64, subject: Subject, duration_seconds: u16 },
 }
 
 impl ReportRequest {
     /// The RPC protocol version that introduced the request.
     const fn min_version(&self) -> u16 {
-        if matches!(self, Self::History) { 3 } else { 0 }
+        match self {
+            Self::Node | Self::Events | Self::Spans(_) | Self::Swarms => 0,
+            Self::History => 3,
+            Self::FindTraces(_) | Self::Lookup(_) | Self::Watch { .. } => 4,
+        }
     }
 }
 
@@ -71,20 +82,22 @@ pub(super) enum ReportError {
     UnexpectedReply,
 }
 
-/// Requests a report from all other members concurrently.
+/// Requests a report from all other members concurrently, except those that have left.
 pub(super) async fn query_members<T: DeserializeOwned>(
     context: &Context,
     request: ReportRequest,
 ) -> Vec<MemberReport<T>> {
     let Some(view) = &context.cluster else { return Vec::new() };
-    let members = view.status.now.load_full();
-    let others = members.members.iter().filter(|member| member.id != context.settings.node.id);
+    let members = members::list(context);
+    let others =
+        members.iter().filter(|member| member.id != context.settings.node.id && member.state != MemberState::Left);
     let request = &request;
     let requests = others.map(|member| async move {
         let start = context.clock.uptime();
         let report = match view.links.link(&NodeId::from(&*member.id)) {
             Some(link) => query(&link, request).await,
-            None => Err(ReportError::NotLinked),
+            None if member.state.is_alive() => Err(ReportError::NotLinked),
+            None => Err(ReportError::Unreachable),
         };
         let latency = context.clock.uptime().saturating_sub(start);
         MemberReport { member: member.clone(), report: report.map(|report| (report, latency)) }

@@ -2,6 +2,7 @@
 //!
 //! They are computed from periodic readings of the node's counters, so they add no cost to requests.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,9 +12,10 @@ use parking_lot::Mutex;
 use tidings_api::{HISTORY_POINTS, HISTORY_STEP_SECONDS, HistoryPoint, MemberState};
 use tidings_protocol::{Family, Source};
 use tidings_telemetry::histogram::{BOUNDS_MICROS, HistogramSnapshot};
+use tidings_telemetry::outcome::{Action, Outcome, Reason};
 use tidings_telemetry::trace::Transport;
-use tidings_tracker::frontend::{http, udp};
 use tidings_tracker::net::kernel_queue;
+use tidings_tracker::outcomes::Outcomes;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::context::Context;
@@ -22,8 +24,12 @@ const READING_INTERVAL: Duration = Duration::from_secs(1);
 /// SLO events are counted on every tenth reading.
 const OBJECTIVES_STRIDE: u64 = 10;
 
-/// A five-second window, at one reading per second.
-const MAX_READINGS: usize = 6;
+/// A one-minute window, at one reading per second.
+const MAX_READINGS: usize = 61;
+/// The window of rates and latencies.
+pub(super) const LOAD_WINDOW: Duration = Duration::from_secs(5);
+/// The longest window that the readings cover.
+pub(super) const MINUTE: Duration = Duration::from_secs(60);
 
 /// A ten-minute window, at one reading every ten seconds.
 const MAX_OBJECTIVE_READINGS: usize = 61;
@@ -79,16 +85,79 @@ struct Reading {
     pub uptime: Duration,
     /// Announces served to this node's clients, from any source.
     pub announces: HistogramSnapshot,
-    /// Announces served from the stale cache.
-    pub stale: u64,
-    /// Valid client requests that the node failed to serve.
-    pub errors: u64,
-    /// Errors caused by a full owner queue.
-    pub shed: u64,
+    pub requests: RequestCounts,
+    /// Time by which the event loops have run their timers late, in seconds, as the mean over all threads.
+    pub delayed_seconds: f64,
     /// Partitions taken over from failed owners.
     pub failovers: u64,
     /// Not a counter: the current maximum towards any live node.
     pub lag_seconds: Option<f64>,
+}
+
+/// Numbers of client requests.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct RequestCounts {
+    /// Indexed by reason. For a warning, the announces that had it, which are also counted as served. Connects that
+    /// were served and requests that were not understood are left out.
+    by_reason: [u64; Reason::ALL.len()],
+    /// Announces served over HTTP.
+    pub http_announces: u64,
+}
+
+impl Default for RequestCounts {
+    fn default() -> Self {
+        Self { by_reason: [0; Reason::ALL.len()], http_announces: 0 }
+    }
+}
+
+impl RequestCounts {
+    fn read(outcomes: &Outcomes) -> Self {
+        let mut counts = Self::default();
+        for reason in Reason::ALL {
+            let count = |transport, action| outcomes.requests_over(transport, action, reason);
+            let actions: &[Action] = match reason.outcome() {
+                Outcome::Ok => &[Action::Announce, Action::Scrape],
+                Outcome::Refused | Outcome::Invalid => &[Action::Connect, Action::Announce, Action::Scrape],
+                Outcome::Failed => &Action::ALL,
+            };
+            let over = |transport| actions.iter().map(|action| count(transport, *action)).sum::<u64>();
+            counts.by_reason[reason as usize] =
+                over(Transport::Udp) + over(Transport::Http) + outcomes.warnings(reason);
+        }
+        counts.http_announces = outcomes.requests_over(Transport::Http, Action::Announce, Reason::Served);
+        counts
+    }
+
+    fn since(&self, first: &Self) -> Self {
+        Self {
+            by_reason: std::array::from_fn(|at| self.by_reason[at].saturating_sub(first.by_reason[at])),
+            http_announces: self.http_announces.saturating_sub(first.http_announces),
+        }
+    }
+
+    pub(super) fn get(&self, reason: Reason) -> u64 {
+        self.by_reason[reason as usize]
+    }
+
+    /// Returns the number of requests with this outcome.
+    pub(super) fn with_outcome(&self, outcome: Outcome) -> u64 {
+        let reasons = Reason::ALL.into_iter().filter(|reason| reason.outcome() == outcome && !reason.is_warning());
+        reasons.map(|reason| self.get(reason)).sum()
+    }
+
+    /// Returns the reasons for which requests were not served, with their counts, most frequent first.
+    pub(super) fn unserved(&self) -> Vec<(Reason, u64)> {
+        let reasons = Reason::ALL.into_iter().filter(|reason| reason.outcome() != Outcome::Ok && self.get(*reason) > 0);
+        let mut counts: Vec<_> = reasons.map(|reason| (reason, self.get(reason))).collect();
+        counts.sort_by_key(|(_, count)| Reverse(*count));
+        counts
+    }
+
+    #[cfg(test)]
+    pub(super) fn with(mut self, reason: Reason, count: u64) -> Self {
+        self.by_reason[reason as usize] = count;
+        self
+    }
 }
 
 /// Per-second rates and latency quantiles over the window.
@@ -97,7 +166,11 @@ pub(super) struct Load {
     pub announces: f64,
     pub stale: f64,
     pub errors: f64,
-    pub shed: f64,
+    pub refused: f64,
+    /// The numbers behind the rates.
+    pub requests: RequestCounts,
+    /// Share of the time in which the threads were late for their timers, from 0 to 1.
+    pub delayed: f64,
     /// `None` without announces.
     pub p50: Option<Duration>,
     pub p99: Option<Duration>,
@@ -124,11 +197,15 @@ impl LoadMeter {
         std::array::from_fn(|slo| std::array::from_fn(|at| last[slo][at].saturating_sub(first[slo][at])))
     }
 
-    /// Returns the load of the last five seconds, or zeros until there are two readings.
-    pub(super) fn load(&self) -> Load {
-        let last = self.readings.lock();
-        match (last.front(), last.back()) {
-            (Some(first), Some(last)) if last.uptime > first.uptime => last.since(first),
+    /// Returns the load of the last `window`, up to a minute, or zeros until there are two readings. After a pause, it
+    /// reaches back to the reading before it.
+    pub(super) fn load(&self, window: Duration) -> Load {
+        let readings = self.readings.lock();
+        let Some(last) = readings.back() else { return Load::default() };
+        // Readings are a little more or less than a second apart.
+        let covers = |first: &&Reading| last.uptime - first.uptime + READING_INTERVAL / 2 >= window;
+        match readings.iter().rev().find(covers).or(readings.front()) {
+            Some(first) if last.uptime > first.uptime => last.since(first),
             _ => Load::default(),
         }
     }
@@ -144,13 +221,17 @@ fn push<T>(readings: &mut VecDeque<T>, reading: T, max: usize) {
 impl Reading {
     fn since(&self, first: &Self) -> Load {
         let seconds = (self.uptime - first.uptime).as_secs_f64();
-        let rate = |last: u64, first: u64| last.saturating_sub(first) as f64 / seconds;
         let announces = self.announces.since(&first.announces);
+        let requests = self.requests.since(&first.requests);
+        // A brief delay at startup is not starvation.
+        let delayed = (self.delayed_seconds - first.delayed_seconds) / seconds.max(LOAD_WINDOW.as_secs_f64());
         Load {
-            announces: rate(self.announces.count, first.announces.count),
-            stale: rate(self.stale, first.stale),
-            errors: rate(self.errors, first.errors),
-            shed: rate(self.shed, first.shed),
+            announces: announces.count as f64 / seconds,
+            stale: requests.get(Reason::Stale) as f64 / seconds,
+            errors: requests.with_outcome(Outcome::Failed) as f64 / seconds,
+            refused: requests.with_outcome(Outcome::Refused) as f64 / seconds,
+            requests,
+            delayed: delayed.min(1.0),
             p50: announces.quantile(0.5),
             p99: announces.quantile(0.99),
         }
@@ -176,12 +257,11 @@ pub async fn measure(context: Weak<Context>) {
 fn read(context: &Context) -> Reading {
     let mut reading = Reading { uptime: context.clock.uptime(), ..Reading::default() };
     for source in Source::ALL {
-        let snapshot = served(context, source);
-        reading.stale += if source == Source::Stale { snapshot.count } else { 0 };
-        reading.announces += snapshot;
+        reading.announces += served(context, source);
     }
-    reading.errors = failed_requests(context);
-    reading.shed = context.router.owners().shed.load(Relaxed);
+    reading.requests = RequestCounts::read(&context.outcomes);
+    let delays = context.event_loops.iter().map(|event_loop| event_loop.lag.snapshot().seconds);
+    reading.delayed_seconds = delays.sum::<f64>() / context.event_loops.len() as f64;
     if let Some(cluster) = &context.cluster {
         reading.failovers = cluster.status.failovers.load(Relaxed);
         let status = cluster.status.now.load();
@@ -196,11 +276,12 @@ fn read_objectives(context: &Context) -> ObjectiveCounts {
     let slo = &context.settings.slo;
     let dropped = kernel_queue::read(&context.addrs.udp).map_or(0, |queues| queues.dropped)
         + context.outboxes.iter().map(|outbox| outbox.dropped()).sum::<u64>();
-    let lost = failed_requests(context) + dropped;
+    let requests = RequestCounts::read(&context.outcomes);
+    let lost = requests.with_outcome(Outcome::Failed) + dropped;
     let responses: u64 = Source::ALL.into_iter().map(|source| served(context, source).count).sum();
     let http = &context.http.metrics;
-    let bad_proxy: u64 =
-        http::HttpAction::ALL.into_iter().map(|action| http.requests(action, http::HttpOutcome::BadProxy)).sum();
+    let over_http = |action| context.outcomes.requests_over(Transport::Http, action, Reason::BadProxy);
+    let bad_proxy: u64 = Action::ALL.into_iter().map(over_http).sum();
     let stale = context.router.cluster().map_or(0, |cluster| cluster.stale.served.load(Relaxed));
     let wrong = bad_proxy + stale + http.connection_panics.load(Relaxed);
     let late = |sources: &[Source], threshold: std::time::Duration| {
@@ -222,21 +303,10 @@ fn served(context: &Context, source: Source) -> HistogramSnapshot {
     let mut sum = HistogramSnapshot::default();
     for transport in [Transport::Udp, Transport::Http] {
         for family in [Family::V4, Family::V6] {
-            sum += context.announce_metrics.durations(transport, family, source).snapshot();
+            sum += context.outcomes.durations(transport, family, source).snapshot();
         }
     }
     sum
-}
-
-/// Counts valid client requests that the node failed to serve.
-fn failed_requests(context: &Context) -> u64 {
-    let udp = |outcome| context.udp.metrics.iter().map(|counts| counts.get(outcome)).sum::<u64>();
-    let http = |outcome| {
-        http::HttpAction::ALL.map(|action| context.http.metrics.requests(action, outcome)).iter().sum::<u64>()
-    };
-    let late_at_owners: u64 = context.announce_metrics.late.iter().map(|late| late.load(Relaxed)).sum();
-    let late = udp(udp::UdpOutcome::Late) + http(http::HttpOutcome::Late) + late_at_owners;
-    udp(udp::UdpOutcome::Shed) + http(http::HttpOutcome::Unavailable) + late
 }
 
 #[cfg(test)]
@@ -245,20 +315,29 @@ mod tests {
 
     use super::*;
 
+    fn failed(count: u64) -> RequestCounts {
+        RequestCounts::default().with(Reason::Timeout, count)
+    }
+
     #[test]
     fn load_covers_last_five_seconds() {
         let (meter, announces) = (LoadMeter::default(), Histogram::default());
-        assert_eq!(meter.load(), Load::default());
+        assert_eq!(meter.load(LOAD_WINDOW), Load::default());
         for second in 0..20 {
             let slow = Duration::from_millis(if second < 10 { 800 } else { 2 });
             announces.record(slow, 100);
             let uptime = Duration::from_secs(second);
-            meter.add(Reading { uptime, announces: announces.snapshot(), errors: second * 3, ..Reading::default() });
+            meter.add(Reading {
+                uptime,
+                announces: announces.snapshot(),
+                requests: failed(second * 3),
+                ..Reading::default()
+            });
         }
-        let load = meter.load();
-        assert_eq!((load.announces, load.errors, load.stale, load.shed), (100.0, 3.0, 0.0, 0.0));
+        let load = meter.load(LOAD_WINDOW);
+        assert_eq!((load.announces, load.errors, load.stale, load.refused), (100.0, 3.0, 0.0, 0.0));
         assert!(load.p99.unwrap() < Duration::from_millis(3), "{load:?}");
-        assert_eq!(meter.readings.lock().len(), MAX_READINGS);
+        assert_eq!(meter.load(MINUTE).requests.unserved(), [(Reason::Timeout, 57)]);
     }
 
     #[test]
@@ -268,7 +347,7 @@ mod tests {
             let lag_seconds = Some(if second == 3_995 { 9.0 } else { 0.5 });
             let (uptime, failovers) = (Duration::from_secs(second), u64::from(second >= 3_995));
             history.add(
-                Reading { uptime, errors: second * 2, failovers, lag_seconds, ..Reading::default() },
+                Reading { uptime, requests: failed(second * 2), failovers, lag_seconds, ..Reading::default() },
                 unix_seconds,
             );
             history.points.clone()

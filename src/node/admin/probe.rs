@@ -44,9 +44,6 @@ pub(super) enum ProbeError {
     Reply(#[from] ReplyError),
     #[error("the reply has no valid {0:?}")]
     Key(&'static str),
-    /// The node is cut off from its cluster.
-    #[error("{0}")]
-    Cluster(String),
 }
 
 /// Connects over UDP, then announces `started` and `stopped`.

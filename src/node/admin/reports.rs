@@ -7,13 +7,13 @@ use serde_bytes::ByteBuf;
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{ReplyTo, Service};
 use tidings_cluster::rpc::RejectReason;
-use tidings_telemetry::trace::TraceFilter;
 
 use super::api::events::LocalEvents;
 use super::api::history::LocalHistory;
-use super::api::summary;
+use super::api::lookup::LocalLookup;
 use super::api::swarms::LocalSwarms;
 use super::api::traces::{LocalSpans, LocalTraces};
+use super::api::{summary, watches};
 use super::context::Context;
 use super::fanout::{MAX_REPORT_BYTES, ReportRequest};
 
@@ -44,8 +44,10 @@ async fn report(context: &Context, request: ReportRequest) -> Option<ByteBuf> {
     match request {
         ReportRequest::Node => encode(&summary::local(context)),
         ReportRequest::Events => encode(&LocalEvents::new()),
-        ReportRequest::Traces { slow, failed, limit } => {
-            encode(&LocalTraces::find(context, TraceFilter { slow, failed, limit: limit.into() }).await?)
+        ReportRequest::FindTraces(filter) => encode(&LocalTraces::find(context, filter).await?),
+        ReportRequest::Lookup(subject) => encode(&LocalLookup::find(context, subject).await),
+        ReportRequest::Watch { id, subject, duration_seconds } => {
+            encode(&watches::start_local(context, id, subject, duration_seconds))
         }
         ReportRequest::Spans(ids) => encode(&LocalSpans::find(context, ids).await?),
         ReportRequest::History => encode(&LocalHistory::new(context)),

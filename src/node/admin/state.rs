@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidings_api::{EventsReport, HISTORY_STEP_SECONDS, HistoryReport, NodesReport, SwarmsReport, TracesReport};
 use tokio_util::sync::CancellationToken;
 
-use super::api::traces::{self, TracesError};
+use super::api::traces::{self, TraceQuery, TracesError};
 use super::api::{events, history, nodes, swarms};
 use super::auth::{Auth, Tokens};
 use super::context::Context;
@@ -26,15 +26,15 @@ pub(super) struct AdminState {
     events: TtlCache<EventsReport>,
     history: TtlCache<HistoryReport>,
     swarms: TtlCache<SwarmsReport>,
-    /// One slot for each combination of the `slow` and `failed` filters.
-    traces: [TtlCache<TracesReport>; 4],
+    /// One slot for each combination of the four kinds of trace.
+    traces: [TtlCache<TracesReport>; 16],
 }
 
 impl AdminState {
     pub(super) fn new(context: Arc<Context>, tokens: Tokens, shutdown: CancellationToken) -> Self {
         Self {
             auth: Auth::new(&context.settings, tokens),
-            readiness: Readiness::new(&context),
+            readiness: Readiness::new(context.clone()),
             context,
             stopping: shutdown.child_token(),
             shutdown,
@@ -63,9 +63,9 @@ impl AdminState {
     }
 
     pub(super) async fn traces(&self, query: &str) -> Result<Arc<TracesReport>, TracesError> {
-        let filter = traces::parse_filter(query)?;
-        let gather = traces::gather(&self.context, filter);
-        Ok(match traces::cache_index(&filter) {
+        let query = TraceQuery::parse(query)?;
+        let gather = traces::gather(&self.context, &query);
+        Ok(match query.cache_index() {
             Some(index) => self.traces[index].get(&*self.context.clock, gather).await,
             None => Arc::new(gather.await),
         })

@@ -36,6 +36,7 @@ pub(crate) fn spawn_process_workers(
 /// Spawns the workers that need a fully assembled node.
 pub(crate) fn spawn_node_workers(workers: &Workers, context: &Arc<Context>) {
     workers.spawn("load-meter", Arc::downgrade(context), admin::measure);
+    workers.spawn("health", context.clone(), admin::health::monitor);
     workers.spawn("client-data-expiry", context.clone(), expire_client_data);
     workers.spawn("metadata-compaction", context.tables.metadata.clone(), Metadata::run_compaction);
     if let Some(dir) = context.settings.announce.full_scrape_dir.clone() {
@@ -55,6 +56,8 @@ async fn expire_client_data(context: Arc<Context>) {
         sleep(CLIENT_DATA_EXPIRY_INTERVAL).await;
         context.router.evict_stale_cache();
         context.http.traces.forget_clients();
+        context.outcomes.recent.forget(context.clock.uptime());
+        context.outcomes.watches.forget(context.clock.uptime());
         context.http.access.stats().forget(context.clock.now());
     }
 }

@@ -11,9 +11,10 @@ use tidings_config::Settings;
 use tidings_swarm::{KeyedHash, PartitionCount, Quota};
 use tidings_telemetry::trace::Traces;
 use tidings_tracker::access::Emergency;
+use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::partition::{
-    AnnounceMetrics, OwnerContext, OwnerIndex, OwnerThread, Owners, Replication, Routes, SharedRoutes, StartOwner,
-    Supervisor, SupervisorArguments,
+    OwnerContext, OwnerIndex, OwnerThread, Owners, Replication, Routes, SharedRoutes, StartOwner, Supervisor,
+    SupervisorArguments,
 };
 use tidings_tracker::router::{ClusterRouting, Router, RouterMetrics, StaleCache};
 use tidings_tracker::workers::WorkerRegistry;
@@ -64,14 +65,13 @@ impl Core {
             replication: routes
                 .clone()
                 .map(|routes| Arc::new(Replication::new(routes, partitions, settings.cluster.ack))),
-            traces,
-            announce_metrics: Arc::new(AnnounceMetrics::new(clock.clone())),
+            outcomes: Arc::new(Outcomes::new(clock.clone(), traces, hash, partitions)),
             events: settings.events.enabled.then(Arc::default),
         });
 
         let owners = Arc::new(Owners::new(hash, partitions));
         let routing = me.zip(routes.clone()).map(|(me, routes)| cluster_routing(settings, me, routes, &common));
-        let router = Router::new(owners, routing, clock);
+        let router = Router::new(owners, routing, clock, common.outcomes.clone());
         Self { common, router, routes, workers: WorkerRegistry::default(), in_flight: limits.max_in_flight }
     }
 
@@ -112,8 +112,7 @@ fn cluster_routing(
         stale: StaleCache::new(settings.limits.max_stale_swarms, ttl),
         emergency: common.emergency.clone(),
         clock: common.clock.clone(),
-        traces: common.traces.clone(),
-        announce_metrics: common.announce_metrics.clone(),
+        traces: common.outcomes.traces().clone(),
         metrics: RouterMetrics::default(),
     })
 }

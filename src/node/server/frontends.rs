@@ -59,10 +59,9 @@ fn udp_context(
         reply_bytes: settings.limits.max_udp_reply_size,
         answered_by: AnsweredBy { node: settings.node.id.clone(), region: settings.node.region.clone() },
         clock: core.common.clock.clone(),
-        traces: core.common.traces.clone(),
-        announce_metrics: core.common.announce_metrics.clone(),
+        traces: core.common.outcomes.traces().clone(),
+        outcomes: core.common.outcomes.clone(),
         private,
-        metrics: Default::default(),
     }
 }
 
@@ -92,8 +91,8 @@ pub fn http_context(
         tls,
         full_scrape: scrapes.map(start),
         random: rand::random,
-        traces: core.common.traces.clone(),
-        announce_metrics: core.common.announce_metrics.clone(),
+        traces: core.common.outcomes.traces().clone(),
+        outcomes: core.common.outcomes.clone(),
         connections,
         metrics: Arc::new(HttpMetrics::default()),
     }

@@ -159,8 +159,9 @@ impl Node {
             outboxes: threads.outboxes().cloned().collect(),
             udp_receive_bytes: threads.udp_receive_bytes(),
             event_loops: threads.event_loops().cloned().chain([control_loop]).collect(),
-            announce_metrics: core.common.announce_metrics.clone(),
+            outcomes: core.common.outcomes.clone(),
             load: admin::LoadMeter::default(),
+            health: admin::health::Health::default(),
             snapshots: snapshots.as_ref().map(Snapshots::status).cloned(),
             cluster: cluster.as_ref().map(Cluster::view),
             replication: core.common.replication.clone(),
@@ -373,7 +374,7 @@ async fn join_cluster(
 ) -> Result<Cluster, StartError> {
     let cluster = Cluster::start(settings, core, parts).await?;
     restarts.set_manager(cluster.manager().clone());
-    let metadata = cluster.attach_tables(tables, settings, &core.common.announce_metrics);
+    let metadata = cluster.attach_tables(tables, settings, &core.common.outcomes);
     private.inspect(|private| cluster.attach_accounting(private.accounting.clone()));
     cluster.wait_until_joined().await?;
     if let Some(private) = private {

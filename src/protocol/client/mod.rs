@@ -27,7 +27,6 @@
 
 mod head;
 mod http;
-mod private_addr;
 mod reply;
 mod request;
 mod tls;
@@ -36,7 +35,6 @@ mod url;
 
 pub use head::{Head, HeadError, header, parse_head};
 pub use http::{HttpClient, HttpError, HttpReply};
-pub use private_addr::is_private;
 pub use reply::{AnnounceResponse, ReplyError, read_announce, read_scrape};
 pub use request::{AnnounceParams, announce_target, scrape_target, url_data};
 pub use tls::{AnyCertificate, Tls};

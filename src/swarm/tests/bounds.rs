@@ -167,7 +167,8 @@ fn selection_scan_is_bounded() {
     let (peers, mut found) = (peers.unwrap(), 0);
     for seed in 0..500 {
         let (requester, random) = (key::<V4>(100_000), random(seed));
-        let selection = PeerSelection { requester, role: Role::Leecher, want: 50, now, ttl: TTL, random };
+        let selection =
+            PeerSelection { requester, role: Role::Leecher, want: 50, now, ttl: TTL, random, is_public: false };
         let mut out = Vec::new();
         assert!(peers.select(&selection, &mut out), "the selection reports truncation");
         found += out.len() / 6;

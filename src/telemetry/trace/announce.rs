@@ -10,9 +10,10 @@ use super::error_type::ErrorType;
 use super::inner::Inner;
 use super::names::{RPC_SYSTEM_VALUE, key, span};
 use super::span::{OpenSpan, Steps};
+use crate::outcome::{Action, Outcome, Reason};
 
 /// Initial attribute capacity, enough for a typical announce.
-const ATTRIBUTES: usize = 12;
+const ATTRIBUTES: usize = 16;
 
 /// The transport of a client request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +22,49 @@ pub enum Transport {
     Udp,
     /// HTTP or HTTPS (BEP 3).
     Http,
+}
+
+impl Transport {
+    /// All variants, in declaration order.
+    pub const ALL: [Self; 2] = [Self::Udp, Self::Http];
+
+    /// Returns the value of the metric label `transport`.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Udp => "udp",
+            Self::Http => "http",
+        }
+    }
+}
+
+/// The sender of a client request. Spans get only pseudonyms of its address and user.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    pub transport: Transport,
+    /// Canonical address, after resolving trusted proxies.
+    pub ip: IpAddr,
+    pub is_tls: bool,
+    /// The authenticated user, in private mode.
+    pub user: Option<u32>,
+}
+
+impl Caller {
+    /// Returns an anonymous UDP client.
+    pub const fn udp(ip: IpAddr) -> Self {
+        Self { transport: Transport::Udp, ip, is_tls: false, user: None }
+    }
+}
+
+/// A finished wait for another node or for the disk.
+#[derive(Clone, Debug)]
+pub struct Wait {
+    /// Name of the span.
+    pub name: &'static str,
+    /// Start and end, as uptimes.
+    pub during: std::ops::Range<Duration>,
+    /// ID of the node that was waited for.
+    pub node: Option<String>,
+    pub error: Option<ErrorType>,
 }
 
 /// The announce fields recorded as span attributes.
@@ -55,21 +99,21 @@ impl ReplySource {
     }
 }
 
-/// The reason for tail-sampling an announce that head sampling skipped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unsampled {
-    Slow,
-    Failed(ErrorType),
-}
-
 /// Timestamps (uptimes) of an announce batch, from which tail-sampled spans are reconstructed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchTimes {
     pub received: Duration,
+    /// End of admission in private mode, where authorization follows it.
+    pub admitted: Option<Duration>,
     /// Dispatch to the local owners or remote nodes.
     pub dispatched: Duration,
-    /// Start of processing by the owner; zero if unknown.
-    pub began: Duration,
+}
+
+impl BatchTimes {
+    /// Returns the times of a request that was dispatched as soon as it was received.
+    pub const fn at(received: Duration) -> Self {
+        Self { received, admitted: None, dispatched: received }
+    }
 }
 
 /// The trace of one request: a root span and its sequential child spans.
@@ -83,29 +127,30 @@ pub struct RequestTrace {
 }
 
 impl RequestTrace {
-    /// Starts the trace of a client announce.
+    /// Starts the trace of a client request. `caller` is `None` on a node to which the request was forwarded.
     pub(super) fn at_frontend(
         inner: &std::sync::Arc<Inner>,
+        action: Action,
         parent: Option<TraceContext>,
         received: Duration,
-        transport: Transport,
-        client: Option<IpAddr>,
+        caller: Option<&Caller>,
     ) -> Self {
         let parent = parent.map(|parent| (parent, true));
-        let mut root = OpenSpan::begin(inner, span::ANNOUNCE, SpanKind::Server, parent, received);
+        let mut root = OpenSpan::begin(inner, action.label(), SpanKind::Server, parent, received);
         root.reserve(ATTRIBUTES);
-        let network = match transport {
-            Transport::Udp => "udp",
-            Transport::Http => "tcp",
-        };
-        root.set(key::NETWORK_TRANSPORT, network);
-        if let Some(client) = client {
-            root.set(key::NETWORK_TYPE, if client.is_ipv4() { "ipv4" } else { "ipv6" });
-            root.set(key::CLIENT, inner.client(client));
+        let Some(&Caller { transport, ip, is_tls, user }) = caller else { return Self::of(root) };
+        root.set(key::NETWORK_TRANSPORT, if transport == Transport::Udp { "udp" } else { "tcp" });
+        root.set(key::NETWORK_TYPE, if ip.is_ipv4() { "ipv4" } else { "ipv6" });
+        root.set(key::CLIENT, inner.client(ip));
+        if let Some(user) = user {
+            root.set(key::USER, inner.user(user));
         }
-        if transport == Transport::Http {
+        if transport == Transport::Http && action != Action::Other {
+            let route = if action == Action::Scrape { "/scrape" } else { "/announce" };
             root.set(key::HTTP_METHOD, "GET");
-            root.set(key::HTTP_ROUTE, "/announce");
+            root.set(key::HTTP_ROUTE, route);
+            root.set(key::URL_PATH, route);
+            root.set(key::URL_SCHEME, if is_tls { "https" } else { "http" });
             // Tracker failures are also sent with status 200 (BEP 3).
             root.set(key::HTTP_STATUS, 200i64);
         }
@@ -145,7 +190,46 @@ impl RequestTrace {
 
     /// Records the announce's attributes on the root span.
     pub fn describe(&mut self, summary: &AnnounceSummary<'_>) {
-        describe(&mut self.root, summary);
+        self.root.set(key::INFO_HASH, info_hash_prefix(summary.info_hash));
+        self.root.set(key::EVENT, summary.event);
+        self.root.set(key::NUM_WANT, i64::from(summary.num_want));
+        self.root.set(key::PARTITION, i64::from(summary.partition));
+    }
+
+    /// Records the steps that precede the dispatch of a request.
+    pub fn admitted(&mut self, times: BatchTimes) {
+        self.steps.step_at(span::ADMIT, times.admitted.unwrap_or(times.dispatched));
+        if times.admitted.is_some() {
+            self.steps.step_at(span::AUTHORIZE, times.dispatched);
+        }
+    }
+
+    /// Adds a finished child span. The next step starts at its end.
+    pub fn waited(&mut self, wait: Wait) {
+        let is_call = wait.name == span::CALL_ANNOUNCES;
+        let kind = if is_call { SpanKind::Client } else { SpanKind::Internal };
+        let mut child = self.root.child(wait.name, kind, wait.during.start);
+        if is_call {
+            child.set(key::RPC_SYSTEM, RPC_SYSTEM_VALUE);
+            child.set(key::RPC_METHOD, wait.name);
+            child.set(key::RPC_STATUS, wait.error.map_or("OK", ErrorType::label));
+        }
+        if let Some(node) = wait.node {
+            child.set(key::SERVER, node);
+        }
+        if let Some(error) = wait.error {
+            child.fail(error);
+        }
+        child.end_at(wait.during.end);
+        self.steps.restart_at(wait.during.end);
+    }
+
+    /// Records the outcome of the request on the root span.
+    pub fn conclude(&mut self, reason: Reason) {
+        self.root.set(key::OUTCOME, reason.outcome().label());
+        if reason.outcome() != Outcome::Ok {
+            self.root.fail(ErrorType::Request(reason));
+        }
     }
 
     /// Records the peer count and source of the reply.
@@ -206,55 +290,7 @@ impl RequestTrace {
     }
 }
 
-fn describe(root: &mut OpenSpan, summary: &AnnounceSummary<'_>) {
-    root.set(key::INFO_HASH, hex::encode(&summary.info_hash[..4]));
-    root.set(key::EVENT, summary.event);
-    root.set(key::NUM_WANT, i64::from(summary.num_want));
-    root.set(key::PARTITION, i64::from(summary.partition));
-}
-
-impl RequestTrace {
-    /// Reconstructs a finished trace from batch timestamps.
-    pub(super) fn record_unsampled(
-        inner: &std::sync::Arc<Inner>,
-        record: BatchTimes,
-        reason: Unsampled,
-        transport: Transport,
-        client: Option<IpAddr>,
-        summary: Option<&AnnounceSummary<'_>>,
-        node: Option<String>,
-    ) -> TraceContext {
-        let now = inner.now();
-        let mut trace = Self::at_frontend(inner, None, record.received, transport, client);
-        match reason {
-            Unsampled::Slow => trace.root.set(key::SAMPLING_REASON, "slow"),
-            Unsampled::Failed(error) => {
-                trace.root.set(key::SAMPLING_REASON, "failed");
-                trace.root.fail(error);
-            }
-        }
-        if let Some(summary) = summary {
-            trace.describe(summary);
-        }
-        trace.steps.step_at(span::ADMIT, record.dispatched);
-        if record.began > record.dispatched {
-            trace.steps.step_at(span::QUEUE, record.began);
-        }
-        match node {
-            None => _ = trace.steps.step_at(span::PROCESS, now),
-            Some(node) => {
-                let mut call = trace.root.child(span::CALL_ANNOUNCES, SpanKind::Client, record.dispatched);
-                call.set(key::RPC_SYSTEM, RPC_SYSTEM_VALUE);
-                call.set(key::RPC_METHOD, span::CALL_ANNOUNCES);
-                call.set(key::SERVER, node);
-                if let Unsampled::Failed(error) = reason {
-                    call.fail(error);
-                }
-                call.end_at(now);
-            }
-        }
-        let context = trace.context();
-        trace.finish_at(now);
-        context
-    }
+/// Returns the part of an info hash that spans have: its first eight hex digits.
+pub fn info_hash_prefix(info_hash: &[u8; 20]) -> String {
+    hex::encode(&info_hash[..4])
 }

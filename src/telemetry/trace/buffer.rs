@@ -1,5 +1,6 @@
 //! In-memory buffer of recent traces, for inspection without a collector.
 
+use std::borrow::Cow;
 use std::time::{Duration, SystemTime};
 
 use lru::LruCache;
@@ -9,6 +10,7 @@ use opentelemetry_sdk::trace::SpanData;
 
 use super::names::{key, span};
 use super::report::{TraceFilter, TraceParts, TraceReason, TraceSummary, record};
+use crate::outcome::{Action, Outcome};
 
 /// Maximum number of buffered traces, regardless of size.
 const MAX_TRACES: usize = 8192;
@@ -19,24 +21,56 @@ const MAX_LINKED: usize = 32;
 /// Bookkeeping bytes charged per trace.
 const OVERHEAD: usize = 256;
 
-/// A size-bounded trace buffer. Half is reserved for slow and failed traces, so that ordinary ones cannot evict them.
-/// Each half evicts its least recently updated trace first.
+/// A size-bounded trace buffer. Each kind of trace has its own pool, so that frequent kinds cannot evict rare ones. A
+/// pool evicts its least recently updated trace first.
 pub(super) struct TraceBuffer {
-    halves: [Half; 2],
-    /// Capacity of each half, in bytes.
-    limit: usize,
+    /// Indexed by [`Kind`].
+    pools: [Pool; 4],
     /// Latency threshold for slow announces.
     slow: Duration,
 }
 
-struct Half {
+#[derive(Clone, Copy)]
+enum Kind {
+    Background,
+    Ordinary,
+    Refusal,
+    Problem,
+}
+
+impl Kind {
+    const ALL: [Self; 4] = [Self::Background, Self::Ordinary, Self::Refusal, Self::Problem];
+
+    fn of(reason: TraceReason) -> Self {
+        match reason {
+            TraceReason::Cluster => Self::Background,
+            TraceReason::Part | TraceReason::Sampled | TraceReason::Probe => Self::Ordinary,
+            TraceReason::Warning | TraceReason::Refused => Self::Refusal,
+            TraceReason::Watched | TraceReason::Slow | TraceReason::Failed => Self::Problem,
+        }
+    }
+
+    /// Returns the kind's share of a capacity.
+    fn share(self, capacity: usize) -> usize {
+        match self {
+            Self::Background | Self::Refusal => capacity / 8,
+            Self::Ordinary => capacity / 4,
+            Self::Problem => capacity / 2,
+        }
+    }
+}
+
+struct Pool {
     traces: LruCache<TraceId, BufferedTrace>,
     bytes: usize,
+    max_bytes: usize,
+    max_traces: usize,
 }
 
 pub(super) struct BufferedTrace {
     pub(super) spans: Vec<SpanData>,
     pub(super) reason: TraceReason,
+    is_slow: bool,
     /// Number of spans dropped because of [`MAX_SPANS`].
     pub(super) dropped_spans: usize,
     /// Heap bytes used by the spans' attributes, links and events.
@@ -46,56 +80,46 @@ pub(super) struct BufferedTrace {
 impl TraceBuffer {
     /// Creates a buffer with a total capacity of `bytes`.
     pub(super) fn new(bytes: usize, slow: Duration) -> Self {
-        let half = || Half { traces: LruCache::unbounded(), bytes: 0 };
-        Self { halves: [half(), half()], limit: bytes / 2, slow }
+        let pool = |kind: Kind| Pool {
+            traces: LruCache::unbounded(),
+            bytes: 0,
+            max_bytes: kind.share(bytes),
+            max_traces: kind.share(MAX_TRACES),
+        };
+        Self { pools: Kind::ALL.map(pool), slow }
     }
 
     /// Adds a span to its trace.
     pub(super) fn add(&mut self, span: SpanData) {
         let id = span.span_context.trace_id();
-        let reason = self.reason(&span);
-        let known = self.halves.iter_mut().find_map(|half| half.take(id));
-        let mut entry = known.unwrap_or(BufferedTrace { spans: Vec::new(), reason, dropped_spans: 0, heap: 0 });
+        let is_slow = is_request(&span) && duration(&span) >= self.slow;
+        let reason = reason(&span, is_slow);
+        let known = self.pools.iter_mut().find_map(|pool| pool.take(id));
+        let mut entry =
+            known.unwrap_or(BufferedTrace { spans: Vec::new(), reason, is_slow, dropped_spans: 0, heap: 0 });
         entry.reason = entry.reason.max(reason);
+        entry.is_slow |= is_slow;
         if entry.spans.len() < MAX_SPANS {
             entry.heap += heap(&span);
             entry.spans.push(span);
         } else {
             entry.dropped_spans += 1;
         }
-        let half = &mut self.halves[usize::from(entry.reason.is_slow_or_failed())];
-        half.bytes += entry.bytes();
-        half.traces.put(id, entry);
-        while half.bytes > self.limit || half.traces.len() > MAX_TRACES / 2 {
-            let Some((_, oldest)) = half.traces.pop_lru() else { break };
-            half.bytes -= oldest.bytes();
-        }
-    }
-
-    fn reason(&self, it: &SpanData) -> TraceReason {
-        let is_announce = it.name == span::ANNOUNCE;
-        let slow = || it.end_time.duration_since(it.start_time).unwrap_or_default() >= self.slow;
-        if matches!(it.status, Status::Error { .. }) {
-            TraceReason::Failed
-        } else if is_announce && (slow() || text(it, key::SAMPLING_REASON).as_deref() == Some("slow")) {
-            TraceReason::Slow
-        } else if is_announce {
-            if it.parent_span_is_remote { TraceReason::Probe } else { TraceReason::Sampled }
-        } else if it.parent_span_is_remote && it.span_kind == SpanKind::Server {
-            TraceReason::Part
-        } else {
-            TraceReason::Cluster
+        let pool = &mut self.pools[Kind::of(entry.reason) as usize];
+        pool.bytes += entry.bytes();
+        pool.traces.put(id, entry);
+        while pool.bytes > pool.max_bytes || pool.traces.len() > pool.max_traces {
+            let Some((_, oldest)) = pool.traces.pop_lru() else { break };
+            pool.bytes -= oldest.bytes();
         }
     }
 
     /// Returns the matching traces, newest first.
     pub(super) fn list(&self, filter: &TraceFilter) -> Vec<TraceSummary> {
-        let all = self.halves.iter().flat_map(|half| half.traces.iter());
-        let mut found: Vec<_> =
-            all.filter(|(_, entry)| filter.selects(entry.reason)).map(|(id, entry)| summary(*id, entry)).collect();
-        found.sort_by_key(|trace| std::cmp::Reverse(trace.start_unix_nanos));
-        found.truncate(filter.limit);
-        found
+        let all = self.pools.iter().flat_map(|pool| pool.traces.iter());
+        let mut found: Vec<_> = all.filter(|(_, entry)| entry.matches(filter)).collect();
+        found.sort_by_cached_key(|(_, entry)| std::cmp::Reverse(entry.root().map(|root| root.start_time)));
+        found.into_iter().take(filter.limit).map(|(id, entry)| summary(*id, entry)).collect()
     }
 
     /// Returns the spans of a trace and the IDs of traces that link to it.
@@ -106,24 +130,24 @@ impl TraceBuffer {
             let mut links = entry.spans.iter().flat_map(|span| span.links.iter());
             links.any(|link| link.span_context.trace_id() == id)
         };
-        let all = self.halves.iter().flat_map(|half| half.traces.iter());
+        let all = self.pools.iter().flat_map(|pool| pool.traces.iter());
         let linked = all.filter(|(_, entry)| links_here(entry)).map(|(id, _)| id.to_string());
         let dropped_spans = self.get(id).map_or(0, |entry| entry.dropped_spans);
         TraceParts { spans, dropped_spans, linked: linked.take(MAX_LINKED).collect() }
     }
 
     fn get(&self, id: TraceId) -> Option<&BufferedTrace> {
-        self.halves.iter().find_map(|half| half.traces.peek(&id))
+        self.pools.iter().find_map(|pool| pool.traces.peek(&id))
     }
 
     /// Returns the number of traces and their size in bytes.
     #[cfg(test)]
     pub(super) fn size(&self) -> (usize, usize) {
-        self.halves.iter().fold((0, 0), |(traces, bytes), half| (traces + half.traces.len(), bytes + half.bytes))
+        self.pools.iter().fold((0, 0), |(traces, bytes), pool| (traces + pool.traces.len(), bytes + pool.bytes))
     }
 }
 
-impl Half {
+impl Pool {
     fn take(&mut self, id: TraceId) -> Option<BufferedTrace> {
         let entry = self.traces.pop(&id)?;
         self.bytes -= entry.bytes();
@@ -136,36 +160,109 @@ impl BufferedTrace {
         OVERHEAD + self.heap + self.spans.capacity() * size_of::<SpanData>()
     }
 
+    fn matches(&self, filter: &TraceFilter) -> bool {
+        let has_attribute = |(key, value): &(String, String)| {
+            self.spans.iter().any(|span| text(span, key).is_some_and(|found| found == *value))
+        };
+        filter.selects(self.reason, self.is_slow)
+            && !self.is_routine()
+            && filter.attribute.as_ref().is_none_or(has_attribute)
+    }
+
+    /// Whether this is a successful replication batch, which is shown with the announces that it links to.
+    fn is_routine(&self) -> bool {
+        let is_replication = |it: &SpanData| it.name == span::REPLICATE || it.name == span::CALL_DELTAS;
+        self.spans.iter().any(is_replication) && self.spans.iter().all(|it| error(it).is_none())
+    }
+
+    fn detail(&self) -> String {
+        let Some(root) = self.root() else { return String::new() };
+        let children = || self.spans.iter().filter(|it| it.parent_span_id == root.span_context.span_id());
+        let name = |it: &SpanData| match text(it, key::SERVER) {
+            Some(node) => format!("{} at {node}", it.name),
+            None => it.name.to_string(),
+        };
+        if let Some(failed) = children().filter(|it| error(it).is_some()).min_by_key(|it| it.start_time) {
+            return format!("{}: {}", name(failed), error(failed).unwrap_or_default());
+        }
+        match children().max_by_key(|it| duration(it)).filter(|_| self.is_slow) {
+            Some(longest) => format!("{}: {} ms", name(longest), duration(longest).as_millis()),
+            None => text(root, key::WARNING).map(Cow::into_owned).unwrap_or_default(),
+        }
+    }
+
     /// The outermost span on this node.
     fn root(&self) -> Option<&SpanData> {
         let has_local_parent =
             |it: &SpanData| self.spans.iter().any(|other| other.span_context.span_id() == it.parent_span_id);
-        let announce = self.spans.iter().find(|it| it.name == span::ANNOUNCE);
+        let announce = self.spans.iter().find(|it| is_request(it));
         announce.or_else(|| self.spans.iter().filter(|it| !has_local_parent(it)).min_by_key(|it| it.start_time))
+    }
+}
+
+/// Whether a span is the root of a client request.
+fn is_request(span: &SpanData) -> bool {
+    Action::ALL.iter().any(|action| span.name == action.label())
+}
+
+/// Returns what one span says about its trace. The greatest reason of all spans applies.
+fn reason(it: &SpanData, is_slow: bool) -> TraceReason {
+    const WAITS: [&str; 4] =
+        [span::CALL_ANNOUNCES, span::ACKNOWLEDGE, span::ACCOUNTING_REPLICATE, span::ACCOUNTING_WRITE];
+    let has_failed = error(it).is_some();
+    if !is_request(it) {
+        return match &*it.name {
+            name if has_failed && WAITS.contains(&name) => TraceReason::Failed,
+            span::CALL_ANNOUNCES if it.span_kind == SpanKind::Server => TraceReason::Part,
+            _ => TraceReason::Cluster,
+        };
+    }
+    let outcome = text(it, key::OUTCOME).unwrap_or_default();
+    if outcome == Outcome::Refused.label() || outcome == Outcome::Invalid.label() {
+        TraceReason::Refused
+    } else if has_failed {
+        TraceReason::Failed
+    } else if is_slow {
+        TraceReason::Slow
+    } else if text(it, key::WARNING).is_some() {
+        TraceReason::Warning
+    } else if text(it, key::WATCH).is_some() {
+        TraceReason::Watched
+    } else if it.parent_span_is_remote {
+        TraceReason::Probe
+    } else {
+        TraceReason::Sampled
     }
 }
 
 fn summary(id: TraceId, entry: &BufferedTrace) -> TraceSummary {
     let root = entry.root();
-    let error = |it: &SpanData| match &it.status {
-        Status::Error { description } => Some(description.to_string()),
-        _ => None,
-    };
-    let failed = root.and_then(error).or_else(|| entry.spans.iter().find_map(error));
-    let (start, end) = root.map_or((SystemTime::UNIX_EPOCH, SystemTime::UNIX_EPOCH), |it| (it.start_time, it.end_time));
     TraceSummary {
         id: id.to_string(),
         root: root.map(|it| it.name.to_string()).unwrap_or_default(),
-        start_unix_nanos: super::report::unix_nanos(start),
-        duration_nanos: super::report::nanos(end.duration_since(start).unwrap_or_default()),
-        status: failed.unwrap_or_else(|| "ok".into()),
+        start_unix_nanos: super::report::unix_nanos(root.map_or(SystemTime::UNIX_EPOCH, |it| it.start_time)),
+        duration_nanos: super::report::nanos(root.map(duration).unwrap_or_default()),
+        status: root.and_then(error).unwrap_or(Cow::Borrowed("ok")).into_owned(),
         reason: entry.reason,
         spans: entry.spans.len(),
+        detail: entry.detail(),
     }
 }
 
-fn text(span: &SpanData, key: &str) -> Option<String> {
-    span.attributes.iter().find(|pair| pair.key.as_str() == key).map(|pair| pair.value.as_str().into_owned())
+fn duration(span: &SpanData) -> Duration {
+    span.end_time.duration_since(span.start_time).unwrap_or_default()
+}
+
+/// Returns the error type of a failed span. Spans from `tracing` have only the attribute.
+fn error(span: &SpanData) -> Option<Cow<'_, str>> {
+    match &span.status {
+        Status::Error { description } => Some(Cow::Borrowed(description)),
+        _ => text(span, key::ERROR),
+    }
+}
+
+fn text<'a>(span: &'a SpanData, key: &str) -> Option<Cow<'a, str>> {
+    span.attributes.iter().find(|pair| pair.key.as_str() == key).map(|pair| pair.value.as_str())
 }
 
 /// Returns a span's heap usage. Names and keys are static strings and cost nothing.

@@ -1,14 +1,12 @@
 //! Span failure classes.
 
+use crate::outcome::Reason;
+
 /// The values of `error.type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorType {
-    /// The ACL rejected the torrent.
-    Forbidden,
-    /// The partition owner reached its in-flight limit.
-    Overloaded,
-    /// The request expired while queued.
-    Late,
+    /// A client request was refused or has failed.
+    Request(Reason),
     /// The remote node does not hold the partition.
     NotHeld,
     /// No node that holds the partition could be reached.
@@ -21,30 +19,28 @@ pub enum ErrorType {
     QueueFull,
     /// Replicated changes could not be merged.
     MergeFailed,
-    /// The request timed out and the client received a retry response.
-    Unavailable,
+    /// A replica did not acknowledge in time.
+    NotAcknowledged,
     /// The request was dropped before its span ended.
     Lost,
-    /// An RPC failed. Holds the label of the RPC error.
-    Link(&'static str),
+    /// An RPC or a write failed. Holds the label of its error.
+    Other(&'static str),
 }
 
 impl ErrorType {
     /// Returns the value of the `error.type` attribute.
     pub const fn label(self) -> &'static str {
         match self {
-            Self::Forbidden => "forbidden",
-            Self::Overloaded => "overloaded",
-            Self::Late => "late",
+            Self::Request(reason) => reason.label(),
             Self::NotHeld => "not_held",
             Self::NoHolder => "no_holder",
             Self::MissingReply => "missing_reply",
             Self::UnexpectedReply => "unexpected_reply",
             Self::QueueFull => "queue_full",
             Self::MergeFailed => "merge_failed",
-            Self::Unavailable => "unavailable",
+            Self::NotAcknowledged => "not_acknowledged",
             Self::Lost => "lost",
-            Self::Link(kind) => kind,
+            Self::Other(kind) => kind,
         }
     }
 }

@@ -1,14 +1,14 @@
 //! The export thread, which drains the span queue to the collector and the trace buffer.
 
+use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use opentelemetry::trace::TracerProvider;
 use opentelemetry::{Context, KeyValue};
-use opentelemetry_otlp::{SpanExporter as OtlpExporter, WithExportConfig};
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::error::OTelSdkResult;
+use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
 use opentelemetry_sdk::resource::EnvResourceDetector;
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider, Span, SpanData, SpanExporter, SpanProcessor};
 use tokio::runtime::{Builder, Runtime};
@@ -19,8 +19,9 @@ use tracing_subscriber::filter::{FilterFn, LevelFilter};
 use tracing_subscriber::registry::LookupSpan;
 
 use super::buffer::TraceBuffer;
+use super::collector::{Collector, Exporter};
 use super::names::{SCOPE, TARGET, key};
-use super::options::{TraceError, TraceOptions};
+use super::options::TraceOptions;
 use super::queue::{Queue, Record};
 
 /// Timeout for the final export on shutdown.
@@ -91,9 +92,14 @@ impl<E: SpanExporter> ExportTask<E> {
         let exported = exporter.export(spans).await;
         let counter = if exported.is_ok() { &counts.exported } else { &counts.failed };
         let before = counter.fetch_add(count, Relaxed);
-        if let (Err(error), 0) = (&exported, before) {
-            tracing::warn!("trace export failed; dropped spans are counted in tidings_trace_spans_total: {error}");
+        let problem = exported.err().map(|error| match error {
+            OTelSdkError::InternalFailure(message) => message,
+            other => other.to_string(),
+        });
+        if let (Some(problem), 0) = (&problem, before) {
+            tracing::warn!("trace export failed; dropped spans are counted in tidings_trace_spans_total: {problem}");
         }
+        *self.queue.problem.lock() = problem;
     }
 }
 
@@ -112,11 +118,12 @@ pub struct TraceExport {
 }
 
 impl TraceExport {
-    /// Starts the export. The collector need not be running yet.
+    /// Starts the export. The collector need not be running yet. If its settings are unusable, traces are only kept in
+    /// memory, and [`advice`](Self::advice) says why.
     ///
     /// # Errors
-    /// Fails if the endpoint is invalid or the thread cannot be spawned.
-    pub fn start(options: TraceOptions) -> Result<Self, TraceError> {
+    /// Fails if the thread cannot be spawned.
+    pub fn start(options: TraceOptions) -> io::Result<Self> {
         // Threads inherit the nice value from the one that starts them.
         let start = || {
             // Best effort.
@@ -125,36 +132,33 @@ impl TraceExport {
         };
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().spawn_scoped(scope, start);
-            let started = thread.map_err(|error| TraceError::System(error.to_string()))?.join();
+            let started = thread?.join();
             started.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
 
-    fn start_here(options: TraceOptions) -> Result<Self, TraceError> {
+    fn start_here(mut options: TraceOptions) -> io::Result<Self> {
         // A separate runtime keeps exports from blocking the node's event loops.
-        let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("traces").enable_all().build();
-        let runtime = runtime.map_err(|error| TraceError::System(error.to_string()))?;
+        let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("traces").enable_all().build()?;
         let resource = resource(&options);
-        let exporter = options.endpoint.as_ref().map(|endpoint| {
+        let exporter = {
             let _inside = runtime.enter();
-            let exporter = OtlpExporter::builder().with_tonic().with_endpoint(endpoint).build();
-            exporter.map_err(|error| TraceError::Endpoint { endpoint: endpoint.clone(), reason: error.to_string() })
-        });
-        let mut exporter = match exporter.transpose() {
-            Ok(exporter) => exporter,
-            Err(error) => {
-                runtime.shutdown_background();
-                return Err(error);
-            }
+            options.collector.as_ref().map(Collector::exporter).transpose()
         };
+        let problem = exporter.as_ref().err().map(ToString::to_string);
+        if let Some(problem) = &problem {
+            options.advice.push(format!("traces are not exported: {problem}"));
+        }
+        let mut exporter = exporter.unwrap_or_default();
         if let Some(exporter) = &mut exporter {
             exporter.set_resource(&resource);
         }
         let buffer = (options.buffer_size > 0).then(|| TraceBuffer::new(options.buffer_size, options.slow));
         let queue = Arc::new(Queue::new(options.queue, options.batch, buffer, exporter.is_some()));
+        *queue.problem.lock() = problem;
         let (stop, stop_requested) = oneshot::channel();
         let (running, stopped) = mpsc::channel();
-        let (task, delay) = (ExportTask::<OtlpExporter>::new(&queue, exporter), options.delay);
+        let (task, delay) = (ExportTask::<Exporter>::new(&queue, exporter), options.delay);
         runtime.spawn(async move {
             let _running = running;
             task.run(delay, stop_requested).await;
@@ -182,7 +186,7 @@ impl TraceExport {
             .with_filter(ours)
     }
 
-    /// Returns warnings about ignored `OTEL_*` variables.
+    /// Returns warnings about ignored or unusable settings.
     pub fn advice(&self) -> &[String] {
         &self.options.advice
     }

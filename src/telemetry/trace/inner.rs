@@ -12,6 +12,7 @@ use tidings_common::clock::Clock;
 use super::options::TraceOptions;
 use super::queue::Queue;
 use super::sample::Limiter;
+use crate::outcome::Reason;
 use crate::pseudonyms::Pseudonyms;
 
 /// Interval between wall clock readings. In between, span times follow the monotonic clock.
@@ -25,7 +26,10 @@ pub(super) struct Inner {
     pub(super) anchor: AtomicU64,
     /// Uptime of the last wall clock reading, in seconds.
     pub(super) anchored: AtomicU64,
+    /// Bounds the traces of slow and failed announces.
     pub(super) limiter: Limiter,
+    /// Bounds the traces of refusals and warnings, by reason, so that a flood of one kind hides no other.
+    pub(super) reason_limiters: [Limiter; Reason::ALL.len()],
     pub(super) clients: Pseudonyms,
     pub(super) random: fn() -> u64,
 }
@@ -65,5 +69,10 @@ impl Inner {
     /// The pseudonym of a client for this day.
     pub(super) fn client(&self, address: IpAddr) -> String {
         format!("keyed-{:016x}", self.clients.name(address, self.clock.now()))
+    }
+
+    /// The pseudonym of a user for this day.
+    pub(super) fn user(&self, id: u32) -> String {
+        format!("keyed-{:016x}", self.clients.user_name(id, self.clock.now()))
     }
 }

@@ -1,10 +1,12 @@
 //! Distributed tracing of announces, replication batches and cluster operations.
 //!
 //! A head-sampled announce carries a [`RequestTrace`]. Other announces create no spans: their batch records a few
-//! timestamps ([`BatchTimes`]), from which a trace is reconstructed if they are slow or fail (tail sampling).
+//! timestamps ([`BatchTimes`]), from which a trace is started as soon as something goes wrong (tail sampling). From then
+//! on, it is recorded and propagated like any other.
 
 mod announce;
 mod buffer;
+mod collector;
 mod context;
 mod error_type;
 mod export;
@@ -19,13 +21,13 @@ mod span;
 mod tests;
 mod traces;
 
-pub use announce::{AnnounceSummary, BatchTimes, ReplySource, RequestTrace, Transport, Unsampled};
+pub use announce::{AnnounceSummary, BatchTimes, Caller, ReplySource, RequestTrace, Transport, Wait, info_hash_prefix};
 pub use context::{Parent, TRACEPARENT, TraceContext};
 pub use error_type::ErrorType;
 pub use export::TraceExport;
-pub use options::{TraceError, TraceOptions};
+pub use options::TraceOptions;
 pub use queue::SpanCounts;
 pub use report::{SpanLink, SpanRecord, SpanRole, TraceFilter, TraceParts, TraceReason, TraceSummary, parse_trace_id};
-pub use sample::Countdown;
+pub use sample::{Countdown, Limiter};
 pub use span::{OpenSpan, Steps};
-pub use traces::Traces;
+pub use traces::{Tail, Traces};

@@ -1,4 +1,4 @@
-//! Span names and attribute keys. Attributes follow the OpenTelemetry semantic conventions 1.42
+//! Span names and attribute keys. Attributes follow the OpenTelemetry semantic conventions 1.45
 //! (<https://opentelemetry.io/docs/specs/semconv/>); custom ones use the `tidings.` namespace.
 
 /// The `tracing` target for spans that are exported rather than logged.
@@ -12,6 +12,14 @@ pub mod span {
     pub const ANNOUNCE: &str = "announce";
     /// Parsing and admission checks, including time spent on earlier requests in the same batch.
     pub const ADMIT: &str = "admit";
+    /// The checks of private mode: credential, user and torrent.
+    pub const AUTHORIZE: &str = "authorize";
+    /// The wait for the accounting batch to close.
+    pub const ACCOUNTING_BATCH: &str = "accounting.batch";
+    /// The wait for another node to write the accounting batch to its disk.
+    pub const ACCOUNTING_REPLICATE: &str = "accounting.replicate";
+    /// The wait for the accounting batch to reach this node's disk.
+    pub const ACCOUNTING_WRITE: &str = "accounting.write";
     /// Selection of the serving node.
     pub const ROUTE: &str = "route";
     /// Time queued for the partition owner. Omitted if negligible.
@@ -22,8 +30,8 @@ pub mod span {
     pub const ACKNOWLEDGE: &str = "replica.acknowledge";
     /// Sending the reply, including the wait for `sendmmsg` (UDP).
     pub const REPLY: &str = "reply";
-    /// All processing after dispatch, in a tail-sampled trace.
-    pub(crate) const PROCESS: &str = "process";
+    /// All processing after dispatch, in a tail-sampled trace that has no finer spans.
+    pub const PROCESS: &str = "process";
     /// The RPC that forwards announces, on both client and server.
     pub const CALL_ANNOUNCES: &str = "tidings.Rpc/Announces";
     /// Delivery of a replication batch, including retries.
@@ -51,24 +59,29 @@ pub mod span {
 /// Attribute keys.
 pub mod key {
     /// `udp` or `tcp`.
-    pub(crate) const NETWORK_TRANSPORT: &str = "network.transport";
+    pub const NETWORK_TRANSPORT: &str = "network.transport";
     /// `ipv4` or `ipv6`.
     pub(crate) const NETWORK_TYPE: &str = "network.type";
     /// The keyed hash of the client's address, never the address.
-    pub(crate) const CLIENT: &str = "client.address";
+    pub const CLIENT: &str = "client.address";
+    /// The keyed hash of a private tracker's user ID.
+    pub const USER: &str = "user.hash";
     /// ID of the remote node.
     pub const SERVER: &str = "server.address";
     /// Failure class of the span.
     pub const ERROR: &str = "error.type";
     pub(crate) const HTTP_METHOD: &str = "http.request.method";
     pub(crate) const HTTP_ROUTE: &str = "http.route";
+    /// Always the route, because the real path may contain a credential.
+    pub(crate) const URL_PATH: &str = "url.path";
+    pub(crate) const URL_SCHEME: &str = "url.scheme";
     pub(crate) const HTTP_STATUS: &str = "http.response.status_code";
     /// Always [`RPC_SYSTEM_VALUE`](super::RPC_SYSTEM_VALUE).
     pub(crate) const RPC_SYSTEM: &str = "rpc.system.name";
     /// The method of a request between nodes.
     pub(crate) const RPC_METHOD: &str = "rpc.method";
     /// `OK` or the error type.
-    pub(crate) const RPC_STATUS: &str = "rpc.response.status_code";
+    pub(crate) const RPC_STATUS: &str = "rpc.status_code";
     /// Resource attribute: the program name.
     pub const SERVICE_NAME: &str = "service.name";
     /// Resource attribute: the program version.
@@ -90,7 +103,13 @@ pub mod key {
     pub const SOURCE: &str = "tidings.source";
     /// Whether the reply came from the stale cache.
     pub(crate) const STALE: &str = "tidings.stale";
-    /// Reason for tail sampling: `slow` or `failed`. Absent from head-sampled traces.
+    /// The outcome of a request, as in `tidings_requests_total`.
+    pub const OUTCOME: &str = "tidings.outcome";
+    /// Why a served announce may have been of no use, as in `tidings_announce_warnings_total`.
+    pub const WARNING: &str = "tidings.warning";
+    /// ID of the watch that asked for the trace.
+    pub const WATCH: &str = "tidings.watch";
+    /// Reason for tail sampling: `slow`, `failed`, `refused` or `warning`. Absent from head-sampled traces.
     pub(crate) const SAMPLING_REASON: &str = "tidings.sampling.reason";
     /// Number of announces in a batch.
     pub const ANNOUNCES: &str = "tidings.announces";

@@ -147,6 +147,8 @@ pub(super) struct Queue {
     batch_ready: Notify,
     /// If false, spans only go to the trace buffer.
     exported: bool,
+    /// Why spans do not reach the collector.
+    pub(super) problem: Mutex<Option<String>>,
 }
 
 /// Consumer-side state, under a lock that serving threads never take.
@@ -163,10 +165,18 @@ impl Queue {
     /// Creates a queue for `limit` spans. `batch` is capped at half of `limit`, leaving room for spans that arrive
     /// during an export.
     pub(super) fn new(limit: usize, batch: usize, buffer: Option<TraceBuffer>, exported: bool) -> Self {
-        let (records, counts, batch_ready) = Default::default();
         let batch = batch.min(limit.div_ceil(2));
         let converted = Converted { scope: scope(), records: Vec::new(), spans: VecDeque::new(), buffer };
-        Self { records, converted: Mutex::new(converted), counts, limit, batch, batch_ready, exported }
+        Self {
+            records: Mutex::default(),
+            converted: Mutex::new(converted),
+            counts: SpanCounts::default(),
+            limit,
+            batch,
+            batch_ready: Notify::new(),
+            exported,
+            problem: Mutex::default(),
+        }
     }
 
     /// Adds spans; if there is no room, drops and counts them.

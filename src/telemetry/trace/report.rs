@@ -20,17 +20,19 @@ pub enum TraceReason {
     Sampled,
     /// Requested by a trusted probe.
     Probe,
+    /// Matched a watch, which `tidings lookup --trace` starts.
+    Watched,
+    /// The announce was served, but may have been of no use.
+    Warning,
+    /// The request was refused or invalid.
+    Refused,
     /// The announce was slow.
     Slow,
-    /// One of its spans failed.
+    /// The request, or an attempt to serve it, failed.
     Failed,
 }
 
 impl TraceReason {
-    pub(crate) fn is_slow_or_failed(self) -> bool {
-        self >= Self::Slow
-    }
-
     /// Returns the serialized name.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -38,27 +40,42 @@ impl TraceReason {
             Self::Part => "part",
             Self::Sampled => "sampled",
             Self::Probe => "probe",
+            Self::Watched => "watched",
+            Self::Warning => "warning",
+            Self::Refused => "refused",
             Self::Slow => "slow",
             Self::Failed => "failed",
         }
     }
 }
 
-/// Selects traces to list. With neither `slow` nor `failed` set, all traces match.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Selects traces to list: those of any chosen kind or, if none is chosen, those of all client requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceFilter {
-    /// Include slow traces.
+    /// Include slow requests.
     pub slow: bool,
-    /// Include failed traces.
+    /// Include failed requests, and those with a failed attempt.
     pub failed: bool,
+    /// Include refused requests, and announces with a warning.
+    pub refused: bool,
+    /// Include cluster operations.
+    pub cluster: bool,
+    /// The key and value of a text attribute that some span must have.
+    pub attribute: Option<(String, String)>,
     /// Maximum number of results.
     pub limit: usize,
 }
 
 impl TraceFilter {
-    pub(super) fn selects(&self, reason: TraceReason) -> bool {
-        let any = !self.slow && !self.failed;
-        any || (self.slow && reason == TraceReason::Slow) || (self.failed && reason == TraceReason::Failed)
+    pub(super) fn selects(&self, reason: TraceReason, is_slow: bool) -> bool {
+        let is_unfiltered = !(self.slow || self.failed || self.refused || self.cluster);
+        match reason {
+            TraceReason::Cluster => self.cluster,
+            _ if is_unfiltered || (self.slow && is_slow) => true,
+            TraceReason::Failed => self.failed,
+            TraceReason::Refused | TraceReason::Warning => self.refused,
+            _ => false,
+        }
     }
 }
 
@@ -78,6 +95,9 @@ pub struct TraceSummary {
     pub reason: TraceReason,
     /// Number of spans on this node.
     pub spans: usize,
+    /// What explains the trace: a warning, the first failed span or, in a slow trace, the longest one. May be empty.
+    #[serde(default)]
+    pub detail: String,
 }
 
 /// One node's spans of a trace.

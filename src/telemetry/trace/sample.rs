@@ -53,23 +53,24 @@ impl Countdown {
 
 /// A fixed-window rate limiter.
 #[derive(Debug)]
-pub(crate) struct Limiter {
+pub struct Limiter {
     per_second: u32,
     /// The current second in the upper 32 bits, and the permits used in the lower 32.
     now: AtomicU64,
 }
 
 impl Limiter {
-    pub(crate) fn new(per_second: u32) -> Self {
+    pub fn new(per_second: u32) -> Self {
         Self { per_second, now: AtomicU64::new(0) }
     }
 
     /// Takes a permit, if one is left in the current second.
-    pub(crate) fn allow(&self, uptime: Duration) -> bool {
+    pub fn allow(&self, uptime: Duration) -> bool {
         let second = (uptime.as_secs() & u64::from(u32::MAX)) << 32;
         let next = |now: u64| {
-            let had = if now & !u64::from(u32::MAX) == second { now & u64::from(u32::MAX) } else { 0 };
-            (had < u64::from(self.per_second)).then_some(second | (had + 1))
+            // Threads read the clock at different times, and an older reading must not open a new window.
+            let state = now.max(second);
+            (state & u64::from(u32::MAX) < u64::from(self.per_second)).then_some(state + 1)
         };
         self.now.fetch_update(Relaxed, Relaxed, next).is_ok()
     }

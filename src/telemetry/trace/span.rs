@@ -76,9 +76,16 @@ impl OpenSpan {
         self.context
     }
 
-    /// Adds an attribute.
+    /// Adds an attribute, which must be new.
     pub fn set(&mut self, key: &'static str, value: impl Into<Value>) {
         self.attributes.push(KeyValue::new(key, value));
+    }
+
+    /// Adds an attribute unless the span has it.
+    pub fn set_once(&mut self, key: &'static str, value: impl Into<Value>) {
+        if self.attributes.iter().all(|pair| pair.key.as_str() != key) {
+            self.set(key, value);
+        }
     }
 
     /// Adds a link to a span of another trace.
@@ -169,7 +176,7 @@ impl Steps {
     }
 
     /// Ends a step at uptime `end` and returns its context.
-    pub(crate) fn step_at(&mut self, name: &'static str, end: Duration) -> TraceContext {
+    pub fn step_at(&mut self, name: &'static str, end: Duration) -> TraceContext {
         let context = TraceContext { trace: self.parent.trace, span: self.inner.new_span() };
         if self.ended.capacity() == 0 {
             self.ended.reserve_exact(STEPS);
@@ -179,9 +186,19 @@ impl Steps {
         context
     }
 
+    /// Starts the next step at uptime `start`.
+    pub fn restart_at(&mut self, start: Duration) {
+        self.mark = start;
+    }
+
     /// Starts the next step now, and returns the uptime.
     pub fn restart(&mut self) -> Duration {
         self.mark = self.inner.now();
+        self.mark
+    }
+
+    /// Returns the uptime at which the next step starts.
+    pub fn mark(&self) -> Duration {
         self.mark
     }
 

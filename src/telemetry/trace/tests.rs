@@ -16,6 +16,7 @@ use super::export::ExportTask;
 use super::names::{key, span};
 use super::queue::Queue;
 use super::*;
+use crate::outcome::{Action, Reason};
 
 const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(203, 0, 113, 77));
 const SUMMARY: AnnounceSummary<'static> =
@@ -37,9 +38,7 @@ fn options(ratio: f64) -> TraceOptions {
     settings.telemetry.sample_ratio = ratio;
     settings.telemetry.max_slow_traces_per_second = 2;
     settings.telemetry.trusted_probes = vec!["203.0.113.0/24".parse().unwrap()];
-    TraceOptions::new(&settings, |name| (name == "OTEL_EXPORTER_OTLP_ENDPOINT").then(|| "http://x".into()))
-        .unwrap()
-        .unwrap()
+    TraceOptions::new(&settings, |name| (name == "OTEL_EXPORTER_OTLP_ENDPOINT").then(|| "http://x".into())).unwrap()
 }
 
 fn traces_to(queue: &Arc<Queue>, ratio: f64) -> Traces {
@@ -86,7 +85,7 @@ fn check_tree(spans: &[SpanData], root: &str) {
 
 fn announce(traces: &Traces, chosen: bool, parent: Option<Parent>) -> Option<Box<RequestTrace>> {
     let received = traces.now();
-    let mut trace = traces.start_announce(chosen, parent, received, Transport::Udp, CLIENT)?;
+    let mut trace = traces.start_request(Action::Announce, chosen, parent, received, Some(&Caller::udp(CLIENT)))?;
     trace.describe(&SUMMARY);
     trace.steps().step(span::ADMIT);
     Some(trace)
@@ -161,27 +160,23 @@ fn tail_sampling_is_rate_limited() {
     let (traces, queue) = traces(0.0);
     let millis = Duration::from_millis;
     assert!(traces.is_slow(millis(100), millis(350)) && !traces.is_slow(millis(100), millis(349)));
-    let may: Vec<bool> = (0..4).map(|_| traces.allows_unsampled(millis(10))).collect();
-    assert_eq!(may, [true, true, false, false]);
-    let record = BatchTimes { received: millis(1), dispatched: millis(2), began: millis(3) };
-    traces.record_unsampled(record, Unsampled::Slow, Transport::Udp, Some(CLIENT), Some(&SUMMARY), None);
+    let start = |tail| traces.start_tail(tail, Action::Announce, millis(1), millis(10), Some(&Caller::udp(CLIENT)));
+    let mut trace = start(Tail::Failed).unwrap();
+    trace.admitted(BatchTimes::at(millis(1)));
+    let error = Some(ErrorType::Other("timeout"));
+    trace.waited(Wait { name: span::CALL_ANNOUNCES, during: millis(1)..millis(2), node: Some("eu-2".into()), error });
+    trace.conclude(Reason::Served);
+    trace.finish();
     let spans = exported(&queue);
     check_tree(&spans, span::ANNOUNCE);
-    assert_eq!(attribute(named(&spans, span::ANNOUNCE), key::SAMPLING_REASON).unwrap(), "slow");
-    let waited = named(&spans, span::QUEUE);
-    assert_eq!(waited.end_time.duration_since(waited.start_time).unwrap(), millis(1));
-    traces.record_unsampled(
-        record,
-        Unsampled::Failed(ErrorType::NoHolder),
-        Transport::Udp,
-        None,
-        None,
-        Some("eu-2".into()),
-    );
-    let spans = exported(&queue);
-    check_tree(&spans, span::ANNOUNCE);
-    assert_eq!(attribute(named(&spans, span::ANNOUNCE), key::ERROR).unwrap(), "no_holder");
-    assert_eq!(attribute(named(&spans, span::CALL_ANNOUNCES), key::SERVER).unwrap(), "eu-2");
+    assert_eq!(attribute(named(&spans, span::ANNOUNCE), key::SAMPLING_REASON).unwrap(), "failed");
+    let call = named(&spans, span::CALL_ANNOUNCES);
+    assert_eq!([key::SERVER, key::ERROR].map(|key| attribute(call, key).unwrap()), ["eu-2", "timeout"]);
+
+    // Each reason of refusal has a limit of its own.
+    let [denied, blocked] = [Reason::DeniedTorrent, Reason::BlockedNetwork].map(Tail::of);
+    let started = [Tail::Slow, Tail::Failed, denied, denied, denied, blocked].map(|tail| start(tail).is_some());
+    assert_eq!(started, [true, false, true, true, false, true]);
 }
 
 #[test]
@@ -190,7 +185,7 @@ fn batch_links_to_its_announces() {
     assert!(traces.start_batch(Duration::ZERO, &[]).is_none());
     let cause = Parent::parse("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01").unwrap().context;
     let mut batch = traces.start_batch(Duration::from_millis(1), &[cause]).unwrap();
-    for error in [Some(ErrorType::Link("timeout")), None] {
+    for error in [Some(ErrorType::Other("timeout")), None] {
         batch.begin_call(span::CALL_DELTAS, "eu-2".into());
         batch.end_call(error);
     }
@@ -219,9 +214,8 @@ fn client_address_is_pseudonymised() {
 fn disabled_tracing_is_inert() {
     let off = Traces::off();
     assert_eq!((off.now(), off.is_on(), off.sample(), off.has_probes()), (Duration::ZERO, false, false, false));
-    assert!(
-        !off.countdown().hit() && !off.allows_unsampled(Duration::ZERO) && !off.is_slow(Duration::ZERO, Duration::MAX)
-    );
+    assert!(!off.countdown().hit() && !off.is_slow(Duration::ZERO, Duration::MAX));
+    assert!(off.start_tail(Tail::Failed, Action::Announce, Duration::ZERO, Duration::ZERO, None).is_none());
     assert!(announce(&off, true, None).is_none());
 }
 

@@ -9,18 +9,49 @@ use std::time::Duration;
 use opentelemetry::trace::{SpanKind, TraceId};
 use tidings_common::clock::Clock;
 
-use super::announce::{AnnounceSummary, BatchTimes, RequestTrace, Transport, Unsampled};
+use super::announce::{Caller, RequestTrace};
 use super::buffer::TraceBuffer;
 use super::context::{Parent, TraceContext};
 use super::export::TraceExport;
 use super::inner::Inner;
-use super::names::span;
+use super::names::{key, span};
 use super::options::TraceOptions;
 use super::queue::{Queue, SpanCounts};
 use super::report::{TraceFilter, TraceParts, TraceSummary};
 use super::sample::{Countdown, Limiter};
 use super::span::OpenSpan;
+use crate::outcome::{Action, Outcome, Reason};
 use crate::pseudonyms::Pseudonyms;
+
+/// Maximum traces per second for each reason of refusal or warning.
+const TRACES_PER_REASON: u32 = 2;
+
+/// Why a request that head sampling skipped is traced after all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tail {
+    /// It has reached `telemetry.slow_threshold`.
+    Slow,
+    /// It, or an attempt to serve it, has failed.
+    Failed,
+    /// It was refused or invalid, or has a warning.
+    Noted(Reason),
+}
+
+impl Tail {
+    /// Returns why a request that ends for `reason` is worth a trace.
+    pub fn of(reason: Reason) -> Self {
+        if reason == Reason::Stale || reason.outcome() == Outcome::Failed { Self::Failed } else { Self::Noted(reason) }
+    }
+
+    const fn label(self) -> &'static str {
+        match self {
+            Self::Slow => "slow",
+            Self::Failed => "failed",
+            Self::Noted(reason) if reason.is_warning() => "warning",
+            Self::Noted(_) => "refused",
+        }
+    }
+}
 
 /// A node's tracer. Cheap to clone. When disabled, it reads neither the clock nor the random source.
 #[derive(Clone, Default)]
@@ -41,6 +72,7 @@ impl Traces {
         let inner = Inner {
             queue,
             limiter: Limiter::new(options.slow_per_second),
+            reason_limiters: Reason::ALL.map(|_| Limiter::new(TRACES_PER_REASON.min(options.slow_per_second))),
             options,
             anchor: AtomicU64::new(0),
             anchored: AtomicU64::new(0),
@@ -92,15 +124,15 @@ impl Traces {
         self.0.as_ref().is_some_and(|inner| inner.options.probes.iter().any(|probes| probes.contains(&client)))
     }
 
-    /// Starts the trace of an announce received at uptime `received`, if this node (`chosen`) or a trusted probe
+    /// Starts the trace of a request received at uptime `received`, if this node (`chosen`) or a trusted probe
     /// (`parent`) sampled it.
-    pub fn start_announce(
+    pub fn start_request(
         &self,
+        action: Action,
         chosen: bool,
         parent: Option<Parent>,
         received: Duration,
-        transport: Transport,
-        client: IpAddr,
+        caller: Option<&Caller>,
     ) -> Option<Box<RequestTrace>> {
         let inner = self.0.as_ref()?;
         let traced = match parent {
@@ -112,7 +144,29 @@ impl Traces {
         }
         inner.refresh_anchor(received);
         let parent = parent.filter(|parent| parent.sampled).map(|parent| parent.context);
-        Some(Box::new(RequestTrace::at_frontend(inner, parent, received, transport, Some(client))))
+        Some(Box::new(RequestTrace::at_frontend(inner, action, parent, received, caller)))
+    }
+
+    /// Starts the trace of a request retroactively, unless too many have been started in the second of uptime `now`.
+    pub fn start_tail(
+        &self,
+        tail: Tail,
+        action: Action,
+        received: Duration,
+        now: Duration,
+        caller: Option<&Caller>,
+    ) -> Option<Box<RequestTrace>> {
+        let inner = self.0.as_ref()?;
+        let limiter = match tail {
+            Tail::Slow | Tail::Failed => &inner.limiter,
+            Tail::Noted(reason) => &inner.reason_limiters[reason as usize],
+        };
+        if !limiter.allow(now) {
+            return None;
+        }
+        let mut trace = self.start_request(action, true, None, received, caller)?;
+        trace.root().set(key::SAMPLING_REASON, tail.label());
+        Some(trace)
     }
 
     /// Starts the server span of a traced RPC.
@@ -135,12 +189,22 @@ impl Traces {
         self.0.as_ref().is_some_and(|inner| answered.saturating_sub(received) >= inner.options.slow)
     }
 
-    /// Takes a permit from the tail sampling rate limit. Returns `false` if none is left.
-    pub fn allows_unsampled(&self, now: Duration) -> bool {
-        self.0.as_ref().is_some_and(|inner| inner.limiter.allow(now))
+    /// Returns the value that `client.address` has for a client today; `None` if tracing is disabled.
+    pub fn client_pseudonym(&self, client: IpAddr) -> Option<String> {
+        Some(self.0.as_ref()?.client(client))
     }
 
-    /// The uptime, for [`BatchTimes`]; zero if nothing is traced.
+    /// Returns the value that `user.hash` has for a user today; `None` if tracing is disabled.
+    pub fn user_pseudonym(&self, user: u32) -> Option<String> {
+        Some(self.0.as_ref()?.user(user))
+    }
+
+    /// Returns why spans do not reach the collector: a bad setting, or the error of the last export.
+    pub fn export_problem(&self) -> Option<String> {
+        self.0.as_ref()?.queue.problem.lock().clone()
+    }
+
+    /// The uptime, for [`BatchTimes`](super::BatchTimes); zero if nothing is traced.
     #[inline]
     pub fn now(&self) -> Duration {
         self.0.as_ref().map_or(Duration::ZERO, |inner| inner.now())
@@ -167,22 +231,6 @@ impl Traces {
 
     fn inspect<T>(&self, inspect: impl FnOnce(&TraceBuffer) -> T) -> Option<T> {
         self.0.as_ref()?.queue.recent(inspect)
-    }
-
-    /// Tail-samples a slow or failed announce from its batch timestamps and returns the root span's context.
-    ///
-    /// Check [`Traces::allows_unsampled`] first. `client` and `summary` may be `None` if no longer available.
-    pub fn record_unsampled(
-        &self,
-        record: BatchTimes,
-        reason: Unsampled,
-        transport: Transport,
-        client: Option<IpAddr>,
-        summary: Option<&AnnounceSummary<'_>>,
-        node: Option<String>,
-    ) -> Option<TraceContext> {
-        let inner = self.0.as_ref()?;
-        Some(RequestTrace::record_unsampled(inner, record, reason, transport, client, summary, node))
     }
 }
 

@@ -160,7 +160,7 @@ fn measure(clocks: &Clocks, message: &GossipMessage, now: Now) -> bool {
     let Some((start, GossipState { heartbeat, wall, advertised })) = message.last() else { return false };
     let (node, established) = (advertised.me.id.clone(), !advertised.held.is_empty());
     let (session, counter, wall) = (start.generation, *heartbeat, *wall);
-    clocks.measure(&SealHeader { session, counter, wall, node, established }, now);
+    clocks.measure(&SealHeader { session, counter, wall, node, established, starved: false }, now);
     u128::from(wall.abs_diff(now.wall_millis)) <= MAX_SKEW.as_millis() || faults::ADMIT_WRONG_CLOCKS.is_on()
 }
 

@@ -139,7 +139,9 @@ impl PrivateFile {
             (Severity::Warning, "Any local user can copy the file and impersonate this node.")
         };
         let problem = format!("{} is world-accessible (mode {mode:03o})", path.display());
-        report.add(Check::Keys, severity, problem, effect, format!("chmod o= {}", path.display()));
+        let quoted = path.display().to_string().replace('\'', r"'\''");
+        let finding = report.add(Check::Keys, severity, problem, effect, "remove the access of other users".into());
+        finding.fixed_by(format!("chmod o= '{quoted}'"));
     }
 }
 

@@ -3,6 +3,7 @@
 //! Each group of checks first gathers facts, then evaluates them without I/O, so that faults are easy to test.
 
 mod cluster;
+mod conntrack;
 mod files;
 mod host;
 mod network;
@@ -37,7 +38,7 @@ pub enum LocalNode {
 pub async fn diagnose(settings: &Settings, local: LocalNode, others: &[AdminTarget]) -> anyhow::Result<Report> {
     let proxies = HttpOptions::new(settings).context("announce.proxy_header")?.proxies;
     let mut report = Report::default();
-    HostFacts::gather(settings).check(settings, &mut report);
+    HostFacts::gather().check(settings, &mut report);
     NetworkFacts::gather().check(settings, &mut report);
     FileFacts::gather(settings).check(settings, &mut report);
     cluster::check_advertised(AdvertisedAddrs::resolve(settings).await, &mut report);
@@ -47,6 +48,6 @@ pub async fn diagnose(settings: &Settings, local: LocalNode, others: &[AdminTarg
         Some(_) => ports::check(&ports::gather(settings, &proxies).await, &mut report),
         None => report.skip(Check::Ports, &cluster.local_error),
     }
-    cluster.check(settings.node.snapshot_interval.as_secs(), &mut report);
+    cluster.check(&mut report);
     Ok(report)
 }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use tidings_config::{Announce, Settings};
-use tidings_protocol::client::is_private;
+use tidings_protocol::is_private;
 
 use super::report::{Check, Report};
 
@@ -59,12 +59,14 @@ impl NetworkFacts {
         for Interface { name, mtu, .. } in &self.interfaces {
             let Some(mtu) = *mtu else { continue };
             if mtu < MIN_IPV6_MTU {
-                report.error(
-                    Check::Mtu,
-                    format!("{name} has an MTU of {mtu}"),
-                    "IPv6 does not work below 1280 bytes, and UDP replies are fragmented or lost.",
-                    format!("ip link set dev {name} mtu 1500, or the tunnel's maximum (at least {MIN_IPV6_MTU})"),
-                );
+                report
+                    .error(
+                        Check::Mtu,
+                        format!("{name} has an MTU of {mtu}"),
+                        "IPv6 does not work below 1280 bytes, and UDP replies are fragmented or lost.",
+                        "raise the MTU, to 1500 or the maximum of the tunnel if possible".into(),
+                    )
+                    .fixed_by(format!("ip link set dev {name} mtu {MIN_IPV6_MTU}"));
             } else if (mtu as usize) < largest && !settings.announce.udp_listen.is_empty() {
                 report.warning(
                     Check::Mtu,
@@ -78,17 +80,19 @@ impl NetworkFacts {
 
     fn check_reverse_path(&self, report: &mut Report) {
         let strict: Vec<_> = self.interfaces.iter().filter(|it| it.reverse_path == Some(RP_FILTER_STRICT)).collect();
-        if let ([first, ..], true) = (&strict[..], self.interfaces.len() > 1) {
+        if !strict.is_empty() && self.interfaces.len() > 1 {
             let names: Vec<_> = strict.iter().map(|it| it.name.as_str()).collect();
-            report.warning(
-                Check::ReversePath,
-                format!(
-                    "reverse-path filtering is strict on {}, and this host has several interfaces",
-                    names.join(", ")
-                ),
-                "Packets from clients with asymmetric routes are silently dropped.",
-                format!("sysctl -w net.ipv4.conf.all.rp_filter=2 net.ipv4.conf.{}.rp_filter=2", first.name),
-            );
+            report
+                .warning(
+                    Check::ReversePath,
+                    format!(
+                        "reverse-path filtering is strict on {}, and this host has several interfaces",
+                        names.join(", ")
+                    ),
+                    "Packets from clients with asymmetric routes are silently dropped.",
+                    "use loose filtering, and persist that in /etc/sysctl.d".into(),
+                )
+                .fixed_by("sysctl -w net.ipv4.conf.all.rp_filter=2".into());
         }
     }
 

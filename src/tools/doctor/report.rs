@@ -2,6 +2,7 @@
 
 use clap::ValueEnum;
 use serde::Serialize;
+pub(crate) use tidings_api::Severity;
 
 /// A check's name in `--skip` and in the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
@@ -17,22 +18,10 @@ pub enum Check {
     Ports,
     Keys,
     Certificates,
-    Versions,
-    Settings,
     Membership,
+    Health,
     Readiness,
-    Emergency,
     DataDirectory,
-    Snapshot,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// Affects the service now or will soon.
-    Error,
-    /// Affects the service under load or together with another fault.
-    Warning,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -40,9 +29,18 @@ pub struct Finding {
     pub check: Check,
     pub severity: Severity,
     pub problem: String,
+    /// Empty for a health condition, whose runbook describes the effect.
     pub effect: String,
-    /// The suggested fix, usually a command.
+    /// The suggested fix, in words.
     pub action: String,
+    /// A shell command that applies the fix when run as root.
+    pub command: Option<String>,
+}
+
+impl Finding {
+    pub(crate) fn fixed_by(&mut self, command: String) {
+        self.command = Some(command);
+    }
 }
 
 /// A check that was skipped in whole or in part.
@@ -59,16 +57,23 @@ pub struct Report {
 }
 
 impl Report {
-    pub(crate) fn error(&mut self, check: Check, problem: String, effect: &str, action: String) {
-        self.add(check, Severity::Error, problem, effect, action);
+    pub(crate) fn error(&mut self, check: Check, problem: String, effect: &str, action: String) -> &mut Finding {
+        self.add(check, Severity::Error, problem, effect, action)
     }
 
-    pub(crate) fn warning(&mut self, check: Check, problem: String, effect: &str, action: String) {
-        self.add(check, Severity::Warning, problem, effect, action);
+    pub(crate) fn warning(&mut self, check: Check, problem: String, effect: &str, action: String) -> &mut Finding {
+        self.add(check, Severity::Warning, problem, effect, action)
     }
 
-    pub(crate) fn add(&mut self, check: Check, severity: Severity, problem: String, effect: &str, action: String) {
-        self.findings.push(Finding { check, severity, problem, effect: effect.to_owned(), action });
+    pub(crate) fn add(
+        &mut self,
+        check: Check,
+        severity: Severity,
+        problem: String,
+        effect: &str,
+        action: String,
+    ) -> &mut Finding {
+        self.findings.push_mut(Finding { check, severity, problem, effect: effect.to_owned(), action, command: None })
     }
 
     pub(crate) fn skip(&mut self, check: Check, reason: impl Into<String>) {
@@ -91,13 +96,15 @@ impl Report {
 
     pub fn text(&self) -> String {
         let mut out = String::new();
-        for Finding { check, severity, problem, effect, action } in &self.findings {
-            let severity = match severity {
-                Severity::Error => "error",
-                Severity::Warning => "warning",
-            };
-            out += &format!("{severity:<9}{}: {problem}.\n", name(*check));
-            out += &format!("         effect: {effect}\n         action: {action}\n");
+        for Finding { check, severity, problem, effect, action, command } in &self.findings {
+            out += &format!("{:<9}{}: {problem}.\n", severity.as_str(), name(*check));
+            if !effect.is_empty() {
+                out += &format!("         effect: {effect}\n");
+            }
+            out += &format!("         action: {action}\n");
+            if let Some(command) = command {
+                out += &format!("         $ {command}\n");
+            }
         }
         if self.findings.is_empty() {
             out += "No problems found.\n";

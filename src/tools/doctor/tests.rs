@@ -4,14 +4,15 @@ use std::fs::{self, Permissions};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 
-use serde_json::json;
+use tidings_api::Condition;
 use tidings_config::Settings;
 use tidings_pki as pki;
 use tidings_telemetry::trace::Transport;
 
 use super::cluster::{ClusterFacts, NodeFacts};
+use super::conntrack::Conntrack;
 use super::files::{Certificate, CertificateKind, DataDirFacts, FileFacts, PrivateFile};
-use super::host::{Conntrack, HostFacts, is_exempt, uses_conntrack};
+use super::host::HostFacts;
 use super::network::{Interface, NetworkFacts};
 use super::ports::{self, Attempt};
 use super::report::{Check, Report, Severity};
@@ -33,7 +34,7 @@ fn healthy_host() -> HostFacts {
         receive_buffer: Some(8 << 20),
         rmem_max: Some(8 << 20),
         descriptors: Some(1 << 20),
-        conntrack: Some(Conntrack { entries: 10, max: 1000, in_use: Some(false), exempt: false }),
+        conntrack: Some(Conntrack { entries: 10, max: 1000, rules: Some(String::new()) }),
         synchronised: Some(true),
     }
 }
@@ -52,43 +53,21 @@ fn reports_host_resource_problems() {
     assert_eq!(host(|it| it.receive_buffer = Some(212_992)), [(Check::ReceiveBuffer, Error)]);
     assert_eq!(host(|it| it.descriptors = Some(1024)), [(Check::Descriptors, Warning)]);
     assert_eq!(host(|it| it.synchronised = Some(false)), [(Check::Clock, Warning)]);
-    let conntrack =
-        |entries, in_use, exempt| host(|it| it.conntrack = Some(Conntrack { entries, max: 1000, in_use, exempt }));
-    assert_eq!(conntrack(10, Some(true), false), [(Check::Conntrack, Warning)]);
-    assert_eq!(conntrack(10, Some(true), true), []);
-    assert_eq!(conntrack(700, Some(true), true), [(Check::Conntrack, Warning)]);
-    assert_eq!(conntrack(950, None, false), [(Check::Conntrack, Error)]);
+    let conntrack = |entries, rules: Option<&[&str]>| {
+        host(|it| it.conntrack = Some(Conntrack { entries, max: 1000, rules: rules.map(|rules| rules.join("\n")) }))
+    };
+    let stateful = "-A INPUT -m conntrack --ctstate ESTABLISHED -j ACCEPT";
+    let dnat = "-A PREROUTING -p udp --dport 80 -j REDIRECT --to-ports 6969";
+    let requests = "-A PREROUTING -p udp --dport 6969 -j NOTRACK";
+    let replies = "-A OUTPUT -p udp --sport 6969 -j NOTRACK";
+    assert_eq!(conntrack(10, Some(&[stateful])), [(Check::Conntrack, Warning)]);
+    assert_eq!(conntrack(10, Some(&[stateful, requests, replies])), []);
+    assert_eq!(conntrack(700, Some(&[stateful, requests, replies])), [(Check::Conntrack, Warning)]);
+    assert_eq!(conntrack(950, None), [(Check::Conntrack, Error)]);
+    assert_eq!(conntrack(10, Some(&[stateful, dnat])), [], "an exemption would break the translation");
+    assert_eq!(conntrack(10, Some(&[dnat, replies])), [(Check::Conntrack, Error)]);
     // Unknown values produce no findings.
     assert_eq!(found(|report| HostFacts::default().check(&Settings::default(), report)), []);
-}
-
-#[test]
-fn parses_nft_and_iptables_rules() {
-    for tracking in [
-        "chain input { ct state established,related accept }",
-        "-A INPUT -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT",
-        "-A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE",
-    ] {
-        assert!(uses_conntrack(tracking), "{tracking}");
-    }
-    for plain in ["", "# conntrack is not used", "-A INPUT -p udp --dport 6969 -j ACCEPT", "udp dport 6969 accept"] {
-        assert!(!uses_conntrack(plain), "{plain}");
-    }
-    let nft = |arriving: &str, leaving: &str| {
-        let chain = |hook: &str, rule: &str| format!("type filter hook {hook} priority raw; policy accept;\n{rule}\n");
-        is_exempt(&(chain("prerouting", arriving) + &chain("output", leaving)), 6969)
-    };
-    assert!(nft("udp dport 6969 notrack", "udp sport { 6969, 6970 } notrack"));
-    assert!(nft("notrack", "notrack"));
-    let replies = "udp sport 6969 notrack";
-    for other in ["", "udp dport 53 notrack", "tcp dport 6969 notrack", "udp dport 6969 accept", replies] {
-        assert!(!nft(other, replies), "{other}");
-    }
-    // Replies are tracked, too.
-    assert!(!nft("udp dport 6969 notrack", "") && !nft("udp dport 6969 notrack", "udp dport 6969 notrack"));
-    let arriving = "-A PREROUTING -p udp -m udp --dport 6969 -j CT --notrack\n";
-    assert!(!is_exempt(arriving, 6969));
-    assert!(is_exempt(&format!("{arriving}-A OUTPUT -p udp -m udp --sport 6969 -j NOTRACK"), 6969));
 }
 
 #[test]
@@ -199,54 +178,31 @@ fn reports_unusable_key_directory_once() {
     assert_eq!(files("eu-1"), [(Check::Keys, Severity::Error)], "an exposed key");
 }
 
-fn node(name: &str, version: &str, change: impl FnOnce(&mut serde_json::Value)) -> NodeFacts {
-    let mut all = json!({
-        "info": { "version": version, "snapshots": { "last": { "age_seconds": 40 }, "errors": 0 } },
-        "status": {
-            "node": name, "region": "eu", "conflict": null, "limits_reached": [],
-            "clocks": [{ "node": "eu-9", "skew_seconds": 0.1, "rejected": false }],
-        },
-    });
-    change(&mut all);
-    let [info, status] = ["info", "status"].map(|part| all[part].clone());
-    NodeFacts {
-        readiness: Default::default(),
-        info: serde_json::from_value(info).unwrap(),
-        status: serde_json::from_value(status).unwrap(),
-    }
-}
-
 #[test]
-fn reports_cluster_problems() {
-    use Severity::{Error, Warning};
-    let cluster = |local: NodeFacts, others: Vec<NodeFacts>| {
-        let facts = ClusterFacts { local: Some(local), others, ..ClusterFacts::default() };
-        found(|report| facts.check(30, report))
+fn presents_each_condition_once() {
+    let node = |id: &str| {
+        let condition = Condition {
+            name: "store_full".into(),
+            severity: Severity::Error,
+            subject: "eu-3".into(),
+            cause: "it is full".into(),
+            runbook: "https://example.org/#store_full".into(),
+            reported_by: "eu-3".into(),
+            unready: false,
+        };
+        NodeFacts { id: id.into(), conditions: vec![condition], readiness: Default::default() }
     };
-    let plain = |name: &str| node(name, "1.0.0", |_| ());
-    assert_eq!(cluster(plain("eu-1"), vec![plain("eu-2")]), []);
-    assert_eq!(cluster(plain("eu-1"), vec![node("eu-2", "1.1.0", |_| ())]), [(Check::Versions, Warning)]);
-    let conflict = node("eu-2", "1.0.0", |it| it["status"]["conflict"] = json!("eu-1 has other settings"));
-    assert_eq!(cluster(plain("eu-1"), vec![conflict]), [(Check::Settings, Error)]);
-    for (skew, severity) in [(-1.5, Warning), (45.0, Error)] {
-        let off = node("eu-1", "1.0.0", |it| it["status"]["clocks"][0]["skew_seconds"] = json!(skew));
-        assert_eq!(cluster(off, vec![plain("eu-2")]), [(Check::Clock, severity)], "{skew}");
-    }
-    let old = node("eu-1", "1.0.0", |it| it["info"]["snapshots"]["last"]["age_seconds"] = json!(151));
-    assert_eq!(cluster(old, Vec::new()), [(Check::Snapshot, Error)]);
-    let none =
-        |errors: u64| node("eu-1", "1.0.0", |it| it["info"]["snapshots"] = json!({ "last": null, "errors": errors }));
-    assert_eq!(cluster(none(0), Vec::new()), []);
-    assert_eq!(cluster(none(3), Vec::new()), [(Check::Snapshot, Error)]);
-
-    let mut report = Report::default();
-    let unreachable = ClusterFacts { local_error: "connection refused".into(), ..ClusterFacts::default() };
-    unreachable.check(30, &mut report);
-    assert!(
-        report.findings.is_empty() && report.text().contains("snapshot    connection refused"),
-        "{}",
+    let text = |facts: ClusterFacts| {
+        let mut report = Report::default();
+        facts.check(&mut report);
         report.text()
+    };
+    assert_eq!(
+        text(ClusterFacts { local: Some(node("eu-1")), others: vec![node("eu-2")], ..ClusterFacts::default() }),
+        "error    health: store_full (eu-3): it is full.\n         action: see https://example.org/#store_full\n"
     );
+    let unreachable = text(ClusterFacts { local_error: "connection refused".into(), ..ClusterFacts::default() });
+    assert!(unreachable.contains("health     connection refused"), "{unreachable}");
 }
 
 #[test]

@@ -7,9 +7,10 @@ use ratatui::style::{Modifier, Style};
 use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Row, Table, TableState};
 
-use super::table::{HEADER, cells, emergency, fit_columns, full, handoffs, millis, or_dash, regions, unreachable};
+use super::table::{HEADER, cells, conditions, fit_columns, handoffs, millis, or_dash, regions, unreachable};
 use super::view::{NodeView, Order, View};
 
+const MAX_CONDITION_LINES: usize = 6;
 const MAX_HANDOFF_LINES: usize = 4;
 const BOLD: Style = Style::new().add_modifier(Modifier::BOLD);
 const DIM: Style = Style::new().add_modifier(Modifier::DIM);
@@ -80,7 +81,7 @@ impl Screen {
 
     pub(super) fn draw(&self, frame: &mut Frame<'_>) {
         let regions = regions(&self.view);
-        let warnings = emergency(&self.view).into_iter().chain(unreachable(&self.view)).chain(full(&self.view));
+        let warnings = conditions(&self.view).take(MAX_CONDITION_LINES).chain(unreachable(&self.view));
         let lines_below: Vec<String> = warnings.chain(handoffs(&self.view).take(MAX_HANDOFF_LINES)).collect();
         let heights = [regions.len() as u16 + 1, 0, lines_below.len() as u16, 2];
         let [top, main, below, keys] = Layout::vertical([
@@ -174,7 +175,7 @@ fn details(view: &View, node: &NodeView) -> Vec<String> {
 mod tests {
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
-    use tidings_api::Handoff;
+    use tidings_api::{Condition, Handoff, Severity};
 
     use super::*;
     use crate::top::view::UnreachableNode;
@@ -192,7 +193,6 @@ mod tests {
             errors_per_second: Some(0.0),
             swarms: Some(1500),
             peers: Some(6000),
-            limits_reached: Some(if id == "eu-2" { vec!["peers".into()] } else { Vec::new() }),
             owned: Some(128),
             held: Some(255),
             assigned: Some(256),
@@ -215,7 +215,15 @@ mod tests {
                 reason: "timed out after 1s".into(),
                 is_usage_error: false,
             }],
-            emergency_seconds: 90,
+            conditions: vec![Condition {
+                name: "store_full".into(),
+                severity: Severity::Error,
+                subject: "eu-2".into(),
+                cause: "it has reached limits.max_peers".into(),
+                runbook: String::new(),
+                reported_by: "eu-2".into(),
+                unready: false,
+            }],
         };
         Screen { view, ..Screen::default() }
     }
@@ -244,10 +252,9 @@ mod tests {
             "eu-2  eu      up        250          0.3 ms  3.0 ms",
             "255/256",
             "us-1  us      down 1/2  -",
-            "emergency mode is active for another 1m 30s",
             "partition 7 from eu-1 to eu-2 for 1.2 s",
             "cannot query 127.0.2.1:7070",
-            "full: eu-2 (no new peers)",
+            "error: store_full (eu-2): it has reached limits.max_peers",
             "q quit",
         ] {
             assert!(text.contains(part), "{part} is not in\n{text}");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidings_api::{ApiClient, Handoff, MemberState, NodeSummary, NodesReport};
+use tidings_api::{ApiClient, Condition, Handoff, MemberState, NodeSummary, NodesReport};
 
 use super::view::{NodeView, UnreachableNode, View};
 use crate::target::is_usage_error;
@@ -92,8 +92,8 @@ fn view(reports: &[(&str, NodesReport)], unreachable: Vec<UnreachableNode>) -> V
             elapsed_seconds: transfer.elapsed_seconds,
         }));
     }
-    let emergency_seconds = summaries.values().map(|summary| summary.emergency_seconds).max().unwrap_or_default();
-    View { nodes: nodes.into_values().collect(), handoffs, unreachable, emergency_seconds }
+    let conditions = Condition::deduplicate(reports.iter().flat_map(|(_, report)| report.conditions.clone()).collect());
+    View { nodes: nodes.into_values().collect(), handoffs, unreachable, conditions }
 }
 
 fn apply_summary(node: &mut NodeView, summary: &NodeSummary) {
@@ -105,7 +105,6 @@ fn apply_summary(node: &mut NodeView, summary: &NodeSummary) {
     node.stale_per_second = Some(load.stale_per_second);
     (node.p50_millis, node.p99_millis) = (load.p50_millis, load.p99_millis);
     (node.swarms, node.peers) = (Some(summary.swarms), Some(summary.peers));
-    node.limits_reached = Some(summary.limits_reached.clone());
     node.unreplicated_replies = Some(summary.unreplicated_replies);
     node.memory_bytes = summary.memory_bytes;
     (node.owned, node.held) = (Some(summary.owned), Some(summary.held));

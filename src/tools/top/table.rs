@@ -1,6 +1,7 @@
 //! Text formatting shared by `--once` and the interactive screen.
 
 use super::view::{NodeView, Order, View};
+use crate::health;
 use crate::output::columns;
 
 pub(super) const HEADER: [&str; 12] = [
@@ -73,13 +74,7 @@ pub fn text(view: &View, order: Order, filter: &str) -> String {
     let rows: Vec<_> = order.rows(view, filter).into_iter().map(|node| cells(view, node)).collect();
     let mut out = columns(&HEADER, &rows);
     out.push('\n');
-    for line in regions(view)
-        .into_iter()
-        .chain(emergency(view))
-        .chain(full(view))
-        .chain(handoffs(view))
-        .chain(unreachable(view))
-    {
+    for line in regions(view).into_iter().chain(conditions(view)).chain(handoffs(view)).chain(unreachable(view)) {
         out += &line;
         out.push('\n');
     }
@@ -92,19 +87,8 @@ pub(super) fn handoffs(view: &View) -> impl Iterator<Item = String> {
         .map(|it| format!("partition {} from {} to {} for {:.1} s", it.partition, it.from, it.to, it.elapsed_seconds))
 }
 
-pub(super) fn emergency(view: &View) -> Option<String> {
-    let remaining = humantime::format_duration(std::time::Duration::from_secs(view.emergency_seconds));
-    (view.emergency_seconds > 0).then(|| format!("emergency mode is active for another {remaining}"))
-}
-
-/// Lists the nodes that have reached a capacity limit, if any.
-pub(super) fn full(view: &View) -> Option<String> {
-    let full = |node: &NodeView| {
-        let limits = node.limits_reached.as_ref().filter(|limits| !limits.is_empty())?;
-        Some(format!("{} (no new {})", node.id, limits.join(" and ")))
-    };
-    let all: Vec<_> = view.nodes.iter().filter_map(full).collect();
-    (!all.is_empty()).then(|| format!("full: {}", all.join(", ")))
+pub(super) fn conditions(view: &View) -> impl Iterator<Item = String> {
+    view.conditions.iter().map(health::line)
 }
 
 /// Lists the admin addresses whose query failed, if any.

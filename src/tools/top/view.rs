@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use tidings_api::{Handoff, MemberState};
+use tidings_api::{Condition, Handoff, MemberState};
 
 /// A snapshot of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -11,8 +11,8 @@ pub struct View {
     pub nodes: Vec<NodeView>,
     pub handoffs: Vec<Handoff>,
     pub unreachable: Vec<UnreachableNode>,
-    /// Time until emergency mode expires; 0 if inactive.
-    pub emergency_seconds: u64,
+    /// The conditions in the reports of all queried nodes, errors first.
+    pub conditions: Vec<Condition>,
 }
 
 /// An admin address whose query failed.
@@ -45,8 +45,6 @@ pub struct NodeView {
     pub stale_per_second: Option<f64>,
     pub swarms: Option<u64>,
     pub peers: Option<u64>,
-    /// Capacity limits reached: `swarms`, `peers` or both.
-    pub limits_reached: Option<Vec<String>>,
     /// Replies sent without a replica's acknowledgement, since the node started.
     pub unreplicated_replies: Option<u64>,
     pub memory_bytes: Option<u64>,

@@ -10,7 +10,7 @@ use super::waterfall::millis;
 use crate::output::aligned_columns;
 
 fn cells(listed: &ListedTrace) -> [String; 8] {
-    let TraceSummary { id, root, start_unix_nanos, duration_nanos, status, reason, spans } = &listed.trace;
+    let TraceSummary { id, root, start_unix_nanos, duration_nanos, status, reason, detail, .. } = &listed.trace;
     let started = SystemTime::UNIX_EPOCH + Duration::from_nanos(*start_unix_nanos);
     [
         humantime::format_rfc3339_millis(started).to_string(),
@@ -20,7 +20,7 @@ fn cells(listed: &ListedTrace) -> [String; 8] {
         millis((*duration_nanos).into()),
         status.clone(),
         reason.as_str().to_owned(),
-        spans.to_string(),
+        detail.clone(),
     ]
 }
 
@@ -30,15 +30,15 @@ pub fn table(listed: &[ListedTrace], with_header: bool) -> String {
     const HEADER: [&str; 8] = [
         "STARTED                 ",
         "TRACE                           ",
-        "ROOT                  ",
+        "ROOT    ",
         "NODE  ",
         "   DURATION",
         "STATUS",
         "REASON ",
-        "SPANS",
+        "DETAIL",
     ];
     let rows: Vec<_> = listed.iter().map(cells).collect();
-    aligned_columns(&HEADER, &rows, &[4, 7]).split_inclusive('\n').skip(usize::from(!with_header)).collect()
+    aligned_columns(&HEADER, &rows, &[4]).split_inclusive('\n').skip(usize::from(!with_header)).collect()
 }
 
 /// Deduplicates traces across successive polls.
@@ -86,6 +86,7 @@ mod tests {
             status: "ok".into(),
             reason: *reason,
             spans: 2,
+            detail: String::new(),
         };
         let list = |it| ListedTrace { node: "eu-1".into(), nodes: vec!["eu-1".into()], trace: trace(it) };
         traces.iter().map(list).collect()

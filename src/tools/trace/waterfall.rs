@@ -6,6 +6,7 @@ use tidings_api::trace_tree::{Joined, Row, Tree};
 use crate::output::aligned_columns;
 
 const BAR_WIDTH: i128 = 40;
+const SUMMARY_WIDTH: usize = 110;
 
 /// Renders every tree under its own heading, followed by any clock corrections.
 pub fn text(spans: &[NodeSpan], joined: &Joined) -> String {
@@ -16,6 +17,9 @@ pub fn text(spans: &[NodeSpan], joined: &Joined) -> String {
     for (at, tree) in joined.trees.iter().enumerate() {
         let (first, last) = tree.range();
         let mut text = heading(spans, tree, at == 0, last - first);
+        if at == 0 {
+            text += &request_summary(spans, tree);
+        }
         text += &table(spans, tree, origin);
         out.push(text);
     }
@@ -35,6 +39,23 @@ fn heading(spans: &[NodeSpan], tree: &Tree, main: bool, duration: i128) -> Strin
     let to = tree.linked_to(spans).map(|span| format!("{} of {}", span.record.name, span.node));
     let to = to.unwrap_or_else(|| "the trace above".into());
     format!("Trace {}, {}: {}, with a link to {to}\n", tree.trace, millis(duration), root.record.name)
+}
+
+/// Lists the attributes of the root span, which has too many for its row, and explains any refusal or warning.
+fn request_summary(spans: &[NodeSpan], tree: &Tree) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for attribute in tree.rows.first().map(|root| attributes(&spans[root.span])).unwrap_or_default() {
+        match lines.last_mut().filter(|line| line.len() + attribute.len() < SUMMARY_WIDTH) {
+            Some(line) => *line += &format!(" {attribute}"),
+            None => lines.push(format!("  {attribute}")),
+        }
+    }
+    let explanations = tree.rows.iter().filter_map(|row| spans[row.span].explanation());
+    lines.into_iter().chain(explanations.map(|text| format!("  {text}"))).map(|line| line + "\n").collect()
+}
+
+fn attributes(span: &NodeSpan) -> Vec<String> {
+    span.shown_attributes().into_iter().map(|(key, value)| format!("{key}={value}")).collect()
 }
 
 fn table(spans: &[NodeSpan], tree: &Tree, origin: i128) -> String {
@@ -61,7 +82,8 @@ fn bar(row: &Row, (first, last): (i128, i128)) -> String {
 fn remarks(span: &NodeSpan, row: &Row) -> String {
     let failed = span.record.error.as_ref().map(|error| format!("  failed: {error}"));
     let orphan = row.orphan.then(|| "  parent span missing".to_owned());
-    failed.into_iter().chain(orphan).collect()
+    let attributes = Some(attributes(span)).filter(|list| row.depth > 0 && !list.is_empty());
+    failed.into_iter().chain(orphan).chain(attributes.map(|list| format!("  {}", list.join(" ")))).collect()
 }
 
 /// Formats nanoseconds as milliseconds.

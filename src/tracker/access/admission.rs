@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 use tidings_protocol::{Event, InfoHash, health_check, query, udp};
+use tidings_telemetry::outcome::Reason;
 
 use super::rate_limits::RequestKind;
 use super::{Access, AccessLists};
@@ -180,7 +181,19 @@ impl Rejection {
         }
     }
 
-    /// Whether the rule protects against floods. Such rejections must stay cheap: they get no trace and no UDP reply.
+    /// Returns the reason with which the request is counted.
+    pub const fn reason(self) -> Reason {
+        match self {
+            Self::BlockedNetwork => Reason::BlockedNetwork,
+            Self::ClientRateLimit => Reason::ClientRateLimit,
+            Self::EmergencyRateLimit => Reason::EmergencyRateLimit,
+            Self::TorrentRateLimit => Reason::TorrentRateLimit,
+            Self::BlockedClient => Reason::BlockedClient,
+            Self::DeniedTorrent => Reason::DeniedTorrent,
+        }
+    }
+
+    /// Whether the rule protects against floods. Such rejections must stay cheap: they get no UDP reply.
     pub(crate) const fn is_flood_control(self) -> bool {
         match self {
             Self::BlockedNetwork | Self::ClientRateLimit | Self::EmergencyRateLimit | Self::TorrentRateLimit => true,

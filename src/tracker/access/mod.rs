@@ -94,6 +94,28 @@ impl AccessLists {
         !self.replicated.denied.contains(info_hash) && is_allowed()
     }
 
+    /// Names the list that keeps a torrent from being served.
+    pub fn denied_by(&self, info_hash: &InfoHash) -> Option<&'static str> {
+        if self.permits(info_hash) {
+            None
+        } else if self.replicated.denied.contains(info_hash) {
+            Some("it is in denied-torrents")
+        } else if matches!(self.files.torrents, TorrentList::Allow(_)) {
+            Some("acl.mode is \"allow\", and it is neither in acl.torrents_file nor in allowed-torrents")
+        } else {
+            Some("it is in acl.torrents_file")
+        }
+    }
+
+    /// Names the list that blocks a client's network.
+    pub fn blocked_by(&self, client: IpAddr) -> Option<&'static str> {
+        if self.replicated.blocked.contains(client) {
+            Some("it is in blocked-networks")
+        } else {
+            self.files.blocked.contains(client).then_some("it is in acl.blocked_networks_file")
+        }
+    }
+
     /// Whether [`Self::permits`] can return `false`.
     #[inline]
     pub(crate) fn filters_torrents(&self) -> bool {
@@ -171,6 +193,11 @@ impl Access {
             update(Arc::make_mut(&mut lists.replicated));
             lists
         });
+    }
+
+    /// Whether a client skips the network blocklist and the rate limits.
+    pub fn is_exempt(&self, client: IpAddr) -> bool {
+        self.exempt.contains(client)
     }
 
     /// Whether a client may present a credential. A limit that still admitted correct ones would not slow a guesser.

@@ -111,9 +111,10 @@ impl MetadataService {
         self.queues.values().all(|queue| queue.has_synced.load(Relaxed))
     }
 
-    /// Whether a table is being pulled for the first time since startup.
-    pub(crate) fn is_loading(&self) -> bool {
-        self.queues.values().any(|queue| queue.is_pulling.load(Relaxed) && !queue.has_loaded.load(Relaxed))
+    /// Whether a table whose name `matters` is being pulled for the first time since startup.
+    pub(crate) fn is_loading(&self, matters: impl Fn(&str) -> bool) -> bool {
+        let mut queues = self.queues.iter().filter(|(table, _)| matters(table));
+        queues.any(|(_, queue)| queue.is_pulling.load(Relaxed) && !queue.has_loaded.load(Relaxed))
     }
 
     fn mark_synced(&self, table: &str) {

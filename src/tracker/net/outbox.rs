@@ -72,6 +72,13 @@ impl Outbox {
         Writer { outbox: self, queue: self.queue.lock() }
     }
 
+    /// Queues a single reply, unless it is empty.
+    pub(crate) fn send(&self, socket: u8, to: &Endpoint, reply: &[u8]) {
+        let mut writer = self.writer();
+        writer.reply(socket, to, |out| out.extend_from_slice(reply));
+        writer.finish();
+    }
+
     /// Sends all queued replies.
     pub fn flush(&self) {
         self.queue.lock().flush(self);

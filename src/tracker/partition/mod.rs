@@ -14,10 +14,10 @@ mod testing;
 pub use manager::{Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedStatus};
 pub(crate) use owner::{
     AnnounceBatch, AnnounceReplyTo, AnnounceRequest, Overloaded, OwnerMessage, PartialReplies, RemoteBatch, ReplyData,
-    ReplyWriter, TracedReply, summary,
+    ReplyWriter, RoutedReply,
 };
 pub use owner::{
-    AnnounceMetrics, OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, StartOwner, Supervisor,
+    OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, StartOwner, Supervisor,
     SupervisorArguments, UdpClient,
 };
 pub use replication::{Replication, Route, Routes, SharedRoutes};

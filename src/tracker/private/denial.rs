@@ -2,6 +2,7 @@
 
 use tidings_accounting::Unrecorded;
 use tidings_protocol::private::MissingParameter;
+use tidings_telemetry::outcome::Reason;
 
 use crate::access::Rejection;
 use crate::router::Unavailable;
@@ -52,32 +53,25 @@ pub(crate) enum Denial {
 }
 
 impl Denial {
-    /// The values of the metric label `reason`.
-    pub(super) const REASONS: [&str; 8] = [
-        "no_credential",
-        "wrong_credential",
-        "expired_or_revoked",
-        "too_many_guesses",
-        "user",
-        "torrent",
-        "client",
-        "rate_limited_stop",
-    ];
-    pub(super) const RATE_LIMITED_STOP: usize = 7;
-
-    /// Returns the index in [`Self::REASONS`], unless another metric counts this denial.
-    pub(super) const fn reason(self) -> Option<usize> {
-        Some(match self {
-            Self::NoCredential => 0,
-            Self::UnknownPasskey | Self::InvalidToken | Self::TokenLifetime => 1,
-            Self::ExpiredPasskey | Self::ExpiredToken | Self::Revoked => 2,
-            Self::TooManyGuesses => 3,
-            Self::UnknownUser | Self::Disabled | Self::SeedOnly => 4,
-            Self::UnknownTorrent | Self::WrongTorrent => 5,
-            Self::BannedClient | Self::BannedPort => 6,
-            Self::Loading | Self::Parameter(_) | Self::Rejected(_) | Self::Unavailable(_) | Self::Unrecorded(_) => {
-                return None;
-            }
-        })
+    /// Returns the reason with which the request is counted.
+    pub(crate) const fn reason(self) -> Reason {
+        match self {
+            Self::NoCredential => Reason::NoCredential,
+            Self::UnknownPasskey | Self::InvalidToken | Self::TokenLifetime => Reason::WrongCredential,
+            Self::ExpiredPasskey | Self::ExpiredToken | Self::Revoked => Reason::ExpiredCredential,
+            Self::WrongTorrent => Reason::WrongTorrent,
+            Self::TooManyGuesses => Reason::TooManyGuesses,
+            Self::UnknownUser => Reason::UnknownUser,
+            Self::Disabled => Reason::DisabledUser,
+            Self::SeedOnly => Reason::SeedOnly,
+            Self::UnknownTorrent => Reason::UnregisteredTorrent,
+            Self::BannedClient => Reason::BlockedClient,
+            Self::BannedPort => Reason::BlockedPort,
+            Self::Loading => Reason::Loading,
+            Self::Parameter(_) => Reason::Malformed,
+            Self::Rejected(rejection) => rejection.reason(),
+            Self::Unavailable(_) => Reason::Overloaded,
+            Self::Unrecorded(_) => Reason::Unrecorded,
+        }
     }
 }

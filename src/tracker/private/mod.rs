@@ -5,6 +5,7 @@
 
 mod authenticate;
 mod denial;
+mod explain;
 mod manage;
 mod permit;
 mod site;
@@ -15,7 +16,6 @@ mod tracker_id;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -28,13 +28,14 @@ pub use self::authenticate::ClientCertificate;
 pub(crate) use self::authenticate::Credential;
 pub(crate) use self::denial::Denial;
 pub use self::manage::ManageError;
-pub(crate) use self::permit::{Permit, PrivateAnnounce, Served};
+pub(crate) use self::permit::{Permit, PrivateAnnounce, Refusal, Served};
 pub use self::site::{Site, SiteMetrics, SiteRequest};
 pub use self::tokens::fuzz_token;
 pub use self::tracker_id::TrackerIds;
 use crate::access::Access;
 use crate::metadata::MetadataService;
 use crate::tables::directory::Directory;
+use crate::tables::roster;
 
 /// Number of wrong credentials that are remembered, so that repeating one does not count as another guess.
 const REMEMBERED_GUESSES: usize = 4096;
@@ -53,7 +54,6 @@ pub struct Private {
     clock: Arc<dyn Clock>,
     tracker_ids: TrackerIds,
     guesses: Box<[AtomicU64]>,
-    denials: [AtomicU64; Denial::REASONS.len()],
     /// Unknown torrents that known users have announced, for the site.
     unregistered: Mutex<BTreeSet<(u32, InfoHash)>>,
     /// Serializes the read-modify-write cycles of the admin API.
@@ -81,32 +81,14 @@ impl Private {
             clock,
             tracker_ids: TrackerIds::new(cluster_key),
             guesses: (0..REMEMBERED_GUESSES).map(|_| AtomicU64::new(0)).collect(),
-            denials: Default::default(),
             unregistered: Mutex::default(),
             editing: Mutex::default(),
         }
     }
 
-    /// Returns the number of denied requests by reason.
-    pub fn denials(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        Denial::REASONS.into_iter().zip(self.denials.iter().map(|count| count.load(Relaxed)))
-    }
-
-    /// Returns the reason why clients should use another node, if any.
-    pub fn problem(&self) -> Option<&'static str> {
-        if self.is_loading() {
-            Some("this node is still loading the users and torrents")
-        } else {
-            self.accounting.is_backlogged().then_some("accounting is backlogged: check the disk of node.data_dir")
-        }
-    }
-
-    fn is_loading(&self) -> bool {
-        self.metadata.get().is_some_and(MetadataService::is_loading)
-    }
-
-    fn count(&self, denial: &Denial) {
-        denial.reason().inspect(|reason| _ = self.denials[*reason].fetch_add(1, Relaxed));
+    /// Whether this node is still fetching the users and torrents from another.
+    pub fn is_loading(&self) -> bool {
+        self.metadata.get().is_some_and(|metadata| metadata.is_loading(|table| table != roster::TABLE))
     }
 
     /// Tools delete torrents that a tracker calls unregistered, so a node that is still loading must not say so.

@@ -3,13 +3,13 @@
 use std::hash::Hasher;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::{OptionFuture, join};
 use siphasher::sip::SipHasher13;
-use tidings_accounting::{AccountId, Client, Counters, Factors, Report};
+use tidings_accounting::{AccountId, Client, Counters, Factors, Recorded, Report};
 use tidings_protocol::private::{MissingParameter, Transfer, UserCounters};
 use tidings_protocol::{Announce, Event, InfoHash, health_check};
+use tidings_telemetry::outcome::Reason;
 
 use super::authenticate::Identity;
 use super::{Credential, Denial, Private};
@@ -44,7 +44,25 @@ pub(crate) struct Permit {
     /// Whether the client may see the swarm's peers and counts.
     pub(super) sees_swarm: bool,
     is_stop: bool,
-    pub(super) warning: Option<&'static str>,
+    pub(super) warning: Option<Warning>,
+    /// `None` for the holder of an invite token.
+    pub(crate) user: Option<u32>,
+}
+
+/// Why a client is kept out of a swarm although its announce succeeds.
+#[derive(Clone, Copy)]
+pub(super) struct Warning {
+    reason: Reason,
+    /// Sent to the client.
+    message: &'static str,
+}
+
+/// A denied announce.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    pub denial: Denial,
+    /// Known if the credential was authentic.
+    pub user: Option<u32>,
 }
 
 /// The result of an authorized announce.
@@ -53,30 +71,58 @@ pub(crate) struct Served<T> {
     pub reply: Option<T>,
     pub tracker_id: Option<String>,
     pub warning: Option<&'static str>,
+    /// Why the announce has had less effect than its success suggests.
+    pub shortfall: Option<Reason>,
 }
 
 impl<T> Served<T> {
     /// Wraps the reply to an announce that needs no permit.
     pub(crate) const fn public(reply: T) -> Self {
-        Self { reply: Some(reply), tracker_id: None, warning: None }
+        Self { reply: Some(reply), tracker_id: None, warning: None, shortfall: None }
     }
 }
 
 impl Private {
     /// Authorizes an announce. A known user's `stopped` always succeeds: libtorrent and rtorrent do not repeat it, and
     /// Transmission adds its counters to the next run.
-    pub(crate) fn authorize(self: &Arc<Self>, request: &PrivateAnnounce<'_>) -> Result<Permit, Denial> {
+    pub(crate) fn authorize(self: &Arc<Self>, request: &PrivateAnnounce<'_>) -> Result<Permit, Refusal> {
         let is_stop = request.announce.event == Event::Stopped;
-        let permit =
-            Permit { private: self.clone(), entry: None, is_routed: false, sees_swarm: false, is_stop, warning: None };
-        let result = if is_stop { self.authorize_stop(request, permit) } else { self.authorize_peer(request, permit) };
-        result.inspect_err(|denial| self.count(denial))
+        let permit = Permit {
+            private: self.clone(),
+            entry: None,
+            is_routed: false,
+            sees_swarm: false,
+            is_stop,
+            warning: None,
+            user: None,
+        };
+        let mut user = None;
+        let result = if is_stop {
+            self.authorize_stop(request, permit, &mut user)
+        } else {
+            self.authorize_peer(request, permit, &mut user)
+        };
+        match result {
+            Ok(permit) => Ok(Permit { user, ..permit }),
+            Err(denial) => Err(Refusal { denial, user }),
+        }
     }
 
-    fn authorize_peer(&self, request: &PrivateAnnounce<'_>, permit: Permit) -> Result<Permit, Denial> {
-        request.rejection.map_or(Ok(()), Err)?;
+    /// Sets `user` as soon as it is known, as does [`Self::authorize_stop`].
+    fn authorize_peer(
+        &self,
+        request: &PrivateAnnounce<'_>,
+        permit: Permit,
+        user: &mut Option<u32>,
+    ) -> Result<Permit, Denial> {
+        if let Some(rejection) = request.rejection {
+            return Err(rejection.into());
+        }
         let identity = self.authenticate(request.credential, request.ip, self.clock.now())?;
-        identity.restriction.map_or(Ok(()), Err)?;
+        *user = identity.user;
+        if let Some(denial) = identity.restriction {
+            return Err(denial);
+        }
         let transfer = request.transfer.as_ref().map_err(|missing| *missing)?;
         let info_hash = request.announce.info_hash;
         let torrent = self.torrent_for(&identity, info_hash).inspect_err(|denial| {
@@ -94,8 +140,8 @@ impl Private {
             TorrentStatus::Postponed => Some("this torrent was postponed by a moderator"),
             TorrentStatus::Unknown => return Err(Denial::UnknownTorrent),
         };
-        if warning.is_some() {
-            return Ok(Permit { warning, ..permit });
+        if let Some(message) = warning {
+            return Ok(Permit { warning: Some(Warning { reason: Reason::Moderation, message }), ..permit });
         }
         let is_downloading = transfer.left > 0;
         if is_downloading && identity.is_seed_only {
@@ -106,12 +152,18 @@ impl Private {
             entry: self.entry(request, transfer, &identity, torrent, has_slot),
             is_routed: has_slot,
             sees_swarm: has_slot,
-            warning: (!has_slot).then_some("all your download slots are in use"),
+            warning: (!has_slot)
+                .then_some(Warning { reason: Reason::DownloadSlots, message: "all your download slots are in use" }),
             ..permit
         })
     }
 
-    fn authorize_stop(&self, request: &PrivateAnnounce<'_>, permit: Permit) -> Result<Permit, Denial> {
+    fn authorize_stop(
+        &self,
+        request: &PrivateAnnounce<'_>,
+        permit: Permit,
+        user: &mut Option<u32>,
+    ) -> Result<Permit, Denial> {
         let (now, ip) = (self.clock.now(), request.ip);
         // A guesser gets the same empty reply whether or not the credential is right.
         let may_guess = self.access.may_guess(ip, now.uptime);
@@ -120,9 +172,9 @@ impl Private {
             Err(_) if !may_guess => return Ok(permit),
             Err(denial) => return Err(request.rejection.map_or(denial, Denial::Rejected)),
         };
+        *user = identity.user;
         // Otherwise one user could fill the journal.
         if matches!(request.rejection, Some(Rejection::ClientRateLimit | Rejection::BlockedNetwork)) {
-            self.denials[Denial::RATE_LIMITED_STOP].fetch_add(1, Relaxed);
             return Ok(permit);
         }
         let torrent = match self.torrent_for(&identity, request.announce.info_hash) {
@@ -154,8 +206,10 @@ impl Private {
         if info_hashes.iter().all(health_check::is_reserved) {
             return Ok(());
         }
-        let identity = self.authenticate(credential, ip, self.clock.now());
-        let identity = identity.and_then(|it| it.restriction.map_or(Ok(it), Err)).inspect_err(|it| self.count(it))?;
+        let identity = self.authenticate(credential, ip, self.clock.now())?;
+        if let Some(denial) = identity.restriction {
+            return Err(denial);
+        }
         info_hashes
             .retain(|hash| self.torrent_for(&identity, *hash).is_ok_and(|it| it.status == TorrentStatus::Approved));
         Ok(())
@@ -222,32 +276,38 @@ impl Private {
 
 impl Permit {
     /// Records the announce and, at the same time, sends it to its swarm with `route`, which gets the user if
-    /// the event stream is enabled.
+    /// the event stream is enabled. Also returns the result of accounting, for traces.
     pub(crate) async fn serve<T, F>(
         self,
         route: impl FnOnce(Option<Box<UserCounters>>) -> F,
-    ) -> Result<Served<T>, Denial>
+    ) -> (Result<Served<T>, Denial>, Option<Recorded>)
     where
         F: Future<Output = Result<T, Unavailable>>,
     {
-        let Self { private, entry, is_routed, sees_swarm, is_stop, warning } = self;
-        let private = &*private;
+        let Self { private, entry, is_routed, sees_swarm, is_stop, warning, .. } = self;
         let user = entry.as_ref().filter(|_| private.has_events).map(|(account, Report { counters, left, .. })| {
             let (uploaded, downloaded) = (counters.uploaded, counters.downloaded());
             Box::new(UserCounters { user: account.user, uploaded, downloaded, left: *left })
         });
-        let recorded = entry.map(|(account, report)| async move {
-            let stream = report.stream;
-            let stamp = private.accounting.record(account, report).await?;
-            Ok::<_, Denial>(private.tracker_ids.issue(account, stream, stamp))
-        });
+        let stream = entry.as_ref().map(|(account, report)| (*account, report.stream));
+        let recording = entry.map(|(account, report)| private.accounting.record_timed(account, report));
         let (recorded, routed) =
-            join(OptionFuture::from(recorded), OptionFuture::from(is_routed.then(|| route(user)))).await;
-        let (tracker_id, reply) = if is_stop {
-            (recorded.and_then(Result::ok), routed.and_then(Result::ok))
-        } else {
-            (recorded.transpose()?, routed.transpose()?)
+            join(OptionFuture::from(recording), OptionFuture::from(is_routed.then(|| route(user)))).await;
+
+        let stamp = recorded.as_ref().map(|recorded| recorded.result).transpose();
+        let (stamp, reply, shortfall) = match (stamp, routed.transpose()) {
+            (Ok(stamp), Ok(reply)) => (stamp, reply, (is_stop && !is_routed).then_some(Reason::StopIgnored)),
+            (stamp, reply) if is_stop => (stamp.ok().flatten(), reply.ok().flatten(), Some(Reason::StopIgnored)),
+            (Err(unrecorded), _) => return (Err(unrecorded.into()), recorded),
+            (_, Err(unavailable)) => return (Err(unavailable.into()), recorded),
         };
-        Ok(Served { reply: reply.filter(|_| sees_swarm), tracker_id, warning })
+        let issue = |((account, stream), stamp)| private.tracker_ids.issue(account, stream, stamp);
+        let served = Served {
+            reply: reply.filter(|_| sees_swarm),
+            tracker_id: stream.zip(stamp).map(issue),
+            warning: warning.map(|warning| warning.message),
+            shortfall: shortfall.or(warning.map(|warning| warning.reason)),
+        };
+        (Ok(served), recorded)
     }
 }

@@ -117,7 +117,7 @@ fn authorize(private: &Arc<Private>, request: Request) -> Result<Permit, Denial>
         seeder: request.left == Some(0),
         num_want: 50,
     };
-    private.authorize(&PrivateAnnounce {
+    let result = private.authorize(&PrivateAnnounce {
         announce: &announce,
         ip: CLIENT,
         credential: request.passkey.map_or(Credential::None, |passkey| Credential::Secret(passkey.as_bytes())),
@@ -125,7 +125,8 @@ fn authorize(private: &Arc<Private>, request: Request) -> Result<Permit, Denial>
         url: [b"tracker.test", b"/announce"],
         agent: Some(request.agent.as_bytes()),
         rejection: request.rejection,
-    })
+    });
+    result.map_err(|refusal| refusal.denial)
 }
 
 #[track_caller]

@@ -8,16 +8,18 @@ use arc_swap::Guard;
 use tidings_cluster::NodeIndex;
 use tidings_protocol::private::UserCounters;
 use tidings_protocol::{Announce, AnnounceReply, Source};
+use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{BatchTimes, RequestTrace};
+use tidings_telemetry::trace::{BatchTimes, Caller};
 use tokio::sync::oneshot;
 
 use super::budget::{Budget, MAX_TIMEOUTS, max_extension};
 use super::forward::Forwarding;
 use super::{OWNER_TIMEOUT, Router, Unavailable, receive};
 use crate::net::outbox::Outbox;
+use crate::outcomes::TraceSlot;
 use crate::partition::{
-    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerHandle, OwnerIndex, OwnerMessage, Route, Routes, TracedReply,
+    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerHandle, OwnerIndex, OwnerMessage, Route, RoutedReply, Routes,
 };
 
 /// Owners and routes, loaded once per batch.
@@ -72,21 +74,15 @@ impl RoutedBatch {
         list.push(request);
     }
 
-    /// Sends every announce to its destination, and returns the number shed.
+    /// Sends every announce to its destination.
     ///
     /// Forwarded announces reply through `outbox`; local owners use their own thread's outbox.
-    pub(crate) fn dispatch(
-        &mut self,
-        snapshot: &RoutingSnapshot<'_>,
-        outbox: &Arc<Outbox>,
-        times: BatchTimes,
-    ) -> usize {
+    pub(crate) fn dispatch(&mut self, snapshot: &RoutingSnapshot<'_>, outbox: &Arc<Outbox>, times: BatchTimes) {
         let router = snapshot.router;
-        let mut shed = 0;
         for (at, list) in self.by_owner.iter_mut().enumerate().filter(|(_, list)| !list.is_empty()) {
-            shed += router.send_to_owner(snapshot.owners.get(at), take(list), times);
+            router.send_to_owner(snapshot.owners.get(at), take(list), times);
         }
-        let Some(routes) = &snapshot.routes else { return shed };
+        let Some(routes) = &snapshot.routes else { return };
         for (node, list) in routes.table.indexes().zip(&mut self.by_node).filter(|(_, list)| !list.is_empty()) {
             let forwarding = Forwarding::new(router, take(list), Some(outbox.clone()), times);
             forwarding.into_iter().for_each(|forwarding| forwarding.send(routes, node));
@@ -96,7 +92,6 @@ impl RoutedBatch {
             let forwarding = Forwarding::new(router, requests, Some(outbox.clone()), times);
             forwarding.into_iter().for_each(Forwarding::answer_stale);
         }
-        shed
     }
 }
 
@@ -118,83 +113,101 @@ impl Router {
         RoutingSnapshot { router: self, owners: self.owners.load(), routes: self.routes() }
     }
 
-    /// Applies an announce on the local or remote owner, and returns the reply.
+    /// Applies an announce on the local or remote owner, and returns the reply. Records no outcome.
     ///
     /// # Errors
     /// [`Unavailable`] if the local owner is overloaded or times out, and no other node replies.
     pub async fn announce(&self, announce: Announce) -> Result<AnnounceReply, Unavailable> {
-        let times = BatchTimes { received: self.clock.uptime(), ..BatchTimes::default() };
-        self.announce_traced(announce, None, None, times).await.map(|(reply, _)| reply)
+        let caller = Caller::udp(announce.peer.ip());
+        let routed =
+            self.announce_traced(announce, caller, None, TraceSlot::Missed, BatchTimes::at(self.clock.uptime()));
+        routed.await.reply.map_err(|_| Unavailable)
     }
 
-    /// Like [`Router::announce`], but carries a trace, which the caller finishes after writing the response.
-    ///
-    /// # Errors
-    /// [`Unavailable`] if the local owner is overloaded or times out, and no other node replies.
+    /// Like [`Router::announce`], but carries a trace. The caller records the outcome after writing the response.
     pub(crate) async fn announce_traced(
         &self,
         announce: Announce,
+        caller: Caller,
         user: Option<Box<UserCounters>>,
-        mut trace: Option<Box<RequestTrace>>,
+        mut trace: TraceSlot,
         times: BatchTimes,
-    ) -> Result<TracedReply, Unavailable> {
+    ) -> RoutedReply {
         let hash = self.owners.hash(&announce.info_hash);
         let (reply, receiver) = oneshot::channel();
+        let was_traced = trace.is_traced();
         let timeout = {
             let snapshot = self.snapshot();
             let (destination, source) = snapshot.route(hash);
-            if let Some(trace) = &mut trace {
+            if let Some(trace) = trace.get() {
                 trace.steps().step(span::ROUTE);
             }
-            let request =
-                AnnounceRequest { announce, hash, source, reply_to: AnnounceReplyTo::Channel(reply), trace, user };
-            match (destination, &self.cluster, &snapshot.routes) {
-                (Destination::Owner(owner), ..) => {
-                    self.send_to_owner(snapshot.owners.get(owner.0), vec![request], times);
-                    OWNER_TIMEOUT
-                }
-                (destination, Some(cluster), Some(routes)) => {
-                    let forwarding = Forwarding::new(self, vec![request], None, times).ok_or(Unavailable)?;
-                    match destination {
-                        Destination::Node(node) => forwarding.send(routes, node),
-                        _ => forwarding.answer_stale(),
-                    }
-                    // The last attempt may fall back to a local owner.
-                    cluster.request_timeout * MAX_TIMEOUTS
-                        + max_extension(routes, self.owners.partition(hash))
-                        + OWNER_TIMEOUT
-                }
-                // A standalone node has only local destinations.
-                _ => return Err(Unavailable),
-            }
+            let reply_to = AnnounceReplyTo::Channel(caller, reply);
+            self.dispatch_one(
+                &snapshot,
+                destination,
+                AnnounceRequest { announce, hash, source, reply_to, trace, user },
+                times,
+            )
         };
-        let (reply, mut trace) = receive(receiver, timeout).await?;
-        if let Some(trace) = &mut trace {
+        let mut routed = receive(receiver, timeout).await.unwrap_or_else(|Unavailable| {
+            let has_timed_out = self.clock.uptime().saturating_sub(times.dispatched) >= timeout;
+            let reason = if has_timed_out { Reason::Timeout } else { Reason::Lost };
+            // An existing trace is still with the announce, and ends with it.
+            RoutedReply { reply: Err(reason), trace: if was_traced { TraceSlot::Missed } else { TraceSlot::Unsampled } }
+        });
+        if let Some(trace) = routed.trace.get() {
             trace.steps().restart();
         }
-        Ok((reply, trace))
+        routed
+    }
+
+    /// Sends a single announce on its way, and returns how long its reply may take.
+    fn dispatch_one(
+        &self,
+        snapshot: &RoutingSnapshot<'_>,
+        destination: Destination,
+        request: AnnounceRequest,
+        times: BatchTimes,
+    ) -> Duration {
+        if let Destination::Owner(owner) = destination {
+            self.send_to_owner(snapshot.owners.get(owner.0), vec![request], times);
+            return OWNER_TIMEOUT;
+        }
+        let partition = self.owners.partition(request.hash);
+        // A standalone node has only local destinations.
+        let (Some(cluster), Some(routes), Some(forwarding)) =
+            (&self.cluster, &snapshot.routes, Forwarding::new(self, vec![request], None, times))
+        else {
+            return Duration::ZERO;
+        };
+        match destination {
+            Destination::Node(node) => forwarding.send(routes, node),
+            _ => forwarding.answer_stale(),
+        }
+        // The last attempt may fall back to a local owner.
+        cluster.request_timeout * MAX_TIMEOUTS + max_extension(routes, partition) + OWNER_TIMEOUT
     }
 
     /// Sends announces that could not be forwarded to local owners.
     pub(super) fn send_to_owners(&self, requests: Vec<AnnounceRequest>, times: BatchTimes, budget: &Budget) {
         let (due, until) = (budget.due(), times.received + self.max_age() + budget.extension());
         for (owner, requests) in self.owners.group_by_owner(requests, |request| request.hash) {
-            self.send_batch(Some(&owner), AnnounceBatch { requests, times, due, until, remote: None });
+            let outcomes = self.outcomes.clone();
+            self.send_batch(Some(&owner), AnnounceBatch { requests, times, due, until, remote: None, outcomes });
         }
     }
 
-    fn send_to_owner(&self, owner: Option<&OwnerHandle>, requests: Vec<AnnounceRequest>, times: BatchTimes) -> usize {
+    fn send_to_owner(&self, owner: Option<&OwnerHandle>, requests: Vec<AnnounceRequest>, times: BatchTimes) {
         let until = times.received + self.max_age();
-        self.send_batch(owner, AnnounceBatch { requests, times, due: Duration::MAX, until, remote: None })
+        let outcomes = self.outcomes.clone();
+        self.send_batch(owner, AnnounceBatch { requests, times, due: Duration::MAX, until, remote: None, outcomes });
     }
 
-    /// Returns the number of announces shed.
-    fn send_batch(&self, owner: Option<&OwnerHandle>, batch: AnnounceBatch) -> usize {
+    fn send_batch(&self, owner: Option<&OwnerHandle>, batch: AnnounceBatch) {
         let count = batch.requests.len();
-        if owner.is_some_and(|owner| owner.send(OwnerMessage::Announces(batch)).is_ok()) {
-            return 0;
+        if owner.is_none_or(|owner| owner.send(OwnerMessage::Announces(batch)).is_err()) {
+            self.owners.shed.fetch_add(count as u64, Relaxed);
         }
-        self.owners.shed.fetch_add(count as u64, Relaxed);
-        count
     }
 }

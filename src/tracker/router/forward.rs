@@ -10,15 +10,17 @@ use std::time::Duration;
 use tidings_cluster::link::{Class, Completion, LinkError};
 use tidings_cluster::rpc::{TrackerReply, TrackerRequest, announces};
 use tidings_cluster::{NodeId, NodeIndex};
-use tidings_protocol::Source;
+use tidings_protocol::{Source, retain_reachable};
+use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{BatchTimes, ErrorType, ReplySource, Transport, Unsampled};
+use tidings_telemetry::trace::{BatchTimes, ErrorType, ReplySource, Tail, Wait};
 
 use super::budget::{Budget, allowance};
 use super::stale::SwarmReply;
 use super::{ClusterRouting, Router};
 use crate::access::Freshness;
 use crate::net::outbox::Outbox;
+use crate::outcomes::TraceSlot;
 use crate::partition::{AnnounceReplyTo, AnnounceRequest, ReplyData, ReplyWriter, Route, Routes};
 
 /// An in-flight batch of forwarded announces.
@@ -33,6 +35,8 @@ pub(super) struct Forwarding {
     budget: Budget,
     /// Nodes already tried. Stored by ID, because a retry may use a newer routing table.
     tried: Vec<NodeId>,
+    /// Uptime at which the current attempt began.
+    sent: Duration,
 }
 
 impl Forwarding {
@@ -46,7 +50,8 @@ impl Forwarding {
         let cluster = router.cluster.clone()?;
         let requests = requests.into_iter().map(Some).collect();
         let budget = Budget::new(cluster.request_timeout, times.received);
-        Some(Self { router: router.clone(), cluster, requests, outbox, times, budget, tried: Vec::new() })
+        let sent = times.dispatched;
+        Some(Self { router: router.clone(), cluster, requests, outbox, times, budget, tried: Vec::new(), sent })
     }
 
     /// Creates the retry of a subset of this batch.
@@ -59,6 +64,7 @@ impl Forwarding {
             times: self.times,
             budget: self.budget,
             tried: self.tried.clone(),
+            sent: self.sent,
         }
     }
 
@@ -71,12 +77,13 @@ impl Forwarding {
         let timeout = self.budget.attempt(base, allowance(&remote.link));
         self.cluster.count_forwarded(routes, node, self.requests.len(), !self.tried.is_empty());
         self.tried.push(remote.link.target().id.clone());
+        self.sent = now;
 
         let mut packed = announces::begin(self.cluster.sent(self.times.received, now), self.requests.len());
         let mut spans = Vec::new();
         for (index, request) in self.requests.iter_mut().flatten().enumerate() {
             announces::push_announce(&mut packed, &request.announce, request.user.as_deref());
-            if let Some(trace) = &mut request.trace {
+            if let Some(trace) = request.trace.get() {
                 let context = trace.begin_call(span::CALL_ANNOUNCES, remote.link.target().id.to_string());
                 spans.push((index as u16, context));
             }
@@ -91,8 +98,8 @@ impl Forwarding {
         if left.is_empty() {
             return;
         }
-        for trace in left.iter_mut().filter_map(|request| request.trace.as_mut()) {
-            trace.end_call(Some(error));
+        for request in &mut left {
+            self.end_attempt(request, Some(Tail::Failed), Some(error));
         }
         let routes = self.cluster.routes.load();
         let NextHops { by_node, here, no_holder } = NextHops::choose(&self.router, &routes, left, &self.tried);
@@ -111,7 +118,9 @@ impl Forwarding {
         let now = self.cluster.clock.uptime();
         // This node was paused. The client has retried elsewhere, and may have sent newer announces there.
         if now.saturating_sub(self.times.received) > self.router.max_age() + self.budget.extension() {
-            self.cluster.announce_metrics.count_late(self.requests.iter().flatten());
+            for request in self.requests.drain(..).flatten() {
+                request.shed(Reason::Late, self.times, &self.router.outcomes);
+            }
             return;
         }
         let requests: Vec<AnnounceRequest> = self.requests.drain(..).flatten().collect();
@@ -121,29 +130,39 @@ impl Forwarding {
         for mut request in requests {
             self.cluster.metrics.last_resort.fetch_add(1, Relaxed);
             request.source = Source::Stale;
-            self.trace_unsampled(&request, Unsampled::Failed(ErrorType::NoHolder), now);
-            request.fail(ErrorType::NoHolder);
+            if let Some(trace) = request.trace(Tail::Failed, self.times, &self.router.outcomes) {
+                trace.fail(ErrorType::NoHolder);
+            }
 
             let AnnounceRequest { announce, hash, .. } = request;
             let stale = self.cluster.stale.get(hash, announce.peer.family(), announce.num_want, now);
-            let Some((counts, peers)) = stale else {
+            let Some((counts, mut peers)) = stale else {
                 here.push(request);
                 continue;
             };
+            // The cached reply may have been for a client on a private network.
+            retain_reachable(announce.peer, &mut peers, announce.peer.family().stride());
             let interval = intervals.choose(Freshness::of(true, &announce, &peers), rand::random());
             let user = request.user.take();
             request.answer(&ReplyData { counts, peers: &peers, interval, from: ReplySource::Cache }, &mut out);
-            let (source, reply_to, trace) = (Source::Stale, AnnounceReplyTo::Answered, None);
-            here.push(AnnounceRequest { announce, hash, source, reply_to, trace, user });
+            let reply_to = AnnounceReplyTo::Answered;
+            here.push(AnnounceRequest {
+                announce,
+                hash,
+                source: Source::Stale,
+                reply_to,
+                trace: TraceSlot::Missed,
+                user,
+            });
         }
-        out.finish(None, self.times, &self.cluster.announce_metrics, &self.cluster.traces);
+        out.finish(None, self.times, &self.router.outcomes);
         self.router.send_to_owners(here, self.times, &self.budget);
     }
 
     /// Relays one part of the remote node's reply to the clients.
     fn answer(&mut self, bytes: &[u8]) {
         let now = self.cluster.clock.uptime();
-        let slow = self.cluster.traces.is_slow(self.times.received, now);
+        let tail = self.cluster.traces.is_slow(self.times.received, now).then_some(Tail::Slow);
         let intervals = self.cluster.emergency.intervals(now);
         let mut out = ReplyWriter::new(self.outbox.as_deref());
         let mut to_cache = Vec::with_capacity(self.requests.len());
@@ -151,14 +170,9 @@ impl Forwarding {
             let Some(mut request) = self.requests.get_mut(usize::from(reply.index)).and_then(Option::take) else {
                 continue;
             };
-            if slow {
-                self.trace_unsampled(&request, Unsampled::Slow, now);
-            }
+            self.end_attempt(&mut request, tail, None);
             let family = request.announce.peer.family();
             to_cache.push(SwarmReply { hash: request.hash, family, counts: reply.counts, peers: reply.peers });
-            if let Some(trace) = &mut request.trace {
-                trace.end_call(None);
-            }
             let interval = intervals.choose(Freshness::Fresh, rand::random());
             let from = ReplySource::Remote;
             request.answer(&ReplyData { counts: reply.counts, peers: reply.peers, interval, from }, &mut out);
@@ -166,27 +180,24 @@ impl Forwarding {
         if let Some(writer) = &mut out.udp {
             writer.promise_flush();
         }
-        out.finish(None, self.times, &self.cluster.announce_metrics, &self.cluster.traces);
+        out.finish(None, self.times, &self.router.outcomes);
         self.cluster.stale.put(to_cache, now);
         if let Some(outbox) = &self.outbox {
             outbox.flush();
         }
     }
 
-    /// Traces a slow or failed UDP announce that was not sampled, subject to the trace rate limit.
-    fn trace_unsampled(&self, request: &AnnounceRequest, why: Unsampled, now: Duration) {
-        let traces = &self.cluster.traces;
-        // The HTTP frontend traces its own requests.
-        let by_udp = matches!(request.reply_to, AnnounceReplyTo::Udp(_));
-        if request.trace.is_some() || !by_udp || !traces.allows_unsampled(now) {
-            return;
-        }
-        let node = self.tried.last().map(NodeId::to_string);
-        let summary = request.summary(self.router.owners.partitions());
-        let trace = traces.record_unsampled(self.times, why, Transport::Udp, request.client(), Some(&summary), node);
-        if let Some(trace) = trace {
-            let (family, took) = (request.announce.peer.family(), now.saturating_sub(self.times.received));
-            self.cluster.announce_metrics.traced(Transport::Udp, family, request.source, took, trace);
+    /// Ends the span of the current attempt. With `tail`, an announce without a trace may get one, which shows it too.
+    #[inline]
+    fn end_attempt(&self, request: &mut AnnounceRequest, tail: Option<Tail>, error: Option<ErrorType>) {
+        if let Some(trace) = request.trace.get() {
+            trace.end_call(error);
+        } else if let Some(tail) = tail
+            && let Some(trace) = request.trace(tail, self.times, &self.router.outcomes)
+        {
+            let during = self.sent..self.cluster.clock.uptime();
+            let node = self.tried.last().map(NodeId::to_string);
+            trace.waited(Wait { name: span::CALL_ANNOUNCES, during, node, error });
         }
     }
 }
@@ -238,6 +249,6 @@ impl Completion for Forwarding {
     }
 
     fn failed(mut self: Box<Self>, error: LinkError) {
-        self.try_next(ErrorType::Link(error.kind()));
+        self.try_next(ErrorType::Other(error.kind()));
     }
 }

@@ -259,14 +259,19 @@ mod tests {
     use tidings_common::clock::SystemClock;
     use tidings_swarm::{KeyedHash, PartitionCount};
 
+    use tidings_telemetry::trace::Traces;
+
     use super::*;
+    use crate::outcomes::Outcomes;
     use crate::partition::Owners;
     use crate::router::tests::idle_owner;
 
     #[tokio::test(start_paused = true)]
     async fn failed_listing_occupies_no_slot() {
         let owners = Arc::new(Owners::new(KeyedHash::new(&[1; 16]), PartitionCount::new(4)));
-        let scrapes = FullScrapes::new(Router::new(owners.clone(), None, Arc::new(SystemClock::start())));
+        let clock = Arc::new(SystemClock::start());
+        let outcomes = Outcomes::new(clock.clone(), Traces::off(), owners.hasher(), PartitionCount::new(4));
+        let scrapes = FullScrapes::new(Router::new(owners.clone(), None, clock, Arc::new(outcomes)));
         let _in_use = scrapes.list(Family::V4).await.ok().unwrap();
         tokio::time::advance(LIST_TTL).await;
         owners.set(OwnerIndex(0), &idle_owner(0).await);

@@ -36,8 +36,9 @@ use tokio::time::timeout;
 
 use crate::access::Emergency;
 use crate::net::yield_once;
+use crate::outcomes::Outcomes;
 use crate::partition::{
-    AnnounceMetrics, Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, Route, Routes, SharedRoutes,
+    Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, Route, Routes, SharedRoutes,
 };
 
 /// Timeout for requests to a local owner.
@@ -67,7 +68,6 @@ pub struct ClusterRouting {
     pub clock: Arc<dyn Clock>,
     /// Tracer for announces forwarded to or from this node.
     pub traces: Traces,
-    pub announce_metrics: Arc<AnnounceMetrics>,
     pub metrics: RouterMetrics,
 }
 
@@ -94,6 +94,7 @@ pub struct Router {
     owners: Arc<Owners>,
     cluster: Option<Arc<ClusterRouting>>,
     clock: Arc<dyn Clock>,
+    outcomes: Arc<Outcomes>,
 }
 
 impl Router {
@@ -105,8 +106,13 @@ impl Router {
     }
 
     /// Creates a router. `cluster` is `None` on a standalone node.
-    pub fn new(owners: Arc<Owners>, cluster: Option<Arc<ClusterRouting>>, clock: Arc<dyn Clock>) -> Self {
-        Self { owners, cluster, clock }
+    pub fn new(
+        owners: Arc<Owners>,
+        cluster: Option<Arc<ClusterRouting>>,
+        clock: Arc<dyn Clock>,
+        outcomes: Arc<Outcomes>,
+    ) -> Self {
+        Self { owners, cluster, clock, outcomes }
     }
 
     /// The owners of this node.

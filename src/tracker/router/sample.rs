@@ -2,7 +2,7 @@
 
 use tidings_cluster::link::Class;
 use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
-use tidings_protocol::{Announce, InfoHash};
+use tidings_protocol::{Announce, Family, InfoHash, retain_reachable};
 use tidings_swarm::{Role, Second};
 
 use super::{Router, Unavailable};
@@ -13,6 +13,12 @@ impl Router {
     ///
     /// They only supplement the reply, so the result is empty if the first holder fails.
     pub(crate) async fn ipv4_peers(&self, announce: &Announce) -> Vec<u8> {
+        let mut peers = self.holders_ipv4_peers(announce).await;
+        retain_reachable(announce.peer, &mut peers, Family::V4.stride());
+        peers
+    }
+
+    async fn holders_ipv4_peers(&self, announce: &Announce) -> Vec<u8> {
         let Announce { info_hash, num_want, .. } = *announce;
         let uploader = announce.seeder || announce.event == tidings_protocol::Event::Paused;
         let remote = self.cluster.as_ref().and_then(|cluster| {

@@ -12,16 +12,17 @@ use tidings_cluster::rpc::{
 use tidings_config::Replicate;
 use tidings_protocol::{Family, InfoHash, Source};
 use tidings_swarm::Partition;
+use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{BatchTimes, ErrorType, RequestTrace};
 
 use super::lateness::Lateness;
 use super::{ClusterRouting, Router, Unavailable};
+use crate::outcomes::TraceSlot;
 use crate::partition::anti_entropy::source;
 use crate::partition::merge::MergeCounts;
 use crate::partition::{
-    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, ManagerMessage, OwnerMessage, PartialReplies, RemoteBatch,
-    serving, summary,
+    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, ManagerMessage, OwnerMessage, PartialReplies, RemoteBatch, serving,
 };
 
 /// Maximum number of info hashes in a forwarded scrape.
@@ -83,7 +84,7 @@ impl TrackerService {
         // The link back to the sender has the same round trip, and so tells how long the sender waits.
         let sender = routes.table.index_of(from).and_then(|node| routes.remote(node));
         if delay > sender.map_or(cluster.request_timeout, |sender| sender.link.timeout(cluster.request_timeout)) {
-            traces.fail(ErrorType::Late);
+            traces.fail(ErrorType::Request(Reason::Late));
             return reply.reject(RejectReason::Overloaded);
         }
 
@@ -95,9 +96,9 @@ impl TrackerService {
             if !routes.table.is_held_here(partition) {
                 return None;
             }
-            let mut trace = traces.take(index);
-            if let Some(trace) = &mut trace {
-                trace.describe(&summary(&announce, partition));
+            let mut trace = traces.take(index).map_or(TraceSlot::Unsampled, TraceSlot::Traced);
+            if let Some(trace) = trace.get() {
+                trace.describe(&self.router.outcomes.summary(&announce));
             }
             let reply_to = AnnounceReplyTo::Remote(index);
             Some(AnnounceRequest { announce, hash, source: Source::Owner, reply_to, trace, user })
@@ -115,10 +116,11 @@ impl TrackerService {
         };
         let until = now + cluster.request_timeout;
         let due = until.saturating_sub(delay + Duration::from_millis(sent.age_millis.into()));
-        let times = BatchTimes { received: now, dispatched: now, began: now };
+        let times = BatchTimes::at(now);
         for (owner, requests) in groups {
             let count = requests.len() as u64;
-            let batch = AnnounceBatch { requests, times, due, until, remote: Some(remote.clone()) };
+            let outcomes = self.router.outcomes.clone();
+            let batch = AnnounceBatch { requests, times, due, until, remote: Some(remote.clone()), outcomes };
             // An overloaded owner sends an empty part.
             if self.router.send(&owner, OwnerMessage::Announces(batch)).is_ok() {
                 cluster.metrics.served.fetch_add(count, Relaxed);

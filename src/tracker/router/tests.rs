@@ -85,11 +85,11 @@ fn router(routes: Routes) -> Router {
         emergency: Arc::new(Emergency::new(&Settings::default())),
         clock: clock.clone(),
         traces: Traces::off(),
-        announce_metrics: Arc::new(AnnounceMetrics::new(clock.clone())),
         metrics: RouterMetrics::default(),
     };
     let owners = Arc::new(Owners::new(KeyedHash::new(&[1; 16]), PARTITIONS));
-    Router::new(owners, Some(Arc::new(cluster)), clock)
+    let outcomes = Arc::new(Outcomes::new(clock.clone(), Traces::off(), owners.hasher(), PARTITIONS));
+    Router::new(owners, Some(Arc::new(cluster)), clock, outcomes)
 }
 
 fn announce() -> Announce {
@@ -107,7 +107,7 @@ fn send(router: &Router, meanwhile: Routes) {
         hash,
         source: Source::Owner,
         reply_to: AnnounceReplyTo::Answered,
-        trace: None,
+        trace: crate::outcomes::TraceSlot::Unsampled,
         user: None,
     };
     batch.push(request, &snapshot);

@@ -5,6 +5,7 @@ mod certificate;
 pub mod directory;
 mod emergency;
 mod plans;
+pub mod roster;
 #[cfg(test)]
 mod tests;
 
@@ -19,6 +20,7 @@ use self::directory::Directory;
 pub use self::emergency::{EmergencyStatus, EmergencyTable, MAX_EMERGENCY};
 pub use self::plans::PlanError;
 pub(crate) use self::plans::PlanTable;
+use self::roster::Roster;
 use crate::access::Access;
 use crate::metadata::{Metadata, MetadataError, Table};
 
@@ -29,6 +31,7 @@ pub struct Tables {
     pub emergency: EmergencyTable,
     pub certificate: Arc<Table<CertificateSchema>>,
     pub plans: PlanTable,
+    pub roster: Roster,
     /// `None` in public mode.
     pub directory: Option<Directory>,
 }
@@ -51,6 +54,7 @@ impl Tables {
             emergency: EmergencyTable::open(&mut metadata, access.clone(), clock.clone())?,
             certificate: metadata.open_table(|_| {})?,
             plans: PlanTable::open(&mut metadata, clock.clone())?,
+            roster: Roster::open(&mut metadata)?,
             directory: is_private.then(|| Directory::open(&mut metadata)).transpose()?,
             metadata: Arc::new(metadata),
         })

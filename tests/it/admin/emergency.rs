@@ -32,7 +32,7 @@ async fn emergency_needs_token_and_survives_restart() {
     assert!((3240..=3960).contains(&interval(running.addrs().http[0])));
     assert_eq!(scrape(admin).await["tidings_emergency_mode"], 1.0);
     let (_, nodes) = get_json(admin, "/api/v1/nodes").await;
-    assert_eq!(nodes["warnings"][0]["kind"], "emergency", "{nodes:#}");
+    assert_eq!(nodes["conditions"][0]["name"], "emergency_mode", "{nodes:#}");
     let too_long = json!({ "duration_seconds": 90_000, "author": "ann", "reason": "flood" }).to_string();
     assert_eq!(send(admin, line, &token, &too_long).0, 400);
     running.stop().await;

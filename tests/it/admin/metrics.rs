@@ -89,10 +89,10 @@ async fn metrics_reflect_announces() {
         assert_eq!(after[name], value, "{name}");
     }
     for name in [
-        r#"tidings_requests_total{transport="udp",family="ipv4",action="announce",outcome="ok"}"#,
-        r#"tidings_requests_total{transport="udp",family="ipv6",action="connect",outcome="ok"}"#,
-        r#"tidings_requests_total{transport="http",family="ipv4",action="announce",outcome="ok"}"#,
-        r#"tidings_requests_total{transport="http",family="ipv6",action="announce",outcome="ok"}"#,
+        r#"tidings_requests_total{transport="udp",family="ipv4",action="announce",outcome="ok",reason="served"}"#,
+        r#"tidings_requests_total{transport="udp",family="ipv6",action="connect",outcome="ok",reason="served"}"#,
+        r#"tidings_requests_total{transport="http",family="ipv4",action="announce",outcome="ok",reason="served"}"#,
+        r#"tidings_requests_total{transport="http",family="ipv6",action="announce",outcome="ok",reason="served"}"#,
         "tidings_udp_replies_total",
         "tidings_http_connections_accepted_total",
         r#"tidings_announce_duration_seconds_count{transport="udp",family="ipv4",source="owner"}"#,

@@ -18,7 +18,7 @@ use super::{HASH, announce, get, get_json, node, request, settings};
 async fn responses_match_openapi_document() {
     let mut settings = settings();
     settings.telemetry.sample_ratio = 1.0;
-    let export = TraceOptions::new(&settings, |_| None).unwrap().map(TraceExport::start).transpose().unwrap();
+    let export = TraceOptions::new(&settings, |_| None).map(TraceExport::start).transpose().unwrap();
     let node = Node::start(settings, Arc::new(SystemClock::start()), export.as_ref()).await.unwrap();
     let (admin, http) = (node.addrs().admin.unwrap(), node.addrs().http[0]);
     announce(&node, 1000, 3, Event::Started, false).await;
@@ -40,6 +40,7 @@ async fn responses_match_openapi_document() {
 
     for path in described {
         let target = path.replace("{info_hash}", &HASH.to_string()).replace("{id}", &trace);
+        let target = target.replace("/lookup", &format!("/lookup?subject={HASH}"));
         let has_get = document["paths"][path].get("get").is_some();
         if path.starts_with("/api/v1/acl")
             || path == "/api/v1/plans"

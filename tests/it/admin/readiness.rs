@@ -7,6 +7,7 @@ use serde_json::Value;
 use tidings_config::AccessMode;
 use tidings_testkit::http;
 use tidings_testkit::wait::eventually;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{HASH, Hang, get, get_json, node, scrape, settings};
@@ -68,7 +69,7 @@ async fn probes_are_cached_and_leave_no_peers() {
     })
     .await;
     let metrics = scrape(admin).await;
-    let announces = metrics[r#"tidings_requests_total{transport="udp",family="ipv4",action="announce",outcome="ok"}"#];
+    let announces = metrics[r#"tidings_requests_total{transport="udp",family="ipv4",action="announce",outcome="ok",reason="served"}"#];
     // At most one `started` and one `stopped` per second.
     let max = 2.0 * (start.elapsed().as_secs_f64() + 2.0);
     assert!((2.0..=max).contains(&announces), "{announces}");
@@ -132,6 +133,37 @@ async fn stopping_node_fails_health_checks() {
     assert!(TcpStream::connect(admin).await.is_err());
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_checks_answer_beside_idle_connections() {
+    let (node, admin) = node(settings()).await;
+    let mut idle = Vec::new();
+    for _ in 0..300 {
+        idle.push(TcpStream::connect(admin).await.unwrap());
+    }
+    for path in ["/healthz", "/readyz"].repeat(3) {
+        // Less than the five seconds after which an idle connection is closed anyway.
+        let answer = tokio::time::timeout(Duration::from_secs(3), get(admin, path)).await;
+        assert_eq!(answer.expect(path).0, 200);
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn proxy_header_is_accepted_but_earns_no_trust() {
+    let (node, admin) = node(settings()).await;
+    let local_v2 = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
+    for header in [&b"PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n"[..], b"PROXY UNKNOWN\r\n", local_v2] {
+        for (path, status) in [("/healthz", "200"), ("/readyz", "200"), ("/metrics", "403")] {
+            let mut stream = TcpStream::connect(admin).await.unwrap();
+            stream.write_all(&[header, format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()].concat()).await.unwrap();
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.unwrap();
+            assert_eq!(response.split(' ').nth(1), Some(status), "{}: {response}", header.escape_ascii());
+        }
+    }
+    node.stop().await;
+}
+
 /// One host floods the node with peers up to the per-host limit, then several hosts fill it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_limits_are_enforced_and_reported() {
@@ -157,7 +189,7 @@ async fn peer_limits_are_enforced_and_reported() {
     eventually("the host reaches its limit", async || stored(seeders).await >= 100.0).await;
     // All announces have completed, so the count is final.
     assert_eq!(stored(seeders).await, 100.0);
-    assert_eq!(ready(admin).await["limits_reached"], serde_json::json!([]));
+    assert_eq!(ready(admin).await["conditions"], serde_json::json!([]));
     // Another host's seeder is still stored and returned.
     announce(2, 9_999);
     assert!(announce(3, 9_999).contains(&[198, 51, 100, 2, 0, 1]));
@@ -170,13 +202,13 @@ async fn peer_limits_are_enforced_and_reported() {
     // Readiness reports are cached for a second.
     eventually("readiness shows it", async || {
         let (status, report) = get_json(admin, "/readyz").await;
-        status == 200 && report["limits_reached"] == serde_json::json!(["peers"])
+        status == 200 && report["conditions"] == serde_json::json!(["store_full"])
     })
     .await;
     let (_, nodes) = get_json(admin, "/api/v1/nodes").await;
-    assert_eq!(nodes["warnings"][0]["kind"], "limit_reached", "{nodes:#}");
+    assert_eq!(nodes["conditions"][0]["name"], "store_full", "{nodes:#}");
     let (_, status) = get_json(admin, "/api/v1/cluster").await;
-    assert_eq!(status["limits_reached"], serde_json::json!(["peers"]), "{status:#}");
+    assert_eq!(status["conditions"][0]["cause"], "test-1 has reached limits.max_peers, so it stores no new peers");
     let metrics = scrape(admin).await;
     let rejected =
         |name: &str| [0, 1].iter().map(|owner| metrics[&format!("{name}{{owner=\"{owner}\"}}")]).sum::<f64>();

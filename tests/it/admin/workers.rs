@@ -1,12 +1,14 @@
-//! Worker status in the API, the metrics and the warnings.
+//! Worker status in the API, the metrics and the health conditions.
 
 use std::collections::HashSet;
 
 use serde_json::json;
 use tidings_api::{WorkerState, WorkersReport};
+use tidings_testkit::binary::command;
 use tidings_testkit::wait::wait_until;
+use tokio::task::block_in_place;
 
-use super::{get_json, node, scrape, settings};
+use super::{get, get_json, node, scrape, settings};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_start_and_stop_without_failures() {
@@ -40,6 +42,14 @@ async fn failed_worker_is_visible_to_operators() {
     assert_eq!(metrics[r#"tidings_worker_failures_total{worker="broken"}"#], 1.0);
     let message = "worker broken on test-1 has failed; restart the node";
     let (_, nodes) = get_json(admin, "/api/v1/nodes").await;
-    assert_eq!(nodes["warnings"], json!([{ "kind": "worker_failed", "subject": "test-1", "message": message }]));
+    assert_eq!(nodes["conditions"][0]["cause"], message, "{nodes:#}");
+    assert_eq!(metrics[r#"tidings_condition{condition="worker_failed",subject="test-1",severity="error"}"#], 1.0);
+    for tool in [&["status"][..], &["doctor"], &["top", "--once"]] {
+        let output =
+            block_in_place(|| command(None).args(tool).args(["--admin", &admin.to_string()]).output().unwrap());
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(text.contains(&format!("worker_failed (test-1): {message}")), "{tool:?}: {text}");
+    }
+    assert!(get(admin, "/console/").await.1.contains(message));
     node.stop().await;
 }

@@ -7,30 +7,30 @@ use tidings_api::{AclAction, AclName, AclRequest};
 use tidings_config::Settings;
 use tidings_protocol::client::{ReplyError, read_announce, read_scrape};
 use tidings_protocol::{Family, InfoHash};
+use tidings_telemetry::outcome::{Action, Reason};
+use tidings_telemetry::trace::Transport;
 use tidings_testkit::http;
 use tidings_testkit::udp_client::{Client, ERROR, HASH, SCRAPE, be32, head, leecher};
 use tidings_testkit::udp_proxy::forwarder;
 use tidings_testkit::wait::wait_until;
 use tidings_tracker::access::{FileLists, Rejection, TorrentList};
-use tidings_tracker::frontend::http::{HttpAction, HttpOutcome};
-use tidings_tracker::frontend::udp::UdpOutcome;
 
 use super::node::{Node, settings};
 
 const CLIENT_IP: [u8; 4] = [127, 3, 0, 1];
 const FORWARDED_FOR: &str = "x-forwarded-for: 127.3.0.1\r\n";
 
-/// Request type, rule, and the outcomes counted for UDP and HTTP.
-const CASES: [(Request, Rejection, UdpOutcome, HttpOutcome); 9] = [
-    (Request::Announce, Rejection::BlockedNetwork, UdpOutcome::Blocked, HttpOutcome::Blocked),
-    (Request::Announce, Rejection::ClientRateLimit, UdpOutcome::LimitedAnnounce, HttpOutcome::Limited),
-    (Request::Announce, Rejection::EmergencyRateLimit, UdpOutcome::Shed, HttpOutcome::Unavailable),
-    (Request::Announce, Rejection::TorrentRateLimit, UdpOutcome::LimitedAnnounce, HttpOutcome::Limited),
-    (Request::Announce, Rejection::BlockedClient, UdpOutcome::Forbidden, HttpOutcome::Denied),
-    (Request::Announce, Rejection::DeniedTorrent, UdpOutcome::Forbidden, HttpOutcome::Denied),
-    (Request::Scrape, Rejection::BlockedNetwork, UdpOutcome::Blocked, HttpOutcome::Blocked),
-    (Request::Scrape, Rejection::ClientRateLimit, UdpOutcome::LimitedScrape, HttpOutcome::Limited),
-    (Request::Scrape, Rejection::EmergencyRateLimit, UdpOutcome::Shed, HttpOutcome::Unavailable),
+/// Request type, rule, and the reason that is counted.
+const CASES: [(Request, Rejection, Reason); 9] = [
+    (Request::Announce, Rejection::BlockedNetwork, Reason::BlockedNetwork),
+    (Request::Announce, Rejection::ClientRateLimit, Reason::ClientRateLimit),
+    (Request::Announce, Rejection::EmergencyRateLimit, Reason::EmergencyRateLimit),
+    (Request::Announce, Rejection::TorrentRateLimit, Reason::TorrentRateLimit),
+    (Request::Announce, Rejection::BlockedClient, Reason::BlockedClient),
+    (Request::Announce, Rejection::DeniedTorrent, Reason::DeniedTorrent),
+    (Request::Scrape, Rejection::BlockedNetwork, Reason::BlockedNetwork),
+    (Request::Scrape, Rejection::ClientRateLimit, Reason::ClientRateLimit),
+    (Request::Scrape, Rejection::EmergencyRateLimit, Reason::EmergencyRateLimit),
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -107,8 +107,16 @@ fn proxied_client(node: &Node) -> Client {
     Client::from_address(forwarder(node.get().addrs().udp_proxied[0]), CLIENT_IP)
 }
 
+fn counted(node: &Node, transport: Transport, request: Request, reason: Reason) -> u64 {
+    let action = match request {
+        Request::Announce => Action::Announce,
+        Request::Scrape => Action::Scrape,
+    };
+    node.get().context().outcomes.requests(transport, Family::V4, action, reason)
+}
+
 fn check_udp(connect: fn(&Node) -> Client) {
-    for (request, rule, outcome, _) in CASES {
+    for (request, rule, reason) in CASES {
         let (node, case) = (start(rule), format!("{request:?}, {rule:?}"));
         let client = connect(&node);
         let datagram = |port| match request {
@@ -118,13 +126,12 @@ fn check_udp(connect: fn(&Node) -> Client) {
         arm(&node, rule, || assert_ne!(be32(&client.request(&datagram(1)).unwrap()), ERROR, "{case}"));
         let before = leechers(&node);
 
-        if outcome == UdpOutcome::Forbidden {
+        if matches!(reason, Reason::BlockedClient | Reason::DeniedTorrent) {
             assert_eq!(client.error(&datagram(2)), rule.message(), "{case}");
         } else {
             client.socket.send(&datagram(2)).unwrap();
         }
-        let metrics = &node.get().context().udp.metrics[Family::V4 as usize];
-        wait_until(&format!("{case} is counted as {outcome:?}"), || metrics.get(outcome) == 1);
+        wait_until(&format!("{case} is counted"), || counted(&node, Transport::Udp, request, reason) == 1);
         client.socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
         assert!(client.socket.recv(&mut [0; 2048]).is_err(), "{case}: unexpected reply");
         assert_eq!(leechers(&node), before, "{case}: the rejected request changed the swarm");
@@ -143,7 +150,7 @@ fn proxied_udp_enforces_every_rule() {
 
 #[test]
 fn http_enforces_every_rule() {
-    for (request, rule, _, outcome) in CASES {
+    for (request, rule, reason) in CASES {
         let (node, case) = (start(rule), format!("{request:?}, {rule:?}"));
         let get = |target: String| http::get_with(node.get().addrs().http[0], &target, FORWARDED_FOR).body;
         let failure = |port| match request {
@@ -154,11 +161,7 @@ fn http_enforces_every_rule() {
         let before = leechers(&node);
 
         assert_eq!(failure(2), Some(ReplyError::Rejected(rule.message().into())), "{case}");
-        let action = match request {
-            Request::Announce => HttpAction::Announce,
-            Request::Scrape => HttpAction::Scrape,
-        };
-        assert_eq!(node.get().context().http.metrics.requests(action, outcome), 1, "{case}");
+        assert_eq!(counted(&node, Transport::Http, request, reason), 1, "{case}");
         assert_eq!(leechers(&node), before, "{case}: the rejected request changed the swarm");
     }
 }

@@ -25,7 +25,7 @@ fn entry<'a>(report: &'a Value, node: &str) -> &'a Value {
     report["nodes"].as_array().unwrap().iter().find(|entry| entry["id"] == node).unwrap()
 }
 
-fn warns(report: &Value, kind: &str, subject: &str) -> bool {
-    let warnings = report["warnings"].as_array().unwrap();
-    warnings.iter().any(|warning| warning["kind"] == kind && warning["subject"] == subject)
+fn is_raised(report: &Value, name: &str, subject: &str) -> bool {
+    let conditions = report["conditions"].as_array().unwrap();
+    conditions.iter().any(|condition| condition["name"] == name && condition["subject"] == subject)
 }

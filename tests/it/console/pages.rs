@@ -55,9 +55,9 @@ fn console_shows_cluster_and_failures() {
 
     // Swarm lookup.
     assert_eq!(http::announce(cluster.announce("us-1"), &[7; 20], 1000, "").status, 200);
-    let found = http::get(admin, &format!("/console/swarms?hash={}", "07".repeat(20))).text();
+    let found = http::get(admin, &format!("/console/lookup?subject={}", "07".repeat(20))).text();
     assert!(found.contains("Partition") && found.contains("us-1") && !found.contains("127."), "{found}");
-    let hostile = http::get(admin, "/console/swarms?hash=%3Cscript%3E").text();
+    let hostile = http::get(admin, "/console/lookup?subject=%3Cscript%3E").text();
     assert!(hostile.contains("&lt;script&gt;") && hostile.contains("40 hexadecimal digits"), "{hostile}");
 
     // Event streams.

@@ -10,7 +10,7 @@ use tidings_testkit::http;
 use tidings_testkit::openapi::violations;
 use tidings_testkit::wait::{wait_for, wait_until};
 
-use super::{NODES, cluster, entry, json, warns};
+use super::{NODES, cluster, entry, is_raised, json};
 
 const HASH: [u8; 20] = *b"a swarm of two peers";
 
@@ -33,9 +33,9 @@ fn every_node_shows_the_whole_cluster() {
             && summary("eu-2")["links"].as_array().unwrap().iter().all(|link| link["p95_millis"].is_f64())
     });
     for node in NODES {
-        let report = wait_for(&format!("{node} has no warnings"), || {
+        let report = wait_for(&format!("{node} has no conditions"), || {
             let report = json(&cluster, node, "/api/v1/nodes");
-            report["warnings"].as_array().unwrap().is_empty().then_some(report)
+            report["conditions"].as_array().unwrap().is_empty().then_some(report)
         });
         assert_eq!(report["node"], node);
         for other in NODES {
@@ -69,7 +69,7 @@ fn every_node_shows_the_whole_cluster() {
         let entry = entry(&report, "eu-2");
         entry["report_status"] == "not_responding"
             && entry["report"].is_null()
-            && report["warnings"].as_array().unwrap().len() == 1
+            && report["conditions"].as_array().unwrap().len() == 1
     });
     wait_until("only its events are missing", || {
         json(&cluster, "us-1", "/api/v1/events")["missing"] == serde_json::json!(["eu-2"])
@@ -97,7 +97,7 @@ fn every_node_shows_the_whole_cluster() {
             let events = events["events"].as_array().unwrap();
             events.iter().any(|it| it["name"] == name && it["node"] == node && it["fields"]["node"] == subject)
         };
-        warns(&json(&cluster, "us-1", "/api/v1/nodes"), "node_down", "eu-2")
+        is_raised(&json(&cluster, "us-1", "/api/v1/nodes"), "node_down", "eu-2")
             && seen("member_down", "us-1", "eu-2")
             && seen("partitions_failed_over", "eu-1", "eu-2")
     });
@@ -121,7 +121,11 @@ fn assert_responses_match_schema(cluster: &tidings_testkit::cluster::Cluster) {
     let described: Vec<&String> = described.map(|(path, _)| path).collect();
     assert!(described.len() >= 6, "{described:?}");
     for path in described {
-        let response = json(cluster, "us-1", &path.replace("{info_hash}", &hash));
+        let response = json(
+            cluster,
+            "us-1",
+            &path.replace("{info_hash}", &hash).replace("/lookup", &format!("/lookup?subject={hash}")),
+        );
         assert_eq!(violations(&document, path, &response), Vec::<String>::new(), "{path}: {response:#}");
     }
 }

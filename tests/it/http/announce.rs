@@ -1,8 +1,8 @@
 //! Announces and scrapes.
 
 use tidings_protocol::{Counts, InfoHash, bencode};
+use tidings_telemetry::outcome::{Action, Reason};
 use tidings_tracker::access::{FileLists, TorrentList};
-use tidings_tracker::frontend::http::{HttpAction, HttpOutcome};
 use tidings_tracker::router::FullScrapeError;
 
 use super::harness::{Client, HASH, Reply, Tracker, context, options};
@@ -23,7 +23,7 @@ fn two_peers_find_each_other() {
     assert_eq!((second.int("incomplete"), second.int("complete")), (2, 0));
     assert_eq!((second.int("interval"), second.int("min interval")), (1800, 900));
     assert_eq!(second.bytes("external ip"), [127, 0, 0, 1], "BEP 24");
-    assert_eq!(tracker.context.metrics.requests(HttpAction::Announce, HttpOutcome::Ok), 2);
+    assert_eq!(tracker.counted(Action::Announce, Reason::Served), 2);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn trap_09_bad_proxy_header_fails_announce() {
     for header in ["", "X-Forwarded-For:\r\n", "X-Forwarded-For: unknown\r\n", "Forwarded: for=198.51.100.1\r\n"] {
         assert!(forwarded(&mut client, header, 6881).failure().contains("proxy"), "{header}");
     }
-    assert_eq!(tracker.context.metrics.requests(HttpAction::Announce, HttpOutcome::BadProxy), 4);
+    assert_eq!(tracker.counted(Action::Announce, Reason::BadProxy), 4);
 }
 
 #[test]
@@ -205,8 +205,8 @@ fn trap_28_overload_sets_retry_delay() {
     assert_eq!(reply.int("retry in"), 8, "BEP 31, in minutes");
     assert_eq!(reply.int("interval"), 450, "for libtorrent, in seconds");
     client.get(&format!("/scrape?info_hash={HASH}")).failure();
-    assert_eq!(tracker.context.metrics.requests(HttpAction::Announce, HttpOutcome::Unavailable), 1);
-    assert_eq!(tracker.context.metrics.requests(HttpAction::Scrape, HttpOutcome::Unavailable), 1);
+    assert_eq!(tracker.counted(Action::Announce, Reason::Overloaded), 1);
+    assert_eq!(tracker.counted(Action::Scrape, Reason::Overloaded), 1);
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn acl_changes_apply_without_restart() {
     assert_eq!(client.get(&format!("/scrape?info_hash={HASH}")).body, b"d5:filesdee");
     tracker.context.access.replace(FileLists::default());
     announce(&mut client, "port=6881").int("interval");
-    assert_eq!(tracker.context.metrics.requests(HttpAction::Announce, HttpOutcome::Denied), 1);
+    assert_eq!(tracker.counted(Action::Announce, Reason::DeniedTorrent), 1);
 }
 
 #[test]

@@ -8,8 +8,9 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use socket2::{Domain, Socket, Type};
 use tidings_protocol::{Announce, Event, Family, InfoHash, PeerAddr, bencode};
+use tidings_telemetry::outcome::{Action, Reason};
 use tidings_testkit::wait::wait_until;
-use tidings_tracker::frontend::http::{HttpAction, HttpContext, HttpOptions, HttpOutcome};
+use tidings_tracker::frontend::http::{HttpContext, HttpOptions};
 use tidings_tracker::router::{FullScrapeError, FullScrapes, Router};
 
 use super::harness::{Client, Tracker, context, options, start_owner};
@@ -91,10 +92,8 @@ fn limits_concurrent_stalled_readers() {
         fill(&tracker.context.router, 20_000).await;
     });
 
-    let metrics = &tracker.context.metrics;
     let outcomes = || {
-        [HttpOutcome::Ok, HttpOutcome::Limited, HttpOutcome::Unavailable]
-            .map(|outcome| metrics.requests(HttpAction::Scrape, outcome))
+        [Reason::Served, Reason::FullScrape, Reason::Overloaded].map(|reason| tracker.counted(Action::Scrape, reason))
     };
     let unread: Vec<_> = (0..40).map(|_| request_unread(tracker.addr)).collect();
     wait_until("all scrapes are started or rejected", || outcomes().iter().sum::<u64>() == 40);
@@ -120,8 +119,8 @@ fn emergency_mode_limits_full_scrapes() {
     let context = context(options());
     let scrapes = Arc::new(FullScrapes::new(context.router.clone()));
     let tracker = Tracker::with(with_full_scrapes(&scrapes, context));
-    let HttpContext { access, announce_metrics, .. } = &*tracker.context;
-    let now = announce_metrics.clock().now();
+    let HttpContext { access, outcomes, .. } = &*tracker.context;
+    let now = outcomes.clock().now();
     access.emergency().set_end(now.wall_millis + 3_600_000, now);
     assert_limited(&tracker);
 }
@@ -131,8 +130,8 @@ fn assert_limited(tracker: &Tracker) {
     let rejected = tracker.get("/scrape");
     assert!(rejected.failure().contains("try again later"));
     assert_eq!(rejected.int("retry in"), 8, "BEP 31, in minutes");
-    let count = |outcome| tracker.context.metrics.requests(HttpAction::Scrape, outcome);
-    assert_eq!([HttpOutcome::Limited, HttpOutcome::Unavailable].map(count), [1, 0]);
+    let count = |reason| tracker.counted(Action::Scrape, reason);
+    assert_eq!([Reason::FullScrape, Reason::Overloaded].map(count), [1, 0]);
 }
 
 /// Requests a full scrape on a connection with small buffers.

@@ -10,7 +10,9 @@ use tidings_common::clock::{Pauses, SystemClock};
 use tidings_config::Settings;
 use tidings_node::server::Core;
 use tidings_node::server::frontends::http_context;
+use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::Traces;
+use tidings_telemetry::trace::Transport;
 use tidings_tracker::access::{Access, Emergency, FileLists};
 use tidings_tracker::frontend::http::{HttpContext, HttpListener, HttpOptions, serve};
 use tidings_tracker::net::bind;
@@ -67,6 +69,11 @@ impl Tracker {
 
     pub fn at(addr: &str, context: HttpContext) -> Self {
         Self::start(addr, context, true)
+    }
+
+    /// Returns the number of requests that have ended for `reason`.
+    pub fn counted(&self, action: Action, reason: Reason) -> u64 {
+        self.context.outcomes.requests_over(Transport::Http, action, reason)
     }
 
     /// A frontend without owners.
@@ -202,7 +209,7 @@ impl Client {
 /// Feeds the pause detector, as a node's serving threads do on every tick.
 async fn tick(pauses: Arc<Pauses>, context: Arc<HttpContext>) {
     loop {
-        pauses.observe(context.announce_metrics.now());
+        pauses.observe(context.outcomes.now());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -11,8 +11,9 @@ use ipnet::IpNet;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tidings_config::{RateLimit, Settings};
+use tidings_telemetry::outcome::{Action, Reason};
 use tidings_tracker::access::{Access, Emergency, FileLists};
-use tidings_tracker::frontend::http::{HttpAction, HttpContext, HttpOutcome, Tls};
+use tidings_tracker::frontend::http::{HttpContext, Tls};
 
 use super::harness::{Client, HASH, Tracker, context, options};
 
@@ -152,6 +153,6 @@ fn rate_limits_handshakes_per_client() {
 
     let metrics = &tracker.context.metrics;
     let rejected =
-        [HttpOutcome::Limited, HttpOutcome::Blocked].map(|outcome| metrics.requests(HttpAction::Other, outcome));
+        [Reason::ClientRateLimit, Reason::BlockedNetwork].map(|reason| tracker.counted(Action::Other, reason));
     assert_eq!((rejected, metrics.tls_handshake_failures.load(Relaxed)), ([1, 1], 0));
 }

@@ -47,7 +47,7 @@ fn passes_on_all_transports_and_families() {
     assert_eq!(probed.json()["targets"][0]["address"], format!("127.0.0.1:{port}"));
     // The gauge lags until the partition owners publish their totals.
     wait_until("all peers have stopped", || tracker.metrics().sum("tidings_peers", &[]) == 0.0);
-    assert_eq!(tracker.metrics().sum("tidings_requests_total", &["outcome=\"malformed\""]), 0.0);
+    assert_eq!(tracker.metrics().sum("tidings_requests_total", &["reason=\"malformed\""]), 0.0);
     assert!(tracker.terminate().success());
 }
 

@@ -71,7 +71,7 @@ fn burn(name: &'static str, slo: &str, alert: &str, series: [(&str, [u64; 2]); 2
 
 fn objectives() -> Vec<Case> {
     let ok = "tidings_requests_total{transport=\"udp\",family=\"ipv4\",action=\"announce\",outcome=\"ok\"}";
-    let shed = "tidings_requests_total{transport=\"udp\",family=\"ipv4\",action=\"unknown\",outcome=\"shed\"}";
+    let shed = "tidings_requests_total{transport=\"udp\",family=\"ipv4\",action=\"announce\",outcome=\"failed\",reason=\"overloaded\"}";
     let stale = "tidings_stale_replies_total";
     let count = |source: &str| format!("tidings_announce_duration_seconds_count{{source=\"{source}\"}}");
     let bucket =
@@ -129,6 +129,7 @@ fn members() -> Vec<Case> {
         |metric: &str| format!("tidings_cluster_node_{metric}{{instance=\"us-2\",job=\"tidings\",node=\"eu-1\"}}");
     let us_2 = "up{instance=\"us-2\",job=\"tidings\"}";
     let down = "page TidingsNodeDown{node=\"eu-1\"}";
+    let missed = |node: &str| format!("tidings_condition{{condition=\"node_down\",subject=\"{node}\"}}");
     let split = "page TidingsGossipSplit{node=\"eu-1\"}";
     let link = "ticket TidingsLinkDown{instance=\"us-1\",job=\"tidings\",node=\"eu-1\"}";
     let expiry = "tidings_cluster_certificate_expiry_timestamp_seconds";
@@ -141,13 +142,22 @@ fn members() -> Vec<Case> {
             .with("up", "1x20 0x20 1x20")
             .with("up{instance=\"us-2\",job=\"tidings\"}", "1x20 0x20 1x20")
             .fires(11, 13, 22, "page TidingsAllNodesDown"),
-        Case::new("a node is killed").with(alive, "1x20 0x60 1x20").fires(11, 14, 42, down),
-        Case::new("a killed node is forgotten").with(alive, "1x20 0x30 _x60").at(50, &[down]),
+        Case::new("a node is killed")
+            .with(alive, "1x20 0x60 1x20")
+            .with(&missed("eu-1"), "_x21 1x60 stale")
+            .fires(11, 14, 42, down),
+        Case::new("a killed node is forgotten by gossip, and removed after five hours")
+            .with(alive, "1x20 0x30 stale")
+            .with(&missed("eu-1"), "_x21 1x600 stale")
+            .at(50, &[down])
+            .fires(11, 300, 315, down),
         Case::new("a killed node, and the one that saw it last alive")
             .with(alive, "1x20 0x60")
             .with("tidings_cluster_node_alive{node=\"us-2\"}", "1x18 0x60")
             .with(&other("alive"), "1x18 _x60")
             .with(us_2, "1x18 0x60")
+            .with(&missed("eu-1"), "_x21 1x60")
+            .with(&missed("us-2"), "_x19 1x60")
             .with("tidings_cluster_members{state=\"down\"}", "0x18 1 2x60")
             .at(20, &[down, "page TidingsNodeDown{node=\"us-2\"}"]),
         // Gossip forgets it after 15 minutes.

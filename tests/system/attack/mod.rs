@@ -163,9 +163,9 @@ fn check_malformed_traffic() {
     // `start_tracker` sends a connect and two announces per address.
     let sent = 3 * tracker.udp.len() as u64 + report.udp_attackers.sent.load(Relaxed) + report.udp_clients.responses;
     assert_converges("datagrams counted by the tracker", sent, || count("tidings_requests_total", &[UDP]));
-    for outcome in ["malformed", "bad_connection_id", "discarded"] {
-        let counted = count("tidings_requests_total", &[UDP, &format!("outcome=\"{outcome}\"")]);
-        assert!(counted * 1000 >= datagrams, "the attack produced only {counted} {outcome} datagrams");
+    for reason in ["malformed", "bad_connection_id", "discarded"] {
+        let counted = count("tidings_requests_total", &[UDP, &format!("reason=\"{reason}\"")]);
+        assert!(counted * 1000 >= datagrams, "the attack produced only {counted} {reason} datagrams");
     }
     assert!(count("tidings_requests_total", &["transport=\"http\"", "outcome=\"invalid\""]) > 0);
     assert!(count("tidings_http_connections_malformed_total", &[]) > 0);

@@ -51,7 +51,7 @@ fn check_newer_announce_wins(transport: &str, send_old: impl Fn(&Cluster, &Clien
         other.announce(&Announce { event, left: 0, ..peer(swarm) });
     }
     cluster.resume("eu-1");
-    let labels = [format!("transport=\"{transport}\""), "outcome=\"late\"".into()];
+    let labels = [format!("transport=\"{transport}\""), "reason=\"late\"".into()];
     let labels = labels.each_ref().map(String::as_str);
     wait_until("eu-1 counts late requests", || cluster.metric("eu-1", "tidings_requests_total", &labels) > 0.0);
     cluster.wait_ready();

@@ -110,7 +110,7 @@ async fn clock_skew_fails_readiness_until_corrected() {
         let clocks = status["clocks"].as_array().unwrap();
         clocks.iter().any(|clock| {
             clock["node"] == "c" && clock["rejected"] == true && clock["skew_seconds"].as_f64().unwrap() < -86_399.0
-        }) && status["conflict"].as_str().is_some_and(|conflict| conflict.contains("the clock of node c"))
+        }) && status["conditions"].to_string().contains("the clock of node c")
     })
     .await;
     let (_, _, metrics) = get(&a, "/metrics");

@@ -1,8 +1,6 @@
 //! `tidings doctor` against real nodes with injected faults.
 
 use std::fs::{self, Permissions};
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -47,21 +45,10 @@ fn changed(config: &Path, name: &str, from: &str, to: &str) -> PathBuf {
     path
 }
 
-/// Serves three requests as a node with a different version and conflicting settings.
-fn other_version(listener: TcpListener) {
-    for stream in listener.incoming().take(3) {
-        let mut stream = stream.unwrap();
-        let mut head = [0; 4096];
-        let len = stream.read(&mut head).unwrap();
-        let body = if head[..len].starts_with(b"GET /api/v1/node") {
-            r#"{"version": "0.0.9", "snapshots": null}"#
-        } else if head[..len].starts_with(b"GET /readyz") {
-            r#"{"checks": []}"#
-        } else {
-            r#"{"node": "eu-7", "region": "eu", "clocks": [], "limits_reached": [], "conflict": "partition count"}"#
-        };
-        write!(stream, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len()).unwrap();
-    }
+/// Runs the command of the report's first finding.
+fn apply_advice(network: &Network, report: &Value) {
+    let advice = report["findings"][0]["command"].as_str().unwrap();
+    assert!(network.command("eu", Path::new("sh")).args(["-c", advice]).status().unwrap().success(), "{advice}");
 }
 
 /// Number of clients, each with its own source port.
@@ -96,7 +83,7 @@ fn finds_exactly_the_injected_faults() {
     let other = format!("{}:7070", cluster.network.ip("eu-2"));
     let (code, report) = doctor(&config, &["--admin", &other]);
     assert_eq!((code, found(&report)), (Some(0), vec![]), "{report:#}");
-    assert!(!skips(&report, "ports") && !skips(&report, "versions") && !skips(&report, "snapshot"), "{report:#}");
+    assert!(!skips(&report, "ports") && !skips(&report, "health"), "{report:#}");
 
     // A configured port with no listener.
     let ip = cluster.network.ip("eu-1");
@@ -117,7 +104,8 @@ fn finds_exactly_the_injected_faults() {
     let replaced = |name: &str, dir: &Path| changed(&config, name, keys.to_str().unwrap(), dir.to_str().unwrap());
     let (code, report) = doctor(&replaced("exposed.toml", &exposed), &[]);
     assert_eq!((code, found(&report)), (Some(1), vec!["keys"]), "{report:#}");
-    assert!(report.to_string().contains("chmod o="), "{report:#}");
+    apply_advice(&cluster.network, &report);
+    assert_eq!(found(&doctor(&replaced("exposed.toml", &exposed), &[]).1), [""; 0]);
 
     // A node certificate that expires soon.
     let short = cluster.dir.path().join("short");
@@ -126,34 +114,36 @@ fn finds_exactly_the_injected_faults() {
     let (code, report) = doctor(&replaced("short.toml", &short.join("eu-1")), &[]);
     assert_eq!((code, found(&report)), (Some(1), vec!["certificates"]), "{report:#}");
 
-    // A different version with conflicting settings.
-    let fake = cluster.network.enter("eu", || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
-    let admin = fake.local_addr().unwrap().to_string();
-    let server = std::thread::spawn(|| other_version(fake));
-    let (code, report) = doctor(&config, &["--admin", &admin]);
-    assert_eq!((code, found(&report)), (Some(1), vec!["settings", "versions"]), "{report:#}");
-    server.join().unwrap();
-
-    // A small MTU.
-    let set_mtu = |bytes: &str| {
-        let status = cluster.network.command("eu", Path::new("ip")).args(["link", "set", "up0", "mtu", bytes]).status();
-        assert!(status.unwrap().success());
-    };
-    set_mtu("1200");
-    let (code, report) = doctor(&config, &[]);
-    assert_eq!((code, found(&report)), (Some(1), vec!["mtu"]), "{report:#}");
-    set_mtu("1500");
-
-    // Connection tracking, which the suggested command must disable for the port.
     let Network::Namespaces(namespaces) = &cluster.network else { unreachable!() };
+    let finds_and_fixes = |code, check: &str| {
+        let (actual, report) = doctor(&config, &[]);
+        assert_eq!((actual, found(&report)), (Some(code), vec![check]), "{report:#}");
+        apply_advice(&cluster.network, &report);
+        wait_until("the advice has helped", || found(&doctor(&config, &[]).1).is_empty());
+    };
+    let eu = namespaces.region("eu");
+    eu.ip(&["link", "set", "up0", "mtu", "1200"]);
+    finds_and_fixes(1, "mtu");
+    eu.ip(&["link", "set", "up0", "mtu", "1500"]);
+
+    eu.ip(&["link", "add", "second", "up", "type", "veth", "peer", "name", "third"]);
+    eu.ip(&["link", "set", "third", "up"]);
+    eu.sysctl(&["net.ipv4.conf.all.rp_filter=0", "net.ipv4.conf.up0.rp_filter=1", "net.ipv4.conf.second.rp_filter=1"]);
+    wait_until("the interfaces are up", || !found(&doctor(&config, &[]).1).is_empty());
+    finds_and_fixes(0, "reverse-path");
+
     namespaces.iptables("eu", &["-A", "INPUT", "-m", "conntrack", "--ctstate", "ESTABLISHED", "-j", "ACCEPT"]);
-    let (code, report) = doctor(&config, &[]);
-    assert_eq!((code, found(&report)), (Some(0), vec!["conntrack"]), "{report:#}");
     assert!(new_entries(&cluster.network) >= CLIENTS / 2);
-    let (exempt, _) = report["findings"][0]["action"].as_str().unwrap().split_once("; or ").unwrap();
-    assert!(cluster.network.command("eu", Path::new("sh")).args(["-c", exempt]).status().unwrap().success());
+    finds_and_fixes(0, "conntrack");
     assert!(new_entries(&cluster.network) < CLIENTS / 2);
-    assert_eq!(found(&doctor(&config, &[]).1), [""; 0]);
+
+    // A DNAT rule needs the tracking that was just turned off.
+    let dnat = format!("-t nat -A PREROUTING -p udp --dport 80 -j DNAT --to-destination {ip}:6969");
+    namespaces.iptables("eu", &dnat.split(' ').collect::<Vec<_>>());
+    let is_translated = || cluster.network.enter("us", || responds((ip, 80).into()));
+    assert!(!is_translated());
+    finds_and_fixes(1, "conntrack");
+    wait_until("translated requests are answered", is_translated);
 
     // A stopped node is an error. Checks that need it are skipped, and the others still run.
     cluster.signal("eu-1", Signal::TERM);
@@ -162,7 +152,7 @@ fn finds_exactly_the_injected_faults() {
     command.arg("doctor").arg("--config").arg(&config);
     let (code, report) = run(command, &[]);
     assert_eq!((code, found(&report)), (Some(1), vec!["readiness"]), "{report:#}");
-    assert!(["ports", "settings", "snapshot"].iter().all(|check| skips(&report, check)), "{report:#}");
+    assert!(["ports", "health"].iter().all(|check| skips(&report, check)), "{report:#}");
 }
 
 /// Writes a settings file for a standalone node that is not running.

@@ -9,7 +9,7 @@ fn now(seconds: u64) -> Now {
 /// A header from node "b", whose clock is `ahead` seconds fast, sent at local uptime `at`.
 fn sealed(session: u64, counter: u64, ahead: i64, at: u64) -> SealHeader {
     let wall = now(at).wall_millis.saturating_add_signed(ahead * 1000);
-    SealHeader { session, counter, wall, node: "b".into(), established: false }
+    SealHeader { session, counter, wall, node: "b".into(), established: false, starved: false }
 }
 
 fn seconds(clocks: &Clocks, at: u64) -> Option<i64> {

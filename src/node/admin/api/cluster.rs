@@ -2,17 +2,20 @@
 
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use tidings_api::{ClockStatus, ClusterStatus, ManagerStatus};
+use tidings_api::{ClockStatus, ClusterStatus, ManagerStatus, Problem};
 use tidings_cluster::gossip::clocks::ClockReading;
+use tidings_tracker::tables::roster::Expectation;
 
-use super::{AuthResponses, Authorized, clients};
-use crate::admin::context::Context;
-use crate::admin::metrics;
+use super::error::ApiError;
+use super::{AuthResponses, Authorized, blocking, clients};
+use crate::admin::context::{ClusterView, Context};
 use crate::admin::response::{ok, text};
 use crate::admin::state::AdminState;
+use crate::admin::{health, members};
 
 /// Get this node's view of the cluster.
 #[utoipa::path(get, path = "/api/v1/cluster", responses((status = OK, body = ClusterStatus)))]
@@ -35,6 +38,43 @@ pub(super) async fn leave(_: Authorized, State(state): State<Arc<AdminState>>) -
     text(StatusCode::OK, "leaving\n")
 }
 
+/// Stop expecting a node that is down and will not return.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/cluster/members/{id}",
+    params(
+        ("id" = String, Path, description = "The node's `node.id`"),
+        ("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file"),
+    ),
+    responses(
+        (status = OK, body = ClusterStatus),
+        AuthResponses,
+        (status = NOT_FOUND, description = "Unknown node", body = Problem, content_type = "application/problem+json"),
+        (status = CONFLICT, description = "The node is running", body = Problem,
+            content_type = "application/problem+json"),
+        (status = SERVICE_UNAVAILABLE, description = "Storage error", body = Problem,
+            content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn remove_member(
+    _: Authorized,
+    State(state): State<Arc<AdminState>>,
+    id: Result<Path<String>, PathRejection>,
+) -> Response {
+    blocking(move || {
+        let id = super::segment(id);
+        let context = &state.context;
+        let member =
+            members::list(context).into_iter().find(|member| member.id == id).ok_or(ApiError::UnknownMember)?;
+        if member.state.is_alive() {
+            return Err(ApiError::MemberRunning(id));
+        }
+        context.tables.roster.set(id, Some(Expectation::Removed))?;
+        Ok(status(context))
+    })
+    .await
+}
+
 fn clock_status(reading: ClockReading) -> ClockStatus {
     let rejected = reading.exceeds_max_skew();
     ClockStatus { node: reading.node.to_string(), skew_seconds: reading.millis as f64 / 1000.0, rejected }
@@ -44,16 +84,16 @@ fn status(context: &Context) -> ClusterStatus {
     let view = context.cluster.as_ref();
     let uptime = context.clock.uptime();
     let clocks = view.map(|view| view.clocks.readings(uptime)).unwrap_or_default();
-    let totals = metrics::totals(&context.router.owners().load());
+    let with_roster = |view: &ClusterView| ManagerStatus {
+        members: members::list(context),
+        ..ManagerStatus::clone(&view.status.now.load())
+    };
     ClusterStatus {
-        conflict: view.and_then(|view| view.conflict.borrow().as_ref().map(ToString::to_string)),
-        network_faults: view.map(|view| view.connectivity.load().faults.clone()).unwrap_or_default(),
+        conditions: health::conditions(context),
         clocks: clocks.into_iter().map(clock_status).collect(),
         busiest_client: clients::busiest(context, 1).pop(),
-        limits_reached: metrics::limits_reached(&totals, &context.settings.limits),
-        emergency_seconds: context.http.access.emergency().remaining(uptime).as_secs(),
         node: context.settings.node.id.clone(),
         region: context.settings.node.region.clone(),
-        cluster: context.cluster.as_ref().map(|cluster| ManagerStatus::clone(&cluster.status.now.load())),
+        cluster: view.map(with_roster),
     }
 }

@@ -44,6 +44,10 @@ pub(crate) enum ApiError {
     TokenId,
     #[error("this node is still fetching announces from the others, so its totals are incomplete")]
     CatchingUp,
+    #[error("the cluster has no such node")]
+    UnknownMember,
+    #[error("{0} is running; to take it out of the cluster, run `tidings leave` on it")]
+    MemberRunning(String),
     #[error(transparent)]
     Manage(#[from] ManageError),
     #[error(transparent)]
@@ -53,9 +57,9 @@ pub(crate) enum ApiError {
 impl ApiError {
     pub(super) fn status(&self) -> StatusCode {
         match self {
-            Self::UnknownAcl(_) | Self::Manage(ManageError::UnknownUser | ManageError::UnknownTorrent) => {
-                StatusCode::NOT_FOUND
-            }
+            Self::UnknownAcl(_)
+            | Self::UnknownMember
+            | Self::Manage(ManageError::UnknownUser | ManageError::UnknownTorrent) => StatusCode::NOT_FOUND,
             Self::Manage(
                 ManageError::IdTaken(_)
                 | ManageError::NameTaken(_)
@@ -66,7 +70,7 @@ impl ApiError {
             Self::CatchingUp | Self::Accounting(_) | Self::Manage(ManageError::Signing(_)) => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
-            Self::Plan(PlanError::QuotaExceeded) => StatusCode::CONFLICT,
+            Self::Plan(PlanError::QuotaExceeded) | Self::MemberRunning(_) => StatusCode::CONFLICT,
             Self::Metadata(error)
             | Self::Manage(ManageError::Metadata(error))
             | Self::Acl(AclError::Metadata(error))

@@ -8,6 +8,7 @@ mod emergency;
 mod error;
 pub(super) mod events;
 pub(super) mod history;
+pub(super) mod lookup;
 mod node;
 pub(super) mod nodes;
 mod openapi;
@@ -17,10 +18,10 @@ pub(super) mod private;
 mod reconcile;
 mod site;
 pub(super) mod summary;
-pub(super) mod swarm;
+mod swarm;
 pub(super) mod swarms;
 pub(super) mod traces;
-mod warnings;
+pub(super) mod watches;
 mod workers;
 
 use std::sync::Arc;
@@ -50,10 +51,12 @@ openapi::routes!(
     clients::get_clients,
     cluster::get_cluster,
     cluster::leave,
+    cluster::remove_member,
     emergency::get_emergency,
     emergency::set_emergency,
     events::list_events,
     history::get_history,
+    lookup::lookup,
     node::get_node,
     nodes::list_nodes,
     openapi::get_openapi,
@@ -78,6 +81,7 @@ openapi::routes!(
     swarms::list_swarms,
     traces::list_traces,
     traces::get_trace,
+    watches::start_watch,
     workers::list_workers,
 );
 

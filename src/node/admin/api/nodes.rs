@@ -7,9 +7,9 @@ use axum::response::Response;
 use tidings_api::{MemberState, NodeRow, NodeSummary, NodesReport, ReportStatus};
 
 use super::summary::{self, millis};
-use super::warnings;
 use crate::admin::context::Context;
 use crate::admin::fanout::{self, MemberReport, ReportError, ReportRequest};
+use crate::admin::health;
 use crate::admin::response::ok;
 use crate::admin::state::AdminState;
 
@@ -40,7 +40,7 @@ pub(crate) async fn gather(context: &Context) -> NodesReport {
         time_unix_millis: context.clock.now().wall_millis,
         timeout_millis: fanout::max_timeout(context).as_millis() as u64,
         partitions: context.settings.cluster.partitions,
-        warnings: warnings::evaluate(&nodes),
+        conditions: health::merge(&own.id, &nodes),
         nodes,
     }
 }
@@ -53,4 +53,39 @@ fn remote_row(MemberReport { member, report }: MemberReport<NodeSummary>) -> Nod
         Err(ReportError::UnexpectedReply) => (ReportStatus::NoReport, None, None),
     };
     NodeRow { id: member.id, region: member.region, state: member.state, report_status, latency_millis, report }
+}
+
+/// The numbers of distinct torrents and peers in a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ClusterTotals {
+    pub torrents: u64,
+    pub peers: u64,
+    pub seeders: u64,
+}
+
+impl ClusterTotals {
+    /// Takes the totals of the largest region. `replicas` is `cluster.replicas_per_region`.
+    pub(crate) fn new(report: &NodesReport, replicas: u64) -> Self {
+        let reports = || report.nodes.iter().filter_map(|node| Some((node, node.report.as_ref()?)));
+        let mut totals = Self::default();
+        let mut regions: Vec<&str> = report.nodes.iter().map(|node| &*node.region).collect();
+        regions.dedup();
+        for region in regions {
+            // Each region has `copies` copies of every peer, except for peers withheld by data residency.
+            let holds = |report: &NodeSummary| report.held > 0;
+            let holders = || {
+                let here = reports().filter(|(node, report)| node.region == region && holds(report));
+                here.filter(|(node, _)| node.state.is_alive()).map(|(_, report)| report)
+            };
+            let copies = replicas.min(holders().count() as u64).max(1);
+            let sum = |count: fn(&NodeSummary) -> u64| holders().map(count).sum::<u64>() / copies;
+            totals.torrents = totals.torrents.max(sum(|report| report.torrents));
+            let peers = sum(|report| report.peers);
+            if peers >= totals.peers {
+                totals.peers = peers;
+                totals.seeders = sum(|report| report.seeders).min(peers);
+            }
+        }
+        totals
+    }
 }

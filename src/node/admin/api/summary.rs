@@ -3,19 +3,21 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings_api::{LinkHealth, LinkSummary, LoadSummary, MemberState, NodeSummary, ObjectiveSummary};
+use tidings_api::{LinkHealth, LinkSummary, LoadSummary, MemberState, NodeSummary, ObjectiveSummary, UnservedRequests};
 use tidings_cluster::link::{LinkState, LinkStatus};
+use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::{process, slo};
 
 use super::clients;
 use crate::admin::context::{ClusterView, Context};
-use crate::admin::metrics;
+use crate::admin::load::{LOAD_WINDOW, MINUTE};
+use crate::admin::{health, metrics};
 
 /// Maximum number of links in a summary. Further links are omitted.
 const MAX_LINKS: usize = 1024;
 
 pub(in crate::admin) fn local(context: &Context) -> NodeSummary {
-    let load = context.load.load();
+    let load = context.load.load(LOAD_WINDOW);
     let totals = metrics::totals(&context.router.owners().load());
     let sum = |count: fn(&tidings_swarm::Totals) -> usize| totals.iter().map(count).sum::<usize>() as u64;
     let own = NodeSummary {
@@ -24,7 +26,7 @@ pub(in crate::admin) fn local(context: &Context) -> NodeSummary {
         load: LoadSummary {
             announces_per_second: load.announces,
             errors_per_second: load.errors,
-            shed_per_second: load.shed,
+            refused_per_second: load.refused,
             stale_per_second: load.stale,
             p50_millis: load.p50.map(millis),
             p99_millis: load.p99.map(millis),
@@ -37,11 +39,10 @@ pub(in crate::admin) fn local(context: &Context) -> NodeSummary {
         swarms: sum(|totals| totals.swarms),
         torrents: context.router.owners().load().iter().map(|it| it.status().torrents.load(Relaxed) as u64).sum(),
         seeders: sum(|totals| totals.seeders),
-        failed_workers: context.workers.status().into_iter().filter(|worker| worker.failures > 0).collect(),
-        limits_reached: metrics::limits_reached(&totals, &context.settings.limits),
+        conditions: health::conditions(context),
+        unserved: context.load.load(MINUTE).requests.unserved().into_iter().map(unserved).collect(),
         programs: clients::programs(context),
-        emergency_seconds: context.http.access.emergency().remaining(context.clock.uptime()).as_secs(),
-        unreplicated_replies: context.announce_metrics.unreplicated.load(Relaxed),
+        unreplicated_replies: context.outcomes.unreplicated.load(Relaxed),
         memory_bytes: process::resident_bytes(),
         site: context.site.lock().clone(),
         peers: sum(|totals| totals.leechers + totals.partial_seeds + totals.seeders),
@@ -54,6 +55,10 @@ pub(in crate::admin) fn local(context: &Context) -> NodeSummary {
             NodeSummary { owned: all, held: all, assigned: all, ..own }
         }
     }
+}
+
+fn unserved((reason, count): (Reason, u64)) -> UnservedRequests {
+    UnservedRequests { outcome: reason.outcome().label().into(), reason: reason.label().into(), count }
 }
 
 fn with_cluster(summary: NodeSummary, context: &Context, view: &ClusterView) -> NodeSummary {
@@ -73,8 +78,6 @@ fn with_cluster(summary: NodeSummary, context: &Context, view: &ClusterView) -> 
         assigned: now.assigned as u64,
         under_replicated: now.under_replicated as u64,
         transfers: now.transfers.clone(),
-        conflict: view.conflict.borrow().as_ref().map(ToString::to_string),
-        network_faults: view.connectivity.load().faults.clone(),
         links: view.links.status().iter().take(MAX_LINKS).map(summarize).collect(),
         ..summary
     }

@@ -9,7 +9,7 @@ use axum::response::Response;
 use futures_util::future::join_all;
 use tidings_api::{Problem, RegionCounts, RegionHolders, SwarmPeers, SwarmReport};
 use tidings_cluster::RoutingTable;
-use tidings_protocol::{Counts, Family, InfoHash, InfoHashError};
+use tidings_protocol::{Counts, Family, InfoHash, InfoHashError, is_private_peer};
 use tidings_swarm::{AddressFamily, Partition, Record, Role, Second, Store};
 use tidings_tracker::router::Unavailable;
 
@@ -22,7 +22,7 @@ use crate::admin::state::AdminState;
 const MAX_AGE_SAMPLES: usize = 10_000;
 
 #[derive(Debug, thiserror::Error)]
-pub(in crate::admin) enum SwarmError {
+enum SwarmError {
     #[error(transparent)]
     InfoHash(#[from] InfoHashError),
     #[error("no recent announces for this info hash")]
@@ -32,7 +32,7 @@ pub(in crate::admin) enum SwarmError {
 }
 
 impl SwarmError {
-    pub(crate) fn status(&self) -> StatusCode {
+    fn status(&self) -> StatusCode {
         match self {
             Self::InfoHash(_) => StatusCode::BAD_REQUEST,
             Self::Unknown => StatusCode::NOT_FOUND,
@@ -67,7 +67,7 @@ pub(super) async fn get_swarm(
 }
 
 /// Looks up a swarm on this node and at its owner in every region.
-pub(in crate::admin) async fn find(context: &Context, hex: &str) -> Result<SwarmReport, SwarmError> {
+async fn find(context: &Context, hex: &str) -> Result<SwarmReport, SwarmError> {
     let info_hash: InfoHash = hex.parse()?;
     let owners = context.router.owners();
     let hash = owners.hash(&info_hash);
@@ -111,7 +111,7 @@ fn sum(families: [[u32; 4]; 2]) -> RegionCounts {
     RegionCounts { seeders, leechers, partial_seeds, completed }
 }
 
-fn holders(table: &RoutingTable, partition: Partition) -> (bool, Vec<RegionHolders>) {
+pub(super) fn holders(table: &RoutingTable, partition: Partition) -> (bool, Vec<RegionHolders>) {
     let mut regions: Vec<RegionHolders> = Vec::new();
     for node in table.candidates(partition).iter().map(|node| table.node(*node)) {
         match regions.last_mut().filter(|last| last.region == node.region.as_str()) {
@@ -127,21 +127,21 @@ fn holders(table: &RoutingTable, partition: Partition) -> (bool, Vec<RegionHolde
     (table.is_held_here(partition), regions)
 }
 
-fn peers<F: AddressFamily>(store: &Store<F>, hash: u64, info_hash: &InfoHash, now: Second) -> SwarmPeers {
+pub(super) fn peers<F: AddressFamily>(store: &Store<F>, hash: u64, info_hash: &InfoHash, now: Second) -> SwarmPeers {
     let Counts { seeders, leechers, partial_seeds, completed } = store.counts(hash, info_hash);
     let records = store.records(info_hash);
     let is_active = |record: &&Record<F>| record.stamp.role() != Role::Stopped;
-    let ages = records
-        .iter()
-        .step_by(records.len() / MAX_AGE_SAMPLES + 1)
-        .filter(is_active)
-        .map(|record| record.seen.age(now));
+    let step = records.len() / MAX_AGE_SAMPLES + 1;
+    let sample = records.iter().step_by(step).filter(is_active);
+    let private_addresses = sample.clone().filter(|record| is_private_peer(record.key.as_ref())).count() * step;
+    let ages = sample.map(|record| record.seen.age(now));
     SwarmPeers {
         seeders,
         leechers,
         partial_seeds,
         completed,
         stopped: records.len().saturating_sub(seeders as usize + leechers as usize),
+        private_addresses: private_addresses.min(seeders as usize + leechers as usize),
         min_age_seconds: ages.clone().min(),
         max_age_seconds: ages.max(),
     }

@@ -10,6 +10,7 @@ use hyper::StatusCode;
 use opentelemetry::trace::TraceId;
 use serde::{Deserialize, Serialize};
 use tidings_api::{ListedTrace, NodeSpan, Problem, TraceReport, TracesReport};
+use tidings_telemetry::trace::names::key;
 use tidings_telemetry::trace::{TraceFilter, TraceParts, TraceReason, TraceSummary, Traces, parse_trace_id};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -24,13 +25,17 @@ const MAX_LIMIT: u16 = 1000;
 /// Maximum number of linked traces returned with a trace.
 const MAX_LINKED: usize = 32;
 
-/// List the recent traces of all nodes, newest first.
+/// List the recent traces of all nodes, newest first. With several kinds, any of them may match.
 #[utoipa::path(
     get,
     path = "/api/v1/traces",
     params(
         ("slow" = Option<bool>, Query, description = "Select slow traces"),
         ("failed" = Option<bool>, Query, description = "Select failed traces"),
+        ("refused" = Option<bool>, Query, description = "Select refused requests, and announces with a warning"),
+        ("cluster" = Option<bool>, Query, description = "Select cluster operations, which are otherwise omitted"),
+        ("node" = Option<String>, Query, description = "Only traces that this node recorded or waited for"),
+        ("watch" = Option<String>, Query, description = "Only the traces of this watch"),
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Maximum results; default 100"),
     ),
     responses(
@@ -76,7 +81,10 @@ pub(super) async fn get_trace(
 pub(in crate::admin) enum TracesError {
     #[error("invalid trace id {0:?}: expected 32 hexadecimal digits")]
     Id(String),
-    #[error("invalid query parameter {0:?}: expected slow, failed or limit=N with N from 1 to {MAX_LIMIT}")]
+    #[error(
+        "invalid query parameter {0:?}: expected slow, failed, refused, cluster, node=ID, watch=ID or limit=N \
+         with N from 1 to {MAX_LIMIT}"
+    )]
     Query(String),
     #[error("trace not found: it was not sampled, or has been evicted{}", missing_suffix(.0))]
     Unknown(Vec<String>),
@@ -87,7 +95,7 @@ pub(in crate::admin) enum TracesError {
 #[serde(default)]
 pub(in crate::admin) struct LocalTraces {
     retained: bool,
-    traces: Vec<TraceSummary>,
+    pub(super) traces: Vec<TraceSummary>,
 }
 
 /// One node's contribution to a [`TraceReport`].
@@ -118,14 +126,19 @@ fn missing_suffix(missing: &[String]) -> String {
     if missing.is_empty() { String::new() } else { format!("; no response from {}", missing.join(", ")) }
 }
 
-pub(in crate::admin) async fn gather(context: &Context, filter: TraceFilter) -> TracesReport {
-    let TraceFilter { slow, failed, limit } = filter;
-    let request = ReportRequest::Traces { slow, failed, limit: limit.try_into().unwrap_or(MAX_LIMIT) };
-    let Replies { replies, missing } = Replies::gather(context, LocalTraces::find(context, filter), request).await;
+pub(in crate::admin) async fn gather(context: &Context, query: &TraceQuery) -> TracesReport {
+    let TraceQuery { filter, node } = query;
+    let request = ReportRequest::FindTraces(filter.clone());
+    let Replies { replies, missing } =
+        Replies::gather(context, LocalTraces::find(context, filter.clone()), request).await;
     let retention_disabled =
         replies.iter().filter(|(_, local)| !local.retained).map(|([node, _], _)| node.clone()).collect();
     let mut traces = merge_traces(replies.into_iter().map(|([node, _], local)| (node, local.traces)));
-    traces.truncate(limit);
+    if let Some(node) = node {
+        let is_named = |listed: &ListedTrace| listed.trace.detail.split([' ', ':', ',']).any(|word| word == node);
+        traces.retain(|listed| listed.nodes.contains(node) || is_named(listed));
+    }
+    traces.truncate(filter.limit);
     TracesReport { traces, missing, retention_disabled }
 }
 
@@ -204,7 +217,8 @@ impl<T: serde::de::DeserializeOwned> Replies<T> {
 
 impl LocalTraces {
     /// Returns this node's recent traces, or `None` on timeout.
-    pub(in crate::admin) async fn find(context: &Context, filter: TraceFilter) -> Option<Self> {
+    pub(in crate::admin) async fn find(context: &Context, mut filter: TraceFilter) -> Option<Self> {
+        filter.limit = filter.limit.min(MAX_LIMIT.into());
         let traces = read_traces(context, move |traces| traces.recent(&filter)).await?;
         Some(Self { retained: traces.is_some(), traces: traces.unwrap_or_default() })
     }
@@ -238,30 +252,47 @@ async fn read_traces<T: Send + 'static>(
     timeout(fanout::LOCAL_TIMEOUT, spawn_blocking(move || read(&traces))).await.ok()?.ok()
 }
 
-/// Returns the cache slot for a filter, from 0 to 3. Only lists with the default limit are cached.
-pub(in crate::admin) fn cache_index(&TraceFilter { slow, failed, limit }: &TraceFilter) -> Option<usize> {
-    (limit == usize::from(DEFAULT_LIMIT)).then_some(usize::from(slow) + 2 * usize::from(failed))
+/// The query string of a list of traces.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::admin) struct TraceQuery {
+    filter: TraceFilter,
+    /// Keep only the traces that this node recorded, or whose detail names it.
+    node: Option<String>,
 }
 
-pub(in crate::admin) fn parse_filter(query: &str) -> Result<TraceFilter, TracesError> {
-    let mut filter = TraceFilter { slow: false, failed: false, limit: DEFAULT_LIMIT.into() };
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        match pair.split_once('=').unwrap_or((pair, "true")) {
-            ("slow", "true") => filter.slow = true,
-            ("failed", "true") => filter.failed = true,
-            ("slow" | "failed", "false") => {}
-            ("limit", number) => {
-                let limit = number.parse().ok().filter(|limit| (1..=MAX_LIMIT).contains(limit));
-                filter.limit = limit.ok_or_else(|| TracesError::Query(pair.to_owned()))?.into();
+impl TraceQuery {
+    pub(in crate::admin) fn parse(query: &str) -> Result<Self, TracesError> {
+        let mut filter = TraceFilter { limit: DEFAULT_LIMIT.into(), ..TraceFilter::default() };
+        let mut node = None;
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            match pair.split_once('=').unwrap_or((pair, "true")) {
+                ("slow", "true") => filter.slow = true,
+                ("failed", "true") => filter.failed = true,
+                ("refused", "true") => filter.refused = true,
+                ("cluster", "true") => filter.cluster = true,
+                ("slow" | "failed" | "refused" | "cluster", "false") => {}
+                ("node", id) => node = Some(id.to_owned()),
+                ("watch", id) => filter.attribute = Some((key::WATCH.into(), id.to_owned())),
+                ("limit", number) => {
+                    let limit = number.parse().ok().filter(|limit| (1..=MAX_LIMIT).contains(limit));
+                    filter.limit = limit.ok_or_else(|| TracesError::Query(pair.to_owned()))?.into();
+                }
+                _ => return Err(TracesError::Query(pair.to_owned())),
             }
-            _ => return Err(TracesError::Query(pair.to_owned())),
         }
+        Ok(Self { filter, node })
     }
-    Ok(filter)
+
+    /// Returns the cache slot, from 0 to 15. Only lists that select by kind and have the default limit are cached.
+    pub(in crate::admin) fn cache_index(&self) -> Option<usize> {
+        let TraceFilter { slow, failed, refused, cluster, ref attribute, limit } = self.filter;
+        let index = [slow, failed, refused, cluster].into_iter().fold(0, |index, kind| 2 * index + usize::from(kind));
+        (limit == usize::from(DEFAULT_LIMIT) && attribute.is_none() && self.node.is_none()).then_some(index)
+    }
 }
 
 /// Merges the parts of each trace and sorts the result, newest first.
-fn merge_traces(lists: impl Iterator<Item = (String, Vec<TraceSummary>)>) -> Vec<ListedTrace> {
+pub(super) fn merge_traces(lists: impl Iterator<Item = (String, Vec<TraceSummary>)>) -> Vec<ListedTrace> {
     let mut by_id: BTreeMap<String, ListedTrace> = BTreeMap::new();
     for (node, traces) in lists {
         for trace in traces {
@@ -296,12 +327,13 @@ mod tests {
 
     #[test]
     fn parses_trace_filters() {
-        let build = |query: &str| parse_filter(query).ok().map(|it| (it.slow, it.failed, it.limit));
+        let build =
+            |query: &str| TraceQuery::parse(query).ok().map(|it| it.filter).map(|it| (it.slow, it.failed, it.limit));
         assert_eq!(build(""), Some((false, false, 100)));
         assert_eq!(build("slow&failed=true&limit=7"), Some((true, true, 7)));
         assert_eq!(build("slow=false&failed=true"), Some((false, true, 100)));
         for wrong in ["limit=0", "limit=1001", "limit", "slow=maybe", "slow=", "fast"] {
-            assert!(parse_filter(wrong).unwrap_err().to_string().contains("invalid query parameter"), "{wrong}");
+            assert!(TraceQuery::parse(wrong).unwrap_err().to_string().contains("invalid query parameter"), "{wrong}");
         }
     }
 
@@ -316,6 +348,7 @@ mod tests {
                 status: "ok".into(),
                 reason: *reason,
                 spans: 2,
+                detail: String::new(),
             });
             (node.to_owned(), traces.collect())
         };

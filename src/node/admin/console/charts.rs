@@ -11,14 +11,14 @@ use super::format::{count, millis, number, time};
 /// The plot area in SVG units. The rest of the view box holds the axis labels.
 const LEFT: f64 = 62.0;
 const TOP: f64 = 8.0;
-const WIDTH: f64 = 480.0;
+const WIDTH: f64 = 320.0;
 const HEIGHT: f64 = 110.0;
-const VIEW_BOX: &str = "0 0 560 140";
+const VIEW_BOX: &str = "0 0 400 140";
 /// Number of line styles in console.css.
 const STYLES: usize = 6;
 const MAX_SPAN_SECONDS: u64 = HISTORY_POINTS as u64 * HISTORY_STEP_SECONDS;
-/// A young cluster is shown at a larger scale.
-const SPANS_SECONDS: [u64; 3] = [MAX_SPAN_SECONDS / 12, MAX_SPAN_SECONDS / 3, MAX_SPAN_SECONDS];
+/// The time axis has five intervals. They are whole minutes from this span on, and whole steps below it.
+const MINUTES_FROM_SECONDS: u64 = 300;
 
 struct Chart {
     title: &'static str,
@@ -60,14 +60,14 @@ pub(super) fn content(report: &HistoryReport) -> Markup {
     // The newest step is left out until all nodes have recorded it, which would otherwise look like a drop.
     let end = (report.time_unix_millis / 1000).saturating_sub(2).max(MAX_SPAN_SECONDS);
     let age = end.saturating_sub(points().map(|point| point.time_unix_seconds).min().unwrap_or(end));
-    let span = SPANS_SECONDS.into_iter().find(|span| age <= *span).unwrap_or(MAX_SPAN_SECONDS);
+    let span = span_for(age);
     let window = Window { start: end - span, end };
     let failovers = points().filter(|point| point.failover).map(|point| point.time_unix_seconds);
     let failovers: BTreeSet<u64> = failovers.filter(|time| window.contains(*time)).collect();
     let mut regions: Vec<&str> = report.nodes.iter().map(|node| &*node.region).collect();
     regions.dedup();
     html! {
-        h2 { "Last " (span / 60) " minutes" }
+        h2 { "Last " @if span < MINUTES_FROM_SECONDS { (span) " seconds" } @else { (span / 60) " minutes" } }
         ul.legend {
             @for (index, region) in regions.iter().enumerate() {
                 li { (swatch(&line_class(index), "M0 5h24")) (region) }
@@ -82,6 +82,12 @@ pub(super) fn content(report: &HistoryReport) -> Markup {
             }
         }
     }
+}
+
+/// Returns the shortest span with round intervals that covers data of this age, in seconds.
+fn span_for(age: u64) -> u64 {
+    let unit = if age < MINUTES_FROM_SECONDS { 5 * HISTORY_STEP_SECONDS } else { MINUTES_FROM_SECONDS };
+    age.clamp(1, MAX_SPAN_SECONDS).next_multiple_of(unit)
 }
 
 fn line_class(index: usize) -> String {
@@ -122,7 +128,7 @@ impl Chart {
                     }
                     @for ago in (0..=5).map(|fifths| span * fifths / 5) {
                         text.axis x=(window.x(window.end - ago)) y=(TOP + HEIGHT + 17.0) text-anchor="middle" {
-                            @if ago == 0 { "now" } @else { "−" (ago / 60) " min" }
+                            @if ago == 0 { "now" } @else if span < MINUTES_FROM_SECONDS { "−" (ago) " s" } @else { "−" (ago / 60) " min" }
                         }
                     }
                     @for at in failovers {
@@ -188,13 +194,18 @@ mod tests {
     fn combines_regions_and_marks_failovers() {
         let nodes = vec![node("eu-1", &[(9000, 7.0), (50, 1.0), (20, 2.0), (10, 3.0)]), node("eu-2", &[(20, 5.0)])];
         let report = HistoryReport { time_unix_millis: NOW * 1000, nodes, missing: vec!["us-1".into()] };
-        let window = Window { start: NOW - 480, end: NOW };
+        let window = Window { start: NOW - 320, end: NOW };
         let [sum, max] = [0, 1].map(|chart| CHARTS[chart].series(&report, "eu", window));
         assert_eq!([sum[&(NOW - 20)], max[&(NOW - 20)]], [7.0, 5.0]);
-        assert_eq!(line(&sum, window, |value| value), "M492.0 1.0h0M522.0 7.0h0L532.0 3.0");
+        assert_eq!(line(&sum, window, |value| value), "M332.0 1.0h0M362.0 7.0h0L372.0 3.0");
         let html = content(&report).into_string();
         assert!(html.contains("Last 60 minutes") && html.contains("history of us-1"), "{html}");
         assert_eq!(html.matches("Failover before").count(), CHARTS.len());
+    }
+
+    #[test]
+    fn span_fits_the_data() {
+        assert_eq!([0, 50, 51, 260, 301, 9000].map(span_for), [50, 50, 100, 300, 600, 3600]);
     }
 
     #[test]

@@ -1,8 +1,10 @@
 //! The read-only web console. Pages are rendered on the node, work without JavaScript and load no external resources.
 
 mod charts;
+mod conditions;
 mod events;
 mod format;
+mod lookup;
 mod network;
 mod overview;
 mod page;

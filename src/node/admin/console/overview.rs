@@ -1,19 +1,31 @@
-//! The overview page: warnings, SLOs, and the state and load of each node.
+//! The overview page: health conditions, totals, the regions, charts, SLOs, and the state and load of each node.
+
+use std::net::SocketAddr;
 
 use maud::{Markup, html};
 use tidings_api::{HistoryReport, MemberState, NodeRow, NodeSummary, NodesReport, ReportStatus};
 use tidings_config::Slo;
 use tidings_telemetry::slo;
 
-use super::charts;
 use super::format::{count, millis, number, table_head, uptime};
+use super::{charts, conditions, region_map};
+use crate::admin::{ClusterTotals, Context};
 
-pub(super) fn content(report: &NodesReport, history: &HistoryReport, slo: &Slo) -> Markup {
+/// `host` is the name or address by which the browser reaches this node.
+pub(super) fn content(context: &Context, host: &str, report: &NodesReport, history: &HistoryReport) -> Markup {
+    let totals = ClusterTotals::new(report, context.settings.cluster.replicas_per_region.into());
     html! {
-        h1 { "Overview" }
-        (banner(report))
-        (tiles(report))
-        (charts::content(history))
+        div.title {
+            h1 { "Overview" }
+            ul.urls aria-label="Announce URLs" { @for url in announce_urls(context, host) { li { code { (url) } } } }
+        }
+        (conditions::list(report))
+        (tiles(report, totals))
+        (unserved(report))
+        div.panels {
+            @if region_map::is_shown(report) { section.regions { h2 { "Regions" } (region_map::content(report)) } }
+            section.history { (charts::content(history)) }
+        }
         h2 { "Nodes" }
         div.scroll #nodes tabindex="0" role="region" aria-label="Nodes" {
             table.cards.nowrap {
@@ -21,7 +33,7 @@ pub(super) fn content(report: &NodesReport, history: &HistoryReport, slo: &Slo) 
                 tbody { @for node in &report.nodes { (row(node)) } }
             }
         }
-        (objectives(report, slo))
+        (objectives(report, &context.settings.slo))
         p.muted {
             "Rates and latencies cover the last five seconds. Collected by " (report.node) " at "
             (super::format::time(report.time_unix_millis)) "."
@@ -43,21 +55,35 @@ const COLUMNS: [&str; 11] = [
     "Report latency",
 ];
 
-fn banner(report: &NodesReport) -> Markup {
+/// Returns one URL for each protocol. A wildcard listener is reachable at the same host as the console.
+fn announce_urls(context: &Context, host: &str) -> Vec<String> {
+    let path = if context.settings.private.enabled { "/announce/PASSKEY" } else { "/announce" };
+    let http = if context.http.tls.is_some() { "https" } else { "http" };
+    let url = |(scheme, addr): (&str, &SocketAddr)| match addr.ip().is_unspecified() {
+        true => format!("{scheme}://{host}:{}{path}", addr.port()),
+        false => format!("{scheme}://{addr}{path}"),
+    };
+    let udp = context.addrs.udp.first().map(|addr| ("udp", addr));
+    udp.into_iter().chain(context.addrs.http.first().map(|addr| (http, addr))).map(url).collect()
+}
+
+fn unserved(report: &NodesReport) -> Markup {
+    let unserved = report.unserved();
     html! {
-        @if report.warnings.is_empty() {
-            div.banner role="status" {
-                "All nodes are up and all partitions are fully replicated."
-            }
-        } @else {
-            div.banner.degraded role="status" {
-                ul { @for warning in &report.warnings { li { (warning.message) } } }
+        @if !unserved.is_empty() {
+            p.links {
+                span.muted { "Not served in the last minute:" }
+                @for requests in &unserved {
+                    a href={ "/console/traces?" (if requests.outcome == "failed" { "failed" } else { "refused" }) } {
+                        (count(requests.count)) " " (requests.reason)
+                    }
+                }
             }
         }
     }
 }
 
-fn tiles(report: &NodesReport) -> Markup {
+fn tiles(report: &NodesReport, totals: ClusterTotals) -> Markup {
     let reports = || report.nodes.iter().filter_map(|node| node.report.as_ref());
     let sum = |rate: fn(&NodeSummary) -> f64| number(reports().map(rate).sum());
     let up = report.nodes.iter().filter(|node| is_healthy(node)).count();
@@ -65,7 +91,10 @@ fn tiles(report: &NodesReport) -> Markup {
     html! {
         dl.tiles {
             div { dt { "Nodes up" } dd { (up) " of " (report.nodes.len()) } }
+            div { dt { "Torrents" } dd { (count(totals.torrents)) } }
+            div { dt { "Peers" } dd { (count(totals.peers)) } }
             div { dt { "Announces/s" } dd { (sum(|report| report.load.announces_per_second)) } }
+            div { dt { "Refused/s" } dd { (sum(|report| report.load.refused_per_second)) } }
             div { dt { "Errors/s" } dd { (sum(|report| report.load.errors_per_second)) } }
             div { dt { "p99 (maximum)" } dd { (millis(slowest)) } }
             div { dt { "Handoffs" } dd { (reports().map(|report| report.transfers.len()).sum::<usize>()) } }
@@ -104,8 +133,8 @@ fn percent(ratio: f64) -> String {
 
 fn row(node: &NodeRow) -> Markup {
     html! {
-        tr {
-            th scope="row" { (node.id) }
+        tr #{ "node-" (node.id) } {
+            th scope="row" { a href={ "/console/events?node=" (node.id) } { (node.id) } }
             td data-label="Region" { (node.region) }
             td data-label="State" class=(if is_healthy(node) { "good" } else { "bad" }) { (state(node)) }
             @match &node.report {

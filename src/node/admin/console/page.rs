@@ -10,6 +10,7 @@ pub(super) enum View {
     Partitions,
     Network,
     Swarms,
+    Lookup,
     /// Only in private mode.
     Users,
     Events,
@@ -17,8 +18,16 @@ pub(super) enum View {
 }
 
 impl View {
-    pub(super) const ALL: [Self; 7] =
-        [Self::Overview, Self::Partitions, Self::Network, Self::Swarms, Self::Users, Self::Events, Self::Traces];
+    pub(super) const ALL: [Self; 8] = [
+        Self::Overview,
+        Self::Partitions,
+        Self::Network,
+        Self::Swarms,
+        Self::Lookup,
+        Self::Users,
+        Self::Events,
+        Self::Traces,
+    ];
 
     /// The last segment of the page's path.
     pub(super) const fn name(self) -> &'static str {
@@ -27,6 +36,7 @@ impl View {
             Self::Partitions => "partitions",
             Self::Network => "network",
             Self::Swarms => "swarms",
+            Self::Lookup => "lookup",
             Self::Users => "users",
             Self::Events => "events",
             Self::Traces => "traces",
@@ -39,6 +49,7 @@ impl View {
             Self::Partitions => "Partitions",
             Self::Network => "Network",
             Self::Swarms => "Swarms",
+            Self::Lookup => "Lookup",
             Self::Users => "Users",
             Self::Events => "Events",
             Self::Traces => "Traces",
@@ -64,7 +75,7 @@ pub(super) fn page(settings: &Settings, view: View, live: Option<&str>, content:
             body {
                 a.skip href="#main" { "Skip to content" }
                 header {
-                    p { strong { "Tidings" } " at " (node) }
+                    p.brand { img src="/console/icon.svg" alt="" width="22" height="22"; strong { "Tidings" } " at " (node) }
                     nav aria-label="Views" {
                         @for other in views {
                             a href={ "/console/" (other.name()) } aria-current=[(other == view).then_some("page")] {

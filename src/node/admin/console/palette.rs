@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 const STYLE: &str = include_str!("console.css");
 /// Foreground and background pairs used for text.
-const TEXTS: [(&str, &str); 15] = [
+const TEXTS: [(&str, &str); 17] = [
     ("text", "page"),
     ("text", "card"),
     ("muted", "page"),
@@ -20,6 +20,8 @@ const TEXTS: [(&str, &str); 15] = [
     ("warn", "warn-page"),
     ("text", "warn-page"),
     ("page", "link"),
+    ("link", "bad-page"),
+    ("link", "warn-page"),
 ];
 /// Foreground and background pairs used for graphics.
 const SHAPES: [(&str, &str); 10] = [

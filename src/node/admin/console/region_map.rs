@@ -11,24 +11,29 @@ use super::overview::{is_healthy, regions};
 
 /// With more regions, the labels would overlap. The matrix still shows them.
 const MAX_REGIONS: usize = 5;
-const CENTRE: [f64; 2] = [400.0, 215.0];
-const RADII: [f64; 2] = [320.0, 180.0];
+const CENTRE: [f64; 2] = [230.0, 215.0];
+const RADII: [f64; 2] = [165.0, 170.0];
 /// Longer region names are truncated.
 const MAX_NAME_CHARS: usize = 14;
 
+/// Whether the number of regions suits a map.
+pub(super) fn is_shown(report: &NodesReport) -> bool {
+    (2..=MAX_REGIONS).contains(&regions(report).len())
+}
+
 pub(super) fn content(report: &NodesReport) -> Markup {
-    let regions = regions(report);
-    let count = regions.len();
-    if !(2..=MAX_REGIONS).contains(&count) {
+    if !is_shown(report) {
         return html! {};
     }
+    let regions = regions(report);
+    let count = regions.len();
     let pairs = || (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b)));
     let link =
         |a: usize, b: usize| worse(between(report, regions[a], regions[b]), between(report, regions[b], regions[a]));
     let lowest = (0..count).map(|index| position(index, count)[1]).fold(0.0, f64::max);
     let highest = position(0, count)[1];
     html! {
-        svg.map viewBox=(format!("0 {:.0} 800 {:.0}", highest - 32.0, lowest - highest + 64.0)) role="img"
+        svg.map viewBox=(format!("0 {:.0} 460 {:.0}", highest - 32.0, lowest - highest + 64.0)) role="img"
             aria-label="Round-trip time and replication lag between the regions" {
             @for (a, b) in pairs() {
                 @let [[x1, y1], [x2, y2]] = [a, b].map(|index| position(index, count));
@@ -62,7 +67,7 @@ fn worse(there: Option<Cell>, back: Option<Cell>) -> Cell {
 fn link_label(at: [f64; 2], cell: Cell) -> Markup {
     let round_trip = if cell.broken { "no link".into() } else { format!("RTT {}", millis(cell.p50)) };
     let lag = cell.lag.map_or("lag –".into(), |lag| format!("lag {lag:.1} s"));
-    label("link", cell.broken, at, 104.0, [&round_trip, &lag])
+    label("link", cell.broken, at, 92.0, [&round_trip, &lag])
 }
 
 fn region_label(report: &NodesReport, region: &str, at: [f64; 2]) -> Markup {
@@ -72,7 +77,7 @@ fn region_label(report: &NodesReport, region: &str, at: [f64; 2]) -> Markup {
     if name != region {
         name.push('…');
     }
-    label("region", up < all, at, 140.0, [&name, &format!("{up} of {all} up")])
+    label("region", up < all, at, 120.0, [&name, &format!("{up} of {all} up")])
 }
 
 fn label(class: &str, is_degraded: bool, [x, y]: [f64; 2], width: f64, lines: [&str; 2]) -> Markup {

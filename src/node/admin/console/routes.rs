@@ -7,20 +7,21 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{Path, Query, RawQuery, State};
-use axum::http::StatusCode;
-use axum::http::header::{CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::{CONTENT_SECURITY_POLICY, HOST, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use futures_util::stream::{self, Stream};
-use maud::{Markup, html};
-use serde::Deserialize;
+use maud::Markup;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
 use super::page::{View, page};
-use super::{events, network, overview, partitions, swarms, traces, users};
+use super::{events, lookup, network, overview, partitions, swarms, traces, users};
 use crate::admin::api;
+use crate::admin::api::lookup::{LookupError, LookupQuery};
 use crate::admin::response::{text, uncached};
 use crate::admin::state::AdminState;
 
@@ -51,15 +52,16 @@ pub(in crate::admin) fn router(state: Arc<AdminState>) -> Router<Arc<AdminState>
         .route("/console/console.js", asset("text/javascript; charset=utf-8", include_str!("console.js")))
         .route("/console/icon.svg", asset("image/svg+xml", include_str!("icon.svg")))
         .route("/console/swarms", get(swarms))
+        .route("/console/lookup", get(lookup))
         .route("/console/users", get(users))
         .route("/console/traces/{id}", get(trace));
     // These pages are not live, because an update would reset their forms.
-    for view in View::ALL.into_iter().filter(|view| !matches!(view, View::Swarms | View::Users)) {
-        let shown = move |State(console): State<Arc<Console>>, RawQuery(query)| async move {
-            console.page(view, &query.unwrap_or_default()).await
+    for view in View::ALL.into_iter().filter(|view| !matches!(view, View::Swarms | View::Lookup | View::Users)) {
+        let shown = move |State(console): State<Arc<Console>>, headers: HeaderMap, RawQuery(query)| async move {
+            console.page(view, &PageRequest::new(&headers, query)).await
         };
-        let streamed = move |State(console): State<Arc<Console>>, RawQuery(query)| async move {
-            live(console, view, query.unwrap_or_default())
+        let streamed = move |State(console): State<Arc<Console>>, headers: HeaderMap, RawQuery(query)| async move {
+            live(console, view, PageRequest::new(&headers, query))
         };
         router = router.route(&format!("/console/{}", view.name()), get(shown));
         router = router.route(&format!("/console/live/{}", view.name()), get(streamed));
@@ -67,11 +69,27 @@ pub(in crate::admin) fn router(state: Arc<AdminState>) -> Router<Arc<AdminState>
     router.with_state(console)
 }
 
+/// The parts of a request that a live page depends on.
+struct PageRequest {
+    /// The name or address by which the browser reaches this node.
+    host: String,
+    /// Filters the events and traces views.
+    query: String,
+}
+
+impl PageRequest {
+    fn new(headers: &HeaderMap, query: Option<String>) -> Self {
+        let authority = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+        Self { host: authority.map_or("localhost".into(), |it| it.host().to_owned()), query: query.unwrap_or_default() }
+    }
+}
+
 impl Console {
-    async fn page(&self, view: View, query: &str) -> Response {
+    async fn page(&self, view: View, request: &PageRequest) -> Response {
+        let query = &request.query;
         let separator = if query.is_empty() { "" } else { "?" };
         let live = format!("/console/live/{}{separator}{query}", view.name());
-        self.html(view, Some(&live), &self.content(view, query).await)
+        self.html(view, Some(&live), &self.content(view, request).await)
     }
 
     fn html(&self, view: View, live: Option<&str>, content: &Markup) -> Response {
@@ -79,14 +97,13 @@ impl Console {
         with_security_headers("text/html; charset=utf-8", page.into_string())
     }
 
-    /// Renders a view. `query` filters the events and traces views.
-    async fn content(&self, view: View, query: &str) -> Markup {
+    async fn content(&self, view: View, PageRequest { host, query }: &PageRequest) -> Markup {
         let state = &self.state;
         let context = &state.context;
         match view {
             View::Overview => {
                 let (nodes, history) = tokio::join!(state.nodes(), state.history());
-                overview::content(&nodes, &history, &context.settings.slo)
+                overview::content(context, host, &nodes, &history)
             }
             View::Partitions => {
                 let nodes = state.nodes().await;
@@ -94,8 +111,9 @@ impl Console {
             }
             View::Network => network::content(&*state.nodes().await),
             View::Events => events::content(&*state.events().await, query),
-            View::Swarms => swarms::content("", None, Some(&*state.swarms().await)),
-            View::Users => html! { h1 { "Users" } p { "Private mode is off." } },
+            View::Swarms => swarms::content(&*state.swarms().await),
+            View::Lookup => lookup::content("", None),
+            View::Users => users::private_mode_off(),
             View::Traces => {
                 let found = state.traces(query).await;
                 traces::list(query, found.as_deref().map_err(ToString::to_string))
@@ -104,25 +122,32 @@ impl Console {
     }
 }
 
-#[derive(Deserialize)]
-struct SwarmQuery {
-    #[serde(default)]
-    hash: String,
-}
-
 async fn trace(State(console): State<Arc<Console>>, id: Result<Path<String>, PathRejection>) -> Response {
     let id = id.map(|Path(id)| id).unwrap_or_default();
     let found = api::traces::find(&console.state.context, &id).await.map_err(|error| error.to_string());
     console.html(View::Traces, None, &traces::detail(&found))
 }
 
-async fn swarms(State(console): State<Arc<Console>>, query: Result<Query<SwarmQuery>, QueryRejection>) -> Response {
-    let hash = query.map(|Query(SwarmQuery { hash })| hash.trim().to_owned()).unwrap_or_default();
-    if hash.is_empty() {
-        return console.html(View::Swarms, None, &console.content(View::Swarms, "").await);
+async fn swarms(State(console): State<Arc<Console>>, headers: HeaderMap) -> Response {
+    console.html(View::Swarms, None, &console.content(View::Swarms, &PageRequest::new(&headers, None)).await)
+}
+
+async fn lookup(
+    State(console): State<Arc<Console>>,
+    headers: HeaderMap,
+    query: Result<Query<LookupQuery>, QueryRejection>,
+) -> Response {
+    let subject = query.map(|Query(query)| query.subject).unwrap_or_default();
+    if subject.trim().is_empty() {
+        return console.html(View::Lookup, None, &lookup::content("", None));
     }
-    let found = api::swarm::find(&console.state.context, &hash).await.map_err(|error| error.to_string());
-    console.html(View::Swarms, None, &swarms::content(&hash, Some(&found), None))
+    let content = match api::lookup::find(&console.state, &headers, &subject).await {
+        Ok(report) => lookup::content(&subject, Some(Ok((&report, &*console.state.nodes().await)))),
+        // The browser then asks for the token.
+        Err(LookupError::Auth(error)) => return error.response("/console/"),
+        Err(error) => lookup::content(&subject, Some(Err(error.to_string()))),
+    };
+    console.html(View::Lookup, None, &content)
 }
 
 async fn users(
@@ -131,27 +156,27 @@ async fn users(
 ) -> Response {
     let content = match console.state.context.http.private.as_ref() {
         Some(private) => users::content(private, &query.map(|Query(query)| query).unwrap_or_default()).await,
-        None => console.content(View::Users, "").await,
+        None => users::private_mode_off(),
     };
     console.html(View::Users, None, &content)
 }
 
 /// Streams a view's content as server-sent events.
-fn live(console: Arc<Console>, view: View, query: String) -> Response {
+fn live(console: Arc<Console>, view: View, request: PageRequest) -> Response {
     let Ok(slot) = console.streams.clone().try_acquire_owned() else {
         return text(StatusCode::SERVICE_UNAVAILABLE, "too many open console pages on this node\n");
     };
-    Sse::new(contents(console, view, query, slot)).into_response()
+    Sse::new(contents(console, view, request, slot)).into_response()
 }
 
 fn contents(
     console: Arc<Console>,
     view: View,
-    query: String,
+    request: PageRequest,
     slot: OwnedSemaphorePermit,
 ) -> impl Stream<Item = Result<Event, Infallible>> {
     let end = Instant::now() + STREAM_DURATION;
-    stream::unfold((console, query, slot, true), move |(console, query, slot, first)| async move {
+    stream::unfold((console, request, slot, true), move |(console, request, slot, first)| async move {
         if !first {
             tokio::select! {
                 () = sleep(REFRESH_INTERVAL) => {}
@@ -162,9 +187,9 @@ fn contents(
             return None;
         }
         // In an event stream, `\r` ends a line as well.
-        let html = console.content(view, &query).await.into_string().replace('\r', " ");
+        let html = console.content(view, &request).await.into_string().replace('\r', " ");
         let event = Event::default().event("content").retry(Duration::from_millis(200)).data(html);
-        Some((Ok(event), (console, query, slot, false)))
+        Some((Ok(event), (console, request, slot, false)))
     })
 }
 

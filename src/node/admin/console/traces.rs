@@ -11,15 +11,22 @@ const TIMELINE_WIDTH: i128 = 1000;
 /// Keeps very short spans visible.
 const MIN_BAR_WIDTH: i128 = 4;
 
+/// Labels and query strings of the filters.
+const FILTERS: [(&str, &str); 5] = [
+    ("Requests", ""),
+    ("Slow", "slow"),
+    ("Failed", "failed"),
+    ("Refused", "refused"),
+    ("Cluster operations", "cluster"),
+];
+
 pub(super) fn list(query: &str, found: Result<&TracesReport, String>) -> Markup {
     html! {
         h1 { "Traces" }
-        p {
-            "Recent sampled, slow and failed announces, and cluster operations. "
-            @for (label, filter) in [("All", ""), ("Slow", "slow"), ("Failed", "failed")] {
+        nav aria-label="Filters" {
+            @for (label, filter) in FILTERS {
                 a #{ "all" (filter) } href={ "/console/traces" @if !filter.is_empty() { "?" (filter) } }
                     aria-current=[(query == filter).then_some("true")] { (label) }
-                " "
             }
         }
         @match found {
@@ -27,15 +34,21 @@ pub(super) fn list(query: &str, found: Result<&TracesReport, String>) -> Markup 
             Ok(report) => {
                 (coverage_notes(&report.missing, &report.retention_disabled))
                 @if report.traces.is_empty() {
-                    p { "No traces yet. The sampling rate is set by telemetry.sample_ratio." }
+                    p { "No matching traces. Slow, failed and refused requests are traced, and others at telemetry.sample_ratio." }
                 } @else {
-                    table.cards {
-                        caption.skip { "Traces, newest first" }
-                        (table_head(&["Started", "Trace", "Root", "Node", "Duration", "Status", "Reason"]))
-                        tbody { @for trace in &report.traces { (row(trace)) } }
-                    }
+                    (table(&report.traces))
                 }
             }
+        }
+    }
+}
+
+pub(super) fn table(traces: &[ListedTrace]) -> Markup {
+    html! {
+        table.cards {
+            caption.skip { "Traces, newest first" }
+            (table_head(&["Started", "Trace", "Root", "Node", "Duration", "Status", "Reason", "Detail"]))
+            tbody { @for trace in traces { (row(trace)) } }
         }
     }
 }
@@ -51,6 +64,7 @@ fn row(ListedTrace { node, nodes, trace }: &ListedTrace) -> Markup {
             td data-label="Duration" { (millis(trace.duration_nanos.into())) }
             td data-label="Status" class=[(trace.status != "ok").then_some("bad")] { (trace.status) }
             td data-label="Reason" { (trace.reason.as_str()) }
+            td data-label="Detail" { (trace.detail) }
         }
     }
 }
@@ -69,6 +83,7 @@ pub(super) fn detail(found: &Result<TraceReport, String>) -> Markup {
         @if report.dropped_spans > 0 {
             p.note { "The trace is too large. Spans dropped: " (count(report.dropped_spans as u64)) "." }
         }
+        @for explanation in report.spans.iter().filter_map(NodeSpan::explanation) { p.note { (explanation) "." } }
         @for tree in &joined.trees {
             @if tree.trace != report.trace {
                 h2 { (linked(tree, &report.spans)) }
@@ -96,19 +111,17 @@ fn linked(tree: &Tree, spans: &[NodeSpan]) -> String {
 fn waterfall(tree: &Tree, spans: &[NodeSpan], origin: i128) -> Markup {
     let range = tree.range();
     html! {
-        div.scroll tabindex="0" role="region" aria-label="Spans" {
-            table.waterfall {
-                (table_head(&["Span", "Node", "Start", "Duration", "Timeline"]))
-                tbody {
-                    @for row in &tree.rows {
-                        @let span = &spans[row.span];
-                        tr {
-                            th scope="row" { ("\u{a0}".repeat(row.depth * 3)) (span.record.name) }
-                            td { (span.node) }
-                            td { (millis(row.start - origin)) }
-                            td { (millis(row.duration)) }
-                            td.bar { (bar(row, range, span.record.error.is_some())) (remarks(span, row)) }
-                        }
+        table.waterfall {
+            (table_head(&["Span", "Node", "Start", "Duration", "Timeline"]))
+            tbody {
+                @for row in &tree.rows {
+                    @let span = &spans[row.span];
+                    tr {
+                        th scope="row" { ("\u{a0}".repeat(row.depth * 2)) (span.record.name) }
+                        td { (span.node) }
+                        td.start { (millis(row.start - origin)) }
+                        td { (millis(row.duration)) }
+                        td.bar { (bar(row, range, span.record.error.is_some())) (remarks(span, row)) }
                     }
                 }
             }
@@ -129,8 +142,11 @@ fn bar(row: &Row, (first, last): (i128, i128), failed: bool) -> Markup {
 
 fn remarks(span: &NodeSpan, row: &Row) -> Markup {
     html! {
-        @if let Some(error) = &span.record.error { span.bad { "failed: " (error) } }
-        @if row.orphan { span.muted { "parent span missing" } }
+        ul.attributes {
+            @if let Some(error) = &span.record.error { li.bad { "failed: " (error) } }
+            @if row.orphan { li { "parent span missing" } }
+            @for (key, value) in span.shown_attributes() { li { (key) "=" b { (value) } } }
+        }
     }
 }
 

@@ -19,6 +19,10 @@ pub(super) struct UserQuery {
     after: Option<u32>,
 }
 
+pub(super) fn private_mode_off() -> Markup {
+    html! { h1 { "Users" } p { "Private mode is off." } }
+}
+
 pub(super) async fn content(private: &Private, query: &UserQuery) -> Markup {
     let page = match query.user.trim() {
         "" => user_page(private, query.after, PAGE_LEN).await,
@@ -55,7 +59,7 @@ fn row(user: &UserInfo) -> Markup {
     let totals = &user.totals;
     html! {
         tr {
-            th scope="row" { (user.name) }
+            th scope="row" { a href={ "/console/lookup?subject=" (user.id) } { (user.name) } }
             td data-label="ID" { (user.id) }
             td data-label="Access" { (user.access.as_str()) }
             td data-label="Uploaded" { (ByteSize(totals.uploaded)) }

@@ -9,6 +9,7 @@ use tidings_telemetry::exposition::Exposition;
 use tidings_telemetry::metrics as metric;
 
 use crate::admin::context::{ClusterView, Context};
+use crate::admin::members;
 
 pub(super) fn gather(out: &mut Exposition, context: &Context, cluster: &ClusterView) {
     manager(out, context, cluster);
@@ -22,7 +23,8 @@ pub(super) fn gather(out: &mut Exposition, context: &Context, cluster: &ClusterV
 
 fn manager(out: &mut Exposition, context: &Context, cluster: &ClusterView) {
     let (counts, now) = (&cluster.status, cluster.status.now.load());
-    let in_state = |state: MemberState| now.members.iter().filter(|member| member.state == state).count() as f64;
+    let members = members::list(context);
+    let in_state = |state: MemberState| members.iter().filter(|member| member.state == state).count() as f64;
     out.by_label(&metric::MEMBERS, MemberState::ALL.map(|state| ([state.as_str()], in_state(state))));
     let owned = now.members.iter().find(|member| member.id == context.settings.node.id).map_or(0, |me| me.owned);
     let roles = [("owned", owned), ("held", now.held), ("assigned", now.assigned)];
@@ -66,7 +68,7 @@ fn routing(out: &mut Exposition, context: &Context) {
         out.single(&metric::RESIDENCY_VIOLATIONS, cluster.metrics.residency_violations.load(Relaxed) as f64);
     }
     if let Some(replication) = &context.replication {
-        out.single(&metric::UNREPLICATED_REPLIES, context.announce_metrics.unreplicated.load(Relaxed) as f64);
+        out.single(&metric::UNREPLICATED_REPLIES, context.outcomes.unreplicated.load(Relaxed) as f64);
         let to = [("region", &replication.records), ("cross_region", &replication.cross_region_records)];
         out.by_label(&metric::REPLICATED_RECORDS, to.map(|(to, count)| ([to], count.load(Relaxed) as f64)));
     }
@@ -131,6 +133,7 @@ fn gossip(out: &mut Exposition, context: &Context, cluster: &ClusterView) {
             ("replayed", counts.replayed),
             ("own", counts.own),
             ("too_many_senders", counts.too_many_senders),
+            ("late", counts.late),
         ];
         out.by_label(&metric::GOSSIP_DATAGRAMS, outcomes.map(|(outcome, count)| ([outcome], count as f64)));
     }

@@ -12,16 +12,17 @@ use tidings_protocol::{Family, Source};
 use tidings_swarm::Totals;
 use tidings_telemetry::exposition::{Exposition, Format};
 use tidings_telemetry::metrics as metric;
+use tidings_telemetry::outcome::{Action, Outcome, Reason};
 use tidings_telemetry::process::ProcessStats;
 use tidings_telemetry::trace::Transport;
-use tidings_tracker::frontend::http::{self, HttpMetrics};
-use tidings_tracker::frontend::udp::UdpOutcome;
+use tidings_tracker::frontend::http::HttpMetrics;
 use tidings_tracker::net::kernel_queue;
 use tidings_tracker::net::outbox::Outbox;
 use tidings_tracker::partition::OwnerHandle;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
 
 use crate::admin::context::Context;
+use crate::admin::health;
 
 const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 
@@ -30,6 +31,9 @@ pub(super) fn gather(context: &Context, format: Format) -> Exposition {
     out.by_label(&metric::BUILD_INFO, [([env!("CARGO_PKG_VERSION")], 1.0)]);
     let node = &context.settings.node;
     out.by_label(&metric::NODE_INFO, [([node.id.as_str(), node.region.as_str()], 1.0)]);
+    let conditions = health::conditions(context);
+    let labels = conditions.iter().map(|it| [it.name.as_str(), it.subject.as_str(), it.severity.as_str()]);
+    out.by_label(&metric::CONDITION, labels.map(|labels| (labels, 1.0)));
     requests(&mut out, context);
     announce_durations(&mut out, context);
     kernel_queues(&mut out, context);
@@ -71,27 +75,42 @@ pub(super) fn gather(context: &Context, format: Format) -> Exposition {
 }
 
 fn requests(out: &mut Exposition, context: &Context) {
-    let udp = FAMILIES.iter().flat_map(|&family| {
-        let counts = &context.udp.metrics[family as usize];
-        let late = context.announce_metrics.late[family as usize].load(Relaxed);
-        UdpOutcome::ALL.map(|(outcome, action, label)| {
-            let count = counts.get(outcome) + if outcome == UdpOutcome::Late { late } else { 0 };
-            (["udp", family.label(), action, label], count)
-        })
-    });
-    let http = FAMILIES.iter().flat_map(|&family| {
-        http::HttpAction::ALL.into_iter().flat_map(move |action| {
-            http::HttpOutcome::ALL.map(|outcome| {
-                let count = context.http.metrics.requests_by(family, action, outcome);
-                (["http", family.label(), action.label(), outcome.label()], count)
-            })
-        })
-    });
-    out.by_label(&metric::REQUESTS, udp.chain(http).map(|(labels, count)| (labels, count as f64)));
+    let mut series = Vec::new();
+    for transport in Transport::ALL {
+        for family in FAMILIES {
+            for action in Action::ALL {
+                for reason in Reason::ALL {
+                    let count = context.outcomes.requests(transport, family, action, reason);
+                    if count > 0 || is_always_exposed(transport, action, reason) {
+                        let outcome = reason.outcome().label();
+                        series.push((
+                            [transport.label(), family.label(), action.label(), outcome, reason.label()],
+                            count as f64,
+                        ));
+                    }
+                }
+            }
+        }
+    }
+    out.by_label(&metric::REQUESTS, series);
+    let warnings = Reason::ALL.into_iter().filter(|reason| reason.is_warning());
+    out.by_label(&metric::ANNOUNCE_WARNINGS, warnings.map(|it| ([it.label()], context.outcomes.warnings(it) as f64)));
     out.single(&metric::REQUESTS_SHED, context.router.owners().shed.load(Relaxed) as f64);
     let sum = |count: fn(&Outbox) -> u64| context.outboxes.iter().map(|outbox| count(outbox)).sum::<u64>() as f64;
     out.single(&metric::UDP_REPLIES, sum(Outbox::sent));
     out.single(&metric::UDP_REPLIES_DROPPED, sum(Outbox::dropped));
+}
+
+/// Most combinations never occur. But `rate` misses the first step of a series, so those of the SLOs start at zero.
+fn is_always_exposed(transport: Transport, action: Action, reason: Reason) -> bool {
+    match action {
+        Action::Announce => {
+            reason.outcome() == Outcome::Failed || matches!(reason, Reason::Served | Reason::Stale | Reason::BadProxy)
+        }
+        Action::Scrape => reason == Reason::Served,
+        Action::Connect => reason == Reason::Served && transport == Transport::Udp,
+        Action::Other => false,
+    }
 }
 
 fn announce_durations(out: &mut Exposition, context: &Context) {
@@ -100,7 +119,7 @@ fn announce_durations(out: &mut Exposition, context: &Context) {
         FAMILIES.iter().flat_map(move |&family| {
             Source::ALL.map(move |source| {
                 let labels = [transport_label, family.label(), source.label()];
-                let metrics = &context.announce_metrics;
+                let metrics = &context.outcomes;
                 let snapshot = metrics.durations(transport, family, source).snapshot();
                 (labels, snapshot, metrics.exemplars(transport, family, source))
             })

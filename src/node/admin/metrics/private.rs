@@ -10,7 +10,6 @@ use tidings_tracker::private::{Private, SiteMetrics};
 
 pub(super) fn gather(out: &mut Exposition, private: &Private) {
     let sample = |(label, count): (&'static str, &AtomicU64)| ([label], count.load(Relaxed) as f64);
-    out.by_label(&metric::PRIVATE_DENIALS, private.denials().map(|(reason, count)| ([reason], count as f64)));
     let Metrics { replicated, local, unrecorded, late, flagged, gaps, storage_errors } = private.accounting.metrics();
     let outcomes = [("replicated", replicated), ("local", local), ("unrecorded", unrecorded)];
     out.by_label(&metric::ACCOUNTING_ANNOUNCES, outcomes.map(sample));

@@ -15,7 +15,7 @@ use tidings_config::Replicate;
 use tidings_tracker::partition::ManagerMessage;
 use tokio::time::sleep;
 
-use crate::admin::{ClusterView, Connectivity};
+use crate::admin::{ClusterView, Connectivity, NetworkFault};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const CHECKS_PER_DIAGNOSIS: u32 = 10;
@@ -69,6 +69,7 @@ enum Fault {
 pub(super) async fn watch(me: NodeDescriptor, view: Arc<ClusterView>, manager: ActorRef<ManagerMessage>) {
     let (mut inbound, mut faults) = (InboundMonitor::default(), LastingFaults::default());
     let mut previous = view.status.now.load_full();
+    let mut has_found_others = false;
     for check in (0..CHECKS_PER_DIAGNOSIS).cycle() {
         sleep(CHECK_INTERVAL).await;
         let status = view.status.now.load_full();
@@ -81,8 +82,12 @@ pub(super) async fn watch(me: NodeDescriptor, view: Arc<ClusterView>, manager: A
         }
         if check == 0 {
             let stalled = stalled(&previous, &status).map(|node| (node.clone(), Fault::Stalled(node)));
+            let mut found = diagnose(&me, &view, &status, unreachable);
+            // Once the seeds have worked, being alone means that the others have left or are down.
+            has_found_others |= status.members.len() > 1;
+            found.retain(|_, fault| !(has_found_others && matches!(fault, Fault::NoSeed(_))));
             // Any other fault of a node is the cause of its stall, and replaces it.
-            faults.update(stalled.chain(diagnose(&me, &view, &status, unreachable)).collect());
+            faults.update(stalled.chain(found).collect());
             previous = status;
         }
         if changed || check == 0 {
@@ -120,7 +125,7 @@ fn holders(me: &NodeDescriptor, status: &ManagerStatus) -> Holders {
     let others = || status.members.iter().filter(|it| it.held > 0 && it.id != me.id.as_str() && may_serve(it));
     if others().any(|member| member.state == MemberState::Up) {
         Holders::Reachable
-    } else if status.held > 0 && others().all(|member| member.state == MemberState::Down) {
+    } else if status.held > 0 && others().all(|member| !member.state.is_alive()) {
         Holders::OnlyThisNode
     } else {
         Holders::NoneReachable
@@ -171,6 +176,10 @@ fn diagnose(
     for link in view.links.all() {
         let (node, addr) = (link.target().id.clone(), link.target().addr);
         let loops_back = addr == me.link || addr.ip().is_loopback() && !me.link.ip().is_loopback();
+        // Its silence is not the network's fault, and a health condition names the cause.
+        if view.clocks.is_starved(&node, view.clock.uptime()) {
+            continue;
+        }
         let fault = match (members.get(&node).is_some_and(|member| member.alive), link.is_routable()) {
             (true, false) if loops_back => Fault::LoopsBack { node, addr },
             (true, false) => match link.status().refusal {
@@ -191,7 +200,7 @@ fn diagnose(
 struct LastingFaults {
     /// Time for which each node has had any fault.
     ages: BTreeMap<NodeId, Duration>,
-    reported: Vec<String>,
+    reported: Vec<NetworkFault>,
 }
 
 impl LastingFaults {
@@ -200,16 +209,17 @@ impl LastingFaults {
         self.ages.retain(|node, _| faults.contains_key(node));
         let mut lasting = Vec::new();
         for (node, fault) in faults {
-            let age = self.ages.entry(node).or_default();
+            let age = self.ages.entry(node.clone()).or_default();
             *age += CHECK_INTERVAL * CHECKS_PER_DIAGNOSIS;
             if *age >= FAULT_DELAY {
-                lasting.push(fault);
+                lasting.push((fault, node));
             }
         }
         lasting.sort();
-        let lasting: Vec<_> = lasting.iter().take(MAX_FAULTS).map(Fault::to_string).collect();
+        let describe = |(fault, node): (Fault, NodeId)| NetworkFault { node, description: fault.to_string() };
+        let lasting: Vec<_> = lasting.into_iter().take(MAX_FAULTS).map(describe).collect();
         for fault in lasting.iter().filter(|fault| !self.reported.contains(fault)) {
-            tracing::warn!(event = "network_fault_detected", "{fault}");
+            tracing::warn!(event = "network_fault_detected", "{}", fault.description);
         }
         if lasting.is_empty() && !self.reported.is_empty() {
             tracing::info!(event = "network_faults_cleared", "no network faults remain");

@@ -8,7 +8,8 @@ use tidings_api::MAX_AUTHOR;
 use tidings_cluster::{Member, Members, NodeId, Region};
 use tidings_config::Emergency;
 use tidings_tracker::metadata::Audit;
-use tidings_tracker::partition::{AnnounceMetrics, SharedStatus};
+use tidings_tracker::outcomes::Outcomes;
+use tidings_tracker::partition::SharedStatus;
 use tidings_tracker::tables::EmergencyTable;
 use tidings_tracker::workers::run_blocking;
 use tokio::time::sleep;
@@ -32,15 +33,16 @@ pub(super) async fn watch(
     me: NodeId,
     settings: Emergency,
     emergency: EmergencyTable,
-    metrics: Arc<AnnounceMetrics>,
+    outcomes: Arc<Outcomes>,
 ) {
-    let (clock, delay) = (metrics.clock(), settings.region_loss_delay);
+    let (clock, delay) = (outcomes.clock(), settings.region_loss_delay);
     let mut regions = LostRegions::default();
-    let (mut last_check, mut last_served) = (clock.uptime(), metrics.served());
+    let (mut last_check, mut last_served) = (clock.uptime(), outcomes.served_announces());
     loop {
         sleep(CHECK_INTERVAL).await;
         let (members, now) = (status.proven.load_full(), clock.uptime());
-        let (elapsed, served) = (now.saturating_sub(std::mem::replace(&mut last_check, now)), metrics.served());
+        let (elapsed, served) =
+            (now.saturating_sub(std::mem::replace(&mut last_check, now)), outcomes.served_announces());
         let announces = served.saturating_sub(std::mem::replace(&mut last_served, served));
         let is_busy = announces as f64 >= f64::from(settings.region_loss_min_rate) * elapsed.as_secs_f64();
         if elapsed > PAUSE_THRESHOLD {

@@ -7,6 +7,7 @@ mod identity;
 mod keys;
 mod lost_regions;
 mod membership;
+mod roster;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,9 +31,9 @@ use tidings_config::Settings;
 use tidings_swarm::PartitionCount;
 use tidings_telemetry::trace::names;
 use tidings_tracker::metadata::MetadataService;
+use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::partition::{
-    AnnounceMetrics, Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedRoutes,
-    SharedStatus,
+    Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedRoutes, SharedStatus,
 };
 use tidings_tracker::router;
 use tidings_tracker::tables::Tables;
@@ -237,16 +238,20 @@ impl Cluster {
         &self,
         tables: &Tables,
         settings: &Settings,
-        metrics: &Arc<AnnounceMetrics>,
+        outcomes: &Arc<Outcomes>,
     ) -> MetadataService {
         let service = MetadataService::start(tables.metadata.clone(), &self.links, &self.workers);
         self.services.register(service.clone());
+        let state = (self.status.clone(), settings.node.id.clone(), tables.roster.clone());
+        let is_gateway = settings.cluster.weight == 0;
+        self.workers
+            .spawn("roster", state, move |(status, me, roster)| roster::maintain(status, me, is_gateway, roster));
         if !settings.emergency.region_loss_delay.is_zero() {
             let me = NodeId::from(settings.node.id.as_str());
             let state =
-                (self.status.clone(), me, settings.emergency.clone(), tables.emergency.clone(), metrics.clone());
-            self.workers.spawn("lost-regions", state, |(status, me, settings, emergency, metrics)| {
-                lost_regions::watch(status, me, settings, emergency, metrics)
+                (self.status.clone(), me, settings.emergency.clone(), tables.emergency.clone(), outcomes.clone());
+            self.workers.spawn("lost-regions", state, |(status, me, settings, emergency, outcomes)| {
+                lost_regions::watch(status, me, settings, emergency, outcomes)
             });
         }
         service
@@ -280,6 +285,7 @@ impl Cluster {
             conflict: self.conflict.clone(),
             clocks: self.clocks.clone(),
             connectivity: self.connectivity.clone(),
+            clock: self.clock.clone(),
         }
     }
 
@@ -374,7 +380,7 @@ fn manager_arguments(
         owners: core.router.owners().clone(),
         gossip,
         clock: core.common.clock.clone(),
-        traces: core.common.traces.clone(),
+        traces: core.common.outcomes.traces().clone(),
         status: status.clone(),
     }
 }
@@ -400,7 +406,7 @@ async fn tick(manager: ActorRef<ManagerMessage>) {
 
 /// Whether this node holds no partitions and cannot reach any of the nodes that do.
 fn is_isolated(status: &ManagerStatus) -> bool {
-    let others = || status.members.iter().filter(|member| member.state != MemberState::Down && member.held > 0);
+    let others = || status.members.iter().filter(|member| member.state.is_alive() && member.held > 0);
     status.held == 0 && others().next().is_some() && others().all(|it| it.state == MemberState::Unreachable)
 }
 

@@ -46,7 +46,7 @@ fn buffer(bytes: usize) -> TraceBuffer {
 }
 
 fn list(buffer: &TraceBuffer, slow: bool, failed: bool) -> Vec<(u64, TraceReason)> {
-    let listed = buffer.list(&TraceFilter { slow, failed, limit: 1000 });
+    let listed = buffer.list(&TraceFilter { slow, failed, limit: 1000, ..TraceFilter::default() });
     listed.into_iter().map(|trace| (trace.start_unix_nanos / 1_000_000_000, trace.reason)).collect()
 }
 
@@ -55,7 +55,7 @@ fn measured(buffer: &TraceBuffer) -> usize {
     let spans = |entry: &BufferedTrace| {
         entry.spans.capacity() * size_of::<SpanData>() + entry.spans.iter().map(heap).sum::<usize>()
     };
-    buffer.halves.iter().flat_map(|half| half.traces.iter()).map(|(_, entry)| spans(entry) + OVERHEAD).sum()
+    buffer.pools.iter().flat_map(|pool| pool.traces.iter()).map(|(_, entry)| spans(entry) + OVERHEAD).sum()
 }
 
 #[test]
@@ -66,9 +66,9 @@ fn stays_within_its_size_limit() {
     }
     let (traces, bytes) = buffer.size();
     assert_eq!(bytes, measured(&buffer));
-    assert!(bytes <= MIB / 2, "{bytes}");
-    // The half for ordinary traces is full.
-    assert!(bytes > MIB / 2 - 8192 && traces > 100, "{traces} traces of {bytes} bytes");
+    assert!(bytes <= MIB / 4, "{bytes}");
+    // The pool for ordinary traces is full.
+    assert!(bytes > MIB / 4 - 8192 && traces > 100, "{traces} traces of {bytes} bytes");
     assert_eq!(list(&buffer, false, false)[0], (1_000_000, TraceReason::Sampled));
 }
 
@@ -79,8 +79,7 @@ fn small_traces_are_bounded_by_their_number() {
         announce(&mut buffer, trace, 1);
         announce(&mut buffer, 1_000_000 + trace, 500);
     }
-    // The last slow trace was ordinary at first, and displaced an ordinary one.
-    assert_eq!(buffer.size().0, MAX_TRACES - 1);
+    assert_eq!(buffer.size().0, MAX_TRACES / 4 + MAX_TRACES / 2);
 }
 
 #[test]
@@ -113,9 +112,29 @@ fn slow_and_failed_traces_survive_eviction() {
     assert_eq!(list(&buffer, false, true), [(2, TraceReason::Failed)]);
     assert_eq!(list(&buffer, true, true), [(2, TraceReason::Failed), (1, TraceReason::Slow)]);
     assert_eq!(buffer.parts(TraceId::from(1)).spans.len(), 3);
-    let statuses = buffer.list(&TraceFilter { slow: true, failed: true, limit: 1 });
+    let statuses = buffer.list(&TraceFilter { slow: true, failed: true, limit: 1, ..TraceFilter::default() });
     assert_eq!((statuses.len(), statuses[0].status.as_str()), (1, "no_holder"));
     assert_eq!(buffer.size().1, measured(&buffer));
+}
+
+#[test]
+fn background_work_and_refusals_evict_no_announce() {
+    let mut buffer = buffer(MIB);
+    announce(&mut buffer, 1, 1);
+    announce(&mut buffer, 2, 300);
+    for trace in 3..5_000 {
+        buffer.add(of(trace, 1, span::HANDOFF, 1));
+        let mut refused = of(10_000 + trace, 1, span::ANNOUNCE, 1);
+        refused.status = Status::error("denied_torrent");
+        refused.attributes.push(KeyValue::new(key::OUTCOME, "refused"));
+        buffer.add(refused);
+    }
+    let mut listed = list(&buffer, false, false);
+    listed.retain(|(_, reason)| *reason != TraceReason::Refused);
+    assert_eq!(listed, [(2, TraceReason::Slow), (1, TraceReason::Sampled)]);
+    assert_eq!(list(&buffer, false, true), []);
+    let operations = buffer.list(&TraceFilter { cluster: true, limit: 1, ..TraceFilter::default() });
+    assert_eq!(operations[0].root, span::HANDOFF);
 }
 
 #[test]
@@ -130,7 +149,7 @@ fn finds_batches_linked_to_an_announce() {
     assert_eq!(parts.linked, [TraceId::from(9).to_string()]);
     let linked = buffer.parts(TraceId::from(9));
     assert_eq!(linked.spans[0].links[0].trace, TraceId::from(1).to_string());
-    assert_eq!(list(&buffer, false, false), [(9, TraceReason::Cluster), (1, TraceReason::Sampled)]);
+    assert_eq!(list(&buffer, false, false), [(1, TraceReason::Sampled)]);
 }
 
 #[test]

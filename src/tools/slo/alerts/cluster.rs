@@ -19,7 +19,9 @@ fn members() -> Vec<Alert> {
     // Only live targets count: the last samples of a dead node would report all other nodes as alive.
     let seen =
         |window| format!("(last_over_time(tidings_cluster_node_alive[{window}]) and on (job, instance) up == 1) == 0");
-    let down = format!("max by (node) {}\n{unless_left}", seen("3h"));
+    // A node stays down until it returns or is removed, which outlasts gossip's memory. A partition is not an outage.
+    let down = "max by (node) (label_replace(tidings_condition{condition=\"node_down\"}, \"node\", \"$1\", \"subject\", \"(.*)\"))\n\
+                unless on (node) max by (node) (tidings_cluster_node_alive) == 1";
     // Each side of a network partition forgets the other after 15 minutes, hence the long lookback.
     let split =
         format!("min by (node) {}\nand max by (node) (tidings_cluster_node_alive) == 1\n{unless_left}", seen("7d"));

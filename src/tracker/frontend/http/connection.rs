@@ -12,6 +12,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulConnection;
 use tidings_common::clock::Pauses;
+use tidings_protocol::proxy_protocol::read_client;
+use tidings_telemetry::outcome::Action;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -20,10 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::activity::Activity;
 use super::context::HttpContext;
-use super::failure::Failure;
-use super::metrics::HttpAction;
 use super::paced::Paced;
-use super::proxy_protocol::read_client;
 use super::request_line::RepairedStream;
 use super::service::Session;
 use crate::access::{Admission, ClientRequest, Operation};
@@ -144,6 +143,7 @@ impl Protocols {
     ) where
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
+        session.is_tls.store(true, Relaxed);
         let accepted = timeout_at(deadline, tls.accept(stream)).await;
         if let Ok(Ok(stream)) = &accepted
             && let Some([leaf, ..]) = stream.get_ref().1.peer_certificates()
@@ -167,9 +167,9 @@ impl Protocols {
             return true;
         }
         let request = ClientRequest { ip: session.remote, operation: Operation::TlsHandshake };
-        let admitted = Admission::new(&self.context.access, self.context.announce_metrics.now()).check(&request);
+        let admitted = Admission::new(&self.context.access, self.context.outcomes.now()).check(&request);
         if let Err(rejection) = admitted {
-            session.count(HttpAction::Other, Failure::from(rejection).outcome());
+            session.turn_down(Action::Other, session.remote, rejection.reason());
         }
         admitted.is_ok()
     }

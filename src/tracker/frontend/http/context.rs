@@ -17,7 +17,7 @@ use super::metrics::HttpMetrics;
 use super::tls::Tls;
 use crate::access::Access;
 use crate::frontend::external::ExternalAddrs;
-use crate::partition::AnnounceMetrics;
+use crate::outcomes::Outcomes;
 use crate::private::Private;
 use crate::router::{self, FullScrapeError, Router};
 
@@ -112,8 +112,7 @@ pub struct HttpContext {
     /// Random source for jitter and sampling; uniform over all of `u32`.
     pub random: fn() -> u32,
     pub traces: Traces,
-    /// Announce latency metrics.
-    pub announce_metrics: Arc<AnnounceMetrics>,
+    pub outcomes: Arc<Outcomes>,
     pub connections: Arc<Connections>,
     pub metrics: Arc<HttpMetrics>,
 }

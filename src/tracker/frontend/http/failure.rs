@@ -1,9 +1,9 @@
 //! Failure reasons of HTTP announces and scrapes.
 
 use tidings_protocol::query::QueryError;
+use tidings_telemetry::outcome::{Outcome, Reason};
 
 use super::forwarded::ProxyHeaderError;
-use super::metrics::HttpOutcome;
 use crate::access::Rejection;
 use crate::private::Denial;
 use crate::router::{self, FullScrapeError};
@@ -32,24 +32,23 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    pub(super) fn outcome(&self) -> HttpOutcome {
+    pub(super) fn reason(&self) -> Reason {
         match self {
-            Self::Query(_) | Self::WrongPath | Self::WrongPrivatePath => HttpOutcome::Invalid,
-            Self::Proxy(_) => HttpOutcome::BadProxy,
-            Self::Unavailable(_) | Self::FullScrape(FullScrapeError::Unavailable(_)) => HttpOutcome::Unavailable,
-            Self::FullScrapeDisabled => HttpOutcome::Denied,
-            // Clients can trigger this at will, so it must not count against availability.
-            Self::FullScrape(FullScrapeError::Busy) => HttpOutcome::Limited,
-            Self::Denied(Denial::Parameter(_)) => HttpOutcome::Invalid,
-            Self::Denied(Denial::TooManyGuesses) => HttpOutcome::Limited,
-            Self::Denied(Denial::Loading | Denial::Unavailable(_) | Denial::Unrecorded(_)) => HttpOutcome::Unavailable,
-            Self::Rejected(rejection) | Self::Denied(Denial::Rejected(rejection)) => match rejection {
-                Rejection::BlockedNetwork => HttpOutcome::Blocked,
-                Rejection::ClientRateLimit | Rejection::TorrentRateLimit => HttpOutcome::Limited,
-                Rejection::EmergencyRateLimit => HttpOutcome::Unavailable,
-                Rejection::BlockedClient | Rejection::DeniedTorrent => HttpOutcome::Denied,
-            },
-            Self::Denied(_) => HttpOutcome::Denied,
+            Self::Query(_) | Self::WrongPath | Self::WrongPrivatePath => Reason::Malformed,
+            Self::Proxy(_) => Reason::BadProxy,
+            Self::Unavailable(_) | Self::FullScrape(FullScrapeError::Unavailable(_)) => Reason::Overloaded,
+            // Clients can trigger the second at will, so it must not count against availability.
+            Self::FullScrapeDisabled | Self::FullScrape(FullScrapeError::Busy) => Reason::FullScrape,
+            Self::Rejected(rejection) => rejection.reason(),
+            Self::Denied(denial) => denial.reason(),
         }
+    }
+
+    /// Whether the same request may succeed later.
+    pub(super) fn is_transient(&self) -> bool {
+        let reason = self.reason();
+        reason.outcome() == Outcome::Failed
+            || matches!(reason, Reason::ClientRateLimit | Reason::TorrentRateLimit | Reason::TooManyGuesses)
+            || matches!(self, Self::FullScrape(_))
     }
 }

@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::task::{Poll, ready};
 use std::time::Duration;
@@ -14,24 +16,24 @@ use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use tidings_common::clock::Pauses;
 use tidings_protocol::answered_by::{NODE_HEADER, PROBE_HEADER, REGION_HEADER};
 use tidings_protocol::bencode::{self, RetryIn};
-use tidings_protocol::private::{Endpoint, Transfer, UserCounters, split_path};
+use tidings_protocol::private::{Endpoint, Transfer, split_path};
 use tidings_protocol::query::{AnnounceQuery, ScrapeQuery};
 use tidings_protocol::{Announce, AnnounceReply, Event, Family, PeerAddr, health_check};
 use tidings_swarm::SAMPLED;
-use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{ErrorType, Parent, RequestTrace, TRACEPARENT, Transport};
+use tidings_telemetry::outcome::{Action, Reason};
+use tidings_telemetry::trace::{BatchTimes, Caller, Parent, TRACEPARENT, Transport};
 
 use super::activity::Activity;
 use super::body::ReplyBody;
 use super::context::HttpContext;
 use super::failure::Failure;
 use super::forwarded::ProxyHeaderError;
-use super::metrics::{HttpAction, HttpOutcome};
 use super::site;
 use crate::access::{Admission, ClientRequest, Freshness, Operation, RawAnnounce};
-use crate::frontend::unbatched::UnbatchedAnnounce;
-use crate::private::{ClientCertificate, Credential, Private, PrivateAnnounce, Served};
-use crate::router::{self, Unavailable};
+use crate::frontend::exchange::Exchange;
+use crate::outcomes::{self, TraceSlot};
+use crate::private::{ClientCertificate, Credential, Permit, Private, PrivateAnnounce, Refusal};
+use crate::router;
 
 /// Body of `GET /`.
 const WELCOME: &str = "This is a BitTorrent tracker. Its announce URL is /announce on this host.\n";
@@ -42,6 +44,10 @@ const RETRY_SECONDS: Range<u32> = 300..600;
 /// Parsed once instead of with each request.
 static PROBE: HeaderName = HeaderName::from_static(PROBE_HEADER);
 
+/// Headers with which proxies and CDNs pass on a client's address.
+const FORWARDING_HEADERS: [&str; 5] =
+    ["x-forwarded-for", "forwarded", "x-real-ip", "cf-connecting-ip", "true-client-ip"];
+
 /// Per-connection state.
 pub(super) struct Session {
     context: Arc<HttpContext>,
@@ -50,6 +56,9 @@ pub(super) struct Session {
     /// The client address comes from a header of each request.
     pub(super) behind_proxy: bool,
     pub(super) activity: Arc<Activity>,
+    pub(super) is_tls: AtomicBool,
+    /// `remote` comes from a PROXY header.
+    has_proxy_header: bool,
     /// Set by the handshake on the listener that requires one.
     pub(super) certificate: OnceLock<ClientCertificate>,
     pauses: Arc<Pauses>,
@@ -73,11 +82,31 @@ impl Session {
         let is_proxy = remote.is_none_or(|remote| context.options.proxies.is_proxy(remote));
         let behind_proxy = proxied_client.is_none() && is_proxy;
         let remote = proxied_client.or(remote).unwrap_or(Ipv4Addr::LOCALHOST.into()).to_canonical();
-        Self { context, remote, behind_proxy, activity, certificate: OnceLock::new(), pauses }
+        Self {
+            context,
+            remote,
+            behind_proxy,
+            activity,
+            is_tls: AtomicBool::new(false),
+            has_proxy_header: proxied_client.is_some(),
+            certificate: OnceLock::new(),
+            pauses,
+        }
     }
 
-    pub(super) fn count(&self, action: HttpAction, outcome: HttpOutcome) {
-        self.context.metrics.count(Family::of(self.remote), action, outcome);
+    fn count(&self, action: Action, reason: Reason) {
+        self.context.outcomes.count(Transport::Http, Family::of(self.remote), action, reason, 1);
+    }
+
+    /// Records a request that is not served, and is not a valid announce.
+    pub(super) fn turn_down(&self, action: Action, client: IpAddr, reason: Reason) {
+        let outcomes = &self.context.outcomes;
+        let request = outcomes::Request::other(action, self.caller(client, None), outcomes.now());
+        outcomes.abandon(&request, reason, outcomes.sample(&request, false, None));
+    }
+
+    fn caller(&self, ip: IpAddr, user: Option<u32>) -> Caller {
+        Caller { transport: Transport::Http, ip, is_tls: self.is_tls.load(Relaxed), user }
     }
 
     /// Handles one request. An error closes the connection.
@@ -86,42 +115,42 @@ impl Session {
         let uri = request.uri();
         let (path, query) = (uri.path(), uri.query().unwrap_or_default());
         let action = match path.strip_suffix('/').unwrap_or(path) {
-            "/announce" => HttpAction::Announce,
-            "/scrape" => HttpAction::Scrape,
+            "/announce" => Action::Announce,
+            "/scrape" => Action::Scrape,
             _ => match self.context.private.as_ref().map(|private| (private, split_path(path.as_bytes()))) {
-                Some((_, Some((Endpoint::Announce, _)))) => HttpAction::Announce,
-                Some((_, Some((Endpoint::Scrape, _)))) => HttpAction::Scrape,
+                Some((_, Some((Endpoint::Announce, _)))) => Action::Announce,
+                Some((_, Some((Endpoint::Scrape, _)))) => Action::Scrape,
                 Some((private, None)) if site::split(path).is_some() => {
                     return Ok(Box::pin(self.site_request(private, request)).await);
                 }
-                _ => HttpAction::Other,
+                _ => Action::Other,
             },
         };
         let mut response = match (request.method(), action) {
             // HEAD must have no side effects, so the announce is not applied.
-            (&Method::HEAD, HttpAction::Announce | HttpAction::Scrape) => {
-                self.count(HttpAction::Other, HttpOutcome::Ok);
+            (&Method::HEAD, Action::Announce | Action::Scrape) => {
+                self.count(Action::Other, Reason::Served);
                 text(Bytes::new())
             }
-            (&Method::GET, HttpAction::Announce) => {
-                let received = self.context.announce_metrics.now();
+            (&Method::GET, Action::Announce) => {
+                let received = self.context.outcomes.now();
                 self.pauses.observe(received);
                 if self.pauses.since(Duration::ZERO, received) {
-                    self.count(action, HttpOutcome::Late);
+                    self.turn_down(action, self.client(request.headers()).unwrap_or(self.remote), Reason::Late);
                     return Err(Late);
                 }
-                let announced = self.announce(uri, request.headers(), received).await;
-                let stale = matches!(announced, Ok((_, true)));
-                let mut response = self.reply(action, announced.map(|(body, _)| ReplyBody::Full(body)));
-                if stale {
-                    response.headers_mut().insert("x-tidings-stale", HeaderValue::from_static("true"));
-                }
-                response
+                self.announce(uri, request.headers(), received).await.unwrap_or_else(|failure| self.failure(&failure))
             }
-            (&Method::GET, HttpAction::Scrape) => self.reply(action, self.scrape(uri, request.headers()).await),
-            (&Method::GET | &Method::HEAD, HttpAction::Other) => match (path, self.context.statistics.get()) {
+            (&Method::GET, Action::Scrape) => match self.scrape(uri, request.headers()).await {
+                Ok(body) => {
+                    self.count(action, Reason::Served);
+                    with_content_type("text/plain", body)
+                }
+                Err(failure) => self.failure(&self.reject(action, request.headers(), failure)),
+            },
+            (&Method::GET | &Method::HEAD, Action::Other) => match (path, self.context.statistics.get()) {
                 ("/stats" | "/stats.json", Some(statistics)) => {
-                    self.count(HttpAction::Other, HttpOutcome::Ok);
+                    self.count(Action::Other, Reason::Served);
                     let pages = statistics().await;
                     let (kind, page) = match path {
                         "/stats" => ("text/html; charset=utf-8", &pages.html),
@@ -129,15 +158,15 @@ impl Session {
                     };
                     with_content_type(kind, ReplyBody::Full(page.clone()))
                 }
-                _ => self.fallback(path, query),
+                _ => self.fallback(path, query, request.headers()),
             },
             // Load balancer health checks.
             (&Method::OPTIONS, _) => {
-                self.count(HttpAction::Other, HttpOutcome::Ok);
+                self.count(Action::Other, Reason::Served);
                 with_allow_header(text(Bytes::new()))
             }
             _ => {
-                self.count(action, HttpOutcome::Invalid);
+                self.count(action, Reason::Malformed);
                 with_allow_header(status(StatusCode::METHOD_NOT_ALLOWED, "use GET\n"))
             }
         };
@@ -158,7 +187,7 @@ impl Session {
         let client = self.client(request.headers()).unwrap_or(self.remote);
         let must_close = !request.body().is_end_stream() && request.version() < Version::HTTP_2;
         let (code, body) = site::handle(private, client, request).await;
-        self.count(HttpAction::Other, if code.is_success() { HttpOutcome::Ok } else { HttpOutcome::Invalid });
+        self.count(Action::Other, if code.is_success() { Reason::Served } else { Reason::Malformed });
         let kind = if body.starts_with('{') { "application/json" } else { "text/plain" };
         let mut response = with_content_type(kind, ReplyBody::Full(body.into()));
         *response.status_mut() = code;
@@ -173,20 +202,17 @@ impl Session {
         self.certificate.get().map_or_else(in_url, |certificate| Credential::Certificate(*certificate))
     }
 
-    /// Counts the result and builds the response. Failures also use status 200, because many clients hide the failure
-    /// reason for any other status (trap 28).
-    fn reply(&self, action: HttpAction, result: Result<ReplyBody, Failure>) -> Response<ReplyBody> {
-        let failure = match result {
-            Ok(body) => {
-                self.count(action, HttpOutcome::Ok);
-                // Clients do not look at the type, and announce replies make up nearly all traffic.
-                let is_announce = action == HttpAction::Announce;
-                return if is_announce { Response::new(body) } else { with_content_type("text/plain", body) };
-            }
-            Err(failure) => failure,
-        };
-        self.count(action, failure.outcome());
-        let retry = matches!(failure.outcome(), HttpOutcome::Unavailable | HttpOutcome::Limited).then(|| {
+    /// Records the failure of a request that is not a valid announce.
+    fn reject(&self, action: Action, headers: &HeaderMap, failure: impl Into<Failure>) -> Failure {
+        let failure = failure.into();
+        self.turn_down(action, self.client(headers).unwrap_or(self.remote), failure.reason());
+        failure
+    }
+
+    /// Builds the response for a failure. It has status 200, because many clients hide the failure reason for any other
+    /// status (trap 28).
+    fn failure(&self, failure: &Failure) -> Response<ReplyBody> {
+        let retry = failure.is_transient().then(|| {
             let jitter = (u64::from((self.context.random)()) * RETRY_SECONDS.len() as u64) >> 32;
             RetryIn::Seconds(RETRY_SECONDS.start + jitter as u32)
         });
@@ -195,41 +221,32 @@ impl Session {
         text(out.into())
     }
 
-    fn fallback(&self, path: &str, query: &str) -> Response<ReplyBody> {
+    fn fallback(&self, path: &str, query: &str, headers: &HeaderMap) -> Response<ReplyBody> {
         let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
         // Torrents often list the tracker's web page (trap 32) or the path of other tracker software.
         if matches!(last, "announce" | "announce.php" | "scrape" | "scrape.php") || query.contains("info_hash=") {
             let failure = self.context.private.as_ref().map_or(Failure::WrongPath, |_| Failure::WrongPrivatePath);
-            return self.reply(HttpAction::Other, Err(failure));
+            return self.failure(&self.reject(Action::Other, headers, failure));
         }
         if path == "/" {
-            self.count(HttpAction::Other, HttpOutcome::Ok);
+            self.count(Action::Other, Reason::Served);
             return text(Bytes::from_static(WELCOME.as_bytes()));
         }
-        self.count(HttpAction::Other, HttpOutcome::Invalid);
+        self.count(Action::Other, Reason::Malformed);
         status(StatusCode::NOT_FOUND, "not found; the announce endpoint is /announce\n")
     }
 
-    /// Returns the reply body and whether it is stale.
-    async fn announce(&self, uri: &Uri, headers: &HeaderMap, received: Duration) -> Result<(Bytes, bool), Failure> {
-        let HttpContext { options, announce_metrics, access, random, private, .. } = &*self.context;
-        let (text, user_agent) = (uri.query().unwrap_or_default(), headers.get(USER_AGENT).map(HeaderValue::as_bytes));
-        let raw = RawAnnounce::Http { query: text.as_bytes(), user_agent };
-        let query = AnnounceQuery::parse(text.as_bytes())?;
-        let client = self.client(headers)?;
-        if random().is_multiple_of(SAMPLED as u32) {
-            access.stats().count(client, raw.peer_id().as_ref(), announce_metrics.clock().now());
-        }
-
-        let operation = Operation::Announce { info_hash: &query.info_hash, event: query.event, raw };
-        let request = ClientRequest { ip: client, operation };
-        let admitted = Admission::new(access, received).check(&request).inspect_err(|rejection| {
-            if !rejection.is_flood_control()
-                && let Some(mut trace) = self.sample_trace(headers, client, received)
-            {
-                trace.fail(ErrorType::Forbidden);
-            }
-        });
+    /// Serves an announce and records its outcome.
+    async fn announce(
+        &self,
+        uri: &Uri,
+        headers: &HeaderMap,
+        received: Duration,
+    ) -> Result<Response<ReplyBody>, Failure> {
+        let HttpContext { options, router, access, random, .. } = &*self.context;
+        let text = uri.query().unwrap_or_default().as_bytes();
+        let query = AnnounceQuery::parse(text).map_err(|error| self.reject(Action::Announce, headers, error))?;
+        let client = self.client(headers).map_err(|error| self.reject(Action::Announce, headers, error))?;
         let external_ip = options.external.translate(client);
         let announce = health_check::anonymize(Announce {
             info_hash: query.info_hash,
@@ -244,29 +261,22 @@ impl Session {
                 },
             },
         });
-        let route = |user| self.route(announce, user, headers, client, received);
-        let served = match private.as_ref().filter(|_| !health_check::is_reserved(&announce.info_hash)) {
-            None => {
-                admitted?;
-                Served::public(route(None).await?)
-            }
-            Some(private) => {
-                let host =
-                    uri.authority().map(|it| it.as_str().as_bytes()).or(headers.get(HOST).map(|it| it.as_bytes()));
-                let permit = private.authorize(&PrivateAnnounce {
-                    announce: &announce,
-                    ip: client,
-                    credential: self.credential(uri),
-                    transfer: Transfer::from_query(text.as_bytes()),
-                    url: [host.unwrap_or_default(), uri.path().as_bytes()],
-                    agent: Some(user_agent.unwrap_or_default()),
-                    rejection: admitted.err(),
-                })?;
-                Box::pin(permit.serve(route)).await?
-            }
+        let (mut exchange, permit) = self.admit(announce, uri, headers, client, received)?;
+
+        let serving = exchange.serve(router, permit);
+        // aria2 1.37, Transmission 3 and rtorrent 0.9 announce only over IPv6 if they can, but connect to IPv4 peers.
+        let (served, mut ipv4_peers) = match announce.peer.family() {
+            Family::V6 if announce.num_want > 0 => join(serving, Box::pin(router.ipv4_peers(&announce))).await,
+            _ => (serving.await, Vec::new()),
         };
-        let empty = || (AnnounceReply::empty(announce.peer.family()), Vec::new(), None);
-        let (reply, ipv4_peers, trace) = served.reply.unwrap_or_else(empty);
+        let served = served?;
+        if served.reply.is_none() {
+            ipv4_peers.clear();
+        }
+        let mut reply = served.reply.unwrap_or_else(|| AnnounceReply::empty(announce.peer.family()));
+        if !ipv4_peers.is_empty() {
+            share_num_want(announce.num_want.into(), &mut ipv4_peers, &mut reply.peers.compact);
+        }
 
         let mut out = Vec::new();
         let stale = reply.stale;
@@ -287,42 +297,97 @@ impl Session {
             stale,
         };
         bencode::write_announce(&mut out, &reply);
-        if let Some(trace) = trace {
-            trace.finish_with(span::REPLY);
+        exchange.finish();
+        // It has no content type: clients do not look at it, and announce replies make up nearly all traffic.
+        let mut response = Response::new(ReplyBody::Full(out.into()));
+        if stale {
+            response.headers_mut().insert("x-tidings-stale", HeaderValue::from_static("true"));
         }
-        Ok((out.into(), stale))
+        Ok(response)
     }
 
-    /// Sends an announce to its swarm. Returns the reply, further IPv4 peers for an IPv6 client, and the open trace.
-    async fn route(
+    /// Runs admission and, in private mode, authorization. Records the outcome of an announce that fails them.
+    fn admit(
         &self,
         announce: Announce,
-        user: Option<Box<UserCounters>>,
+        uri: &Uri,
         headers: &HeaderMap,
         client: IpAddr,
         received: Duration,
-    ) -> Result<(AnnounceReply, Vec<u8>, Option<Box<RequestTrace>>), Unavailable> {
-        let (HttpContext { router, traces, announce_metrics, .. }, transport) = (&*self.context, Transport::Http);
-        let request = UnbatchedAnnounce { router, traces, announce_metrics, transport, client, received, announce };
-        let routed = request.route(user, self.sample_trace(headers, client, received));
-        // aria2 1.37, Transmission 3 and rtorrent 0.9 announce only over IPv6 if they can, but connect to IPv4 peers.
-        let (routed, mut ipv4_peers) = match announce.peer.family() {
-            Family::V6 if announce.num_want > 0 => join(routed, Box::pin(router.ipv4_peers(&announce))).await,
-            _ => (routed.await, Vec::new()),
-        };
-        let (mut reply, trace) = routed?;
-        if !ipv4_peers.is_empty() {
-            share_num_want(announce.num_want.into(), &mut ipv4_peers, &mut reply.peers.compact);
+    ) -> Result<(Exchange<'_>, Option<Permit>), Failure> {
+        let HttpContext { outcomes, access, random, private, traces, .. } = &*self.context;
+        let query = uri.query().unwrap_or_default().as_bytes();
+        let user_agent = headers.get(USER_AGENT).map(HeaderValue::as_bytes);
+        let raw = RawAnnounce::Http { query, user_agent };
+        if random().is_multiple_of(SAMPLED as u32) {
+            access.stats().count(client, raw.peer_id().as_ref(), outcomes.clock().now());
         }
-        Ok((reply, ipv4_peers, trace))
+        let operation = Operation::Announce { info_hash: &announce.info_hash, event: announce.event, raw };
+        let rejection = Admission::new(access, received).check(&ClientRequest { ip: client, operation }).err();
+
+        let mut times = BatchTimes::at(received);
+        let verdict = match private.as_ref().filter(|_| !health_check::is_reserved(&announce.info_hash)) {
+            None => match rejection {
+                Some(rejection) => Err(Refusal { denial: rejection.into(), user: None }),
+                None => Ok(None),
+            },
+            Some(private) => {
+                times.admitted = Some(traces.now());
+                let host =
+                    uri.authority().map(|it| it.as_str().as_bytes()).or(headers.get(HOST).map(|it| it.as_bytes()));
+                let authorized = private.authorize(&PrivateAnnounce {
+                    announce: &announce,
+                    ip: client,
+                    credential: self.credential(uri),
+                    transfer: Transfer::from_query(query),
+                    url: [host.unwrap_or_default(), uri.path().as_bytes()],
+                    agent: Some(user_agent.unwrap_or_default()),
+                    rejection,
+                });
+                times.dispatched = traces.now();
+                authorized.map(Some)
+            }
+        };
+
+        let user = match &verdict {
+            Ok(permit) => permit.as_ref().and_then(|permit| permit.user),
+            Err(refusal) => refusal.user,
+        };
+        let caller = self.caller(client, user);
+        let request = outcomes::Request::announce(caller, announce, times);
+        let mut trace = self.sample(&request, headers, client, verdict.is_ok() && traces.sample());
+        // Also for a refusal: all clients behind a forgotten proxy share one rate limit.
+        if let Some(warning) = self.address_warning(headers, client) {
+            outcomes.warn(&request, warning, &mut trace);
+        }
+        match verdict {
+            Ok(permit) => Ok((Exchange::new(outcomes, caller, announce, times, trace), permit)),
+            Err(Refusal { denial, .. }) => {
+                outcomes.abandon(&request, denial.reason(), trace);
+                Err(denial.into())
+            }
+        }
     }
 
-    /// Starts a trace if the announce is sampled, or carries the trace context of a trusted probe.
-    fn sample_trace(&self, headers: &HeaderMap, client: IpAddr, received: Duration) -> Option<Box<RequestTrace>> {
-        let traces = &self.context.traces;
+    /// Starts a trace if the announce is `chosen` or watched, or carries the trace context of a trusted probe.
+    fn sample(&self, request: &outcomes::Request, headers: &HeaderMap, client: IpAddr, chosen: bool) -> TraceSlot {
+        let HttpContext { outcomes, traces, .. } = &*self.context;
         let parent =
             traces.trusts(client).then(|| headers.get(TRACEPARENT)?.to_str().ok().and_then(Parent::parse)).flatten();
-        traces.start_announce(traces.sample(), parent, received, Transport::Http, client)
+        if chosen || parent.is_some() || outcomes.watches.any(request.times.received) {
+            outcomes.sample(request, chosen, parent)
+        } else {
+            TraceSlot::Unsampled
+        }
+    }
+
+    /// Returns why the client's address is probably not its own.
+    fn address_warning(&self, headers: &HeaderMap, client: IpAddr) -> Option<Reason> {
+        let is_direct = !self.behind_proxy && !self.has_proxy_header;
+        if is_direct && headers.keys().any(|name| FORWARDING_HEADERS.contains(&name.as_str())) {
+            return Some(Reason::UntrustedProxy);
+        }
+        (self.context.outcomes.gateway() == Some(client)).then_some(Reason::GatewayAddress)
     }
 
     async fn scrape(&self, uri: &Uri, headers: &HeaderMap) -> Result<ReplyBody, Failure> {
@@ -332,7 +397,7 @@ impl Session {
         let family = Family::of(client);
         let is_full_scrape = hashes.is_empty();
         {
-            let admission = Admission::new(&self.context.access, self.context.announce_metrics.now());
+            let admission = Admission::new(&self.context.access, self.context.outcomes.now());
             admission.check(&ClientRequest { ip: client, operation: Operation::Scrape })?;
             hashes.retain(|hash| admission.lists().permits(hash));
         }
@@ -351,7 +416,7 @@ impl Session {
 
     async fn full_scrape(&self, family: Family) -> Result<ReplyBody, Failure> {
         let start = self.context.full_scrape.as_ref().ok_or(Failure::FullScrapeDisabled)?;
-        if self.context.access.emergency().is_on(self.context.announce_metrics.now()) {
+        if self.context.access.emergency().is_on(self.context.outcomes.now()) {
             return Err(router::FullScrapeError::Busy.into());
         }
         let mut batches = start(family).await?;

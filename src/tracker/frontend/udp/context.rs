@@ -8,10 +8,9 @@ use tidings_protocol::answered_by::AnsweredBy;
 use tidings_telemetry::trace::Traces;
 
 use super::connection_id::ConnectionIds;
-use super::metrics::UdpMetrics;
 use crate::access::Access;
 use crate::frontend::external::ExternalAddrs;
-use crate::partition::AnnounceMetrics;
+use crate::outcomes::Outcomes;
 use crate::private::Private;
 use crate::router::Router;
 
@@ -32,9 +31,7 @@ pub struct UdpContext {
     pub answered_by: AnsweredBy,
     pub clock: Arc<dyn Clock>,
     pub traces: Traces,
-    pub announce_metrics: Arc<AnnounceMetrics>,
+    pub outcomes: Arc<Outcomes>,
     /// `None` in public mode.
     pub private: Option<Arc<Private>>,
-    /// Indexed by address family.
-    pub metrics: [UdpMetrics; 2],
 }

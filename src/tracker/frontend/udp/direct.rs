@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use tidings_protocol::{Family, InfoHash, Source, udp};
 use tidings_swarm::Sampler;
+use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{BatchTimes, Countdown, ErrorType, Transport, Unsampled};
+use tidings_telemetry::trace::{BatchTimes, Caller, Countdown};
 use tokio::io::Interest;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::arrivals::Arrivals;
 use super::context::UdpContext;
-use super::handler::{Disposition, Handler, MAX_REQUEST_BYTES, PendingAnnounce, PendingScrape};
-use super::metrics::{BatchCounts, UdpOutcome};
+use super::handler::{Disposition, Ending, Handler, MAX_REQUEST_BYTES, PendingAnnounce, PendingScrape, PrivatePending};
 use crate::net::outbox::{Outbox, Writer};
 use crate::net::{Endpoint, Receiver, yield_once};
-use crate::partition::{AnnounceReplyTo, AnnounceRequest, UdpClient, summary};
-use crate::private::Permit;
+use crate::outcomes::Request;
+use crate::partition::{AnnounceReplyTo, AnnounceRequest, UdpClient};
 use crate::router::{RoutedBatch, RoutingSnapshot};
 
 /// Maximum datagrams per `recvmmsg`.
@@ -146,7 +146,7 @@ impl UdpFrontend {
     fn handle_batch(&mut self, count: usize) {
         let now = self.context.clock.now();
         let late = self.arrivals.batch(now.uptime, count < self.receiver.capacity());
-        let mut counts = BatchCounts::default();
+        let mut endings = Endings::default();
         let context = self.context.clone();
         let snapshot = context.router.snapshot();
         let handler = Handler::new(&context, now, late, context.reply_bytes);
@@ -160,100 +160,118 @@ impl UdpFrontend {
         let mut writer = outbox.writer();
         let mut sample = self.sampler.sample(count).peekable();
         for at in 0..count {
-            let outcome = self.handle_datagram(at, &handler, &snapshot, &mut writer);
-            counts.count(outcome, 1);
+            let action = self.handle_datagram(at, &handler, &snapshot, &mut writer, &mut endings);
             if sample.next_if_eq(&at).is_some()
                 && let (data, from) = self.receiver.datagram(at)
                 && let Some(remote) = from.remote()
             {
-                handler.count_client(data, remote.ip(), outcome);
+                handler.count_client(data, remote.ip(), action);
             }
         }
+        endings.flush(&context, self.family);
         writer.promise_flush();
         drop(writer);
 
-        let times = BatchTimes { received: now.uptime, dispatched: context.traces.now(), began: Duration::ZERO };
-        let shed = self.announces.dispatch(&snapshot, &outbox, times);
-        counts.shed(shed);
-        if shed > 0 && context.traces.allows_unsampled(times.dispatched) {
-            let reason = Unsampled::Failed(ErrorType::Overloaded);
-            context.traces.record_unsampled(times, reason, Transport::Udp, None, None, None);
-        }
-        context.metrics[self.family as usize].add(&counts);
+        let times = BatchTimes { dispatched: context.traces.now(), ..BatchTimes::at(now.uptime) };
+        self.announces.dispatch(&snapshot, &outbox, times);
     }
 
+    /// Answers or drops a datagram, or hands it to whoever will. Returns its type.
     fn handle_datagram(
         &mut self,
         at: usize,
         handler: &Handler<'_>,
         snapshot: &RoutingSnapshot<'_>,
         writer: &mut Writer<'_>,
-    ) -> UdpOutcome {
+        endings: &mut Endings,
+    ) -> Action {
         let (data, from) = self.receiver.datagram(at);
-        if self.receiver.is_truncated(at) && !matches!(udp::parse_request(data), Ok(udp::Request::Scrape { .. })) {
-            return UdpOutcome::Unanswerable;
-        }
-        let Some(remote) = from.remote().filter(|remote| remote.port() != 0) else { return UdpOutcome::Unanswerable };
+        let is_oversized =
+            self.receiver.is_truncated(at) && !matches!(udp::parse_request(data), Ok(udp::Request::Scrape { .. }));
+        let Some(remote) = from.remote().filter(|remote| remote.port() != 0 && !is_oversized) else {
+            endings.add(Ending::DISCARDED, &self.context, self.family);
+            return Action::Other;
+        };
         let socket = self.index as u8;
-        match handler.handle(data, remote.ip(), &mut self.countdown) {
-            Disposition::Drop(outcome) => outcome,
-            Disposition::Reply(outcome, reply) => {
+        let disposition = handler.handle(data, remote.ip(), &mut self.countdown);
+        let action = disposition.action();
+        match disposition {
+            Disposition::Drop(ending) => endings.add(ending, &self.context, self.family),
+            Disposition::Reply(ending, reply) => {
                 writer.reply(socket, &from, |out| reply.write(out));
-                outcome
+                endings.add(ending, &self.context, self.family);
             }
             Disposition::Announce(PendingAnnounce { transaction_id, announce, mut trace }) => {
-                let owners = self.context.router.owners();
-                let hash = owners.hash(&announce.info_hash);
-                if let Some(trace) = &mut trace {
-                    trace.steps().step(span::ADMIT);
-                    trace.describe(&summary(&announce, owners.partition(hash)));
+                let hash = self.context.router.owners().hash(&announce.info_hash);
+                if let Some(trace) = trace.get() {
                     trace.steps().step(span::ROUTE);
                 }
                 let reply_to = AnnounceReplyTo::Udp(UdpClient { transaction_id, socket, endpoint: from });
                 let request = AnnounceRequest { announce, hash, source: Source::Owner, reply_to, trace, user: None };
                 self.announces.push(request, snapshot);
-                UdpOutcome::Announce
             }
-            Disposition::Scrape(scrape) => self.spawn_scrape(scrape, from),
+            Disposition::Scrape(scrape) => self.spawn_scrape(scrape, remote.ip(), handler.received(), from),
             Disposition::Private(pending) => self.spawn_private(pending, remote.ip(), from),
         }
+        action
     }
 
     /// The reply must wait for accounting, so a task sends it instead of the owner.
     #[inline(never)]
-    fn spawn_private(&self, pending: Box<(PendingAnnounce, Permit)>, client: IpAddr, to: Endpoint) -> UdpOutcome {
-        let Ok(slot) = self.private_announces.clone().try_acquire_owned() else { return UdpOutcome::Shed };
+    fn spawn_private(&self, pending: Box<PrivatePending>, client: IpAddr, to: Endpoint) {
+        let Ok(slot) = self.private_announces.clone().try_acquire_owned() else {
+            let PrivatePending { announce, permit, times } = *pending;
+            let request =
+                Request::announce(Caller { user: permit.user, ..Caller::udp(client) }, announce.announce, times);
+            return self.context.outcomes.abandon(&request, Reason::Overloaded, announce.trace);
+        };
         let (context, outbox, socket) = (self.context.clone(), self.outbox.clone(), self.index as u8);
-        let received = context.clock.uptime();
         tokio::spawn(async move {
-            let (_slot, (announce, permit), mut reply) = (slot, *pending, Vec::new());
-            // After a failure the client retries, as it does after packet loss.
-            let Ok(trace) = announce.serve(Some(permit), &context, client, received, &mut reply).await else { return };
-            let mut writer = outbox.writer();
-            writer.reply(socket, &to, |out| out.extend_from_slice(&reply));
-            writer.finish();
-            if let Some(trace) = trace {
-                trace.finish_with(span::REPLY);
+            let _slot = slot;
+            let PrivatePending { announce, permit, times } = *pending;
+            let mut reply = Vec::new();
+            if let Some(exchange) = announce.serve(Some(permit), &context, client, times, &mut reply).await {
+                outbox.send(socket, &to, &reply);
+                exchange.finish();
             }
         });
-        UdpOutcome::Announce
     }
 
     /// A scrape may span several owners, so a task collects the counts and replies.
-    fn spawn_scrape(&self, scrape: PendingScrape, to: Endpoint) -> UdpOutcome {
-        let Ok(permit) = self.scrapes.clone().try_acquire_owned() else { return UdpOutcome::Shed };
-        let (context, outbox) = (self.context.clone(), self.outbox.clone());
-        let (family, socket) = (self.family, self.index as u8);
+    fn spawn_scrape(&self, scrape: PendingScrape, client: IpAddr, received: Duration, to: Endpoint) {
+        let Ok(slot) = self.scrapes.clone().try_acquire_owned() else {
+            return PendingScrape::shed(&self.context, client, received);
+        };
+        let (context, outbox, socket) = (self.context.clone(), self.outbox.clone(), self.index as u8);
         tokio::spawn(async move {
-            let _permit = permit;
-            // On a timeout the client retries, as it does after packet loss.
-            if let Ok(counts) = context.router.scrape(family, &scrape.info_hashes).await {
-                let mut writer = outbox.writer();
-                writer.reply(socket, &to, |out| scrape.write_reply(out, &counts, &context.access.lists()));
-                writer.finish();
-            }
+            let _slot = slot;
+            let mut reply = Vec::new();
+            scrape.serve(&context, client, received, &mut reply).await;
+            outbox.send(socket, &to, &reply);
         });
-        UdpOutcome::Scrape
+    }
+}
+
+/// A run of datagrams that have ended alike. It is counted at once, because all threads share the counters.
+#[derive(Default)]
+struct Endings(Option<(Ending, u64)>);
+
+impl Endings {
+    #[inline]
+    fn add(&mut self, ending: Ending, context: &UdpContext, family: Family) {
+        match &mut self.0 {
+            Some((last, count)) if *last == ending => *count += 1,
+            _ => {
+                self.flush(context, family);
+                self.0 = Some((ending, 1));
+            }
+        }
+    }
+
+    fn flush(&mut self, context: &UdpContext, family: Family) {
+        if let Some((ending, count)) = self.0.take() {
+            ending.count(context, family, count);
+        }
     }
 }
 

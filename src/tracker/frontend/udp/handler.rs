@@ -10,15 +10,16 @@ use tidings_common::clock::Now;
 use tidings_protocol::answered_by::WHICH_NODE;
 use tidings_protocol::private::{Transfer, split_url};
 use tidings_protocol::udp::{self, ConnectionId, ParseError, Request, TransactionId};
-use tidings_protocol::{Announce, AnnounceReply, Counts, InfoHash, PeerAddr, health_check};
-use tidings_telemetry::trace::{Countdown, ErrorType, Parent, RequestTrace, Transport};
+use tidings_protocol::{Announce, AnnounceReply, Counts, Family, InfoHash, PeerAddr, health_check};
+use tidings_telemetry::outcome::{Action, Reason};
+use tidings_telemetry::trace::{BatchTimes, Caller, Countdown, Parent, Transport};
 
 use super::connection_id::ConnectionIds;
 use super::context::UdpContext;
-use super::metrics::UdpOutcome;
 use crate::access::{AccessLists, Admission, ClientRequest, Freshness, Operation, RawAnnounce, Rejection};
-use crate::frontend::unbatched::UnbatchedAnnounce;
-use crate::private::{Credential, Denial, Permit, Private, PrivateAnnounce, Served};
+use crate::frontend::exchange::Exchange;
+use crate::outcomes::{self, TraceSlot};
+use crate::private::{Credential, Denial, Permit, Private, PrivateAnnounce, Refusal};
 
 /// Receive buffer size for one request; larger than an Ethernet frame. A longer scrape gets the counts of its
 /// first torrents.
@@ -39,20 +40,26 @@ pub(super) struct Handler<'a> {
     max_reply_bytes: usize,
     /// Some clients are trusted to request traces.
     has_probes: bool,
+    has_watches: bool,
+    gateway: Option<IpAddr>,
     private: Option<&'a Arc<Private>>,
 }
 
 /// The frontend's next step for a datagram.
 pub(super) enum Disposition {
-    Drop(UdpOutcome),
-    Reply(UdpOutcome, ImmediateReply),
+    Drop(Ending),
+    Reply(Ending, ImmediateReply),
     /// Route the announce to its owner.
     Announce(PendingAnnounce),
     /// Record the announce too, before replying.
-    Private(Box<(PendingAnnounce, Permit)>),
+    Private(Box<PrivatePending>),
     /// Collect the counts from the owners.
     Scrape(PendingScrape),
 }
+
+/// How to count a datagram that needs no owner.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Ending(pub Action, pub Reason);
 
 /// A reply that needs no swarm data.
 pub(super) enum ImmediateReply {
@@ -63,12 +70,18 @@ pub(super) enum ImmediateReply {
 pub(super) struct PendingAnnounce {
     pub(super) transaction_id: TransactionId,
     pub(super) announce: Announce,
-    pub(super) trace: Option<Box<RequestTrace>>,
+    pub(super) trace: TraceSlot,
+}
+
+pub(super) struct PrivatePending {
+    pub(super) announce: PendingAnnounce,
+    pub(super) permit: Permit,
+    pub(super) times: BatchTimes,
 }
 
 pub(super) struct PendingScrape {
     transaction_id: TransactionId,
-    pub(super) info_hashes: Vec<InfoHash>,
+    info_hashes: Vec<InfoHash>,
 }
 
 impl<'a> Handler<'a> {
@@ -81,8 +94,15 @@ impl<'a> Handler<'a> {
             late,
             max_reply_bytes,
             has_probes: context.traces.has_probes(),
+            has_watches: context.outcomes.watches.any(now.uptime),
+            gateway: context.outcomes.gateway(),
             private: context.private.as_ref(),
         }
+    }
+
+    /// Returns the uptime at which the datagrams were received.
+    pub(super) fn received(&self) -> Duration {
+        self.now.uptime
     }
 
     pub(super) fn lists(&self) -> &AccessLists {
@@ -97,22 +117,30 @@ impl<'a> Handler<'a> {
         match udp::parse_request(datagram) {
             Ok(Request::Connect { transaction_id }) => self.unverified(ip, || {
                 let connection_id = self.connection_ids.issue(ip, self.now.wall_seconds());
-                Disposition::Reply(UdpOutcome::Connect, ImmediateReply::Connect { transaction_id, connection_id })
+                let reply = ImmediateReply::Connect { transaction_id, connection_id };
+                Disposition::Reply(Ending(Action::Connect, Reason::Served), reply)
             }),
             Ok(
                 Request::Announce(udp::Announce { connection_id, transaction_id, .. })
                 | Request::Scrape { connection_id, transaction_id, .. },
-            ) if !is_valid(connection_id) => {
-                self.unverified(ip, || error(UdpOutcome::BadConnectionId, transaction_id, BAD_CONNECTION_ID, datagram))
-            }
+            ) if !is_valid(connection_id) => self.unverified(ip, || {
+                error(
+                    self.turn_down(Action::Other, Reason::BadConnectionId, ip),
+                    transaction_id,
+                    BAD_CONNECTION_ID,
+                    datagram,
+                )
+            }),
             // The client may have sent a newer announce to another node, which this one must not overwrite.
-            Ok(Request::Announce(_)) if self.late => Disposition::Drop(UdpOutcome::Late),
+            Ok(Request::Announce(request)) if self.late => {
+                Disposition::Drop(self.refuse(&self.describe(&request, ip), Reason::Late, request.options))
+            }
             Ok(Request::Announce(request)) => self.announce(&request, datagram, ip, countdown),
             Ok(Request::Scrape { transaction_id, info_hashes, .. }) => self.scrape(transaction_id, info_hashes, ip),
             Err(ParseError::Sendable { connection_id, transaction_id, reason }) if is_valid(connection_id) => {
-                error(UdpOutcome::Malformed, transaction_id, reason.message(), datagram)
+                error(self.turn_down(Action::Other, Reason::Malformed, ip), transaction_id, reason.message(), datagram)
             }
-            Err(_) => Disposition::Drop(UdpOutcome::Malformed),
+            Err(_) => Disposition::Drop(Ending(Action::Other, Reason::Malformed)),
         }
     }
 
@@ -121,7 +149,7 @@ impl<'a> Handler<'a> {
     fn unverified(&self, ip: IpAddr, reply: impl FnOnce() -> Disposition) -> Disposition {
         match self.admission.check(&ClientRequest { ip, operation: Operation::Connect }) {
             Ok(_) => reply(),
-            Err(rejection) => Disposition::Drop(UdpOutcome::rejected(rejection, UdpOutcome::LimitedConnect)),
+            Err(rejection) => Disposition::Drop(self.turn_down(Action::Connect, rejection.reason(), ip)),
         }
     }
 
@@ -141,20 +169,21 @@ impl<'a> Handler<'a> {
             return self.private_announce(private, request, datagram, ip, admitted.err(), countdown);
         }
         match admitted {
-            Ok(client) => Disposition::Announce(PendingAnnounce {
-                transaction_id,
-                trace: self.sample_trace(request.options, ip, countdown),
-                announce: self.normalize(request, client.ip()),
-            }),
+            Ok(client) => {
+                let announce = self.normalize(request, client.ip());
+                let chosen = countdown.hit();
+                let mut trace = TraceSlot::Unsampled;
+                if chosen || self.may_trace(request.options) || self.gateway == Some(ip) {
+                    trace = self.start_trace(&self.describe(request, ip), chosen, request.options);
+                }
+                Disposition::Announce(PendingAnnounce { transaction_id, announce, trace })
+            }
             Err(rejection) => {
-                let outcome = UdpOutcome::rejected(rejection, UdpOutcome::LimitedAnnounce);
+                let ending = self.refuse(&self.describe(request, ip), rejection.reason(), request.options);
                 if rejection.is_flood_control() {
-                    return Disposition::Drop(outcome);
+                    return Disposition::Drop(ending);
                 }
-                if let Some(mut trace) = self.sample_trace(request.options, ip, countdown) {
-                    trace.fail(ErrorType::Forbidden);
-                }
-                error(outcome, transaction_id, rejection.message(), datagram)
+                error(ending, transaction_id, rejection.message(), datagram)
             }
         }
     }
@@ -175,7 +204,8 @@ impl<'a> Handler<'a> {
         let (path, query) = split_url(&url);
         let (credential, transfer) = (Credential::in_url(path, query), Transfer::from_datagram(datagram));
         let url = [&[][..], path];
-        match private.authorize(&PrivateAnnounce {
+        let admitted = self.context.traces.now();
+        let authorized = private.authorize(&PrivateAnnounce {
             announce: &announce,
             ip,
             credential,
@@ -183,17 +213,23 @@ impl<'a> Handler<'a> {
             url,
             agent: None,
             rejection,
-        }) {
+        });
+        let times =
+            BatchTimes { received: self.now.uptime, admitted: Some(admitted), dispatched: self.context.traces.now() };
+        let described = |user| outcomes::Request::announce(Caller { user, ..Caller::udp(ip) }, announce, times);
+        match authorized {
             Ok(permit) => {
-                let trace = self.sample_trace(request.options, ip, countdown);
-                Disposition::Private(Box::new((PendingAnnounce { transaction_id, announce, trace }, permit)))
+                let trace = self.start_trace(&described(permit.user), countdown.hit(), request.options);
+                let announce = PendingAnnounce { transaction_id, announce, trace };
+                Disposition::Private(Box::new(PrivatePending { announce, permit, times }))
             }
-            Err(Denial::Rejected(rejection)) if rejection.is_flood_control() => {
-                Disposition::Drop(UdpOutcome::rejected(rejection, UdpOutcome::LimitedAnnounce))
-            }
-            Err(denial) => {
-                let (message, max_bytes) = (denial.to_string().into(), datagram.len());
-                Disposition::Reply(UdpOutcome::Forbidden, ImmediateReply::Error { transaction_id, message, max_bytes })
+            Err(Refusal { denial, user }) => {
+                let ending = self.refuse(&described(user), denial.reason(), request.options);
+                if matches!(denial, Denial::Rejected(rejection) if rejection.is_flood_control()) {
+                    return Disposition::Drop(ending);
+                }
+                let message = denial.to_string().into();
+                Disposition::Reply(ending, ImmediateReply::Error { transaction_id, message, max_bytes: datagram.len() })
             }
         }
     }
@@ -218,40 +254,62 @@ impl<'a> Handler<'a> {
         })
     }
 
-    /// Starts a trace if the announce is sampled, or carries the trace context of a trusted probe.
-    #[inline]
-    fn sample_trace(
-        &self,
-        options: udp::Options<'_>,
-        ip: IpAddr,
-        countdown: &mut Countdown,
-    ) -> Option<Box<RequestTrace>> {
-        let sampled = countdown.hit();
-        let may_have_parent = self.has_probes && !options.as_bytes().is_empty();
-        if sampled || may_have_parent { self.start_trace(sampled, options, ip) } else { None }
+    fn describe(&self, request: &udp::Announce<'_>, ip: IpAddr) -> outcomes::Request {
+        outcomes::Request::announce(Caller::udp(ip), self.normalize(request, ip), BatchTimes::at(self.now.uptime))
     }
 
+    /// Whether a watch or a trusted probe may want a trace of an announce with these options.
+    #[inline]
+    fn may_trace(&self, options: udp::Options<'_>) -> bool {
+        self.has_watches || (self.has_probes && !options.as_bytes().is_empty())
+    }
+
+    /// Starts a trace of an admitted announce if it is `chosen`, asked for, or has a warning.
     #[cold]
-    fn start_trace(&self, sampled: bool, options: udp::Options<'_>, ip: IpAddr) -> Option<Box<RequestTrace>> {
-        let traces = &self.context.traces;
-        let parent = traces.trusts(ip).then(|| Parent::in_url(options.url_data())).flatten();
-        traces.start_announce(sampled, parent, self.now.uptime, Transport::Udp, ip)
+    fn start_trace(&self, request: &outcomes::Request, chosen: bool, options: udp::Options<'_>) -> TraceSlot {
+        let mut trace = self.sample(request, chosen, options);
+        if request.caller.is_some_and(|caller| Some(caller.ip) == self.gateway) {
+            self.context.outcomes.warn(request, Reason::GatewayAddress, &mut trace);
+        }
+        trace
+    }
+
+    fn sample(&self, request: &outcomes::Request, chosen: bool, options: udp::Options<'_>) -> TraceSlot {
+        let is_trusted = request.caller.is_some_and(|caller| self.context.traces.trusts(caller.ip));
+        let parent = is_trusted.then(|| Parent::in_url(options.url_data())).flatten();
+        self.context.outcomes.sample(request, chosen, parent)
+    }
+
+    /// Notes why an announce is not served, and returns how to count it.
+    fn refuse(&self, request: &outcomes::Request, reason: Reason, options: udp::Options<'_>) -> Ending {
+        let trace = if self.may_trace(options) { self.sample(request, false, options) } else { TraceSlot::Unsampled };
+        self.context.outcomes.note(request, reason, trace);
+        Ending(request.counted_as(reason), reason)
+    }
+
+    /// Like [`Self::refuse`], for a request that is not a valid announce.
+    fn turn_down(&self, action: Action, reason: Reason, ip: IpAddr) -> Ending {
+        self.refuse(
+            &outcomes::Request::other(action, Caller::udp(ip), self.now.uptime),
+            reason,
+            udp::Options::default(),
+        )
     }
 
     fn scrape(&self, transaction_id: TransactionId, info_hashes: &[[u8; 20]], ip: IpAddr) -> Disposition {
         if let Err(rejection) = self.admission.check(&ClientRequest { ip, operation: Operation::Scrape }) {
-            return Disposition::Drop(UdpOutcome::rejected(rejection, UdpOutcome::LimitedScrape));
+            return Disposition::Drop(self.turn_down(Action::Scrape, rejection.reason(), ip));
         }
         if *info_hashes == [WHICH_NODE.0] {
             let message = self.context.answered_by.to_string().into();
             let reply = ImmediateReply::Error { transaction_id, message, max_bytes: self.max_reply_bytes };
-            return Disposition::Reply(UdpOutcome::Scrape, reply);
+            return Disposition::Reply(Ending(Action::Scrape, Reason::Served), reply);
         }
         // A UDP scrape cannot carry a credential.
         if self.private.is_some() && !info_hashes.iter().all(|hash| health_check::is_reserved(&InfoHash(*hash))) {
             let (message, max_bytes) = (PRIVATE_SCRAPE.into(), self.max_reply_bytes);
             return Disposition::Reply(
-                UdpOutcome::Forbidden,
+                self.turn_down(Action::Scrape, Reason::NoCredential, ip),
                 ImmediateReply::Error { transaction_id, message, max_bytes },
             );
         }
@@ -261,33 +319,40 @@ impl<'a> Handler<'a> {
     }
 
     /// Adds a sampled datagram to the client statistics.
-    pub(super) fn count_client(&self, datagram: &[u8], ip: IpAddr, outcome: UdpOutcome) {
-        let peer_id = match outcome {
-            UdpOutcome::Announce | UdpOutcome::Forbidden | UdpOutcome::LimitedAnnounce => {
-                udp::announced_peer_id(datagram)
-            }
-            UdpOutcome::Scrape | UdpOutcome::LimitedScrape => None,
+    pub(super) fn count_client(&self, datagram: &[u8], ip: IpAddr, action: Action) {
+        let peer_id = match action {
+            Action::Announce => udp::announced_peer_id(datagram),
+            Action::Scrape => None,
             // The source address may be spoofed.
-            _ => return,
+            Action::Connect | Action::Other => return,
         };
         self.context.access.stats().count(ip, peer_id.as_ref(), self.now);
     }
 }
 
 /// An error reply, truncated to the length of the request to prevent amplification.
-fn error(outcome: UdpOutcome, transaction_id: TransactionId, message: &'static str, request: &[u8]) -> Disposition {
+fn error(ending: Ending, transaction_id: TransactionId, message: &'static str, request: &[u8]) -> Disposition {
     let reply = ImmediateReply::Error { transaction_id, message: message.into(), max_bytes: request.len() };
-    Disposition::Reply(outcome, reply)
+    Disposition::Reply(ending, reply)
 }
 
 impl Disposition {
-    /// The outcome of the datagram, unless it is shed later.
-    pub(super) const fn outcome(&self) -> UdpOutcome {
+    pub(super) const fn action(&self) -> Action {
         match self {
-            Self::Drop(outcome) | Self::Reply(outcome, _) => *outcome,
-            Self::Announce(_) | Self::Private(_) => UdpOutcome::Announce,
-            Self::Scrape(_) => UdpOutcome::Scrape,
+            Self::Drop(Ending(action, _)) | Self::Reply(Ending(action, _), _) => *action,
+            Self::Announce(_) | Self::Private(_) => Action::Announce,
+            Self::Scrape(_) => Action::Scrape,
         }
+    }
+}
+
+impl Ending {
+    /// A datagram to which no reply can be sent.
+    pub(super) const DISCARDED: Self = Self(Action::Other, Reason::Discarded);
+
+    /// Counts datagrams that have ended this way.
+    pub(super) fn count(self, context: &UdpContext, family: Family, datagrams: u64) {
+        context.outcomes.count(Transport::Udp, family, self.0, self.1, datagrams);
     }
 }
 
@@ -304,34 +369,51 @@ impl ImmediateReply {
 }
 
 impl PendingAnnounce {
-    /// Serves the announce outside a batch, and appends the reply. Returns the trace to finish once that is sent.
-    pub(super) async fn serve(
+    /// Serves the announce outside a batch, and appends the reply. Returns the exchange to finish once that is sent, or
+    /// `None` after a failure, when the client retries as it does after packet loss.
+    pub(super) async fn serve<'a>(
         self,
         permit: Option<Permit>,
-        context: &UdpContext,
+        context: &'a UdpContext,
         client: IpAddr,
-        received: Duration,
+        times: BatchTimes,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Box<RequestTrace>>, Denial> {
+    ) -> Option<Exchange<'a>> {
         let Self { transaction_id, announce, trace } = self;
-        let (UdpContext { router, traces, announce_metrics, access, .. }, transport) = (context, Transport::Udp);
-        let request = UnbatchedAnnounce { router, traces, announce_metrics, transport, client, received, announce };
-        let served = match permit {
-            Some(permit) => permit.serve(|user| request.route(user, trace)).await?,
-            None => Served::public(request.route(None, trace).await?),
-        };
-        let (reply, trace) = served.reply.unwrap_or_else(|| (AnnounceReply::empty(announce.peer.family()), None));
+        let caller = Caller { user: permit.as_ref().and_then(|permit| permit.user), ..Caller::udp(client) };
+        let mut exchange = Exchange::new(&context.outcomes, caller, announce, times, trace);
+        let served = exchange.serve(&context.router, permit).await.ok()?;
+        let reply = served.reply.unwrap_or_else(|| AnnounceReply::empty(announce.peer.family()));
         let freshness = Freshness::of(reply.stale || served.warning.is_some(), &announce, &reply.peers.compact);
-        let interval = access.emergency().intervals(received).choose(freshness, rand::random());
+        let interval = context.access.emergency().intervals(times.received).choose(freshness, rand::random());
         udp::write_announce(out, transaction_id, interval, &reply.counts);
         out.extend_from_slice(&reply.peers.compact);
-        Ok(trace)
+        Some(exchange)
     }
 }
 
 impl PendingScrape {
-    /// Appends the reply. Entries are positional, so denied torrents are reported as empty instead of being omitted.
-    pub(super) fn write_reply(&self, out: &mut Vec<u8>, counts: &[Counts], lists: &AccessLists) {
+    /// Collects the counts, appends the reply and records the outcome. After a failure, the client retries as it does
+    /// after packet loss.
+    pub(super) async fn serve(self, context: &UdpContext, client: IpAddr, received: Duration, out: &mut Vec<u8>) {
+        let family = Family::of(client);
+        match context.router.scrape(family, &self.info_hashes).await {
+            Ok(counts) => {
+                self.write_reply(out, &counts, &context.access.lists());
+                Ending(Action::Scrape, Reason::Served).count(context, family, 1);
+            }
+            Err(_) => Self::shed(context, client, received),
+        }
+    }
+
+    /// Records a scrape for which there is no room.
+    pub(super) fn shed(context: &UdpContext, client: IpAddr, received: Duration) {
+        let request = outcomes::Request::other(Action::Scrape, Caller::udp(client), received);
+        context.outcomes.abandon(&request, Reason::Overloaded, TraceSlot::Unsampled);
+    }
+
+    /// Entries are positional, so denied torrents are reported as empty instead of being omitted.
+    fn write_reply(&self, out: &mut Vec<u8>, counts: &[Counts], lists: &AccessLists) {
         udp::write_scrape(out, self.transaction_id);
         for (info_hash, &counts) in self.info_hashes.iter().zip(counts) {
             let visible = if lists.permits(info_hash) { counts } else { Counts::default() };

@@ -5,12 +5,10 @@ mod connection_id;
 mod context;
 mod direct;
 mod handler;
-mod metrics;
 mod proxied;
 
 pub use arrivals::Arrivals;
 pub use connection_id::ConnectionIds;
 pub use context::UdpContext;
 pub use direct::UdpFrontend;
-pub use metrics::UdpOutcome;
 pub use proxied::ProxiedFrontend;

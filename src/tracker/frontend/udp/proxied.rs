@@ -4,7 +4,7 @@
 //! about as much as an HTTP request without the text parsing.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,16 +13,14 @@ use tidings_common::clock::Pauses;
 use tidings_protocol::Family;
 use tidings_protocol::spp::{self, HEADER_LEN};
 use tidings_swarm::Sampler;
-use tidings_telemetry::trace::RequestTrace;
-use tidings_telemetry::trace::names::span;
+use tidings_telemetry::trace::BatchTimes;
 use tokio::net::UdpSocket;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::context::UdpContext;
-use super::handler::{Disposition, Handler, MAX_REQUEST_BYTES};
-use super::metrics::{BatchCounts, UdpOutcome};
-use crate::private::Denial;
+use super::handler::{Disposition, Ending, Handler, MAX_REQUEST_BYTES, PrivatePending};
+use crate::frontend::exchange::Exchange;
 
 /// Maximum concurrent requests per socket.
 const MAX_IN_FLIGHT: usize = 1024;
@@ -51,7 +49,7 @@ impl ProxiedFrontend {
             };
             let is_trusted = self.proxies.iter().any(|net| net.contains(&proxy.ip().to_canonical()));
             let Some((&header, client, datagram)) = spp::split(&buffer[..length]).filter(|_| is_trusted) else {
-                self.count(proxy, UdpOutcome::Unanswerable);
+                Ending::DISCARDED.count(&self.context, Family::of(proxy.ip()), 1);
                 continue;
             };
             // The semaphore is never closed.
@@ -62,58 +60,50 @@ impl ProxiedFrontend {
             let late = self.pauses.since(Duration::ZERO, now.uptime);
             let handler = Handler::new(&self.context, now, late, self.context.reply_bytes - HEADER_LEN);
             let disposition = handler.handle(datagram, client.ip(), &mut countdown);
-            let outcome = disposition.outcome();
             if sampler.sample(1).next().is_some() {
-                handler.count_client(datagram, client.ip(), outcome);
+                handler.count_client(datagram, client.ip(), disposition.action());
             }
 
             let (frontend, socket) = (self.clone(), socket.clone());
             tokio::spawn(async move {
                 let _permit = permit;
                 let mut reply = header.to_vec();
-                let Ok(trace) = frontend.write_reply(disposition, client.ip(), now.uptime, &mut reply).await else {
-                    return frontend.count(client, UdpOutcome::Shed);
-                };
-                frontend.count(client, outcome);
+                let exchange = frontend.write_reply(disposition, client.ip(), now.uptime, &mut reply).await;
                 if reply.len() > HEADER_LEN {
                     // To the client, a failed send is ordinary packet loss.
                     let _: io::Result<_> = socket.send_to(&reply, proxy).await;
                 }
-                if let Some(trace) = trace {
-                    trace.finish_with(span::REPLY);
+                if let Some(exchange) = exchange {
+                    exchange.finish();
                 }
             });
         }
     }
 
-    /// Appends the reply, if there is one. Returns the trace to finish once it is sent.
+    /// Appends the reply, if there is one. Returns the exchange of a served announce, to finish once that is sent.
     async fn write_reply(
         &self,
         disposition: Disposition,
         client: IpAddr,
         received: Duration,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Box<RequestTrace>>, Denial> {
-        let UdpContext { router, access, .. } = &*self.context;
+    ) -> Option<Exchange<'_>> {
+        let context = &*self.context;
         match disposition {
-            Disposition::Drop(_) => {}
-            Disposition::Reply(_, reply) => reply.write(out),
-            Disposition::Scrape(scrape) => {
-                let counts = router.scrape(Family::of(client), &scrape.info_hashes).await?;
-                scrape.write_reply(out, &counts, &access.lists());
+            Disposition::Drop(ending) => ending.count(context, Family::of(client), 1),
+            Disposition::Reply(ending, reply) => {
+                reply.write(out);
+                ending.count(context, Family::of(client), 1);
             }
-            Disposition::Announce(announce) => return announce.serve(None, &self.context, client, received, out).await,
+            Disposition::Scrape(scrape) => scrape.serve(context, client, received, out).await,
+            Disposition::Announce(announce) => {
+                return announce.serve(None, context, client, BatchTimes::at(received), out).await;
+            }
             Disposition::Private(pending) => {
-                let (announce, permit) = *pending;
-                return announce.serve(Some(permit), &self.context, client, received, out).await;
+                let PrivatePending { announce, permit, times } = *pending;
+                return announce.serve(Some(permit), context, client, times, out).await;
             }
         }
-        Ok(None)
-    }
-
-    fn count(&self, source: SocketAddr, outcome: UdpOutcome) {
-        let mut counts = BatchCounts::default();
-        counts.count(outcome, 1);
-        self.context.metrics[Family::of(source.ip()) as usize].add(&counts);
+        None
     }
 }

@@ -68,7 +68,8 @@ pub(super) fn member_statuses(routes: &Routes, members: &Members, owned: &[usize
         // Without a link, as for the local node, rely on gossip.
         let reachable = remote.is_none_or(|remote| remote.link.is_routable());
         let state = match (node.alive, member.is_some_and(|member| member.leaving)) {
-            (false, _) => MemberState::Down,
+            (false, true) => MemberState::Left,
+            (false, false) => MemberState::Down,
             (true, true) => MemberState::Leaving,
             (true, false) if reachable => MemberState::Up,
             (true, false) => MemberState::Unreachable,

@@ -355,7 +355,8 @@ mod tests {
         assert_eq!(["eu-2", "eu-3"].map(|id| alive(&view, id)), [Some(true); 2]);
 
         // Its clock is two minutes behind.
-        let sealed = SealHeader { session: 1, counter: 1, wall: 1, node: "eu-2".into(), established: true };
+        let sealed =
+            SealHeader { session: 1, counter: 1, wall: 1, node: "eu-2".into(), established: true, starved: false };
         view.gossip.clocks.measure(&sealed, Now { uptime: secs(1001), wall_millis: 120_001 });
         view.refresh(secs(1001));
         assert_eq!(["eu-2", "eu-3"].map(|id| alive(&view, id)), [None, Some(true)], "rejected node was retained");

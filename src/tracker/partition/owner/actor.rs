@@ -11,22 +11,23 @@ use tidings_cluster::NodeIndex;
 use tidings_common::clock::{Clock, Now};
 use tidings_common::faults;
 use tidings_config::Replicate;
-use tidings_protocol::{Counts, Family, Source, udp};
-use tidings_swarm::{AddressFamily, HlcTime, KeyedHash, PartitionCount, Quota, Second, Stamp, Store};
+use tidings_protocol::{Counts, Family, Source, health_check, udp};
+use tidings_swarm::{AddressFamily, HlcTime, KeyedHash, Limit, PartitionCount, Quota, Second, Stamp, Store};
+use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{BatchTimes, ErrorType, ReplySource, Traces};
+use tidings_telemetry::trace::{BatchTimes, ReplySource};
 
 use super::backlog::Backlog;
 use super::clock_history::ClockHistory;
 use super::handle::OwnerStatus;
 use super::message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage, RemoteBatch};
-use super::metrics::AnnounceMetrics;
 use super::partitions::Partitions;
 use super::reply::{PendingAcks, ReplyContext, ReplyData, ReplyWriter, trace_slow};
 use super::sweep::Sweep;
 use super::torrent_count::TorrentCount;
 use crate::access::{Emergency, Freshness};
 use crate::net::outbox::Outbox;
+use crate::outcomes::{Outcomes, served_from};
 use crate::partition::replication::{Cause, CrossRegion, RecordChange, Replication};
 use crate::partition::snapshot::ChangeLog;
 
@@ -45,8 +46,7 @@ pub struct OwnerContext {
     pub clock: Arc<dyn Clock>,
     /// Sends deltas to replicas; `None` on a standalone node.
     pub replication: Option<Arc<Replication>>,
-    pub traces: Traces,
-    pub announce_metrics: Arc<AnnounceMetrics>,
+    pub outcomes: Arc<Outcomes>,
     /// Receives every applied announce; `None` unless the event stream is enabled.
     pub events: Option<Arc<tidings_events::Queue>>,
 }
@@ -208,6 +208,8 @@ struct Applied {
     changed: bool,
     /// The stamp of the peer's record, if it has one.
     stamp: Option<Stamp>,
+    /// The limit that kept the peer from being stored.
+    refused_by: Option<Limit>,
 }
 
 /// The time at which a batch is applied.
@@ -230,17 +232,19 @@ struct ApplyContext {
 
 impl OwnerState {
     /// Applies the announces of a batch and replies to them.
-    fn handle_announces(&mut self, batch: AnnounceBatch, now: Now) {
+    fn handle_announces(&mut self, mut batch: AnnounceBatch, now: Now) {
         if now.uptime > batch.until {
-            self.common.announce_metrics.count_late(batch.requests.iter());
-            return batch.shed(ErrorType::Late);
+            return batch.shed(Reason::Late);
         }
-        let AnnounceBatch { mut requests, times, due, remote, .. } = batch;
+        let AnnounceBatch { ref mut requests, times, due, ref remote, ref outcomes, .. } = batch;
         let overdue_millis = now.uptime.as_millis().saturating_sub(due.as_millis()) as u64;
         let time = WriteTime { now, overdue_millis, earliest: self.clock_history.at(due) };
-        self.prefetch(&requests);
+        self.prefetch(requests);
         for at in self.partitions.sampler.sample(requests.len()) {
-            self.partitions.busiest.count(requests[at].announce.info_hash, now.uptime);
+            let info_hash = requests[at].announce.info_hash;
+            if !health_check::is_probe(&info_hash) {
+                self.partitions.busiest.count(info_hash, now.uptime);
+            }
         }
 
         let randoms = std::mem::take(&mut self.randoms);
@@ -258,54 +262,61 @@ impl OwnerState {
         for (request, &random) in requests.iter_mut().zip(&randoms) {
             let (is_stale, jitter) = (request.source == Source::Stale, self.random.next_u32());
             // Fast path: a fresh reply with no trace and no acknowledgement to wait for goes straight into the outbox.
-            if let (AnnounceReplyTo::Udp(client), Some(writer), None, false) =
-                (&request.reply_to, &mut out.udp, &request.trace, waits_for_replica || is_stale)
+            if let (AnnounceReplyTo::Udp(client), Some(writer), false) =
+                (&request.reply_to, &mut out.udp, request.trace.is_traced() || waits_for_replica || is_stale)
             {
                 let interval = intervals.choose(Freshness::Fresh, jitter);
+                let mut refused_by = None;
                 writer.reply(client.socket, &client.endpoint, |out| {
-                    self.apply(request, time, random, out, |counts, out| {
-                        udp::write_announce(out, client.transaction_id, interval, &counts);
-                    });
+                    let head = |counts, out: &mut _| udp::write_announce(out, client.transaction_id, interval, &counts);
+                    refused_by = self.apply(request, time, random, out, head).refused_by;
                 });
                 out.tally.add(request.announce.peer.family(), request.source);
+                if let Some(limit) = refused_by {
+                    warn_unstored(request, limit, times, outcomes);
+                    if let Some(mut trace) = request.trace.take() {
+                        trace.conclude(served_from(request.source));
+                        writer.traced(trace);
+                    }
+                }
                 continue;
             }
             let mut request = request.take();
             peers.clear();
-            let Applied { counts, changed, .. } = self.apply_traced(&mut request, time, random, &mut peers);
+            let Applied { counts, changed, refused_by, .. } = self.apply_traced(&mut request, time, random, &mut peers);
+            if let Some(limit) = refused_by {
+                warn_unstored(&mut request, limit, times, outcomes);
+            }
             let interval = intervals.choose(Freshness::of(is_stale, &request.announce, &peers), jitter);
             let answer = ReplyData { counts, peers: &peers, interval, from: ReplySource::Local };
             match self.replica_to_wait_for(&request, changed) {
                 None => {
                     if waits_for_replica && changed {
-                        self.common.announce_metrics.unreplicated.fetch_add(1, Relaxed);
+                        outcomes.unreplicated.fetch_add(1, Relaxed);
                     }
                     request.answer(&answer, &mut out);
                 }
-                Some(replica) => pending.push(replica, request, &answer, || {
-                    ReplyContext::new(&self.common, &outbox, times, remote.as_ref().map(|remote| &remote.replies))
+                Some(replica) => pending.push(replica, request, &answer, || ReplyContext {
+                    outbox: outbox.clone(),
+                    outcomes: outcomes.clone(),
+                    times,
+                    began: now.uptime,
+                    replica: self.common.replication.as_ref().and_then(|replication| replication.node_id(replica)),
+                    remote: remote.as_ref().map(|remote| remote.replies.clone()),
                 }),
             }
         }
         (self.randoms, self.peers) = (randoms, peers);
         self.queue_events(times.received, remote.as_ref());
 
-        if let Some(remote) = &remote {
+        if let Some(remote) = remote {
             remote.replies.reserve(pending.len());
         }
-        let OwnerContext { announce_metrics, traces, partitions, .. } = &*self.common;
-        if let Some(answered) =
-            out.finish(remote.as_ref().map(|remote| &*remote.replies), times, announce_metrics, traces)
-        {
-            trace_slow(
-                &requests,
-                BatchTimes { began: now.uptime, ..times },
-                answered,
-                announce_metrics,
-                traces,
-                *partitions,
-            );
+        let answered = out.finish(remote.as_ref().map(|remote| &*remote.replies), times, outcomes);
+        if answered.is_some_and(|answered| outcomes.traces().is_slow(times.received, answered)) {
+            trace_slow(requests, times, now.uptime, outcomes);
         }
+        requests.clear();
         if !pending.is_empty() {
             self.flush(now, pending);
         }
@@ -351,11 +362,11 @@ impl OwnerState {
         random: u64,
         peers: &mut Vec<u8>,
     ) -> Applied {
-        if let Some(trace) = &mut request.trace {
+        if let Some(trace) = request.trace.get() {
             trace.steps().step_if(span::QUEUE, MIN_QUEUE_SPAN);
         }
         let applied = self.apply(request, time, random, peers, |_, _| {});
-        if let Some(trace) = &mut request.trace {
+        if let Some(trace) = request.trace.get() {
             let context = trace.steps().step(span::PARTITION);
             if applied.changed {
                 self.partitions.changes.causes.push(Cause { hash: request.hash, context, forwarded: false });
@@ -390,7 +401,7 @@ impl OwnerState {
                 stamp: applied.stamp,
                 counts: applied.counts,
                 user: request.user.clone(),
-                trace: request.trace.as_ref().map(|trace| trace.context()),
+                trace: request.trace.context(),
             });
         }
         applied
@@ -400,6 +411,17 @@ impl OwnerState {
     fn replica_to_wait_for(&self, request: &AnnounceRequest, changed: bool) -> Option<NodeIndex> {
         self.common.replication.as_ref().filter(|_| changed)?.replica_to_wait_for(request.hash)
     }
+}
+
+/// Notes that a limit has kept a peer from being stored.
+#[cold]
+fn warn_unstored(request: &mut AnnounceRequest, limit: Limit, times: BatchTimes, outcomes: &Outcomes) {
+    let warning = match limit {
+        Limit::Node => Reason::StoreFull,
+        Limit::Swarm => Reason::SwarmFull,
+        Limit::Host => Reason::HostLimit,
+    };
+    outcomes.warn(&request.describe(times), warning, &mut request.trace);
 }
 
 fn prefetch_peers<F: AddressFamily>(store: &Store<F>, request: &AnnounceRequest, random: u64) {
@@ -437,5 +459,5 @@ fn apply_to<F: AddressFamily>(
         }
         _ => false,
     };
-    Applied { counts: outcome.counts, changed, stamp: outcome.stamp }
+    Applied { counts: outcome.counts, changed, stamp: outcome.stamp, refused_by: outcome.refused_by }
 }

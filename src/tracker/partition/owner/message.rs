@@ -8,14 +8,16 @@ use tidings_common::clock::Now;
 use tidings_protocol::private::UserCounters;
 use tidings_protocol::udp::TransactionId;
 use tidings_protocol::{Announce, AnnounceReply, Counts, Family, Source};
-use tidings_swarm::{Partition, PartitionCount, SwarmKey};
-use tidings_telemetry::trace::{AnnounceSummary, BatchTimes, ErrorType, RequestTrace};
+use tidings_swarm::SwarmKey;
+use tidings_telemetry::outcome::{Action, Reason};
+use tidings_telemetry::trace::{BatchTimes, Caller, ErrorType, RequestTrace, Tail};
 use tokio::sync::oneshot;
 
 use super::deltas::DeltaBatch;
 use super::partitions::Partitions;
 use super::reply::PartialReplies;
 use crate::net::Endpoint;
+use crate::outcomes::{Outcomes, Request, TraceSlot};
 
 /// A message to an owner.
 pub enum OwnerMessage {
@@ -36,8 +38,7 @@ pub(crate) type Visit = Box<dyn FnOnce(&mut Partitions, Now) + Send>;
 
 /// An in-flight announce and the destination of its reply.
 ///
-/// It is either [answered](Self::answer), deferred until a replica acknowledges, forwarded, or [shed](Self::shed). If
-/// it is dropped, its trace is exported as lost, and an HTTP client or forwarding node gets an error.
+/// It is either [answered](Self::answer), deferred until a replica acknowledges, forwarded, or [shed](Self::shed).
 pub struct AnnounceRequest {
     pub announce: Announce,
     /// The keyed hash of the info hash.
@@ -45,8 +46,7 @@ pub struct AnnounceRequest {
     /// Role of the serving node, for metrics.
     pub source: Source,
     pub reply_to: AnnounceReplyTo,
-    /// The trace, if this announce is sampled.
-    pub trace: Option<Box<RequestTrace>>,
+    pub trace: TraceSlot,
     /// Set in private mode, if the event stream is enabled.
     pub user: Option<Box<UserCounters>>,
 }
@@ -58,7 +58,7 @@ pub enum AnnounceReplyTo {
     /// The forwarding node; holds the announce's index in its RPC request.
     Remote(u16),
     /// A task that awaits the reply: an HTTP or proxied UDP request.
-    Channel(oneshot::Sender<TracedReply>),
+    Channel(Caller, oneshot::Sender<RoutedReply>),
     /// The client already has a reply; the announce only needs to be stored.
     Answered,
 }
@@ -74,10 +74,15 @@ pub struct UdpClient {
     pub endpoint: Endpoint,
 }
 
-/// An announce reply, and the trace to finish once the HTTP response is written.
-pub(crate) type TracedReply = (AnnounceReply, Option<Box<RequestTrace>>);
+/// The result of an announce for the task that awaits it, which records the outcome and finishes the trace.
+pub struct RoutedReply {
+    pub reply: Result<AnnounceReply, Reason>,
+    pub trace: TraceSlot,
+}
 
 /// Announces that an owner processes together, so that their cache misses overlap.
+///
+/// Those that remain when it is dropped, as with the mailbox of a crashed owner, are counted as lost.
 pub struct AnnounceBatch {
     pub requests: Vec<AnnounceRequest>,
     /// Receive and dispatch times.
@@ -90,6 +95,7 @@ pub struct AnnounceBatch {
     pub until: Duration,
     /// Set if another node forwarded the batch.
     pub remote: Option<RemoteBatch>,
+    pub outcomes: Arc<Outcomes>,
 }
 
 /// Origin and reply channel of a forwarded batch.
@@ -110,54 +116,72 @@ impl AnnounceRequest {
 
     /// Moves the request out of its batch, leaving an answered placeholder.
     pub(super) fn take(&mut self) -> Self {
-        let (reply_to, trace) = (std::mem::replace(&mut self.reply_to, AnnounceReplyTo::Answered), self.trace.take());
-        Self { announce: self.announce, hash: self.hash, source: self.source, reply_to, trace, user: self.user.take() }
-    }
-
-    /// Marks the trace, if any, as failed.
-    pub fn fail(&mut self, error: ErrorType) {
-        if let Some(trace) = &mut self.trace {
-            trace.fail(error);
+        Self {
+            announce: self.announce,
+            hash: self.hash,
+            source: self.source,
+            reply_to: std::mem::replace(&mut self.reply_to, AnnounceReplyTo::Answered),
+            trace: std::mem::take(&mut self.trace),
+            user: self.user.take(),
         }
     }
 
-    /// Drops the request and records `error` in its trace. UDP clients retry on timeout; HTTP requests and forwarding
-    /// nodes see the reply channel close.
-    pub fn shed(mut self, error: ErrorType) {
-        self.fail(error);
+    /// Describes the announce for the record of its outcome.
+    pub(crate) fn describe(&self, times: BatchTimes) -> Request {
+        let caller = match &self.reply_to {
+            AnnounceReplyTo::Udp(client) => client.endpoint.remote().map(|remote| Caller::udp(remote.ip())),
+            AnnounceReplyTo::Channel(caller, _) => Some(*caller),
+            AnnounceReplyTo::Remote(_) | AnnounceReplyTo::Answered => None,
+        };
+        Request { action: Action::Announce, caller, announce: Some(self.announce), times }
     }
 
-    /// Returns the client's address, for UDP announces only.
-    pub fn client(&self) -> Option<std::net::IpAddr> {
-        match &self.reply_to {
-            AnnounceReplyTo::Udp(client) => client.endpoint.remote().map(|remote| remote.ip()),
-            _ => None,
+    /// Returns the trace, and tries to start one if a client of this node waits for the announce.
+    pub(crate) fn trace(&mut self, tail: Tail, times: BatchTimes, outcomes: &Outcomes) -> Option<&mut RequestTrace> {
+        let request = self.describe(times);
+        if request.caller.is_none() {
+            return self.trace.get();
         }
+        outcomes.trace(&mut self.trace, &request, tail)
     }
 
-    /// Returns the span attributes of this announce.
-    pub fn summary(&self, partitions: PartitionCount) -> AnnounceSummary<'_> {
-        summary(&self.announce, partitions.partition(self.hash))
-    }
-}
-
-/// Returns the span attributes of an announce in `partition`.
-pub(crate) fn summary(announce: &Announce, partition: Partition) -> AnnounceSummary<'_> {
-    AnnounceSummary {
-        info_hash: &announce.info_hash.0,
-        event: announce.event.label(),
-        num_want: announce.num_want,
-        partition: partition.0,
+    /// Gives up on the announce. UDP clients retry on timeout, and a forwarding node tries the next holder.
+    pub(crate) fn shed(mut self, reason: Reason, times: BatchTimes, outcomes: &Outcomes) {
+        let request = self.describe(times);
+        match self.reply_to {
+            AnnounceReplyTo::Udp(_) => outcomes.abandon(&request, reason, self.trace),
+            AnnounceReplyTo::Channel(_, waiting) => {
+                // The task may have timed out, and has then recorded that.
+                let _ = waiting.send(RoutedReply { reply: Err(reason), trace: self.trace });
+            }
+            AnnounceReplyTo::Remote(_) | AnnounceReplyTo::Answered => {
+                if let Some(trace) = self.trace.get() {
+                    trace.fail(ErrorType::Request(reason));
+                }
+            }
+        }
     }
 }
 
 impl AnnounceBatch {
     /// Drops all announces, and immediately notifies the forwarding node, if any.
-    pub fn shed(self, error: ErrorType) {
-        self.requests.into_iter().for_each(|request| request.shed(error));
-        if let Some(remote) = self.remote {
+    pub fn shed(mut self, reason: Reason) {
+        self.shed_remaining(reason);
+        if let Some(remote) = &self.remote {
             remote.replies.send(&TrackerReply::Announces(Vec::new().into()));
         }
+    }
+
+    fn shed_remaining(&mut self, reason: Reason) {
+        for request in self.requests.drain(..) {
+            request.shed(reason, self.times, &self.outcomes);
+        }
+    }
+}
+
+impl Drop for AnnounceBatch {
+    fn drop(&mut self) {
+        self.shed_remaining(Reason::Lost);
     }
 }
 
@@ -173,7 +197,7 @@ impl OwnerMessage {
     /// Discards a message whose owner is overloaded or stopped.
     pub(super) fn shed(self) {
         if let Self::Announces(batch) = self {
-            batch.shed(ErrorType::Overloaded);
+            batch.shed(Reason::Overloaded);
         }
     }
 }

@@ -6,7 +6,6 @@ mod clock_history;
 mod deltas;
 mod handle;
 mod message;
-mod metrics;
 mod partitions;
 mod reply;
 mod supervisor;
@@ -22,10 +21,7 @@ pub(crate) use handle::Overloaded;
 pub(crate) use handle::OwnerStatus;
 pub use handle::{OwnerHandle, OwnerIndex, Owners};
 pub use message::UdpClient;
-pub(crate) use message::{
-    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage, RemoteBatch, TracedReply, summary,
-};
-pub use metrics::AnnounceMetrics;
+pub(crate) use message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage, RemoteBatch, RoutedReply};
 pub use partitions::Partitions;
 pub(crate) use reply::{PartialReplies, ReplyData, ReplyWriter};
 pub use supervisor::{OwnerThread, StartOwner, Supervisor, SupervisorArguments};

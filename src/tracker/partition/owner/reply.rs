@@ -6,18 +6,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidings_cluster::NodeIndex;
 use tidings_cluster::link::ReplyTo;
 use tidings_cluster::rpc::{TrackerReply, announces};
+use tidings_cluster::{NodeId, NodeIndex};
 use tidings_protocol::{AnnounceReply, Counts, Family, PeerList, Source, udp};
-use tidings_swarm::PartitionCount;
 use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{BatchTimes, ReplySource, RequestTrace, TraceContext, Traces, Transport, Unsampled};
+use tidings_telemetry::trace::{BatchTimes, ErrorType, ReplySource, RequestTrace, Tail, TraceContext, Transport, Wait};
 
-use super::actor::OwnerContext;
-use super::message::{AnnounceReplyTo, AnnounceRequest};
-use super::metrics::{AnnounceMetrics, Tally};
+use super::message::{AnnounceReplyTo, AnnounceRequest, RoutedReply};
 use crate::net::outbox::{Outbox, Writer};
+use crate::outcomes::{Outcomes, Tally, served_from};
 use crate::partition::replication::OnAck;
 
 /// Size of an RPC reply with 30 IPv4 peers.
@@ -65,26 +63,21 @@ impl<'a> ReplyWriter<'a> {
 
     /// Sends the RPC reply, and queues UDP replies for the next outbox flush. Returns the current uptime if there were
     /// UDP replies.
-    pub fn finish(
-        self,
-        remote: Option<&PartialReplies>,
-        times: BatchTimes,
-        announce_metrics: &AnnounceMetrics,
-        traces: &Traces,
-    ) -> Option<Duration> {
+    pub fn finish(self, remote: Option<&PartialReplies>, times: BatchTimes, outcomes: &Outcomes) -> Option<Duration> {
         if let Some(writer) = self.udp {
             writer.finish();
         }
-        let answered = (!self.tally.is_empty()).then(|| announce_metrics.now());
+        let answered = (!self.tally.is_empty()).then(|| outcomes.now());
         if let Some(answered) = answered {
-            announce_metrics.udp(&self.tally, times.received, answered);
+            let latency = answered.saturating_sub(times.received);
+            outcomes.served_batch(&self.tally, latency);
             if let Some((family, source, trace)) = self.traced {
-                announce_metrics.traced(Transport::Udp, family, source, answered.saturating_sub(times.received), trace);
+                outcomes.traced(Transport::Udp, family, source, latency, trace);
             }
         }
         if let Some(replies) = remote {
             // Read the clock before sending, so that the caller's span encloses this one.
-            let end = traces.now();
+            let end = outcomes.traces().now();
             replies.send(&TrackerReply::Announces(self.part.into()));
             self.part_traces.into_iter().for_each(|trace| trace.finish_at(end));
         }
@@ -97,7 +90,7 @@ impl AnnounceRequest {
     pub fn answer(self, answer: &ReplyData<'_>, out: &mut ReplyWriter<'_>) {
         let Self { announce, source, reply_to, mut trace, .. } = self;
         let family = announce.peer.family();
-        if let Some(trace) = &mut trace {
+        if let Some(trace) = trace.get() {
             trace.answered(answer.peers.len() / family.stride(), answer.from);
         }
         match reply_to {
@@ -108,7 +101,8 @@ impl AnnounceRequest {
                     out.extend_from_slice(answer.peers);
                 });
                 out.tally.add(family, source);
-                if let Some(trace) = trace {
+                if let Some(mut trace) = trace.take() {
+                    trace.conclude(served_from(source));
                     out.traced = Some((family, source, trace.context()));
                     writer.traced(trace);
                 }
@@ -117,46 +111,31 @@ impl AnnounceRequest {
                 announces::push_reply(&mut out.part, index, &answer.counts, |out| {
                     out.extend_from_slice(answer.peers);
                 });
-                out.part_traces.extend(trace);
+                out.part_traces.extend(trace.take());
             }
-            AnnounceReplyTo::Channel(waiting) => {
+            AnnounceReplyTo::Channel(_, waiting) => {
                 let peers = PeerList { family, compact: answer.peers.to_vec() };
                 let stale = source == Source::Stale;
                 let reply = AnnounceReply { counts: answer.counts, peers, source, stale };
                 // If the client has disconnected, the trace is dropped here and exported as lost.
-                let _ = waiting.send((reply, trace));
+                let _ = waiting.send(RoutedReply { reply: Ok(reply), trace });
             }
             AnnounceReplyTo::Answered => {}
         }
     }
 }
 
-/// Traces the unsampled UDP announces of a slow batch, subject to the trace rate limit.
-pub(crate) fn trace_slow(
-    requests: &[AnnounceRequest],
-    times: BatchTimes,
-    answered: Duration,
-    announce_metrics: &AnnounceMetrics,
-    traces: &Traces,
-    partitions: PartitionCount,
-) {
-    if !traces.is_slow(times.received, answered) {
-        return;
-    }
-    for request in requests.iter().filter(|request| request.trace.is_none()) {
-        if !matches!(request.reply_to, AnnounceReplyTo::Udp(_)) {
-            continue;
-        }
-        if !traces.allows_unsampled(answered) {
-            return;
-        }
-        let summary = request.summary(partitions);
-        let client = request.client();
-        let trace = traces.record_unsampled(times, Unsampled::Slow, Transport::Udp, client, Some(&summary), None);
-        if let Some(trace) = trace {
-            let (family, took) = (request.announce.peer.family(), answered.saturating_sub(times.received));
-            announce_metrics.traced(Transport::Udp, family, request.source, took, trace);
-        }
+/// Traces the UDP announces of a slow batch, which an owner began at uptime `began` and has answered.
+#[cold]
+pub(super) fn trace_slow(requests: &mut [AnnounceRequest], times: BatchTimes, began: Duration, outcomes: &Outcomes) {
+    for request in requests.iter_mut().filter(|request| matches!(request.reply_to, AnnounceReplyTo::Udp(_))) {
+        request.trace(Tail::Slow, times, outcomes);
+        let Some(mut trace) = request.trace.take() else { continue };
+        let latency = outcomes.now().saturating_sub(times.received);
+        outcomes.traced(Transport::Udp, request.announce.peer.family(), request.source, latency, trace.context());
+        trace.steps().step_at(span::QUEUE, began);
+        trace.conclude(served_from(request.source));
+        trace.finish_with(span::PROCESS);
     }
 }
 
@@ -186,33 +165,17 @@ impl PartialReplies {
 }
 
 /// State needed to send deferred replies.
-pub(crate) struct ReplyContext {
+pub(super) struct ReplyContext {
     /// Outbox of the thread that received the announces.
-    outbox: Arc<Outbox>,
-    announce_metrics: Arc<AnnounceMetrics>,
-    traces: Traces,
-    partitions: PartitionCount,
-    times: BatchTimes,
+    pub(super) outbox: Arc<Outbox>,
+    pub(super) outcomes: Arc<Outcomes>,
+    pub(super) times: BatchTimes,
+    /// Uptime at which the owner began the batch.
+    pub(super) began: Duration,
+    /// The node that must acknowledge, if the routes still have it.
+    pub(super) replica: Option<NodeId>,
     /// Reply channel, if another node forwarded the batch.
-    remote: Option<Arc<PartialReplies>>,
-}
-
-impl ReplyContext {
-    pub(crate) fn new(
-        common: &OwnerContext,
-        outbox: &Arc<Outbox>,
-        times: BatchTimes,
-        remote: Option<&Arc<PartialReplies>>,
-    ) -> Self {
-        Self {
-            outbox: outbox.clone(),
-            announce_metrics: common.announce_metrics.clone(),
-            traces: common.traces.clone(),
-            partitions: common.partitions,
-            times,
-            remote: remote.cloned(),
-        }
-    }
+    pub(super) remote: Option<Arc<PartialReplies>>,
 }
 
 /// Replies of one batch that wait for the same replica.
@@ -245,22 +208,36 @@ impl PendingReplies {
     /// Sends the replies, whether or not the replica has their changes.
     pub(crate) fn release(self, replicated: bool) {
         let Self { context, requests, replies, peers } = self;
-        let ReplyContext { outbox, announce_metrics: metrics, traces, partitions, times, remote } = context;
+        let ReplyContext { outbox, outcomes, times, began, replica, remote } = context;
         if !replicated {
-            metrics.unreplicated.fetch_add(requests.len() as u64, Relaxed);
+            outcomes.unreplicated.fetch_add(requests.len() as u64, Relaxed);
         }
-        trace_slow(&requests, times, metrics.now(), &metrics, &traces, partitions);
+        let now = outcomes.traces().now();
+        let is_slow = outcomes.traces().is_slow(times.received, now);
+        let error = (!replicated).then_some(ErrorType::NotAcknowledged);
         let mut out = ReplyWriter::new(Some(&outbox));
         let mut start = 0;
         for (mut request, StoredReply { counts, interval, end }) in requests.into_iter().zip(replies) {
-            if let Some(trace) = &mut request.trace {
-                trace.steps().step(span::ACKNOWLEDGE);
+            if (is_slow || !replicated)
+                && !request.trace.is_traced()
+                && let Some(trace) = request.trace(if replicated { Tail::Slow } else { Tail::Failed }, times, &outcomes)
+            {
+                trace.steps().step_at(span::QUEUE, began);
+            }
+            if let Some(trace) = request.trace.get() {
+                let during = trace.steps().mark()..now;
+                trace.waited(Wait {
+                    name: span::ACKNOWLEDGE,
+                    during,
+                    node: replica.as_ref().map(NodeId::to_string),
+                    error,
+                });
             }
             let answer = ReplyData { counts, peers: &peers[start..end], interval, from: ReplySource::Local };
             request.answer(&answer, &mut out);
             start = end;
         }
-        out.finish(remote.as_deref(), times, &metrics, &traces);
+        out.finish(remote.as_deref(), times, &outcomes);
     }
 }
 
@@ -281,7 +258,7 @@ impl PendingAcks {
     }
 
     /// Defers a reply until `replica` acknowledges. `context` is called once per replica.
-    pub(crate) fn push(
+    pub(super) fn push(
         &mut self,
         replica: NodeIndex,
         request: AnnounceRequest,

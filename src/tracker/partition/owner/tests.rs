@@ -10,13 +10,14 @@ use tidings_common::clock::{Clock, Now};
 use tidings_config::Settings;
 use tidings_protocol::{Announce, Event, PeerAddr, Source};
 use tidings_swarm::{AddressFamily, KeyedHash, PartitionCount, Quota, V4};
-use tidings_telemetry::trace::{BatchTimes, Traces};
+use tidings_telemetry::trace::{BatchTimes, Caller, Traces};
 use tokio::sync::oneshot;
 
 use super::actor::{Owner, OwnerArguments};
 use super::*;
 use crate::access::Emergency;
 use crate::net::outbox::Outbox;
+use crate::outcomes::{Outcomes, TraceSlot};
 use crate::partition::testing::{TTL, WALL, info_hash};
 
 const PARTITIONS: PartitionCount = PartitionCount::new(4);
@@ -41,6 +42,7 @@ struct TestOwner {
     status: Arc<OwnerStatus>,
     hash: KeyedHash,
     clock: Arc<TestClock>,
+    outcomes: Arc<Outcomes>,
 }
 
 impl TestOwner {
@@ -50,6 +52,7 @@ impl TestOwner {
         let hash = KeyedHash::new(&[1; 16]);
         let mut settings = Settings::default();
         settings.announce.peer_ttl = Duration::from_secs(TTL.into());
+        let outcomes = Arc::new(Outcomes::new(clock.clone(), Traces::off(), hash, PARTITIONS));
         let common = Arc::new(OwnerContext {
             hash,
             partitions: PARTITIONS,
@@ -59,14 +62,13 @@ impl TestOwner {
             clock: clock.clone(),
             replication: None,
             events: None,
-            traces: Traces::off(),
-            announce_metrics: Arc::new(AnnounceMetrics::new(clock.clone())),
+            outcomes: outcomes.clone(),
         });
         let status = Arc::new(OwnerStatus::default());
         let outbox = Arc::new(Outbox::new(Vec::new().into()));
         let arguments = OwnerArguments { common, outbox, status: status.clone(), seed: 1 };
         let (actor, _) = Owner::spawn(None, Owner, arguments).await.unwrap();
-        Self { handle: OwnerHandle::new(actor, status.clone(), limit), status, hash, clock }
+        Self { handle: OwnerHandle::new(actor, status.clone(), limit), status, hash, clock, outcomes }
     }
 
     fn advance(&self, seconds: u64) {
@@ -82,17 +84,26 @@ impl TestOwner {
         let (info_hash, peer) = (info_hash(1), PeerAddr::new((0x0a00_0000 + number).to_be_bytes().into(), 80));
         let announce = Announce { info_hash, peer, event, seeder: false, num_want: 50 };
         let (reply, receiver) = oneshot::channel();
-        let (hash, reply_to) = (self.hash.info_hash(&info_hash), AnnounceReplyTo::Channel(reply));
-        let request = AnnounceRequest { announce, hash, source: Source::Owner, reply_to, trace: None, user: None };
+        let hash = self.hash.info_hash(&info_hash);
+        let reply_to = AnnounceReplyTo::Channel(Caller::udp(peer.ip()), reply);
+        let request = AnnounceRequest {
+            announce,
+            hash,
+            source: Source::Owner,
+            reply_to,
+            trace: TraceSlot::Unsampled,
+            user: None,
+        };
         let batch = AnnounceBatch {
             requests: vec![request],
             times: BatchTimes::default(),
             due,
             until: Duration::MAX,
             remote: None,
+            outcomes: self.outcomes.clone(),
         };
         self.handle.send(OwnerMessage::Announces(batch)).unwrap();
-        let (reply, _) = receiver.await.unwrap();
+        let reply = receiver.await.unwrap().reply.unwrap();
         let peers = reply.peers.compact.chunks(6).map(|key| V4::peer(key.try_into().unwrap()));
         (reply.counts.leechers, peers.collect())
     }

@@ -131,6 +131,11 @@ impl Replication {
         replicas.find(|node| routes.remote(*node).is_some_and(|remote| remote.link.is_routable()))
     }
 
+    /// Returns the ID of a remote node, unless the routes have changed and no longer have this index.
+    pub(crate) fn node_id(&self, node: NodeIndex) -> Option<NodeId> {
+        self.routes.load().remote(node).map(|remote| remote.link.target().id.clone())
+    }
+
     /// Queues `changes` for the replicas. Call at every tick, and whenever replies await an acknowledgement.
     ///
     /// `on_ack` supplies the callback to run once a replica has acknowledged all its batches.

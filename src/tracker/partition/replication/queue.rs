@@ -476,7 +476,7 @@ impl Completion for InFlightBatch {
         match error {
             // The request could not be encoded or decoded, so a retry would fail too.
             LinkError::Rejected(RejectReason::Malformed) => self.undeliverable(),
-            error => self.requeue(ErrorType::Link(error.kind())),
+            error => self.requeue(ErrorType::Other(error.kind())),
         }
     }
 }

@@ -23,6 +23,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_common::clock::Clock;
+use tidings_common::disk::DiskMonitor;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -70,6 +71,8 @@ pub struct SnapshotStatus {
     pub disk_bytes: AtomicU64,
     /// Space available to this process on the data directory's file system at the last sync.
     pub disk_available_bytes: AtomicU64,
+    /// Times each round of the thread, which includes its visits to the owners.
+    pub writes: DiskMonitor,
 }
 
 /// Handle to the snapshot thread. Dropping it stops the thread without writing the last changes.

@@ -116,6 +116,7 @@ impl SnapshotWriter {
             if self.compaction.is_none() {
                 self.start_due_compaction();
             }
+            self.context.control.status.writes.end(self.context.uptime());
             let woken = self.context.control.wait(if self.compaction.is_some() { STEP_PAUSE } else { FLUSH_INTERVAL });
             if woken.stop == Some(Stop::Immediately) {
                 return self.abort_compaction();
@@ -127,6 +128,7 @@ impl SnapshotWriter {
             }
 
             let now = self.context.uptime();
+            self.context.control.status.writes.begin(now);
             if self.compaction.is_none() || now >= self.last_flush.uptime + FLUSH_INTERVAL {
                 self.flush();
             }
@@ -305,6 +307,7 @@ impl SnapshotWriter {
         tracing::debug!(event = "snapshot_compacted", owner, bytes = file.bytes(), ?took, "compacted a snapshot");
         slot.file = Some(file);
         if slot.failing_since.take().is_some() && !self.is_failing() {
+            self.context.control.status.writes.set_error(None);
             tracing::info!("snapshot writes recovered");
         }
         if self.slots.iter().all(|slot| slot.file.is_some()) {
@@ -344,6 +347,9 @@ impl SnapshotWriter {
             WriteError::Disk(_) | WriteError::Owner => self.close(owner),
         }
         self.context.control.status.errors.fetch_add(1, Relaxed);
+        if !matches!(error, WriteError::Owner) {
+            self.context.control.status.writes.set_error(Some(error.to_string()));
+        }
         if !self.is_failing() {
             tracing::error!(failure = %error, "cannot write a snapshot; the node keeps serving and will retry");
         }

@@ -14,6 +14,11 @@ const V2_FIXED_LEN: usize = 16;
 /// Maximum size of a v2 payload, in bytes. Addresses take at most 216.
 const MAX_V2_PAYLOAD_LEN: usize = 4096;
 
+/// Returns whether a connection that starts with `bytes` has a PROXY header. No HTTP request starts alike.
+pub fn starts_header(bytes: &[u8]) -> bool {
+    bytes.starts_with(b"PROX") || bytes.starts_with(&v2::PROTOCOL_PREFIX[..5])
+}
+
 /// Consumes exactly the PROXY header and returns the client address. Returns `None` for the proxy's own connections,
 /// such as health checks, and for clients without an IP address.
 ///

@@ -1,0 +1,82 @@
+//! Arguments and output of `tidings lookup`.
+
+use std::time::Duration;
+
+use tidings_api::{TraceReport, trace_tree};
+use tidings_tools::failure::Failure;
+use tidings_tools::lookup::{self, Watch};
+use tidings_tools::output::{Reader, counted, print, print_json};
+use tidings_tools::runtime::block_on;
+use tidings_tools::target::AdminTarget;
+use tidings_tools::trace::waterfall;
+
+use crate::admin::AdminArgs;
+
+const HELP: &str = "\
+Asks all nodes which lists and rules apply, who holds the swarm, and what they have refused in the last hour. Addresses,
+users and --trace need the API token. Peer addresses are never shown.
+
+A wrong passkey names no user, so look up the client's address or the torrent instead.
+
+Examples:
+  tidings lookup 5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed
+  tidings lookup 203.0.113.7
+  tidings lookup ann --trace --for 30m
+
+Exit codes: 0 success; 1 node unreachable; 2 invalid usage, subject, settings or token.";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP)]
+pub(crate) struct Args {
+    /// An info hash, a magnet link, a client's IP address, or a user's name or ID
+    subject: String,
+    /// Then trace the subject's next announces on all nodes, and print each
+    #[arg(long)]
+    trace: bool,
+    /// How long to trace
+    #[arg(long = "for", value_name = "TIME", default_value = "10m", requires = "trace", value_parser = humantime::parse_duration)]
+    duration: Duration,
+    /// Print JSON; with --trace, one line for each trace and nothing else
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    node: AdminArgs,
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let node = self.node.node()?;
+        block_on(self.show(&node))?
+    }
+
+    async fn show(&self, node: &AdminTarget) -> Result<(), Failure> {
+        let report = node.client.lookup(&self.subject).await.map_err(|error| node.failure(error))?;
+        if !self.json {
+            print(&lookup::text(&report))?;
+        }
+        if !self.trace {
+            return if self.json { print_json(&report) } else { Ok(()) };
+        }
+        let watch = Watch::start(node, &self.subject).await?;
+        if self.json {
+            return watch
+                .stream(self.duration, |trace| print(&format!("{}\n", serde_json::json!(trace))))
+                .await
+                .map(drop);
+        }
+        let duration = humantime::format_duration(self.duration);
+        print(&format!("\nTracing its announces on {} for {duration}.\n", watch.report.nodes.join(", ")))?;
+        if !watch.report.missing.is_empty() {
+            print(&format!("Not tracing on {}.\n", watch.report.missing.join(", ")))?;
+        }
+        let traces = watch.stream(self.duration, print_waterfall).await?;
+        print(&format!("\nTraced {}.\n", counted(traces, "request", "requests"))).map(drop)
+    }
+}
+
+/// Leaves out the replication that the announce has caused, which `tidings trace ID` shows.
+fn print_waterfall(report: &TraceReport) -> Result<Reader, Failure> {
+    let mut joined = trace_tree::join(&report.spans, &report.trace);
+    joined.trees.truncate(1);
+    print(&format!("\n{}", waterfall::text(&report.spans, &joined)))
+}

@@ -1,0 +1,83 @@
+//! Observation of a thread's disk writes, so that others can tell a stalled or failing disk without touching it.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Time for which a finished write still counts in [`DiskMonitor::longest`].
+const MEMORY: Duration = Duration::from_secs(10);
+
+/// The state of one sequence of writes. All times are uptimes.
+#[derive(Debug, Default)]
+pub struct DiskMonitor(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// Start of the write in progress.
+    began: Option<Duration>,
+    /// Duration and end of the longest recent write.
+    longest: Duration,
+    longest_ended: Duration,
+    error: Option<String>,
+}
+
+impl DiskMonitor {
+    /// Marks the start of a write.
+    pub fn begin(&self, now: Duration) {
+        self.state().began = Some(now);
+    }
+
+    /// Marks the end of the write in progress, if there is one.
+    pub fn end(&self, now: Duration) {
+        let mut state = self.state();
+        let Some(began) = state.began.take() else { return };
+        let took = now.saturating_sub(began);
+        if took >= state.longest || now > state.longest_ended + MEMORY {
+            state.longest = took;
+            state.longest_ended = now;
+        }
+    }
+
+    /// Sets why writes fail, or `None` once they work again.
+    pub fn set_error(&self, error: Option<String>) {
+        self.state().error = error;
+    }
+
+    /// Returns why writes fail.
+    pub fn error(&self) -> Option<String> {
+        self.state().error.clone()
+    }
+
+    /// Returns how long the write in progress has lasted; zero if there is none.
+    pub fn current(&self, now: Duration) -> Duration {
+        self.state().began.map_or(Duration::ZERO, |began| now.saturating_sub(began))
+    }
+
+    /// Returns the duration of the longest write that is in progress or has ended within ten seconds.
+    pub fn longest(&self, now: Duration) -> Duration {
+        let current = self.current(now);
+        let state = self.state();
+        if now > state.longest_ended + MEMORY { current } else { current.max(state.longest) }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remembers_a_long_write_for_ten_seconds() {
+        let disk = DiskMonitor::default();
+        let second = Duration::from_secs;
+        disk.begin(second(1));
+        assert_eq!([disk.current(second(3)), disk.longest(second(3))], [second(2); 2]);
+        disk.end(second(4));
+        disk.begin(second(5));
+        disk.end(second(5));
+        assert_eq!([disk.current(second(14)), disk.longest(second(14))], [Duration::ZERO, second(3)]);
+        assert_eq!(disk.longest(second(15)), Duration::ZERO);
+    }
+}

@@ -1,0 +1,69 @@
+//! `/api/v1/watches`: makes all nodes trace the next announces of a torrent, client or user.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use tidings_api::{Problem, WatchReport, WatchRequest};
+use tidings_tracker::outcomes::{MAX_WATCH, Subject};
+
+use super::lookup::NamedSubject;
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody};
+use crate::admin::context::Context;
+use crate::admin::fanout::{self, MemberReport, ReportRequest};
+use crate::admin::response::{ok, problem};
+use crate::admin::state::AdminState;
+
+/// Start or renew a watch: until it expires, all nodes trace the announces of its subject.
+#[utoipa::path(
+    post,
+    path = "/api/v1/watches",
+    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    request_body = WatchRequest,
+    responses(
+        (status = OK, body = WatchReport),
+        AuthResponses,
+        BodyResponses,
+        (status = NOT_FOUND, description = "Unknown user", body = Problem, content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn start_watch(
+    _: Authorized,
+    State(state): State<Arc<AdminState>>,
+    LimitedBody(body): LimitedBody,
+) -> Response {
+    let context = &*state.context;
+    let invalid = |detail: &str| problem(StatusCode::BAD_REQUEST, detail);
+    let WatchRequest { subject, duration_seconds, id } = match serde_json::from_slice(&body) {
+        Ok(request) => request,
+        Err(error) => return invalid(&format!("invalid request body: {error}")),
+    };
+    if !(1..=MAX_WATCH.as_secs()).contains(&duration_seconds.into()) {
+        return invalid(&format!("duration_seconds must be from 1 to {}", MAX_WATCH.as_secs()));
+    }
+    let Ok(id) = id.map_or_else(|| Ok(rand::random()), |id| u64::from_str_radix(&id, 16)) else {
+        return invalid("id must be null, or the 16 hexadecimal digits of an earlier response");
+    };
+    let subject = match NamedSubject::parse(context, &subject) {
+        Ok(named) => named.subject,
+        Err(error) => return error.response(),
+    };
+
+    let mut answers = vec![(context.settings.node.id.clone(), start_local(context, id, subject, duration_seconds))];
+    let others = fanout::query_members::<bool>(context, ReportRequest::Watch { id, subject, duration_seconds }).await;
+    for MemberReport { member, report } in others {
+        answers.push((member.id, report.is_ok_and(|(is_watching, _)| is_watching)));
+    }
+    answers.sort();
+    let with_answer = |answer| answers.iter().filter(|(_, it)| *it == answer).map(|(node, _)| node.clone()).collect();
+    ok(&WatchReport { id: format!("{id:016x}"), nodes: with_answer(true), missing: with_answer(false) })
+}
+
+/// Returns whether this node now traces the subject.
+pub(in crate::admin) fn start_local(context: &Context, id: u64, subject: Subject, duration_seconds: u16) -> bool {
+    let duration = Duration::from_secs(duration_seconds.into());
+    let retains_traces = context.outcomes.traces().is_on() && context.settings.telemetry.trace_buffer_size > 0;
+    retains_traces && context.outcomes.watches.start(id, subject, duration, context.clock.uptime()).is_ok()
+}

@@ -1,0 +1,34 @@
+//! The list of health conditions, with links to the evidence for each.
+
+use maud::{Markup, html};
+use tidings_api::{Condition, NodesReport};
+
+pub(super) fn list(report: &NodesReport) -> Markup {
+    html! {
+        @if report.conditions.is_empty() {
+            div.banner role="status" { "No health condition is raised." }
+        } @else {
+            ul.conditions role="status" { @for condition in &report.conditions { (item(condition, report)) } }
+        }
+    }
+}
+
+fn item(condition: &Condition, report: &NodesReport) -> Markup {
+    let nodes: Vec<_> = condition.subjects().filter(|id| report.nodes.iter().any(|node| node.id == *id)).collect();
+    // It comes from another node, and must not become a `javascript:` link.
+    let runbook = Some(&condition.runbook).filter(|url| url.starts_with("https://"));
+    html! {
+        li class=(condition.severity.as_str()) {
+            p { strong { (condition.severity.as_str()) ": " code { (condition.name) } } " " (condition.cause) "." }
+            p.links {
+                @for node in &nodes {
+                    a href={ "/console/#node-" (node) } { (node) }
+                    a href={ "/console/traces?slow&failed&refused&node=" (node) } { "traces" span.skip { " of " (node) } }
+                    a href={ "/console/events?node=" (node) } { "events" span.skip { " of " (node) } }
+                }
+                @if nodes.is_empty() { a href="/console/events" { "events" } }
+                @if let Some(url) = runbook { a href=(url) { "runbook" } }
+            }
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! Rules about the other nodes, the links to them, and the copies of the data.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidings_api::{MemberState, MemberStatus, Severity};
+use tidings_cluster::NodeId;
+use tidings_cluster::gossip::clocks::ClockReading;
+use tidings_cluster::link::{Class, ConnectFailure};
+use tidings_swarm::MAX_SKEW;
+
+use super::kind::{Kind, Raised, link_subject};
+use crate::admin::context::{ClusterView, Context, NetworkFault};
+use crate::admin::members;
+
+/// Longer than any terrestrial path.
+const SLOW_BETWEEN_REGIONS: Duration = Duration::from_secs(1);
+const SKEW_WARNING: Duration = Duration::from_secs(1);
+const SKEW_ERROR: Duration = Duration::from_secs(MAX_SKEW.as_secs() / 2);
+
+/// What this node knows about its cluster.
+#[derive(Debug, Default)]
+pub(super) struct Facts {
+    region: String,
+    /// This node is starved, so any silence or delay may be its own.
+    is_starved: bool,
+    others: Vec<Other>,
+    faults: Vec<NetworkFault>,
+    /// Of the nodes that are not starved, members or not.
+    clocks: Vec<ClockReading>,
+    under_replicated: usize,
+    /// For each node, the number of partitions that no other running node holds.
+    single_copies: BTreeMap<String, usize>,
+    /// A forwarded announce misses the latency objective at this round-trip time.
+    slow_in_region: Duration,
+}
+
+/// Another member.
+#[derive(Debug)]
+struct Other {
+    id: String,
+    region: String,
+    address: String,
+    state: MemberState,
+    is_starved: bool,
+    /// The median; `None` unless connected.
+    round_trip: Option<Duration>,
+    failure: Option<ConnectFailure>,
+}
+
+impl Facts {
+    pub(super) fn gather(context: &Context, view: &ClusterView, is_starved: bool) -> Self {
+        let now = context.clock.uptime();
+        let other = |member: MemberStatus| {
+            let id = NodeId::from(member.id.as_str());
+            let link = view.links.link(&id);
+            let connected = link.as_ref().filter(|link| link.is_connected(Class::Request));
+            Other {
+                is_starved: view.clocks.is_starved(&id, now),
+                round_trip: connected.map(|link| link.median_round_trip()),
+                failure: link.and_then(|link| link.connect_failure()),
+                id: member.id,
+                region: member.region,
+                address: member.address,
+                state: member.state,
+            }
+        };
+        let members = members::list(context).into_iter().filter(|member| member.id != context.settings.node.id);
+        let mut clocks = view.clocks.readings(now);
+        clocks.retain(|reading| !view.clocks.is_starved(&reading.node, now));
+        Self {
+            region: context.settings.node.region.clone(),
+            is_starved,
+            others: members.map(other).collect(),
+            faults: view.connectivity.load().faults.clone(),
+            clocks,
+            under_replicated: view.status.now.load().under_replicated,
+            single_copies: single_copies(context),
+            slow_in_region: context.settings.slo.region_latency_threshold,
+        }
+    }
+
+    pub(super) fn check(&self, raised: &mut Raised<'_>) {
+        let me = raised.me;
+        for other in &self.others {
+            self.check_member(other, raised);
+        }
+        if self.is_starved {
+            return;
+        }
+        self.check_round_trips(raised);
+        self.check_clocks(raised);
+        let is_slow = |node: &str| self.others.iter().any(|other| other.id == node && self.is_slow(other));
+        for NetworkFault { node, description } in self.faults.iter().filter(|fault| !is_slow(fault.node.as_str())) {
+            let subject = match node.as_str() {
+                other if other != me => link_subject(me, other),
+                _ if self.others.iter().any(|other| other.state.is_alive()) => me.to_owned(),
+                // No seed answers, which may be the fault of either side.
+                _ => "cluster".to_owned(),
+            };
+            raised.about(Kind::NetworkFault, &subject, format!("{me} reports: {description}"));
+        }
+        if !self.single_copies.is_empty() && self.others.iter().any(|other| other.state == MemberState::Down) {
+            let count = partitions(self.single_copies.values().sum());
+            let nodes: Vec<&str> = self.single_copies.keys().map(String::as_str).collect();
+            let cause = format!("only one running copy remains of {count}, on {}", nodes.join(" or "));
+            raised.about(Kind::SingleCopy, "cluster", cause);
+        }
+        if self.under_replicated > 0 {
+            let cause = format!("region {} has too few copies of {}", self.region, partitions(self.under_replicated));
+            raised.about(Kind::UnderReplicated, &self.region, cause);
+        }
+    }
+
+    fn check_member(&self, other: &Other, raised: &mut Raised<'_>) {
+        let Other { id, address, state, failure, .. } = other;
+        let me = raised.me;
+        let is_failing = matches!(state, MemberState::Unreachable | MemberState::Down);
+        if other.is_starved && *state != MemberState::Left && *failure != Some(ConnectFailure::Refused) {
+            let condition =
+                raised.about(Kind::CpuStarved, id, format!("{id} says that it is starved of CPU, or was paused"));
+            condition.severity = if is_failing { Severity::Error } else { Severity::Warning };
+            return;
+        }
+        let may_be_own_fault =
+            self.is_starved && matches!(failure, Some(ConnectFailure::Silent | ConnectFailure::NoAnswer));
+        if !is_failing || may_be_own_fault {
+            return;
+        }
+        let observation = match failure {
+            Some(ConnectFailure::Refused) => format!("its host refuses connections to {address}, so it is not running"),
+            Some(ConnectFailure::Silent) => {
+                format!("its host accepts connections to {address}, but the process is paused or frozen")
+            }
+            Some(ConnectFailure::NoAnswer) => {
+                format!("{me} gets no answer from {address}, so the host is off or the network is cut")
+            }
+            None if *state == MemberState::Down => {
+                format!("{me} hears nothing from {address}; if it is gone for good, run `tidings cluster remove {id}`")
+            }
+            None => format!("requests from {me} to {address} time out"),
+        };
+        let is_explained =
+            self.is_starved || self.is_slow(other) || self.faults.iter().any(|it| it.node.as_str() == id);
+        if *state == MemberState::Down {
+            raised.about(Kind::NodeDown, id, format!("{id} is down: {observation}"));
+        } else if !is_explained {
+            raised.about(Kind::NodeUnreachable, id, format!("{id} does not respond: {observation}"));
+        }
+    }
+
+    fn is_slow(&self, other: &Other) -> bool {
+        let limit = if other.region == self.region { self.slow_in_region } else { SLOW_BETWEEN_REGIONS };
+        !other.is_starved && other.round_trip.is_some_and(|round_trip| round_trip >= limit)
+    }
+
+    fn check_round_trips(&self, raised: &mut Raised<'_>) {
+        let me = raised.me;
+        for other in self.others.iter().filter(|other| self.is_slow(other)) {
+            let is_local = |it: &Other| it.region == self.region;
+            let comparable =
+                || self.others.iter().filter(|it| it.round_trip.is_some() && is_local(it) == is_local(other));
+            let slow = comparable().filter(|it| self.is_slow(it)).count();
+            let millis = other.round_trip.unwrap_or_default().as_millis();
+            let place = if is_local(other) { ", although they are in one region" } else { "" };
+            let cause = format!("the round trip between {me} and {} takes {millis} ms{place}", other.id);
+            raised.about(Kind::SlowLink, &outlier(me, &other.id, slow, comparable().count()), cause);
+        }
+    }
+
+    fn check_clocks(&self, raised: &mut Raised<'_>) {
+        let me = raised.me;
+        let skew = |reading: &ClockReading| Duration::from_millis(reading.millis.unsigned_abs());
+        let skewed: Vec<_> = self.clocks.iter().filter(|reading| skew(reading) > SKEW_WARNING).collect();
+        for reading in &skewed {
+            let other = reading.node.as_str();
+            let subject = outlier(me, other, skewed.len(), self.clocks.len());
+            let (node, reference) = if subject == me { (me, other) } else { (other, me) };
+            let side = if (reading.millis > 0) == (node == other) { "ahead of" } else { "behind" };
+            let cause = format!(
+                "the clock of {node} is {:.1} s {side} that of {reference}; nodes reject each other at {} s",
+                skew(reading).as_secs_f64(),
+                MAX_SKEW.as_secs()
+            );
+            let severity = if skew(reading) < SKEW_ERROR { Severity::Warning } else { Severity::Error };
+            raised.about(Kind::ClockSkew, &subject, cause).severity = severity;
+        }
+    }
+}
+
+/// Decides who is at fault for a difference from `other`, given that `differing` of `all` other nodes differ.
+fn outlier(me: &str, other: &str, differing: usize, all: usize) -> String {
+    if all == 1 {
+        link_subject(me, other)
+    } else if differing * 2 > all {
+        me.to_owned()
+    } else {
+        other.to_owned()
+    }
+}
+
+fn single_copies(context: &Context) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    let Some(routes) = context.router.routes() else { return counts };
+    let table = &routes.table;
+    for partition in table.partitions().iter() {
+        let mut holders = table.candidates(partition).iter().map(|node| table.node(*node)).filter(|node| node.alive);
+        if let (Some(only), None) = (holders.next(), holders.next()) {
+            *counts.entry(only.id.to_string()).or_default() += 1;
+        }
+    }
+    counts
+}
+
+fn partitions(count: usize) -> String {
+    format!("{count} partition{}", if count == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the conditions that eu-1 raises, after `plant` has changed a healthy region of three nodes.
+    fn raised(plant: impl FnOnce(&mut Facts)) -> Vec<String> {
+        let other = |id: &str| Other {
+            id: id.into(),
+            region: "eu".into(),
+            address: "192.0.2.1:7072".into(),
+            state: MemberState::Up,
+            is_starved: false,
+            round_trip: Some(Duration::from_millis(1)),
+            failure: None,
+        };
+        let clock = |id: &str| ClockReading { node: id.into(), millis: 0, established: true };
+        let mut facts = Facts {
+            region: "eu".into(),
+            others: ["eu-2", "eu-3"].map(other).into(),
+            clocks: ["eu-2", "eu-3"].map(clock).into(),
+            slow_in_region: Duration::from_millis(50),
+            ..Facts::default()
+        };
+        plant(&mut facts);
+        let mut raised = Raised::new("eu-1");
+        facts.check(&mut raised);
+        raised.finish().iter().map(|it| format!("{} {}", it.name, it.subject)).collect()
+    }
+
+    fn slow(other: &mut Other) {
+        other.round_trip = Some(Duration::from_millis(300));
+        other.state = MemberState::Unreachable;
+    }
+
+    #[test]
+    fn node_is_missed_until_it_has_left() {
+        let with_state = |state| {
+            raised(|facts| {
+                facts.others[0].state = state;
+                facts.single_copies.insert("eu-1".into(), 9);
+            })
+        };
+        assert_eq!(with_state(MemberState::Down), ["node_down eu-2", "single_copy cluster"]);
+        assert_eq!(with_state(MemberState::Unreachable), ["node_unreachable eu-2"]);
+        for state in [MemberState::Up, MemberState::Leaving, MemberState::Left] {
+            assert_eq!(with_state(state), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn slow_link_names_the_outlier() {
+        assert_eq!(raised(|facts| slow(&mut facts.others[0])), ["slow_link eu-2"]);
+        assert_eq!(raised(|facts| facts.others.iter_mut().for_each(slow)), ["slow_link eu-1"]);
+        let of_two = raised(|facts| {
+            facts.others.truncate(1);
+            slow(&mut facts.others[0]);
+        });
+        assert_eq!(of_two, ["slow_link eu-1/eu-2"]);
+        let distant = raised(|facts| {
+            facts.others[0].region = "us".into();
+            facts.others[0].round_trip = Some(Duration::from_millis(300));
+        });
+        assert_eq!(distant, [""; 0]);
+    }
+
+    #[test]
+    fn clock_skew_names_the_outlier() {
+        assert_eq!(raised(|facts| facts.clocks[1].millis = -5000), ["clock_skew eu-3"]);
+        let own = raised(|facts| {
+            facts.clocks[0].millis = 5000;
+            facts.clocks[1].millis = 5000;
+        });
+        assert_eq!(own, ["clock_skew eu-1"]);
+    }
+
+    #[test]
+    fn starvation_is_not_blamed_on_links_or_other_nodes() {
+        let other = raised(|facts| {
+            slow(&mut facts.others[0]);
+            facts.others[0].is_starved = true;
+        });
+        assert_eq!(other, ["cpu_starved eu-2"]);
+        let own = raised(|facts| {
+            facts.is_starved = true;
+            slow(&mut facts.others[0]);
+            facts.others[1].state = MemberState::Down;
+            facts.others[1].failure = Some(ConnectFailure::Silent);
+            facts.clocks[0].millis = -30_000;
+        });
+        assert_eq!(own, [""; 0]);
+    }
+}

@@ -1,0 +1,89 @@
+//! The health model: every rule that decides whether something is wrong.
+//!
+//! Each node raises [`Condition`]s about itself and about what it sees of the others. `status`, `doctor`, `top`, the
+//! console, `/readyz` and `tidings_condition` only present them.
+
+mod cluster;
+mod kind;
+mod merge;
+mod node;
+mod requests;
+mod serving;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidings_api::Condition;
+use tokio::time::sleep;
+
+use self::kind::{Kind, Raised};
+pub(super) use self::merge::merge;
+use self::serving::Contact;
+use super::context::Context;
+use super::load::{LOAD_WINDOW, MINUTE};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Checks for which a condition must last to be logged. Every join and restart raises brief ones.
+const LASTING_CHECKS: u32 = 10;
+const CHECKS_PER_ROUTE_READING: u64 = 60;
+
+/// The state that health rules keep between evaluations.
+#[derive(Debug, Default)]
+pub struct Health {
+    contact: Mutex<Contact>,
+}
+
+/// Returns the conditions that hold now, errors first. It waits for nothing, so a stuck component cannot block it.
+pub(super) fn conditions(context: &Context) -> Vec<Condition> {
+    let mut raised = Raised::new(&context.settings.node.id);
+    let load = context.load.load(LOAD_WINDOW);
+    let is_starved = node::check_cpu(load.delayed, &mut raised);
+    node::check(context, is_starved, &mut raised);
+    if let Some(view) = &context.cluster {
+        serving::check(context, view, &mut raised);
+        cluster::Facts::gather(context, view, is_starved).check(&mut raised);
+    }
+    requests::check(&load.requests, &context.load.load(MINUTE).requests, &mut raised);
+    raised.finish()
+}
+
+/// Logs the conditions that last, and supplies what requests and gossip need to know. Never returns.
+pub(crate) async fn monitor(context: Arc<Context>) {
+    let mut log = ConditionLog::default();
+    for check in 0u64.. {
+        if check.is_multiple_of(CHECKS_PER_ROUTE_READING) {
+            context.outcomes.set_gateway(node::default_gateway());
+        }
+        let conditions = conditions(&context);
+        if let Some(view) = &context.cluster {
+            let is_own = |condition: &Condition| condition.subject == context.settings.node.id;
+            view.clocks.set_starved(conditions.iter().any(|it| Kind::CpuStarved.is(it) && is_own(it)));
+        }
+        log.update(&conditions);
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// The number of checks for which each condition has held, by name and subject.
+#[derive(Default)]
+struct ConditionLog(BTreeMap<(String, String), u32>);
+
+impl ConditionLog {
+    fn update(&mut self, conditions: &[Condition]) {
+        let mut before = std::mem::take(&mut self.0);
+        let is_logged_elsewhere = |condition: &Condition| Kind::LOGGED_AT_SOURCE.iter().any(|kind| kind.is(condition));
+        for Condition { name, subject, cause, .. } in conditions.iter().filter(|it| !is_logged_elsewhere(it)) {
+            let key = (name.clone(), subject.clone());
+            let checks = before.remove(&key).unwrap_or_default().saturating_add(1);
+            if checks == LASTING_CHECKS {
+                tracing::warn!(event = "condition_raised", condition = %name, %subject, "{cause}");
+            }
+            self.0.insert(key, checks);
+        }
+        for ((name, subject), _) in before.into_iter().filter(|(_, checks)| *checks >= LASTING_CHECKS) {
+            tracing::info!(event = "condition_cleared", condition = %name, %subject, "the condition has cleared");
+        }
+    }
+}

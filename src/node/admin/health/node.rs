@@ -1,0 +1,114 @@
+//! Rules about this node's own process, disk and stores.
+
+use std::net::Ipv4Addr;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use tidings_api::{Severity, WorkerState, WorkerStatus};
+use tidings_common::disk::DiskMonitor;
+use tidings_tracker::partition::snapshot::SnapshotStatus;
+
+use super::kind::{Kind, Raised};
+use crate::admin::context::Context;
+use crate::admin::metrics;
+
+/// Shares of time for which the threads are late. A busy thread still runs its timers promptly.
+const STARVED_WARNING: f64 = 0.5;
+const STARVED_ERROR: f64 = 0.8;
+/// Announces wait for the journal, but not for snapshots.
+const JOURNAL_STALL: Duration = Duration::from_secs(1);
+const SNAPSHOT_STALL: Duration = Duration::from_secs(5);
+/// Free space that is required regardless of the size of the snapshots.
+const MIN_FREE_BYTES: u64 = 16 << 20;
+
+/// Returns whether the process is starved. Its timings then say nothing about the disk or other nodes.
+pub(super) fn check_cpu(delayed: f64, raised: &mut Raised<'_>) -> bool {
+    if delayed < STARVED_WARNING {
+        return false;
+    }
+    let cause = format!(
+        "{} could not run for {:.0} % of the last seconds: it is starved of CPU, or was paused",
+        raised.me,
+        delayed * 100.0
+    );
+    raised.own(Kind::CpuStarved, cause).severity =
+        if delayed < STARVED_ERROR { Severity::Warning } else { Severity::Error };
+    true
+}
+
+pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>) {
+    let me = raised.me;
+    let now = context.clock.uptime();
+    let mut check_disk = |disk: &DiskMonitor, file: &str, stall: Duration| {
+        let longest = disk.longest(now);
+        if let Some(error) = disk.error() {
+            raised.own(Kind::DiskFailing, format!("{me} cannot write its {file} to node.data_dir: {error}"));
+        } else if longest >= stall && !is_starved {
+            let seconds = longest.as_secs_f64();
+            raised.own(Kind::DiskStalled, format!("{me} has waited {seconds:.1} s for its disk to write the {file}"));
+        }
+    };
+    if let Some(private) = &context.http.private {
+        check_disk(private.accounting.journal_disk(), "accounting journal", JOURNAL_STALL);
+    }
+    if let Some(snapshots) = &context.snapshots {
+        check_disk(&snapshots.writes, "snapshot", SNAPSHOT_STALL);
+        check_free_space(snapshots, raised);
+    }
+    if let Some(private) = &context.http.private {
+        if private.is_loading() {
+            raised.own(Kind::Loading, format!("{me} is still loading the users and torrents")).unready = true;
+        }
+        if private.accounting.is_backlogged() {
+            let cause = format!("accounting is backlogged on {me}: check the disk of node.data_dir");
+            raised.own(Kind::AccountingBacklog, cause).unready = true;
+        }
+    }
+    check_workers(&context.workers.status(), raised);
+    let limits = metrics::limits_reached(&metrics::totals(&context.router.owners().load()), &context.settings.limits);
+    if !limits.is_empty() {
+        let settings: Vec<_> = limits.iter().map(|limit| format!("limits.max_{limit}")).collect();
+        raised.own(Kind::StoreFull, format!("{me} has reached {}, so it stores no new peers", settings.join(" and ")));
+    }
+    if let Some(problem) = context.outcomes.traces().export_problem() {
+        raised.own(Kind::TraceExport, format!("{me} does not export traces: {problem}"));
+    }
+    let emergency = context.http.access.emergency().remaining(now);
+    if !emergency.is_zero() {
+        let cause = format!("emergency mode is active for another {} min", emergency.as_secs().div_ceil(60));
+        raised.about(Kind::EmergencyMode, "cluster", cause);
+    }
+    if context.site.lock().as_ref().is_some_and(|site| site.depreferenced) {
+        raised.own(Kind::SiteDepreferenced, format!("the site of {me} is depreferenced: traffic goes to other sites"));
+    }
+}
+
+fn check_free_space(snapshots: &SnapshotStatus, raised: &mut Raised<'_>) {
+    let available = snapshots.disk_available_bytes.load(Relaxed);
+    // The old snapshot remains until the new one is complete.
+    let required = MIN_FREE_BYTES.max(2 * snapshots.last_bytes.load(Relaxed));
+    let is_measured = snapshots.disk_bytes.load(Relaxed) > 0;
+    if is_measured && available < required {
+        raised.own(Kind::DiskNearlyFull, format!("the disk of {} has only {} free", raised.me, ByteSize(available)));
+    }
+}
+
+fn check_workers(workers: &[WorkerStatus], raised: &mut Raised<'_>) {
+    for worker in workers.iter().filter(|worker| worker.failures > 0) {
+        let (outcome, severity) = match worker.state {
+            WorkerState::Running | WorkerState::Stopped => (" and was restarted", Severity::Warning),
+            WorkerState::Restarting => (" and is restarting", Severity::Error),
+            WorkerState::Failed => ("; restart the node", Severity::Error),
+        };
+        let cause = format!("worker {} on {} has failed{outcome}", worker.name, raised.me);
+        raised.own(Kind::WorkerFailed, cause).severity = severity;
+    }
+}
+
+/// Returns the host's IPv4 default gateway, unless `/proc` is unavailable.
+pub(super) fn default_gateway() -> Option<Ipv4Addr> {
+    let routes = procfs::net::route().ok()?;
+    let defaults = routes.iter().filter(|route| route.mask.is_unspecified() && !route.gateway.is_unspecified());
+    defaults.min_by_key(|route| route.metrics).map(|route| route.gateway)
+}

@@ -1,0 +1,95 @@
+//! Rules that decide whether this node is enough of a cluster member to serve clients.
+
+use std::time::Duration;
+
+use tidings_api::MemberState;
+use tidings_cluster::NodeId;
+use tidings_tracker::partition::Route;
+
+use super::kind::{Kind, Raised};
+use crate::admin::context::{ClusterView, Context};
+
+/// Time without a working link after which this node counts as isolated. If the other nodes have merely stopped,
+/// gossip detects that in half this time, and this node must stay ready for their clients.
+const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) fn check(context: &Context, view: &ClusterView, raised: &mut Raised<'_>) {
+    let me = raised.me;
+    if let Some(conflict) = view.conflict.borrow().as_ref() {
+        raised.own(Kind::Conflict, format!("{me} reports: {conflict}")).unready = conflict.is_outvoted();
+    }
+    let Some(routes) = context.router.routes() else { return };
+    let table = &routes.table;
+    let alive = table.indexes().filter(|node| table.node(*node).alive);
+    let mut others = alive.filter_map(|node| routes.remote(node)).peekable();
+    let connected = others.peek().is_none() || others.any(|remote| remote.link.is_routable());
+    if context.health.contact.lock().is_isolated(connected || serves_all_others(view), context.clock.uptime()) {
+        let cause = format!(
+            "gossip works, but no other node responds to RPCs from {me}: check cluster.rpc_listen, the network between \
+             the nodes, and whether this node's certificate is revoked"
+        );
+        raised.own(Kind::Isolated, cause).unready = true;
+    }
+    if let Some(reason) = &view.connectivity.load().unreachable {
+        raised.own(Kind::NetworkFault, format!("{me} reports: {reason}")).unready = true;
+    }
+    let has_holder = |partition| !matches!(routes.next(partition, &[]), Route::NoHolder);
+    let serves =
+        if table.is_alone() { view.status.now.load().held > 0 } else { table.partitions().iter().any(has_holder) };
+    if !serves {
+        raised.own(Kind::Loading, format!("{me} holds no partitions yet and cannot reach a holder")).unready = true;
+    }
+}
+
+/// Whether all unreachable nodes hold nothing and forward their requests here, so that this node misses nothing.
+fn serves_all_others(view: &ClusterView) -> bool {
+    let status = view.status.now.load();
+    let inbound = view.links.inbound_nodes();
+    let mut others = status.members.iter().filter(|member| member.state == MemberState::Unreachable).peekable();
+    others.peek().is_some() && others.all(|it| it.held == 0 && inbound.contains(&NodeId::from(it.id.as_str())))
+}
+
+/// Link connectivity to the nodes that gossip reports alive, as observed by past checks.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Contact {
+    /// No link has worked since startup, so this node may be missing data.
+    #[default]
+    Never,
+    /// A link works, or there is no other live node.
+    Now,
+    /// No link has worked since the check at this uptime.
+    LostAt(Duration),
+}
+
+impl Contact {
+    /// Records the result of a check, and returns whether this node is isolated.
+    fn is_isolated(&mut self, connected: bool, now: Duration) -> bool {
+        *self = match *self {
+            _ if connected => Self::Now,
+            Self::Now => Self::LostAt(now),
+            before => before,
+        };
+        match *self {
+            Self::Never => true,
+            Self::Now => false,
+            Self::LostAt(then) => now.saturating_sub(then) > ISOLATION_TIMEOUT,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn isolation_waits_for_failure_detection() {
+        let mut contact = Contact::default();
+        let mut is_isolated = |second, connected| contact.is_isolated(connected, Duration::from_secs(second));
+        assert!(is_isolated(1, false) && is_isolated(30, false), "it has never reached another node");
+        assert!(!is_isolated(31, true));
+        // The timeout starts at the first failed check, not at the last successful one.
+        assert!(!is_isolated(100, false) && !is_isolated(110, false));
+        assert!(is_isolated(111, false));
+        assert!(!is_isolated(112, true) && !is_isolated(113, false), "the timeout restarts");
+    }
+}

@@ -1,0 +1,43 @@
+//! The members as operators see them: those that gossip knows, corrected by the roster.
+
+use tidings_api::{MemberState, MemberStatus};
+use tidings_config::Replicate;
+use tidings_tracker::tables::roster::Expectation;
+
+use super::context::Context;
+
+/// Returns all members, including this node and the expected nodes that gossip has forgotten. Empty on a standalone node.
+pub(super) fn list(context: &Context) -> Vec<MemberStatus> {
+    let Some(view) = &context.cluster else { return Vec::new() };
+    let mut members = view.status.now.load().members.clone();
+    for (id, expectation) in context.tables.roster.list() {
+        match (members.iter_mut().find(|member| member.id == id), expectation) {
+            (Some(member), Expectation::Removed) if member.state == MemberState::Down => {
+                member.state = MemberState::Left
+            }
+            (None, Expectation::Running { region, address }) if id != context.settings.node.id => {
+                members.push(forgotten(id, region, address));
+            }
+            _ => {}
+        }
+    }
+    members
+}
+
+fn forgotten(id: String, region: String, address: String) -> MemberStatus {
+    MemberStatus {
+        id,
+        region,
+        address,
+        state: MemberState::Down,
+        replicate: Replicate::Full,
+        incarnation: 0,
+        owned: 0,
+        held: 0,
+        lag_seconds: None,
+        queued_bytes: 0,
+        dropped_records: 0,
+        delivered_records: 0,
+        delivered_bytes: 0,
+    }
+}

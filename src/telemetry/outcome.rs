@@ -1,0 +1,141 @@
+//! What became of a client request, in the terms that metrics, traces and lookups share.
+
+/// The type of a client request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// A request for a connection ID (BEP 15).
+    Connect,
+    Announce,
+    Scrape,
+    /// Any other request, a TLS handshake, or a datagram that was not understood.
+    Other,
+}
+
+impl Action {
+    /// All variants, in declaration order.
+    pub const ALL: [Self; 4] = [Self::Connect, Self::Announce, Self::Scrape, Self::Other];
+
+    /// Returns the value of the metric label `action`, which is also the name of the request's span.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Connect => "connect",
+            Self::Announce => "announce",
+            Self::Scrape => "scrape",
+            Self::Other => "other",
+        }
+    }
+}
+
+/// The class of a [`Reason`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The client got what it asked for.
+    Ok,
+    /// A rule turned the request down.
+    Refused,
+    /// The request was not understood, or the client did not wait.
+    Invalid,
+    /// The tracker could not serve a valid request. Only this counts against availability.
+    Failed,
+}
+
+impl Outcome {
+    /// Returns the value of the metric label `outcome`.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Refused => "refused",
+            Self::Invalid => "invalid",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+macro_rules! reasons {
+    ($($variant:ident, $label:literal, $outcome:ident, $explanation:literal;)*) => {
+        /// Why a request ended as it did, or a [warning](Self::is_warning) about an announce that was served.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        pub enum Reason {
+            $(#[doc = $explanation] $variant,)*
+        }
+
+        impl Reason {
+            /// All variants, in declaration order.
+            pub const ALL: [Self; [$($label),*].len()] = [$(Self::$variant),*];
+
+            /// Returns the value of the metric label `reason`.
+            pub const fn label(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $label,)*
+                }
+            }
+
+            /// Returns the class of the reason.
+            pub const fn outcome(self) -> Outcome {
+                match self {
+                    $(Self::$variant => Outcome::$outcome,)*
+                }
+            }
+
+            /// Returns a clause that explains the reason to an operator.
+            pub const fn explanation(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $explanation,)*
+                }
+            }
+        }
+    };
+}
+
+reasons! {
+    Served, "served", Ok, "it was served";
+    Stale, "stale", Ok, "no holder of the partition was reachable, so the reply came from stale data";
+    StoreFull, "store_full", Ok, "the peer was not stored: the node has reached limits.max_swarms or limits.max_peers";
+    SwarmFull, "swarm_full", Ok, "the peer was not stored: the swarm has reached limits.max_peers_per_swarm";
+    HostLimit, "host_limit", Ok, "the peer was not stored: its host has reached limits.max_swarm_peers_per_host or limits.max_peers_per_host";
+    UntrustedProxy, "untrusted_proxy", Ok, "the peer got a proxy's address: the request has a forwarding header, but its source is not in announce.trusted_proxies";
+    GatewayAddress, "gateway_address", Ok, "the peer got the address of this host's gateway, as happens behind docker-proxy or source NAT";
+    Moderation, "moderation", Ok, "the reply had no peers: the torrent is not approved";
+    DownloadSlots, "download_slots", Ok, "the reply had no peers: all of the user's download slots are in use";
+    StopIgnored, "stop_ignored", Ok, "a stop was acknowledged, but not recorded or not applied";
+    BlockedNetwork, "blocked_network", Refused, "the address is in a blocked network";
+    ClientRateLimit, "client_rate_limit", Refused, "the address is over its rate limit";
+    TorrentRateLimit, "torrent_rate_limit", Refused, "the torrent is over rate_limit.torrent_announces_per_second";
+    BlockedClient, "blocked_client", Refused, "the client software is blocked";
+    BlockedPort, "blocked_port", Refused, "the site does not allow the peer's port";
+    DeniedTorrent, "denied_torrent", Refused, "the torrent is denied, or missing from the allow list";
+    NoCredential, "no_credential", Refused, "the request had no passkey, token or certificate";
+    WrongCredential, "wrong_credential", Refused, "the passkey or token is unknown or invalid";
+    ExpiredCredential, "expired_credential", Refused, "the credential has expired or was revoked";
+    TooManyGuesses, "too_many_guesses", Refused, "the address has sent too many wrong credentials";
+    UnknownUser, "unknown_user", Refused, "the user does not exist";
+    DisabledUser, "disabled_user", Refused, "the user or their group is disabled";
+    SeedOnly, "seed_only", Refused, "the user may seed, but not download";
+    UnregisteredTorrent, "unregistered_torrent", Refused, "the torrent is not registered";
+    WrongTorrent, "wrong_torrent", Refused, "the token is for another torrent";
+    FullScrape, "full_scrape", Refused, "full scrapes are disabled, or too many are running";
+    BadProxy, "bad_proxy", Refused, "a trusted proxy sent no valid client address";
+    BadConnectionId, "bad_connection_id", Invalid, "the connection ID is expired, forged or from another cluster";
+    Malformed, "malformed", Invalid, "it is not a valid request, or has the wrong path";
+    Discarded, "discarded", Invalid, "the datagram is oversized, has source port 0, or lacks a trusted proxy header";
+    Cancelled, "cancelled", Invalid, "the client went away before the reply";
+    Overloaded, "overloaded", Failed, "a queue on the node was full";
+    EmergencyRateLimit, "emergency_rate_limit", Failed, "the node is over emergency.max_requests_per_second";
+    Late, "late", Failed, "it waited too long on a node that was paused or starved, and the client may since have announced elsewhere";
+    Timeout, "timeout", Failed, "the owner did not reply in time";
+    Loading, "loading", Failed, "the node was still loading the users and torrents";
+    Unrecorded, "unrecorded", Failed, "no node could store the announce for accounting";
+    Lost, "lost", Failed, "its owner crashed or the node stopped";
+}
+
+impl Reason {
+    /// Whether this is noted in addition to the outcome of an announce: it was served, but may have been of no use.
+    pub const fn is_warning(self) -> bool {
+        matches!(self.outcome(), Outcome::Ok) && !matches!(self, Self::Served | Self::Stale)
+    }
+
+    /// Returns the reason with this [label](Self::label).
+    pub fn from_label(label: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|reason| reason.label() == label)
+    }
+}

@@ -1,0 +1,142 @@
+//! `tidings lookup`: renders what the cluster knows about a subject, and streams the traces of its next announces.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use tidings_api::{Holder, LookupReport, RecentOutcome, SwarmPeers, TraceReport, WatchReport, WatchRequest};
+use tidings_telemetry::trace::TraceReason;
+use tokio::time::{Instant, sleep};
+
+use crate::failure::Failure;
+use crate::health;
+use crate::output::{Reader, columns};
+use crate::target::AdminTarget;
+use crate::trace::list;
+
+/// A watch is renewed every poll, so that it ends soon after this process does.
+const LEASE_SECONDS: u16 = 10;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Renders a report, from the most decisive part to the least.
+pub fn text(report: &LookupReport) -> String {
+    let mut out = format!("{} {}\n", report.kind.as_str(), report.subject);
+    for verdict in &report.verdicts {
+        out += &format!("Verdict on {}: {}: {}.\n", verdict.nodes.join(", "), verdict.reason, verdict.explanation);
+    }
+    if report.verdicts.is_empty() {
+        out += "Verdict: no list or rule restricts it.\n";
+    }
+    for note in &report.notes {
+        out += &format!("Note: {note}.\n");
+    }
+    if let Some(partition) = report.partition {
+        out += &format!("\nHolders of partition {partition}, with seeders and leechers:\n");
+        let rows: Vec<_> = report.holders.iter().map(holder_cells).collect();
+        out += &columns(&["NODE", "REGION", "ROLE", "IPV4", "IPV6", "LAST ANNOUNCE"], &rows);
+    }
+    if report.recent.is_empty() {
+        out += "\nNo refusals, failures or warnings in the last hour.\n";
+    } else {
+        out += "\nRefusals, failures and warnings of the last hour:\n";
+        let rows: Vec<_> = report.recent.iter().map(recent_cells).collect();
+        out += &columns(&["NODE", "REQUESTS", "LAST", "OUTCOME", "REASON"], &rows);
+    }
+    if !report.traces.is_empty() {
+        out += &format!("\nTraces:\n{}", list::table(&report.traces, true));
+    }
+    if !report.conditions.is_empty() {
+        out += &format!("\nHealth conditions:\n{}", health::list(&report.conditions));
+    }
+    if !report.missing.is_empty() {
+        out += &format!("\nNo response from {}.\n", report.missing.join(", "));
+    }
+    out
+}
+
+fn holder_cells(holder: &Holder) -> [String; 6] {
+    let peers = |peers: &Option<SwarmPeers>| match peers {
+        Some(peers) => format!("{} / {}", peers.seeders, peers.leechers),
+        None => "no response".into(),
+    };
+    let age = holder.ipv4.iter().chain(&holder.ipv6).filter_map(|peers| peers.min_age_seconds).min();
+    [
+        holder.node.clone(),
+        holder.region.clone(),
+        if holder.is_owner { "owner" } else { "replica" }.into(),
+        peers(&holder.ipv4),
+        peers(&holder.ipv6),
+        age.map_or("-".into(), |age| ago(age.into())),
+    ]
+}
+
+fn recent_cells(recent: &RecentOutcome) -> [String; 5] {
+    [
+        recent.node.clone(),
+        recent.count.to_string(),
+        ago(recent.age_seconds),
+        recent.outcome.clone(),
+        format!("{}: {}", recent.reason, recent.explanation),
+    ]
+}
+
+fn ago(seconds: u64) -> String {
+    format!("{} ago", humantime::format_duration(Duration::from_secs(seconds)))
+}
+
+/// A request to all nodes to trace the announces of one subject.
+pub struct Watch<'a> {
+    node: &'a AdminTarget,
+    request: WatchRequest,
+    pub report: WatchReport,
+}
+
+impl<'a> Watch<'a> {
+    /// # Errors
+    /// If the node rejects the request, or no node can trace the subject.
+    pub async fn start(node: &'a AdminTarget, subject: &str) -> Result<Self, Failure> {
+        let mut request = WatchRequest { subject: subject.into(), duration_seconds: LEASE_SECONDS, id: None };
+        let report = node.client.watch(&request).await.map_err(|error| node.failure(error))?;
+        if report.nodes.is_empty() {
+            return Err(Failure::Run(anyhow!(
+                "no node can trace it: eight watches are already active, or telemetry.trace_buffer_size is 0"
+            )));
+        }
+        request.id = Some(report.id.clone());
+        Ok(Self { node, request, report })
+    }
+
+    /// Passes each new trace to `show`, until `duration` has passed or the reader is gone. Returns their number.
+    ///
+    /// # Errors
+    /// If `show` fails. The node may restart meanwhile, so failed requests are repeated.
+    pub async fn stream(
+        &self,
+        duration: Duration,
+        mut show: impl FnMut(&TraceReport) -> Result<Reader, Failure>,
+    ) -> Result<usize, Failure> {
+        let client = &self.node.client;
+        let query = format!("watch={}&limit=1000", self.report.id);
+        let began = Instant::now();
+        let mut shown = HashSet::new();
+        let mut is_last = false;
+        while !is_last {
+            let listed = client.traces(&query).await.map(|report| report.traces).unwrap_or_default();
+            is_last = began.elapsed() >= duration;
+            if !is_last {
+                let _ = client.watch(&self.request).await;
+            }
+            // Meanwhile, the other nodes finish their parts.
+            sleep(POLL_INTERVAL).await;
+            for listed in listed.iter().rev().filter(|listed| listed.trace.reason != TraceReason::Part) {
+                if shown.insert(listed.trace.id.clone())
+                    && let Ok(report) = client.trace(&listed.trace.id).await
+                    && show(&report)? == Reader::Gone
+                {
+                    return Ok(shown.len());
+                }
+            }
+        }
+        Ok(shown.len())
+    }
+}

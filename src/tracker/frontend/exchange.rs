@@ -1,0 +1,158 @@
+//! A request that a task serves from start to end: HTTP, proxied UDP, and UDP in private mode.
+
+use std::time::Duration;
+
+use tidings_accounting::Recorded;
+use tidings_protocol::private::UserCounters;
+use tidings_protocol::{Announce, AnnounceReply, Family, Source};
+use tidings_telemetry::outcome::Reason;
+use tidings_telemetry::trace::names::span;
+use tidings_telemetry::trace::{BatchTimes, Caller, ErrorType, RequestTrace, Tail, Wait};
+
+use crate::outcomes::{Outcomes, Request, TraceSlot, served_from};
+use crate::private::{Denial, Permit, Served};
+use crate::router::{Router, Unavailable};
+
+/// An admitted announce. Its outcome is recorded exactly once: by [`serve`](Self::serve) if that fails, by
+/// [`finish`](Self::finish) after the reply is written, or on drop if the client has gone away.
+pub(super) struct Exchange<'a> {
+    outcomes: &'a Outcomes,
+    request: Request,
+    caller: Caller,
+    announce: Announce,
+    trace: TraceSlot,
+    /// The result of routing, and when it ended.
+    routed: Option<(Result<Source, Reason>, Duration)>,
+    recorded: Option<Recorded>,
+    is_ended: bool,
+}
+
+impl<'a> Exchange<'a> {
+    pub(super) fn new(
+        outcomes: &'a Outcomes,
+        caller: Caller,
+        announce: Announce,
+        times: BatchTimes,
+        trace: TraceSlot,
+    ) -> Self {
+        let request = Request::announce(caller, announce, times);
+        Self { outcomes, request, caller, announce, trace, routed: None, recorded: None, is_ended: false }
+    }
+
+    /// Sends the announce to its swarm and, with a permit, to accounting.
+    pub(super) async fn serve(
+        &mut self,
+        router: &Router,
+        permit: Option<Permit>,
+    ) -> Result<Served<AnnounceReply>, Denial> {
+        let result = match permit {
+            None => self.route(router, None).await.map(Served::public).map_err(Denial::from),
+            Some(permit) => {
+                let (result, recorded) = Box::pin(permit.serve(|user| self.route(router, user))).await;
+                self.recorded = recorded;
+                result
+            }
+        };
+        match (&result, self.routed) {
+            (Ok(Served { shortfall: Some(warning), .. }), _) => self.warn(*warning),
+            (Ok(_), _) => {}
+            (Err(Denial::Unavailable(_)), Some((Err(reason), _))) => self.abandon(reason),
+            (Err(denial), _) => self.abandon(denial.reason()),
+        }
+        result
+    }
+
+    async fn route(&mut self, router: &Router, user: Option<Box<UserCounters>>) -> Result<AnnounceReply, Unavailable> {
+        let trace = std::mem::take(&mut self.trace);
+        let routed = router.announce_traced(self.announce, self.caller, user, trace, self.request.times).await;
+        self.trace = routed.trace;
+        self.routed =
+            Some((routed.reply.as_ref().map(|reply| reply.source).map_err(|reason| *reason), self.outcomes.now()));
+        routed.reply.map_err(|_| Unavailable)
+    }
+
+    /// Records that the reply has been written.
+    pub(super) fn finish(mut self) {
+        self.is_ended = true;
+        let now = match (&self.recorded, self.routed) {
+            // Writing the reply has not waited, so a second clock reading would add nothing.
+            (None, Some((_, ended))) => ended,
+            _ => self.outcomes.now(),
+        };
+        let received = self.request.times.received;
+        let latency = now.saturating_sub(received);
+        let source = self.routed.and_then(|(source, _)| source.ok()).unwrap_or(Source::Owner);
+        let family = Family::of(self.caller.ip);
+        self.outcomes.served(self.caller.transport, family, source, latency, 1);
+
+        if self.has_failed_write() {
+            self.start_trace(Tail::Failed);
+        } else if self.outcomes.traces().is_slow(received, now) {
+            self.start_trace(Tail::Slow);
+        }
+        if let Some(mut trace) = self.trace.take() {
+            self.add_accounting(&mut trace);
+            self.outcomes.traced(self.caller.transport, family, source, latency, trace.context());
+            trace.conclude(served_from(source));
+            trace.finish_with(span::REPLY);
+        }
+    }
+
+    fn warn(&mut self, warning: Reason) {
+        self.start_trace(Tail::Noted(warning));
+        self.outcomes.warn(&self.request, warning, &mut self.trace);
+    }
+
+    fn abandon(&mut self, reason: Reason) {
+        self.is_ended = true;
+        self.start_trace(Tail::of(reason));
+        let mut trace = self.trace.take();
+        if let Some(trace) = &mut trace {
+            self.add_accounting(trace);
+        }
+        self.outcomes.abandon(&self.request, reason, trace.map_or(TraceSlot::Missed, TraceSlot::Traced));
+    }
+
+    /// Tries to start a trace after the fact, if there is none.
+    fn start_trace(&mut self, tail: Tail) {
+        if !self.trace.is_traced()
+            && let Some(trace) = self.outcomes.trace(&mut self.trace, &self.request, tail)
+            && let Some((_, ended)) = self.routed
+        {
+            trace.steps().step_at(span::PROCESS, ended);
+        }
+    }
+
+    /// Whether a node that is connected has failed to store the announce. One that is down is reported as such.
+    fn has_failed_write(&self) -> bool {
+        let timeline = self.recorded.as_ref().and_then(Recorded::timeline);
+        timeline.is_some_and(|it| it.writes.iter().any(|write| write.error.is_some_and(|it| it != NOT_CONNECTED)))
+    }
+
+    /// Adds the spans of accounting, which ran beside the routing.
+    fn add_accounting(&self, trace: &mut RequestTrace) {
+        let Some(timeline) = self.recorded.as_ref().and_then(Recorded::timeline) else { return };
+        let during = self.request.times.dispatched..timeline.sealed;
+        trace.waited(Wait { name: span::ACCOUNTING_BATCH, during, node: None, error: None });
+        for write in timeline.writes.iter().filter(|write| write.error != Some(NOT_CONNECTED)) {
+            trace.waited(Wait {
+                name: if write.node.is_some() { span::ACCOUNTING_REPLICATE } else { span::ACCOUNTING_WRITE },
+                during: write.during.clone(),
+                node: write.node.as_ref().map(ToString::to_string),
+                error: write.error.map(ErrorType::Other),
+            });
+        }
+        trace.steps().restart();
+    }
+}
+
+/// The error of a write that was not attempted, because the node is down or has left.
+const NOT_CONNECTED: &str = tidings_cluster::link::LinkError::NotConnected.kind();
+
+impl Drop for Exchange<'_> {
+    fn drop(&mut self) {
+        if !self.is_ended {
+            self.abandon(Reason::Cancelled);
+        }
+    }
+}

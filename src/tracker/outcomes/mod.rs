@@ -1,0 +1,284 @@
+//! The record of what became of each client request.
+//!
+//! Every request is counted once, by whoever writes or abandons its reply. Metrics, SLOs, tail-sampled traces, health
+//! conditions and lookups all start from here.
+
+mod recent;
+mod request;
+mod watch;
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::time::Duration;
+
+use tidings_common::clock::Clock;
+use tidings_protocol::{Announce, Family, Source};
+use tidings_swarm::{KeyedHash, PartitionCount};
+use tidings_telemetry::exemplars::{BucketExemplars, Exemplar, Exemplars};
+use tidings_telemetry::histogram::Histogram;
+use tidings_telemetry::outcome::{Action, Outcome, Reason};
+use tidings_telemetry::trace::names::key;
+use tidings_telemetry::trace::{
+    AnnounceSummary, BatchTimes, Parent, RequestTrace, Tail, TraceContext, Traces, Transport,
+};
+
+pub use self::recent::{RECENT_WINDOW, Recent, RecentCount};
+pub use self::request::{Request, Subject, TraceSlot};
+pub use self::watch::{MAX_WATCH, TooManyWatches, Watches};
+
+/// Indexed by transport and address family.
+type ByOrigin<T> = [[T; 2]; 2];
+type ByReason = [AtomicU64; Reason::ALL.len()];
+
+/// Outcomes and latencies since node startup, shared by all threads.
+pub struct Outcomes {
+    clock: Arc<dyn Clock>,
+    traces: Traces,
+    hash: KeyedHash,
+    partitions: PartitionCount,
+    requests: ByOrigin<[ByReason; Action::ALL.len()]>,
+    warnings: ByReason,
+    durations: ByOrigin<[Histogram; Source::ALL.len()]>,
+    exemplars: ByOrigin<[Exemplars; Source::ALL.len()]>,
+    /// The host's IPv4 default gateway; zero if it has none.
+    gateway: AtomicU32,
+    /// Refusals, failures and warnings by torrent, client and user.
+    pub recent: Recent,
+    pub watches: Watches,
+    /// Replies sent without the acknowledgement required by `cluster.ack = "replica"`.
+    pub unreplicated: AtomicU64,
+}
+
+/// Number of UDP replies in one batch, by family and source.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tally {
+    counts: [[u32; Source::ALL.len()]; 2],
+    non_empty: bool,
+}
+
+impl Tally {
+    #[inline]
+    pub fn add(&mut self, family: Family, source: Source) {
+        self.counts[family as usize][source as usize] += 1;
+        self.non_empty = true;
+    }
+
+    pub fn is_empty(&self) -> bool {
+        !self.non_empty
+    }
+}
+
+/// Returns the reason with which an announce that was answered from `source` is counted.
+pub(crate) fn served_from(source: Source) -> Reason {
+    if source == Source::Stale { Reason::Stale } else { Reason::Served }
+}
+
+impl Outcomes {
+    /// `hash` and `partitions` map a torrent to its partition, which spans report.
+    pub fn new(clock: Arc<dyn Clock>, traces: Traces, hash: KeyedHash, partitions: PartitionCount) -> Self {
+        let by_reason = || Reason::ALL.map(|_| AtomicU64::new(0));
+        Self {
+            clock,
+            traces,
+            hash,
+            partitions,
+            requests: Transport::ALL.map(|_| [Family::V4, Family::V6].map(|_| Action::ALL.map(|_| by_reason()))),
+            warnings: by_reason(),
+            durations: Default::default(),
+            exemplars: Default::default(),
+            gateway: AtomicU32::new(0),
+            recent: Recent::default(),
+            watches: Watches::default(),
+            unreplicated: AtomicU64::new(0),
+        }
+    }
+
+    pub fn clock(&self) -> &dyn Clock {
+        &*self.clock
+    }
+
+    pub fn traces(&self) -> &Traces {
+        &self.traces
+    }
+
+    pub fn now(&self) -> Duration {
+        self.clock.uptime()
+    }
+
+    /// Sets the address that no real client has: a peer that appears to come from it is behind a proxy or NAT.
+    pub fn set_gateway(&self, gateway: Option<Ipv4Addr>) {
+        self.gateway.store(gateway.map_or(0, Ipv4Addr::to_bits), Relaxed);
+    }
+
+    /// Returns the host's default gateway.
+    #[inline]
+    pub fn gateway(&self) -> Option<IpAddr> {
+        Some(self.gateway.load(Relaxed)).filter(|bits| *bits != 0).map(|bits| Ipv4Addr::from_bits(bits).into())
+    }
+
+    /// Counts `requests` requests that have ended alike.
+    #[inline]
+    pub(crate) fn count(&self, transport: Transport, family: Family, action: Action, reason: Reason, requests: u64) {
+        self.requests[transport as usize][family as usize][action as usize][reason as usize]
+            .fetch_add(requests, Relaxed);
+    }
+
+    /// Counts served announces with their latency.
+    pub(crate) fn served(&self, transport: Transport, family: Family, source: Source, latency: Duration, count: u64) {
+        self.count(transport, family, Action::Announce, served_from(source), count);
+        self.durations(transport, family, source).record(latency, count);
+    }
+
+    /// Counts the replies of a UDP batch.
+    pub(crate) fn served_batch(&self, batch: &Tally, latency: Duration) {
+        for family in [Family::V4, Family::V6] {
+            for (source, count) in Source::ALL.into_iter().zip(batch.counts[family as usize]) {
+                if count > 0 {
+                    self.served(Transport::Udp, family, source, latency, count.into());
+                }
+            }
+        }
+    }
+
+    /// Ends a request that was not served: counts it, and [notes](Self::note) why.
+    pub(crate) fn abandon(&self, request: &Request, reason: Reason, trace: TraceSlot) {
+        if let Some(caller) = request.caller {
+            self.count(caller.transport, Family::of(caller.ip), request.counted_as(reason), reason, 1);
+        }
+        self.note(request, reason, trace);
+    }
+
+    /// Keeps the evidence of a request that was not served: an entry for lookups and, at a bounded rate, a trace.
+    pub(crate) fn note(&self, request: &Request, reason: Reason, mut trace: TraceSlot) {
+        self.recent.add(request, reason);
+        self.trace(&mut trace, request, Tail::of(reason));
+        if let Some(mut trace) = trace.take() {
+            trace.conclude(reason);
+            trace.finish();
+        }
+    }
+
+    /// Notes that an announce is served, but may be of no use to its client.
+    #[cold]
+    pub(crate) fn warn(&self, request: &Request, warning: Reason, trace: &mut TraceSlot) {
+        if request.is_health_check() {
+            return;
+        }
+        self.warnings[warning as usize].fetch_add(1, Relaxed);
+        self.recent.add(request, warning);
+        if let Some(trace) = self.trace(trace, request, Tail::Noted(warning)) {
+            trace.root().set_once(key::WARNING, warning.label());
+        }
+    }
+
+    /// Starts a trace at the end of admission if the request is `chosen` by head sampling, if a trusted probe asks for
+    /// it with `parent`, or if it matches a watch.
+    #[cold]
+    pub(crate) fn sample(&self, request: &Request, chosen: bool, parent: Option<Parent>) -> TraceSlot {
+        let Request { action, caller, times, .. } = request;
+        let start =
+            |chosen, parent| self.traces.start_request(*action, chosen, parent, times.received, caller.as_ref());
+        let watch = self.watches.matching(request);
+        let trace = start(chosen && !request.is_health_check(), parent).or_else(|| start(watch.is_some(), None));
+        let Some(mut trace) = trace else { return TraceSlot::Unsampled };
+        if let Some(watch) = watch {
+            trace.root().set(key::WATCH, format!("{watch:016x}"));
+        }
+        self.describe(&mut trace, request, BatchTimes { dispatched: self.now(), ..*times });
+        TraceSlot::Traced(trace)
+    }
+
+    /// Returns the trace of a request. If it has none and the rate limit allows, starts one with the steps up to its
+    /// dispatch.
+    pub(crate) fn trace<'a>(
+        &self,
+        slot: &'a mut TraceSlot,
+        request: &Request,
+        tail: Tail,
+    ) -> Option<&'a mut RequestTrace> {
+        if matches!(slot, TraceSlot::Unsampled) && !request.is_health_check() {
+            let Request { action, caller, times, .. } = request;
+            // A flood of refusals must not cost a clock reading each.
+            let now = if matches!(tail, Tail::Noted(_)) { times.received } else { self.traces.now() };
+            match self.traces.start_tail(tail, *action, times.received, now, caller.as_ref()) {
+                Some(mut trace) => {
+                    self.describe(&mut trace, request, *times);
+                    *slot = TraceSlot::Traced(trace);
+                }
+                None if matches!(tail, Tail::Noted(_)) => {}
+                None => *slot = TraceSlot::Missed,
+            }
+        }
+        slot.get()
+    }
+
+    fn describe(&self, trace: &mut RequestTrace, request: &Request, times: BatchTimes) {
+        if let Some(announce) = &request.announce {
+            trace.describe(&self.summary(announce));
+        }
+        trace.admitted(times);
+    }
+
+    /// Returns the span attributes of an announce.
+    pub(crate) fn summary<'a>(&self, announce: &'a Announce) -> AnnounceSummary<'a> {
+        AnnounceSummary {
+            info_hash: &announce.info_hash.0,
+            event: announce.event.label(),
+            num_want: announce.num_want,
+            partition: self.partitions.partition(self.hash.info_hash(&announce.info_hash)).0,
+        }
+    }
+
+    /// Stores a trace as the exemplar of its latency bucket.
+    pub(crate) fn traced(
+        &self,
+        by: Transport,
+        family: Family,
+        source: Source,
+        duration: Duration,
+        trace: TraceContext,
+    ) {
+        let at = Duration::from_millis(self.clock.now().wall_millis);
+        let exemplars = &self.exemplars[by as usize][family as usize][source as usize];
+        exemplars.put(Exemplar { trace: trace.trace, duration, at });
+    }
+
+    /// Returns the number of requests for one label set.
+    pub fn requests(&self, transport: Transport, family: Family, action: Action, reason: Reason) -> u64 {
+        self.requests[transport as usize][family as usize][action as usize][reason as usize].load(Relaxed)
+    }
+
+    /// Returns the number of requests over one transport, in both address families.
+    pub fn requests_over(&self, transport: Transport, action: Action, reason: Reason) -> u64 {
+        [Family::V4, Family::V6].into_iter().map(|family| self.requests(transport, family, action, reason)).sum()
+    }
+
+    /// Returns the number of announces that had this warning.
+    pub fn warnings(&self, warning: Reason) -> u64 {
+        self.warnings[warning as usize].load(Relaxed)
+    }
+
+    /// Returns the number of announces served to this node's clients.
+    pub fn served_announces(&self) -> u64 {
+        self.durations.iter().flatten().flatten().map(|histogram| histogram.snapshot().count).sum()
+    }
+
+    /// Returns the number of announces refused by a list, a rate limit or private mode.
+    pub fn refused_announces(&self) -> u64 {
+        let refusals = Reason::ALL.into_iter().filter(|reason| reason.outcome() == Outcome::Refused);
+        let count = |reason| Transport::ALL.map(|transport| self.requests_over(transport, Action::Announce, reason));
+        refusals.flat_map(count).sum()
+    }
+
+    /// Returns the latency histogram for one label set.
+    pub fn durations(&self, transport: Transport, family: Family, source: Source) -> &Histogram {
+        &self.durations[transport as usize][family as usize][source as usize]
+    }
+
+    /// Returns the latency exemplars for one label set.
+    pub fn exemplars(&self, transport: Transport, family: Family, source: Source) -> BucketExemplars {
+        self.exemplars[transport as usize][family as usize][source as usize].all()
+    }
+}

@@ -1,0 +1,36 @@
+//! The verdicts of private mode on a torrent or user, for lookups.
+
+use tidings_api::UserAccess;
+use tidings_protocol::InfoHash;
+use tidings_telemetry::outcome::Reason;
+
+use super::Private;
+use crate::metadata::Index;
+use crate::tables::directory::TorrentStatus;
+
+impl Private {
+    /// Returns why no user gets peers for a torrent, or `None` if it is registered and approved.
+    pub fn torrent_verdict(&self, info_hash: &InfoHash) -> Option<Reason> {
+        let torrents = self.directory.torrents.snapshot();
+        match torrents.index().get(&info_hash.0.into()).map(|torrent| torrent.status) {
+            Some(TorrentStatus::Approved) => None,
+            Some(TorrentStatus::Pending | TorrentStatus::Rejected | TorrentStatus::Postponed) => {
+                Some(Reason::Moderation)
+            }
+            Some(TorrentStatus::Unknown) | None => Some(Reason::UnregisteredTorrent),
+        }
+    }
+
+    /// Returns what restricts a user, or `None` if they may download.
+    pub fn user_verdict(&self, id: u32) -> Option<Reason> {
+        let users = self.directory.users.snapshot();
+        let Some(user) = users.index().get(&id) else { return Some(Reason::UnknownUser) };
+        let groups = self.directory.groups.snapshot();
+        let is_group_disabled = user.group.is_some_and(|id| groups.index().get(&id).is_none_or(|it| it.is_disabled));
+        if user.access == UserAccess::Disabled || is_group_disabled {
+            Some(Reason::DisabledUser)
+        } else {
+            (user.access == UserAccess::SeedOnly).then_some(Reason::SeedOnly)
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Plants faults in real clusters, and checks what an operator is then told.
+
+mod disks;
+mod export;
+mod nodes;
+mod observer;
+mod refusals;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use tidings_testkit::binary::binary;
+use tidings_testkit::cluster::Cluster;
+use tidings_testkit::figures::{Figures, is_full_scale};
+use tidings_testkit::network::Network;
+use tidings_testkit::wait::wait_for_ok;
+
+use crate::private::{Site, info_hash};
+
+/// Time within which a fault must be named.
+const DIAGNOSIS_TIME: Duration = Duration::from_secs(30);
+
+/// Starts a public cluster whose nodes have data directories, and with them admin tokens.
+fn public(network: Network, nodes: &[&str], settings: &[&str]) -> Site {
+    let mut site = Site(Cluster::new(network, settings));
+    for node in nodes {
+        site.launch(node, &[]);
+    }
+    wait_until_healthy(&site, nodes[0]);
+    site
+}
+
+/// Imports `users` users and one torrent into a private tracker, and waits until all nodes have them.
+fn populate(site: &Site, node: &str, users: u32) {
+    wait_until_healthy(site, node);
+    site.populate(node, users, 1);
+    wait_for_line(site, node, &format!("lookup user{users}"), &["no list or rule"]);
+    wait_for_line(site, node, &format!("lookup {}", hex::encode(info_hash(1))), &["no list or rule"]);
+}
+
+/// Returns a `tidings` command against a node, with that node's token.
+fn command(site: &Site, node: &str, arguments: &str) -> Command {
+    let mut command = site.network.command(&node[..2], &binary());
+    command.args(arguments.split(' ')).args(["--admin", &format!("{}:7070", site.network.ip(node))]);
+    command.arg("--token-file").arg(site.dir.path().join(node).join("admin-token"));
+    command
+}
+
+/// Runs a command against a node. Returns its exit code and everything that it has printed.
+fn run(site: &Site, node: &str, arguments: &str) -> (i32, String) {
+    let output = command(site, node, arguments).output().unwrap();
+    (output.status.code().unwrap(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+/// Repeats a command until one line of its output has all `parts`, and returns that output.
+#[track_caller]
+fn wait_for_line(site: &Site, node: &str, arguments: &str, parts: &[&str]) -> String {
+    wait_for_ok(&format!("`tidings {arguments}` at {node} prints {parts:?}"), || {
+        std::thread::sleep(Duration::from_millis(200));
+        let (_, text) = run(site, node, arguments);
+        if text.lines().any(|line| parts.iter().all(|part| line.contains(part))) { Ok(text) } else { Err(text) }
+    })
+}
+
+#[track_caller]
+fn wait_until_healthy(site: &Site, node: &str) {
+    site.wait_ready();
+    wait_for_line(site, node, "status", &["No health condition is raised"]);
+}
+
+/// Returns the waterfall of the first trace whose line in a list has all `parts`.
+#[track_caller]
+fn waterfall(site: &Site, node: &str, list: &str, parts: &[&str]) -> String {
+    let text = wait_for_line(site, node, list, parts);
+    let is_id = |word: &&str| word.len() == 32 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let mut lines = text.lines().filter(|line| parts.iter().all(|part| line.contains(part)));
+    let id = lines.find_map(|line| line.split(' ').find(is_id)).unwrap_or_else(|| panic!("no trace in\n{text}"));
+    let (_, waterfall) = run(site, node, &format!("trace {id}"));
+    println!("$ tidings trace {id}\n{waterfall}");
+    waterfall
+}
+
+/// Asserts that some line of `text` has all `parts`.
+#[track_caller]
+fn assert_line(text: &str, parts: &[&str]) {
+    assert!(text.lines().any(|line| parts.iter().all(|part| line.contains(part))), "no line has {parts:?} in\n{text}");
+}
+
+/// A planted fault, and the measurements of its diagnosis.
+struct Fault {
+    name: &'static str,
+    planted: Instant,
+    figures: Figures,
+}
+
+impl Fault {
+    fn planted(name: &'static str) -> Self {
+        Self { name, planted: Instant::now(), figures: Figures::default() }
+    }
+
+    /// Waits until a command prints a line with all `parts`, which must happen in time. Returns the output.
+    #[track_caller]
+    fn is_named(&mut self, site: &Site, node: &str, arguments: &str, parts: &[&str]) -> String {
+        let text = wait_for_line(site, node, arguments, parts);
+        let tool = arguments.split(' ').next().unwrap();
+        self.figures.within(
+            &format!("{}: named by {tool} at {node}", self.name),
+            self.planted.elapsed(),
+            DIAGNOSIS_TIME,
+        );
+        println!("$ tidings {arguments}\n{text}");
+        text
+    }
+
+    /// Asserts that every condition is about one of `subjects`, a region or the cluster, and then the figures.
+    ///
+    /// Other tests may starve the machine, which the nodes then rightly report as a warning.
+    #[track_caller]
+    fn blames_only(self, site: &Site, node: &str, subjects: &[&str]) {
+        let output = command(site, node, "status --json").output().unwrap();
+        let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let conditions = status["conditions"].as_array().unwrap().iter();
+        let is_noise = |it: &&Value| it["name"] == "cpu_starved" && it["severity"] == "warning" && !is_full_scale();
+        let blamed: BTreeSet<&str> =
+            conditions.filter(|it| !is_noise(it)).map(|it| it["subject"].as_str().unwrap()).collect();
+        let allowed: BTreeSet<&str> = subjects.iter().copied().chain(["eu", "us", "ap", "cluster"]).collect();
+        assert!(blamed.is_subset(&allowed), "{:#}", status["conditions"]);
+        self.figures.assert_passed();
+    }
+}
+
+/// Returns the logs of all nodes that have ever run.
+fn logs(site: &Site) -> String {
+    let paths = fs::read_dir(site.dir.path()).unwrap().map(|entry| entry.unwrap().path());
+    let logs = paths.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
+    logs.map(|path| fs::read_to_string(path).unwrap()).collect()
+}

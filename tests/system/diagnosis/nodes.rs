@@ -1,0 +1,183 @@
+//! Nodes that are paused, distant, starved, cut off, dead or gone.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tidings_testkit::cluster::Cluster;
+use tidings_testkit::delay_line::Wan;
+use tidings_testkit::figures::{choose, is_full_scale};
+use tidings_testkit::network::{Namespaces, Network};
+use tidings_testkit::udp_client::{Announce, Client, leecher};
+
+use super::observer::{self, Seen};
+use super::{Fault, assert_line, logs, public, run, wait_for_line, wait_until_healthy, waterfall};
+use crate::private::{Site, info_hash};
+
+#[test]
+#[ignore = "slow"]
+fn paused_node() {
+    let mut site = public(Network::loopback(), &["eu-1", "eu-2", "eu-3"], &[]);
+    let mut fault = Fault::planted("paused node");
+    let client = Client::new(site.announce("eu-1"));
+    let paused = Pid::from_raw(site.pid("eu-2").cast_signed()).unwrap();
+    // A burst, so that some announce is waiting for eu-2 before replication opens the circuit breaker.
+    kill_process(paused, Signal::STOP).unwrap();
+    for number in 0..20 {
+        client.socket.send(&Announce { info_hash: info_hash(number), ..leecher(2) }.bytes(client.id, 1)).unwrap();
+    }
+    for _ in 0..20 {
+        client.socket.recv(&mut [0; 1500]).unwrap();
+    }
+    assert_eq!(observer::over_udp(&mut fault, &site, "eu-1", 40), [Seen::Served; 40]);
+
+    fault.is_named(&site, "eu-1", "status", &["error", "(eu-2)", "paused"]);
+    let trace = waterfall(&site, "eu-1", "trace --failed", &["Announces", "eu-2", "timeout"]);
+    assert_line(&trace, &["tidings.Rpc/Announces", "failed: timeout", "server.address=eu-2"]);
+    fault.blames_only(&site, "eu-3", &["eu-2"]);
+    site.resume("eu-2");
+    wait_until_healthy(&site, "eu-1");
+}
+
+#[test]
+#[ignore = "needs root, ip"]
+fn distant_node() {
+    let mut site = Site(Cluster::new(Network::wan(&[("eu", "us", Wan::round_trip_millis(1))]), &["node.region=eu"]));
+    for node in ["eu-1", "eu-2", "us-1"] {
+        site.launch(node, &[]);
+    }
+    wait_until_healthy(&site, "eu-1");
+    site.network.namespaces().set_wan("eu", "us", Wan::round_trip_millis(300));
+    let mut fault = Fault::planted("node 300 ms away");
+    assert_eq!(observer::over_udp(&mut fault, &site, "eu-1", 60), [Seen::Served; 60]);
+
+    fault.is_named(&site, "eu-1", "status", &["slow_link (us-1)", "takes 30"]);
+    let trace = waterfall(&site, "eu-1", "trace --slow --failed", &["Announces", "us-1"]);
+    assert_line(&trace, &["tidings.Rpc/Announces", "server.address=us-1"]);
+    // Until then, the median of another node may still be that of the fast link.
+    wait_for_line(&site, "us-1", "status", &["slow_link (us-1)"]);
+    sleep(Duration::from_secs(2));
+    fault.blames_only(&site, "eu-2", &["us-1"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn starved_node() {
+    let site = public(Network::loopback(), &["eu-1", "eu-2", "eu-3"], &[]);
+    let starved = Pid::from_raw(site.pid("eu-2").cast_signed()).unwrap();
+    let end = Instant::now() + Duration::from_secs(choose(60, 120));
+    let is_done = AtomicBool::new(false);
+    scope(|scope| {
+        // What a CPU quota does, without needing a cgroup.
+        scope.spawn(|| {
+            while !is_done.load(Relaxed) && Instant::now() < end {
+                kill_process(starved, Signal::STOP).unwrap();
+                sleep(Duration::from_millis(1500));
+                kill_process(starved, Signal::CONT).unwrap();
+                sleep(Duration::from_millis(20));
+            }
+        });
+        let mut fault = Fault::planted("starved node");
+        assert_eq!(observer::over_udp(&mut fault, &site, "eu-1", 60), [Seen::Served; 60]);
+        fault.is_named(&site, "eu-1", "status", &["cpu_starved (eu-2)"]);
+        for _ in 0..choose(3, 30) {
+            let (_, status) = run(&site, "eu-3", "status");
+            assert!(!status.contains("clock"), "{status}");
+            sleep(Duration::from_secs(2));
+        }
+        fault.blames_only(&site, "eu-3", &["eu-2"]);
+        is_done.store(true, Relaxed);
+    });
+    wait_until_healthy(&site, "eu-1");
+    let logs = logs(&site);
+    assert!(!logs.contains("NTP") && !logs.contains("clock_skew"), "{logs}");
+}
+
+#[test]
+#[ignore = "needs root, ip, iptables"]
+fn one_way_cut() {
+    let site = public(Network::Namespaces(Namespaces::new(&["eu", "us", "ap"])), &["eu-1", "us-1", "ap-1"], &[]);
+    site.network.namespaces().iptables("eu", &["-A", "INPUT", "-s", "10.77.2.0/24", "-j", "DROP"]);
+    let mut fault = Fault::planted("one-way cut");
+    assert_eq!(observer::over_udp(&mut fault, &site, "eu-1", 20), [Seen::Served; 20]);
+    for node in ["ap-1", "eu-1", "us-1"] {
+        fault.is_named(&site, node, "status", &["network_fault (eu-1/us-1)"]);
+    }
+    fault.blames_only(&site, "ap-1", &["eu-1/us-1"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn dead_node_is_missed_until_it_is_removed() {
+    let mut site = Site(Cluster::new(Network::loopback(), &[]));
+    // As after `cluster init` and `cluster join`.
+    let first = ["cluster.seeds=[]".to_owned()];
+    site.launch("eu-1", &first);
+    site.launch("eu-2", &[]);
+    wait_until_healthy(&site, "eu-1");
+    assert_eq!(run(&site, "eu-1", "cluster remove eu-2").0, 2, "it is running");
+    // Time to register.
+    sleep(Duration::from_secs(2));
+    site.signal("eu-2", Signal::KILL);
+    let mut fault = Fault::planted("dead node");
+    fault.is_named(&site, "eu-1", "status", &["node_down (eu-2)", "not running"]);
+    assert_eq!(observer::over_udp(&mut fault, &site, "eu-1", 20), [Seen::Served; 20]);
+
+    // Gossip forgets a node after 15 minutes, or at a restart.
+    if is_full_scale() {
+        sleep(Duration::from_mins(17));
+    } else {
+        site.signal("eu-1", Signal::KILL);
+        site.launch("eu-1", &first);
+    }
+    let status = wait_for_line(&site, "eu-1", "status", &["single_copy", "256 partitions, on eu-1"]);
+    assert_line(&status, &["error: node_down (eu-2)", "tidings cluster remove eu-2"]);
+    assert_eq!(site.metric("eu-1", "tidings_cluster_members", &["down"]), 1.0);
+    assert_eq!(site.metric("eu-1", "tidings_condition", &["node_down", "eu-2"]), 1.0);
+    fault.blames_only(&site, "eu-1", &["eu-2"]);
+
+    assert_eq!(run(&site, "eu-1", "cluster remove eu-7").0, 2, "it is unknown");
+    assert_eq!(run(&site, "eu-1", "cluster remove eu-2").0, 0);
+    let status = wait_for_line(&site, "eu-1", "status", &["No health condition is raised"]);
+    assert_line(&status, &["eu-1 is the only node that holds data"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn routine_maintenance_raises_nothing() {
+    let nodes = ["eu-1", "eu-2", "eu-3", "us-1"];
+    let mut site = public(Network::loopback(), &nodes, &[]);
+    let began = Instant::now();
+    let mut routine = Fault::planted("no fault");
+    for node in nodes {
+        site.signal(node, Signal::TERM);
+        site.wait_for_exit(node);
+        site.launch(node, &[]);
+        site.wait_ready();
+    }
+    assert_eq!(run(&site, "eu-3", "leave").0, 0);
+    assert!(site.wait_for_exit("eu-3").success());
+    wait_until_healthy(&site, "eu-1");
+    loop {
+        let seen = observer::over_udp(&mut routine, &site, "eu-1", choose(50, 3000));
+        assert!(seen.iter().all(|it| *it == Seen::Served));
+        if began.elapsed() >= choose(Duration::ZERO, Duration::from_mins(10)) {
+            break;
+        }
+    }
+    for node in ["eu-1", "eu-2", "us-1"] {
+        wait_until_healthy(&site, node);
+        assert_eq!(run(&site, node, "status").0, 0);
+    }
+    // A node that has left is not missed after a restart either.
+    site.signal("eu-1", Signal::KILL);
+    site.launch("eu-1", &[]);
+    wait_until_healthy(&site, "eu-1");
+    let logs = logs(&site);
+    let raised =
+        logs.lines().filter(|line| line.contains("condition_raised") && (is_full_scale() || !line.contains("starved")));
+    assert_eq!(raised.collect::<Vec<_>>(), [""; 0]);
+    routine.blames_only(&site, "eu-1", &[]);
+}
