@@ -107,6 +107,7 @@ pub struct WatchRequest {
     pub duration_seconds: u16,
     /// The id of a watch to renew, as 16 hex digits; null to start a new one.
     #[serde(default)]
+    #[schema(pattern = "^[0-9a-f]{16}$")]
     pub id: Option<String>,
 }
 

@@ -20,7 +20,7 @@ pub struct NodesReport {
     /// All nodes except those that have left, sorted by region and id.
     pub nodes: Vec<NodeRow>,
     /// The conditions of all nodes, without duplicates, errors first.
-    #[serde(default)]
+    // No default, or a node from before this field would look healthy.
     pub conditions: Vec<Condition>,
 }
 

@@ -119,7 +119,7 @@ reasons! {
     Malformed, "malformed", Invalid, "it is not a valid request, or has the wrong path";
     Discarded, "discarded", Invalid, "the datagram is oversized, has source port 0, or lacks a trusted proxy header";
     Cancelled, "cancelled", Invalid, "the client went away before the reply";
-    Overloaded, "overloaded", Failed, "a queue on the node was full";
+    Overloaded, "overloaded", Failed, "a queue on the node was full, or an owner was too busy to answer a scrape";
     EmergencyRateLimit, "emergency_rate_limit", Failed, "the node is over emergency.max_requests_per_second";
     Late, "late", Failed, "it waited too long on a node that was paused or starved, and the client may since have announced elsewhere";
     Timeout, "timeout", Failed, "the owner did not reply in time";

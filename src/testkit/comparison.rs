@@ -59,6 +59,11 @@ pub trait Subject {
 
     /// Returns the CPU time of all threads, once the work that earlier requests have caused is done.
     fn cpu_seconds(&self) -> f64;
+
+    /// Whether it answers every announce with an error, which then counts as a reply.
+    fn refuses_all(&self) -> bool {
+        false
+    }
 }
 
 impl Subject for TrackerProcess {
@@ -82,8 +87,15 @@ impl Work {
     /// Saturates `subject` for `seconds` from the load generator's core. `population` are flags of `tidings load`.
     pub fn measure(subject: &impl Subject, population: &str, seconds: u64) -> Self {
         let before = subject.cpu_seconds();
-        let json = finish_load(spawn_load(subject, &format!("{population} --duration {seconds}s")));
-        Self { replies: json["load"]["responses"].as_f64().unwrap(), cpu_seconds: subject.cpu_seconds() - before }
+        let load = spawn_load(subject, &format!("{population} --duration {seconds}s"));
+        let replies = if subject.refuses_all() {
+            let json: Value = serde_json::from_slice(&load.wait_with_output().unwrap().stdout).unwrap();
+            assert_eq!(json["load"]["announce"]["responses"], 0);
+            json["load"]["errors"]["count"].as_f64().unwrap() + json["load"]["responses"].as_f64().unwrap()
+        } else {
+            finish_load(load)["load"]["responses"].as_f64().unwrap()
+        };
+        Self { replies, cpu_seconds: subject.cpu_seconds() - before }
     }
 
     /// Returns the replies per CPU second. Panics if nothing was measured.

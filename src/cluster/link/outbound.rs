@@ -296,9 +296,14 @@ impl Link {
         *failure = match error {
             Some(HandshakeError::Timeout) if is_accepted => Some(ConnectFailure::Silent),
             _ if is_accepted => None,
-            Some(HandshakeError::Closed(CloseReason::Io(error))) if error.kind() == ErrorKind::ConnectionRefused => {
-                Some(ConnectFailure::Refused)
-            }
+            Some(HandshakeError::Closed(CloseReason::Io(error))) => match error.kind() {
+                ErrorKind::ConnectionRefused => Some(ConnectFailure::Refused),
+                ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable | ErrorKind::TimedOut => {
+                    Some(ConnectFailure::NoAnswer)
+                }
+                // A lack of descriptors or ports says nothing about the other node.
+                _ => None,
+            },
             // The listen queue of a paused process fills up, after which its host stops answering.
             _ if *failure == Some(ConnectFailure::Silent) => Some(ConnectFailure::Silent),
             _ => Some(ConnectFailure::NoAnswer),

@@ -88,6 +88,8 @@ struct Reading {
     pub requests: RequestCounts,
     /// Time by which the event loops have run their timers late, in seconds, as the mean over all threads.
     pub delayed_seconds: f64,
+    /// Timer ticks of the thread that has had the fewest.
+    pub min_ticks: u64,
     /// Partitions taken over from failed owners.
     pub failovers: u64,
     /// Not a counter: the current maximum towards any live node.
@@ -171,6 +173,8 @@ pub(super) struct Load {
     pub requests: RequestCounts,
     /// Share of the time in which the threads were late for their timers, from 0 to 1.
     pub delayed: f64,
+    /// Some thread has not run at all.
+    pub is_stalled: bool,
     /// `None` without announces.
     pub p50: Option<Duration>,
     pub p99: Option<Duration>,
@@ -232,6 +236,7 @@ impl Reading {
             refused: requests.with_outcome(Outcome::Refused) as f64 / seconds,
             requests,
             delayed: delayed.min(1.0),
+            is_stalled: self.min_ticks == first.min_ticks && seconds >= LOAD_WINDOW.as_secs_f64() - 1.0,
             p50: announces.quantile(0.5),
             p99: announces.quantile(0.99),
         }
@@ -261,6 +266,8 @@ fn read(context: &Context) -> Reading {
     }
     reading.requests = RequestCounts::read(&context.outcomes);
     let delays = context.event_loops.iter().map(|event_loop| event_loop.lag.snapshot().seconds);
+    let ticks = context.event_loops.iter().map(|event_loop| event_loop.lag.snapshot().count);
+    reading.min_ticks = ticks.min().unwrap_or_default();
     reading.delayed_seconds = delays.sum::<f64>() / context.event_loops.len() as f64;
     if let Some(cluster) = &context.cluster {
         reading.failovers = cluster.status.failovers.load(Relaxed);

@@ -33,20 +33,24 @@ pub enum Tail {
     Slow,
     /// It, or an attempt to serve it, has failed.
     Failed,
-    /// It was refused or invalid, or has a warning.
+    /// It was refused, invalid or shed, or has a warning. These come in floods, so each reason has its own budget.
     Noted(Reason),
 }
 
 impl Tail {
     /// Returns why a request that ends for `reason` is worth a trace.
     pub fn of(reason: Reason) -> Self {
-        if reason == Reason::Stale || reason.outcome() == Outcome::Failed { Self::Failed } else { Self::Noted(reason) }
+        match reason {
+            Reason::Overloaded | Reason::EmergencyRateLimit => Self::Noted(reason),
+            _ if reason == Reason::Stale || reason.outcome() == Outcome::Failed => Self::Failed,
+            _ => Self::Noted(reason),
+        }
     }
 
     const fn label(self) -> &'static str {
         match self {
             Self::Slow => "slow",
-            Self::Failed => "failed",
+            Self::Failed | Self::Noted(Reason::Overloaded | Reason::EmergencyRateLimit) => "failed",
             Self::Noted(reason) if reason.is_warning() => "warning",
             Self::Noted(_) => "refused",
         }

@@ -37,10 +37,12 @@ impl Conntrack {
             }
             Some(rules) => {
                 for port in ports {
-                    if !needs_tracking(rules, port) {
-                        exemptable.extend((uses_conntrack(rules) && !is_exempt(rules, port)).then_some(port));
-                    } else if exemptions(rules, port).contains(&true) {
-                        report_broken_exemption(rules, port, report);
+                    match dependence(rules, port) {
+                        Dependence::None if uses_conntrack(rules) && !is_exempt(rules, port) => exemptable.push(port),
+                        Dependence::Certain if exemptions(rules, port).contains(&true) => {
+                            report_broken_exemption(rules, port, report);
+                        }
+                        _ => {}
                     }
                 }
             }
@@ -112,17 +114,33 @@ fn exemptions(rules: &str, port: u16) -> [bool; 2] {
     [exempts("prerouting", "dport"), exempts("output", "sport")]
 }
 
-/// Whether a rule translates the destination of UDP datagrams from or to this port, or accepts them only if tracked.
-fn needs_tracking(rules: &str, port: u16) -> bool {
-    rules.to_ascii_lowercase().lines().map(str::trim).filter(|line| !line.starts_with('#')).any(|line| {
-        let mut words = line.split_whitespace();
-        let translates = words.clone().any(|word| matches!(word, "dnat" | "redirect"))
-            && !line.contains("ct status")
-            && !line.contains("--ctstate");
-        let accepts_new = line.contains("state") && words.any(|word| word.split(',').any(|state| state == "new"));
-        let applies = may_match_udp(line) && (names_port(line, port) || !line.contains("port"));
-        applies && (translates || accepts_new && line.contains("accept") && !line.contains("untracked"))
-    })
+/// Whether traffic on a UDP port stops without connection tracking. In doubt, nothing is advised.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Dependence {
+    None,
+    Possible,
+    Certain,
+}
+
+/// Looks for rules that translate the destination of the port's datagrams, or let them pass only if tracked.
+fn dependence(rules: &str, port: u16) -> Dependence {
+    let of_rule = |rule: &str| {
+        let has = |words: &[&str]| rule.split([' ', ',']).any(|word| words.contains(&word));
+        // Replies would need a rule of their own.
+        if rule.starts_with(":output drop") || rule.contains("hook output") && rule.contains("policy drop") {
+            return Dependence::Possible;
+        }
+        let translates = has(&["dnat", "redirect"]) && !rule.contains("ct status") && !rule.contains("--ctstate");
+        let admits_new = rule.contains("state") && has(&["new"]) && !has(&["untracked", "drop", "reject"]);
+        let names_other_ports = rule.contains("port") && !rule.contains('@') && !rule.contains("match-set");
+        match (translates || admits_new) && may_match_udp(rule) {
+            true if names_port(rule, port) && (translates || has(&["accept"])) => Dependence::Certain,
+            true if names_port(rule, port) || !names_other_ports => Dependence::Possible,
+            _ => Dependence::None,
+        }
+    };
+    let rules = rules.to_ascii_lowercase();
+    rules.lines().map(str::trim).filter(|line| !line.starts_with('#')).map(of_rule).max().unwrap_or(Dependence::None)
 }
 
 fn may_match_udp(rule: &str) -> bool {
@@ -189,12 +207,22 @@ mod tests {
         for needing in [
             "udp dport 6969 dnat to 172.17.0.2",
             "udp dport 80 redirect to :6969",
-            "ip daddr 192.0.2.1 dnat ip to 10.0.0.2",
             "udp dport 6000-7000 ct state new accept",
             "-A DOCKER ! -i docker0 -p udp -m udp --dport 1337 -j DNAT --to-destination 172.17.0.2:6969",
             "-A INPUT -p udp -m conntrack --ctstate NEW,ESTABLISHED -m udp --dport 6969 -j ACCEPT",
         ] {
-            assert!(needs_tracking(needing, 6969), "{needing}");
+            assert_eq!(dependence(needing, 6969), Dependence::Certain, "{needing}");
+        }
+        for doubtful in [
+            "ip daddr 192.0.2.1 dnat ip to 10.0.0.2",
+            "udp dport @ports dnat to 10.0.0.2",
+            "type filter hook output priority filter; policy drop;",
+            ":OUTPUT DROP [0:0]",
+            "-A INPUT -p udp -m conntrack --ctstate NEW -j UDP",
+            "-A ufw-track-output -p udp -m conntrack --ctstate NEW -j ACCEPT",
+            "-A KUBE-SEP-X -p udp -m udp -j DNAT --to-destination 10.0.0.9:53",
+        ] {
+            assert_eq!(dependence(doubtful, 6969), Dependence::Possible, "{doubtful}");
         }
         for other in [
             "tcp dport 6969 dnat to 172.17.0.2",
@@ -204,7 +232,7 @@ mod tests {
             "udp dport 6969 ct state new,untracked accept",
             "-A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE",
         ] {
-            assert!(!needs_tracking(other, 6969), "{other}");
+            assert_eq!(dependence(other, 6969), Dependence::None, "{other}");
         }
     }
 }

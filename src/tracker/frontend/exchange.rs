@@ -63,7 +63,9 @@ impl<'a> Exchange<'a> {
     }
 
     async fn route(&mut self, router: &Router, user: Option<Box<UserCounters>>) -> Result<AnnounceReply, Unavailable> {
-        let trace = std::mem::take(&mut self.trace);
+        // If the client goes away meanwhile, an existing trace ends with the announce, and needs no second one.
+        let meanwhile = if self.trace.is_traced() { TraceSlot::Missed } else { TraceSlot::Unsampled };
+        let trace = std::mem::replace(&mut self.trace, meanwhile);
         let routed = router.announce_traced(self.announce, self.caller, user, trace, self.request.times).await;
         self.trace = routed.trace;
         self.routed =
@@ -75,8 +77,8 @@ impl<'a> Exchange<'a> {
     pub(super) fn finish(mut self) {
         self.is_ended = true;
         let now = match (&self.recorded, self.routed) {
-            // Writing the reply has not waited, so a second clock reading would add nothing.
-            (None, Some((_, ended))) => ended,
+            // Nothing has waited since, so a second clock reading would add nothing. IPv6 replies wait for IPv4 peers.
+            (None, Some((_, ended))) if self.caller.ip.is_ipv4() => ended,
             _ => self.outcomes.now(),
         };
         let received = self.request.times.received;

@@ -1,7 +1,8 @@
 //! Recent refusals, failures and warnings, by torrent, client and user.
 //!
 //! The table is direct-mapped and holds only keyed hashes, so an entry costs no lock, no allocation and no address. A
-//! newer entry replaces one that collides with it, and racing threads may lose a count.
+//! newer entry replaces one that collides with it, and racing threads may lose a count. Reasons that a flood produces have
+//! their own half of the table, so that a flood does not erase the others.
 
 use std::hash::BuildHasher;
 use std::sync::atomic::AtomicU64;
@@ -9,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use foldhash::quality::RandomState;
-use tidings_telemetry::outcome::Reason;
+use tidings_telemetry::outcome::{Outcome, Reason};
 
 use super::request::{Request, Subject};
 
@@ -60,7 +61,9 @@ impl Slot {
 impl Recent {
     pub(super) fn add(&self, request: &Request, reason: Reason) {
         let now = request.times.received;
-        for subject in request.subjects() {
+        // Such a client may name any number of torrents, none of which has to do with the refusal.
+        let is_about_address = matches!(reason, Reason::BlockedNetwork | Reason::ClientRateLimit);
+        for subject in request.subjects().filter(|it| !(is_about_address && matches!(it, Subject::Torrent(_)))) {
             let (key, slot) = self.slot(subject, reason);
             let known = slot.read(now).filter(|_| slot.key.load(Relaxed) == key);
             let count = known.map_or(1, |(count, _)| count.saturating_add(1));
@@ -90,7 +93,13 @@ impl Recent {
 
     fn slot(&self, subject: Subject, reason: Reason) -> (u64, &Slot) {
         let key = self.hasher.hash_one((subject, reason));
-        (key, &self.slots[key as usize % SLOTS])
+        let is_unlimited = reason.outcome() == Outcome::Invalid
+            || matches!(
+                reason,
+                Reason::BlockedNetwork | Reason::ClientRateLimit | Reason::EmergencyRateLimit | Reason::Overloaded
+            );
+        let half = SLOTS / 2;
+        (key, &self.slots[usize::from(is_unlimited) * half + key as usize % half])
     }
 }
 
@@ -100,6 +109,20 @@ mod tests {
     use tidings_telemetry::trace::{BatchTimes, Caller};
 
     use super::*;
+
+    #[test]
+    fn flood_erases_no_other_refusal() {
+        let recent = Recent::default();
+        let refuse = |client: u32, reason| {
+            let caller = Caller::udp(std::net::Ipv4Addr::from_bits(client).into());
+            recent.add(&Request::other(Action::Connect, caller, Duration::ZERO), reason);
+        };
+        refuse(1, Reason::WrongCredential);
+        for client in 2..200_000 {
+            refuse(client, Reason::BadConnectionId);
+        }
+        assert_eq!(recent.get(Subject::Client([0, 0, 0, 1].into()), Duration::ZERO).len(), 1);
+    }
 
     #[test]
     fn counts_by_host_until_the_window_ends() {

@@ -151,7 +151,7 @@ impl Router {
             )
         };
         let mut routed = receive(receiver, timeout).await.unwrap_or_else(|Unavailable| {
-            let has_timed_out = self.clock.uptime().saturating_sub(times.dispatched) >= timeout;
+            let has_timed_out = self.clock.uptime().saturating_sub(times.received) >= timeout;
             let reason = if has_timed_out { Reason::Timeout } else { Reason::Lost };
             // An existing trace is still with the announce, and ends with it.
             RoutedReply { reply: Err(reason), trace: if was_traced { TraceSlot::Missed } else { TraceSlot::Unsampled } }
@@ -206,7 +206,14 @@ impl Router {
 
     fn send_batch(&self, owner: Option<&OwnerHandle>, batch: AnnounceBatch) {
         let count = batch.requests.len();
-        if owner.is_none_or(|owner| owner.send(OwnerMessage::Announces(batch)).is_err()) {
+        let is_shed = match owner {
+            Some(owner) => owner.send(OwnerMessage::Announces(batch)).is_err(),
+            None => {
+                batch.shed(Reason::Overloaded);
+                true
+            }
+        };
+        if is_shed {
             self.owners.shed.fetch_add(count as u64, Relaxed);
         }
     }

@@ -1,8 +1,10 @@
 //! Reads peers of a swarm without joining it.
 
+use std::net::IpAddr;
+
 use tidings_cluster::link::Class;
 use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
-use tidings_protocol::{Announce, Family, InfoHash, retain_reachable};
+use tidings_protocol::{Announce, Family, InfoHash, PeerAddr, retain_reachable};
 use tidings_swarm::{Role, Second};
 
 use super::{Router, Unavailable};
@@ -11,10 +13,11 @@ use crate::partition::{Partitions, Route};
 impl Router {
     /// Returns up to `num_want` IPv4 peers, in compact form, for a client that announces over IPv6.
     ///
-    /// They only supplement the reply, so the result is empty if the first holder fails.
-    pub(crate) async fn ipv4_peers(&self, announce: &Announce) -> Vec<u8> {
+    /// They only supplement the reply, so the result is empty if the first holder fails. `client` is the address
+    /// before any translation.
+    pub(crate) async fn ipv4_peers(&self, announce: &Announce, client: IpAddr) -> Vec<u8> {
         let mut peers = self.holders_ipv4_peers(announce).await;
-        retain_reachable(announce.peer, &mut peers, Family::V4.stride());
+        retain_reachable(PeerAddr::new(client, 0), &mut peers, Family::V4.stride());
         peers
     }
 

@@ -97,7 +97,7 @@ fn rate_limit_affects_only_the_offender() {
     assert_eq!(greedy.scrape(&[[7; 20]]).len(), 1);
 
     let limited = |transport: &str, action: &str| {
-        let labels = [transport, action, "rate_limited"].map(|label| format!("\"{label}\""));
+        let labels = [transport, action, "client_rate_limit"].map(|label| format!("\"{label}\""));
         tracker.metrics().sum("tidings_requests_total", &labels.each_ref().map(String::as_str))
     };
     assert_eq!(limited("http", "announce"), 1.0);

@@ -1,5 +1,6 @@
 //! The node and swarm resources, routing, and the admin server's protections.
 
+use std::io::ErrorKind;
 use std::io::{Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,14 +150,17 @@ async fn node_without_token_rejects_leave() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_are_limited_and_expire() {
     let (node, admin) = node(settings()).await;
-    // Idle clients occupy every connection slot until the 5 s header timeout.
-    let start = tokio::time::Instant::now();
     let mut silent = Vec::new();
     for _ in 0..80 {
         silent.push(TcpStream::connect(admin).await.unwrap());
     }
     assert_eq!(get(admin, "/healthz").await.0, 200);
-    assert!(start.elapsed() > Duration::from_secs(3), "connections are not limited");
+    let is_open = |stream: &&TcpStream| stream.try_read(&mut [0]).is_err_and(|it| it.kind() == ErrorKind::WouldBlock);
+    let open = || silent.iter().filter(is_open).count();
+    eventually("the connections beyond the limit are closed", async || open() < 80).await;
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    assert!((1..=64).contains(&open()), "{} are open", open());
+    eventually("the others expire", async || open() == 0).await;
     node.stop().await;
 }
 

@@ -114,6 +114,8 @@ async fn hung_node_is_live_but_unready() {
     assert!(scrape(admin).await[r#"tidings_owner_requests_in_flight{owner="0"}"#] >= 1.0);
     assert_eq!(get_json(admin, "/api/v1/node").await.0, 200);
     assert_eq!(get_json(admin, &format!("/api/v1/swarms/{HASH}")).await.0, 503);
+    let conditions = async || get_json(admin, "/api/v1/cluster").await.1["conditions"].to_string();
+    eventually("the thread is blamed", async || conditions().await.contains("thread_stalled")).await;
     drop(hang);
     eventually("the node is ready again", async || get(admin, "/readyz").await.0 == 200).await;
     node.stop().await;

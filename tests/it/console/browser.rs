@@ -56,11 +56,11 @@ fn renders_all_views_without_external_requests() {
     let cut = SystemClock::start();
     wait_until("the banner shows the failure", || {
         let page = cluster.get("us-1", "/console/").unwrap();
-        page.contains("eu-1 is not responding") || page.contains("eu-1 is down")
+        page.contains("node_unreachable") || page.contains("eu-1 is down")
     });
     let mut figures = Figures::default();
     figures.within("time until the banner shows an isolated region", cut.now().uptime, Duration::from_secs(2));
-    wait_until("the open page shows the failure", || page.has("eu-1 is down") || page.has("eu-1 is not responding"));
+    wait_until("the open page shows the failure", || page.has("eu-1 is down") || page.has("node_unreachable"));
     drop(page);
     browser.check("the open page");
     VIEWS.into_iter().for_each(|(view, part)| shows_all(view, part));

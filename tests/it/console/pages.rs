@@ -10,7 +10,7 @@ use tidings_testkit::wait::wait_until;
 
 use super::{NODES, cluster};
 
-const VIEWS: [&str; 6] = ["", "partitions", "network", "swarms", "events", "traces"];
+const VIEWS: [&str; 7] = ["lookup", "", "partitions", "network", "swarms", "events", "traces"];
 
 fn admin(cluster: &Cluster, node: &str) -> SocketAddr {
     SocketAddr::new(cluster.network.ip(node).into(), 7070)
@@ -25,7 +25,7 @@ fn console_shows_cluster_and_failures() {
     assert!(redirect.status == 303 && redirect.head.contains("location: /console/"), "{}", redirect.head);
 
     // Pages.
-    wait_until("the cluster is healthy", || http::get(admin, "/console/").text().contains("fully replicated"));
+    wait_until("the cluster is healthy", || http::get(admin, "/console/").text().contains("No health condition"));
     for view in VIEWS {
         let page = http::get(admin, &format!("/console/{view}"));
         let (head, text) = (&page.head, page.text());
@@ -35,7 +35,7 @@ fn console_shows_cluster_and_failures() {
             assert!(head.contains(header), "{view}: {header} is not in {head}");
         }
         assert!(
-            !text.contains("http:") && !text.contains("https:") && !text.contains("//"),
+            ["=\"http", "=\"//", "url("].iter().all(|reference| !text.contains(reference)),
             "{view} loads an external resource"
         );
         assert!(
@@ -48,7 +48,15 @@ fn console_shows_cluster_and_failures() {
             assert_eq!(http::get(admin, asset).status / 100, 2, "{view} links to {asset}");
         }
     }
-    for (view, part) in [("", "Announces/s"), ("partitions", "<svg"), ("network", "By region")] {
+    let url = format!("udp://{}/announce", cluster.announce("us-1"));
+    for (view, part) in [
+        ("", "Announces/s"),
+        ("", &url),
+        ("", "RTT "),
+        ("", "Torrents"),
+        ("partitions", "<svg"),
+        ("network", "By region"),
+    ] {
         let text = http::get(admin, &format!("/console/{view}")).text();
         assert!(NODES.iter().all(|node| text.contains(node)) && text.contains(part), "{view}: {text}");
     }
@@ -56,7 +64,7 @@ fn console_shows_cluster_and_failures() {
     // Swarm lookup.
     assert_eq!(http::announce(cluster.announce("us-1"), &[7; 20], 1000, "").status, 200);
     let found = http::get(admin, &format!("/console/lookup?subject={}", "07".repeat(20))).text();
-    assert!(found.contains("Partition") && found.contains("us-1") && !found.contains("127."), "{found}");
+    assert!(found.contains("Holders of partition") && found.contains("us-1") && !found.contains("127."), "{found}");
     let hostile = http::get(admin, "/console/lookup?subject=%3Cscript%3E").text();
     assert!(hostile.contains("&lt;script&gt;") && hostile.contains("40 hexadecimal digits"), "{hostile}");
 
@@ -75,10 +83,13 @@ fn console_shows_cluster_and_failures() {
     // Node failure.
     cluster.signal("eu-2", Signal::KILL);
     wait_until("the page shows the failure", || http::get(admin, "/console/").text().contains("eu-2 is down"));
+    let overview = http::get(admin, "/console/").text();
+    assert!(overview.contains("href=\"/console/#node-eu-2\"") && overview.contains("node=eu-2"), "{overview}");
     wait_until("a new stream shows the failure", || {
         let mut stream = open_stream(admin, "");
         let head = read_until(&mut stream, "\r\n\r\n");
-        !head.contains("503 service unavailable") && (head + &read_until(&mut stream, "</ul>")).contains("eu-2 is down")
+        !head.contains("503 service unavailable")
+            && (head + &read_until(&mut stream, "Announces/s")).contains("eu-2 is down")
     });
     wait_until("the events page shows the failure", || {
         http::get(admin, "/console/events").text().contains("member_down")

@@ -47,7 +47,9 @@ fn counter(phases: &[(u64, u64)]) -> String {
 pub fn cases() -> Vec<Case> {
     let mut cases = objectives();
     cases.extend(
-        [probes(), sites(), members(), replication(), load(), resources(), private(), events()].into_iter().flatten(),
+        [probes(), sites(), members(), node_setup(), replication(), load(), resources(), private(), events()]
+            .into_iter()
+            .flatten(),
     );
     for case in &mut cases {
         // Every case has at least one node, as TidingsAllNodesDown would fire otherwise.
@@ -132,11 +134,8 @@ fn members() -> Vec<Case> {
     let missed = |node: &str| format!("tidings_condition{{condition=\"node_down\",subject=\"{node}\"}}");
     let split = "page TidingsGossipSplit{node=\"eu-1\"}";
     let link = "ticket TidingsLinkDown{instance=\"us-1\",job=\"tidings\",node=\"eu-1\"}";
-    let expiry = "tidings_cluster_certificate_expiry_timestamp_seconds";
-    let own_expires = "ticket TidingsNodeCertificateExpiring{instance=\"us-1\",job=\"tidings\"}";
     let not_scraped = "ticket TidingsScrapeFailing{instance=\"eu-1\",job=\"tidings\"}";
     let eu_1 = "tidings_node_info{instance=\"eu-1\",job=\"tidings\",node=\"eu-1\",region=\"eu\"}";
-    let rejected = "tidings_gossip_datagrams_total{outcome=\"bad_key_or_cluster\"}";
     vec![
         Case::new("no node can be scraped")
             .with("up", "1x20 0x20 1x20")
@@ -206,6 +205,15 @@ fn members() -> Vec<Case> {
             .with(leaving, "1x80")
             .with("tidings_rpc_link_up{node=\"eu-1\"}", "0x80")
             .at(30, &[]),
+    ]
+}
+
+fn node_setup() -> Vec<Case> {
+    let expiry = "tidings_cluster_certificate_expiry_timestamp_seconds";
+    let own_expires = "ticket TidingsNodeCertificateExpiring{instance=\"us-1\",job=\"tidings\"}";
+    let not_scraped = "ticket TidingsScrapeFailing{instance=\"eu-1\",job=\"tidings\"}";
+    let rejected = "tidings_gossip_datagrams_total{outcome=\"bad_key_or_cluster\"}";
+    vec![
         Case::new("a clock is behind")
             .with("tidings_cluster_clock_skew_seconds{node=\"eu-1\"}", "-1x20 -15x30 -1x20")
             .fires(14, 18, 27, "ticket TidingsClockSkew{node=\"eu-1\"}"),

@@ -28,7 +28,10 @@ fn runbook_commands_work() {
     // `leave` runs last because it stops the node.
     commands.sort_by_key(|command| command.starts_with("tidings leave"));
     assert!(commands.len() > 20, "{commands:#?}");
-    for command in commands.iter().filter(|command| !command.starts_with("tidings leave")) {
+    // `cluster remove` needs a node that is down.
+    let changes_members =
+        |command: &str| command.starts_with("tidings leave") || command.starts_with("tidings cluster remove");
+    for command in commands.iter().filter(|command| !changes_members(command)) {
         let (code, text) = fixture.run("eu", command);
         assert_eq!(code, Some(0), "{command}: {text}");
     }
@@ -167,5 +170,10 @@ impl Fixture {
         self.expect(runbook, "TidingsHttpsCertificateExpiring", "eu", https, 1, "expired");
         write_certificate(self.home.path(), HOSTS[0].1, 2100);
         self.expect(runbook, "TidingsHttpsCertificateExpiring", "eu", https, 0, "");
+
+        self.cluster.signal("eu-2", Signal::KILL);
+        let remove = "tidings cluster remove eu-2 --admin 10.77.1.1:7070 --token-file admin-token";
+        self.expect(runbook, "TidingsNodeDown", "eu", remove, 0, "Removed eu-2");
+        self.expect(runbook, "TidingsGossipSplit", "eu", eu, 0, "left");
     }
 }

@@ -65,7 +65,7 @@ fn check_announce(spans: &[ExportedSpan], caller: &Caller, transport: &str) {
     assert_eq!(root.attribute("tidings.event").unwrap(), if transport == "udp" { "started" } else { "none" });
     assert_eq!(calls.attribute("server.address").unwrap(), "eu-2");
     assert_eq!(calls.attribute("rpc.system.name").unwrap(), "tidings");
-    assert_eq!(calls.attribute("rpc.response.status_code").unwrap(), "OK");
+    assert_eq!(calls.attribute("rpc.status_code").unwrap(), "OK");
     assert_eq!(root.attribute("tidings.info_hash.prefix").unwrap().len(), 8);
     let client = root.attribute("client.address").unwrap();
     assert!(client.starts_with("keyed-"), "{client}");

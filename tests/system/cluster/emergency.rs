@@ -52,7 +52,7 @@ fn region_loss_starts_emergency_mode() {
     };
     wait_until("emergency mode starts", || reports_under_load(1.0));
     for (command, text) in
-        [(&["status"][..], "Emergency mode"), (&["top", "--once"], "emergency mode"), (&["doctor"], "emergency mode")]
+        [(&["status"][..], "emergency mode"), (&["top", "--once"], "emergency mode"), (&["doctor"], "emergency mode")]
     {
         let mut tidings = cluster.network.command("eu", &binary());
         let output =

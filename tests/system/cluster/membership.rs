@@ -58,11 +58,11 @@ fn wait_for_readiness(cluster: &Cluster, node: &str, ready: bool) {
     });
 }
 
-/// Asserts that a node's log, `/readyz`, warnings, `status` and `doctor` all name `cause`.
+/// Asserts that a node's log, API, `status` and `doctor` all name `cause`, and that `/readyz` lists the condition.
 fn assert_diagnosed(cluster: &Cluster, node: &str, cause: &str) {
     wait_until(&format!("{node} logs {cause:?}"), || cluster.log(node).contains(cause));
-    for path in ["/readyz", "/api/v1/nodes"] {
-        wait_until(&format!("{path} has {cause:?}"), || cluster.get(node, path).is_some_and(|it| it.contains(cause)));
+    for (path, text) in [("/readyz", "\"network_fault\""), ("/api/v1/nodes", cause)] {
+        wait_until(&format!("{path} has {text:?}"), || cluster.get(node, path).is_some_and(|it| it.contains(text)));
     }
     for command in ["status --config", "doctor --skip clock --config"] {
         wait_for_ok(&format!("{command} fails with {cause:?}"), || {
@@ -296,7 +296,7 @@ fn one_of_two_nodes_stays_ready_when_rpc_port_closes() {
     cluster.signal("eu-1", Signal::KILL);
     wait_for("doctor reports the failed member", || {
         let (code, output) = doctor(&cluster, "us-1");
-        (code == Some(1) && output.contains("reports eu-1 (10.77.1.1:7072) as down")).then_some(())
+        (code == Some(1) && output.contains("node_down (eu-1)") && output.contains("10.77.1.1:7072")).then_some(())
     });
     wait_for_readiness(&cluster, "us-1", true);
     assert_eq!(announce(&cluster, "us-1", 2), 20);

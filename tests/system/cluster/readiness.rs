@@ -69,12 +69,12 @@ fn get(node: &Node, path: &str) -> (u16, Value, String) {
     (reply.status, serde_json::from_str(&text).unwrap_or_default(), text)
 }
 
-/// Returns whether a node is ready, and the error of its cluster check (empty if it passed).
+/// Returns whether a node is ready, and the cause of the first condition that keeps it from being ready, if any.
 fn readiness(node: &Node) -> (bool, String) {
     let (status, report, text) = get(node, "/readyz");
     let checks = report["checks"].as_array().unwrap_or_else(|| panic!("{text}"));
-    let cluster = checks.iter().find(|check| check["target"] == "cluster").unwrap();
-    (status == 200, cluster["error"].as_str().unwrap_or_default().to_owned())
+    let condition = checks.iter().find(|check| report["conditions"].as_array().unwrap().contains(&check["target"]));
+    (status == 200, condition.map_or("", |check| check["error"].as_str().unwrap()).to_owned())
 }
 
 fn members_up(node: &Node) -> Vec<String> {

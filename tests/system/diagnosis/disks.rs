@@ -16,8 +16,15 @@ use crate::private::{Site, passkey};
 struct Disk(PathBuf);
 
 impl Disk {
-    fn mount(site: &Site, node: &str) -> Self {
-        let path = site.dir.path().join(node);
+    /// Mounts a file system that is full as soon as a file has taken all its space.
+    fn tmpfs(path: PathBuf) -> Self {
+        fs::create_dir(&path).unwrap();
+        system("mount -t tmpfs -o size=32m,mode=700 tmpfs", &[&path]);
+        Self(path)
+    }
+
+    /// Mounts a file system that can be frozen.
+    fn ext4(path: PathBuf) -> Self {
         let image = path.with_extension("img");
         fs::create_dir(&path).unwrap();
         File::create(&image).unwrap().set_len(64 << 20).unwrap();
@@ -42,10 +49,10 @@ fn system(command: &str, paths: &[&Path]) {
 }
 
 /// Starts a private tracker in which the last of `nodes` has its own disk.
-fn with_disk(nodes: &[&str]) -> (Site, Disk) {
+fn with_disk(nodes: &[&str], mount: fn(PathBuf) -> Disk) -> (Site, Disk) {
     let settings: &[&str] = if nodes.len() == 1 { &["cluster.seeds=[]"] } else { &[] };
     let mut site = Site::start(Network::loopback(), &[], settings);
-    let disk = Disk::mount(&site, nodes[nodes.len() - 1]);
+    let disk = mount(site.dir.path().join(nodes[nodes.len() - 1]));
     for node in nodes {
         site.launch(node, &[]);
     }
@@ -70,7 +77,7 @@ fn distant_replica() {
 #[test]
 #[ignore = "needs root, mount, mkfs.ext4, fsfreeze"]
 fn stalled_disk_is_named_and_bypassed() {
-    let (site, disk) = with_disk(&["eu-1", "eu-2"]);
+    let (site, disk) = with_disk(&["eu-1", "eu-2"], Disk::ext4);
     system("fsfreeze --freeze", &[&disk.0]);
     let mut fault = Fault::planted("stalled disk");
     assert_eq!(observer::with_passkey(&mut fault, &site, "eu-1", &passkey(1), 21), [Seen::Served; 21]);
@@ -86,14 +93,14 @@ fn stalled_disk_is_named_and_bypassed() {
 }
 
 #[test]
-#[ignore = "needs root, mount, mkfs.ext4"]
+#[ignore = "needs root, mount"]
 fn full_disk() {
-    let (site, disk) = with_disk(&["eu-1"]);
+    let (site, disk) = with_disk(&["eu-1"], Disk::tmpfs);
     let mut fault = Fault::planted("working disk");
     assert_eq!(observer::with_passkey(&mut fault, &site, "eu-1", &passkey(1), 15), [Seen::Served; 15]);
     fault.blames_only(&site, "eu-1", &[]);
 
-    fs::write(disk.0.join("filler"), vec![1; 64 << 20]).unwrap_err();
+    fs::write(disk.0.join("filler"), vec![1; 33 << 20]).unwrap_err();
     let mut fault = Fault::planted("full disk");
     wait_until("the journal is full", || observer::failure(&site, "eu-1", &passkey(1), 0).is_some());
     assert_eq!(observer::with_passkey(&mut fault, &site, "eu-1", &passkey(1), 5), [Seen::Failed; 5]);

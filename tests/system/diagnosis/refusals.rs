@@ -129,7 +129,7 @@ fn forgotten_proxies() {
             .enter("eu", || http::get_with(site.announce("eu-1"), &http::announce_target(&HASH, 1, ""), &header));
         if reply.contains(b"5:peers") { Seen::Served } else { Seen::Refused }
     };
-    assert_eq!(observer::observe(&mut fault, &site, "eu-1", 10, through_cdn), [Seen::Served; 10]);
+    assert_eq!(observer::observe(&mut fault, &site, "eu-1", 30, through_cdn), [Seen::Served; 30]);
     fault.is_named(&site, "eu-2", "status", &["error: untrusted_proxy (eu-1)", "announce.trusted_proxies"]);
     waterfall(&site, "eu-2", "trace --refused", &["eu-1", "untrusted_proxy"]);
     fault.is_named(&site, "eu-2", &format!("lookup {}", hex::encode(HASH)), &["1 of 1 peers have a private address"]);

@@ -7,6 +7,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use tidings_api::NodesReport;
 use tidings_api::{ApiClient, PlanRequest, Token};
 use tidings_edge::plans::{Plan, Submission};
 use tidings_testkit::figures::{Figures, choose};
@@ -150,7 +151,8 @@ fn sites_execute_only_approved_plans() {
     sites.wait_chosen(SERVICE, 2);
     wait_until("the admin API reports both depreferenced sites", || {
         let nodes = sites.sites[1].enter(|| http::get("127.0.0.1:7070".parse().unwrap(), "/api/v1/nodes"));
-        nodes.text().matches("\"site_depreferenced\"").count() == 2
+        let report: NodesReport = serde_json::from_slice(&nodes.body).unwrap();
+        report.conditions.iter().filter(|condition| condition.name == "site_depreferenced").count() == 2
     });
     let more = wait_recorded(&sites, recorded + 1) - recorded;
     let mut figures = Figures::default();

@@ -46,8 +46,7 @@ pub(in crate::admin) enum LookupError {
 impl LookupError {
     pub(super) fn response(&self) -> Response {
         match self {
-            Self::Subject => problem(StatusCode::BAD_REQUEST, &self.to_string()),
-            Self::UnknownUser => problem(StatusCode::NOT_FOUND, &self.to_string()),
+            Self::Subject | Self::UnknownUser => problem(StatusCode::NOT_FOUND, &self.to_string()),
             Self::Auth(error) => error.response("/api/v1/"),
         }
     }
@@ -61,9 +60,8 @@ impl LookupError {
     responses(
         (status = OK, body = LookupReport),
         AuthResponses,
-        (status = BAD_REQUEST, description = "Invalid subject", body = Problem,
+        (status = NOT_FOUND, description = "Not a torrent, client or user", body = Problem,
             content_type = "application/problem+json"),
-        (status = NOT_FOUND, description = "Unknown user", body = Problem, content_type = "application/problem+json"),
     )
 )]
 pub(super) async fn lookup(
@@ -107,7 +105,7 @@ impl NamedSubject {
 
 /// Parses 40 hex digits, alone or in a magnet link (BEP 9). Trackers know a v2 hash by its first 40 digits (BEP 52).
 fn info_hash(text: &str) -> Option<InfoHash> {
-    let in_magnet = |prefix| Some(text.strip_prefix("magnet:")?.split_once(prefix)?.1.split('&').next()?);
+    let in_magnet = |prefix| text.strip_prefix("magnet:")?.split_once(prefix)?.1.split('&').next();
     let hex = in_magnet("urn:btih:").or_else(|| in_magnet("urn:btmh:1220")).unwrap_or(text);
     let is_v2 = hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
     (if is_v2 { &hex[..40] } else { hex }).parse().ok()

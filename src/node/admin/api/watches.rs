@@ -26,7 +26,8 @@ use crate::admin::state::AdminState;
         (status = OK, body = WatchReport),
         AuthResponses,
         BodyResponses,
-        (status = NOT_FOUND, description = "Unknown user", body = Problem, content_type = "application/problem+json"),
+        (status = NOT_FOUND, description = "Not a torrent, client or user", body = Problem,
+            content_type = "application/problem+json"),
     )
 )]
 pub(super) async fn start_watch(
@@ -43,7 +44,8 @@ pub(super) async fn start_watch(
     if !(1..=MAX_WATCH.as_secs()).contains(&duration_seconds.into()) {
         return invalid(&format!("duration_seconds must be from 1 to {}", MAX_WATCH.as_secs()));
     }
-    let Ok(id) = id.map_or_else(|| Ok(rand::random()), |id| u64::from_str_radix(&id, 16)) else {
+    let parse = |text: String| u64::from_str_radix(&text, 16).ok().filter(|id| format!("{id:016x}") == text);
+    let Some(id) = id.map_or_else(|| Some(rand::random()), parse) else {
         return invalid("id must be null, or the 16 hexadecimal digits of an earlier response");
     };
     let subject = match NamedSubject::parse(context, &subject) {

@@ -7,6 +7,7 @@ use tidings_api::{MemberState, MemberStatus, Severity};
 use tidings_cluster::NodeId;
 use tidings_cluster::gossip::clocks::ClockReading;
 use tidings_cluster::link::{Class, ConnectFailure};
+use tidings_config::Replicate;
 use tidings_swarm::MAX_SKEW;
 
 use super::kind::{Kind, Raised, link_subject};
@@ -42,6 +43,8 @@ struct Other {
     region: String,
     address: String,
     state: MemberState,
+    /// Known only for a node that is down.
+    is_gateway: bool,
     is_starved: bool,
     /// The median; `None` unless connected.
     round_trip: Option<Duration>,
@@ -58,6 +61,8 @@ impl Facts {
             Other {
                 is_starved: view.clocks.is_starved(&id, now),
                 round_trip: connected.map(|link| link.median_round_trip()),
+                // Those that gossip has forgotten are on the roster, which has no gateways.
+                is_gateway: member.held == 0 && member.incarnation != 0,
                 failure: link.and_then(|link| link.connect_failure()),
                 id: member.id,
                 region: member.region,
@@ -100,11 +105,15 @@ impl Facts {
             };
             raised.about(Kind::NetworkFault, &subject, format!("{me} reports: {description}"));
         }
-        if !self.single_copies.is_empty() && self.others.iter().any(|other| other.state == MemberState::Down) {
+        let is_missed = |other: &Other| other.state == MemberState::Down && !other.is_gateway;
+        // A node that was only meant to restart has left too.
+        let has_left = |other: &Other| other.state == MemberState::Left;
+        if !self.single_copies.is_empty() && self.others.iter().any(|other| is_missed(other) || has_left(other)) {
             let count = partitions(self.single_copies.values().sum());
             let nodes: Vec<&str> = self.single_copies.keys().map(String::as_str).collect();
             let cause = format!("only one running copy remains of {count}, on {}", nodes.join(" or "));
-            raised.about(Kind::SingleCopy, "cluster", cause);
+            let severity = if self.others.iter().any(is_missed) { Severity::Error } else { Severity::Warning };
+            raised.about(Kind::SingleCopy, "cluster", cause).severity = severity;
         }
         if self.under_replicated > 0 {
             let cause = format!("region {} has too few copies of {}", self.region, partitions(self.under_replicated));
@@ -156,15 +165,17 @@ impl Facts {
 
     fn check_round_trips(&self, raised: &mut Raised<'_>) {
         let me = raised.me;
+        let neighbours = || self.others.iter().filter(|it| it.round_trip.is_some() && it.region == self.region);
+        let slow_neighbours = neighbours().filter(|it| self.is_slow(it)).count();
         for other in self.others.iter().filter(|other| self.is_slow(other)) {
-            let is_local = |it: &Other| it.region == self.region;
-            let comparable =
-                || self.others.iter().filter(|it| it.round_trip.is_some() && is_local(it) == is_local(other));
-            let slow = comparable().filter(|it| self.is_slow(it)).count();
             let millis = other.round_trip.unwrap_or_default().as_millis();
-            let place = if is_local(other) { ", although they are in one region" } else { "" };
-            let cause = format!("the round trip between {me} and {} takes {millis} ms{place}", other.id);
-            raised.about(Kind::SlowLink, &outlier(me, &other.id, slow, comparable().count()), cause);
+            let cause = format!("the round trip between {me} and {} takes {millis} ms", other.id);
+            if other.region == self.region {
+                let subject = outlier(me, &other.id, slow_neighbours, neighbours().count());
+                raised.about(Kind::SlowLink, &subject, cause + ", although they are in one region");
+            } else {
+                raised.about(Kind::SlowLink, &link_subject(&self.region, &other.region), cause);
+            }
         }
     }
 
@@ -204,7 +215,10 @@ fn single_copies(context: &Context) -> BTreeMap<String, usize> {
     let Some(routes) = context.router.routes() else { return counts };
     let table = &routes.table;
     for partition in table.partitions().iter() {
-        let mut holders = table.candidates(partition).iter().map(|node| table.node(*node)).filter(|node| node.alive);
+        // Other regions have no copy of the peers that this one keeps to itself.
+        let copies =
+            if table.replicate() == Replicate::Full { table.candidates(partition) } else { table.in_region(partition) };
+        let mut holders = copies.iter().map(|node| table.node(*node)).filter(|node| node.alive);
         if let (Some(only), None) = (holders.next(), holders.next()) {
             *counts.entry(only.id.to_string()).or_default() += 1;
         }
@@ -227,6 +241,7 @@ mod tests {
             region: "eu".into(),
             address: "192.0.2.1:7072".into(),
             state: MemberState::Up,
+            is_gateway: false,
             is_starved: false,
             round_trip: Some(Duration::from_millis(1)),
             failure: None,
@@ -260,7 +275,8 @@ mod tests {
         };
         assert_eq!(with_state(MemberState::Down), ["node_down eu-2", "single_copy cluster"]);
         assert_eq!(with_state(MemberState::Unreachable), ["node_unreachable eu-2"]);
-        for state in [MemberState::Up, MemberState::Leaving, MemberState::Left] {
+        assert_eq!(with_state(MemberState::Left), ["single_copy cluster"]);
+        for state in [MemberState::Up, MemberState::Leaving] {
             assert_eq!(with_state(state), [""; 0]);
         }
     }
@@ -279,6 +295,11 @@ mod tests {
             facts.others[0].round_trip = Some(Duration::from_millis(300));
         });
         assert_eq!(distant, [""; 0]);
+        let congested = raised(|facts| {
+            facts.others[0].region = "us".into();
+            facts.others[0].round_trip = Some(Duration::from_millis(1500));
+        });
+        assert_eq!(congested, ["slow_link eu/us"]);
     }
 
     #[test]

@@ -44,6 +44,7 @@ kinds! {
     SingleCopy, "single_copy", Error;
     Loading, "loading", Error;
     CpuStarved, "cpu_starved", Warning;
+    ThreadStalled, "thread_stalled", Error;
     DiskStalled, "disk_stalled", Error;
     DiskFailing, "disk_failing", Error;
     DiskNearlyFull, "disk_nearly_full", Warning;

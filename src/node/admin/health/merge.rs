@@ -22,6 +22,7 @@ pub(in crate::admin) fn merge(me: &str, nodes: &[NodeRow]) -> Vec<Condition> {
         let cause = format!("{reported_by} cannot reach {subject}, although that node is running");
         conditions.push(Kind::NetworkFault.condition(&reported_by, link_subject(&reported_by, &subject), cause));
     }
+    blame_links(&mut conditions);
     for node in nodes.iter().filter(|node| node.state == MemberState::Up) {
         let is_explained = conditions.iter().any(|condition| condition.subjects().any(|subject| subject == node.id));
         if node.report_status == ReportStatus::NotResponding && !is_explained {
@@ -33,6 +34,19 @@ pub(in crate::admin) fn merge(me: &str, nodes: &[NodeRow]) -> Vec<Condition> {
     }
     conditions.extend(mixed_versions(me, nodes));
     Condition::deduplicate(conditions)
+}
+
+/// If two nodes call each other slow, it is the link between them.
+fn blame_links(conditions: &mut [Condition]) {
+    let is_accusation =
+        |condition: &Condition| Kind::SlowLink.is(condition) && condition.subject != condition.reported_by;
+    let accusations = conditions.iter().filter(|condition| is_accusation(condition));
+    let accusations: Vec<_> = accusations.map(|it| (it.reported_by.clone(), it.subject.clone())).collect();
+    for condition in conditions.iter_mut().filter(|condition| is_accusation(condition)) {
+        if accusations.iter().any(|(by, of)| *by == condition.subject && *of == condition.reported_by) {
+            condition.subject = link_subject(&condition.reported_by, &condition.subject);
+        }
+    }
 }
 
 /// Whether a condition calls a node down or unreachable that has just been heard from, so that the network is at fault.
@@ -93,6 +107,12 @@ mod tests {
     fn running_node_is_not_blamed_for_a_cut() {
         let nodes = [node("a", Some(&[])), node("b", Some(&[(Kind::NodeDown, "c")])), node("c", Some(&[]))];
         assert_eq!(merged(&nodes), ["network_fault b/c by b"]);
+    }
+
+    #[test]
+    fn mutual_accusation_names_the_link() {
+        let nodes = [node("a", Some(&[(Kind::SlowLink, "b")])), node("b", Some(&[(Kind::SlowLink, "a")]))];
+        assert_eq!(merged(&nodes), ["slow_link a/b by a"]);
     }
 
     #[test]

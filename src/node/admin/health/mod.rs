@@ -39,7 +39,7 @@ pub struct Health {
 pub(super) fn conditions(context: &Context) -> Vec<Condition> {
     let mut raised = Raised::new(&context.settings.node.id);
     let load = context.load.load(LOAD_WINDOW);
-    let is_starved = node::check_cpu(load.delayed, &mut raised);
+    let is_starved = node::check_cpu(&load, &mut raised);
     node::check(context, is_starved, &mut raised);
     if let Some(view) = &context.cluster {
         serving::check(context, view, &mut raised);

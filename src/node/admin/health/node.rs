@@ -11,6 +11,7 @@ use tidings_tracker::partition::snapshot::SnapshotStatus;
 
 use super::kind::{Kind, Raised};
 use crate::admin::context::Context;
+use crate::admin::load::Load;
 use crate::admin::metrics;
 
 /// Shares of time for which the threads are late. A busy thread still runs its timers promptly.
@@ -22,10 +23,13 @@ const SNAPSHOT_STALL: Duration = Duration::from_secs(5);
 /// Free space that is required regardless of the size of the snapshots.
 const MIN_FREE_BYTES: u64 = 16 << 20;
 
-/// Returns whether the process is starved. Its timings then say nothing about the disk or other nodes.
-pub(super) fn check_cpu(delayed: f64, raised: &mut Raised<'_>) -> bool {
+/// Returns whether the process is starved or stalled. Its timings then say nothing about the disk or other nodes.
+pub(super) fn check_cpu(&Load { delayed, is_stalled, .. }: &Load, raised: &mut Raised<'_>) -> bool {
     if delayed < STARVED_WARNING {
-        return false;
+        if is_stalled {
+            raised.own(Kind::ThreadStalled, format!("a thread of {} has not run for five seconds", raised.me));
+        }
+        return is_stalled;
     }
     let cause = format!(
         "{} could not run for {:.0} % of the last seconds: it is starved of CPU, or was paused",

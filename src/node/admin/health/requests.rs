@@ -2,6 +2,7 @@
 //!
 //! Clients choose what they send, so a rule about refusals or headers needs a majority of the requests.
 
+use tidings_api::Severity;
 use tidings_telemetry::outcome::{Outcome, Reason};
 
 use super::kind::{Kind, Raised};
@@ -9,8 +10,8 @@ use crate::admin::load::RequestCounts;
 
 /// Fewer requests than this are not evidence.
 const MIN_REQUESTS: u64 = 3;
-/// On a quiet tracker, a single client with a wrong passkey is a majority.
-const MIN_REFUSED: u64 = 30;
+/// On a quiet tracker, a single client is a majority.
+const MANY_REQUESTS: u64 = 30;
 
 /// `recent` covers the last five seconds, so that the conditions of a fault clear with it.
 pub(super) fn check(recent: &RequestCounts, minute: &RequestCounts, raised: &mut Raised<'_>) {
@@ -30,7 +31,7 @@ pub(super) fn check(recent: &RequestCounts, minute: &RequestCounts, raised: &mut
 
     let served = minute.with_outcome(Outcome::Ok);
     let refused = minute.with_outcome(Outcome::Refused);
-    if refused >= MIN_REFUSED && is_majority(refused, refused + served) {
+    if refused >= MANY_REQUESTS && is_majority(refused, refused + served) {
         let reason = most_frequent(minute, Outcome::Refused);
         let cause = format!("{me} refused {refused} of {} requests in the last minute{reason}", refused + served);
         raised.own(Kind::RequestsRefused, cause);
@@ -41,10 +42,11 @@ pub(super) fn check(recent: &RequestCounts, minute: &RequestCounts, raised: &mut
             "{proxied} HTTP announces at {me} in the last minute came through a proxy that is not in \
              announce.trusted_proxies, so their peers have the proxy's address"
         );
-        raised.own(Kind::UntrustedProxy, cause);
+        raised.own(Kind::UntrustedProxy, cause).severity =
+            if proxied < MANY_REQUESTS { Severity::Warning } else { Severity::Error };
     }
     let translated = minute.get(Reason::GatewayAddress);
-    if is_majority(translated, served) || is_majority(translated, minute.http_announces) && minute.http_announces > 0 {
+    if is_majority(translated, served) {
         let cause = format!(
             "{translated} announces at {me} in the last minute came from the address of its gateway: docker-proxy or \
              source NAT hides the clients' addresses"

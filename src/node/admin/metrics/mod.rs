@@ -101,7 +101,8 @@ fn requests(out: &mut Exposition, context: &Context) {
     out.single(&metric::UDP_REPLIES_DROPPED, sum(Outbox::dropped));
 }
 
-/// Most combinations never occur. But `rate` misses the first step of a series, so those of the SLOs start at zero.
+/// Most combinations never occur. But `rate` misses the first step of a series, so those of the SLOs and
+/// dashboards start at zero.
 fn is_always_exposed(transport: Transport, action: Action, reason: Reason) -> bool {
     match action {
         Action::Announce => {
@@ -109,7 +110,7 @@ fn is_always_exposed(transport: Transport, action: Action, reason: Reason) -> bo
         }
         Action::Scrape => reason == Reason::Served,
         Action::Connect => reason == Reason::Served && transport == Transport::Udp,
-        Action::Other => false,
+        Action::Other => reason == Reason::Malformed,
     }
 }
 

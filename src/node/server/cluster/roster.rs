@@ -1,5 +1,6 @@
 //! Keeps the roster current: a node adds itself, and is struck off once it has left.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,13 +10,27 @@ use tidings_tracker::tables::roster::{Expectation, Roster};
 use tidings_tracker::workers::run_blocking;
 use tokio::time::sleep;
 
+type Rows = BTreeMap<String, Expectation>;
+
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Checks after which any node makes a deletion that the first one has not, as when its disk is full.
+const CHECKS_UNTIL_TAKEOVER: u32 = 30;
 
 /// Gateway nodes stay off the roster, because they hold no data and do not see each other.
 pub(super) async fn maintain(status: Arc<SharedStatus>, me: String, is_gateway: bool, roster: Roster) {
+    let mut checks_with_obsolete_row = 0;
     loop {
-        let change = next_change(&status.now.load().members, &me, &roster.list()).filter(|_| !is_gateway);
+        let members = &status.now.load_full().members;
+        let rows: Rows = roster.list().into_iter().collect();
+        let obsolete = obsolete_row(members, &rows);
+        checks_with_obsolete_row = if obsolete.is_some() { checks_with_obsolete_row + 1 } else { 0 };
+        let is_due = first_writer(members, &rows) == Some(&me) || checks_with_obsolete_row > CHECKS_UNTIL_TAKEOVER;
+        let change = match missing_own_row(members, &me, &rows).filter(|_| !is_gateway) {
+            Some(own) => Some((me.clone(), Some(own))),
+            // A deletion may race with the node's return, which then adds its row again.
+            None => obsolete.filter(|_| is_due).map(|node| (node, None)),
+        };
         if let Some((node, expectation)) = change {
             let roster = roster.clone();
             if let Err(error) = run_blocking(move || roster.set(node, expectation)).await {
@@ -28,26 +43,23 @@ pub(super) async fn maintain(status: Arc<SharedStatus>, me: String, is_gateway: 
     }
 }
 
-/// Returns a row that this node should write or, with `None`, delete.
-///
-/// A deletion may race with the node's return, which then adds its row again.
-fn next_change(
-    members: &[MemberStatus],
-    me: &str,
-    rows: &[(String, Expectation)],
-) -> Option<(String, Option<Expectation>)> {
-    let row = |node: &str| rows.iter().find(|(id, _)| id == node).map(|(_, expectation)| expectation);
+fn missing_own_row(members: &[MemberStatus], me: &str, rows: &Rows) -> Option<Expectation> {
     let own = members.iter().find(|member| member.id == me && member.state == MemberState::Up)?;
     let running = Expectation::Running { region: own.region.clone(), address: own.address.clone() };
-    if row(me) != Some(&running) {
-        return Some((me.to_owned(), Some(running)));
-    }
-    // One writer is enough.
-    let writers = members.iter().filter(|member| member.state == MemberState::Up && row(&member.id).is_some());
-    if writers.map(|member| member.id.as_str()).min() != Some(me) {
-        return None;
-    }
-    let is_expected = |member: &MemberStatus| matches!(row(&member.id), Some(Expectation::Running { .. }));
-    let left = members.iter().find(|member| member.state == MemberState::Left && is_expected(member))?;
-    Some((left.id.clone(), None))
+    (rows.get(me) != Some(&running)).then_some(running)
+}
+
+/// Returns a node that is expected but has left, or that was removed but is back.
+fn obsolete_row(members: &[MemberStatus], rows: &Rows) -> Option<String> {
+    let is_obsolete = |member: &&MemberStatus| match rows.get(&member.id) {
+        Some(Expectation::Running { .. }) => member.state == MemberState::Left,
+        Some(Expectation::Removed) => member.state == MemberState::Up,
+        None => false,
+    };
+    members.iter().find(is_obsolete).map(|member| member.id.clone())
+}
+
+fn first_writer<'a>(members: &'a [MemberStatus], rows: &Rows) -> Option<&'a String> {
+    let writers = members.iter().filter(|member| member.state == MemberState::Up && rows.contains_key(&member.id));
+    writers.map(|member| &member.id).min()
 }

@@ -123,7 +123,7 @@ fn background_work_and_refusals_evict_no_announce() {
     announce(&mut buffer, 1, 1);
     announce(&mut buffer, 2, 300);
     for trace in 3..5_000 {
-        buffer.add(of(trace, 1, span::HANDOFF, 1));
+        buffer.add(of(trace, 2, span::HANDOFF, 1));
         let mut refused = of(10_000 + trace, 1, span::ANNOUNCE, 1);
         refused.status = Status::error("denied_torrent");
         refused.attributes.push(KeyValue::new(key::OUTCOME, "refused"));

@@ -266,7 +266,7 @@ impl Session {
         let serving = exchange.serve(router, permit);
         // aria2 1.37, Transmission 3 and rtorrent 0.9 announce only over IPv6 if they can, but connect to IPv4 peers.
         let (served, mut ipv4_peers) = match announce.peer.family() {
-            Family::V6 if announce.num_want > 0 => join(serving, Box::pin(router.ipv4_peers(&announce))).await,
+            Family::V6 if announce.num_want > 0 => join(serving, Box::pin(router.ipv4_peers(&announce, client))).await,
             _ => (serving.await, Vec::new()),
         };
         let served = served?;
@@ -356,8 +356,10 @@ impl Session {
         let caller = self.caller(client, user);
         let request = outcomes::Request::announce(caller, announce, times);
         let mut trace = self.sample(&request, headers, client, verdict.is_ok() && traces.sample());
-        // Also for a refusal: all clients behind a forgotten proxy share one rate limit.
-        if let Some(warning) = self.address_warning(headers, client) {
+        // A refused client could otherwise outnumber the others with headers of its own.
+        if verdict.is_ok()
+            && let Some(warning) = self.address_warning(headers, client)
+        {
             outcomes.warn(&request, warning, &mut trace);
         }
         match verdict {

@@ -204,7 +204,9 @@ impl<'a> Handler<'a> {
         let (path, query) = split_url(&url);
         let (credential, transfer) = (Credential::in_url(path, query), Transfer::from_datagram(datagram));
         let url = [&[][..], path];
-        let admitted = self.context.traces.now();
+        // A flood must not cost two clock readings for each datagram.
+        let now = || if rejection.is_some() { self.now.uptime } else { self.context.traces.now() };
+        let admitted = now();
         let authorized = private.authorize(&PrivateAnnounce {
             announce: &announce,
             ip,
@@ -214,8 +216,7 @@ impl<'a> Handler<'a> {
             agent: None,
             rejection,
         });
-        let times =
-            BatchTimes { received: self.now.uptime, admitted: Some(admitted), dispatched: self.context.traces.now() };
+        let times = BatchTimes { received: self.now.uptime, admitted: Some(admitted), dispatched: now() };
         let described = |user| outcomes::Request::announce(Caller { user, ..Caller::udp(ip) }, announce, times);
         match authorized {
             Ok(permit) => {

@@ -10,6 +10,7 @@ use tidings_cluster::link::ReplyTo;
 use tidings_cluster::rpc::{TrackerReply, announces};
 use tidings_cluster::{NodeId, NodeIndex};
 use tidings_protocol::{AnnounceReply, Counts, Family, PeerList, Source, udp};
+use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{BatchTimes, ErrorType, ReplySource, RequestTrace, Tail, TraceContext, Transport, Wait};
 
@@ -117,8 +118,12 @@ impl AnnounceRequest {
                 let peers = PeerList { family, compact: answer.peers.to_vec() };
                 let stale = source == Source::Stale;
                 let reply = AnnounceReply { counts: answer.counts, peers, source, stale };
-                // If the client has disconnected, the trace is dropped here and exported as lost.
-                let _ = waiting.send(RoutedReply { reply: Ok(reply), trace });
+                if let Err(mut unwanted) = waiting.send(RoutedReply { reply: Ok(reply), trace })
+                    && let Some(mut trace) = unwanted.trace.take()
+                {
+                    trace.conclude(Reason::Timeout);
+                    trace.finish_with(span::PROCESS);
+                }
             }
             AnnounceReplyTo::Answered => {}
         }
