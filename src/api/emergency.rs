@@ -1,7 +1,6 @@
 //! Emergency mode: temporary, cluster-wide load shedding.
 
-use serde::de::Error;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// State of emergency mode, which raises the announce interval and lowers the rate limits.
@@ -23,7 +22,7 @@ pub struct EmergencyReport {
 pub struct EmergencyRequest {
     /// Duration from now, at most 86,400; 0 stops emergency mode.
     #[schema(maximum = 86400)]
-    #[serde(deserialize_with = "whole_number")]
+    #[serde(deserialize_with = "crate::duration::whole_seconds")]
     pub duration_seconds: u32,
     /// Author of the change: 1 to 64 characters, without control characters.
     #[schema(min_length = 1, max_length = 64, pattern = r"^[^\x00-\x1f\x7f-\x9f]+$")]
@@ -31,15 +30,4 @@ pub struct EmergencyRequest {
     /// Reason for the change: 1 to 256 characters, without control characters.
     #[schema(min_length = 1, max_length = 256, pattern = r"^[^\x00-\x1f\x7f-\x9f]+$")]
     pub reason: String,
-}
-
-/// Accepts `60.0` as well as `60`, since JSON Schema counts both as integers.
-fn whole_number<'de, D: Deserializer<'de>>(input: D) -> Result<u32, D::Error> {
-    let number = f64::deserialize(input)?;
-    let whole = number as u32;
-    if f64::from(whole) == number {
-        Ok(whole)
-    } else {
-        Err(D::Error::custom("duration_seconds must be a whole number"))
-    }
 }

@@ -38,6 +38,7 @@ mod acl;
 mod client;
 mod cluster;
 mod conditions;
+mod duration;
 mod edge;
 mod emergency;
 mod history;

@@ -104,7 +104,8 @@ pub struct WatchRequest {
     pub subject: String,
     /// Time after which the watch expires, from 1 to 600.
     #[schema(minimum = 1, maximum = 600)]
-    pub duration_seconds: u16,
+    #[serde(deserialize_with = "crate::duration::whole_seconds")]
+    pub duration_seconds: u32,
     /// The id of a watch to renew, as 16 hex digits; null to start a new one.
     #[serde(default)]
     #[schema(pattern = "^[0-9a-f]{16}$")]

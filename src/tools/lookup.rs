@@ -15,7 +15,7 @@ use crate::target::AdminTarget;
 use crate::trace::list;
 
 /// A watch is renewed every poll, so that it ends soon after this process does.
-const LEASE_SECONDS: u16 = 10;
+const LEASE_SECONDS: u32 = 10;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Renders a report, from the most decisive part to the least.

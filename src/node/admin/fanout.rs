@@ -47,7 +47,7 @@ pub enum ReportRequest {
     /// What the node knows about a torrent, client or user.
     Lookup(Subject),
     /// Starts or renews a watch. The reply is whether the node now traces the subject.
-    Watch { id: u64, subject: Subject, duration_seconds: u16 },
+    Watch { id: u64, subject: Subject, duration_seconds: u32 },
 }
 
 impl ReportRequest {

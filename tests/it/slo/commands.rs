@@ -121,7 +121,7 @@ impl Fixture {
             _ => "",
         };
         let command = command.replace("tidings edge resume", "tidings edge resume --config ~/tidings-edge.toml");
-        let command = command.replace("PID", &self.cluster.pid("eu-2").to_string());
+        let command = command.replace("PID", &self.cluster.pid("eu-1").to_string());
         let mut shell = self.cluster.network.command(region, Path::new("bash"));
         shell.args(["-c", &format!("set -o pipefail; trap 'kill $(jobs -p) 2>/dev/null' EXIT; {prober}{command}")]);
         let path = std::env::var("PATH").unwrap();

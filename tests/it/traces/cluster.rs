@@ -164,11 +164,11 @@ fn a_forwarded_announce_is_one_trace() {
     check_announce(&spans, &caller, "tcp");
     assert!(!replication(&receiver, &spans).is_empty());
 
-    // Pausing the owner makes an unsampled announce slow, which triggers tail sampling.
+    // Pausing the owner makes an attempt of an unsampled announce fail, which triggers tail sampling.
     let prefix = hex::encode(&hash(number)[..4]);
     let is_slow = |seen: &ExportedSpan| {
         (seen.node.as_str(), seen.span.name.as_str()) == ("eu-1", "announce")
-            && seen.attribute("tidings.sampling.reason").as_deref() == Some("slow")
+            && seen.attribute("tidings.sampling.reason").as_deref() == Some("failed")
             && seen.attribute("tidings.info_hash.prefix").as_ref() == Some(&prefix)
     };
     let announce = Announce { info_hash: hash(number), ..leecher(4003) };

@@ -99,7 +99,9 @@ async fn clock_skew_fails_readiness_until_corrected() {
 
     eventually("c is not ready", async || {
         let (ready, error) = readiness(&c);
-        !ready && error.starts_with("the clock of node a is 86400.") && error.contains("ahead of this node's")
+        !ready
+            && error.starts_with("c reports: the clock of node a is 86400.")
+            && error.contains("ahead of this node's")
     })
     .await;
     for node in [&a, &b] {

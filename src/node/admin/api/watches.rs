@@ -64,7 +64,7 @@ pub(super) async fn start_watch(
 }
 
 /// Returns whether this node now traces the subject.
-pub(in crate::admin) fn start_local(context: &Context, id: u64, subject: Subject, duration_seconds: u16) -> bool {
+pub(in crate::admin) fn start_local(context: &Context, id: u64, subject: Subject, duration_seconds: u32) -> bool {
     let duration = Duration::from_secs(duration_seconds.into());
     let retains_traces = context.outcomes.traces().is_on() && context.settings.telemetry.trace_buffer_size > 0;
     retains_traces && context.outcomes.watches.start(id, subject, duration, context.clock.uptime()).is_ok()
