@@ -21,6 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Renders a report, from the most decisive part to the least.
 pub fn text(report: &LookupReport) -> String {
     let mut out = format!("{} {}\n", report.kind.as_str(), report.subject);
+    if !report.missing.is_empty() {
+        out += &format!("No response from {}.\n", report.missing.join(", "));
+    }
     for verdict in &report.verdicts {
         out += &format!("Verdict on {}: {}: {}.\n", verdict.nodes.join(", "), verdict.reason, verdict.explanation);
     }
@@ -47,9 +50,6 @@ pub fn text(report: &LookupReport) -> String {
     }
     if !report.conditions.is_empty() {
         out += &format!("\nHealth conditions:\n{}", health::list(&report.conditions));
-    }
-    if !report.missing.is_empty() {
-        out += &format!("\nNo response from {}.\n", report.missing.join(", "));
     }
     out
 }

@@ -115,6 +115,9 @@ async fn clock_skew_fails_readiness_until_corrected() {
         }) && status["conditions"].to_string().contains("the clock of node c")
     })
     .await;
+    let (_, status, _) = get(&a, "/api/v1/cluster");
+    let conflict = status["conditions"].as_array().unwrap().iter().find(|condition| condition["name"] == "conflict");
+    assert_eq!(conflict.unwrap()["subject"], "c", "{status}");
     let (_, _, metrics) = get(&a, "/metrics");
     assert!(metrics.contains("tidings_cluster_clock_skew_seconds{node=\"c\"} -86"), "{metrics}");
     let reply = block_in_place(|| http::announce(c.addrs().http[0], &[7; 20], 1, ""));

@@ -7,6 +7,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
+use data_encoding::BASE32;
 use serde::{Deserialize, Serialize};
 use tidings_api::{Holder, LookupReport, Problem, RecentOutcome, SubjectKind, SwarmPeers, Verdict};
 use tidings_protocol::{InfoHash, is_private};
@@ -103,9 +104,14 @@ impl NamedSubject {
     }
 }
 
-/// Parses 40 hex digits, alone or in a magnet link (BEP 9). Trackers know a v2 hash by its first 40 digits (BEP 52).
+/// Parses 40 hex digits, alone or in a magnet link, which may have base32 instead (BEP 9). Trackers know a v2 hash by
+/// its first 40 digits (BEP 52).
 fn info_hash(text: &str) -> Option<InfoHash> {
     let in_magnet = |prefix| text.strip_prefix("magnet:")?.split_once(prefix)?.1.split('&').next();
+    if let Some(base32) = in_magnet("urn:btih:").filter(|digits| digits.len() == 32) {
+        let bytes = BASE32.decode(base32.to_ascii_uppercase().as_bytes()).ok()?;
+        return bytes.try_into().ok().map(InfoHash);
+    }
     let hex = in_magnet("urn:btih:").or_else(|| in_magnet("urn:btmh:1220")).unwrap_or(text);
     let is_v2 = hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
     (if is_v2 { &hex[..40] } else { hex }).parse().ok()
@@ -159,6 +165,11 @@ pub(in crate::admin) async fn find(
             report.notes.push("this address is private, so only clients that have one too are given it".into());
         }
         Subject::Client(_) | Subject::User(_) => {}
+    }
+    let unrestricted = answers.iter().filter(|(_, answer)| answer.verdicts.is_empty());
+    let unrestricted: Vec<&str> = unrestricted.map(|(node, _)| node.as_str()).collect();
+    if !report.verdicts.is_empty() && !unrestricted.is_empty() {
+        report.notes.insert(0, format!("the nodes disagree: nothing restricts it on {}", unrestricted.join(", ")));
     }
     Ok(report)
 }
@@ -317,6 +328,8 @@ mod tests {
             hex.to_uppercase(),
             v2.clone(),
             format!("magnet:?xt=urn:btih:{hex}&dn=name"),
+            "magnet:?xt=urn:btih:L3WV53K65VPO2XXNL3WV53K65VPO2XXN".into(),
+            "magnet:?xt=urn:btih:l3wv53k65vpo2xxnl3wv53k65vpo2xxn&dn=name".into(),
             format!("magnet:?dn=name&xt=urn:btmh:1220{v2}"),
         ] {
             assert_eq!(info_hash(&text).map(|it| it.to_string()), Some(hex.clone()), "{text}");

@@ -1,6 +1,6 @@
 //! Combines the conditions of all nodes, and adds those that only a comparison shows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidings_api::{Condition, LinkHealth, MemberState, NodeRow, ReportStatus, Severity};
 
@@ -11,7 +11,7 @@ pub(in crate::admin) fn merge(me: &str, nodes: &[NodeRow]) -> Vec<Condition> {
     let mut reporters: Vec<_> = nodes.iter().filter_map(|node| Some((&node.id, node.report.as_ref()?))).collect();
     reporters.sort_by_key(|(id, _)| *id != me);
     let mut conditions = Vec::new();
-    for (id, report) in reporters {
+    for (id, report) in reporters.iter().copied() {
         // Only the most important fault of other nodes: a closed port would otherwise add one for every pair.
         let first_fault = report.conditions.iter().find(|condition| Kind::NetworkFault.is(condition));
         let is_shown = |it: &&Condition| id == me || !Kind::NetworkFault.is(it) || Some(*it) == first_fault;
@@ -23,6 +23,13 @@ pub(in crate::admin) fn merge(me: &str, nodes: &[NodeRow]) -> Vec<Condition> {
         conditions.push(Kind::NetworkFault.condition(&reported_by, link_subject(&reported_by, &subject), cause));
     }
     blame_links(&mut conditions);
+    let all = reporters.iter().flat_map(|(_, report)| &report.conditions).chain(&conditions);
+    if let Some(node) = common_end(all, nodes) {
+        let is_its_link = |it: &&mut Condition| Kind::NetworkFault.is(it) && it.subjects().any(|end| end == node);
+        for condition in conditions.iter_mut().filter(is_its_link) {
+            condition.subject = node.into();
+        }
+    }
     for node in nodes.iter().filter(|node| node.state == MemberState::Up) {
         let is_explained = conditions.iter().any(|condition| condition.subjects().any(|subject| subject == node.id));
         if node.report_status == ReportStatus::NotResponding && !is_explained {
@@ -46,6 +53,21 @@ fn blame_links(conditions: &mut [Condition]) {
         if accusations.iter().any(|(by, of)| *by == condition.subject && *of == condition.reported_by) {
             condition.subject = link_subject(&condition.reported_by, &condition.subject);
         }
+    }
+}
+
+/// Returns the only node that has network faults with several other nodes, and with most of them.
+fn common_end<'a, 'b>(conditions: impl Iterator<Item = &'a Condition>, nodes: &'b [NodeRow]) -> Option<&'b str> {
+    let faults = conditions.filter(|condition| Kind::NetworkFault.is(condition));
+    let links: BTreeSet<_> = faults.filter_map(|condition| condition.subject.split_once('/')).collect();
+    let others = nodes.iter().filter(|node| node.state != MemberState::Left).count().saturating_sub(1);
+    let mut suspects = nodes.iter().map(|node| node.id.as_str()).filter(|node| {
+        let faulty = links.iter().filter(|(one, other)| one == node || other == node).count();
+        faulty > 1 && faulty * 2 > others
+    });
+    match (suspects.next(), suspects.next()) {
+        (Some(only), None) => Some(only),
+        _ => None,
     }
 }
 
@@ -107,6 +129,19 @@ mod tests {
     fn running_node_is_not_blamed_for_a_cut() {
         let nodes = [node("a", Some(&[])), node("b", Some(&[(Kind::NodeDown, "c")])), node("c", Some(&[]))];
         assert_eq!(merged(&nodes), ["network_fault b/c by b"]);
+    }
+
+    #[test]
+    fn node_with_most_links_faulty_is_named() {
+        let cluster = |of_c: &[(Kind, &str)], of_d: &[(Kind, &str)]| {
+            merged(&[node("a", Some(&[])), node("b", Some(&[])), node("c", Some(of_c)), node("d", Some(of_d))])
+        };
+        let of_c = [(Kind::NetworkFault, "a/c"), (Kind::NetworkFault, "b/c")];
+        assert_eq!(cluster(&of_c, &[(Kind::NetworkFault, "c/d")]), ["network_fault c by c"]);
+        assert_eq!(cluster(&of_c[..1], &[]), ["network_fault a/c by c"]);
+        // A cut between two regions has no common end.
+        let of_d = [(Kind::NetworkFault, "a/d"), (Kind::NetworkFault, "b/d")];
+        assert_eq!(cluster(&of_c, &of_d), ["network_fault a/c by c", "network_fault a/d by d"]);
     }
 
     #[test]

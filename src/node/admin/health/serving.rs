@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidings_api::MemberState;
-use tidings_cluster::NodeId;
+use tidings_cluster::{Conflict, NodeId};
 use tidings_tracker::partition::Route;
 
 use super::kind::{Kind, Raised};
@@ -16,7 +16,11 @@ const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) fn check(context: &Context, view: &ClusterView, raised: &mut Raised<'_>) {
     let me = raised.me;
     if let Some(conflict) = view.conflict.borrow().as_ref() {
-        raised.own(Kind::Conflict, format!("{me} reports: {conflict}")).unready = conflict.is_outvoted();
+        let subject = match conflict {
+            Conflict::Disagreement(disagreement) if !disagreement.outvoted => disagreement.node.as_str(),
+            _ => me,
+        };
+        raised.about(Kind::Conflict, subject, format!("{me} reports: {conflict}")).unready = conflict.is_outvoted();
     }
     let Some(routes) = context.router.routes() else { return };
     let table = &routes.table;

@@ -56,7 +56,10 @@ enum Fault {
     NoOutbound { node: NodeId, addr: SocketAddr },
     #[error("{node} responds to RPCs, but does not connect to this node at TCP {addr}: check firewalls on both sides")]
     NoInbound { node: NodeId, addr: SocketAddr },
-    #[error("{0} responds to RPCs, but its gossip is not arriving: open the UDP port of cluster.gossip_listen")]
+    #[error(
+        "{0} responds to RPCs, but its gossip is not arriving: open the UDP port of cluster.gossip_listen, on this \
+         node first"
+    )]
     NoGossip(NodeId),
     #[error(
         "{0} responds to pings, but replication to it is stalled: check for an MTU black hole, which \
