@@ -18,7 +18,7 @@ use super::request::{Request, Subject};
 pub const RECENT_WINDOW: Duration = Duration::from_secs(3600);
 const SLOTS: usize = 1 << 14;
 
-/// See the [module documentation](self).
+/// A fixed-size table of recent refusals, failures and warnings, by torrent, client and user.
 pub struct Recent {
     hasher: RandomState,
     slots: Box<[Slot]>,
