@@ -121,6 +121,10 @@ fn finds_exactly_the_injected_faults() {
         apply_advice(&cluster.network, &report);
         wait_until("the advice has helped", || found(&doctor(&config, &[]).1).is_empty());
     };
+    // The regions share a bridge, where larger packets would vanish: a second fault, which the nodes report.
+    for region in ["eu", "us", "ap"] {
+        namespaces.region(region).ip(&["route", "replace", "10.77.0.0/16", "dev", "up0", "mtu", "1200"]);
+    }
     let eu = namespaces.region("eu");
     eu.ip(&["link", "set", "up0", "mtu", "1200"]);
     finds_and_fixes(1, "mtu");

@@ -30,17 +30,27 @@ pub(in crate::admin) fn merge(me: &str, nodes: &[NodeRow]) -> Vec<Condition> {
             condition.subject = node.into();
         }
     }
-    for node in nodes.iter().filter(|node| node.state == MemberState::Up) {
-        let is_explained = conditions.iter().any(|condition| condition.subjects().any(|subject| subject == node.id));
-        if node.report_status == ReportStatus::NotResponding && !is_explained {
-            let cause = format!("{} did not send its report in time, so its own conditions are unknown", node.id);
-            let mut condition = Kind::NodeUnreachable.condition(me, node.id.clone(), cause);
-            condition.severity = Severity::Warning;
-            conditions.push(condition);
-        }
-    }
+    conditions.extend(missing_reports(me, nodes, &conditions));
     conditions.extend(mixed_versions(me, nodes));
     Condition::deduplicate(conditions)
+}
+
+/// Warns of running nodes whose report is missing, unless a condition explains it. If most are, the fault is with `me`.
+fn missing_reports(me: &str, nodes: &[NodeRow], conditions: &[Condition]) -> Vec<Condition> {
+    let is_explained = |id: &str| conditions.iter().any(|condition| condition.subjects().any(|subject| subject == id));
+    let others = || nodes.iter().filter(|node| node.state == MemberState::Up && node.id != me);
+    let silent = others().filter(|node| node.report_status == ReportStatus::NotResponding);
+    let silent: Vec<&str> = silent.map(|node| node.id.as_str()).filter(|id| !is_explained(id)).collect();
+    let warning = |kind: Kind, subject: &str, cause| Condition {
+        severity: Severity::Warning,
+        ..kind.condition(me, subject.into(), cause)
+    };
+    if silent.len() > 1 && silent.len() * 2 > others().count() {
+        let cause = format!("the reports of {} do not reach {me} in time: check its link and MTU", silent.join(", "));
+        return vec![warning(Kind::NetworkFault, me, cause)];
+    }
+    let cause = |id| format!("{id} did not send its report in time, so its own conditions are unknown");
+    silent.into_iter().map(|id| warning(Kind::NodeUnreachable, id, cause(id))).collect()
 }
 
 /// If two nodes call each other slow, it is the link between them.
@@ -148,6 +158,12 @@ mod tests {
     fn mutual_accusation_names_the_link() {
         let nodes = [node("a", Some(&[(Kind::SlowLink, "b")])), node("b", Some(&[(Kind::SlowLink, "a")]))];
         assert_eq!(merged(&nodes), ["slow_link a/b by a"]);
+    }
+
+    #[test]
+    fn collector_is_named_if_most_reports_are_missing() {
+        let nodes = [node("a", Some(&[])), node("b", None), node("c", None), node("d", Some(&[]))];
+        assert_eq!(merged(&nodes), ["network_fault a by a"]);
     }
 
     #[test]
