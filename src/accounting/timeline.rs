@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidings_cluster::NodeId;
 
-/// The way of a batch to a disk. All times are uptimes.
+/// The timestamps of a batch until it is stored. All times are uptimes.
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     /// When the batch was closed and sent.

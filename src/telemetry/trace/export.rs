@@ -158,7 +158,8 @@ impl TraceExport {
         *queue.problem.lock() = problem;
         let (stop, stop_requested) = oneshot::channel();
         let (running, stopped) = mpsc::channel();
-        let (task, delay) = (ExportTask::<Exporter>::new(&queue, exporter), options.delay);
+        let task = ExportTask::<Exporter>::new(&queue, exporter);
+        let delay = options.delay;
         runtime.spawn(async move {
             let _running = running;
             task.run(delay, stop_requested).await;

@@ -118,7 +118,7 @@ impl Outcomes {
         Some(self.gateway.load(Relaxed)).filter(|bits| *bits != 0).map(|bits| Ipv4Addr::from_bits(bits).into())
     }
 
-    /// Counts `requests` requests that have ended alike.
+    /// Counts `requests` requests with the same outcome.
     #[inline]
     pub(crate) fn count(&self, transport: Transport, family: Family, action: Action, reason: Reason, requests: u64) {
         self.requests[transport as usize][family as usize][action as usize][reason as usize]

@@ -284,7 +284,12 @@ mod tests {
     #[test]
     fn slow_link_names_the_outlier() {
         assert_eq!(raised(|facts| slow(&mut facts.others[0])), ["slow_link eu-2"]);
-        assert_eq!(raised(|facts| facts.others.iter_mut().for_each(slow)), ["slow_link eu-1"]);
+        let all_slow = raised(|facts| {
+            for other in &mut facts.others {
+                slow(other);
+            }
+        });
+        assert_eq!(all_slow, ["slow_link eu-1"]);
         let of_two = raised(|facts| {
             facts.others.truncate(1);
             slow(&mut facts.others[0]);

@@ -35,9 +35,11 @@ pub(super) async fn watch(
     emergency: EmergencyTable,
     outcomes: Arc<Outcomes>,
 ) {
-    let (clock, delay) = (outcomes.clock(), settings.region_loss_delay);
+    let clock = outcomes.clock();
+    let delay = settings.region_loss_delay;
     let mut regions = LostRegions::default();
-    let (mut last_check, mut last_served) = (clock.uptime(), outcomes.served_announces());
+    let mut last_check = clock.uptime();
+    let mut last_served = outcomes.served_announces();
     loop {
         sleep(CHECK_INTERVAL).await;
         let (members, now) = (status.proven.load_full(), clock.uptime());

@@ -225,7 +225,9 @@ impl UdpFrontend {
                 Request::announce(Caller { user: permit.user, ..Caller::udp(client) }, announce.announce, times);
             return self.context.outcomes.abandon(&request, Reason::Overloaded, announce.trace);
         };
-        let (context, outbox, socket) = (self.context.clone(), self.outbox.clone(), self.index as u8);
+        let context = self.context.clone();
+        let outbox = self.outbox.clone();
+        let socket = self.index as u8;
         tokio::spawn(async move {
             let _slot = slot;
             let PrivatePending { announce, permit, times } = *pending;
@@ -242,7 +244,9 @@ impl UdpFrontend {
         let Ok(slot) = self.scrapes.clone().try_acquire_owned() else {
             return PendingScrape::shed(&self.context, client, received);
         };
-        let (context, outbox, socket) = (self.context.clone(), self.outbox.clone(), self.index as u8);
+        let context = self.context.clone();
+        let outbox = self.outbox.clone();
+        let socket = self.index as u8;
         tokio::spawn(async move {
             let _slot = slot;
             let mut reply = Vec::new();
@@ -252,7 +256,7 @@ impl UdpFrontend {
     }
 }
 
-/// A run of datagrams that have ended alike. It is counted at once, because all threads share the counters.
+/// A run of datagrams with the same outcome. It is counted at once, because all threads share the counters.
 #[derive(Default)]
 struct Endings(Option<(Ending, u64)>);
 
