@@ -647,7 +647,7 @@ groups:
       runbook_url: "https://github.com/tidings-tracker/tidings/blob/main/docs/guide/runbook.md#tidingsaccountingfailing"
   - alert: TidingsAccountingDegraded
     expr: |-
-      sum by (instance) (increase(tidings_accounting_anomalies_total{kind=~"late|gap"}[30m])) > 0
+      sum by (instance) (increase(tidings_accounting_anomalies_total{kind=~"late|overflow"}[30m])) > 0
       or sum by (instance) (rate(tidings_accounting_announces_total{outcome="local"}[5m])) > 0
         and on (instance) sum by (instance) (tidings_cluster_members{state!="left"}) > 1
     for: 10m

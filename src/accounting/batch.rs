@@ -1,20 +1,12 @@
-//! Batches of entries, and the vectors that describe sets of them.
+//! Batches of entries.
 
 use serde::{Deserialize, Serialize};
-use tidings_cluster::VersionVector;
 
 use crate::entry::{Entry, Stamp};
 
-/// The random ID of the process that stamped an entry. It is new on every start, so that a node which has lost the end
-/// of its journal never reuses a position.
-pub type Origin = u64;
-
-/// Consecutive entries of one origin: the unit of storage and replication.
+/// Consecutive entries of one node: the unit of the journal and of pushes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Batch {
-    pub(crate) origin: Origin,
-    /// The stamp of the origin's preceding entry; zero for its first batch.
-    pub(crate) after: Stamp,
     /// Not empty, and in the order of their stamps.
     pub(crate) entries: Vec<Entry>,
 }
@@ -24,7 +16,7 @@ impl Batch {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let batch: Self = tidings_cluster::rpc::decode(bytes).ok()?;
         let is_sorted = batch.entries.is_sorted_by(|a, b| a.stamp < b.stamp);
-        (is_sorted && batch.entries.first()?.stamp > batch.after).then_some(batch)
+        (is_sorted && !batch.entries.is_empty()).then_some(batch)
     }
 
     /// Returns the entries, in the order of their stamps.
@@ -32,8 +24,13 @@ impl Batch {
         &self.entries
     }
 
+    /// Returns the entries up to `through`, and the later ones.
+    pub(crate) fn split_at(&self, through: Stamp) -> (&[Entry], &[Entry]) {
+        self.entries.split_at(self.entries.partition_point(|entry| entry.stamp <= through))
+    }
+
     pub(crate) fn last(&self) -> Stamp {
-        self.entries.last().map_or(self.after, |entry| entry.stamp)
+        self.entries.last().map_or(Stamp(0), |entry| entry.stamp)
     }
 }
 
@@ -43,6 +40,3 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     rmp_serde::encode::write(&mut bytes, value).expect("these types always serialize");
     bytes
 }
-
-/// For each origin, the stamp up to which a set has all entries.
-pub(crate) type Vector = VersionVector<Stamp>;

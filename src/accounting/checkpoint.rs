@@ -1,174 +1,238 @@
-//! The durable state of all accounts, as of their settled entries.
+//! The durable histories of all accounts, and the digests by which nodes compare them.
 
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::Hasher;
+use std::ops::{ControlFlow, RangeInclusive};
 
-use redb::{ReadOnlyTable, ReadableDatabase, ReadableTable, Table, TableDefinition, WriteTransaction};
+use parking_lot::RwLock;
+use redb::{ReadOnlyTable, ReadableDatabase, ReadableTable, Table, TableDefinition};
 use serde::{Deserialize, Serialize};
-use serde_bytes::ByteBuf;
-use tidings_cluster::NodeId;
+use siphasher::sip::SipHasher13;
 use tidings_common::database::Database;
 
-use crate::account::Account;
-use crate::batch::{Vector, encode};
+use crate::batch::encode;
 use crate::entry::{AccountId, Stamp};
-use crate::storage::{Result, decode};
+use crate::history::History;
+use crate::settlement::Cut;
+use crate::storage::{Result, StorageError, decode};
 
-/// The key is a user and a torrent.
+/// A user and a torrent.
 type Key = (u32, u64);
-/// The stamp of the checkpoint that last changed the account, and the encoded account.
-type Value = (u64, &'static [u8]);
+/// When this node last changed the row, the stamp of its latest announce, and the encoded history.
+type Value = (u64, u64, &'static [u8]);
 
 const ACCOUNTS: TableDefinition<'_, Key, Value> = TableDefinition::new("accounts");
-/// An incomplete copy of another node's accounts.
-const INCOMING: TableDefinition<'_, Key, Value> = TableDefinition::new("incoming");
-const MANIFEST: TableDefinition<'_, (), &[u8]> = TableDefinition::new("manifest-1");
+/// User → XOR of the hashes of the user's accounts.
+const DIGESTS: TableDefinition<'_, u32, u64> = TableDefinition::new("digests");
+/// Torrent → number of users who have completed it.
+const COMPLETIONS: TableDefinition<'_, u64, u32> = TableDefinition::new("completions");
+const MANIFEST: TableDefinition<'_, (), &[u8]> = TableDefinition::new("manifest");
 
 /// Describes the contents of a checkpoint.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-pub struct Manifest {
-    /// Covers exactly the entries that the accounts include.
-    pub(crate) settled: Vector,
-    /// The other nodes, each with the stamp up to which all of its entries have arrived.
-    pub(crate) watermarks: BTreeMap<NodeId, Stamp>,
-    /// The next account to check for expired client details.
-    pub(crate) sweep_from: AccountId,
+#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
+pub(crate) struct Manifest {
+    /// The last cut that was written completely.
+    pub cut: Cut,
+    /// XOR of the hashes of all accounts.
+    pub digest: u64,
+    /// The stamp of the latest announce in any account.
+    pub latest: Stamp,
+    /// The next account to compact.
+    pub sweep_from: AccountId,
 }
 
-/// An encoded account and the stamp of its last change.
-#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
-pub struct Row {
-    pub(crate) id: AccountId,
-    pub(crate) modified: Stamp,
-    pub(crate) account: ByteBuf,
+/// A stored account.
+pub(crate) struct Row<'a> {
+    pub id: AccountId,
+    /// When this node last changed it.
+    pub modified: Stamp,
+    /// The stamp of its latest announce.
+    pub latest: Stamp,
+    pub history: &'a [u8],
 }
 
-pub(crate) struct Checkpoint(Database);
+impl Row<'_> {
+    pub(crate) fn decode(&self) -> Result<History> {
+        decode(self.history)
+    }
+}
+
+pub(crate) struct Checkpoint {
+    pub database: Database,
+    /// A copy of [`COMPLETIONS`], because replies must not wait for the disk.
+    completions: RwLock<HashMap<u64, u32>>,
+}
 
 /// A consistent view of a checkpoint.
 pub(crate) struct Snapshot {
-    pub manifest: Manifest,
     accounts: ReadOnlyTable<Key, Value>,
+    digests: ReadOnlyTable<u32, u64>,
 }
 
-/// Write access to the accounts during a checkpoint.
+/// Write access to a checkpoint during a transaction.
 pub(crate) struct Editor<'a> {
+    pub manifest: Manifest,
     accounts: Table<'a, Key, Value>,
+    /// By how much each user's digest has changed. Most users have several accounts in a transaction.
+    digest_changes: BTreeMap<u32, u64>,
+    completions: Table<'a, u64, u32>,
+    /// The rows of `completions` that this transaction has written.
+    new_completions: Vec<(u64, u32)>,
+    now: Stamp,
 }
 
 const fn key(id: AccountId) -> Key {
     (id.user, id.torrent)
 }
 
-fn get(table: &impl ReadableTable<Key, Value>, id: AccountId) -> Result<Account> {
-    table.get(key(id))?.map_or_else(|| Ok(Account::default()), |row| decode(row.value().1))
+/// Needs no key, because it detects accidents and only nodes compare it.
+fn hash(id: AccountId, history: &[u8]) -> u64 {
+    let mut hasher = SipHasher13::new_with_keys(id.user.into(), id.torrent);
+    hasher.write(history);
+    hasher.finish()
 }
 
-fn rows(table: &impl ReadableTable<Key, Value>, ids: RangeInclusive<AccountId>, limit: usize) -> Result<Vec<Row>> {
-    let mut rows = Vec::new();
-    for row in table.range(key(*ids.start())..=key(*ids.end()))?.take(limit) {
-        let (id, value) = row?;
-        let ((user, torrent), (modified, account)) = (id.value(), value.value());
-        rows.push(Row { id: AccountId { user, torrent }, modified: Stamp(modified), account: ByteBuf::from(account) });
-    }
-    Ok(rows)
+fn read_manifest(table: &impl ReadableTable<(), &'static [u8]>) -> Result<Manifest> {
+    table.get(())?.map_or_else(|| Ok(Manifest::default()), |row| decode(row.value()))
 }
 
 impl Checkpoint {
     pub(crate) fn new(database: Database) -> Self {
-        Self(database.with_schema(|transaction| {
+        let database = database.with_schema(|transaction| {
             transaction.open_table(ACCOUNTS)?;
+            transaction.open_table(DIGESTS)?;
+            transaction.open_table(COMPLETIONS)?;
             Ok(transaction.open_table(MANIFEST).map(drop)?)
-        }))
+        });
+        Self { database, completions: RwLock::default() }
     }
 
-    /// Takes a snapshot while holding the result of `lock`, and passes both to `read`.
-    pub(crate) fn read<L, T>(
-        &self,
-        lock: impl FnOnce() -> L,
-        read: impl FnOnce(L, Snapshot) -> Result<T>,
-    ) -> Result<T> {
-        self.0.with(|database| {
-            let (guard, transaction) = (lock(), database.begin_read()?);
-            let manifest = transaction.open_table(MANIFEST)?.get(())?.map(|row| decode(row.value())).transpose()?;
-            read(
-                guard,
-                Snapshot { manifest: manifest.unwrap_or_default(), accounts: transaction.open_table(ACCOUNTS)? },
-            )
-        })
-    }
-
-    pub(crate) fn snapshot(&self) -> Result<Snapshot> {
-        self.read(|| (), |(), snapshot| Ok(snapshot))
-    }
-
-    /// Changes accounts, and stores the manifest that `edit` returns, in one transaction.
-    pub(crate) fn update(&self, edit: impl FnOnce(&mut Editor<'_>) -> Result<Manifest>) -> Result<()> {
-        self.write(|transaction| {
-            let manifest = edit(&mut Editor { accounts: transaction.open_table(ACCOUNTS)? })?;
-            transaction.open_table(MANIFEST)?.insert((), &encode(&manifest)[..])?;
-            Ok(())
-        })
-    }
-
-    /// Stores a page of another node's accounts. The first page discards any earlier copy.
-    pub(crate) fn stage(&self, rows: &[Row], is_first: bool) -> Result<()> {
-        self.write(|transaction| {
-            if is_first {
-                transaction.delete_table(INCOMING)?;
-            }
-            let mut incoming = transaction.open_table(INCOMING)?;
-            for row in rows {
-                decode::<Account>(&row.account)?;
-                incoming.insert(key(row.id), (row.modified.0, &row.account[..]))?;
+    /// Reads the counts that [`Self::completions`] returns.
+    pub(crate) fn load_completions(&self) -> Result<()> {
+        self.database.with(|database| {
+            let mut completions = self.completions.write();
+            for row in database.begin_read()?.open_table(COMPLETIONS)?.iter()? {
+                let (torrent, users) = row?;
+                completions.insert(torrent.value(), users.value());
             }
             Ok(())
         })
     }
 
-    /// Replaces the accounts with the staged ones.
-    pub(crate) fn install(&self, manifest: &Manifest) -> Result<()> {
-        self.write(|transaction| {
-            transaction.delete_table(ACCOUNTS)?;
-            transaction.rename_table(INCOMING, ACCOUNTS)?;
-            transaction.open_table(MANIFEST)?.insert((), &encode(manifest)[..])?;
-            Ok(())
+    pub(crate) fn completions(&self, torrent: u64) -> u32 {
+        self.completions.read().get(&torrent).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn manifest(&self) -> Result<Manifest> {
+        self.database.with(|database| read_manifest(&database.begin_read()?.open_table(MANIFEST)?))
+    }
+
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Snapshot) -> Result<T>) -> Result<T> {
+        self.database.with(|database| {
+            let transaction = database.begin_read()?;
+            read(&Snapshot { accounts: transaction.open_table(ACCOUNTS)?, digests: transaction.open_table(DIGESTS)? })
         })
     }
 
-    fn write(&self, write: impl FnOnce(&WriteTransaction) -> Result<()>) -> Result<()> {
-        self.0.with(|database| {
+    /// Runs `edit` in one durable transaction, and returns the new manifest.
+    pub(crate) fn update(&self, now: Stamp, edit: impl FnOnce(&mut Editor<'_>) -> Result<()>) -> Result<Manifest> {
+        self.database.with(|database| {
             let mut transaction = database.begin_write()?;
             // Otherwise, the first start after a crash would read the whole file.
             transaction.set_quick_repair(true);
-            write(&transaction)?;
-            Ok(transaction.commit()?)
+            let mut manifests = transaction.open_table(MANIFEST)?;
+            let mut editor = Editor {
+                manifest: read_manifest(&manifests)?,
+                accounts: transaction.open_table(ACCOUNTS)?,
+                digest_changes: BTreeMap::new(),
+                completions: transaction.open_table(COMPLETIONS)?,
+                new_completions: Vec::new(),
+                now,
+            };
+            edit(&mut editor)?;
+            let mut digests = transaction.open_table(DIGESTS)?;
+            for (user, difference) in &editor.digest_changes {
+                let digest = digests.get(user)?.map_or(0, |digest| digest.value());
+                digests.insert(user, digest ^ difference)?;
+            }
+            drop(digests);
+            let manifest = editor.manifest;
+            let new_completions = std::mem::take(&mut editor.new_completions);
+            drop(editor);
+            manifests.insert((), &encode(&manifest)[..])?;
+            drop(manifests);
+            transaction.commit()?;
+            self.completions.write().extend(new_completions);
+            Ok::<_, StorageError>(manifest)
         })
     }
 }
 
 impl Snapshot {
-    /// Returns an empty account for an unknown key.
-    pub(crate) fn get(&self, id: AccountId) -> Result<Account> {
-        get(&self.accounts, id)
+    /// Returns an empty history for an unknown account.
+    pub(crate) fn get(&self, id: AccountId) -> Result<History> {
+        let Some(row) = self.accounts.get(key(id))? else { return Ok(History::default()) };
+        let (_, _, history) = row.value();
+        decode(history)
     }
 
-    pub(crate) fn rows(&self, ids: RangeInclusive<AccountId>, limit: usize) -> Result<Vec<Row>> {
-        rows(&self.accounts, ids, limit)
+    /// Visits the accounts in `ids` until `visit` declines one. Returns that account's key.
+    pub(crate) fn scan(
+        &self,
+        ids: RangeInclusive<AccountId>,
+        mut visit: impl FnMut(Row<'_>) -> Result<ControlFlow<()>>,
+    ) -> Result<Option<AccountId>> {
+        for row in self.accounts.range(key(*ids.start())..=key(*ids.end()))? {
+            let (key, value) = row?;
+            let (user, torrent) = key.value();
+            let (modified, latest, history) = value.value();
+            let id = AccountId { user, torrent };
+            if visit(Row { id, modified: Stamp(modified), latest: Stamp(latest), history })?.is_break() {
+                return Ok(Some(id));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the digests of the first `limit` users in `users` that have accounts.
+    pub(crate) fn digests(&self, users: RangeInclusive<u32>, limit: usize) -> Result<Vec<(u32, u64)>> {
+        let mut digests = Vec::new();
+        for row in self.digests.range(users)?.take(limit) {
+            let (user, digest) = row?;
+            digests.push((user.value(), digest.value()));
+        }
+        Ok(digests)
     }
 }
 
 impl Editor<'_> {
-    /// Returns an empty account for an unknown key.
-    pub(crate) fn get(&self, id: AccountId) -> Result<Account> {
-        get(&self.accounts, id)
-    }
-
-    pub(crate) fn rows(&self, from: AccountId, limit: usize) -> Result<Vec<Row>> {
-        rows(&self.accounts, from..=AccountId::MAX, limit)
-    }
-
-    pub(crate) fn put(&mut self, id: AccountId, modified: Stamp, account: &Account) -> Result<()> {
-        Ok(self.accounts.insert(key(id), (modified.0, &encode(account)[..])).map(drop)?)
+    /// Applies `change` to an account. Returns whether that has changed it.
+    pub(crate) fn change(&mut self, id: AccountId, change: impl FnOnce(&mut History)) -> Result<bool> {
+        let mut history = History::default();
+        let mut old_hash = 0;
+        if let Some(row) = self.accounts.get(key(id))? {
+            let (_, _, encoded) = row.value();
+            history = decode(encoded)?;
+            old_hash = hash(id, encoded);
+        }
+        let was_completed = history.is_completed();
+        change(&mut history);
+        let bytes = encode(&history);
+        let difference = old_hash ^ hash(id, &bytes);
+        if difference == 0 {
+            return Ok(false);
+        }
+        let latest = history.latest();
+        self.accounts.insert(key(id), (self.now.max(latest).0, latest.0, &bytes[..]))?;
+        *self.digest_changes.entry(id.user).or_default() ^= difference;
+        self.manifest.digest ^= difference;
+        self.manifest.latest = self.manifest.latest.max(latest);
+        if history.is_completed() != was_completed {
+            let before = self.completions.get(id.torrent)?.map_or(0, |users| users.value());
+            let users = before.saturating_add_signed(if was_completed { -1 } else { 1 });
+            self.completions.insert(id.torrent, users)?;
+            self.new_completions.push((id.torrent, users));
+        }
+        Ok(true)
     }
 }

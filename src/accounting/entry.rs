@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 use tidings_protocol::Event;
 
-/// A hybrid logical timestamp, in microseconds since the Unix epoch. It increases with each entry of a node.
+/// A reading of the ledger's clock, in microseconds. It increases with each entry of a node, and advances at the rate of
+/// real time. It is ahead of Unix time if any node has ever started with a clock that was.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct Stamp(pub u64);
 
@@ -17,9 +18,19 @@ impl Stamp {
         Self(millis.saturating_mul(1000))
     }
 
-    /// Returns whole seconds since the Unix epoch.
-    pub const fn unix_seconds(self) -> u64 {
-        self.0 / 1_000_000
+    /// Rounds down to a whole second.
+    pub(crate) const fn floor(self) -> Self {
+        Self(self.0 - self.0 % 1_000_000)
+    }
+
+    /// Rounds up to a whole second.
+    pub(crate) const fn ceil(self) -> Self {
+        Self(self.0.saturating_add(999_999)).floor()
+    }
+
+    /// Returns a later stamp, saturating at the maximum.
+    pub const fn plus(self, time: Duration) -> Self {
+        Self(self.0.saturating_add(time.as_micros() as u64))
     }
 
     /// Returns an earlier stamp, saturating at zero.
@@ -56,7 +67,7 @@ impl AccountId {
 }
 
 /// A client's byte counters, in a form that only grows until the client resets them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct Counters {
     /// The `uploaded` parameter.
     pub uploaded: u64,
@@ -85,13 +96,18 @@ impl Counters {
         }
     }
 
+    /// Returns by how much each counter exceeds that in `other`.
+    pub(crate) fn above(self, other: Self) -> Self {
+        self.zip(other, u64::saturating_sub)
+    }
+
     pub(crate) fn largest(self) -> u64 {
         self.uploaded.max(self.received).max(self.corrupt)
     }
 }
 
 /// The percentages at which transferred bytes are credited.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct Factors {
     /// 200 is double upload.
     pub upload: u8,
@@ -163,6 +179,8 @@ pub struct Entry {
     pub account: AccountId,
     /// Assigned once, by the node that received the announce.
     pub stamp: Stamp,
+    /// That node's wall-clock time, in seconds since the Unix epoch. It is shown, but never decides the order.
+    pub time: u32,
     /// The client's report.
     pub report: Report,
 }
@@ -175,8 +193,12 @@ pub(crate) mod event_code {
 
     const EVENTS: [Event; 5] = [Event::None, Event::Completed, Event::Started, Event::Stopped, Event::Paused];
 
+    pub(crate) fn of(event: Event) -> u8 {
+        EVENTS.iter().position(|it| *it == event).unwrap_or_default() as u8
+    }
+
     pub(crate) fn serialize<S: Serializer>(event: &Event, output: S) -> Result<S::Ok, S::Error> {
-        output.serialize_u8(EVENTS.iter().position(|it| it == event).unwrap_or_default() as u8)
+        output.serialize_u8(of(*event))
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Event, D::Error> {

@@ -1,7 +1,7 @@
 //! The current state of all accounts: the checkpoint, plus the unsettled entries in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -9,25 +9,23 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::account::Account;
-use crate::batch::{Batch, Origin, Vector};
-use crate::checkpoint::{Checkpoint, Editor, Manifest};
-use crate::entry::{AccountId, Entry, Report, Stamp};
-use crate::storage::{Result, decode};
+use crate::batch::Batch;
+use crate::checkpoint::Checkpoint;
+use crate::entry::{AccountId, Entry, Stamp};
+use crate::history::History;
+use crate::storage::Result;
+use crate::unsettled::Unsettled;
 
-/// Number of entries that are processed per lock, so that a checkpoint does not delay queries.
-const CHUNK_LEN: usize = 1024;
-/// Minimum number of accounts that each checkpoint checks for expired client details.
-const SWEEP_LEN: usize = 32_768;
-
-/// Orders the entries of an account identically on all nodes.
-type EntryKey = (AccountId, Stamp, Origin);
-type Entries = Vec<(EntryKey, Report)>;
+/// Number of accounts in a page.
+const PAGE_LEN: usize = 1024;
+/// Number of entries at which a page ends, even if it has fewer accounts.
+const PAGE_ENTRIES: usize = 32_768;
 
 /// A page of accounts, in the order of their keys.
 #[derive(Debug, Default)]
-pub struct Page {
+pub struct Page<T = Account> {
     /// May be empty even if there is a next page.
-    pub accounts: Vec<(AccountId, Account)>,
+    pub accounts: Vec<(AccountId, T)>,
     /// The first key of the next page, if any.
     pub next: Option<AccountId>,
 }
@@ -49,41 +47,20 @@ impl Changes {
 
 pub(crate) struct Ledger {
     checkpoint: Arc<Checkpoint>,
-    /// New entries, which the next reader indexes. Indexing many at once is cheaper, and writers never wait for readers.
-    unindexed: Mutex<Vec<Batch>>,
-    /// May also contain settled entries, which readers skip.
-    indexed: Mutex<BTreeMap<EntryKey, Report>>,
+    /// New entries, which the next reader takes over, so that writers never wait for readers.
+    arrived: Mutex<Vec<Batch>>,
+    unsettled: Mutex<Unsettled>,
     /// Number of entries in both.
     len: AtomicUsize,
     subscriber: Mutex<Weak<Changes>>,
-}
-
-fn entry_keys(ids: RangeInclusive<AccountId>) -> RangeInclusive<EntryKey> {
-    (*ids.start(), Stamp(0), 0)..=(*ids.end(), Stamp(u64::MAX), u64::MAX)
-}
-
-/// Copies about [`CHUNK_LEN`] entries without splitting an account. Also returns the first account that was left out.
-fn chunk(unsettled: &BTreeMap<EntryKey, Report>, ids: RangeInclusive<AccountId>) -> (Entries, Option<AccountId>) {
-    let mut entries = Entries::new();
-    for (key, report) in unsettled.range(entry_keys(ids)) {
-        if entries.len() >= CHUNK_LEN && entries.last().is_some_and(|(last, _)| last.0 != key.0) {
-            return (entries, Some(key.0));
-        }
-        entries.push((*key, report.clone()));
-    }
-    (entries, None)
-}
-
-fn covers(vector: &Vector, (_, stamp, origin): &EntryKey) -> bool {
-    *stamp <= vector.get(*origin)
 }
 
 impl Ledger {
     pub(crate) fn new(checkpoint: Arc<Checkpoint>) -> Self {
         Self {
             checkpoint,
-            unindexed: Mutex::default(),
-            indexed: Mutex::default(),
+            arrived: Mutex::default(),
+            unsettled: Mutex::default(),
             len: AtomicUsize::new(0),
             subscriber: Mutex::default(),
         }
@@ -95,149 +72,105 @@ impl Ledger {
 
     pub(crate) fn insert(&self, batch: Batch) {
         // Locked first, so that a subscriber that reads a changed account finds the change.
-        let mut unindexed = self.unindexed.lock();
-        if let Some(changes) = self.subscriber.lock().upgrade() {
-            let mut changes = changes.0.lock();
-            changes.take_if(|ids| ids.len() > Changes::MAX_LEN);
-            changes.iter_mut().for_each(|ids| ids.extend(batch.entries.iter().map(|entry| entry.account)));
-        }
+        let mut arrived = self.arrived.lock();
+        self.publish(batch.entries.iter().map(|entry| entry.account));
         self.len.fetch_add(batch.entries.len(), Relaxed);
-        unindexed.push(batch);
+        arrived.push(batch);
     }
 
-    /// Locks the unsettled entries, including all that have been inserted so far.
-    fn unsettled(&self) -> MutexGuard<'_, BTreeMap<EntryKey, Report>> {
-        let mut indexed = self.indexed.lock();
-        let batches = std::mem::take(&mut *self.unindexed.lock());
-        let mut entries = Entries::with_capacity(batches.iter().map(|batch| batch.entries.len()).sum());
-        for Batch { origin, entries: batch, .. } in batches {
-            entries
-                .extend(batch.into_iter().map(|Entry { account, stamp, report }| ((account, stamp, origin), report)));
+    /// Tells the subscriber about changed accounts.
+    pub(crate) fn publish(&self, ids: impl IntoIterator<Item = AccountId>) {
+        let Some(changes) = self.subscriber.lock().upgrade() else { return };
+        let mut changes = changes.0.lock();
+        changes.take_if(|queued| queued.len() > Changes::MAX_LEN);
+        if let Some(queued) = &mut *changes {
+            queued.extend(ids);
         }
-        entries.sort_unstable_by_key(|(key, _)| *key);
-        let with_duplicates = indexed.len() + entries.len();
-        // `append` rebuilds the whole tree, but with full nodes and without searches.
-        if entries.len() > indexed.len() {
-            indexed.append(&mut BTreeMap::from_iter(entries));
-        } else {
-            indexed.extend(entries);
-        }
-        self.len.fetch_sub(with_duplicates - indexed.len(), Relaxed);
-        indexed
     }
 
     /// Replaces the previous subscription.
     pub(crate) fn subscribe(&self) -> Arc<Changes> {
         let changes = Arc::new(Changes(Mutex::new(Some(BTreeSet::new()))));
-        self.cancel_subscription();
-        *self.subscriber.lock() = Arc::downgrade(&changes);
+        let previous = std::mem::replace(&mut *self.subscriber.lock(), Arc::downgrade(&changes));
+        if let Some(previous) = previous.upgrade() {
+            *previous.0.lock() = None;
+        }
         changes
     }
 
-    pub(crate) fn cancel_subscription(&self) {
-        self.subscriber.lock().upgrade().inspect(|changes| *changes.0.lock() = None);
+    /// Locks the unsettled entries, including all that have been inserted so far.
+    fn unsettled(&self) -> MutexGuard<'_, Unsettled> {
+        let mut unsettled = self.unsettled.lock();
+        let batches = std::mem::take(&mut *self.arrived.lock());
+        unsettled.extend(batches);
+        unsettled
     }
 
-    pub(crate) fn get(&self, ids: &[AccountId]) -> Result<Vec<(AccountId, Account)>> {
-        self.checkpoint.read(
-            || self.unsettled(),
-            |unsettled, snapshot| {
-                let entries: Vec<_> = ids.iter().map(|id| chunk(&unsettled, *id..=*id).0).collect();
-                drop(unsettled);
-                let fold = |(id, entries): (&AccountId, Entries)| {
-                    let mut account = snapshot.get(*id)?;
-                    let entries = entries.iter().filter(|(key, _)| !covers(&snapshot.manifest.settled, key));
-                    entries.for_each(|(key, report)| account.apply(key.1, report));
-                    Ok((*id, account))
-                };
-                ids.iter().zip(entries).map(fold).collect()
-            },
-        )
+    /// Returns all batches that have been inserted so far.
+    pub(crate) fn batches(&self) -> Vec<Arc<Batch>> {
+        self.unsettled().batches().to_vec()
+    }
+
+    /// Copies the unsettled entries of the first accounts in `ids`.
+    fn unsettled_page(&self, ids: RangeInclusive<AccountId>) -> Page<Vec<Entry>> {
+        let mut accounts: Vec<(AccountId, Vec<Entry>)> = Vec::new();
+        for (len, entry) in self.unsettled().range(ids).enumerate() {
+            let is_full = accounts.len() == PAGE_LEN || len >= PAGE_ENTRIES;
+            match accounts.last_mut() {
+                Some((id, entries)) if *id == entry.account => entries.push(entry.clone()),
+                _ if is_full => return Page { accounts, next: Some(entry.account) },
+                _ => accounts.push((entry.account, vec![entry.clone()])),
+            }
+        }
+        Page { accounts, next: None }
+    }
+
+    /// Drops the entries up to `through` from the result of [`Self::batches`], once the checkpoint includes them.
+    pub(crate) fn evict(&self, batches: &[Arc<Batch>], through: Stamp) {
+        let evicted = self.unsettled.lock().evict(batches.len(), through);
+        self.len.fetch_sub(evicted, Relaxed);
+    }
+
+    /// Entries are read before the checkpoint. One that is settled meanwhile is then seen twice, which is harmless.
+    pub(crate) fn get(&self, ids: &[AccountId]) -> Result<Vec<(AccountId, History)>> {
+        let mut unsettled = self.unsettled();
+        let entries: Vec<Vec<_>> = ids.iter().map(|id| unsettled.range(*id..=*id).cloned().collect()).collect();
+        drop(unsettled);
+        self.checkpoint.read(|snapshot| {
+            let mut histories = Vec::new();
+            for (id, entries) in ids.iter().zip(entries) {
+                let mut history = snapshot.get(*id)?;
+                if !entries.is_empty() {
+                    history.add(&entries);
+                }
+                histories.push((*id, history));
+            }
+            Ok(histories)
+        })
     }
 
     /// Reads the next accounts in `ids`, omitting those that have not changed after `since`.
-    pub(crate) fn page(&self, ids: RangeInclusive<AccountId>, since: Stamp) -> Result<Page> {
-        self.checkpoint.read(
-            || self.unsettled(),
-            |unsettled, snapshot| {
-                let (mut entries, next_entry) = chunk(&unsettled, ids.clone());
-                drop(unsettled);
-                let rows = snapshot.rows(ids, CHUNK_LEN + 1)?;
-                let next = next_entry.into_iter().chain(rows.get(CHUNK_LEN).map(|row| row.id)).min();
-                let is_in_page = |id: AccountId| next.is_none_or(|next| id < next);
-                entries.retain(|(key, _)| is_in_page(key.0) && !covers(&snapshot.manifest.settled, key));
-
-                let mut accounts = BTreeMap::<_, Account>::new();
-                for row in rows.iter().filter(|row| is_in_page(row.id)) {
-                    if row.modified > since || entries.binary_search_by_key(&row.id, |(key, _)| key.0).is_ok() {
-                        accounts.insert(row.id, decode(&row.account)?);
-                    }
+    pub(crate) fn page(&self, ids: RangeInclusive<AccountId>, since: Stamp) -> Result<Page<History>> {
+        let unsettled = self.unsettled_page(ids.clone());
+        let is_unsettled = |id| unsettled.accounts.binary_search_by_key(&id, |(id, _)| *id).is_ok();
+        let mut histories = BTreeMap::new();
+        let mut scanned = 0;
+        let next_stored = self.checkpoint.read(|snapshot| {
+            snapshot.scan(ids, |row| {
+                if scanned == PAGE_LEN || unsettled.next.is_some_and(|next| row.id >= next) {
+                    return Ok(ControlFlow::Break(()));
                 }
-                entries.iter().for_each(|(key, report)| accounts.entry(key.0).or_default().apply(key.1, report));
-                Ok(Page { accounts: accounts.into_iter().collect(), next })
-            },
-        )
-    }
-
-    /// Estimates the median stamp of the unsettled entries.
-    pub(crate) fn median_stamp(&self) -> Stamp {
-        let (mut samples, mut next) = (Vec::new(), Some(AccountId::default()));
-        while let Some(from) = next {
-            let entries;
-            (entries, next) = chunk(&self.unsettled(), from..=AccountId::MAX);
-            samples.extend(entries.iter().step_by(16).map(|(key, _)| key.1));
-        }
-        samples.sort_unstable();
-        samples.get(samples.len() / 2).copied().unwrap_or_default()
-    }
-
-    /// Folds the entries that `manifest` covers and `previous` does not into the checkpoint. Returns how many of them
-    /// were flagged.
-    pub(crate) fn settle(&self, previous: &Vector, mut manifest: Manifest, now: Stamp) -> Result<u64> {
-        let (settled, mut flagged) = (manifest.settled.clone(), 0);
-        self.checkpoint.update(|editor| {
-            let mut next = Some(AccountId::default());
-            while let Some(from) = next {
-                let mut entries;
-                (entries, next) = chunk(&self.unsettled(), from..=AccountId::MAX);
-                entries.retain(|(key, _)| covers(&settled, key) && !covers(previous, key));
-                for entries in entries.chunk_by(|a, b| a.0.0 == b.0.0) {
-                    let id = entries[0].0.0;
-                    let mut account = editor.get(id)?;
-                    let flagged_before = account.totals.flagged;
-                    entries.iter().for_each(|(key, report)| account.apply(key.1, report));
-                    flagged += account.totals.flagged - flagged_before;
-                    editor.put(id, now, &account)?;
+                scanned += 1;
+                if row.modified > since || is_unsettled(row.id) {
+                    histories.insert(row.id, row.decode()?);
                 }
-            }
-            manifest.sweep_from = forget_clients(editor, manifest.sweep_from, now)?;
-            Ok(manifest)
+                Ok(ControlFlow::Continue(()))
+            })
         })?;
-        self.evict(&settled);
-        Ok(flagged)
-    }
-
-    /// Drops the entries that the stored checkpoint includes.
-    pub(crate) fn evict(&self, settled: &Vector) {
-        let mut next = Some((AccountId::default(), Stamp(0), 0));
-        while let Some(from) = next {
-            let mut unsettled = self.unsettled();
-            next = unsettled.range(from..).nth(CHUNK_LEN).map(|(key, _)| *key);
-            let to = next.unwrap_or((AccountId::MAX, Stamp(u64::MAX), u64::MAX));
-            self.len.fetch_sub(unsettled.extract_if(from..=to, |key, _| covers(settled, key)).count(), Relaxed);
+        let next = unsettled.next.into_iter().chain(next_stored).min();
+        for (id, entries) in unsettled.accounts.iter().filter(|(id, _)| next.is_none_or(|next| *id < next)) {
+            histories.entry(*id).or_default().add(entries);
         }
+        Ok(Page { accounts: histories.into_iter().collect(), next })
     }
-}
-
-/// Erases expired client details from the next accounts, and returns where to continue.
-fn forget_clients(editor: &mut Editor<'_>, from: AccountId, now: Stamp) -> Result<AccountId> {
-    let mut rows = editor.rows(from, SWEEP_LEN + 1)?;
-    let next = if rows.len() > SWEEP_LEN { rows.pop().map(|row| row.id) } else { None };
-    for row in rows {
-        let mut account: Account = decode(&row.account)?;
-        if account.forget_clients(now) {
-            editor.put(row.id, row.modified, &account)?;
-        }
-    }
-    Ok(next.unwrap_or_default())
 }

@@ -4,17 +4,26 @@
 //! another node has stored them. Every node receives every entry, and an [`Account`] is a function of the set of its
 //! entries, so duplicates and reordering are harmless.
 //!
-//! Entries that no missing entry can precede are *settled*: they are folded into the *checkpoint* and dropped from the
-//! journal. `docs/design/accounting.md` gives the rationale and the limits.
+//! From time to time, entries are *settled*: they move from the journal into the [`History`] of their account in the
+//! *checkpoint*. Histories merge, so nodes repair whatever they have missed by comparing and exchanging them.
+//! `docs/design/accounting.md` gives the rationale and the limits.
 
 #![warn(missing_docs, unreachable_pub)]
 
 mod account;
+mod agreement;
+mod allowance;
+mod backup;
 mod batch;
 mod checkpoint;
+mod clock;
+mod completeness;
 mod entry;
+mod history;
 mod journal;
 mod ledger;
+mod log;
+mod repair;
 mod replication;
 mod service;
 mod settlement;
@@ -22,12 +31,16 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod unsettled;
 
 pub use account::{Account, Baseline, Observation, Stream, Totals};
-pub use batch::{Batch, Origin};
+pub use agreement::{Profile, Replica};
+pub use backup::BackupPage;
+pub use batch::Batch;
 pub use entry::{AccountId, Client, Counters, Entry, Factors, Report, Stamp};
+pub use history::{History, Losses};
 pub use ledger::{Changes, Page};
 pub use replication::{AccountingRequest, AccountingService};
-pub use service::{Accounting, Metrics, Options, Recorded, Unrecorded};
-pub use storage::{Storage, StorageError};
+pub use service::{Accounting, Metrics, Observer, Options, Recorded, Unrecorded};
+pub use storage::{ACCOUNTS_FILE, JOURNAL_FILE, Storage, StorageError};
 pub use timeline::{Timeline, Write};

@@ -1,14 +1,11 @@
 //! The accounting RPC service.
 //!
-//! A node pushes each new batch to all others. Nodes also broadcast their vectors, and fetch what a push has missed from
-//! any node that has it. A node that is too far behind for that copies another's checkpoint.
+//! A node pushes each new batch to all others, once. What a node misses, it finds by [comparison](crate::agreement)
+//! and fetches by [repair](crate::repair).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use tidings_cluster::NodeId;
@@ -18,11 +15,10 @@ use tidings_common::clock::Clock;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use crate::batch::{Batch, Vector};
-use crate::checkpoint::{Manifest, Row, Snapshot};
-use crate::entry::{AccountId, Stamp};
-use crate::service::{Accounting, PAGE_BYTES};
-use crate::storage::StorageError;
+use crate::agreement::Status;
+use crate::batch::Batch;
+use crate::repair::{PAGE_BYTES, Pull, Pulled};
+use crate::service::Accounting;
 use crate::timeline::Write;
 
 #[cfg(test)]
@@ -31,48 +27,22 @@ mod tests;
 /// Time for which an announce waits for another node, plus the link's allowance for its round trip.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
-/// Also the time that a pushed batch may trail the status which covers it.
-const REPAIR_INTERVAL: Duration = Duration::from_millis(250);
-/// Enough for a page at 9 kB/s. A dead connection fails the request much sooner.
-const PAGE_TIMEOUT: Duration = Duration::from_mins(1);
-const PAGE_ROWS: usize = if cfg!(test) { 3 } else { 2048 };
-/// A node is catching up while it lacks entries that another one has had for this long.
-const MAX_LAG: Duration = Duration::from_secs(10);
 
 /// A request to the accounting service.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 pub enum AccountingRequest {
-    /// An encoded batch. It is acknowledged once it and all its predecessors are on disk.
+    /// An encoded batch. It is acknowledged once it is on disk.
     Push(ByteBuf),
-    /// The sender's progress.
+    /// The state of the sender's ledger.
     Status(Status),
-    /// Reads the batches that the vector does not cover.
-    Fetch(Vector),
-    /// Reads a page of accounts. `None` takes a snapshot, from which all further pages are read.
-    Copy(Option<AccountId>),
+    /// Reads a page of the accounts that differ from the sender's.
+    Pull(Pull),
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 pub enum AccountingReply {
     Done,
-    Batches(Vec<ByteBuf>),
-    /// The next batches are no longer in the journal, which resumes after `gaps`.
-    Trimmed {
-        gaps: Vector,
-        settled: Vector,
-    },
-    Accounts {
-        manifest: Manifest,
-        rows: Vec<Row>,
-    },
-}
-
-#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
-pub struct Status {
-    /// `received` covers all entries that the sender has stamped, or will stamp, up to this.
-    sealed: Stamp,
-    received: Vector,
-    settled: Vector,
+    Accounts(Pulled),
 }
 
 impl Request for AccountingRequest {
@@ -80,51 +50,7 @@ impl Request for AccountingRequest {
     type Reply = AccountingReply;
 
     fn size_hint(&self) -> usize {
-        if matches!(self, Self::Fetch(_) | Self::Copy(_)) { PAGE_BYTES } else { 0 }
-    }
-}
-
-/// What this node knows about the others, including dead ones.
-pub(crate) struct Remotes(pub BTreeMap<NodeId, Remote>);
-
-#[derive(Default)]
-pub(crate) struct Remote {
-    /// All entries of the node up to this stamp have arrived.
-    pub watermark: Stamp,
-    /// Covers the entries that the node no longer needs from anyone.
-    pub settled: Vector,
-    /// The local time of the node's last status, or of its discovery.
-    pub last_seen: Stamp,
-    /// An earlier status that this node does not cover yet.
-    awaited: Option<Status>,
-    /// The last status, unless it has become `awaited`.
-    latest: Option<Status>,
-    /// The uptime since which this node has not covered any status.
-    behind_since: Option<Duration>,
-}
-
-impl Remotes {
-    pub(crate) fn new(watermarks: BTreeMap<NodeId, Stamp>) -> Self {
-        let remote = |watermark| Remote { watermark, last_seen: watermark, ..Remote::default() };
-        Self(watermarks.into_iter().map(|(id, watermark)| (id, remote(watermark))).collect())
-    }
-}
-
-impl Remote {
-    /// Advances the watermark. Returns the node's vector if entries have been missing since the previous call.
-    fn poll(&mut self, received: &Vector, uptime: Duration) -> Option<Vector> {
-        for status in [&mut self.awaited, &mut self.latest] {
-            if let Some(status) = status.take_if(|status| received.covers(&status.received)) {
-                (self.watermark, self.behind_since) = (self.watermark.max(status.sealed), None);
-            }
-        }
-        let overdue = self.awaited.as_ref().map(|status| status.received.clone());
-        if overdue.is_some() {
-            self.behind_since.get_or_insert(uptime);
-        }
-        // Otherwise this node would wait forever for entries that the other one has lost in a crash.
-        self.awaited = self.latest.take().or(self.awaited.take());
-        overdue
+        if matches!(self, Self::Pull(_)) { PAGE_BYTES } else { 0 }
     }
 }
 
@@ -186,175 +112,38 @@ fn sorted(links: &Links) -> Vec<Arc<Link>> {
     all
 }
 
-#[derive(Debug, thiserror::Error)]
-enum RepairError {
-    #[error(transparent)]
-    Link(#[from] LinkError),
-    #[error("unexpected reply")]
-    UnexpectedReply,
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-}
-
-/// Serves the local journal and checkpoint to other nodes, and keeps them up to date.
+/// Serves the local ledger to other nodes, and keeps it up to date.
 #[derive(Clone)]
 pub struct AccountingService {
     accounting: Arc<Accounting>,
     links: Arc<Links>,
-    copies: Arc<Mutex<Copies>>,
 }
 
-/// The snapshot that each node is copying, and the uptime of its last request.
-type Copies = BTreeMap<NodeId, (Snapshot, Duration)>;
-
 impl AccountingService {
-    /// Makes `accounting` replicate over `links`. The caller must register the service, and run
-    /// [`run_status`](Self::run_status) and [`run_repair`](Self::run_repair).
-    pub fn new(accounting: Arc<Accounting>, links: Arc<Links>) -> Self {
+    /// Makes `accounting` replicate over `links`. `process` must differ from that of the node's previous start.
+    ///
+    /// The caller must register the service, and run [`run_status`](Self::run_status) and
+    /// [`run_repair`](Self::run_repair).
+    pub fn new(accounting: Arc<Accounting>, links: Arc<Links>, process: u64) -> Self {
         accounting.links.get_or_init(|| links.clone());
-        Self { accounting, links, copies: Arc::default() }
+        accounting.remotes.lock().process = process;
+        Self { accounting, links }
     }
 
-    /// Broadcasts this node's progress. Never returns.
+    /// Sends this node's status to all others. Never returns.
     pub async fn run_status(self) {
-        let accounting = &self.accounting;
         loop {
-            let sealed = accounting.seal();
-            let status = {
-                let log = accounting.log.lock();
-                AccountingRequest::Status(Status {
-                    sealed,
-                    received: log.received.clone(),
-                    settled: log.settled.clone(),
-                })
-            };
+            let status = AccountingRequest::Status(self.accounting.status());
             for link in sorted(&self.links) {
-                // Settlement must wait for a new member even if it never responds.
-                let discovered = || Remote { last_seen: accounting.now(), ..Remote::default() };
-                accounting.remotes.lock().0.entry(link.target().id.clone()).or_insert_with(discovered);
                 link.notify(Class::Deltas, &status, link.timeout(PUSH_TIMEOUT));
             }
-            let uptime = accounting.clock.uptime();
-            self.copies.lock().retain(|_, (_, used)| uptime.saturating_sub(*used) < 2 * PAGE_TIMEOUT);
             sleep(STATUS_INTERVAL).await;
         }
     }
 
-    /// Fetches missing batches from the nearest node that has them. Never returns.
+    /// Fetches and merges the accounts that differ on other nodes. Never returns.
     pub async fn run_repair(self) {
-        let accounting = &self.accounting;
-        loop {
-            sleep(REPAIR_INTERVAL).await;
-            let (received, uptime) = (accounting.log.lock().received.clone(), accounting.clock.uptime());
-            let mut sources = Vec::new();
-            for (id, remote) in &mut accounting.remotes.lock().0 {
-                let link = self.links.link(id).filter(|link| link.is_routable());
-                sources.extend(link.zip(remote.poll(&received, uptime)));
-            }
-            sources.sort_by_key(|(link, _)| link.round_trip());
-            for (link, wanted) in sources {
-                match self.catch_up(&link, &wanted).await {
-                    Err(RepairError::Storage(error)) => {
-                        accounting.metrics.storage_errors.fetch_add(1, Relaxed);
-                        tracing::error!(event = "accounts_copy_failed", %error, "cannot store another node's accounts");
-                        sleep(PAGE_TIMEOUT).await;
-                    }
-                    Err(error) => tracing::debug!(node = %link.target().id, %error, "cannot fetch journal entries"),
-                    Ok(()) => {}
-                }
-            }
-        }
-    }
-
-    async fn catch_up(&self, link: &Link, wanted: &Vector) -> Result<(), RepairError> {
-        let accounting = &self.accounting;
-        loop {
-            let received = accounting.log.lock().received.clone();
-            if received.covers(wanted) || accounting.is_backlogged() {
-                return Ok(());
-            }
-            match link.call(Class::Bulk, &AccountingRequest::Fetch(received), PAGE_TIMEOUT).await? {
-                AccountingReply::Batches(batches) if batches.is_empty() => return Ok(()),
-                AccountingReply::Batches(batches) => {
-                    for bytes in batches {
-                        accounting
-                            .receive(Batch::decode(&bytes).ok_or(RepairError::UnexpectedReply)?, bytes.into_vec());
-                    }
-                }
-                AccountingReply::Trimmed { gaps, settled } => self.bridge(link, &gaps, settled).await?,
-                _ => return Err(RepairError::UnexpectedReply),
-            }
-        }
-    }
-
-    /// Gets past batches that the other node has deleted, by copying its checkpoint. If that would lose entries which
-    /// this node has deleted in turn, skips the batches instead.
-    async fn bridge(&self, link: &Link, gaps: &Vector, settled: Vector) -> Result<(), RepairError> {
-        let (accounting, node) = (&self.accounting, &link.target().id);
-        let _settling = accounting.settling.lock().await;
-        let (this, ours) = (accounting.clone(), accounting.log.lock().settled.clone());
-        let has_checkpoint = settled.covers(gaps);
-        let lost = accounting.storage.run(move || this.storage.journal.read(&settled, &ours, 0)).await?.gaps;
-        if has_checkpoint && lost == Vector::default() {
-            return self.copy_checkpoint(link).await;
-        }
-        tracing::error!(
-            event = "journal_gap",
-            %node,
-            "the nodes were separated for longer than private.journal_retention; their totals may differ"
-        );
-        accounting.metrics.gaps.fetch_add(1, Relaxed);
-        let mut log = accounting.log.lock();
-        log.received.merge(gaps);
-        log.stored.merge(gaps);
-        Ok(())
-    }
-
-    async fn copy_checkpoint(&self, link: &Link) -> Result<(), RepairError> {
-        let (accounting, mut from) = (&self.accounting, None);
-        tracing::info!(event = "accounts_copy_started", node = %link.target().id, "copying another node's accounts");
-        let manifest = loop {
-            let reply = link.call(Class::Bulk, &AccountingRequest::Copy(from), PAGE_TIMEOUT).await?;
-            let AccountingReply::Accounts { manifest, rows } = reply else { return Err(RepairError::UnexpectedReply) };
-            let next = rows.get(PAGE_ROWS - 1).and(rows.last()).and_then(|row| row.id.successor());
-            let checkpoint = accounting.storage.checkpoint.clone();
-            accounting.storage.run(move || checkpoint.stage(&rows, from.is_none())).await?;
-            if next <= from {
-                break manifest;
-            }
-            from = next;
-        };
-        let this = accounting.clone();
-        accounting.storage.run(move || this.install(manifest)).await?;
-        tracing::info!(event = "accounts_copied", node = %link.target().id, "copied another node's accounts");
-        Ok(())
-    }
-
-    fn read(&self, node: &NodeId, request: &AccountingRequest) -> Result<Option<AccountingReply>, StorageError> {
-        let Accounting { storage, log, clock, .. } = &*self.accounting;
-        Ok(match request {
-            AccountingRequest::Fetch(from) => {
-                let stored = log.lock().stored.clone();
-                let excerpt = storage.journal.read(from, &stored, PAGE_BYTES)?;
-                Some(if excerpt.records.is_empty() && excerpt.gaps != Vector::default() {
-                    AccountingReply::Trimmed { gaps: excerpt.gaps, settled: log.lock().settled.clone() }
-                } else {
-                    AccountingReply::Batches(excerpt.records.into_iter().map(|record| record.bytes.into()).collect())
-                })
-            }
-            AccountingRequest::Copy(from) => {
-                let begun = self.copies.lock().remove(node).map(|(snapshot, _)| snapshot);
-                let snapshot = if from.is_none() { Some(storage.checkpoint.snapshot()?) } else { begun };
-                let Some(snapshot) = snapshot else { return Ok(None) };
-                let rows = snapshot.rows(from.unwrap_or_default()..=AccountId::MAX, PAGE_ROWS)?;
-                let manifest = snapshot.manifest.clone();
-                if rows.len() == PAGE_ROWS {
-                    self.copies.lock().insert(node.clone(), (snapshot, clock.uptime()));
-                }
-                Some(AccountingReply::Accounts { manifest, rows })
-            }
-            AccountingRequest::Push(_) | AccountingRequest::Status(_) => None,
-        })
+        self.accounting.run_repair(self.links).await;
     }
 }
 
@@ -366,52 +155,35 @@ impl Service for AccountingService {
         match request {
             AccountingRequest::Push(bytes) => {
                 let Some(batch) = Batch::decode(&bytes) else { return reply.reject(RejectReason::Malformed) };
-                let (origin, last) = (batch.origin, batch.last());
-                accounting.receive(batch, bytes.into_vec());
+                let position = accounting.receive(batch, bytes.into_vec());
                 // Otherwise every announce at the sender would wait for this disk until the timeout.
-                if accounting.is_stalled() {
+                let Some(position) = position.filter(|_| !accounting.is_stalled()) else {
                     return reply.reject(RejectReason::Overloaded);
+                };
+                // Other nodes do not wait for a comparison with a new one, so it must never have the only copy.
+                if accounting.is_new() {
+                    return reply.reject(RejectReason::NotHeld);
                 }
                 tokio::spawn(async move {
-                    match accounting.wait_until_stored(origin, last).await {
+                    match accounting.wait_until_stored(position).await {
                         true => reply.send(&AccountingReply::Done, true),
                         false => reply.reject(RejectReason::Overloaded),
                     }
                 });
             }
             AccountingRequest::Status(status) => {
-                let mut remotes = accounting.remotes.lock();
-                let remote = remotes.0.entry(from.clone()).or_default();
-                (remote.settled, remote.last_seen) = (status.settled.clone(), accounting.now());
-                remote.latest = Some(status);
+                accounting.receive_status(from, status);
                 reply.send(&AccountingReply::Done, true);
             }
-            request => {
-                let (service, from) = (self.clone(), from.clone());
+            AccountingRequest::Pull(pull) => {
+                let checkpoint = accounting.storage.checkpoint.clone();
                 tokio::spawn(async move {
-                    match accounting.storage.run(move || service.read(&from, &request)).await {
-                        Ok(Some(page)) => reply.send(&page, true),
-                        Ok(None) => reply.reject(RejectReason::NotHeld),
-                        Err(_) => {
-                            accounting.metrics.storage_errors.fetch_add(1, Relaxed);
-                            reply.reject(RejectReason::Overloaded);
-                        }
+                    match accounting.query(move |_| checkpoint.read(|snapshot| pull.serve(snapshot))).await {
+                        Ok(page) => reply.send(&AccountingReply::Accounts(page), true),
+                        Err(_) => reply.reject(RejectReason::Overloaded),
                     }
                 });
             }
         }
-    }
-}
-
-impl Accounting {
-    /// Returns whether a responsive node has entries that this one is still fetching, so that its totals are too low.
-    pub fn is_catching_up(&self) -> bool {
-        let (now, uptime) = (self.now(), self.clock.uptime());
-        self.remotes.lock().0.values().any(|remote| {
-            // A node that has just started has not been up to date at all.
-            let is_behind =
-                |since| uptime.saturating_sub(since) > MAX_LAG || remote.watermark.since(Stamp(0)) < MAX_LAG;
-            now.since(remote.last_seen) < MAX_LAG && remote.behind_since.is_some_and(is_behind)
-        })
     }
 }

@@ -10,44 +10,46 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidings_cluster::link::Links;
 use tidings_common::clock::Clock;
+use tidings_common::coalescing::Coalescing;
 use tidings_common::disk::DiskMonitor;
 use tokio::sync::{Notify, OnceCell, SetOnce, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::account::{Account, Totals};
-use crate::batch::{Batch, Origin, Vector, encode};
+use crate::agreement::Remotes;
+use crate::batch::{Batch, encode};
+use crate::clock::LedgerClock;
+use crate::completeness::Completeness;
 use crate::entry::{AccountId, Entry, Report, Stamp};
-use crate::journal::Record;
+use crate::history::{History, Losses};
 use crate::ledger::{Changes, Ledger, Page};
-use crate::replication::{self, Remotes};
-use crate::storage::{Storage, StorageError};
+use crate::log::Log;
+use crate::replication;
+use crate::settlement::Progress;
+use crate::storage::{ACCOUNTS_FILE, JOURNAL_FILE, Storage, StorageError};
 use crate::timeline::{Timeline, Write};
 
 /// Minimum time between two batches. Announces wait that long so that they share a disk sync and an RPC.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
+/// The time between two batches while announces are frequent.
+const MAX_BATCH_INTERVAL: Duration = Duration::from_millis(30);
+/// Entries beyond which a longer wait saves little.
+const MAX_GATHERED: u32 = 64;
 const MAX_BATCH_ENTRIES: usize = 8192;
 /// Maximum size of the batches that wait for the disk. Beyond it, announces fail.
 const MAX_UNWRITTEN_BYTES: usize = 64 << 20;
-/// Maximum size of the batches that wait for a missing predecessor. Beyond it, they are dropped and fetched later.
-const MAX_PARKED_BYTES: usize = 16 << 20;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A write that has lasted this long is stalled. Other nodes then stop waiting for this one.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Stamps of other nodes advance the local clock only if they are at most this far ahead.
-const MAX_CLOCK_LEAD: Duration = Duration::from_mins(1);
-pub(crate) const PAGE_BYTES: usize = if cfg!(test) { 512 } else { 512 << 10 };
 
 /// Tuning parameters.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Maximum time between checkpoints, while there is something to settle.
+    /// Maximum time between checkpoints.
     pub checkpoint_interval: Duration,
-    /// Number of unsettled entries at which the older half is settled without waiting for unreachable nodes. A quarter
-    /// of it triggers a regular checkpoint, and at twice as many announces fail.
+    /// Number of entries in memory at which announces fail. A quarter of it starts a checkpoint.
     pub max_unsettled: usize,
-    /// Maximum time for which settlement waits for an unreachable node, and the journal is kept for it.
-    pub retention: Duration,
 }
 
 /// Counters since startup.
@@ -59,12 +61,14 @@ pub struct Metrics {
     pub local: AtomicU64,
     /// Announces that no node had stored in time.
     pub unrecorded: AtomicU64,
-    /// Entries that arrived after newer ones had been settled.
+    /// Entries that arrived after newer ones had been archived.
     pub late: AtomicU64,
     /// Settled entries with implausible counters.
     pub flagged: AtomicU64,
-    /// Ranges of entries that were skipped because no node could supply them.
-    pub gaps: AtomicU64,
+    /// Accounts that had to be archived while another node was missing, whose older entries will be lost.
+    pub overflows: AtomicU64,
+    /// Accounts that were changed by merging another node's copy.
+    pub repaired: AtomicU64,
     /// Failed reads and writes.
     pub storage_errors: AtomicU64,
 }
@@ -88,20 +92,29 @@ impl Recorded {
     }
 }
 
+/// Sees the announces that other nodes have received. It must not block.
+pub type Observer = Box<dyn Fn(&[Entry]) + Send + Sync>;
+
 /// The accounts of all users, as known to one node.
 pub struct Accounting {
-    origin: Origin,
     pub(crate) options: Options,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) storage: Storage,
     pub(crate) ledger: Ledger,
     pub(crate) links: OnceLock<Arc<Links>>,
+    pub(crate) completeness: Mutex<Completeness>,
+    /// Locked before `progress`.
     pub(crate) remotes: Mutex<Remotes>,
+    /// Locked before `log`.
+    pub(crate) progress: Mutex<Progress>,
+    /// Locked before `open`.
     pub(crate) log: Mutex<Log>,
-    /// Held while the checkpoint is updated or replaced.
+    /// Held while the checkpoint is updated.
     pub(crate) settling: tokio::sync::Mutex<()>,
     pub(crate) metrics: Metrics,
+    pub(crate) checkpoint_disk: DiskMonitor,
     journal_disk: DiskMonitor,
+    observer: OnceLock<Observer>,
     open: Mutex<OpenBatch>,
     has_entries: Notify,
     has_records: Notify,
@@ -110,10 +123,8 @@ pub struct Accounting {
 }
 
 /// The entries that this node has stamped but not yet sent.
-#[derive(Default)]
 struct OpenBatch {
-    /// No later entry gets this stamp or a lower one.
-    clock: Stamp,
+    clock: LedgerClock,
     entries: Vec<Entry>,
     outcome: Arc<Outcome>,
 }
@@ -133,23 +144,6 @@ impl Outcome {
     }
 }
 
-/// The batches that this node has, and their way to the disk.
-#[derive(Default)]
-pub(crate) struct Log {
-    /// Covers the entries in the ledger.
-    pub received: Vector,
-    /// Covers the entries on disk.
-    pub stored: Vector,
-    /// Covers the entries in the checkpoint.
-    pub settled: Vector,
-    unwritten: Vec<Record>,
-    unwritten_bytes: usize,
-    is_failing: bool,
-    /// Encoded batches whose predecessor is missing, by origin and preceding stamp.
-    parked: BTreeMap<(Origin, Stamp), Vec<u8>>,
-    parked_bytes: usize,
-}
-
 /// Releases the announces of a batch, as failed unless it is told otherwise.
 struct Confirmation(Arc<Outcome>);
 
@@ -160,62 +154,55 @@ impl Drop for Confirmation {
 }
 
 impl Accounting {
-    /// Loads the checkpoint and replays the journal, which blocks. `origin` must be a fresh random number.
+    /// Loads the checkpoint and replays the journal, which blocks.
     ///
     /// The caller must then run [`run_batcher`](Self::run_batcher), [`run_journal`](Self::run_journal) and
     /// [`run_checkpoints`](Self::run_checkpoints).
     ///
     /// # Errors
     /// If a database is locked, unreadable or corrupt.
-    pub fn open(
-        storage: Storage,
-        clock: Arc<dyn Clock>,
-        origin: Origin,
-        options: Options,
-    ) -> Result<Self, StorageError> {
-        let manifest = storage.checkpoint.snapshot()?.manifest;
-        let mut received = storage.journal.end()?;
-        let accounting = Self {
-            origin,
+    pub fn open(storage: Storage, clock: Arc<dyn Clock>, options: Options) -> Result<Self, StorageError> {
+        let manifest = storage.checkpoint.manifest().map_err(storage.opening(ACCOUNTS_FILE))?;
+        storage.checkpoint.load_completions().map_err(storage.opening(ACCOUNTS_FILE))?;
+        let ledger = Ledger::new(storage.checkpoint.clone());
+        let mut log = Log::default();
+        let replayed = storage.journal.replay(|position, bytes| {
+            let batch = Batch::decode(bytes).ok_or_else(StorageError::corrupted)?;
+            log.restore(position, &batch);
+            ledger.insert(batch);
+            Ok(())
+        });
+        replayed.map_err(storage.opening(JOURNAL_FILE))?;
+
+        let latest = log.latest.max(manifest.latest).max(manifest.cut.through);
+        let now = clock.now();
+        let mut ledger_clock = LedgerClock::new(now);
+        ledger_clock.observe(latest, now.uptime);
+        Ok(Self {
             options,
             clock,
-            ledger: Ledger::new(storage.checkpoint.clone()),
-            storage,
+            ledger,
             links: OnceLock::new(),
-            remotes: Mutex::new(Remotes::new(manifest.watermarks)),
-            log: Mutex::default(),
+            completeness: Mutex::new(Completeness::read(&storage)?),
+            storage,
+            remotes: Mutex::new(Remotes::new(latest)),
+            progress: Mutex::new(Progress::new(manifest)),
+            log: Mutex::new(log),
             settling: tokio::sync::Mutex::default(),
             metrics: Metrics::default(),
+            checkpoint_disk: DiskMonitor::default(),
             journal_disk: DiskMonitor::default(),
-            open: Mutex::default(),
+            observer: OnceLock::new(),
+            open: Mutex::new(OpenBatch { clock: ledger_clock, entries: Vec::new(), outcome: Arc::default() }),
             has_entries: Notify::new(),
             has_records: Notify::new(),
             written: watch::Sender::new(()),
-        };
-        accounting.replay(manifest.settled.clone(), &received)?;
-        received.merge(&manifest.settled);
-        received.iter().for_each(|(_, stamp)| accounting.observe(stamp));
-        *accounting.log.lock() =
-            Log { stored: received.clone(), received, settled: manifest.settled, ..Log::default() };
-        Ok(accounting)
-    }
-
-    /// Loads the journal's entries between two vectors into the ledger, skipping gaps.
-    pub(crate) fn replay(&self, mut from: Vector, to: &Vector) -> Result<(), StorageError> {
-        while !from.covers(to) {
-            let excerpt = self.storage.journal.read(&from, to, PAGE_BYTES)?;
-            for record in excerpt.records {
-                self.ledger.insert(Batch::decode(&record.bytes).ok_or_else(StorageError::corrupted)?);
-                from.advance(record.origin, record.last);
-            }
-            from.merge(&excerpt.gaps);
-        }
-        Ok(())
+        })
     }
 
     /// Stamps an announce and waits until it is stored: by another node or, if none responds, by this one.
     ///
-    /// `report.echo` must be authentic, because it advances the clock.
+    /// `report.echo` must be authentic, because it advances the clock. It is ignored if it is over a year ahead.
     ///
     /// # Errors
     /// If no node has stored it in time, or the queues are full.
@@ -224,18 +211,18 @@ impl Accounting {
     }
 
     /// Like [`record`](Self::record), but also tells what the announce has waited for.
-    pub async fn record_timed(&self, account: AccountId, report: Report) -> Recorded {
-        let now = self.now();
+    pub async fn record_timed(&self, account: AccountId, mut report: Report) -> Recorded {
+        let now = self.clock.now();
         let (stamp, outcome) = {
             let mut open = self.open.lock();
             if open.entries.len() >= MAX_BATCH_ENTRIES {
                 self.metrics.unrecorded.fetch_add(1, Relaxed);
                 return Recorded { result: Err(Unrecorded), outcome: None };
             }
-            let echo = report.echo.filter(|echo| echo.since(now) <= MAX_CLOCK_LEAD).unwrap_or_default();
-            let stamp = now.max(Stamp(open.clock.max(echo).0 + 1));
-            open.clock = stamp;
-            open.entries.push(Entry { account, stamp, report });
+            report.echo = report.echo.filter(|echo| open.clock.is_plausible(*echo, now));
+            open.clock.observe(report.echo.unwrap_or_default(), now.uptime);
+            let stamp = open.clock.issue(now.uptime);
+            open.entries.push(Entry { account, stamp, time: now.wall_seconds(), report });
             if open.entries.len() == 1 {
                 self.has_entries.notify_one();
             }
@@ -247,31 +234,36 @@ impl Accounting {
 
     /// Groups new entries into batches, and sends them to the journal and to all other nodes. Never returns.
     pub async fn run_batcher(self: Arc<Self>) {
+        let mut coalescing = Coalescing::new(MAX_BATCH_INTERVAL, MAX_GATHERED);
         loop {
             self.has_entries.notified().await;
+            let len = self.open.lock().entries.len();
             self.seal();
-            sleep(BATCH_INTERVAL).await;
+            coalescing.record(len, true, self.clock.uptime());
+            sleep(BATCH_INTERVAL.max(coalescing.pause().unwrap_or_default())).await;
         }
     }
 
-    /// Closes the open batch. Returns a stamp up to which [`Log::received`] now covers all entries of this node.
-    pub(crate) fn seal(self: &Arc<Self>) -> Stamp {
+    /// Closes the open batch, so that the ledger has all entries that this node has stamped.
+    pub(crate) fn seal(self: &Arc<Self>) {
         // The log is locked first, so that batches enter it in order.
-        let (mut log, now) = (self.log.lock(), self.now());
+        let mut log = self.log.lock();
         let mut open = self.open.lock();
-        let clock = open.clock.max(now);
-        let OpenBatch { mut entries, outcome, .. } =
-            std::mem::replace(&mut *open, OpenBatch { clock, ..OpenBatch::default() });
+        if open.entries.is_empty() {
+            return;
+        }
+        let mut entries = std::mem::take(&mut open.entries);
+        let confirmation = Confirmation(std::mem::take(&mut open.outcome));
         drop(open);
         entries.shrink_to_fit();
-        let (confirmation, len) = (Confirmation(outcome), entries.len() as u64);
-        if len == 0 || self.is_filled_to(&log, 4) {
+        let len = entries.len() as u64;
+        if self.is_filled_to(&log, 4) {
             self.metrics.unrecorded.fetch_add(len, Relaxed);
-            return clock;
+            return;
         }
-        let batch = Batch { origin: self.origin, after: log.received.get(self.origin), entries };
-        let (bytes, last) = (encode(&batch), batch.last());
-        self.append(&mut log, batch, bytes.clone());
+        let batch = Batch { entries };
+        let bytes = encode(&batch);
+        let position = self.append(&mut log, batch, bytes.clone());
         drop(log);
 
         let sealed = self.clock.uptime();
@@ -281,19 +273,18 @@ impl Accounting {
             let mut timeline = Timeline { sealed, writes: pushed.await };
             let mut counter = &this.metrics.replicated;
             if !timeline.is_stored() {
-                timeline.writes.push(this.local_write(last).await);
+                timeline.writes.push(this.local_write(position).await);
                 counter = if timeline.is_stored() { &this.metrics.local } else { &this.metrics.unrecorded };
             }
             counter.fetch_add(len, Relaxed);
             let _ = confirmation.0.signal.set(timeline);
         });
-        clock
     }
 
-    /// Waits for this node's entries up to `stamp` to reach its own disk.
-    async fn local_write(&self, stamp: Stamp) -> Write {
+    /// Waits for the batch at `position` to reach this node's own disk.
+    async fn local_write(&self, position: u64) -> Write {
         let began = self.clock.uptime();
-        let error = match self.wait_until_stored(self.origin, stamp).await {
+        let error = match self.wait_until_stored(position).await {
             true => None,
             false if self.log.lock().is_failing => Some("write_failed"),
             false => Some("timeout"),
@@ -304,7 +295,7 @@ impl Accounting {
     /// Whether either queue has reached this many quarters of its bound.
     fn is_filled_to(&self, log: &Log, quarters: usize) -> bool {
         log.unwritten_bytes >= MAX_UNWRITTEN_BYTES / 4 * quarters
-            || self.ledger.unsettled_len() >= self.options.max_unsettled * quarters / 2
+            || self.ledger.unsettled_len() >= self.options.max_unsettled / 4 * quarters
     }
 
     /// Returns whether storage is so far behind that this node takes no entries from others. Those can be fetched
@@ -313,52 +304,31 @@ impl Accounting {
         self.is_filled_to(&self.log.lock(), 3)
     }
 
-    fn append(&self, log: &mut Log, batch: Batch, bytes: Vec<u8>) {
-        log.unwritten_bytes += bytes.len();
-        log.unwritten.push(Record::new(&batch, bytes));
-        log.received.advance(batch.origin, batch.last());
+    fn append(&self, log: &mut Log, batch: Batch, bytes: Vec<u8>) -> u64 {
+        let position = log.append(&batch, bytes);
         self.ledger.insert(batch);
         self.has_records.notify_one();
+        position
     }
 
-    /// Accepts a batch from another node. A duplicate is ignored, and one that follows a gap waits for it to close.
-    pub(crate) fn receive(&self, batch: Batch, bytes: Vec<u8>) {
-        let (mut log, origin) = (self.log.lock(), batch.origin);
-        if batch.after > log.received.get(origin) {
-            if log.parked_bytes > MAX_PARKED_BYTES {
-                (log.parked, log.parked_bytes) = Default::default();
-            }
-            log.parked_bytes += bytes.len();
-            log.parked.insert((origin, batch.after), bytes);
-            return;
+    /// Accepts a batch from another node and returns its position, unless this node is backlogged.
+    pub(crate) fn receive(&self, batch: Batch, bytes: Vec<u8>) -> Option<u64> {
+        self.observe(batch.last());
+        if let Some(observer) = self.observer.get() {
+            observer(batch.entries());
         }
-        let horizon = log.settled.max_stamp();
-        let mut next = Some((batch, bytes));
-        while let Some((batch, bytes)) = next.filter(|_| !self.is_filled_to(&log, 3)) {
-            if batch.last() > log.received.get(origin) {
-                let is_late = |entry: &&Entry| entry.stamp > log.received.get(origin) && entry.stamp <= horizon;
-                self.metrics.late.fetch_add(batch.entries.iter().filter(is_late).count() as u64, Relaxed);
-                self.observe(batch.last());
-                self.append(&mut log, batch, bytes);
-            }
-            let ready = (origin, Stamp(0))..=(origin, log.received.get(origin));
-            let parked = log.parked.extract_if(ready, |_, _| true).next().map(|(_, bytes)| bytes);
-            log.parked_bytes -= parked.as_ref().map_or(0, Vec::len);
-            next = parked.and_then(|bytes| Some((Batch::decode(&bytes)?, bytes)));
-        }
+        let mut log = self.log.lock();
+        (!self.is_filled_to(&log, 3)).then(|| self.append(&mut log, batch, bytes))
     }
 
-    /// Orders later local entries after a stamp of another node, even if that node's clock is ahead.
-    fn observe(&self, stamp: Stamp) {
-        if stamp.since(self.now()) <= MAX_CLOCK_LEAD {
-            let mut open = self.open.lock();
-            open.clock = open.clock.max(stamp);
-        }
+    /// Orders later local entries after a stamp of another node.
+    pub(crate) fn observe(&self, stamp: Stamp) {
+        self.open.lock().clock.observe(stamp, self.clock.uptime());
     }
 
-    /// Returns whether an origin's entries up to `stamp` have reached the disk in time.
-    pub(crate) async fn wait_until_stored(&self, origin: Origin, stamp: Stamp) -> bool {
-        let is_stored = || self.log.lock().stored.get(origin) >= stamp;
+    /// Returns whether the batch at `position` has reached the disk in time.
+    pub(crate) async fn wait_until_stored(&self, position: u64) -> bool {
+        let is_stored = || self.log.lock().stored >= position;
         let mut written = self.written.subscribe();
         let _ = timeout(WRITE_TIMEOUT, written.wait_for(|()| is_stored() || self.log.lock().is_failing)).await;
         is_stored()
@@ -367,38 +337,38 @@ impl Accounting {
     /// Writes received batches to the journal. While that fails, they stay in memory. Never returns.
     pub async fn run_journal(self: Arc<Self>) {
         loop {
-            if self.log.lock().unwritten.is_empty() {
+            let is_failing = self.log.lock().is_failing;
+            if !is_failing && !self.log.lock().has_unwritten() {
                 self.has_records.notified().await;
                 continue;
             }
+            // A checkpoint may have released the reserved space, which the journal must not take.
+            let settling = if is_failing { Some(self.settling.lock().await) } else { None };
             let this = self.clone();
-            let is_written = self.storage.run(move || this.write_journal()).await;
+            self.journal_disk.begin(self.clock.uptime());
+            let is_written = self.storage.volume.run(move || this.write_journal()).await;
+            self.journal_disk.end(self.clock.uptime());
+            drop(settling);
             self.written.send_replace(());
             sleep(if is_written { BATCH_INTERVAL / 4 } else { WRITE_RETRY_DELAY }).await;
         }
     }
 
     fn write_journal(&self) -> bool {
-        let mut records = std::mem::take(&mut self.log.lock().unwritten);
-        self.journal_disk.begin(self.clock.uptime());
-        let result = self.storage.journal.append(&records);
-        self.journal_disk.end(self.clock.uptime());
+        let batches = self.log.lock().take_unwritten();
+        let result = self.storage.journal.append(batches.iter().map(|batch| &batch.record));
         self.journal_disk.set_error(result.as_ref().err().map(|error| error.cause().to_string()));
         let mut log = self.log.lock();
         let was_failing = std::mem::replace(&mut log.is_failing, result.is_err());
         if let Err(error) = &result {
-            records.append(&mut log.unwritten);
-            log.unwritten = records;
+            log.put_back(batches);
             self.metrics.storage_errors.fetch_add(1, Relaxed);
             if !was_failing {
                 tracing::error!(event = "journal_failed", %error, "cannot write the accounting journal; retrying");
             }
             return false;
         }
-        for record in records {
-            log.stored.advance(record.origin, record.last);
-            log.unwritten_bytes -= record.bytes.len();
-        }
+        log.written(batches);
         if was_failing {
             tracing::info!(event = "journal_recovered", "the accounting journal is writable again");
         }
@@ -408,13 +378,25 @@ impl Accounting {
     /// Waits briefly until all received entries are on disk. Call it before shutdown.
     pub async fn flush(self: &Arc<Self>) {
         self.seal();
-        let (received, mut written) = (self.log.lock().received.clone(), self.written.subscribe());
-        let _ = timeout(WRITE_TIMEOUT, written.wait_for(|()| self.log.lock().stored.covers(&received))).await;
+        let end = self.log.lock().end;
+        let mut written = self.written.subscribe();
+        let _ = timeout(WRITE_TIMEOUT, written.wait_for(|()| self.log.lock().stored >= end)).await;
     }
 
-    /// Returns the wall-clock time.
+    /// Reads the clock that orders announces. All entries so far have this stamp or a lower one.
     pub fn now(&self) -> Stamp {
-        Stamp::from_millis(self.clock.now().wall_millis)
+        self.open.lock().clock.read(self.clock.uptime())
+    }
+
+    /// Returns the stamp of the latest entry that this node has, apart from the open batch.
+    pub fn latest(&self) -> Stamp {
+        let settled = self.progress.lock().manifest.latest;
+        settled.max(self.log.lock().latest)
+    }
+
+    /// Returns the state of the writes to the checkpoint.
+    pub fn checkpoint_disk(&self) -> &DiskMonitor {
+        &self.checkpoint_disk
     }
 
     /// Returns the state of the writes to the journal.
@@ -437,15 +419,21 @@ impl Accounting {
         self.ledger.unsettled_len()
     }
 
-    /// Returns the origin whose entries end first, or `None` if there are no entries. It identifies this ledger,
-    /// because a cluster that has lost all of its data no longer [knows](Self::knows) it.
-    pub fn oldest_origin(&self) -> Option<Origin> {
-        self.log.lock().stored.iter().min_by_key(|(_, stamp)| *stamp).map(|(origin, _)| origin)
+    pub(crate) fn count(&self, losses: Losses, is_anyone_missing: bool) {
+        self.metrics.late.fetch_add(losses.late, Relaxed);
+        self.metrics.flagged.fetch_add(losses.flagged, Relaxed);
+        self.metrics.overflows.fetch_add((losses.has_overflowed && is_anyone_missing).into(), Relaxed);
     }
 
-    /// Returns whether this node has any entry of `origin`.
-    pub fn knows(&self, origin: Origin) -> bool {
-        self.log.lock().received.get(origin) > Stamp(0)
+    /// Calls `observer` with each batch that another node pushes. Those that this node misses are not repeated. Only the
+    /// first observer counts.
+    pub fn set_observer(&self, observer: Observer) {
+        self.observer.get_or_init(|| observer);
+    }
+
+    /// Returns the number of users who had completed a torrent at the last checkpoint.
+    pub fn completions(&self, torrent: u64) -> u32 {
+        self.storage.checkpoint.completions(torrent)
     }
 
     /// Subscribes to changed accounts, which ends the previous subscription.
@@ -458,7 +446,7 @@ impl Accounting {
     /// # Errors
     /// If the checkpoint is unreadable.
     pub async fn accounts(self: &Arc<Self>, ids: Vec<AccountId>) -> Result<Vec<(AccountId, Account)>, StorageError> {
-        self.query(move |ledger| ledger.get(&ids)).await
+        self.query(move |ledger| ledger.get(&ids).map(accounts)).await
     }
 
     /// Reads up to about 2,000 accounts from the start of `ids`. Those without a change after `since` may be omitted.
@@ -466,7 +454,11 @@ impl Accounting {
     /// # Errors
     /// If the checkpoint is unreadable.
     pub async fn page(self: &Arc<Self>, ids: RangeInclusive<AccountId>, since: Stamp) -> Result<Page, StorageError> {
-        self.query(move |ledger| ledger.page(ids, since)).await
+        self.query(move |ledger| {
+            let page = ledger.page(ids, since)?;
+            Ok(Page { accounts: accounts(page.accounts), next: page.next })
+        })
+        .await
     }
 
     /// Sums the accounts of each user in `users`. Users without accounts are omitted.
@@ -477,22 +469,32 @@ impl Accounting {
         self: &Arc<Self>,
         users: RangeInclusive<u32>,
     ) -> Result<BTreeMap<u32, Totals>, StorageError> {
-        let (mut totals, end) = (BTreeMap::<_, Totals>::new(), AccountId { user: *users.end(), torrent: u64::MAX });
+        let mut totals = BTreeMap::<_, Totals>::new();
+        let end = AccountId { user: *users.end(), torrent: u64::MAX };
         let mut next = Some(AccountId { user: *users.start(), torrent: 0 }).filter(|start| *start <= end);
         while let Some(from) = next {
             let page = self.page(from..=end, Stamp(0)).await?;
-            page.accounts.iter().for_each(|(id, account)| totals.entry(id.user).or_default().add(&account.totals));
+            for (id, account) in &page.accounts {
+                totals.entry(id.user).or_default().add(&account.totals);
+            }
             next = page.next;
         }
         Ok(totals)
     }
 
-    async fn query<T: Send + 'static>(
+    pub(crate) async fn query<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce(&Ledger) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, StorageError> {
         let this = self.clone();
-        let result = self.storage.run(move || read(&this.ledger)).await;
-        result.inspect_err(|_| _ = self.metrics.storage_errors.fetch_add(1, Relaxed))
+        let result = self.storage.volume.run(move || read(&this.ledger)).await;
+        if result.is_err() {
+            self.metrics.storage_errors.fetch_add(1, Relaxed);
+        }
+        result
     }
+}
+
+fn accounts(histories: Vec<(AccountId, History)>) -> Vec<(AccountId, Account)> {
+    histories.into_iter().map(|(id, history)| (id, history.account())).collect()
 }

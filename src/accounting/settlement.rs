@@ -1,101 +1,240 @@
-//! Decides when entries move into the checkpoint, and when they leave the journal.
+//! Moves entries from memory and the journal into the checkpoint.
+//!
+//! Any node can propose a *cut*, and all that hear of it settle the entries up to its stamp. Nodes that have received
+//! the same entries then have identical checkpoints, so comparing two digests verifies all accounts. No node waits for
+//! another.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::checkpoint::Manifest;
-use crate::entry::Stamp;
+use crate::entry::{AccountId, Stamp};
 use crate::service::Accounting;
 use crate::storage::Result;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Allowance for entries of a crashed node that are still in flight to a third one.
-const SETTLE_DELAY: Duration = Duration::from_secs(3);
-/// After a start, a node gives the others this long to report before it lets anything expire.
-const STARTUP_GRACE: Duration = Duration::from_mins(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Time after a cut's stamp in which other nodes hear of it, and the entries before it arrive.
+const SETTLE_DELAY: Duration = Duration::from_millis(1500);
+/// A node archives only what it knows to be stable itself, and may know that a little later than the proposer.
+const STABILITY_MARGIN: Duration = Duration::from_mins(1);
+/// Accounts per transaction. Each may copy a page, so this bounds the space that a checkpoint needs.
+const TRANSACTION_LEN: usize = 2048;
+const TRANSACTION_LEN_WHEN_FULL: usize = 64;
+/// Number of accounts that a sweep compacts.
+const SWEEP_LEN: usize = 32_768;
+/// Space that is set aside for a checkpoint on a full disk, unless that is more than an eighth of the free space.
+const RESERVE_BYTES: u64 = 16 << 20;
+/// A checkpoint starts when less than this is free for each unsettled entry, which takes about a quarter of it.
+const FREE_BYTES_PER_ENTRY: u64 = 512;
+/// Fewer entries do not start a checkpoint for lack of space, until the journal fails.
+const MIN_ENTRIES_FOR_SPACE: usize = 1000;
+
+/// The instructions for a checkpoint. Of two cuts, the greater one counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub(crate) struct Cut {
+    /// The entries up to this whole second are settled.
+    pub(crate) through: Stamp,
+    /// Absent from a cut that only serves to repair a difference.
+    sweep: Option<Sweep>,
+}
+
+/// Compaction of the accounts that a cut changes, and of [`SWEEP_LEN`] others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+struct Sweep {
+    from: AccountId,
+    /// All nodes have had the same entries up to this stamp.
+    stable: Stamp,
+    /// The proposer's time in seconds since the Unix epoch.
+    now: u32,
+}
+
+/// The state of settlement.
+pub(crate) struct Progress {
+    /// Does not change during a checkpoint, so that other nodes can still compare it.
+    pub manifest: Manifest,
+    /// The greatest cut that any node has proposed.
+    pub proposed: Cut,
+    /// The uptime of the last sweep.
+    swept_at: Duration,
+    reserved_bytes: u64,
+}
+
+impl Progress {
+    pub(crate) const fn new(manifest: Manifest) -> Self {
+        Self { manifest, proposed: manifest.cut, swept_at: Duration::ZERO, reserved_bytes: 0 }
+    }
+}
 
 impl Accounting {
-    /// Returns a stamp up to which this node has the entries of all nodes, apart from nodes that have been unreachable
-    /// for longer than the retention.
-    pub fn watermark(self: &Arc<Self>) -> Stamp {
-        let sealed = self.seal();
-        let watermark = self.remotes.lock().0.values().map(|remote| remote.watermark).fold(sealed, Stamp::min);
-        watermark.minus(SETTLE_DELAY).max(self.expiry())
-    }
-
-    /// Returns the stamp before which this node no longer waits for others.
-    fn expiry(&self) -> Stamp {
-        let retention = self.options.retention;
-        if self.clock.uptime() < STARTUP_GRACE.min(retention) { Stamp(0) } else { self.now().minus(retention) }
-    }
-
-    /// Settles entries and trims the journal. Never returns.
+    /// Proposes cuts when they are due, and writes the checkpoints of all cuts. Never returns.
     pub async fn run_checkpoints(self: Arc<Self>) {
-        let mut last = (self.clock.uptime(), self.unsettled_len());
+        let this = self.clone();
+        self.storage.volume.run(move || this.reserve_space()).await;
         loop {
             sleep(POLL_INTERVAL).await;
-            let (len, max) = (self.unsettled_len(), self.options.max_unsettled);
-            let is_due = self.clock.uptime().saturating_sub(last.0) >= self.options.checkpoint_interval;
-            if !is_due && len < last.1 + max / 4 && len < max {
-                continue;
+            if self.is_checkpoint_due().await {
+                let stable = self.watermark().minus(STABILITY_MARGIN);
+                let from = self.progress.lock().manifest.sweep_from;
+                self.propose(Some(Sweep { from, stable, now: self.clock.now().wall_seconds() }));
             }
-            let _settling = self.settling.lock().await;
-            let (this, watermark) = (self.clone(), self.watermark());
-            if let Err(error) = self.storage.run(move || this.checkpoint(watermark)).await {
+            let Some(cut) = self.next_cut() else { continue };
+            // From here on, no entry of this node can precede the cut.
+            self.observe(cut.through);
+            self.seal();
+            let settling = self.settling.lock().await;
+            let this = self.clone();
+            let result = self.storage.volume.run(move || this.checkpoint(cut)).await;
+            drop(settling);
+            let was_failing = self.checkpoint_disk.error().is_some();
+            self.checkpoint_disk.set_error(result.as_ref().err().map(|error| error.cause().to_string()));
+            if let Err(error) = result {
                 self.metrics.storage_errors.fetch_add(1, Relaxed);
-                tracing::error!(event = "checkpoint_failed", %error, "cannot write the accounting checkpoint");
+                if !was_failing {
+                    tracing::error!(event = "checkpoint_failed", %error, "cannot write the accounting checkpoint");
+                }
                 sleep(RETRY_DELAY).await;
             }
-            last = (self.clock.uptime(), self.unsettled_len());
         }
     }
 
-    fn checkpoint(&self, mut horizon: Stamp) -> Result<()> {
-        if self.unsettled_len() >= self.options.max_unsettled {
-            horizon = horizon.max(self.ledger.median_stamp());
-        }
-        // A commit that reported an error may have reached the disk.
-        let previous = self.storage.checkpoint.snapshot()?.manifest;
-        let (expiry, mut settled) = (self.expiry(), self.log.lock().stored.capped(|_| horizon));
-        settled.merge(&previous.settled);
-        let watermarks = {
-            let mut remotes = self.remotes.lock();
-            remotes.0.retain(|_, remote| remote.last_seen >= expiry);
-            remotes.0.iter().map(|(id, remote)| (id.clone(), remote.watermark)).collect()
-        };
-        let manifest = Manifest { settled: settled.clone(), watermarks, sweep_from: previous.sweep_from };
-        if settled != previous.settled || !manifest.watermarks.keys().eq(previous.watermarks.keys()) {
-            let flagged = self.ledger.settle(&previous.settled, manifest, self.now().max(horizon))?;
-            self.metrics.flagged.fetch_add(flagged, Relaxed);
-        } else {
-            self.ledger.evict(&settled);
-        }
-        self.log.lock().settled.clone_from(&settled);
-
-        let remotes = self.remotes.lock();
-        let settled_by_all = |origin| remotes.0.values().map(|remote| remote.settled.get(origin)).min();
-        let unneeded = settled.capped(|origin| settled_by_all(origin).unwrap_or(Stamp(u64::MAX)).max(expiry));
-        drop(remotes);
-        self.storage.journal.trim(&unneeded)
+    /// Proposes a cut after which the differences between the nodes are in their checkpoints, where repair finds them.
+    pub(crate) fn propose_repair(&self) {
+        self.propose(None);
     }
 
-    /// Replaces the checkpoint with the staged copy that `manifest` describes.
-    pub(crate) fn install(&self, manifest: Manifest) -> Result<()> {
-        let own = self.storage.checkpoint.snapshot()?.manifest;
-        // Readers skip these entries until the new checkpoint, which lacks them, is visible.
-        self.replay(manifest.settled.clone(), &own.settled)?;
-        let manifest = Manifest { watermarks: own.watermarks, ..manifest };
-        self.storage.checkpoint.install(&manifest)?;
-        self.ledger.evict(&manifest.settled);
-        self.ledger.cancel_subscription();
-        let mut log = self.log.lock();
-        log.received.merge(&manifest.settled);
-        log.stored.merge(&manifest.settled);
-        log.settled = manifest.settled;
+    fn propose(&self, sweep: Option<Sweep>) {
+        let through = self.now().floor();
+        let mut progress = self.progress.lock();
+        if progress.proposed == progress.manifest.cut && through > progress.proposed.through {
+            progress.proposed = Cut { through, sweep };
+        }
+    }
+
+    async fn is_checkpoint_due(&self) -> bool {
+        let len = self.unsettled_len();
+        let since_sweep = self.clock.uptime().saturating_sub(self.progress.lock().swept_at);
+        if since_sweep >= self.options.checkpoint_interval || len >= self.options.max_unsettled / 4 {
+            return true;
+        }
+        if len < MIN_ENTRIES_FOR_SPACE {
+            return len > 0 && self.log.lock().is_failing;
+        }
+        let volume = self.storage.volume.clone();
+        let available = self.storage.volume.run(move || volume.available()).await;
+        available < len as u64 * FREE_BYTES_PER_ENTRY || self.log.lock().is_failing
+    }
+
+    fn next_cut(&self) -> Option<Cut> {
+        let now = self.now();
+        let progress = self.progress.lock();
+        let is_urgent = self.unsettled_len() >= self.options.max_unsettled / 2;
+        let is_ripe = now.since(progress.proposed.through) >= SETTLE_DELAY || is_urgent;
+        (progress.proposed > progress.manifest.cut && is_ripe).then_some(progress.proposed)
+    }
+
+    fn checkpoint(&self, cut: Cut) -> Result<()> {
+        let is_disk_full = self.log.lock().is_failing || self.checkpoint_disk.error().is_some();
+        if is_disk_full {
+            // On a disk that fails for another reason, the checkpoint reports the error.
+            let _ = self.storage.volume.reserve(0);
+            self.progress.lock().reserved_bytes = 0;
+        }
+        let transaction_len = if is_disk_full { TRANSACTION_LEN_WHEN_FULL } else { TRANSACTION_LEN };
+        let watermark = self.watermark();
+        let sweep = cut.sweep.map(|sweep| match sweep.stable <= watermark {
+            true => sweep,
+            false => Sweep { stable: Stamp(0), ..sweep },
+        });
+        let mark = self.log.lock().mark(cut.through);
+
+        self.settle(cut.through, sweep, transaction_len)?;
+        let sweep_from = sweep.map(|sweep| self.sweep(sweep, transaction_len)).transpose()?;
+        let manifest = self.storage.checkpoint.update(self.now(), |editor| {
+            editor.manifest.cut = cut;
+            editor.manifest.sweep_from = sweep_from.unwrap_or(editor.manifest.sweep_from);
+            Ok(())
+        })?;
+        {
+            let mut progress = self.progress.lock();
+            progress.manifest = manifest;
+            if sweep.is_some() {
+                progress.swept_at = self.clock.uptime();
+            }
+            self.log.lock().settled(&mark);
+        }
+        self.storage.journal.trim(mark.position)?;
+        self.reserve_space();
         Ok(())
+    }
+
+    /// Writes the entries up to `through`, in the order of their accounts, so that many share each page. After a crash,
+    /// the journal repeats some of them, which changes nothing.
+    fn settle(&self, through: Stamp, sweep: Option<Sweep>, transaction_len: usize) -> Result<()> {
+        let is_anyone_missing = self.is_anyone_missing();
+        let batches = self.ledger.batches();
+        let settled = batches.iter().flat_map(|batch| batch.split_at(through).0);
+        let mut entries: Vec<_> = settled.map(|entry| (entry.account, entry)).collect();
+        entries.sort_unstable_by_key(|(id, _)| *id);
+        let mut accounts = entries.chunk_by_mut(|(one, _), (other, _)| one == other).peekable();
+        while accounts.peek().is_some() {
+            self.storage.checkpoint.update(self.now(), |editor| {
+                for entries in accounts.by_ref().take(transaction_len) {
+                    // The order of arrival differs between nodes.
+                    entries.sort_by_key(|(_, entry)| entry.stamp);
+                    let (id, _) = entries[0];
+                    editor.change(id, |history| {
+                        self.count(history.add(entries.iter().map(|(_, entry)| *entry)), is_anyone_missing);
+                        if let Some(Sweep { stable, now, .. }) = sweep {
+                            history.compact(stable, now);
+                        }
+                    })?;
+                }
+                Ok(())
+            })?;
+        }
+        self.ledger.evict(&batches, through);
+        Ok(())
+    }
+
+    /// Compacts the next accounts, and returns where to continue.
+    fn sweep(&self, Sweep { from, stable, now }: Sweep, transaction_len: usize) -> Result<AccountId> {
+        let mut outdated = Vec::new();
+        let mut scanned = 0;
+        let next = self.storage.checkpoint.read(|snapshot| {
+            snapshot.scan(from..=AccountId::MAX, |row| {
+                if scanned == SWEEP_LEN {
+                    return Ok(ControlFlow::Break(()));
+                }
+                scanned += 1;
+                if row.decode()?.compact(stable, now) {
+                    outdated.push(row.id);
+                }
+                Ok(ControlFlow::Continue(()))
+            })
+        })?;
+        for ids in outdated.chunks(transaction_len) {
+            self.storage.checkpoint.update(self.now(), |editor| {
+                for id in ids {
+                    editor.change(*id, |history| _ = history.compact(stable, now))?;
+                }
+                Ok(())
+            })?;
+        }
+        Ok(next.unwrap_or_default())
+    }
+
+    fn reserve_space(&self) {
+        let volume = &self.storage.volume;
+        let bytes = RESERVE_BYTES.min(volume.available() / 8);
+        // Not every file system can reserve space. The journal then still starts a checkpoint before it is full.
+        if bytes > self.progress.lock().reserved_bytes && volume.reserve(bytes).is_ok() {
+            self.progress.lock().reserved_bytes = bytes;
+        }
     }
 }

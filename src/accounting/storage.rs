@@ -1,32 +1,51 @@
 //! The two databases of a node.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
-use tidings_common::database::Database;
+use tidings_common::database::{self, Database};
+use tidings_common::volume::{Memory, Volume};
 
 use crate::checkpoint::Checkpoint;
 use crate::journal::Journal;
 
+/// Name of the file with the entries since the last checkpoint.
+pub const JOURNAL_FILE: &str = "journal.redb";
+/// Name of the file with the accounts as of the last checkpoint.
+pub const ACCOUNTS_FILE: &str = "accounts.redb";
 const JOURNAL_CACHE_BYTES: usize = 4 << 20;
-const CHECKPOINT_CACHE_BYTES: usize = 32 << 20;
+/// Small, because the allocator may keep this much for each blocking thread. Most access is in key order, and the kernel
+/// caches the file too.
+const CHECKPOINT_CACHE_BYTES: usize = 8 << 20;
 
 /// A failed read or write of the accounting files.
 #[derive(Debug, thiserror::Error)]
-#[error("accounting storage failed: {0}")]
-pub struct StorageError(Box<redb::Error>);
+pub enum StorageError {
+    /// A file cannot be used at all.
+    #[error("cannot open {}: {error}; {}", path.display(), database::remedy(error))]
+    Open {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        error: Box<redb::Error>,
+    },
+    /// Any other failure.
+    #[error("accounting storage failed: {0}")]
+    Access(Box<redb::Error>),
+}
 
 impl<E: Into<redb::Error>> From<E> for StorageError {
     fn from(error: E) -> Self {
-        Self(Box::new(error.into()))
+        Self::Access(Box::new(error.into()))
     }
 }
 
 impl StorageError {
     /// Returns the underlying error.
     pub fn cause(&self) -> &redb::Error {
-        &self.0
+        let (Self::Open { error, .. } | Self::Access(error)) = self;
+        error
     }
 
     pub(crate) fn corrupted() -> Self {
@@ -41,34 +60,34 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 }
 
 /// The journal and the checkpoint. They are separate databases, so that a long checkpoint delays no announce.
+///
+/// Clones share their contents.
 #[derive(Clone)]
 pub struct Storage {
     pub(crate) journal: Arc<Journal>,
     pub(crate) checkpoint: Arc<Checkpoint>,
-    is_in_memory: bool,
+    pub(crate) volume: Arc<dyn Volume>,
 }
 
 impl Storage {
-    /// Uses `journal.redb` and `accounts.redb` in `dir`, which are opened or created on first use.
-    pub fn in_dir(dir: &Path) -> Self {
-        Self {
-            journal: Arc::new(Journal::new(Database::file(dir.join("journal.redb"), JOURNAL_CACHE_BYTES))),
-            checkpoint: Arc::new(Checkpoint::new(Database::file(dir.join("accounts.redb"), CHECKPOINT_CACHE_BYTES))),
-            is_in_memory: false,
-        }
+    /// Uses [`JOURNAL_FILE`] and [`ACCOUNTS_FILE`] on `volume`, which are opened or created on first use.
+    pub fn new(volume: Arc<dyn Volume>) -> Self {
+        let journal = Database::new(volume.clone(), JOURNAL_FILE, JOURNAL_CACHE_BYTES);
+        let accounts = Database::new(volume.clone(), ACCOUNTS_FILE, CHECKPOINT_CACHE_BYTES);
+        Self { journal: Arc::new(Journal::new(journal)), checkpoint: Arc::new(Checkpoint::new(accounts)), volume }
     }
 
-    /// Creates empty storage that needs neither files nor threads, for simulations. Clones share their contents.
+    /// Creates empty storage that needs no files.
     pub fn in_memory() -> Self {
-        Self {
-            journal: Arc::new(Journal::new(Database::memory())),
-            checkpoint: Arc::new(Checkpoint::new(Database::memory())),
-            is_in_memory: true,
-        }
+        Self::new(Arc::new(Memory))
     }
 
-    /// Runs work that accesses the databases, without blocking the runtime. A panic is propagated.
-    pub(crate) async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        if self.is_in_memory { work() } else { tidings_common::database::run_blocking(work).await }
+    /// Names the file in an error from opening it.
+    pub(crate) fn opening(&self, file: &'static str) -> impl Fn(StorageError) -> StorageError {
+        let path = self.volume.path(file);
+        move |(StorageError::Open { error, .. } | StorageError::Access(error))| StorageError::Open {
+            path: path.clone(),
+            error,
+        }
     }
 }

@@ -157,7 +157,15 @@ impl ApiClient {
 
     /// Makes the node hand off its partitions and stop. Does not wait for the handoff.
     pub async fn leave(&self) -> Result<(), ClientError> {
-        self.send(self.request(Method::POST, "/api/v1/leave").await?).await.map(drop)
+        // In private mode, the node waits for another one before it answers.
+        let patient = self.clone().with_timeout(self.timeout * 2);
+        patient.send(self.request(Method::POST, "/api/v1/leave").await?).await.map(drop)
+    }
+
+    /// Reads the part of a backup at `cursor`, or the first one, as MessagePack.
+    pub async fn backup_part(&self, cursor: Option<&str>) -> Result<Vec<u8>, ClientError> {
+        let request = self.request(Method::GET, "/api/v1/backup").await?.query(&[("cursor", cursor)]);
+        self.clone().with_timeout(self.timeout * 2).send(request).await
     }
 
     /// Fetches the size of every access control list.
@@ -296,7 +304,7 @@ fn http_client(base: &Url) -> Result<Client, ClientError> {
             return Err(ClientError::NoCaCertificates);
         }
     }
-    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let tls = rustls::ClientConfig::builder_with_provider(tidings_common::tls::client_provider())
         .with_safe_default_protocol_versions()
         .map_err(ClientError::Tls)?
         .with_root_certificates(roots)

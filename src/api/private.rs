@@ -47,6 +47,12 @@ pub struct UserSpec {
     pub upload_factor: Option<u8>,
     /// Download factor in percent; 100 by default.
     pub download_factor: Option<u8>,
+    /// Bytes to add to the credited upload, or to take from it. Replaces the previous adjustment.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upload_adjustment: Option<i64>,
+    /// Likewise for the credited download.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub download_adjustment: Option<i64>,
     /// The new passkey: 16 to 64 letters, digits, `_` and `-`. A new user without one gets a random passkey.
     pub passkey: Option<String>,
     /// Replaces the passkey of an existing user, with `passkey` or a random one.
@@ -90,7 +96,7 @@ pub struct Totals {
     pub seed_seconds: u64,
     /// Number of completed downloads.
     pub completed: u64,
-    /// Number of announces that were ignored because of implausible counters.
+    /// Number of announces whose counters were implausible, and were ignored in whole or in part.
     pub flagged: u64,
 }
 
@@ -116,7 +122,13 @@ pub struct UserInfo {
     pub download_factor: u8,
     /// When the last replaced passkey expires, if any is still valid.
     pub old_passkeys_expire_at: Option<u64>,
-    /// The sums over all torrents.
+    /// Bytes that an administrator has added to the credited upload, or taken from it.
+    #[serde(default)]
+    pub upload_adjustment: i64,
+    /// Likewise for the credited download.
+    #[serde(default)]
+    pub download_adjustment: i64,
+    /// The sums over all torrents, and the adjustments.
     pub totals: Totals,
 }
 
@@ -134,7 +146,7 @@ pub struct UserPage {
 pub struct AccountInfo {
     /// The torrent's ID.
     pub torrent: u64,
-    /// Known if the torrent is registered without an explicit ID.
+    /// One of its info hashes, unless the tracker no longer knows the torrent.
     pub info_hash: Option<String>,
     /// The sums over all of the user's clients.
     pub totals: Totals,
@@ -197,6 +209,25 @@ pub struct TorrentPage {
     pub torrents: Vec<TorrentInfo>,
     /// The `after` parameter of the next page, if any.
     pub next: Option<String>,
+}
+
+/// Body of `POST /api/v1/private/factors`. Absent fields keep their value.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct FactorsRequest {
+    /// Upload factor in percent, from 100 to 255.
+    pub upload_factor: Option<u8>,
+    /// Download factor in percent, from 0 to 100.
+    pub download_factor: Option<u8>,
+}
+
+/// The factors for all users and torrents, including those of the `[private]` settings.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema)]
+pub struct SiteFactors {
+    /// Upload factor in percent.
+    pub upload_factor: u8,
+    /// Download factor in percent.
+    pub download_factor: u8,
 }
 
 /// The key with which a site signs announce tokens.

@@ -41,8 +41,13 @@ pub struct PeerRecord {
     /// Time of the announce, in milliseconds since the Unix epoch.
     pub time: u64,
     /// The event's region. Only needed if data residency confines the record to it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    // MessagePack identifies fields by position, so only the last one may be left out.
+    #[serde(default)]
     pub region: Option<String>,
+    /// The user and client to which the peer belongs. Only in private mode.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false, pattern = "^[0-9a-fA-F]{16}$")]
+    pub user_client: Option<Hex<8>>,
 }
 
 /// Result of a [`ReconcileRequest`].

@@ -7,10 +7,10 @@ use clap::Command;
 /// Headings and their subcommands.
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Run", &["demo", "serve", "config"]),
-    ("Manage a cluster", &["cluster", "leave", "keys", "acl", "emergency", "edge"]),
+    ("Manage a cluster", &["cluster", "leave", "backup", "restore", "keys", "acl", "emergency", "edge"]),
     ("Observe and debug", &["status", "top", "lookup", "trace", "doctor", "slo"]),
     ("Test a tracker", &["probe", "load"]),
-    ("Private trackers", &["user", "torrent", "token"]),
+    ("Private trackers", &["user", "torrent", "token", "factors"]),
     ("Announce events", &["events", "reconcile"]),
     ("Other", &["generate", "help"]),
 ];

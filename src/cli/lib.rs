@@ -4,6 +4,7 @@
 
 mod acl;
 mod admin;
+mod backup;
 mod cluster;
 mod config;
 mod demo;
@@ -58,6 +59,10 @@ enum Command {
     Status(status::Args),
     /// Hand off a node's partitions and shut it down
     Leave(status::LeaveArgs),
+    /// Back up a running node
+    Backup(backup::BackupArgs),
+    /// Restore a stopped node from a backup
+    Restore(backup::RestoreArgs),
     /// Manage cluster keys with an offline CA, and rotate shared keys
     ///
     /// Keep DIR on a secure machine that is not a node. It holds the cluster's certificate authority (ca.pem, ca.key)
@@ -92,6 +97,8 @@ enum Command {
     Torrent(private::torrent::Args),
     /// Sign and revoke the announce tokens of a private tracker
     Token(private::token::Args),
+    /// Start or end freeleech or double upload for a whole private tracker
+    Factors(private::factors::Args),
     /// Read the stream of announce events
     Events(events::Args),
     /// Restore peers by replaying announce events into a cluster
@@ -173,11 +180,14 @@ pub fn main() -> ExitCode {
         Some(Command::Generate(args)) => args.run(),
         Some(Command::Status(args)) => args.run(),
         Some(Command::Leave(args)) => args.run(),
+        Some(Command::Backup(args)) => args.run(),
+        Some(Command::Restore(args)) => args.run(),
         Some(Command::Keys(args)) => args.run(),
         Some(Command::Acl(args)) => args.run(),
         Some(Command::User(args)) => args.run(),
         Some(Command::Torrent(args)) => args.run(),
         Some(Command::Token(args)) => args.run(),
+        Some(Command::Factors(args)) => args.run(),
         Some(Command::Events(args)) => args.run(),
         Some(Command::Reconcile(args)) => args.run(),
         Some(Command::Emergency(args)) => args.run(),

@@ -93,7 +93,7 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
         };
         let workers = node.context().workers.group();
         if let (Some(site), Some(private)) = (site, node.context().http.private.as_ref()) {
-            site.start(private, &node.context().outcomes, &workers);
+            site.start(private, node.router(), &node.context().outcomes, &workers);
         }
         // A broken standard output must not stop the tracker.
         let http = &node.context().http;

@@ -1,17 +1,23 @@
 //! `tidings status` and `tidings leave`.
 
 use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::time::Duration;
 
 use anyhow::anyhow;
-use tidings_api::{ApiClient, BusyClient, ClockStatus, ClusterStatus, ManagerStatus, MemberStatus, Severity, Transfer};
+use tidings_api::{
+    ApiClient, BusyClient, ClientError, ClockStatus, ClusterStatus, ManagerStatus, MemberStatus, Severity, Transfer,
+};
 use tidings_config::Replicate;
 use tidings_tools::failure::Failure;
 use tidings_tools::health;
 use tidings_tools::output::{columns, counted, print, print_json};
+use tokio::time::sleep;
 
 use super::admin::AdminArgs;
 
 const BAR_WIDTH: usize = 24;
+const LEAVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Minimum requests per second at which the busiest client is shown.
 const BUSY_CLIENT_RATE: f64 = 10.0;
 
@@ -37,8 +43,11 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Equivalent to SIGTERM or Ctrl-C. The command returns immediately; the node stops once its partitions are handed off,
+In public mode, this equals SIGTERM or Ctrl-C. It returns immediately; the node stops once its partitions are handed off,
 or after cluster.leave_timeout. Run `tidings status` against another node to follow the progress.
+
+In private mode, the command first waits until another node has all users and totals, and fails if none is reachable.
+Keep the disk until `tidings status` on another node lists this one as left. After SIGTERM, it is expected back instead.
 
 Requires the API token, which the node writes to admin.token_file on its first start. The default is the file
 admin-token in node.data_dir or, if that is unset, in cluster.keys_dir. Without --token-file, the path comes from the
@@ -54,9 +63,25 @@ pub(crate) struct LeaveArgs {
 
 impl LeaveArgs {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        self.node.call(ApiClient::leave)?;
+        self.node.call(leave)?;
         print("The node will hand off its partitions and then stop.\n")?;
         Ok(())
+    }
+}
+
+/// Asks until the node leaves. Until then, it keeps serving, so interrupting this changes nothing.
+async fn leave(client: &ApiClient) -> Result<(), ClientError> {
+    let mut has_waited = false;
+    loop {
+        match client.leave().await {
+            Err(ClientError::Rejected { status, detail }) if status.as_u16() == 503 => {
+                if !std::mem::replace(&mut has_waited, true) {
+                    let _ = writeln!(io::stderr(), "Waiting, because {detail}. `tidings status` shows why.");
+                }
+                sleep(LEAVE_RETRY_DELAY).await;
+            }
+            result => return result,
+        }
     }
 }
 

@@ -12,6 +12,7 @@ mod disabled {
     use tidings_config::Unit3d;
     use tidings_tracker::outcomes::Outcomes;
     use tidings_tracker::private::Private;
+    use tidings_tracker::router::Router;
     use tidings_tracker::workers::Workers;
 
     pub(crate) enum Config {}
@@ -25,7 +26,7 @@ mod disabled {
             Ok(None)
         }
 
-        pub(crate) fn start(self, _: &Arc<Private>, _: &Arc<Outcomes>, _: &Workers) {
+        pub(crate) fn start(self, _: &Arc<Private>, _: &Router, _: &Arc<Outcomes>, _: &Workers) {
             match self {}
         }
     }

@@ -18,7 +18,6 @@ use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
 use rustls::client::WebPkiServerVerifier;
-use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -105,7 +104,7 @@ impl KeyDir {
         for certificate in certificates(&ca)? {
             roots.add(certificate).map_err(tls)?;
         }
-        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+        let (roots, provider) = (Arc::new(roots), tidings_common::tls::server_provider());
         let unusable = |error: rustls::server::VerifierBuilderError| tls(rustls::Error::General(error.to_string()));
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone());
         let servers = servers.build().map_err(unusable)?;
@@ -159,7 +158,10 @@ impl KeyDir {
 fn read_hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => "make the user that runs the node the owner of the key directory",
-        _ => "copy the whole directory that tidings keys made for this node",
+        _ => {
+            "copy the whole directory that tidings keys made for this node or, after the loss of a disk, run `tidings \
+             cluster join` or `tidings restore`"
+        }
     }
 }
 

@@ -11,9 +11,10 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, RootCertStore};
+use siphasher::sip::SipHasher13;
 use tidings_common::clock::Now;
 use webpki::{CertRevocationList, EndEntityCert, OwnedCertRevocationList};
-use x509_parser::prelude::{CertificateRevocationList, FromDer};
+use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use crate::membership::member::NodeId;
 
@@ -29,6 +30,46 @@ struct RevocationList {
     /// Signing time in seconds since the Unix epoch.
     signed: i64,
     parsed: CertRevocationList<'static>,
+    nodes: Vec<NodeRevocation>,
+}
+
+/// The revocation of all certificates that a node has had up to some time, including those that the issuer has
+/// forgotten because it was restored from a backup.
+///
+/// A CRL can only list serial numbers, so this is written as one that no certificate has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeRevocation {
+    /// A hash of the node's ID.
+    node: u64,
+    /// Certificates that became valid before this are revoked, in seconds since the Unix epoch.
+    before: u64,
+}
+
+impl NodeRevocation {
+    /// Real serial numbers have 16 bytes.
+    const PREFIX: [u8; 2] = [1, 0];
+
+    /// Revokes the certificates of `id` whose `notBefore` is below `before`, in seconds since the Unix epoch.
+    pub fn new(id: &NodeId, before: u64) -> Self {
+        // Names in certificates are case-insensitive.
+        Self { node: SipHasher13::new().hash(id.as_str().to_lowercase().as_bytes()), before }
+    }
+
+    /// Returns the serial number that stands for this revocation.
+    pub fn to_serial(self) -> Vec<u8> {
+        [&Self::PREFIX[..], &self.node.to_be_bytes(), &self.before.to_be_bytes()].concat()
+    }
+
+    /// Returns `None` for the serial number of a certificate.
+    pub fn from_serial(serial: &[u8]) -> Option<Self> {
+        let (node, before) = serial.strip_prefix(&Self::PREFIX)?.split_first_chunk()?;
+        Some(Self { node: u64::from_be_bytes(*node), before: u64::from_be_bytes(before.try_into().ok()?) })
+    }
+
+    /// Whether this revokes a certificate of `id` with this `notBefore`, in seconds since the Unix epoch.
+    pub fn covers(self, id: &NodeId, not_before: i64) -> bool {
+        self == Self::new(id, self.before) && not_before < self.before.cast_signed()
+    }
 }
 
 /// Verifies node certificates. CRLs accumulate, so replaying an old CRL cannot undo a revocation.
@@ -65,7 +106,7 @@ impl NodeVerifier {
     pub fn verify(&self, certificate: &CertificateDer<'_>, id: &NodeId, now: Now) -> Result<(), rustls::Error> {
         let name = server_name(id).ok_or(CertificateError::NotValidForName)?;
         self.chain.verify_server_cert(certificate, &[], &name, &[], time(now, Duration::ZERO))?;
-        if self.is_revoked(certificate) { Err(CertificateError::Revoked.into()) } else { Ok(()) }
+        if self.is_revoked(certificate, id) { Err(CertificateError::Revoked.into()) } else { Ok(()) }
     }
 
     /// Returns the expiry of this node's certificate, as time since the Unix epoch. Uses a binary search from `now`,
@@ -95,7 +136,9 @@ impl NodeVerifier {
         let Ok(parsed) = OwnedCertRevocationList::from_der(der) else { return false };
         let Ok((_, dated)) = CertificateRevocationList::from_der(der) else { return false };
         let signed = dated.last_update().timestamp();
-        let list = Arc::new(RevocationList { der: der.to_vec(), signed, parsed: parsed.into() });
+        let nodes = dated.iter_revoked_certificates().filter_map(|it| NodeRevocation::from_serial(it.raw_serial()));
+        let list =
+            Arc::new(RevocationList { der: der.to_vec(), signed, parsed: parsed.into(), nodes: nodes.collect() });
         self.lists.rcu(|lists| {
             let mut lists: Vec<_> = lists.iter().cloned().collect();
             lists.push(list.clone());
@@ -111,18 +154,32 @@ impl NodeVerifier {
         self.lists.load().iter().map(|list| list.der.clone()).collect()
     }
 
-    fn is_revoked(&self, certificate: &CertificateDer<'_>) -> bool {
+    /// Whether this is the local node's certificate.
+    pub fn is_own(&self, certificate: &CertificateDer<'_>) -> bool {
+        *certificate == self.own
+    }
+
+    /// Whether a CRL revokes the local node's certificate.
+    pub fn is_own_revoked(&self) -> bool {
+        self.is_revoked(&self.own, &self.id)
+    }
+
+    /// Whether a CRL revokes a certificate of node `id`, or the certificate is malformed.
+    pub fn is_revoked(&self, certificate: &CertificateDer<'_>, id: &NodeId) -> bool {
         let Ok(parsed) = EndEntityCert::try_from(certificate) else { return true };
+        let Ok((_, dated)) = X509Certificate::from_der(certificate) else { return true };
+        let not_before = dated.validity().not_before.timestamp();
         self.lists.load().iter().any(|list| {
             // Fail closed if a CRL cannot be searched.
             list.parsed.find_serial(parsed.serial()).map_or(true, |found| found.is_some())
+                || list.nodes.iter().any(|revocation| revocation.covers(id, not_before))
         })
     }
 
     /// Whether the issuer of this node's certificate signed the CRL.
     fn is_authentic(&self, der: &[u8], now: Now) -> bool {
         let list = CertificateRevocationListDer::from(der.to_vec());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = tidings_common::tls::server_provider();
         let verifier = WebPkiServerVerifier::builder_with_provider(self.roots.clone(), provider)
             .with_crls([list])
             .only_check_end_entity_revocation()

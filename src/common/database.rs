@@ -1,15 +1,17 @@
 //! An embedded database that recovers from I/O errors.
 
-use std::fs::OpenOptions;
-use std::os::unix::fs::OpenOptionsExt;
-use std::panic::resume_unwind;
-use std::path::{Path, PathBuf};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use parking_lot::RwLock;
-use redb::backends::InMemoryBackend;
-use redb::{DatabaseError, WriteTransaction};
+use redb::{DatabaseError, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+
+pub use crate::volume::run_blocking;
+use crate::volume::{Memory, Volume};
 
 const MEMORY_CACHE_BYTES: usize = 1 << 20;
+/// Has a row once the database is known to hold the cluster's data. A file that was lost and created again has none.
+const COMPLETE: TableDefinition<'_, (), &[u8]> = TableDefinition::new("complete");
 
 type Opener = dyn Fn() -> Result<redb::Database, DatabaseError> + Send + Sync;
 type Schema = fn(&WriteTransaction) -> Result<(), redb::Error>;
@@ -23,16 +25,14 @@ pub struct Database {
 }
 
 impl Database {
-    /// Uses the file at `path`, which is created with mode 0600.
-    pub fn file(path: PathBuf, cache_bytes: usize) -> Self {
-        Self::with_opener(move || open_private(redb::Database::builder().set_cache_size(cache_bytes), &path))
+    /// Uses the file `name` on `volume`.
+    pub fn new(volume: Arc<dyn Volume>, name: &'static str, cache_bytes: usize) -> Self {
+        Self::with_opener(move || volume.open(name, redb::Database::builder().set_cache_size(cache_bytes)))
     }
 
     /// Uses no file.
     pub fn memory() -> Self {
-        Self::with_opener(|| {
-            redb::Database::builder().set_cache_size(MEMORY_CACHE_BYTES).create_with_backend(InMemoryBackend::new())
-        })
+        Self::new(Arc::new(Memory), "", MEMORY_CACHE_BYTES)
     }
 
     /// Uses the database that `open` returns.
@@ -55,7 +55,9 @@ impl Database {
         if is_closed {
             let mut current = self.current.write();
             if current.is_none() {
-                *current = Some(self.reopen()?);
+                // redb can panic on a damaged file, which an operator must be told about instead.
+                let opened = catch_unwind(AssertUnwindSafe(|| self.reopen()));
+                *current = Some(opened.unwrap_or_else(|_| Err(redb::Error::Corrupted("invalid structure".into())))?);
             }
         }
         // Another thread may have closed the database again after an error.
@@ -66,32 +68,45 @@ impl Database {
         result
     }
 
+    /// Returns the note that [`mark_complete`](Self::mark_complete) has stored, or `None` if it was never called.
+    ///
+    /// # Errors
+    /// If the database is unreadable.
+    pub fn completion(&self) -> Result<Option<Vec<u8>>, redb::Error> {
+        self.with(|database| {
+            let table = database.begin_read()?.open_table(COMPLETE)?;
+            Ok(table.get(())?.map(|note| note.value().to_vec()))
+        })
+    }
+
+    /// Records durably that the database holds the cluster's data, and is not merely empty.
+    ///
+    /// # Errors
+    /// If the write fails.
+    pub fn mark_complete(&self, note: &[u8]) -> Result<(), redb::Error> {
+        self.with(|database| {
+            let transaction = database.begin_write()?;
+            transaction.open_table(COMPLETE)?.insert((), note)?;
+            Ok(transaction.commit()?)
+        })
+    }
+
     fn reopen(&self) -> Result<redb::Database, redb::Error> {
         let database = (self.open)()?;
         let transaction = database.begin_write()?;
+        transaction.open_table(COMPLETE)?;
         (self.schema)(&transaction)?;
         transaction.commit()?;
         Ok(database)
     }
 }
 
-fn open_private(builder: &redb::Builder, path: &Path) -> Result<redb::Database, DatabaseError> {
-    let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path)?;
-    let is_new = file.metadata()?.len() == 0;
-    builder.create(path).inspect_err(|error| {
-        // On a full disk, redb leaves a file without a header, which it would refuse from then on.
-        if is_new && !matches!(error, DatabaseError::DatabaseAlreadyOpen) {
-            let _ = file.set_len(0);
-        }
-    })
-}
-
-/// Runs blocking work on tokio's blocking pool, propagating a panic to the caller.
-pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(value) => value,
-        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
-        // The runtime is shutting down and is about to drop the caller.
-        Err(_) => std::future::pending().await,
+/// Returns what an operator can do about a database that does not open.
+pub fn remedy(error: &redb::Error) -> &'static str {
+    match error {
+        redb::Error::Io(error) if error.kind() == std::io::ErrorKind::StorageFull => "free some disk space",
+        redb::Error::Io(error) if error.kind() == std::io::ErrorKind::PermissionDenied => "check its owner",
+        redb::Error::DatabaseAlreadyOpen => "stop the node that uses it, or change node.data_dir",
+        _ => "move the file away to start empty and sync from other nodes",
     }
 }

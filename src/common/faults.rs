@@ -40,6 +40,17 @@ pub static DOUBLE_COUNT: Fault = Fault::new();
 /// Environment variable that enables [`DOUBLE_COUNT`] in a child process.
 pub const DOUBLE_COUNT_VAR: &str = "FAULT_DOUBLE_COUNT";
 
+/// Accounts that are fetched from another node replace the local ones instead of being merged with them.
+pub static REPLACE_ACCOUNTS: Fault = Fault::new();
+/// Differences between the accounts of two nodes are reported but not repaired.
+pub static SKIP_ACCOUNT_REPAIR: Fault = Fault::new();
+/// The last write to a row wins, even against a concurrent ban or revocation.
+pub static LAST_WRITE_WINS: Fault = Fault::new();
+/// A node that finds no data takes that for a new cluster.
+pub static TRUST_EMPTY_DISK: Fault = Fault::new();
+/// A node leaves without waiting for another to have its data.
+pub static LEAVE_AT_ONCE: Fault = Fault::new();
+
 /// Enables the faults requested by the environment. Does nothing without the `fault-injection` feature.
 pub fn init_from_env() {
     LOSE_PEERS.set(AVAILABLE && std::env::var_os(LOSE_PEERS_VAR).is_some());

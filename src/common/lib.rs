@@ -1,11 +1,15 @@
-//! Time, file and process utilities shared by the Tidings crates.
+//! Time, file, process and TLS utilities shared by the Tidings crates.
 
 #![warn(unreachable_pub)]
 
 pub mod clock;
+pub mod coalescing;
 #[cfg(feature = "database")]
 pub mod database;
 pub mod disk;
 pub mod faults;
 pub mod files;
 pub mod systemd;
+pub mod tls;
+#[cfg(feature = "database")]
+pub mod volume;

@@ -5,9 +5,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use documented::{Documented, DocumentedFields};
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::off;
+use super::settings::{networks, private_networks};
 
 /// Private mode: authentication of clients, and accounting of their transfers.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
@@ -16,6 +18,9 @@ pub struct Private {
     /// Serve only registered torrents, and only to clients with a passkey, token or certificate. Requires
     /// `node.data_dir`. Must be identical on all nodes.
     pub enabled: bool,
+    /// Refuse passkeys and tokens over UDP and plain HTTP. A trusted proxy that terminates TLS must send
+    /// `X-Forwarded-Proto: https`.
+    pub require_tls: bool,
     /// Site-wide upload factor, in percent. The highest of the site's, the user's and the torrent's applies.
     pub upload_factor: u8,
     /// Site-wide download factor, in percent; 0 is freeleech. The lowest of the site's, the user's and the torrent's
@@ -41,18 +46,16 @@ pub struct Private {
     /// Maximum interval between accounting checkpoints, which shorten the journal.
     #[serde(with = "humantime_serde")]
     pub checkpoint_interval: Duration,
-    /// Number of announces kept in memory, at about 200 bytes each, before the older half is settled without waiting
-    /// for unreachable nodes.
+    /// Number of announces in memory, at about 200 bytes each, at which announces fail. A quarter of it starts a
+    /// checkpoint, so it is reached only if the disk fails or cannot keep up.
     pub max_unsettled_announces: usize,
-    /// Time for which the accounting journal is kept for an unreachable node.
-    #[serde(with = "humantime_serde")]
-    pub journal_retention: Duration,
 }
 
 impl Default for Private {
     fn default() -> Self {
         Self {
             enabled: false,
+            require_tls: false,
             upload_factor: 100,
             download_factor: 100,
             token_key_rotation: Duration::from_hours(24),
@@ -60,8 +63,7 @@ impl Default for Private {
             mtls_listen: None,
             client_ca_file: None,
             checkpoint_interval: Duration::from_mins(5),
-            max_unsettled_announces: 2_000_000,
-            journal_retention: Duration::from_hours(24),
+            max_unsettled_announces: 1_000_000,
         }
     }
 }
@@ -81,6 +83,9 @@ pub struct Unit3d {
     /// Example: `"/etc/tidings/unit3d-key"`
     #[serde(with = "off")]
     pub api_key_file: Option<PathBuf>,
+    /// Networks from which the site may call the API, which reveals passkeys.
+    #[serde(deserialize_with = "networks")]
+    pub api_networks: Vec<IpNet>,
     /// Interval between writes to the database.
     #[serde(with = "humantime_serde")]
     pub flush_interval: Duration,
@@ -106,6 +111,7 @@ impl Default for Unit3d {
         Self {
             database_url_file: None,
             api_key_file: None,
+            api_networks: private_networks(),
             flush_interval: Duration::from_secs(3),
             sync_interval: Duration::from_mins(10),
             donor_upload_factor: 100,

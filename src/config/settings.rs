@@ -137,7 +137,7 @@ pub struct Announce {
     /// The default also covers `min_interval`, for which some clients wait after a failed announce.
     #[serde(with = "humantime_serde")]
     pub peer_ttl: Duration,
-    /// Number of threads serving announces; 0 means one per CPU core.
+    /// Number of threads serving announces; 0 means one per CPU core. Under light load, most of them sleep.
     pub threads: usize,
     /// Networks of trusted reverse proxies. `proxy_header` is ignored in requests from other sources.
     ///
@@ -224,7 +224,7 @@ fn default_listen() -> Vec<SocketAddr> {
 }
 
 /// Accepts a bare address as the network of that single address.
-fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>, D::Error> {
+pub(super) fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>, D::Error> {
     let parse =
         |text: &String| text.parse().or_else(|error| text.parse::<IpAddr>().map(IpNet::from).map_err(|_| error));
     Vec::<String>::deserialize(deserializer)?.iter().map(parse).collect::<Result<_, _>>().map_err(de::Error::custom)
@@ -235,7 +235,7 @@ fn saturating_secs(duration: Duration) -> u32 {
 }
 
 /// HTTPS. With a certificate, every `announce.http_listen` address accepts both TLS and plain HTTP.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct Tls {
     /// Certificate chain in PEM format. Reloaded when the file changes.
@@ -251,6 +251,15 @@ pub struct Tls {
     /// Serve the cluster-wide certificate obtained by `tidings edge certificate` instead of local files. HTTPS
     /// connections fail until it has been issued.
     pub shared: bool,
+    /// Offer HTTP/2, over which rtorrent shares connections between torrents. Transmission 3.00 loses some announces
+    /// over it, and none without.
+    pub http2: bool,
+}
+
+impl Default for Tls {
+    fn default() -> Self {
+        Self { cert_file: None, key_file: None, shared: false, http2: true }
+    }
 }
 
 /// The admin API: health checks, metrics, the JSON API and the console. Do not expose it to the internet.
@@ -305,7 +314,8 @@ pub struct Limits {
     /// least 1260.
     #[serde(with = "size")]
     pub max_udp_reply_size: usize,
-    /// Maximum number of info hashes per HTTP scrape. UDP scrapes are limited by the reply size.
+    /// Maximum number of info hashes per HTTP scrape. Transmission 3.00 sends up to 100. UDP scrapes are limited by
+    /// the reply size.
     pub max_scrape_hashes: usize,
     /// Maximum number of requests in flight per partition owner. Excess requests are dropped (UDP) or rejected (HTTP).
     pub max_in_flight: usize,
@@ -344,7 +354,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             max_udp_reply_size: 1232,
-            max_scrape_hashes: 74,
+            max_scrape_hashes: 100,
             max_in_flight: 16_384,
             max_swarms: 0,
             max_peers: 0,
@@ -362,7 +372,7 @@ impl Default for Limits {
 }
 
 /// Rate limits, enforced per node across UDP and HTTP. Excess requests are dropped (UDP) or rejected with a retry
-/// time (HTTP).
+/// time (HTTP). In private mode, announces and scrapes with a valid credential count for their user, not their address.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct RateLimit {
@@ -375,9 +385,6 @@ pub struct RateLimit {
     pub scrapes_per_second: u32,
     /// Announces per second per torrent, across all clients; 0 disables the limit. Popular torrents receive thousands.
     pub torrent_announces_per_second: u32,
-    /// Distinct unknown passkeys or invalid tokens per minute per client, in private mode; 0 disables the limit. The
-    /// burst is ten minutes. Beyond it, all credentials from that client are rejected.
-    pub guesses_per_minute: u32,
     /// Burst size, as time at the allowed rate: 5m at 100 per second allows 30,000 requests at once. libtorrent
     /// announces all its torrents at once when it starts. The limit per torrent uses at most 10s.
     #[serde(with = "humantime_serde")]
@@ -398,7 +405,6 @@ impl Default for RateLimit {
             announces_per_second: 100,
             scrapes_per_second: 100,
             torrent_announces_per_second: 0,
-            guesses_per_minute: 6,
             burst: Duration::from_mins(5),
             ipv4_prefix_length: 32,
             ipv6_prefix_length: 64,
@@ -407,7 +413,7 @@ impl Default for RateLimit {
     }
 }
 
-fn private_networks() -> Vec<IpNet> {
+pub(super) fn private_networks() -> Vec<IpNet> {
     vec![
         Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8).into(),
         Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8).into(),

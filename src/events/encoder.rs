@@ -26,15 +26,22 @@ pub(crate) struct Encoder {
 
 impl Encoder {
     pub(crate) fn new(settings: &Settings, incarnation: u64, cluster_key: &[u8; 16]) -> Self {
-        let derive = |label: &[u8]| sip128::SipHasher24::new_with_key(cluster_key).hash(label).as_bytes();
-        Self {
+        let mut encoder = Self {
             form: settings.events.form,
             node: settings.node.id.clone(),
             region: settings.node.region.clone(),
             incarnation,
-            ids: sip128::SipHasher13::new_with_key(&derive(b"tidings: event IDs")),
-            pseudonyms: SipHasher13::new_with_key(&derive(b"tidings: event pseudonyms")),
-        }
+            ids: sip128::SipHasher13::new(),
+            pseudonyms: SipHasher13::new(),
+        };
+        encoder.set_key(cluster_key);
+        encoder
+    }
+
+    pub(crate) fn set_key(&mut self, cluster_key: &[u8; 16]) {
+        let derive = |label: &[u8]| sip128::SipHasher24::new_with_key(cluster_key).hash(label).as_bytes();
+        self.ids = sip128::SipHasher13::new_with_key(&derive(b"tidings: event IDs"));
+        self.pseudonyms = SipHasher13::new_with_key(&derive(b"tidings: event pseudonyms"));
     }
 
     pub(crate) fn event(&self, applied: &Applied) -> Event<'_> {
@@ -62,7 +69,12 @@ impl Encoder {
         id.write(&info_hash.0);
         client.write(&(applied.wall_millis / MILLIS_PER_DAY).to_le_bytes());
         client.write(&host.to_le_bytes());
-        let user = applied.user.as_deref();
+        let user_client = applied.user.as_ref().map(|user| user.client);
+        if let Some(user_client) = user_client {
+            id.write(&user_client.to_bytes());
+        }
+        let counters = applied.user.as_ref().and_then(|user| user.counters);
+        let is_recovery = self.form == EventForm::Recovery;
         Event {
             version: VERSION,
             time: applied.wall_millis,
@@ -77,11 +89,12 @@ impl Encoder {
             region: self.region.as_str().into(),
             node: self.node.as_str().into(),
             stamp: applied.stamp.map(|stamp| Hex(stamp.to_bits().to_be_bytes())),
-            address: (self.form == EventForm::Recovery).then(|| SocketAddr::new(peer.ip(), peer.port())),
-            user: user.map(|it| it.user),
-            uploaded: user.map(|it| it.uploaded),
-            downloaded: user.map(|it| it.downloaded),
-            left: user.map(|it| it.left),
+            address: is_recovery.then(|| SocketAddr::new(peer.ip(), peer.port())),
+            user_client: user_client.filter(|_| is_recovery).map(|it| Hex(it.to_bytes())),
+            user: user_client.filter(|_| counters.is_some()).map(|it| it.user),
+            uploaded: counters.map(|it| it.uploaded),
+            downloaded: counters.map(|it| it.downloaded),
+            left: counters.map(|it| it.left),
             traceparent: applied.trace.map(|it| format!("00-{}-{}-01", it.trace, it.span)),
         }
     }

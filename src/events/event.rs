@@ -59,6 +59,10 @@ pub struct Event<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     pub address: Option<SocketAddr>,
+    /// The user and client to which the peer belongs. Only in private mode, and in the recovery form.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false, pattern = "^[0-9a-f]{16}$")]
+    pub user_client: Option<Hex<8>>,
     /// The user's ID. Only in private mode, and absent for invite tokens.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -160,14 +164,23 @@ pub fn decode_record(bytes: &[u8]) -> Result<Option<PeerRecord>, DecodeError> {
         region: Cow<'a, str>,
         stamp: Option<Hex<8>>,
         address: Option<SocketAddr>,
+        user_client: Option<Hex<8>>,
     }
-    let Fields { time, info_hash, region, stamp, address, .. } = decode(bytes, |it: &Fields<'_>| it.version)?;
+    let Fields { time, info_hash, region, stamp, address, user_client, .. } =
+        decode(bytes, |it: &Fields<'_>| it.version)?;
     let Some((stamp, address)) = stamp.zip(address) else { return Ok(None) };
     if address.port() == 0 {
         return Err(DecodeError::Malformed(serde::de::Error::custom("the address has port 0")));
     }
     let is_confined = tidings_swarm::Stamp::from_bits(u64::from_be_bytes(stamp.0)).is_region_local();
-    Ok(Some(PeerRecord { info_hash, address, stamp, time, region: is_confined.then(|| region.into_owned()) }))
+    Ok(Some(PeerRecord {
+        info_hash,
+        address,
+        user_client,
+        stamp,
+        time,
+        region: is_confined.then(|| region.into_owned()),
+    }))
 }
 
 /// Returns the `time` of an event without validating the rest.

@@ -51,6 +51,7 @@ pub struct Exporter {
     queue: Arc<Queue>,
     clock: Arc<dyn Clock>,
     encoder: Encoder,
+    cluster_key: Box<dyn Fn() -> [u8; 16] + Send>,
     log: Log,
     forwarder: Option<Forwarder>,
     /// The first offset that the broker has not acknowledged.
@@ -61,7 +62,8 @@ pub struct Exporter {
 }
 
 impl Exporter {
-    /// Opens the log and the producer, which blocks on disk I/O. `cluster_key` must be secret and the same on all nodes.
+    /// Opens the log and the producer, which blocks on disk I/O. `cluster_key` returns the current key for
+    /// pseudonyms, which must be secret and the same on all nodes.
     ///
     /// # Errors
     /// If the directory is unusable, or the Kafka settings are invalid.
@@ -70,18 +72,19 @@ impl Exporter {
         queue: Arc<Queue>,
         clock: Arc<dyn Clock>,
         incarnation: u64,
-        cluster_key: &[u8; 16],
+        cluster_key: Box<dyn Fn() -> [u8; 16] + Send>,
     ) -> Result<Self, ExportError> {
         let (events, path) = (&settings.events, settings.events_dir().unwrap_or_default());
         let log = Log::open(&path, events.max_size as u64, events.retention);
         let log = log.map_err(|error| ExportError::Dir { path, error })?;
         let forward = |options| Forwarder::new(&options, events.form, &log);
         let forwarder = KafkaOptions::from_settings(events).map(forward).transpose()?;
-        let encoder = Encoder::new(settings, incarnation, cluster_key);
+        let encoder = Encoder::new(settings, incarnation, &cluster_key());
         Ok(Self {
             queue,
             clock,
             encoder,
+            cluster_key,
             log,
             forwarder,
             needed: 0,
@@ -106,6 +109,7 @@ impl Exporter {
 
     pub(crate) fn step(&mut self) {
         let (now, metrics) = (self.clock.now(), &self.queue.metrics);
+        self.encoder.set_key(&(self.cluster_key)());
         self.queue.swap(&mut self.announces);
         self.announces.retain(|it| !health_check::is_probe(&it.announce.info_hash));
         if self.log.detect_deletion() {

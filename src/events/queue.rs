@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use tidings_protocol::private::UserCounters;
+use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, Counts};
 use tidings_swarm::Stamp;
 use tidings_telemetry::trace::TraceContext;
@@ -28,7 +28,7 @@ pub struct Applied {
     /// The swarm after the announce.
     pub counts: Counts,
     /// Present in private mode.
-    pub user: Option<Box<UserCounters>>,
+    pub user: Option<Box<UserAnnounce>>,
     /// Present if the announce is traced.
     pub trace: Option<TraceContext>,
 }

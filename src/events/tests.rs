@@ -187,7 +187,8 @@ fn plain_file_may_have_long_blank_and_unterminated_lines() {
 fn exporter_skips_probes_and_counts_what_it_drops() {
     let (dir, queue, mut settings) = (TempDir::new().unwrap(), Arc::new(Queue::default()), Settings::default());
     settings.events.dir = Some(dir.path().into());
-    let mut exporter = Exporter::open(&settings, queue.clone(), Arc::new(SystemClock::start()), 1, &[7; 16]).unwrap();
+    let mut exporter =
+        Exporter::open(&settings, queue.clone(), Arc::new(SystemClock::start()), 1, Box::new(|| [7; 16])).unwrap();
     let client = applied("192.0.2.1:6881");
     let probe = |info_hash| Applied { announce: Announce { info_hash, ..client.announce }, ..client.clone() };
     let dropped = || queue.metrics.dropped().map(|(_, count)| count).collect::<Vec<_>>();

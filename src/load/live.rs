@@ -1,6 +1,7 @@
 //! Continuous background load with live counters and changeable targets.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -10,6 +11,7 @@ use crate::engine::Engine;
 use crate::error::Error;
 use crate::phase::Pace;
 use crate::population::Population;
+use crate::private::{PASSKEY_PLACEHOLDER, Site};
 use crate::progress::Progress;
 use crate::spec::{Arrivals, Mix, Spec, Target, Transport};
 use crate::workload::{Fill, MixedLoad};
@@ -21,7 +23,10 @@ const PEERS: u32 = 2000;
 const SWARMS: u32 = 500;
 const SOURCES: u32 = 16;
 
-/// UDP clients that fail over between trackers on IPv4 loopback. Peers never stop, so any missing peer was lost.
+/// A private tracker waits for a disk or another node before it replies.
+const PRIVATE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Clients that fail over between trackers on IPv4 loopback. Peers never stop, so any missing peer was lost.
 pub struct LiveLoad {
     spec: Mutex<Spec>,
     population: Population,
@@ -30,8 +35,10 @@ pub struct LiveLoad {
 
 impl LiveLoad {
     /// Creates clients that send `rate` requests per second. Different seeds produce different swarms.
-    pub fn new(targets: &[SocketAddr], rate: u32, seed: u64) -> Self {
-        let spec = Spec {
+    ///
+    /// They use UDP or, with a `site`, HTTP.
+    pub fn new(targets: &[SocketAddr], rate: u32, seed: u64, site: Option<Site>) -> Self {
+        let mut spec = Spec {
             transport: Transport::Udp,
             targets: targets.iter().map(target).collect(),
             failover: targets.len() > 1,
@@ -52,7 +59,16 @@ impl LiveLoad {
             mix: Mix { seeders: 0.5, completes: 0.05, stops: 0.0, scrapes: 0.02 },
             connect_each: false,
             timeout: Duration::from_secs(1),
+            site: None,
         };
+        if let Some(site) = site {
+            spec.transport = Transport::Http;
+            spec.swarms = site.info_hashes.len() as u32;
+            spec.peers = site.max_peers().min(PEERS as usize) as u32;
+            spec.sources = spec.peers;
+            spec.timeout = PRIVATE_TIMEOUT;
+            spec.site = Some(Arc::new(site));
+        }
         let population = Population::new(&spec);
         Self { spec: Mutex::new(spec), population, progress: Progress::default() }
     }
@@ -67,6 +83,11 @@ impl LiveLoad {
     /// Counters since the start of [`Self::run`].
     pub fn progress(&self) -> &Progress {
         &self.progress
+    }
+
+    /// Returns the uploaded bytes that a private tracker has acknowledged, for each of its passkeys.
+    pub fn uploaded(&self) -> Vec<u64> {
+        self.population.uploaded()
     }
 
     /// Announces every peer once, then sends the mixed load. Blocks until an error occurs.
@@ -110,6 +131,7 @@ fn attempts(targets: &[SocketAddr]) -> u32 {
     2 * targets.len().max(1) as u32
 }
 
+/// Only the clients of a private tracker use the path.
 fn target(addr: &SocketAddr) -> Target {
-    Target { addr: *addr, host: addr.to_string(), path: "/announce".into() }
+    Target { addr: *addr, host: addr.to_string(), path: format!("/announce/{PASSKEY_PLACEHOLDER}") }
 }

@@ -11,6 +11,7 @@ use tidings_protocol::client::AnnounceParams;
 use tidings_protocol::{Event, InfoHash};
 
 use crate::job::{Job, PeerState};
+use crate::private::{Accounts, Transferred};
 use crate::spec::Spec;
 
 /// The lowest port that a peer announces.
@@ -32,6 +33,8 @@ pub struct Population {
     /// Peers with an announce in flight. They do not announce again until it completes, as the order in which the
     /// tracker applied concurrent announces would be unknown.
     busy: Vec<AtomicBool>,
+    /// Present for a private tracker.
+    accounts: Option<Accounts>,
 }
 
 impl Population {
@@ -44,13 +47,16 @@ impl Population {
             Some(zipf) => (zipf.sample(rng) as u32).clamp(1, spec.swarms) - 1,
             None => rng.random_range(0..spec.swarms),
         };
+        let mut swarm_of: Vec<_> =
+            (0..spec.peers).map(|peer| if peer < covered { peer } else { draw(&mut rng) }).collect();
         Self {
+            accounts: spec.site.clone().map(|site| Accounts::new(site, &mut swarm_of)),
             seed: spec.seed,
             swarms: spec.swarms,
             sources: spec.sources,
             addresses: if spec.distinct_addresses { spec.sources } else { 1 },
             seeders: spec.mix.seeders,
-            swarm_of: (0..spec.peers).map(|peer| if peer < covered { peer } else { draw(&mut rng) }).collect(),
+            swarm_of,
             states: (0..spec.peers).map(|_| AtomicU8::new(PeerState::Absent as u8)).collect(),
             busy: (0..spec.peers).map(|_| AtomicBool::new(false)).collect(),
         }
@@ -69,6 +75,9 @@ impl Population {
     }
 
     pub(crate) fn info_hash(&self, swarm: u32) -> InfoHash {
+        if let Some(accounts) = &self.accounts {
+            return accounts.site.info_hashes[swarm as usize];
+        }
         let base = mix(self.seed ^ mix(u64::from(swarm)));
         let mut bytes = [0; 20];
         for (i, chunk) in bytes.chunks_mut(8).enumerate() {
@@ -96,6 +105,30 @@ impl Population {
             *c = b'a' + (key.wrapping_shr(i * 3) & 7) as u8;
         }
         Some(AnnounceParams { info_hash: self.info_hash(swarm), peer_id, key, event, left, num_want, port })
+    }
+
+    /// Returns the passkey and the byte counters for `job`, or `None` for a public tracker.
+    pub(crate) fn private_params(&self, job: &Job) -> Option<(&str, Transferred)> {
+        let accounts = self.accounts.as_ref()?;
+        Some(match *job {
+            Job::Announce { peer, event, .. } => {
+                (accounts.passkey(Some(peer)), accounts.next(peer, self.state(peer), event))
+            }
+            Job::Observe { .. } | Job::Scrape { .. } => (accounts.passkey(None), Transferred::default()),
+        })
+    }
+
+    /// Returns the uploaded bytes that a private tracker has acknowledged, for each of its passkeys.
+    pub fn uploaded(&self) -> Vec<u64> {
+        self.accounts.as_ref().map(Accounts::uploaded).unwrap_or_default()
+    }
+
+    /// Records an acknowledged announce, after which the peer is in state `next`.
+    pub(crate) fn acknowledge(&self, peer: u32, event: Event, next: PeerState) {
+        if let Some(accounts) = &self.accounts {
+            accounts.acknowledge(peer, self.state(peer), event);
+        }
+        self.set_state(peer, next);
     }
 
     pub(crate) fn swarm_of(&self, peer: u32) -> u32 {
@@ -220,6 +253,7 @@ pub(crate) mod tests {
             mix: Mix { seeders: 0.5, completes: 0.1, stops: 0.1, scrapes: 0.1 },
             connect_each: false,
             timeout: Duration::from_secs(2),
+            site: None,
         }
     }
 

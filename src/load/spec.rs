@@ -1,7 +1,10 @@
 //! Load test parameters.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
+
+use crate::private::Site;
 
 /// The arrival process of an open loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +78,9 @@ pub struct Spec {
     pub connect_each: bool,
     /// Timeout per attempt.
     pub timeout: Duration,
+    /// Set for a private tracker, which requires HTTP. `swarms` must then be the number of its torrents, `peers` at most
+    /// [`Site::max_peers`], and each path must contain [`crate::PASSKEY_PLACEHOLDER`].
+    pub site: Option<Arc<Site>>,
 }
 
 /// The request mix. All fractions are between 0 and 1.

@@ -66,8 +66,8 @@ impl Workload for MixedLoad<'_> {
     }
 
     fn succeeded(&mut self, _source: u32, job: Job, _answer: &TrackerResponse<'_>) {
-        if let Job::Announce { peer, next, .. } = job {
-            self.population.set_state(peer, next);
+        if let Job::Announce { peer, event, next } = job {
+            self.population.acknowledge(peer, event, next);
             self.population.set_busy(peer, false);
         }
     }
@@ -107,8 +107,8 @@ impl Workload for Fill<'_> {
     }
 
     fn succeeded(&mut self, _source: u32, job: Job, _answer: &TrackerResponse<'_>) {
-        if let Job::Announce { peer, next, .. } = job {
-            self.population.set_state(peer, next);
+        if let Job::Announce { peer, event, next } = job {
+            self.population.acknowledge(peer, event, next);
         }
     }
 

@@ -62,6 +62,7 @@
 #![warn(unreachable_pub)]
 
 pub mod admin;
+pub mod backup;
 pub mod enrollment;
 pub mod server;
 mod stats;

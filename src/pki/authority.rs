@@ -26,7 +26,7 @@ pub(super) const CA_OLD_KEY: &str = "ca.old.key";
 
 /// The PKCS #8 encoding of an Ed25519 private key, up to its seed (RFC 8410, section 10.3).
 const ED25519_PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-const CA_VALIDITY_DAYS: u32 = 20 * 365;
+pub(super) const CA_VALIDITY: Duration = Duration::from_hours(20 * 365 * 24);
 /// Tolerated lag of a node's clock behind the issuing host's. Certificates are backdated by this much.
 pub(super) const MAX_CLOCK_SKEW: Duration = DAY;
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -53,7 +53,7 @@ impl Authority {
 
     fn with_key(key: KeyPair, now: Duration) -> Result<Self, PkiError> {
         let mut certificate = params();
-        set_validity(&mut certificate, now, DAY * CA_VALIDITY_DAYS);
+        set_validity(&mut certificate, now, CA_VALIDITY);
         let (certificate, text) = (certificate.self_signed(&key)?.pem(), key.serialize_pem());
         Ok(Self { certificate, key: text, issuer: Issuer::new(params(), key) })
     }

@@ -7,7 +7,7 @@ use rcgen::{PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm};
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use tidings_cluster::NodeId;
-use tidings_cluster::node_verifier::{server_name, verify_node};
+use tidings_cluster::node_verifier::{NodeRevocation, server_name, verify_node};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::authority::{Authority, CA_KEY, now};
@@ -184,9 +184,15 @@ pub fn refresh(
 /// certificate if the node's others are revoked.
 fn check_unrevoked(dir: &Path, id: &str, certificate: &X509Certificate<'_>) -> Result<(), PkiError> {
     let (serial, revoked) = (certificate.raw_serial().to_vec(), read_ledger(&dir.join(REVOKED))?);
-    let mut is_revoked = revoked.iter().any(|it| it.serial == serial);
+    let not_before = certificate.validity().not_before.timestamp();
+    let covers =
+        |serial: &[u8]| NodeRevocation::from_serial(serial).is_some_and(|it| it.covers(&id.into(), not_before));
+    let mut is_revoked = revoked.iter().any(|it| it.serial == serial || covers(&it.serial));
     if !is_revoked && read_ledger(&dir.join(ISSUED))?.iter().all(|it| it.serial != serial) {
-        is_revoked = revoked.iter().any(|it| it.node == id) && valid_certificates(dir, id)?.is_empty();
+        let own = || revoked.iter().filter(|it| it.node == id);
+        // A revocation of the ID has a date, and this certificate is newer.
+        let is_replacement = own().any(|it| NodeRevocation::from_serial(&it.serial).is_some());
+        is_revoked = own().next().is_some() && !is_replacement && valid_certificates(dir, id)?.is_empty();
         let expires = certificate.validity().not_after.timestamp().try_into().unwrap_or_default();
         append(&dir.join(ISSUED), &[LedgerEntry { serial, node: id.to_owned(), expires }])?;
         if is_revoked {
@@ -201,9 +207,11 @@ mod tests {
     use std::net::{IpAddr, Ipv4Addr};
 
     use rcgen::KeyPair;
+    use tidings_cluster::KeyDir;
+    use tidings_common::clock::{Clock, SystemClock};
 
     use super::*;
-    use crate::{DAY, create_token, ensure, revoke_token, rotate_authority};
+    use crate::{DAY, create_token, ensure, holders, revoke_node, revoke_token, rotate_authority};
 
     const VALIDITY: Duration = Duration::from_hours(365 * 24);
     const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
@@ -285,6 +293,52 @@ mod tests {
         assert_eq!(revoke(dir, &["b".into()]).unwrap(), 1);
         assert!(refresh(dir, "b", &pin::certificates(&renewed)[0], VALIDITY).is_err());
         assert_eq!(read_ledger(&dir.join(REVOKED)).unwrap().len(), 2);
+    }
+
+    #[test]
+    fn revoked_node_cannot_rejoin_with_its_token() {
+        let (dir, secret) = cluster();
+        let dir = dir.path();
+        let (_, unused) = create_token(dir, DAY).unwrap();
+        join(dir, &secret, "b", false).unwrap();
+        assert_eq!(revoke_node(dir, "B").unwrap().len(), 1);
+        for id in ["b", "B", "c"] {
+            assert!(join(dir, &secret, id, false).unwrap_err().contains("was revoked"), "{id}");
+        }
+        assert_eq!(holders(dir).unwrap().iter().map(|it| it.node.as_str()).collect::<Vec<_>>(), ["a"]);
+
+        let replacement = join(dir, &unused, "b", false).unwrap();
+        refresh(dir, "b", &replacement, VALIDITY).expect("a certificate from after the revocation is valid");
+    }
+
+    #[test]
+    fn restored_ledger_accepts_a_replacement_that_it_has_forgotten() {
+        let (dir, secret) = cluster();
+        let dir = dir.path();
+        join(dir, &secret, "b", false).unwrap();
+        revoke_node(dir, "b").unwrap();
+        let backup = read(&dir.join(ISSUED)).unwrap();
+        let replacement = join(dir, &create_token(dir, DAY).unwrap().1, "b", false).unwrap();
+        replace(&dir.join(ISSUED), &backup).unwrap();
+        refresh(dir, "b", &replacement, VALIDITY).unwrap();
+    }
+
+    #[test]
+    fn certificate_that_the_ledger_lacks_is_revoked_too() {
+        let (dir, secret) = cluster();
+        let dir = dir.path();
+        let authority = Authority::load(dir, CA_KEY).unwrap();
+        let issue =
+            |id: &str| pin::certificates(&authority.issue(&id.into(), now() - DAY, VALIDITY).unwrap().0).remove(0);
+        revoke_node(dir, "b").unwrap();
+        assert!(join(dir, &secret, "b", false).unwrap_err().contains("was revoked"));
+
+        let clock = SystemClock::start();
+        let verifier = KeyDir::load(&dir.join("a"), &"a".into(), &clock).unwrap().verifier;
+        for (id, is_valid) in [("b", false), ("B", false), ("bb", true), ("c", true)] {
+            assert_eq!(verifier.verify(&issue(id), &id.into(), clock.now()).is_ok(), is_valid, "{id}");
+            assert_eq!(refresh(dir, id, &issue(id), VALIDITY).is_ok(), is_valid, "{id}");
+        }
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub fn verify(leaf: &CertificateDer<'_>, candidates: &[CertificateDer<'_>], pins
     if roots.is_empty() {
         return Err(CertificateError::UnknownIssuer.into());
     }
-    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
+    let algorithms = tidings_common::tls::client_provider().signature_verification_algorithms.all;
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now().as_secs()));
     verify_server_cert_signed_by_trust_anchor(&ParsedCertificate::try_from(leaf)?, &roots, &[], now, algorithms)
 }

@@ -3,18 +3,24 @@
 //! The `revoked` ledger is authoritative. Nodes receive its unexpired entries as `crl.pem`, signed by every CA that
 //! they may trust.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use tidings_cluster::key_dir::{CERT, CRL};
+use tidings_cluster::node_verifier::NodeRevocation;
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-use super::authority::{Authority, MAX_CLOCK_SKEW, keys, now};
+use super::authority::{Authority, CA_VALIDITY, MAX_CLOCK_SKEW, keys, now};
 use super::error::PkiError;
 use super::files::{io_error, replace};
 use super::ledger::{ISSUED, LedgerEntry, REVOKED, append, read_ledger};
 use super::node_dirs::node_dirs;
+use super::tokens::{TokenRecord, revoke_all_tokens, revoke_tokens_of};
+
+/// Not a valid node ID.
+const UNKNOWN_NODE: &str = "-";
 
 /// Revokes every certificate ever issued to `nodes`. Returns the number of newly revoked certificates.
 pub fn revoke(dir: &Path, nodes: &[String]) -> Result<usize, PkiError> {
@@ -37,15 +43,92 @@ pub fn revoke(dir: &Path, nodes: &[String]) -> Result<usize, PkiError> {
     Ok(revoked.len())
 }
 
+/// Ends all access of a node: revokes its certificates, whether or not the ledger has them, and the tokens that it has
+/// joined with. Returns those tokens.
+pub fn revoke_node(dir: &Path, id: &str) -> Result<Vec<TokenRecord>, PkiError> {
+    // An issuer that has forgotten the node has also forgotten its token.
+    let tokens = if has_issued(dir, id)? { revoke_tokens_of(dir, id)? } else { revoke_all_tokens(dir)? };
+    // The ledger has the certificates of this very second.
+    let revocation = NodeRevocation::new(&id.into(), now().saturating_sub(MAX_CLOCK_SKEW).as_secs());
+    let entry =
+        LedgerEntry { serial: revocation.to_serial(), node: id.into(), expires: (now() + CA_VALIDITY).as_secs() };
+    append(&dir.join(REVOKED), &[entry])?;
+    let issued = read_ledger(&dir.join(ISSUED))?.into_iter().map(|it| it.node);
+    let spellings: BTreeSet<_> = issued.filter(|node| node.eq_ignore_ascii_case(id)).collect();
+    revoke(dir, &Vec::from_iter(spellings))?;
+    Ok(tokens)
+}
+
+/// Adds the entries of authenticated, DER-encoded CRLs that the ledger lacks because it was restored from a backup.
+/// Returns their number.
+pub fn adopt_revocations(dir: &Path, lists: &[Vec<u8>]) -> Result<usize, PkiError> {
+    let issued = read_ledger(&dir.join(ISSUED))?;
+    let mut known: HashSet<_> = read_ledger(&dir.join(REVOKED))?.into_iter().map(|it| it.serial).collect();
+    let mut adopted = Vec::new();
+    for (_, list) in lists.iter().filter_map(|der| CertificateRevocationList::from_der(der).ok()) {
+        for revoked in list.iter_revoked_certificates() {
+            let serial = revoked.raw_serial().to_vec();
+            if known.insert(serial.clone()) {
+                adopted.push(entry_for(serial, &issued));
+            }
+        }
+    }
+    if !adopted.is_empty() {
+        // The ledger comes last, so that a failure is repeated as a whole.
+        write_crls_of(dir, read_ledger(&dir.join(REVOKED))?.iter().chain(&adopted))?;
+        append(&dir.join(REVOKED), &adopted)?;
+    }
+    Ok(adopted.len())
+}
+
+/// Completes a revoked serial number with its node and expiry, as far as the ledger knows them.
+fn entry_for(serial: Vec<u8>, issued: &[LedgerEntry]) -> LedgerEntry {
+    if let Some(certificate) = issued.iter().find(|it| it.serial == serial) {
+        return LedgerEntry { serial, node: certificate.node.clone(), expires: certificate.expires };
+    }
+    let revocation = NodeRevocation::from_serial(&serial);
+    let is_subject = |it: &&LedgerEntry| revocation.is_some_and(|revoked| revoked.covers(&it.node.as_str().into(), 0));
+    let node = issued.iter().find(is_subject).map_or(UNKNOWN_NODE, |it| &it.node).to_owned();
+    LedgerEntry { serial, node, expires: (now() + CA_VALIDITY).as_secs() }
+}
+
+/// Whether the ledger has any certificate of a node.
+pub fn has_issued(dir: &Path, id: &str) -> Result<bool, PkiError> {
+    Ok(read_ledger(&dir.join(ISSUED))?.iter().any(|it| it.node.eq_ignore_ascii_case(id)))
+}
+
+/// A node that holds a valid certificate.
+pub struct Holder {
+    pub node: String,
+    /// When its last certificate expires, in seconds since the Unix epoch.
+    pub expires_unix_seconds: u64,
+}
+
+/// Lists the nodes with a certificate that is neither expired nor revoked, sorted by ID.
+pub fn holders(dir: &Path) -> Result<Vec<Holder>, PkiError> {
+    let revoked: HashSet<_> = read_ledger(&dir.join(REVOKED))?.into_iter().map(|it| it.serial).collect();
+    let mut expiries = BTreeMap::new();
+    for LedgerEntry { serial, node, expires } in read_ledger(&dir.join(ISSUED))? {
+        if expires > now().as_secs() && !revoked.contains(&serial) {
+            let latest = expiries.entry(node).or_default();
+            *latest = expires.max(*latest);
+        }
+    }
+    Ok(expiries.into_iter().map(|(node, expires_unix_seconds)| Holder { node, expires_unix_seconds }).collect())
+}
+
 /// Signs the CRL with every CA and writes it to `dir` and all node directories.
 pub(super) fn write_crls(dir: &Path) -> Result<(), PkiError> {
-    let (revoked, nodes, now) = (read_ledger(&dir.join(REVOKED))?, node_dirs(dir)?, now());
-    if revoked.is_empty() {
-        return Ok(());
-    }
+    let revoked = read_ledger(&dir.join(REVOKED))?;
+    if revoked.is_empty() { Ok(()) } else { write_crls_of(dir, revoked.iter()) }
+}
+
+fn write_crls_of<'a>(dir: &Path, revoked: impl Iterator<Item = &'a LedgerEntry>) -> Result<(), PkiError> {
+    let nodes = node_dirs(dir)?;
+    let now = now();
     // An entry can be dropped once the certificate has expired even by the slowest tolerated clock.
-    let may_be_valid = |it: &LedgerEntry| Duration::from_secs(it.expires) > now.saturating_sub(MAX_CLOCK_SKEW);
-    let serials: Vec<_> = revoked.into_iter().filter(may_be_valid).map(|it| it.serial).collect();
+    let may_be_valid = |it: &&LedgerEntry| Duration::from_secs(it.expires) > now.saturating_sub(MAX_CLOCK_SKEW);
+    let serials: Vec<_> = revoked.filter(may_be_valid).map(|it| it.serial.clone()).collect();
     let mut text = String::new();
     for key in keys(dir) {
         text += &Authority::load(dir, key)?.revocation_list(&serials, now)?;
@@ -61,7 +144,6 @@ pub(super) fn write_crls(dir: &Path) -> Result<(), PkiError> {
 mod tests {
     use rustls::pki_types::CertificateRevocationListDer;
     use rustls::pki_types::pem::PemObject;
-    use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
     use super::*;
     use crate::authority::{CA_KEY, DAY};

@@ -103,3 +103,26 @@ pub fn revoke_token(dir: &Path, id: &str) -> Result<(), PkiError> {
     token.ok_or_else(|| PkiError::UnknownToken(id.to_owned()))?.revoked = true;
     write_tokens(dir, &tokens)
 }
+
+/// Revokes the valid tokens that a node has joined with, because its host still has them. Returns those tokens.
+pub(super) fn revoke_tokens_of(dir: &Path, node: &str) -> Result<Vec<TokenRecord>, PkiError> {
+    revoke_tokens(dir, |token| token.nodes().iter().any(|joined| joined.eq_ignore_ascii_case(node)))
+}
+
+/// Revokes all valid tokens, and returns them.
+pub fn revoke_all_tokens(dir: &Path) -> Result<Vec<TokenRecord>, PkiError> {
+    revoke_tokens(dir, |_| true)
+}
+
+fn revoke_tokens(dir: &Path, is_affected: impl Fn(&TokenRecord) -> bool) -> Result<Vec<TokenRecord>, PkiError> {
+    let mut tokens = read_tokens(dir)?;
+    let mut revoked = Vec::new();
+    for token in tokens.iter_mut().filter(|token| !token.revoked && !token.is_expired() && is_affected(token)) {
+        token.revoked = true;
+        revoked.push(token.clone());
+    }
+    if !revoked.is_empty() {
+        write_tokens(dir, &tokens)?;
+    }
+    Ok(revoked)
+}

@@ -60,6 +60,11 @@ pub struct Counts {
 }
 
 impl Counts {
+    /// Adds the counts of another swarm, saturating.
+    pub fn add(&mut self, other: &Self) {
+        self.add_excess(other, &Self::default());
+    }
+
     /// Adds `more - than` to each count, saturating at zero and at `u32::MAX`.
     pub fn add_excess(&mut self, more: &Self, than: &Self) {
         let add = |sum: &mut u32, more: u32, than: u32| *sum = sum.saturating_add(more.saturating_sub(than));
@@ -67,6 +72,19 @@ impl Counts {
         add(&mut self.leechers, more.leechers, than.leechers);
         add(&mut self.partial_seeds, more.partial_seeds, than.partial_seeds);
         add(&mut self.completed, more.completed, than.completed);
+    }
+}
+
+/// From the order of a packed reply: seeders, leechers, partial seeds and completed downloads.
+impl From<[u32; 4]> for Counts {
+    fn from([seeders, leechers, partial_seeds, completed]: [u32; 4]) -> Self {
+        Self { seeders, leechers, partial_seeds, completed }
+    }
+}
+
+impl From<Counts> for [u32; 4] {
+    fn from(counts: Counts) -> Self {
+        [counts.seeders, counts.leechers, counts.partial_seeds, counts.completed]
     }
 }
 

@@ -13,6 +13,11 @@ use percent_encoding::percent_decode;
 
 use crate::query::{number, pairs, parse_info_hash};
 
+/// Minimum length of a passkey, in bytes.
+pub const MIN_PASSKEY_LEN: usize = 16;
+/// xbtit uses the second, and some descendants of TBDev the third.
+const PASSKEY_PARAMETERS: [&[u8]; 3] = [b"passkey", b"pid", b"torrent_pass"];
+
 /// The resource that a path names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Endpoint {
@@ -22,28 +27,39 @@ pub enum Endpoint {
     Scrape,
 }
 
-/// Parses `/announce`, `/announce/KEY`, `/KEY/announce` and the same with `scrape`, into the endpoint and the key.
-pub fn split_path(path: &[u8]) -> Option<(Endpoint, Option<&[u8]>)> {
-    let endpoint = |segment: &[u8]| match segment {
-        b"announce" => Some(Endpoint::Announce),
-        b"scrape" => Some(Endpoint::Scrape),
-        _ => None,
-    };
-    let mut segments = path.split(|byte| *byte == b'/').filter(|segment| !segment.is_empty());
-    match (segments.next()?, segments.next(), segments.next()) {
-        (only, None, _) => Some((endpoint(only)?, None)),
-        (first, Some(second), None) => match endpoint(first) {
-            Some(endpoint) => Some((endpoint, Some(second))),
-            None => Some((endpoint(second)?, Some(first))),
-        },
-        _ => None,
+impl Endpoint {
+    fn named(segment: &[u8]) -> Option<Self> {
+        match segment {
+            b"announce" | b"announce.php" => Some(Self::Announce),
+            b"scrape" | b"scrape.php" => Some(Self::Scrape),
+            _ => None,
+        }
     }
 }
 
-/// Returns the passkey or token in the path or, failing that, in the `passkey` parameter. It is not percent-decoded.
+/// Parses `/announce`, `/announce/KEY` and `/KEY/announce` into the endpoint and the key. `scrape` may stand for
+/// `announce`, either may end in `.php`, and the last form may have further directories in front.
+pub fn split_path(path: &[u8]) -> Option<(Endpoint, Option<&[u8]>)> {
+    let mut segments = path.rsplit(|byte| *byte == b'/').filter(|segment| !segment.is_empty());
+    let last = segments.next()?;
+    let previous = segments.next();
+    if let Some(endpoint) = Endpoint::named(last) {
+        return Some((endpoint, previous));
+    }
+    let endpoint = Endpoint::named(previous?)?;
+    segments.next().is_none().then_some((endpoint, Some(last)))
+}
+
+/// Returns the passkey or token in the path or, failing that, in the parameter `passkey`, `pid` or `torrent_pass`. It is
+/// not percent-decoded.
 pub fn credential<'a>(path: &'a [u8], query: &'a [u8]) -> Option<&'a [u8]> {
-    let in_query = || pairs(query).find(|(key, value)| *key == b"passkey" && !value.is_empty()).map(|(_, value)| value);
-    split_path(path).and_then(|(_, key)| key).or_else(in_query)
+    let in_path = split_path(path).and_then(|(_, key)| key);
+    // A shorter segment may be a directory, as in `/tracker/announce.php?passkey=KEY`.
+    if in_path.is_some_and(|key| key.len() >= MIN_PASSKEY_LEN) {
+        return in_path;
+    }
+    let parameter = pairs(query).find(|(name, value)| PASSKEY_PARAMETERS.contains(name) && !value.is_empty());
+    parameter.map(|(_, value)| value).or(in_path)
 }
 
 /// Splits the URL data of a UDP announce (BEP 41) into its path and query.
@@ -128,11 +144,48 @@ impl<'a> Transfer<'a> {
     }
 }
 
-/// An authenticated user, and the byte counters of one announce (BEP 3).
+/// One client of one user, to which a peer of a private tracker belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct UserCounters {
-    /// The user's ID.
+pub struct UserClient {
+    /// The user's ID, or zero for the holder of an invite token.
     pub user: u32,
+    /// A hash of the peer ID. It only has to tell apart the clients of one user.
+    pub client: u32,
+}
+
+impl UserClient {
+    /// Identifies the client with this peer ID.
+    pub fn new(user: u32, peer_id: &[u8; 20]) -> Self {
+        // FNV-1a.
+        let client =
+            peer_id.iter().fold(0x811c_9dc5, |hash: u32, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193));
+        Self { user, client }
+    }
+
+    /// Returns the user and the client in network byte order.
+    pub fn to_bytes(self) -> [u8; 8] {
+        (u64::from(self.user) << 32 | u64::from(self.client)).to_be_bytes()
+    }
+
+    /// Decodes the output of [`UserClient::to_bytes`].
+    pub fn from_bytes(bytes: [u8; 8]) -> Self {
+        let number = u64::from_be_bytes(bytes);
+        Self { user: (number >> 32) as u32, client: number as u32 }
+    }
+}
+
+/// What a private tracker adds to an announce on its way to the swarm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UserAnnounce {
+    /// Whose peer it is.
+    pub client: UserClient,
+    /// Present if the announce is recorded and the event stream is enabled.
+    pub counters: Option<ByteCounters>,
+}
+
+/// The byte counters of one announce (BEP 3).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ByteCounters {
     /// The `uploaded` parameter.
     pub uploaded: u64,
     /// The `downloaded` parameter.
@@ -147,21 +200,31 @@ mod tests {
 
     #[test]
     fn finds_the_credential_in_each_url_form() {
-        let find = |url: &'static str| {
+        const KEY: &str = "0123456789abcdef";
+        let find = |url: &str| {
+            let url = url.replace("KEY", KEY);
             let (path, query) = split_url(url.as_bytes());
-            credential(path, query)
+            credential(path, query).map(<[u8]>::to_vec)
         };
         for url in [
-            "/announce/K.1",
-            "/K.1/announce/",
-            "//scrape/K.1?passkey=other",
-            "/K.1/scrape?info_hash=x",
-            "/announce?passkey=K.1?info_hash=x",
-            "/announce?port=1&passkey=K.1",
+            "/announce/KEY",
+            "/KEY/announce/",
+            "//scrape/KEY?passkey=other",
+            "/KEY/scrape?info_hash=x",
+            "/announce?passkey=KEY?info_hash=x",
+            "/announce?port=1&passkey=KEY",
+            "/announce.php?passkey=KEY",
+            "/announce.php/KEY",
+            "/scrape.php?torrent_pass=KEY",
+            "/tracker/announce.php?pid=KEY",
+            "/tracker.php/KEY/announce",
         ] {
-            assert_eq!(find(url), Some(&b"K.1"[..]), "{url}");
+            assert_eq!(find(url), Some(KEY.into()), "{url}");
         }
-        for url in ["", "/announce", "/announce/?passkey=", "/K/L", "/announce/K/users"] {
+        for url in ["/announce/K.1", "/K.1/announce/", "/K.1/scrape?info_hash=x", "/announce?port=1&passkey=K.1"] {
+            assert_eq!(find(url), Some(b"K.1".into()), "{url}");
+        }
+        for url in ["", "/announce", "/announce/?passkey=", "/KEY/L", "/announce/KEY/users", "/x/announce/KEY"] {
             assert_eq!(find(url), None, "{url}");
         }
     }

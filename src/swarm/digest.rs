@@ -61,7 +61,7 @@ impl Sub for Checksum {
 /// Clients choose keys but cannot force collisions, because the keyed hash is secret.
 pub fn item_id<F: AddressFamily>(swarm: u64, key: Option<&F::Key>) -> u64 {
     let key: &[u8] = key.map_or(&[], AsRef::as_ref);
-    key.chunks(8).fold(mix(swarm ^ F::FAMILY.stride() as u64), |id, part| {
+    key.chunks(8).fold(mix(swarm ^ F::LAYOUT.key_len() as u64), |id, part| {
         let mut bytes = [0; 8];
         bytes[..part.len()].copy_from_slice(part);
         mix(id ^ u64::from_le_bytes(bytes))

@@ -208,7 +208,7 @@ impl<F: AddressFamily> LargeSwarm<F> {
             left -= window.take(limit.min(left), |record| {
                 let alive = selection.admits(record);
                 if alive {
-                    out.extend_from_slice(record.key.as_ref());
+                    out.extend_from_slice(F::compact(&record.key));
                 }
                 alive
             });

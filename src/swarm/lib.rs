@@ -17,6 +17,7 @@ mod stamp;
 mod store;
 #[cfg(test)]
 mod tests;
+mod user_keys;
 
 pub use busiest::{Busiest, SAMPLED, Sampler};
 pub use digest::{Checksum, Digest, EPOCH_MILLIS, item_id};
@@ -24,6 +25,7 @@ pub use hash::{KeyedHash, mix};
 pub use index::scan_order;
 pub use partition::{Partition, PartitionCount, SwarmKey};
 pub use quota::{Quota, Totals};
-pub use record::{AddressFamily, Record, Second, V4, V6};
+pub use record::{AddressFamily, Layout, Record, Second, V4, V6};
 pub use stamp::{ClockAhead, Hlc, HlcTime, MAX_SKEW, Role, Stamp};
-pub use store::{AppliedAnnounce, Limit, Merged, Store};
+pub use store::{AppliedAnnounce, Limit, MAX_USER_PEERS, MAX_USER_RECORDS, Merged, Store};
+pub use user_keys::{UserV4, UserV6};

@@ -206,7 +206,9 @@ impl<F: AddressFamily> Peers<F> {
         }
         let start = ((random >> 32) * count as u64) >> 32;
         let (last, first) = keys[..count].split_at(start as usize);
-        first.iter().chain(last).take(want).for_each(|key| out.extend_from_slice(key.as_ref()));
+        for key in first.iter().chain(last).take(want) {
+            out.extend_from_slice(F::compact(key));
+        }
         false
     }
 
@@ -269,7 +271,7 @@ impl<F: AddressFamily> PeerSelection<F> {
     /// Whether a record is live, reachable, and not the requester's own.
     #[inline]
     pub(crate) fn admits(&self, record: &Record<F>) -> bool {
-        let is_unreachable = self.is_public & is_private_peer(record.key.as_ref());
-        (record.key != self.requester) & !record.expired(self.now, self.ttl) & !is_unreachable
+        let is_unreachable = self.is_public & is_private_peer(F::compact(&record.key));
+        (F::compact(&record.key) != F::compact(&self.requester)) & !record.expired(self.now, self.ttl) & !is_unreachable
     }
 }

@@ -3,24 +3,84 @@
 use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use tidings_protocol::private::UserClient;
 use tidings_protocol::{Family, PeerAddr};
 
 use super::stamp::{HlcTime, Role, Stamp};
 
+/// The run-time equivalent of an [`AddressFamily`]: the form of a store's keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Layout {
+    /// An IPv4 address and a port.
+    V4,
+    /// An IPv6 address and a port.
+    V6,
+    /// Like `V4`, followed by a [`UserClient`].
+    UserV4,
+    /// Like `V6`, followed by a [`UserClient`].
+    UserV6,
+}
+
+impl Layout {
+    /// All variants, in declaration order.
+    pub const ALL: [Self; 4] = [Self::V4, Self::V6, Self::UserV4, Self::UserV6];
+
+    /// Returns the layout for a peer, which belongs to a user in private mode.
+    pub const fn new(family: Family, has_user: bool) -> Self {
+        match (family, has_user) {
+            (Family::V4, false) => Self::V4,
+            (Family::V6, false) => Self::V6,
+            (Family::V4, true) => Self::UserV4,
+            (Family::V6, true) => Self::UserV6,
+        }
+    }
+
+    /// Returns the size of a key in bytes, which differs for each layout.
+    pub const fn key_len(self) -> usize {
+        match self {
+            Self::V4 => 6,
+            Self::V6 => 18,
+            Self::UserV4 => 14,
+            Self::UserV6 => 26,
+        }
+    }
+
+    /// Whether keys include a [`UserClient`].
+    pub const fn has_user(self) -> bool {
+        matches!(self, Self::UserV4 | Self::UserV6)
+    }
+}
+
 /// A compile-time address family. Each store holds one family, which keeps its records minimal.
 pub trait AddressFamily: Copy + Debug + Send + Sync + 'static {
-    /// A peer's compact form (BEP 23, BEP 7), which doubles as its key.
+    /// Identifies a peer in its swarm. It starts with the peer's compact form (BEP 23, BEP 7).
     type Key: Copy + Default + Eq + Debug + Send + Sync + AsRef<[u8]> + 'static;
-    /// The run-time equivalent of this type.
+    /// The family of the addresses.
     const FAMILY: Family;
+    /// The run-time equivalent of this type.
+    const LAYOUT: Layout;
 
-    /// Encodes `peer`. Returns `None` for the other family.
-    fn key(peer: PeerAddr) -> Option<Self::Key>;
+    /// Encodes a peer and, in private mode, its client. Returns `None` if they need another layout.
+    fn key_of(peer: PeerAddr, client: Option<UserClient>) -> Option<Self::Key>;
+    /// Encodes a peer that belongs to no user. Returns `None` if it needs another layout.
+    fn key(peer: PeerAddr) -> Option<Self::Key> {
+        Self::key_of(peer, None)
+    }
+    /// Returns the compact form of a key's address and port.
+    #[inline]
+    fn compact(key: &Self::Key) -> &[u8] {
+        &key.as_ref()[..Self::FAMILY.stride()]
+    }
+    /// Returns the client in a key, if the layout has one.
+    fn client(_key: &Self::Key) -> Option<UserClient> {
+        None
+    }
     /// Decodes a key into an address and port.
     fn peer(key: Self::Key) -> PeerAddr;
-    /// Converts compact bytes into a key. Returns `None` if the length is wrong.
+    /// Converts bytes into a key. Returns `None` if the length is wrong.
     fn key_from(bytes: &[u8]) -> Option<Self::Key>;
     /// Returns the unit of per-host limits: the IPv4 address, or the IPv6 /64, since one host can use all of it.
+    /// Users share addresses, so each user is a host of its own.
     fn host(key: &Self::Key) -> u64;
     /// Whether the peer has a loopback address.
     fn is_loopback(key: &Self::Key) -> bool;
@@ -37,9 +97,10 @@ pub struct V6;
 impl AddressFamily for V4 {
     type Key = [u8; 6];
     const FAMILY: Family = Family::V4;
+    const LAYOUT: Layout = Layout::V4;
 
-    fn key(peer: PeerAddr) -> Option<Self::Key> {
-        let IpAddr::V4(ip) = peer.ip() else { return None };
+    fn key_of(peer: PeerAddr, client: Option<UserClient>) -> Option<Self::Key> {
+        let (IpAddr::V4(ip), None) = (peer.ip(), client) else { return None };
         let ([a, b, c, d], [high, low]) = (ip.octets(), peer.port().to_be_bytes());
         Some([a, b, c, d, high, low])
     }
@@ -64,9 +125,10 @@ impl AddressFamily for V4 {
 impl AddressFamily for V6 {
     type Key = [u8; 18];
     const FAMILY: Family = Family::V6;
+    const LAYOUT: Layout = Layout::V6;
 
-    fn key(peer: PeerAddr) -> Option<Self::Key> {
-        let IpAddr::V6(ip) = peer.ip() else { return None };
+    fn key_of(peer: PeerAddr, client: Option<UserClient>) -> Option<Self::Key> {
+        let (IpAddr::V6(ip), None) = (peer.ip(), client) else { return None };
         let mut key = [0; 18];
         key[..16].copy_from_slice(&ip.octets());
         key[16..].copy_from_slice(&peer.port().to_be_bytes());
@@ -129,7 +191,7 @@ impl Second {
     }
 }
 
-/// The stored state of one peer: 16 bytes for IPv4, 32 for IPv6.
+/// The stored state of one peer: 16 bytes for IPv4, 32 for IPv6, and 8 more if it belongs to a user.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<F: AddressFamily> {
     /// Version and role. The greater stamp wins a merge.
@@ -137,7 +199,7 @@ pub struct Record<F: AddressFamily> {
     /// Time of the last announce known to this node. A tombstone is younger than every record it supersedes, so with
     /// the same TTL it outlives them all.
     pub seen: Second,
-    /// The peer's address in compact form.
+    /// The peer's address in compact form, and its client in private mode.
     pub key: F::Key,
 }
 
@@ -183,7 +245,7 @@ impl<F: AddressFamily> Record<F> {
     }
 }
 
-/// Derives a peer's boundary offset from its port and last four address bytes.
+/// Derives a peer's boundary offset from the last six bytes of its key.
 fn offset(key: &[u8]) -> u16 {
     key.iter().rev().take(6).fold(0u16, |sum, byte| sum.wrapping_mul(251).wrapping_add(u16::from(*byte)))
 }

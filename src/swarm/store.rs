@@ -3,6 +3,7 @@
 mod expiry;
 mod partitions;
 mod replicated;
+mod users;
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ pub use replicated::Merged;
 use tidings_protocol::{Announce, Counts, Event, InfoHash, is_private_peer};
 
 use self::expiry::SweepCursor;
+pub use self::users::{MAX_USER_PEERS, MAX_USER_RECORDS};
 use super::digest::Digest;
 use super::hash::KeyedHash;
 use super::index::{Index, MAX_POSITIONS};
@@ -37,7 +39,7 @@ pub enum Limit {
     Node,
     /// Peers in one swarm.
     Swarm,
-    /// Peers of one host, in a swarm or on the node.
+    /// Peers of one host or user, in a swarm or on the node.
     Host,
 }
 
@@ -54,6 +56,8 @@ pub struct AppliedAnnounce<F: AddressFamily> {
     /// The limit that kept a new peer from being stored.
     pub refused_by: Option<Limit>,
     role: Role,
+    /// Whether the swarm had a record with this key.
+    was_known: bool,
     at: Option<usize>,
     key: F::Key,
 }
@@ -176,12 +180,25 @@ impl<F: AddressFamily> Store<F> {
         let refused_by = if known.is_none() && !is_noop { self.limit_for_new_peer(at, key) } else { None };
         if is_noop || is_superseded || refused_by.is_some() {
             let counts = at.map(|at| self.counts_at(at)).unwrap_or_default();
-            return AppliedAnnounce { counts, change: None, stamp: None, refused_by, role, at, key };
+            return AppliedAnnounce {
+                counts,
+                change: None,
+                stamp: None,
+                refused_by,
+                role,
+                was_known: known.is_some(),
+                at,
+                key,
+            };
         }
-        let before = if role == Role::Stopped { known.filter(|record| !record.expired(now, self.ttl)) } else { alive };
+        let keeps_flag = role == Role::Stopped || F::LAYOUT.has_user();
+        let before = if keeps_flag { known.filter(|record| !record.expired(now, self.ttl)) } else { alive };
         let counted = before.is_some_and(|old| old.stamp.counted());
         // aria2 1.36 with `--seed-time=0` reports a finished download only with `stopped`.
-        let completes = announce.seeder && !counted && alive.is_some_and(|old| old.role() != Role::Seeder);
+        let completes = announce.seeder
+            && !counted
+            && alive.is_some_and(|old| old.role() != Role::Seeder)
+            && !self.has_user_completed(at, key);
         // Partial seeds send `paused` with every announce (BEP 21), so that is a renewal too.
         let renews = matches!(announce.event, Event::None | Event::Paused);
         let unchanged = alive.filter(|old| renews && old.role() == role && !old.renewal_due(now, time, self.ttl));
@@ -202,6 +219,7 @@ impl<F: AddressFamily> Store<F> {
             stamp: Some(stamp),
             refused_by: None,
             role,
+            was_known: known.is_some(),
             at: Some(at),
             key,
         }
@@ -214,7 +232,7 @@ impl<F: AddressFamily> Store<F> {
             && outcome.role != Role::Stopped
         {
             let &AppliedAnnounce { key: requester, role, .. } = outcome;
-            let is_public = !is_private_peer(requester.as_ref());
+            let is_public = !is_private_peer(F::compact(&requester));
             let selection = PeerSelection { requester, role, want, now, ttl: self.ttl, random, is_public };
             if self.swarms[at].peers.select(&selection, out) {
                 self.expire_where_selected(at, random, now);
@@ -338,9 +356,16 @@ impl<F: AddressFamily> Store<F> {
     /// load tests, and all clients behind an unconfigured local proxy, share that address.
     fn admits_host(&mut self, at: Option<usize>, key: F::Key) -> bool {
         let Some(hosts) = &self.quota.hosts else { return true };
-        let peers = at.map(|at| &self.swarms[at].peers).filter(|peers| peers.records().len() >= hosts.max_in_swarm);
-        let has_room = |peers: &Peers<F>| F::is_loopback(&key) || peers.host_count(F::host(&key)) < hosts.max_in_swarm;
-        let admitted = peers.is_none_or(has_room) && hosts.count::<F>(&key) < hosts.max_in_node;
+        let has_room = |peers: &Peers<F>| match F::LAYOUT.has_user() {
+            true => users::records_of(peers, key).count() < MAX_USER_RECORDS,
+            false => {
+                peers.records().len() < hosts.max_in_swarm
+                    || F::is_loopback(&key)
+                    || peers.host_count(F::host(&key)) < hosts.max_in_swarm
+            }
+        };
+        let admitted =
+            at.is_none_or(|at| has_room(&self.swarms[at].peers)) && hosts.count::<F>(&key) < hosts.max_in_node;
         self.totals.refused_hosts += u64::from(!admitted);
         admitted
     }

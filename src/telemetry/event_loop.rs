@@ -1,10 +1,22 @@
-//! Measures event-loop lag: how late threads run their timers.
+//! The tick of a thread, which also measures event-loop lag: how late the thread runs its timers.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::histogram::Histogram;
+
+/// Interval between the ticks of a thread that has work. It is short so that each tick does little.
+pub const TICK_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval between the ticks of an idle thread, well below the second that counts as a pause.
+const IDLE_TICK_INTERVAL: Duration = Duration::from_millis(200);
+/// Lag that the timer's resolution and an ordinary scheduler explain.
+const MAX_TIMER_SLACK: Duration = Duration::from_millis(5);
+/// Short ticks after the last work. Deltas for other regions need five.
+const LINGER_TICKS: u32 = 6;
 
 /// The event loop of one thread.
 #[derive(Debug)]
@@ -13,48 +25,130 @@ pub struct EventLoop {
     pub name: String,
     /// Timer delays, with millisecond resolution.
     pub lag: Histogram,
+    /// Set since the last tick began to wait.
+    has_work: AtomicBool,
+    work_arrived: Notify,
+}
+
+/// The ticks of an [`EventLoop`]. They do not catch up after a delay.
+pub struct Ticks<'a> {
+    event_loop: &'a EventLoop,
+    /// When the next short tick is due.
+    due: Instant,
+    /// Short ticks left unless there is more work.
+    short_ticks: u32,
 }
 
 impl EventLoop {
     pub fn new(name: String) -> Self {
-        Self { name, lag: Histogram::default() }
+        Self { name, lag: Histogram::default(), has_work: AtomicBool::new(false), work_arrived: Notify::new() }
     }
 
-    /// Waits for the next tick and records how late it was.
-    pub async fn tick(&self, ticks: &mut Interval) {
-        let due = ticks.tick().await;
-        self.lag.record(Instant::now().saturating_duration_since(due), 1);
-    }
-
-    /// Ticks forever, only to measure the lag.
-    pub async fn watch(&self, period: Duration) {
-        let mut ticks = Self::ticks(period);
-        loop {
-            self.tick(&mut ticks).await;
+    /// Makes the next ticks come every [`TICK_INTERVAL`].
+    #[inline]
+    pub fn mark_busy(&self) {
+        if !self.has_work.load(Relaxed) {
+            self.has_work.store(true, Relaxed);
+            self.work_arrived.notify_one();
         }
     }
 
-    /// An interval that does not catch up on missed ticks.
-    pub fn ticks(period: Duration) -> Interval {
-        let mut ticks = interval(period);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        ticks
+    /// Returns the ticks, of which the first is due at once.
+    pub fn ticks(&self) -> Ticks<'_> {
+        Ticks { event_loop: self, due: Instant::now(), short_ticks: LINGER_TICKS }
+    }
+
+    /// Ticks forever, only to measure the lag.
+    pub async fn watch(&self) {
+        let mut ticks = self.ticks();
+        loop {
+            ticks.next().await;
+        }
+    }
+}
+
+impl Ticks<'_> {
+    /// Waits for the next tick and records how late it was.
+    pub async fn next(&mut self) {
+        if self.short_ticks == 0 {
+            self.wait_for_work().await;
+        }
+        if self.event_loop.has_work.swap(false, Relaxed) {
+            self.short_ticks = LINGER_TICKS;
+        }
+        sleep_until(self.due).await;
+        let now = Instant::now();
+        let lag = now.saturating_duration_since(self.due);
+        self.event_loop.lag.record(lag, 1);
+        if lag > MAX_TIMER_SLACK {
+            // With long ticks, the delays of a starved thread would add up to only a small share of the time.
+            self.short_ticks = LINGER_TICKS;
+            self.due = now + TICK_INTERVAL;
+        } else {
+            self.short_ticks = self.short_ticks.saturating_sub(1);
+            self.due += TICK_INTERVAL;
+        }
+    }
+
+    /// Postpones the next tick until there is work, or by the idle interval.
+    async fn wait_for_work(&mut self) {
+        let latest = self.due + (IDLE_TICK_INTERVAL - TICK_INTERVAL);
+        // A notification may be left over from earlier work.
+        while !self.event_loop.has_work.load(Relaxed) {
+            if timeout_at(latest, self.event_loop.work_arrived.notified()).await.is_err() {
+                break;
+            }
+        }
+        self.due = Instant::now().clamp(self.due, latest);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::{advance, sleep};
+
     use super::*;
 
+    /// Returns the intervals before the next `count` ticks, in milliseconds.
+    async fn intervals(ticks: &mut Ticks<'_>, count: usize) -> Vec<u128> {
+        let mut intervals = Vec::new();
+        for _ in 0..count {
+            let start = Instant::now();
+            ticks.next().await;
+            intervals.push(start.elapsed().as_millis());
+        }
+        intervals
+    }
+
     #[tokio::test(start_paused = true)]
-    async fn blocked_thread_records_lag() {
+    async fn ticks_are_short_only_after_work() {
         let event_loop = EventLoop::new("serve-0".into());
-        let mut ticks = EventLoop::ticks(Duration::from_millis(1));
-        event_loop.tick(&mut ticks).await;
-        tokio::time::advance(Duration::from_millis(60)).await;
-        event_loop.tick(&mut ticks).await;
-        let snapshot = event_loop.lag.snapshot();
-        // All but the first are later than 50 ms.
-        assert_eq!((snapshot.count, snapshot.up_to[7]), (2, 1));
+        let mut ticks = event_loop.ticks();
+        assert_eq!(intervals(&mut ticks, 8).await, [0, 20, 20, 20, 20, 20, 200, 200]);
+        for (arrival, first_tick) in [(0, 20), (5, 20), (70, 70), (199, 199)] {
+            let work = async {
+                sleep(Duration::from_millis(arrival)).await;
+                event_loop.mark_busy();
+            };
+            let (intervals, ()) = tokio::join!(intervals(&mut ticks, 8), work);
+            assert_eq!(intervals, [first_tick, 20, 20, 20, 20, 20, 200, 200]);
+        }
+        assert_eq!(event_loop.lag.snapshot().seconds, 0.0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn blocked_thread_records_lag_and_is_watched_closely() {
+        for (ticks_before, has_work) in [(1, false), (8, false), (8, true)] {
+            let event_loop = EventLoop::new("serve-0".into());
+            let mut ticks = event_loop.ticks();
+            intervals(&mut ticks, ticks_before).await;
+            if has_work {
+                event_loop.mark_busy();
+            }
+            advance(Duration::from_secs(1)).await;
+            assert_eq!(intervals(&mut ticks, 3).await, [0, 20, 20]);
+            let lag = event_loop.lag.snapshot().seconds;
+            assert!((0.79..0.99).contains(&lag), "{lag}");
+        }
     }
 }

@@ -57,10 +57,15 @@ where
     loop {
         match accept().await {
             Ok(connection) => return connection,
-            Err(error) => tracing::debug!(%error, "accept failed"),
+            Err(error) => back_off(&error).await,
         }
-        sleep(ACCEPT_BACKOFF).await;
     }
+}
+
+/// Logs a failed accept, and sleeps before the next attempt.
+pub async fn back_off(error: &io::Error) {
+    tracing::debug!(%error, "accept failed");
+    sleep(ACCEPT_BACKOFF).await;
 }
 
 /// Serves `router` on up to 64 concurrent connections until `shutdown` is cancelled.

@@ -101,8 +101,10 @@ pub const UDP_RECEIVE_DROPPED: Metric = counter(
 pub const EVENT_LOOP_LAG: Metric = histogram(
     "tidings_event_loop_lag_seconds",
     &["thread"],
-    "Event loop lag, sampled 50 times per second with millisecond resolution.",
+    "Event loop lag, sampled 50 times per second with millisecond resolution; 5 times on an idle thread.",
 );
+pub const ACTIVE_THREADS: Metric =
+    gauge("tidings_active_threads", &[], "Serving threads that the present load needs, up to announce.threads.");
 
 pub const HTTP_CONNECTIONS: Metric = gauge("tidings_http_connections", &[], "Open HTTP connections.");
 pub const HTTP_CONNECTIONS_LIMIT: Metric =
@@ -380,9 +382,11 @@ pub const ACCOUNTING_ANNOUNCES: Metric = counter(
 pub const ACCOUNTING_ANOMALIES: Metric = counter(
     "tidings_accounting_anomalies_total",
     &["kind"],
-    "Announces with implausible counters (flagged), announces that arrived after newer ones were settled (late), and \
-     ranges of announces that no node could supply (gap).",
+    "Announces with implausible counters (flagged), announces that arrived after newer ones were archived (late), and \
+     accounts that were archived while a node was missing (overflow).",
 );
+pub const ACCOUNTING_REPAIRED: Metric =
+    counter("tidings_accounting_repaired_accounts_total", &[], "Accounts changed by merging another node's copy.");
 pub const ACCOUNTING_STORAGE_ERRORS: Metric =
     counter("tidings_accounting_storage_errors_total", &[], "Failed accesses to the journal or the checkpoint.");
 pub const ACCOUNTING_UNSETTLED: Metric =

@@ -92,14 +92,14 @@ reasons! {
     Stale, "stale", Ok, "no holder of the partition was reachable, so the reply came from stale data";
     StoreFull, "store_full", Ok, "the peer was not stored: the node has reached limits.max_swarms or limits.max_peers";
     SwarmFull, "swarm_full", Ok, "the peer was not stored: the swarm has reached limits.max_peers_per_swarm";
-    HostLimit, "host_limit", Ok, "the peer was not stored: its host has reached limits.max_swarm_peers_per_host or limits.max_peers_per_host";
+    HostLimit, "host_limit", Ok, "the peer was not stored: its host has reached limits.max_swarm_peers_per_host or limits.max_peers_per_host, or its user has 64 records in the swarm";
     UntrustedProxy, "untrusted_proxy", Ok, "the peer got a proxy's address: the request has a forwarding header, but its source is not in announce.trusted_proxies";
     GatewayAddress, "gateway_address", Ok, "the peer got the address of this host's gateway, as happens behind docker-proxy or source NAT";
     Moderation, "moderation", Ok, "the reply had no peers: the torrent is not approved";
     DownloadSlots, "download_slots", Ok, "the reply had no peers: all of the user's download slots are in use";
     StopIgnored, "stop_ignored", Ok, "a stop was acknowledged, but not recorded or not applied";
     BlockedNetwork, "blocked_network", Refused, "the address is in a blocked network";
-    ClientRateLimit, "client_rate_limit", Refused, "the address is over its rate limit";
+    ClientRateLimit, "client_rate_limit", Refused, "the address or user is over its rate limit";
     TorrentRateLimit, "torrent_rate_limit", Refused, "the torrent is over rate_limit.torrent_announces_per_second";
     BlockedClient, "blocked_client", Refused, "the client software is blocked";
     BlockedPort, "blocked_port", Refused, "the site does not allow the peer's port";
@@ -107,7 +107,7 @@ reasons! {
     NoCredential, "no_credential", Refused, "the request had no passkey, token or certificate";
     WrongCredential, "wrong_credential", Refused, "the passkey or token is unknown or invalid";
     ExpiredCredential, "expired_credential", Refused, "the credential has expired or was revoked";
-    TooManyGuesses, "too_many_guesses", Refused, "the address has sent too many wrong credentials";
+    TlsRequired, "tls_required", Refused, "the credential was not encrypted, and private.require_tls is set";
     UnknownUser, "unknown_user", Refused, "the user does not exist";
     DisabledUser, "disabled_user", Refused, "the user or their group is disabled";
     SeedOnly, "seed_only", Refused, "the user may seed, but not download";

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use futures_util::FutureExt;
-use tidings_accounting::{Account, AccountId, AccountingRequest, Batch};
+use tidings_accounting::{AccountId, AccountingRequest, Batch, History, Stamp};
 use tidings_api::{
     AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, ReconcileRequest, Revocation, SiteReport,
     TokenRequest, TorrentsRequest, UsersRequest,
@@ -82,12 +82,15 @@ pub fn private_api(input: &[u8]) {
     let _ = serde_json::from_slice::<Revocation>(input);
 }
 
-/// Journal batches, accounts and directory changes decode or are rejected, and any entries apply to any account.
+/// Batches, accounts, backups and directory changes decode or are rejected, and any entries apply to any account.
 pub fn journal(input: &[u8]) {
-    let mut account: Account = decode(input).unwrap_or_default();
-    for entry in Batch::decode(input).iter().flat_map(Batch::entries) {
-        account.apply(entry.stamp, &entry.report);
-    }
+    let decoded = History::decode(input).unwrap_or_default();
+    let mut history = decoded.clone();
+    history.add(Batch::decode(input).iter().flat_map(Batch::entries));
+    history.merge(decoded);
+    history.compact(Stamp(u64::MAX), 0);
+    history.account();
+    tidings_node::backup::fuzz(input);
     let _ = (Change::<Users>::decode(input), Change::<Torrents>::decode(input), decode::<AccountingRequest>(input));
 }
 

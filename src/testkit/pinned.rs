@@ -105,6 +105,17 @@ impl Pinned {
         Ok(ticks.iter().sum::<u64>() as f64 / TICKS_PER_SECOND)
     }
 
+    /// Like [`Self::cpu_seconds`], but exact to the nanosecond instead of to 10 ms. Threads that have exited are left out.
+    pub fn scheduled_seconds(&self) -> Result<f64> {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.child.id()))
+            .with_context(|| format!("{} has exited", self.name))?;
+        let nanos = |thread: std::fs::DirEntry| {
+            let text = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
+            text.split(' ').next()?.parse::<u64>().ok()
+        };
+        Ok(Duration::from_nanos(threads.flatten().filter_map(nanos).sum()).as_secs_f64())
+    }
+
     /// Returns the child's resident memory in bytes.
     pub fn resident_bytes(&self) -> Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))

@@ -15,17 +15,18 @@ use tidings_tracker::tables::directory::TorrentKey;
 use tokio::runtime::Handle;
 
 use crate::model::{SiteGroup, SiteTorrent, SiteUser, precedence};
-use crate::{Adapter, database};
+use crate::sync::{self, Removals};
+use crate::{Adapter, database, swarms};
 
 #[derive(Debug, thiserror::Error)]
 enum ApiError {
     /// serde's message is omitted, because it may quote a passkey.
     #[error("the body lacks a field or has a malformed one")]
     Malformed,
-    #[error("unknown torrent")]
-    UnknownTorrent,
     #[error("not found")]
     NotFound,
+    #[error("this tracker has no .env to reload; change the factors of all nodes with `tidings factors`")]
+    NoReload,
     #[error(transparent)]
     Database(#[from] database::Error),
     #[error(transparent)]
@@ -75,10 +76,14 @@ fn parse(resource: &str, is_put: bool, body: &[u8]) -> Result<Change, ApiError> 
         |user, torrent: u32| Change::Freeleech { id: AccountId { user, torrent: torrent.into() }, is_granted: is_put };
     Ok(match resource {
         "torrents" if is_put && !keys.is_deleted => {
-            required(keys.id).and(Ok(Change::PutTorrent(hash()?.0.into(), json(body)?)))?
+            required(keys.id)?;
+            Change::PutTorrent(hash()?.0.into(), json(body)?)
         }
         "torrents" => Change::DeleteTorrent(hash()?.0.into(), required(keys.id)?),
-        "users" if is_put => required(keys.id).and(Ok(Change::PutUser(json(body)?)))?,
+        "users" if is_put => {
+            required(keys.id)?;
+            Change::PutUser(json(body)?)
+        }
         "users" => Change::DeleteUser(required(keys.id)?),
         "groups" if is_put => Change::PutGroup(json(body)?),
         "groups" => Change::DeleteGroup(required(keys.id)?),
@@ -116,10 +121,9 @@ pub(crate) fn spawn(
         };
         match result {
             Some(Ok(body)) => (StatusCode::OK, body.to_string()),
-            Some(Err(it @ (ApiError::Malformed | ApiError::UnknownTorrent))) => {
-                error(StatusCode::BAD_REQUEST, it.to_string())
-            }
+            Some(Err(it @ ApiError::Malformed)) => error(StatusCode::BAD_REQUEST, it.to_string()),
             Some(Err(it @ ApiError::NotFound)) => error(StatusCode::NOT_FOUND, it.to_string()),
+            Some(Err(it @ ApiError::NoReload)) => error(StatusCode::NOT_IMPLEMENTED, it.to_string()),
             Some(Err(it)) => error(StatusCode::SERVICE_UNAVAILABLE, it.to_string()),
             None => error(StatusCode::SERVICE_UNAVAILABLE, "the node is stopping".into()),
         }
@@ -137,8 +141,14 @@ impl Adapter {
                 let report = if resource == "users" { connection.user(id).await } else { connection.torrent(id).await };
                 report?.ok_or(ApiError::NotFound)
             }
-            // The settings come from the node's own file.
-            ("POST", "config", Some("reload")) => Ok(json!({})),
+            ("POST", "config", Some("reload")) => Err(ApiError::NoReload),
+            // Not part of UNIT3D's interface: an operator releases a held reread, or loads the peers of another tracker.
+            ("POST", "reread", None) => {
+                let _slot = self.requests.acquire().await;
+                sync::sync(&self, Removals::Any).await?;
+                swarms::load(&self).await?;
+                Ok(json!({}))
+            }
             ("PUT" | "DELETE", _, None) => {
                 let change = parse(resource, method == "PUT", &body)?;
                 run_blocking(move || self.apply(change)).await.map(|()| json!({}))
@@ -158,7 +168,8 @@ impl Adapter {
                 directory.torrents.write(Mutation::Put(vec![(*hash, served)]), audit())
             }
             Change::DeleteTorrent(hash, id) => {
-                let is_served = torrent(hash).ok_or(ApiError::UnknownTorrent)?.id == u64::from(*id);
+                // Only a reread marks it as deleted, because another torrent may have the same info hash.
+                let is_served = torrent(hash).is_some_and(|served| served.exists() && served.id == u64::from(*id));
                 directory.torrents.write(Mutation::Delete(is_served.then_some(*hash).into_iter().collect()), audit())
             }
             Change::PutUser(user) => {

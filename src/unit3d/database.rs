@@ -3,14 +3,16 @@
 //! Statements are plain text, because their number of rows varies. They contain only numbers and hexadecimal literals.
 
 use std::fmt::Display;
+use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use sqlx::mysql::{MySqlConnection, MySqlDatabaseError, MySqlRow};
-use sqlx::{AssertSqlSafe, ConnectOptions, Row as _};
+use sqlx::{AssertSqlSafe, ColumnIndex, ConnectOptions, Row as _};
 use tidings_accounting::StorageError;
 use tidings_tracker::metadata::MetadataError;
+use tidings_tracker::router::Unavailable;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
@@ -22,6 +24,9 @@ const ROW_TIMEOUT: Duration = Duration::from_secs(30);
 /// `wait_timeout` releases the locks of a writer that hangs in a transaction.
 const SESSION: &str = "SET SESSION wait_timeout = 12, innodb_lock_wait_timeout = 10; \
                        SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
+
+/// MySQL 8.4 gives these errors of a row a general SQLSTATE: truncated data, an incorrect value, and a violated check.
+const UNCLASSIFIED_ROW_ERRORS: [u16; 3] = [1265, 1366, 3819];
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -43,6 +48,8 @@ pub(crate) enum Error {
     Accounting(#[from] StorageError),
     #[error(transparent)]
     Directory(#[from] MetadataError),
+    #[error("some swarms have no responsive node")]
+    Swarms(#[from] Unavailable),
 }
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
@@ -53,6 +60,7 @@ impl From<sqlx::Error> for Error {
         // SQLSTATE classes: data exception, integrity constraint violation, and an error raised by a trigger.
         let is_row = |it: &&MySqlDatabaseError| {
             it.code().is_some_and(|code| ["22", "23", "45"].iter().any(|class| code.starts_with(class)))
+                || UNCLASSIFIED_ROW_ERRORS.contains(&it.number())
         };
         server.filter(is_row).map(MySqlDatabaseError::number).map_or(Self::Database(error), Self::Row)
     }
@@ -112,25 +120,32 @@ impl Connection {
     }
 }
 
-/// Values arrive as text, so these accessors do not depend on the exact column types of a site's version.
+/// Values arrive as text, so these accessors do not depend on the exact column types of a site's version. A column is a
+/// position or a name.
 impl Row {
     /// `NULL` is empty.
-    pub(crate) fn bytes(&self, column: usize) -> &[u8] {
+    pub(crate) fn bytes(&self, column: impl ColumnIndex<MySqlRow>) -> &[u8] {
         self.0.try_get_unchecked(column).unwrap_or_default()
     }
 
     /// Returns `None` for `NULL` and for a number that does not fit.
-    pub(crate) fn get<T: std::str::FromStr>(&self, column: usize) -> Option<T> {
+    pub(crate) fn get<T: std::str::FromStr>(&self, column: impl ColumnIndex<MySqlRow>) -> Option<T> {
         str::from_utf8(self.bytes(column)).ok()?.parse().ok()
     }
 
     /// `NULL` is zero.
-    pub(crate) fn count(&self, column: usize) -> u64 {
+    pub(crate) fn count(&self, column: impl ColumnIndex<MySqlRow>) -> u64 {
         self.get(column).unwrap_or_default()
     }
 
-    pub(crate) fn flag(&self, column: usize) -> bool {
+    pub(crate) fn flag(&self, column: impl ColumnIndex<MySqlRow>) -> bool {
         self.count(column) != 0
+    }
+
+    /// Returns `None` unless the value has 4 or 16 bytes.
+    pub(crate) fn ip(&self, column: impl ColumnIndex<MySqlRow>) -> Option<IpAddr> {
+        let bytes = self.bytes(column);
+        <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
     }
 }
 

@@ -12,6 +12,7 @@ mod credit;
 mod database;
 mod model;
 mod reports;
+mod swarms;
 mod sync;
 mod writer;
 
@@ -26,6 +27,7 @@ use sqlx::mysql::MySqlConnectOptions;
 use tidings_config::Unit3d;
 use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::private::{Private, Site, SiteMetrics};
+use tidings_tracker::router::Router;
 use tidings_tracker::tables::directory::{PasskeyDigest, passkey_digest};
 use tidings_tracker::workers::Workers;
 use tokio::runtime::Handle;
@@ -67,6 +69,7 @@ pub struct Config {
 struct Adapter {
     config: Config,
     private: Arc<Private>,
+    router: Router,
     outcomes: Arc<Outcomes>,
     metrics: Arc<SiteMetrics>,
     rates: Mutex<reports::Rates>,
@@ -101,22 +104,26 @@ impl Config {
     }
 
     /// Attaches the adapter to a node. Its workers run on the current runtime until `workers` stops.
-    pub fn start(self, private: &Arc<Private>, outcomes: &Arc<Outcomes>, workers: &Workers) {
-        let (key, metrics) = (self.key, Arc::<SiteMetrics>::default());
+    pub fn start(self, private: &Arc<Private>, router: &Router, outcomes: &Arc<Outcomes>, workers: &Workers) {
+        let key = self.key;
+        let networks = self.settings.api_networks.clone();
+        let metrics = Arc::<SiteMetrics>::default();
         let adapter = Arc::new(Adapter {
             config: self,
             private: private.clone(),
+            router: router.clone(),
             outcomes: outcomes.clone(),
             metrics: metrics.clone(),
-            rates: Mutex::new(reports::Rates::new(private.accounting.now())),
+            rates: Mutex::new(reports::Rates::new(private.wall_time())),
             lacks_ledger: AtomicBool::new(false),
             banned_clients_changed: Notify::new(),
             requests: Semaphore::new(MAX_REQUESTS),
         });
         // Weak, because the adapter owns `private`.
-        let (weak, runtime) = (Arc::downgrade(&adapter), Handle::current());
+        let weak = Arc::downgrade(&adapter);
+        let runtime = Handle::current();
         let api = move |request| api::spawn(&runtime, weak.upgrade(), request);
-        private.site.get_or_init(|| Site { key, api: Box::new(api), metrics });
+        private.site.get_or_init(|| Site { key, networks, api: Box::new(api), metrics, held_reread: Mutex::default() });
         workers.spawn("unit3d-writer", adapter.clone(), writer::run);
         workers.spawn("unit3d-sync", adapter.clone(), sync::run);
         workers.spawn("unit3d-banned-clients", adapter.clone(), sync::follow_banned_clients);

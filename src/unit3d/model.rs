@@ -70,7 +70,8 @@ impl SiteUser {
             access: if self.can_download { UserAccess::Full } else { UserAccess::SeedOnly },
             factors: donor_benefits(settings, self.is_donor, self.is_lifetime).0,
             group: Some(self.group_id),
-            passkeys: vec![Passkey { digest: passkey_digest(passkey.as_bytes()), expires: None }],
+            passkeys: vec![Passkey { digest: passkey_digest(passkey.as_bytes()), expires: None, generation: 0 }],
+            ..User::default()
         })
     }
 }
@@ -85,13 +86,13 @@ impl SiteTorrent {
             _ => TorrentStatus::Unknown,
         };
         let factors = Factors { upload: self.upload_factor, download: self.download_factor };
-        Torrent { id: self.id.into(), status, factors }
+        Torrent { id: self.id.into(), status, factors, revision: 0 }
     }
 }
 
 /// Orders the torrents that share an info hash. The least one is served.
 pub(crate) fn precedence(torrent: &Torrent) -> impl Ord + use<> {
-    (torrent.status != TorrentStatus::Approved, torrent.id)
+    (!torrent.exists(), torrent.status != TorrentStatus::Approved, torrent.id)
 }
 
 impl SiteGroup {

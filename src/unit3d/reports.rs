@@ -1,6 +1,6 @@
 //! What the site's staff pages show. PHP discards a reply in which one field has the wrong JSON type.
 
-use std::net::IpAddr;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -17,6 +17,8 @@ use crate::model::{SiteTorrent, download_factor, upload_factor};
 const WINDOW_SECONDS: [u32; 5] = [1, 10, 60, 900, 7200];
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const UNREGISTERED_INTERVAL: Duration = Duration::from_secs(5);
+/// A user who has this many rows in `unregistered_info_hashes` gets no more until the site has deleted some.
+const MAX_UNREGISTERED_ROWS: usize = 1000;
 
 /// The requests and the answered announces of this node.
 pub(crate) struct Rates {
@@ -28,8 +30,8 @@ pub(crate) struct Rates {
 struct Series {
     total: u64,
     last: Stamp,
-    /// Counts that decay exponentially, one per window.
-    counts: [f64; WINDOW_SECONDS.len()],
+    /// Exponentially weighted moving averages, per second, one for each window.
+    rates: [f64; WINDOW_SECONDS.len()],
 }
 
 impl Rates {
@@ -41,8 +43,9 @@ impl Rates {
         for (series, total) in self.series.iter_mut().zip(totals) {
             let new = total - std::mem::replace(&mut series.total, total);
             series.last = if new > 0 { now } else { series.last };
-            for (count, window) in series.counts.iter_mut().zip(WINDOW_SECONDS) {
-                *count = *count * (-1.0 / f64::from(window)).exp() + new as f64;
+            for (rate, window) in series.rates.iter_mut().zip(WINDOW_SECONDS) {
+                let weight = 1.0 - (-SAMPLE_INTERVAL.as_secs_f64() / f64::from(window)).exp();
+                *rate += weight * (new as f64 / SAMPLE_INTERVAL.as_secs_f64() - *rate);
             }
         }
     }
@@ -52,14 +55,15 @@ impl Rates {
         let mut fields = Map::from_iter([("created_at".into(), seconds(self.created))]);
         for (name, series) in ["request", "announce_response"].into_iter().zip(&self.series) {
             fields.insert(format!("last_{name}_at"), seconds(series.last));
-            let counts = WINDOW_SECONDS.iter().zip(series.counts);
-            fields.extend(counts.map(|(window, count)| (format!("{name}s_per_{window}s"), json!(count))));
+            for (window, rate) in WINDOW_SECONDS.iter().zip(series.rates) {
+                fields.insert(format!("{name}s_per_{window}s"), json!(rate));
+            }
         }
         fields.into()
     }
 }
 
-/// Samples the request rates, and reports the unregistered torrents that users announce at this node.
+/// Samples the request rates, and reports the unregistered torrents that users announce at any node.
 pub(crate) async fn run(adapter: Arc<Adapter>) {
     let sample = async {
         loop {
@@ -67,7 +71,7 @@ pub(crate) async fn run(adapter: Arc<Adapter>) {
             let Metrics { replicated, local, unrecorded, .. } = adapter.private.accounting.metrics();
             let answered = replicated.load(Relaxed) + local.load(Relaxed);
             let failed = unrecorded.load(Relaxed) + adapter.outcomes.refused_announces();
-            adapter.rates.lock().sample([answered + failed, answered], adapter.private.accounting.now());
+            adapter.rates.lock().sample([answered + failed, answered], adapter.private.wall_time());
         }
     };
     let report = async {
@@ -83,15 +87,32 @@ pub(crate) async fn run(adapter: Arc<Adapter>) {
 }
 
 async fn report_unregistered(adapter: &Adapter) -> Result<()> {
-    let announced = adapter.private.take_unregistered();
-    if !announced.is_empty() {
-        let rows = list(announced.iter().map(|(user, hash)| format!("({user},{},NOW(),NOW())", binary(hash.0))));
+    if !adapter.metrics.is_writer.load(Relaxed) {
+        return Ok(());
+    }
+    let announced = adapter.private.unregistered.take_from_cluster().await;
+    if announced.is_empty() {
+        return Ok(());
+    }
+    let mut connection = adapter.connect().await?;
+    let sql = format!(
+        "SELECT user_id FROM unregistered_info_hashes WHERE user_id IN ({}) \
+         GROUP BY user_id HAVING COUNT(*) >= {MAX_UNREGISTERED_ROWS}",
+        list(announced.keys())
+    );
+    let full: BTreeSet<u32> = connection.select(sql, |row| row.get::<u32>("user_id")).await?;
+    let mut rows = Vec::new();
+    for (user, info_hashes) in announced.iter().filter(|(user, _)| !full.contains(user)) {
+        rows.extend(info_hashes.iter().map(|info_hash| format!("({user},{},NOW(),NOW())", binary(**info_hash))));
+    }
+    if !rows.is_empty() {
         // `IGNORE` skips a user who has been deleted.
         let insert = format!(
-            "INSERT IGNORE INTO unregistered_info_hashes (user_id, info_hash, created_at, updated_at) VALUES {rows} \
-             ON DUPLICATE KEY UPDATE updated_at = NOW()"
+            "INSERT IGNORE INTO unregistered_info_hashes (user_id, info_hash, created_at, updated_at) VALUES {} \
+             ON DUPLICATE KEY UPDATE updated_at = NOW()",
+            list(rows)
         );
-        adapter.connect().await?.execute(insert).await?;
+        connection.execute(insert).await?;
     }
     Ok(())
 }
@@ -99,10 +120,9 @@ async fn report_unregistered(adapter: &Adapter) -> Result<()> {
 impl Connection {
     pub(crate) async fn torrent(&mut self, id: u32) -> Result<Option<Value>> {
         let peer = |row: &Row| {
-            let (user, ip) = (row.count(0), row.bytes(2));
-            let ip = <[u8; 4]>::try_from(ip).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(ip).map(IpAddr::from));
+            let user = row.count(0);
             let fields = json!({
-                "user_id": user, "torrent_id": id, "ip_address": ip.ok()?.to_string(), "port": row.count(3),
+                "user_id": user, "torrent_id": id, "ip_address": row.ip(2)?.to_string(), "port": row.count(3),
                 "updated_at": row.count(4), "uploaded": row.count(5), "downloaded": row.count(6),
                 "is_seeder": row.flag(7), "is_active": row.flag(8), "is_visible": row.flag(9),
                 "is_connectable": row.flag(10), "has_sent_completed": false,
@@ -145,5 +165,23 @@ impl Connection {
             }))
         };
         self.select_one(sql, user).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statistics_are_rates_per_second() {
+        let mut rates = Rates::new(Stamp(0));
+        for second in 1..=30 {
+            rates.sample([10 * second; 2], Stamp::from_millis(1000 * second));
+        }
+        let statistics = rates.to_json();
+        for (name, expected) in [("requests_per_1s", 10.0), ("requests_per_10s", 9.5), ("requests_per_60s", 3.9)] {
+            let rate = statistics[name].as_f64().unwrap();
+            assert!((rate - expected).abs() < 0.1, "{name}: {rate}");
+        }
     }
 }

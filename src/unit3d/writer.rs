@@ -9,12 +9,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_accounting::{Account, AccountId, Stamp};
-use tidings_common::database::run_blocking;
-use tidings_tracker::metadata::{Index, Mutation};
 use tokio::time::{Instant, sleep};
 
 use crate::Adapter;
-use crate::api::audit;
 use crate::credit::{self, Outcome};
 use crate::database::{Connection, Error, Result, Row};
 
@@ -29,14 +26,16 @@ const SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS tidings_accounts (
         user_id INT UNSIGNED NOT NULL,
         torrent_id INT UNSIGNED NOT NULL,
-        opened BIGINT UNSIGNED NOT NULL,
-        announces BIGINT UNSIGNED NOT NULL,
+        announced BIGINT UNSIGNED NOT NULL,
+        latest BIGINT UNSIGNED NOT NULL,
+        volume BIGINT UNSIGNED NOT NULL,
         uploaded BIGINT UNSIGNED NOT NULL,
         downloaded BIGINT UNSIGNED NOT NULL,
         raw_uploaded BIGINT UNSIGNED NOT NULL,
         raw_downloaded BIGINT UNSIGNED NOT NULL,
         seedtime BIGINT UNSIGNED NOT NULL,
         completed BIGINT UNSIGNED NOT NULL,
+        own_peers BLOB NOT NULL,
         PRIMARY KEY (user_id, torrent_id)
     ) ENGINE = InnoDB;
     INSERT IGNORE INTO tidings_cursor (id, lease_until) VALUES (1, NOW(3) - INTERVAL 1 SECOND)";
@@ -84,7 +83,7 @@ pub(crate) async fn run(adapter: Arc<Adapter>) {
 }
 
 impl Writer<'_> {
-    /// Waits for the lease, then writes. Returns `Ok` if it has missed changes and must start over.
+    /// Waits for the lease, then writes. Returns `Ok` if it has missed changes or was revoked, and must start over.
     async fn run(mut self) -> Result<()> {
         let accounting = &self.adapter.private.accounting;
         let cursor = self.acquire_lease().await?;
@@ -106,6 +105,9 @@ impl Writer<'_> {
 
         let mut recounted = 0;
         loop {
+            if self.is_excluded() {
+                return Ok(());
+            }
             // In this order, every entry up to the watermark is among the changes or was written before.
             let watermark = accounting.watermark();
             let Some(ids) = changes.take().map(Vec::from_iter) else { return Ok(()) };
@@ -117,6 +119,11 @@ impl Writer<'_> {
             recounted = self.recount_after(recounted).await?;
             sleep(self.adapter.config.settings.flush_interval).await;
         }
+    }
+
+    /// A revoked node receives no announces, and must leave the lease to a node that does.
+    fn is_excluded(&self) -> bool {
+        self.adapter.private.is_excluded.load(Relaxed)
     }
 
     /// Returns the cursor.
@@ -132,9 +139,10 @@ impl Writer<'_> {
             let cursor = |row: &Row| row.flag(2).then(|| (row.get(0), Stamp(row.count(1))));
             if let Some((ledger, watermark)) = self.connection.select_one(&*read, cursor).await?
                 && !accounting.is_catching_up()
+                && !self.is_excluded()
             {
                 // The differences from another ledger's totals would take credit away.
-                if ledger.is_some_and(|origin| !accounting.knows(origin)) {
+                if ledger.is_some_and(|id| !accounting.knows(id)) {
                     return Err(Error::OtherLedger);
                 }
                 if self.connection.execute(&*take).await? > 0 {
@@ -159,14 +167,18 @@ impl Writer<'_> {
                         parts.extend(part.chunks(part.len().div_ceil(2)));
                     }
                 }
-                result => self.publish(result?).await?,
+                result => {
+                    let Outcome { written, orphaned } = result?;
+                    self.adapter.metrics.written.fetch_add(written, Relaxed);
+                    self.adapter.metrics.orphaned.fetch_add(orphaned, Relaxed);
+                }
             }
         }
         Ok(())
     }
 
     async fn transaction(&mut self, accounts: &[(AccountId, Account)], watermark: Stamp) -> Result<Outcome> {
-        let ledger = self.adapter.private.accounting.oldest_origin().map_or("NULL".into(), |origin| origin.to_string());
+        let ledger = self.adapter.private.accounting.ledger_id().map_or("NULL".into(), |id| id.to_string());
         let watermark = watermark.max(self.cursor);
         // The lock on this row keeps any other node from taking the lease until the commit.
         let fence = format!(
@@ -180,29 +192,9 @@ impl Writer<'_> {
         }
         let outcome = credit::write(self.adapter, &mut self.connection, accounts).await?;
         self.connection.execute("COMMIT").await?;
-        (self.cursor, self.renewed) = (watermark, Instant::now());
+        self.cursor = watermark;
+        self.renewed = Instant::now();
         Ok(outcome)
-    }
-
-    /// Counts a committed transaction, and tells all nodes which users have no free download slot.
-    async fn publish(&self, Outcome { written, orphaned, downloads }: Outcome) -> Result<()> {
-        self.adapter.metrics.written.fetch_add(written, Relaxed);
-        self.adapter.metrics.orphaned.fetch_add(orphaned, Relaxed);
-        let (table, mut full, mut free) = (self.adapter.private.directory.full_slots.clone(), Vec::new(), Vec::new());
-        let current = table.snapshot();
-        for (user, torrents) in downloads.into_iter().filter(|(user, new)| current.index().get(user) != new.as_ref()) {
-            match torrents {
-                Some(torrents) => full.push((user, torrents)),
-                None => free.push(user),
-            }
-        }
-        if full.len() + free.len() > 0 {
-            run_blocking(move || {
-                table.write(Mutation::Put(full), audit()).and(table.write(Mutation::Delete(free), audit()))
-            })
-            .await?;
-        }
-        Ok(())
     }
 
     /// Recounts the next range of torrents, and returns where it ended.

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection};
 use tempfile::TempDir;
@@ -194,7 +193,7 @@ fn certificates(node: &Node, settings: &Settings) -> [CertificateDer<'static>; 2
 }
 
 fn served_certificate(addr: SocketAddr) -> CertificateDer<'static> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = tidings_common::tls::client_provider();
     let config = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .unwrap()

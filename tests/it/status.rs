@@ -112,7 +112,7 @@ fn plain_http_ignores_proxies_and_missing_cas() {
 #[test]
 fn https_requires_a_trusted_certificate() {
     let [server, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap());
-    let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let config = rustls::ServerConfig::builder_with_provider(tidings_common::tls::server_provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

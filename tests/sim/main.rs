@@ -3,6 +3,7 @@
 mod accounting;
 mod cluster;
 mod injected_bugs;
+mod lifecycle;
 mod link;
 mod model;
 mod repair_bugs;

@@ -11,6 +11,8 @@ mod edge;
 #[cfg(feature = "kafka")]
 mod events;
 mod host;
+mod hosts;
+mod lifecycle;
 mod private;
 mod real_clients;
 mod scale;

@@ -146,7 +146,9 @@ fn expiry_and_snapshots_keep_latency_low() {
     }
 
     let mut figures = Figures::default();
-    for (percentile, bound_millis) in [("p99", 1), ("p99.9", 5)] {
+    // At the full rate, requests also gather for up to 3 ms to share a wake-up.
+    let pause_millis = choose(0, 3);
+    for (percentile, bound_millis) in [("p99", 1 + pause_millis), ("p99.9", 5 + pause_millis)] {
         let column = format!("{percentile}_us");
         let baseline = median_latency(&baselines, &column);
         println!("bare responder: {percentile} {baseline:?}");

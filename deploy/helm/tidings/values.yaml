@@ -28,7 +28,7 @@ service:
   port: 6969
   annotations: {}
 
-# Without a volume, a pod that is replaced copies its peers and access lists from the other pods.
+# Without a volume, a pod that is replaced copies its peers and access lists from the other pods. Private mode needs one.
 persistence:
   enabled: true
   size: 2Gi

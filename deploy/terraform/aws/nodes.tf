@@ -1,4 +1,6 @@
 locals {
+  private = lookup(var.settings, "private.enabled", "false") == "true"
+
   user_data = {
     for region in var.regions : region => templatefile("${path.module}/user-data.sh.tftpl", {
       name    = var.name
@@ -6,6 +8,7 @@ locals {
       regions = var.regions
       domain  = var.domain
       package = var.package
+      private = local.private
       secret  = aws_secretsmanager_secret.this.name
       # The delay covers the load balancer's health checks, which need 10 seconds to fail.
       settings = merge({ "admin.listen" = "0.0.0.0:7070", "node.shutdown_delay" = "15s" }, var.settings)
@@ -38,6 +41,8 @@ resource "aws_launch_template" "node" {
       volume_size = 20
       volume_type = "gp3"
       encrypted   = true
+      # Whatever ends an instance, its disk may have the last copy of the users and totals.
+      delete_on_termination = !local.private
     }
   }
 }
@@ -50,21 +55,27 @@ resource "aws_autoscaling_group" "nodes" {
   max_size                  = var.nodes_per_region
   vpc_zone_identifier       = [for key, subnet in local.subnets : aws_subnet.this[key].id if subnet.region == each.key]
   target_group_arns         = [aws_lb_target_group.announce[each.key].arn]
-  health_check_type         = "ELB"
   health_check_grace_period = 600
+
+  # In private mode, a node is unready while it copies the data, and all can be unready together. Replacing them then
+  # would leave only empty ones.
+  health_check_type = local.private ? "EC2" : "ELB"
 
   launch_template {
     id      = aws_launch_template.node[each.key].id
     version = aws_launch_template.node[each.key].latest_version
   }
 
-  # Starts a new instance before it stops an old one.
-  instance_refresh {
-    strategy = "Rolling"
-    preferences {
-      min_healthy_percentage = 100
-      max_healthy_percentage = 110
-      instance_warmup        = 180
+  # Starts a new instance before it stops an old one. That follows a timer, so private mode uses `tidings leave` instead.
+  dynamic "instance_refresh" {
+    for_each = local.private ? [] : ["Rolling"]
+    content {
+      strategy = instance_refresh.value
+      preferences {
+        min_healthy_percentage = 100
+        max_healthy_percentage = 110
+        instance_warmup        = 180
+      }
     }
   }
 

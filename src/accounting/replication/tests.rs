@@ -1,22 +1,21 @@
 //! Nodes with real links and files.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tempfile::TempDir;
 use tidings_cluster::link::{Links, Services, testing};
 use tidings_common::clock::SystemClock;
+use tidings_common::volume::Directory;
 use tidings_protocol::Event;
 use tokio::task::JoinSet;
 
-use crate::batch::Vector;
 use crate::tests::{plain, report};
 use crate::{AccountId, Accounting, AccountingService, Options, Stamp, Storage};
 
 const USERS: u32 = 20;
-const OPTIONS: Options =
-    Options { checkpoint_interval: Duration::ZERO, max_unsettled: 1000, retention: Duration::from_hours(1) };
+const OPTIONS: Options = Options { checkpoint_interval: Duration::ZERO, max_unsettled: 1000 };
 
 struct Node {
     accounting: Arc<Accounting>,
@@ -25,11 +24,12 @@ struct Node {
 }
 
 impl Node {
-    async fn start(name: &str, origin: u64, storage: Storage, options: Options) -> Self {
-        let accounting = Arc::new(Accounting::open(storage, Arc::new(SystemClock::start()), origin, options).unwrap());
+    async fn start(name: &str, process: u64, storage: Storage, options: Options) -> Self {
+        let accounting = Arc::new(Accounting::open(storage, Arc::new(SystemClock::start()), options).unwrap());
         let services = Arc::new(Services::new(|_| true));
         let links = testing::start(testing::config(name), services.clone()).await;
-        let (service, mut tasks) = (AccountingService::new(accounting.clone(), links.clone()), JoinSet::new());
+        let service = AccountingService::new(accounting.clone(), links.clone(), process);
+        let mut tasks = JoinSet::new();
         services.register(service.clone());
         tasks.spawn(accounting.clone().run_batcher());
         tasks.spawn(accounting.clone().run_journal());
@@ -66,7 +66,15 @@ impl Node {
     }
 
     async fn wait_until_trimmed(&self) {
-        let is_empty = || self.accounting.storage.journal.end().unwrap() == Vector::default();
+        let is_empty = || {
+            let mut records = 0;
+            let count = |_, _: &[u8]| {
+                records += 1;
+                Ok(())
+            };
+            self.accounting.storage.journal.replay(count).unwrap();
+            records == 0
+        };
         testing::until("the journal is empty", || is_empty() && self.accounting.unsettled_len() == 0).await;
     }
 }
@@ -79,7 +87,7 @@ async fn connect(a: &Node, b: &Node) {
 #[tokio::test]
 async fn restart_keeps_settled_and_unsettled_entries() {
     let dir = TempDir::new().unwrap();
-    let storage = Storage::in_dir(dir.path());
+    let storage = Storage::new(Arc::new(Directory(dir.path().into())));
     let node = Node::start("a", 1, storage.clone(), OPTIONS).await;
     node.announce(1, Event::Started, 0).await;
     node.announce(1, Event::None, 5).await;
@@ -90,61 +98,77 @@ async fn restart_keeps_settled_and_unsettled_entries() {
 }
 
 #[tokio::test]
-async fn new_node_copies_the_checkpoint_and_keeps_its_own_entries() {
+async fn new_node_is_complete_once_it_has_all_accounts_and_keeps_its_own() {
     let a = Node::start("a", 1, Storage::in_memory(), OPTIONS).await;
+    a.accounting.initialize(7).await.unwrap();
     a.announce(1, Event::Started, 0).await;
     a.announce(1, Event::None, 5).await;
     a.wait_until_trimmed().await;
     let b = Node::start("b", 2, Storage::in_memory(), OPTIONS).await;
-    // Knowing of a member makes the node keep its journal for it.
-    b.accounting.remotes.lock().0.entry("a".into()).or_default().watermark = Stamp(u64::MAX);
     b.announce(2, Event::Started, 0).await;
     b.announce(2, Event::None, 100).await;
-    testing::until("b has settled", || b.accounting.unsettled_len() == 0).await;
+    assert!(b.accounting.is_catching_up());
 
     let changes = b.accounting.subscribe();
     connect(&a, &b).await;
-    for node in [&a, &b] {
-        node.wait_for_upload(105).await;
-        assert_eq!(node.accounting.metrics().gaps.load(Relaxed), 0);
-    }
-    assert!(changes.take().is_none(), "the subscriber must learn that it has missed changes");
+    a.wait_for_upload(105).await;
+    testing::until("b is complete", || b.accounting.knows(7)).await;
+    assert_eq!(b.uploaded().await, 105 * u64::from(USERS));
+    assert_eq!(changes.take().unwrap().len(), USERS as usize, "the subscriber learns of the fetched accounts");
     b.announce(1, Event::None, 6).await;
     assert_eq!(a.uploaded().await, 106 * u64::from(USERS), "an answered announce is on the other node");
-    a.wait_until_trimmed().await;
 }
 
 #[tokio::test]
-async fn nodes_that_have_both_trimmed_report_a_gap_and_continue() {
-    let (a, b) = (
-        Node::start("a", 1, Storage::in_memory(), OPTIONS).await,
-        Node::start("b", 2, Storage::in_memory(), OPTIONS).await,
-    );
-    for (node, torrent) in [(&a, 1), (&b, 2)] {
-        node.announce(torrent, Event::Started, 0).await;
-        node.announce(torrent, Event::None, torrent).await;
+async fn nodes_that_have_both_settled_merge_their_accounts() {
+    let a = Node::start("a", 1, Storage::in_memory(), OPTIONS).await;
+    let b = Node::start("b", 2, Storage::in_memory(), OPTIONS).await;
+    // One run spans both nodes, and each has another of its own.
+    a.announce(1, Event::Started, 0).await;
+    a.announce(1, Event::None, 1).await;
+    b.announce(1, Event::Stopped, 3).await;
+    for (node, bytes) in [(&a, 10), (&b, 100)] {
+        node.announce(1, Event::Started, 0).await;
+        node.announce(1, Event::Stopped, bytes).await;
     }
     tokio::join!(a.wait_until_trimmed(), b.wait_until_trimmed());
     connect(&a, &b).await;
-    testing::until("both report it", || [&a, &b].iter().all(|it| it.accounting.metrics().gaps.load(Relaxed) == 1))
-        .await;
-    a.announce(3, Event::Started, 0).await;
-    a.announce(3, Event::None, 10).await;
-    assert_eq!([a.uploaded().await, b.uploaded().await], [11, 12].map(|bytes| bytes * u64::from(USERS)));
+    for node in [&a, &b] {
+        node.wait_for_upload(113).await;
+    }
 }
 
 #[tokio::test]
-async fn settlement_waits_for_a_silent_node_until_memory_is_full() {
-    let node =
-        Node::start("a", 1, Storage::in_memory(), Options { max_unsettled: 3 * USERS as usize, ..OPTIONS }).await;
-    node.accounting.remotes.lock().0.entry("b".into()).or_default();
+async fn absent_node_holds_back_the_watermark_but_no_checkpoint() {
+    let node = Node::start("a", 1, Storage::in_memory(), OPTIONS).await;
+    node.accounting.initialize(7).await.unwrap();
+    node.accounting.expect_nodes(BTreeSet::from(["b".into()]));
     node.announce(1, Event::Started, 0).await;
-    node.announce(1, Event::None, 1).await;
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    assert_eq!(node.accounting.unsettled_len(), 2 * USERS as usize);
     node.announce(1, Event::None, 2).await;
-    testing::until("entries are settled", || node.accounting.unsettled_len() < 3 * USERS as usize).await;
+    node.wait_until_trimmed().await;
     assert_eq!(node.uploaded().await, 2 * u64::from(USERS));
+    assert_eq!(node.accounting.watermark(), Stamp(0));
+    node.accounting.expect_nodes(BTreeSet::new());
+    assert!(node.accounting.watermark() > Stamp(0));
+}
+
+#[test]
+fn lost_file_makes_the_ledger_incomplete() {
+    for file in [crate::ACCOUNTS_FILE, crate::JOURNAL_FILE] {
+        for keeps_empty_file in [false, true] {
+            let dir = TempDir::new().unwrap();
+            let storage = || Storage::new(Arc::new(Directory(dir.path().into())));
+            let open = || Accounting::open(storage(), Arc::new(SystemClock::start()), OPTIONS).unwrap();
+            storage().mark_complete(7).unwrap();
+            assert!(open().is_complete());
+            std::fs::remove_file(dir.path().join(file)).unwrap();
+            if keeps_empty_file {
+                std::fs::write(dir.path().join(file), "").unwrap();
+            }
+            let accounting = open();
+            assert!(!accounting.is_complete() && !accounting.is_new(), "{file}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -160,7 +184,7 @@ async fn pages_cover_each_account_once() {
     };
     announce((0..3000).collect(), 0).await;
     node.wait_until_trimmed().await;
-    let since = Stamp(node.accounting.now().0 + 1000);
+    let since = node.accounting.now();
     announce((1500..6000).step_by(2).collect(), 1).await;
     for (since, expected) in [(Stamp(0), 4500), (since, 2250)] {
         let (mut ids, mut next) = (Vec::new(), Some(AccountId::default()));

@@ -4,26 +4,30 @@ mod node;
 mod token;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, thread};
 
 use anyhow::{Context, anyhow};
 use clap::Subcommand;
 use rcgen::KeyPair;
+use serde_json::json;
 use tidings_cluster::key_dir::READ_TOKEN;
 use tidings_config::Settings;
 use tidings_node::enrollment::{self, CLUSTER_WIDE_SETTINGS, ClientError, JoinToken};
-use tidings_pki as pki;
+use tidings_pki::{self as pki, Holder};
 use tidings_tools::failure::Failure;
-use tidings_tools::output::print;
+use tidings_tools::output::{columns, print, print_json};
 use tidings_tools::runtime::block_on;
 
+pub(crate) use self::node::make_data_dir;
 use self::node::{NodeArgs, assignment};
 use crate::admin::AdminArgs;
 
 /// Subdirectories of the data directory.
 const AUTHORITY_DIR: &str = "authority";
 const KEYS_DIR: &str = "keys";
+/// The value that unsets a setting.
+const OFF: &str = "off";
 const JOIN_ATTEMPTS: u32 = 4;
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const START_HINT: &str = "Start the node with `systemctl enable --now tidings`, or `docker compose up -d`.";
@@ -54,7 +58,13 @@ enum Command {
     ///
     /// Writes the settings file and creates the cluster's CA. The node on this host becomes the issuer: it admits new
     /// nodes and renews their certificates.
-    Init(NodeArgs),
+    Init {
+        #[command(flatten)]
+        node: NodeArgs,
+        /// Make a member of another cluster the issuer of a new one, keeping its data. For a cluster whose CA is lost
+        #[arg(long)]
+        force: bool,
+    },
     /// Join this host to a cluster
     ///
     /// Obtains a certificate from the issuer and writes the settings file. The private key never leaves this host.
@@ -67,6 +77,9 @@ enum Command {
         /// File with the token, which keeps it out of the process list
         #[arg(long, value_name = "FILE", conflicts_with = "token")]
         token_file: Option<PathBuf>,
+        /// Replace the keys of a host that is in a cluster, keeping its data
+        #[arg(long)]
+        force: bool,
     },
     /// Set up a node from a secret that all nodes share, without an issuer
     ///
@@ -85,10 +98,21 @@ enum Command {
     /// Manage join tokens on the issuer's host
     #[command(subcommand)]
     Token(token::Command),
+    /// List the nodes that hold a valid certificate. Run this on the issuer's host
+    Certificates {
+        /// Print the list as JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Exclude a node from the cluster and release its ID. Run this on the issuer's host
+    ///
+    /// Revokes all of the node's certificates, and the token that it has joined with.
     Revoke {
         /// The node's ID
         node: String,
+        /// Revoke an ID that the issuer does not know, because it was restored from a backup from before the join
+        #[arg(long)]
+        force: bool,
     },
     /// Stop expecting a node that is down and will not return
     ///
@@ -113,14 +137,16 @@ impl Args {
         let file = tidings_config::file(self.config.as_deref()).unwrap_or_else(|| tidings_config::DEFAULT_FILE.into());
         let load = || tidings_config::load_node(self.config.as_deref(), &[]);
         let text = match self.command {
-            Command::Init(node) => init(&node, &file)?,
-            Command::Join { node, token, token_file } => {
+            Command::Init { node, force } => init(&node.keep_address(&file)?, &file, force)?,
+            Command::Join { node, token, token_file, force } => {
                 let token = token_file.map_or_else(|| Ok(token.unwrap_or_default()), |file| read(&file))?;
-                join(&node, &file, &token.parse().map_err(|error| Failure::Settings(anyhow!("{error}")))?)?
+                let token = token.parse().map_err(|error| Failure::Settings(anyhow!("{error}")))?;
+                join(&node.keep_address(&file)?, &file, &token, force)?
             }
             Command::Bootstrap { node, secret_file, seeds } => bootstrap(&node, &file, &read(&secret_file)?, seeds)?,
             Command::Token(command) => return command.run(&load()?),
-            Command::Revoke { node } => revoke(&load()?, node)?,
+            Command::Certificates { json } => return list_certificates(&load()?, json),
+            Command::Revoke { node, force } => revoke(&load()?, &node, force)?,
             Command::Remove { node, admin, token_file } => {
                 pki::check_id(&node)?;
                 let target = AdminArgs { admin, config: self.config.clone(), token_file };
@@ -153,16 +179,31 @@ fn with_authority(
     Ok((dir, assignments))
 }
 
-fn init(node: &NodeArgs, file: &Path) -> Result<String, Failure> {
-    node::check_unconfigured(file)?;
+fn init(node: &NodeArgs, file: &Path, force: bool) -> Result<String, Failure> {
+    let existing = node::existing(file)?.cluster;
+    if existing.gossip_listen.is_some() && !force {
+        return Err(Failure::Settings(anyhow!(
+            "this host is already in a cluster, according to {}; if that cluster's CA is lost, see `tidings restore`, or \
+             add --force to create a new one",
+            file.display()
+        )));
+    }
     let host = node.advertise_host(None)?;
-    let (dir, assignments) = with_authority(node, file, vec![node::listen("cluster.join_listen", &host, 7073)])?;
+    let mut assignments = Vec::new();
+    if existing.join_listen.is_none() {
+        assignments.push(node::listen("cluster.join_listen", &host, 7073));
+    }
+    if existing.issuer.is_some() {
+        assignments.push(assignment("cluster.issuer", OFF));
+    }
+    let (dir, assignments) = with_authority(node, file, assignments)?;
     let setup = node.setup(file, &host, assignments)?;
     let settings = &setup.settings;
     if dir.exists() {
-        let dir = dir.display();
+        let cluster = if existing.authority_dir.as_ref() == Some(&dir) { "this" } else { "an earlier" };
         return Err(Failure::Settings(anyhow!(
-            "{dir} has the CA of an earlier cluster; move it away to create a new one"
+            "{} has the CA of {cluster} cluster; if you do need a new one, move it away but keep it",
+            dir.display()
         )));
     }
     let ids = [settings.node.id.clone()];
@@ -182,12 +223,16 @@ fn bootstrap(node: &NodeArgs, file: &Path, secret: &str, seeds: Vec<String>) -> 
     Ok(setup.summary())
 }
 
-fn join(node: &NodeArgs, file: &Path, token: &JoinToken) -> Result<String, Failure> {
-    node::check_unconfigured(file)?;
+fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool) -> Result<String, Failure> {
+    node::check_unconfigured(file, force)?;
     let (id, data_dir) = node.id_and_data_dir(file)?;
     let dir = data_dir.join(KEYS_DIR);
     let mut assignments =
         vec![assignment("cluster.keys_dir", dir.display().to_string()), assignment("cluster.issuer", &*token.address)];
+    // A former issuer's CA stays on its disk.
+    if node::existing(file)?.cluster.authority_dir.is_some() {
+        assignments.extend([assignment("cluster.authority_dir", OFF), assignment("cluster.join_listen", OFF)]);
+    }
     // Invalid arguments must not use up the node ID.
     node.setup(file, "localhost", assignments.clone())?.check_writable()?;
     node.check_reachable_from(&token.address)?;
@@ -211,15 +256,47 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken) -> Result<String, Failu
     Ok(format!("{}{START_HINT}\n", setup.summary()))
 }
 
-fn revoke(settings: &Settings, node: String) -> Result<String, Failure> {
+fn list_certificates(settings: &Settings, json: bool) -> Result<(), Failure> {
     let (dir, _) = token::issuer(settings)?;
+    let holders = pki::with_dir(dir, || pki::holders(dir))?;
+    let tokens = pki::with_dir(dir, || pki::read_tokens(dir))?;
+    let token = |holder: &Holder| tokens.iter().rfind(|token| token.nodes().contains(&&*holder.node)).map(|it| it.id());
+    let expires = |holder: &Holder| {
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(holder.expires_unix_seconds)).to_string()
+    };
+    if json {
+        let object = |it: &Holder| json!({"node": it.node, "expires": expires(it), "token": token(it)});
+        return print_json(&holders.iter().map(object).collect::<Vec<_>>());
+    }
+    let row = |it: &Holder| [it.node.clone(), expires(it), token(it).unwrap_or("-").into()];
+    print(&columns(&["NODE", "EXPIRES", "TOKEN"], &holders.iter().map(row).collect::<Vec<_>>())).map(drop)
+}
+
+fn revoke(settings: &Settings, node: &str, force: bool) -> Result<String, Failure> {
+    Ok(format!(
+        "{}If `tidings status` lists it as down, run `tidings cluster remove {node}`.\n\
+         If the host was compromised, check `tidings cluster certificates` and rotate the shared keys: tidings keys \
+         rotate --help\n",
+        revoke_keys(settings, node, force)?
+    ))
+}
+
+fn revoke_keys(settings: &Settings, node: &str, force: bool) -> Result<String, Failure> {
+    let (dir, _) = token::issuer(settings)?;
+    pki::check_id(node)?;
     if node.eq_ignore_ascii_case(&settings.node.id) {
         return Err(Failure::Settings(anyhow!("{node} is the issuer, which cannot revoke itself")));
     }
-    pki::with_dir(dir, || pki::revoke(dir, std::slice::from_ref(&node)))?;
-    Ok(format!(
-        "Revoked {node}. All nodes close their links to it within seconds, and its ID is free.\n\
-         If `tidings status` lists it as down, run `tidings cluster remove {node}`.\n\
-         If the host was compromised, revoke the join tokens and rotate the shared keys: tidings keys rotate --help\n"
-    ))
+    if !force && !pki::with_dir(dir, || pki::has_issued(dir, node))? {
+        return Err(Failure::Settings(anyhow!(
+            "the issuer has no certificate for node {node}; if it was restored from a backup from before that node \
+             joined, run `tidings cluster revoke {node} --force`"
+        )));
+    }
+    let tokens = pki::with_dir(dir, || pki::revoke_node(dir, node))?;
+    let mut text = format!("Revoked {node}. All nodes close their links to it within seconds, and its ID is free.\n");
+    for token in &tokens {
+        text += &format!("Revoked the join token {}, which it may have.\n", token.id());
+    }
+    Ok(text)
 }

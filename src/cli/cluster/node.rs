@@ -8,6 +8,7 @@ use std::{io, process};
 
 use anyhow::{Context, anyhow};
 use rustix::process::geteuid;
+use tidings_cluster::key_dir::CERT;
 use tidings_common::files::{self, Staged, TEMPORARY};
 use tidings_config::{self as config, Settings};
 use tidings_node::server::default_route_ip;
@@ -19,9 +20,10 @@ const DEFAULT_DATA_DIR: &str = "/var/lib/tidings";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct NodeArgs {
-    /// Region of this node, such as a data centre. Each region keeps its own replicas
+    /// Region of this node, such as a data centre. Each region keeps its own replicas [required, unless the host has
+    /// been in a cluster]
     #[arg(long)]
-    region: String,
+    region: Option<String>,
     /// Node ID, unique within the cluster [default: the first label of the host name]
     #[arg(long)]
     id: Option<String>,
@@ -60,12 +62,16 @@ pub(super) fn existing(file: &Path) -> Result<Settings, Failure> {
     Ok(config::load(Some(file).filter(|file| file.exists()), [], &[])?)
 }
 
-pub(super) fn check_unconfigured(file: &Path) -> Result<(), Failure> {
-    if existing(file)?.cluster.gossip_listen.is_none() {
+/// Fails if the host has the keys of a cluster, unless `force` is set. Settings without keys are left by a new disk.
+pub(super) fn check_unconfigured(file: &Path, force: bool) -> Result<(), Failure> {
+    let cluster = existing(file)?.cluster;
+    let has_lost_keys = cluster.keys_dir.is_some_and(|dir| dir.join(CERT).try_exists().is_ok_and(|exists| !exists));
+    if force || cluster.gossip_listen.is_none() || has_lost_keys {
         return Ok(());
     }
     Err(Failure::Settings(anyhow!(
-        "this host is already in a cluster; to start over, stop the node and remove [cluster] from {}",
+        "this host is already in a cluster, according to {}; to give it new keys and keep its data, stop the node and \
+         add --force",
         file.display()
     )))
 }
@@ -79,6 +85,12 @@ impl NodeArgs {
         pki::check_id(&id)?;
         let data_dir = self.data_dir.clone().or(existing.data_dir).unwrap_or_else(|| DEFAULT_DATA_DIR.into());
         Ok((id, path::absolute(data_dir).context("invalid data directory")?))
+    }
+
+    /// Makes a host that has been in a cluster keep its address, unless `--advertise` is given.
+    pub(super) fn keep_address(mut self, file: &Path) -> Result<Self, Failure> {
+        self.advertise = self.advertise.or(existing(file)?.cluster.advertise_host);
+        Ok(self)
     }
 
     /// `local_ip` is this host's address on the route to the issuer, if known.
@@ -104,15 +116,26 @@ impl NodeArgs {
     /// Merges the node's identity, `assignments` and `--set` into the settings file, keeping its comments.
     pub(super) fn setup(&self, file: &Path, host: &str, assignments: Vec<String>) -> Result<Setup, Failure> {
         let (id, data_dir) = self.id_and_data_dir(file)?;
+        let configured = Some(existing(file)?).filter(|it| it.cluster.gossip_listen.is_some()).map(|it| it.node.region);
+        let region = self.region.clone().or(configured);
+        let region =
+            region.ok_or_else(|| Failure::Settings(anyhow!("a new node needs --region, such as --region eu")))?;
         let own = vec![
             assignment("node.id", &*id),
-            assignment("node.region", &*self.region),
+            assignment("node.region", region),
             assignment("node.data_dir", data_dir.display().to_string()),
             assignment("cluster.advertise_host", host),
-            listen("cluster.gossip_listen", host, 7071),
-            listen("cluster.rpc_listen", host, 7072),
         ];
-        let assignments = [own, assignments, self.set.clone()].concat();
+        let listeners = match existing(file)?
+            .cluster
+            .gossip_listen
+            .filter(|addr| addr.port() != 7071 || !addr.ip().is_unspecified())
+        {
+            // The operator has chosen them.
+            Some(_) => Vec::new(),
+            None => vec![listen("cluster.gossip_listen", host, 7071), listen("cluster.rpc_listen", host, 7072)],
+        };
+        let assignments = [own, listeners, assignments, self.set.clone()].concat();
         let settings = config::load(Some(file).filter(|file| file.exists()), [], &assignments)?;
         if settings.node.id != id || settings.node.data_dir.as_ref() != Some(&data_dir) {
             return Err(Failure::Settings(anyhow!("use --id and --data-dir instead of --set for these settings")));
@@ -123,7 +146,7 @@ impl NodeArgs {
 }
 
 /// Creates a missing data directory. For root, it gets the owner of the default one, which is the service's user.
-fn make_data_dir(dir: &Path) -> io::Result<()> {
+pub(crate) fn make_data_dir(dir: &Path) -> io::Result<()> {
     if dir.exists() {
         return Ok(());
     }

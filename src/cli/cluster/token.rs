@@ -26,6 +26,9 @@ pub(super) enum Command {
         /// Address at which joining nodes reach the issuer [default: cluster.advertise_host and the join port]
         #[arg(long, value_name = "HOST:PORT")]
         address: Option<String>,
+        /// First revoke this node, so that its host can join again with a new disk
+        #[arg(long, value_name = "NODE")]
+        replace: Option<String>,
         /// Print only the token
         #[arg(long, short)]
         quiet: bool,
@@ -53,9 +56,17 @@ impl Command {
     pub(super) fn run(self, settings: &Settings) -> Result<(), Failure> {
         let (dir, _) = issuer(settings)?;
         let text = match self {
-            Self::Create { ttl, address, quiet } => {
+            Self::Create { ttl, address, replace, quiet } => {
+                let mut revoked = None;
+                if let Some(node) = &replace {
+                    revoked = Some(super::revoke_keys(settings, node, false)?);
+                }
                 let created = create(settings, ttl, address)?;
-                if quiet { format!("{}\n", created.token) } else { created.instructions() }
+                match revoked {
+                    _ if quiet => format!("{}\n", created.token),
+                    Some(revoked) => format!("{revoked}\n{}", created.replacement_instructions()),
+                    None => created.instructions(),
+                }
             }
             Self::List { json } => return list(&pki::with_dir(dir, || pki::read_tokens(dir))?, json),
             Self::Revoke { id } => {
@@ -113,6 +124,14 @@ pub(super) fn create(settings: &Settings, ttl: Duration, address: Option<String>
 }
 
 impl Created {
+    fn replacement_instructions(&self) -> String {
+        format!(
+            "Run this on the node's host, and start the node. If its settings are gone too, add --region and --id.\n\n  \
+             tidings cluster join --token {}\n",
+            self.token
+        )
+    }
+
     pub(super) fn instructions(&self) -> String {
         let Self { token, record } = self;
         format!(

@@ -108,7 +108,7 @@ fn rejects_clients_without_certificate() {
     let mut roots = rustls::RootCertStore::empty();
     let ca = Path::new(&dir).join("a/ca.pem");
     roots.add(CertificateDer::from_pem_file(ca).unwrap()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = tidings_common::tls::client_provider();
     for versions in [&[&rustls::version::TLS13][..], &[&rustls::version::TLS12]] {
         let client = rustls::ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
         let client = client.unwrap().with_root_certificates(roots.clone()).with_no_client_auth();

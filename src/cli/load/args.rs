@@ -1,13 +1,20 @@
 //! Arguments of `tidings load` and their validation.
 
+use std::fs;
 use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
-use tidings_load::{Arrivals, FIRST_PORT, MAX_PEERS_PER_ADDRESS, Mix, Spec, Target, Transport};
+use tidings_load::{
+    Arrivals, FIRST_PORT, MAX_PEERS_PER_ADDRESS, Mix, PASSKEY_PLACEHOLDER, Site, Spec, Target, Transport,
+};
 use tidings_protocol::client::{Scheme, TrackerUrl};
 use tidings_protocol::is_private;
+
+const DEFAULT_PEERS: usize = 100_000;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -29,6 +36,9 @@ Examples:
 
   HTTP over 64 keep-alive connections:
     tidings load --target http://127.0.0.1:6969/announce --sources 64 --window 1
+
+  A private tracker, whose users are credited with what the peers report:
+    tidings load --target http://127.0.0.1:6969/announce/PASSKEY --passkeys passkeys.txt --torrents hashes.txt
 
 Ctrl-C stops the mixed load early, then verifies and prints the results. A second Ctrl-C exits immediately.
 
@@ -58,9 +68,15 @@ pub(crate) struct Args {
     /// Number of swarms.
     #[arg(long, value_name = "N", default_value = "10000")]
     pub swarms: NonZeroU32,
-    /// Number of distinct peers.
-    #[arg(long, value_name = "N", default_value = "100000")]
-    pub peers: NonZeroU32,
+    /// Number of distinct peers [default: 100000, or as many as --passkeys and --torrents allow].
+    #[arg(long, value_name = "N")]
+    pub peers: Option<NonZeroU32>,
+    /// File with a private tracker's passkeys, one per line. They replace PASSKEY in the URLs.
+    #[arg(long, value_name = "FILE", requires = "torrents")]
+    pub passkeys: Option<PathBuf>,
+    /// File with the info hashes of that tracker's torrents, one per line. Each user has up to two peers in each.
+    #[arg(long, value_name = "FILE", requires = "passkeys", conflicts_with = "swarms")]
+    pub torrents: Option<PathBuf>,
     /// Distribution of peers over swarms. If there are enough peers, each swarm gets at least one.
     #[arg(long, value_enum, default_value_t = Distribution::Zipf)]
     pub distribution: Distribution,
@@ -121,7 +137,7 @@ pub(crate) struct Args {
     /// Fraction of requests that are scrapes.
     #[arg(long, value_name = "FRACTION", default_value = "0.02", value_parser = parse_fraction)]
     pub scrapes: f64,
-    /// Connect before every announce, as short-lived UDP clients do, instead of once a minute per source.
+    /// Connect before every announce, as most clients do, instead of reusing connection IDs and HTTP connections.
     #[arg(long)]
     pub connect_each: bool,
     /// Timeout per attempt [default: 2s, or 1s with multiple attempts].
@@ -168,10 +184,19 @@ impl Args {
         self.check_ranges()?;
         let (transport, targets, verify_at) = self.targets()?;
         let window = self.window.map_or(if transport == Transport::Udp { 4 } else { 1 }, NonZeroU32::get);
-        ensure!(transport == Transport::Udp || !self.connect_each, "--connect-each requires UDP targets");
         let distinct_addresses =
             targets.iter().chain(&verify_at).all(|t| t.addr.ip().is_loopback() && t.addr.is_ipv4());
-        self.check_sources(targets.len(), window, distinct_addresses)?;
+        let site = self.site(transport, targets.iter().chain(&verify_at))?;
+        let max_peers = site.as_ref().map_or(usize::MAX, Site::max_peers);
+        let peers = self.peers.map_or(DEFAULT_PEERS.min(max_peers) as u32, NonZeroU32::get);
+        ensure!(
+            peers as usize <= max_peers,
+            "--peers must be at most {max_peers}, which is two for each passkey and torrent"
+        );
+        // A small site limits the peers, although no flag says so.
+        let sources =
+            if site.is_some() && self.peers.is_none() { self.sources.get().min(peers) } else { self.sources.get() };
+        self.check_sources(targets.len(), peers, sources, window, distinct_addresses)?;
 
         let attempts =
             self.attempts.map(NonZeroU32::get).unwrap_or(if self.failover { targets.len() as u32 } else { 1 });
@@ -184,13 +209,13 @@ impl Args {
             verify_after: self.verify_after,
             verify_within: self.verify_within,
             open: self.open_loop()?,
-            swarms: self.swarms.get(),
-            peers: self.peers.get(),
+            swarms: site.as_ref().map_or(self.swarms.get(), |site| site.info_hashes.len() as u32),
+            peers,
             zipf_exponent: match self.distribution {
                 Distribution::Uniform => 0.0,
                 Distribution::Zipf => self.exponent,
             },
-            sources: self.sources.get(),
+            sources,
             distinct_addresses,
             window,
             workers: self.workers.get(),
@@ -199,7 +224,26 @@ impl Args {
             mix: Mix { seeders: self.seeders, completes: self.completes, stops: self.stops, scrapes: self.scrapes },
             connect_each: self.connect_each,
             timeout: self.timeout.unwrap_or(Duration::from_secs(if attempts > 1 { 1 } else { 2 })),
+            site: site.map(Arc::new),
         })
+    }
+
+    /// Reads the files of a private tracker.
+    fn site<'a>(
+        &self,
+        transport: Transport,
+        mut targets: impl Iterator<Item = &'a Target>,
+    ) -> anyhow::Result<Option<Site>> {
+        let (Some(passkeys), Some(torrents)) = (&self.passkeys, &self.torrents) else { return Ok(None) };
+        ensure!(
+            transport == Transport::Http && targets.all(|target| target.path.contains(PASSKEY_PLACEHOLDER)),
+            "--passkeys requires URLs such as http://HOST:PORT/announce/{PASSKEY_PLACEHOLDER}"
+        );
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        Ok(Some(Site {
+            passkeys: read_list(passkeys, "a passkey", |line| line.bytes().all(is_allowed).then(|| line.to_owned()))?,
+            info_hashes: read_list(torrents, "40 hexadecimal digits", |line| line.parse().ok())?,
+        }))
     }
 
     pub(super) fn verifies(&self) -> bool {
@@ -258,8 +302,15 @@ impl Args {
         }
     }
 
-    fn check_sources(&self, targets: usize, window: u32, distinct_addresses: bool) -> anyhow::Result<()> {
-        let (sources, workers, peers) = (self.sources.get(), self.workers.get(), self.peers.get());
+    fn check_sources(
+        &self,
+        targets: usize,
+        peers: u32,
+        sources: u32,
+        window: u32,
+        distinct_addresses: bool,
+    ) -> anyhow::Result<()> {
+        let workers = self.workers.get();
         ensure!(sources <= 4096, "--sources must be at most 4096");
         ensure!(workers <= sources && workers <= 256, "--workers must be at most --sources, and at most 256");
         ensure!(targets <= sources as usize, "--sources must be at least the number of targets");
@@ -277,6 +328,20 @@ impl Args {
         );
         Ok(())
     }
+}
+
+/// Reads a file with one item per line. No error quotes a line, which may be a passkey.
+fn read_list<T>(path: &Path, expected: &str, parse: impl Fn(&str) -> Option<T>) -> anyhow::Result<Vec<T>> {
+    let name = path.display();
+    let text = fs::read_to_string(path).with_context(|| format!("cannot read {name}"))?;
+    let mut seen = std::collections::HashSet::new();
+    let mut items = Vec::new();
+    for (line, number) in text.lines().map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty()) {
+        ensure!(seen.insert(line), "line {number} of {name} repeats an earlier one");
+        items.push(parse(line).with_context(|| format!("line {number} of {name}: expected {expected}"))?);
+    }
+    ensure!(!items.is_empty(), "{name} is empty");
+    Ok(items)
 }
 
 fn parse_fraction(text: &str) -> Result<f64, &'static str> {
@@ -351,7 +416,6 @@ mod tests {
             ("--target udp://127.0.0.1:1 --stops 1.5", "--stops"),
             ("--target udp://127.0.0.1:1 --stops nan", "--stops"),
             ("--target udp://127.0.0.1:1 --workers 65", "--workers"),
-            ("--target http://127.0.0.1:1 --connect-each", "--connect-each"),
             ("--target udp://127.0.0.1:1 --failover", "--failover"),
             ("--target udp://127.0.0.1:1 --verify-at http://127.0.0.1:1", "--verify-at"),
             ("--target udp://127.0.0.1:1 --swarms 0", "--swarms"),

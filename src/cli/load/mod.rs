@@ -82,7 +82,7 @@ impl Args {
         if errors + malformed > 0 {
             failures.push(format!("{name}: {errors} error and {malformed} malformed responses"));
         }
-        if stats.total_responses() == 0 && stats.sent > 0 {
+        if stats.total_responses() == 0 && stats.sent > 0 && errors == 0 {
             failures.push(format!("{name}: no valid response: is the tracker running at {}?", self.target.join(", ")));
         }
         if let Some(max) = self.max_loss.filter(|max| loss > *max) {

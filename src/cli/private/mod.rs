@@ -1,5 +1,6 @@
-//! The commands of a private tracker: `tidings user`, `tidings torrent` and `tidings token`.
+//! The commands of a private tracker: `tidings user`, `tidings torrent`, `tidings token` and `tidings factors`.
 
+pub(crate) mod factors;
 pub(crate) mod token;
 pub(crate) mod torrent;
 pub(crate) mod user;

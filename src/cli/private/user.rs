@@ -23,6 +23,7 @@ Examples:
   tidings user add ann                       prints the passkey
   tidings user show ann                      totals by torrent
   tidings user set ann --download-factor 0   personal freeleech
+  tidings user set ann --uploaded 20GiB      correct a total
   tidings user rotate ann                    the old passkey works for another week
   tidings user rotate ann --grace 0s         revoke a leaked passkey")]
 pub(crate) struct Args {
@@ -48,9 +49,9 @@ enum Action {
     List,
     /// Show a user's totals by torrent
     Show(UserArg),
-    /// Change a user's name, access or factors
+    /// Change a user's name, access, factors or totals
     #[command(group = ArgGroup::new("change").required(true).multiple(true)
-        .args(["name", "access", "upload_factor", "download_factor"]))]
+        .args(["name", "access", "upload_factor", "download_factor", "uploaded", "downloaded"]))]
     Set {
         #[command(flatten)]
         user: UserArg,
@@ -62,6 +63,12 @@ enum Action {
         access: Option<Access>,
         #[command(flatten)]
         factors: FactorArgs,
+        /// Correct the credited upload to this size, such as 20GiB. Later announces add to it
+        #[arg(long, value_name = "SIZE")]
+        uploaded: Option<ByteSize>,
+        /// Correct the credited download to this size
+        #[arg(long, value_name = "SIZE")]
+        downloaded: Option<ByteSize>,
     },
     /// Replace a user's passkey and print the new one
     Rotate {
@@ -140,13 +147,23 @@ impl Args {
                     (find(&arg)?, common.get_all(&format!("{}/accounts", arg.resource()), 1000, split)?);
                 common.show(&UserReport { user, accounts }, describe_user)
             }
-            Action::Set { user, name, access, factors } => {
+            Action::Set { user, name, access, factors, uploaded, downloaded } => {
                 let access = access.map(|access| match access {
                     Access::Full => UserAccess::Full,
                     Access::SeedOnly => UserAccess::SeedOnly,
                     Access::Disabled => UserAccess::Disabled,
                 });
-                save(UserSpec { id: Some(find(&user)?.id), name, access, ..with(factors) }, "Updated")
+                let user = find(&user)?;
+                let spec = UserSpec {
+                    id: Some(user.id),
+                    name,
+                    access,
+                    upload_adjustment: uploaded.map(|it| adjustment(it, user.totals.uploaded, user.upload_adjustment)),
+                    download_adjustment: downloaded
+                        .map(|it| adjustment(it, user.totals.downloaded, user.download_adjustment)),
+                    ..with(factors)
+                };
+                save(spec, "Updated")
             }
             Action::Rotate { user, grace } => {
                 let (id, grace_seconds) = (Some(find(&user)?.id), grace.as_secs());
@@ -169,6 +186,12 @@ impl Args {
             }
         }
     }
+}
+
+/// Returns the adjustment that turns a total, which includes the `previous` one, into `wanted`.
+fn adjustment(wanted: ByteSize, total: u64, previous: i64) -> i64 {
+    let bytes = i128::from(wanted.0) - i128::from(total) + i128::from(previous);
+    bytes.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
 
 fn describe_saved(SavedUser { id, name, passkey }: &SavedUser, verb: &str) -> String {
@@ -220,6 +243,12 @@ fn describe_user(UserReport { user, accounts }: &UserReport) -> String {
         ByteSize(totals.raw_uploaded),
         ByteSize(totals.raw_downloaded),
     );
+    if user.upload_adjustment != 0 || user.download_adjustment != 0 {
+        let signed = |bytes: i64| format!("{}{}", if bytes < 0 { '-' } else { '+' }, ByteSize(bytes.unsigned_abs()));
+        let upload = signed(user.upload_adjustment);
+        let download = signed(user.download_adjustment);
+        text += &format!("Corrected:  {upload} / {download} (upload / download)\n");
+    }
     if totals.flagged > 0 {
         text += &format!(
             "Flagged:    {} with implausible counters\n",

@@ -81,7 +81,9 @@ impl Pool {
         if let Some(closed) = candidates.iter().find(|channel| channel.is_extra() && !channel.active.load(Relaxed)) {
             closed.request_open();
         }
-        while !candidates.iter().any(is_free) && candidates.iter().any(|channel| channel.opening.load(Relaxed)) {
+        // The handshakes of a link that has been closed never end.
+        let is_opening = |channel: &Channel| channel.opening.load(Relaxed) && self.permanent().pending.is_accepting();
+        while !candidates.iter().any(is_free) && candidates.iter().any(is_opening) {
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -19,6 +19,7 @@ use crate::membership::conflict::Conflict;
 use crate::membership::member::{Members, PartitionSet};
 use crate::membership::revocations;
 
+mod dead_nodes;
 mod gossiper;
 mod seeds;
 mod worker;
@@ -59,6 +60,7 @@ impl Membership {
             own: Mutex::new(own),
             changed: Notify::new(),
             seeds: Mutex::new(config.seeds.iter().map(|name| Seed::new(name, &config)).collect()),
+            member_addrs: Mutex::default(),
             revoked: watch::Sender::default(),
             status: Mutex::new(MembershipStatus { live: 1, last_update: clock.uptime(), ..Default::default() }),
         });
@@ -115,6 +117,12 @@ impl Membership {
     /// Returns the seeds that may refer to other nodes.
     pub fn seeds(&self) -> Vec<Seed> {
         self.shared.seeds.lock().iter().filter(|seed| !seed.is_own()).cloned().collect()
+    }
+
+    /// Whether a seed is unresolved, or has an address that no live member advertises.
+    pub fn is_seed_missing(&self) -> bool {
+        let members = self.shared.member_addrs.lock();
+        !self.shared.seeds.lock().iter().all(|seed| seed.is_among(&members))
     }
 
     pub fn status(&self) -> MembershipStatus {
@@ -185,6 +193,8 @@ struct SharedMembership {
     changed: Notify,
     /// In the order of [`MembershipConfig::seeds`].
     seeds: Mutex<Vec<Seed>>,
+    /// The gossip addresses of the other live members. Never ahead of the published member list.
+    member_addrs: Mutex<Vec<SocketAddr>>,
     /// Unverified CRLs advertised by other nodes.
     revoked: watch::Sender<BTreeSet<Vec<u8>>>,
     status: Mutex<MembershipStatus>,

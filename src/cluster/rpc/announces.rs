@@ -2,9 +2,10 @@
 //!
 //! ```text
 //! request  = incarnation (u64) · sent (u64) · age (u16) · announce…
-//! announce = flags (u8) · num_want (u16) · info hash (20) · peer (6 or 18) · [user]      all numbers big-endian
-//! flags    = 1 IPv6 · 2 seeder · 4 user follows · event in the four highest bits
-//! user     = ID (u32) · uploaded, downloaded, left (u64 each)          only for the events of a private tracker
+//! announce = flags (u8) · num_want (u16) · info hash (20) · peer (6 or 18) · [user] · [counters]    all numbers big-endian
+//! flags    = 1 IPv6 · 2 seeder · 4 user follows · 8 counters follow · event in the four highest bits
+//! user     = ID (u32) · client (u32)                      only in private mode
+//! counters = uploaded, downloaded, left (u64 each)        only with a user, for the event stream
 //! reply    = index (u16) · seeders, leechers, partial seeds, completed (u32 each) · length (u16) · compact peers
 //! ```
 //!
@@ -12,13 +13,14 @@
 //! milliseconds on the sender's monotonic clock. They let a receiver that was paused tell queued requests from new
 //! ones. *Age* is the time that the sender spent on earlier attempts, in milliseconds.
 
-use tidings_protocol::private::UserCounters;
+use tidings_protocol::private::{ByteCounters, UserAnnounce, UserClient};
 use tidings_protocol::{Announce, Counts, Event, Family, InfoHash};
 use tidings_swarm::{AddressFamily, V4, V6};
 
 const V6_FLAG: u8 = 1;
 const SEEDER: u8 = 2;
 const USER: u8 = 4;
+const COUNTERS: u8 = 8;
 
 /// Maximum announces in one request: the index has to fit, and one slow request must not delay many announces.
 pub(crate) const MAX_ANNOUNCES: usize = 1024;
@@ -34,8 +36,8 @@ pub struct Sent {
     pub age_millis: u16,
 }
 
-/// A forwarded announce, and its user if the event stream needs it.
-pub type Forwarded = (Announce, Option<Box<UserCounters>>);
+/// A forwarded announce, and its user in private mode.
+pub type Forwarded = (Announce, Option<Box<UserAnnounce>>);
 
 /// Starts a request, with capacity for this many announces.
 pub fn begin(sent: Sent, announces: usize) -> Vec<u8> {
@@ -52,7 +54,7 @@ pub fn begin(sent: Sent, announces: usize) -> Vec<u8> {
 pub struct Malformed;
 
 /// Appends an announce.
-pub fn push_announce(out: &mut Vec<u8>, announce: &Announce, user: Option<&UserCounters>) {
+pub fn push_announce(out: &mut Vec<u8>, announce: &Announce, user: Option<&UserAnnounce>) {
     let event = match announce.event {
         Event::None => 0,
         Event::Completed => 1,
@@ -62,7 +64,8 @@ pub fn push_announce(out: &mut Vec<u8>, announce: &Announce, user: Option<&UserC
     };
     let key_v4 = V4::key(announce.peer);
     let flags = if key_v4.is_none() { V6_FLAG } else { 0 } | if announce.seeder { SEEDER } else { 0 } | event << 4;
-    out.push(flags | user.map_or(0, |_| USER));
+    let counters = user.and_then(|user| user.counters);
+    out.push(flags | user.map_or(0, |_| USER) | counters.map_or(0, |_| COUNTERS));
     out.extend_from_slice(&announce.num_want.to_be_bytes());
     out.extend_from_slice(&announce.info_hash.0);
     match (key_v4, V6::key(announce.peer)) {
@@ -71,8 +74,10 @@ pub fn push_announce(out: &mut Vec<u8>, announce: &Announce, user: Option<&UserC
         // Unreachable: every peer belongs to one of the families.
         (None, None) => {}
     }
-    if let Some(UserCounters { user, uploaded, downloaded, left }) = user.copied() {
-        out.extend_from_slice(&user.to_be_bytes());
+    if let Some(user) = user {
+        out.extend_from_slice(&user.client.to_bytes());
+    }
+    if let Some(ByteCounters { uploaded, downloaded, left }) = counters {
         out.extend_from_slice([uploaded, downloaded, left].map(u64::to_be_bytes).as_flattened());
     }
 }
@@ -102,16 +107,19 @@ pub fn announces(mut bytes: &[u8]) -> Result<(Sent, Vec<Forwarded>), Malformed> 
         if (peer.family() == Family::V6) != (flags & V6_FLAG != 0) || announces.len() == MAX_ANNOUNCES {
             return Err(Malformed);
         }
-        let user = if flags & USER == 0 { None } else { Some(Box::new(user(&mut bytes)?)) };
+        let user = if flags & USER == 0 { None } else { Some(Box::new(user(&mut bytes, flags)?)) };
         announces.push((Announce { info_hash, peer, event, seeder: flags & SEEDER != 0, num_want }, user));
     }
     Ok((Sent { incarnation, millis, age_millis }, announces))
 }
 
-fn user(bytes: &mut &[u8]) -> Result<UserCounters, Malformed> {
-    let user = u32::from_be_bytes(*take(bytes)?);
+fn user(bytes: &mut &[u8], flags: u8) -> Result<UserAnnounce, Malformed> {
+    let client = UserClient::from_bytes(*take(bytes)?);
+    if flags & COUNTERS == 0 {
+        return Ok(UserAnnounce { client, counters: None });
+    }
     let [uploaded, downloaded, left] = [take(bytes)?, take(bytes)?, take(bytes)?].map(|it| u64::from_be_bytes(*it));
-    Ok(UserCounters { user, uploaded, downloaded, left })
+    Ok(UserAnnounce { client, counters: Some(ByteCounters { uploaded, downloaded, left }) })
 }
 
 /// Appends a reply. `select` must append its compact peers.
@@ -196,9 +204,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn announces_round_trip(list in prop::collection::vec((some_announce(), any::<Option<(u32, [u64; 3])>>()), 0..40)) {
-            let user = |(user, [uploaded, downloaded, left]): (u32, [u64; 3])| {
-                Box::new(UserCounters { user, uploaded, downloaded, left })
+        fn announces_round_trip(
+            list in prop::collection::vec((some_announce(), any::<Option<([u8; 8], Option<[u64; 3]>)>>()), 0..40),
+        ) {
+            let user = |(client, counters): ([u8; 8], Option<[u64; 3]>)| {
+                let counters = counters.map(|[uploaded, downloaded, left]| ByteCounters { uploaded, downloaded, left });
+                Box::new(UserAnnounce { client: UserClient::from_bytes(client), counters })
             };
             let list: Vec<_> = list.into_iter().map(|(announce, numbers)| (announce, numbers.map(user))).collect();
             let mut bytes = begin(SENT, list.len());

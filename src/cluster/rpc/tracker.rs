@@ -17,12 +17,15 @@ pub enum TrackerRequest {
         /// Concatenated 20-byte info hashes.
         info_hashes: ByteBuf,
     },
-    /// Selects IPv4 peers of a swarm without joining it. Yields [`TrackerReply::Peers`].
+    /// Selects IPv4 peers of a swarm without joining it. Yields [`TrackerReply::Swarm`] or [`TrackerReply::Peers`].
     Ipv4Peers {
         info_hash: ByteArray<20>,
         /// The client is a seeder or a partial seed, and wants only leechers.
         uploader: bool,
         num_want: u16,
+        /// The sender understands [`TrackerReply::Swarm`].
+        #[serde(default)]
+        with_counts: bool,
     },
     /// Lists the node's swarms, one page at a time. Yields [`TrackerReply::InfoHashes`].
     InfoHashes {
@@ -41,6 +44,8 @@ pub enum TrackerReply {
     Counts(Vec<[u32; 4]>),
     /// Peers in compact form (BEP 23).
     Peers(ByteBuf),
+    /// Peers in compact form, and the counts of their swarm as in [`TrackerReply::Counts`].
+    Swarm { peers: ByteBuf, counts: [u32; 4] },
     /// A page of swarms.
     InfoHashes {
         /// Concatenated 20-byte info hashes.

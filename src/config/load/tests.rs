@@ -166,7 +166,10 @@ fn unknown_names_are_reported_with_a_suggestion() {
         ("\n[anounce]\n", "tidings.toml:2: unknown section [anounce]: did you mean [announce]?"),
         ("min_interval = 9\n", "tidings.toml:1: unknown section [min_interval]: min_interval belongs in [announce]"),
         ("[node]\nlisten = 1\n", "tidings.toml:2: unknown key node.listen: did you mean admin.listen?"),
-        ("[tls]\nzzz = 1\n", "tidings.toml:2: unknown key tls.zzz: the keys of [tls] are cert_file, key_file, shared"),
+        (
+            "[tls]\nzzz = 1\n",
+            "tidings.toml:2: unknown key tls.zzz: the keys of [tls] are cert_file, key_file, shared, http2",
+        ),
         (
             "qqq.x = 1",
             "tidings.toml:1: unknown section [qqq]: the sections are node, announce, tls, admin, limits, rate_limit, \

@@ -3,28 +3,37 @@
 use std::borrow::Cow;
 
 use tidings_protocol::Family;
-use tidings_protocol::client::{ReplyError, announce_target, read_announce, read_scrape, scrape_target};
+use tidings_protocol::client::{ReplyError, announce_target_with_counters, read_announce, read_scrape, scrape_target};
 use tidings_protocol::udp::Peers;
 
 use crate::job::Job;
 use crate::population::Population;
+use crate::private::{PASSKEY_PLACEHOLDER, Transferred};
 use crate::response::TrackerResponse;
-use crate::spec::Target;
+use crate::spec::{Spec, Target};
 
 /// Appends the request for `job`.
-pub(crate) fn write_request(out: &mut Vec<u8>, target: &Target, population: &Population, job: &Job, num_want: i32) {
+pub(crate) fn write_request(out: &mut Vec<u8>, target: &Target, population: &Population, job: &Job, spec: &Spec) {
     out.extend_from_slice(b"GET ");
-    match (population.params(job, num_want), *job) {
-        (Some(params), _) => announce_target(out, &target.path, &params),
+    let (path, Transferred { uploaded, downloaded }) = match population.private_params(job) {
+        Some((passkey, transferred)) => (Cow::Owned(target.path.replace(PASSKEY_PLACEHOLDER, passkey)), transferred),
+        None => (Cow::Borrowed(target.path.as_str()), Transferred::default()),
+    };
+    match (population.params(job, spec.num_want), *job) {
+        (Some(params), _) => announce_target_with_counters(out, &path, &params, uploaded, downloaded),
         (None, Job::Scrape { first, count }) => {
             let swarms = first..first + u32::from(count);
-            scrape_target(out, &target.path, swarms.map(|swarm| population.info_hash(swarm)));
+            scrape_target(out, &path, swarms.map(|swarm| population.info_hash(swarm)));
         }
         (None, _) => {}
     }
     out.extend_from_slice(b" HTTP/1.1\r\nHost: ");
     out.extend_from_slice(target.host.as_bytes());
-    out.extend_from_slice(b"\r\nUser-Agent: tidings-load\r\n\r\n");
+    out.extend_from_slice(b"\r\nUser-Agent: tidings-load\r\n");
+    if spec.connect_each {
+        out.extend_from_slice(b"Connection: close\r\n");
+    }
+    out.extend_from_slice(b"\r\n");
 }
 
 /// Parses the response body for `job`, sent over `family`. The error describes the malformation for the report.
@@ -70,7 +79,7 @@ mod tests {
     fn query(job: &Job) -> String {
         let target = Target { addr: "127.0.0.1:1".parse().unwrap(), host: "h:1".into(), path: "/a/announce".into() };
         let mut out = Vec::new();
-        write_request(&mut out, &target, &population(), job, 30);
+        write_request(&mut out, &target, &population(), job, &Spec { num_want: 30, ..spec(100, 1000, ZIPF, true) });
         String::from_utf8(out).unwrap()
     }
 

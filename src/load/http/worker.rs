@@ -85,7 +85,7 @@ impl<'a> Worker<'a> {
         }
         c.pending = Some(PendingRequest { job, source: c.source as u32, scheduled, sent });
         c.out.clear();
-        format::write_request(&mut c.out, target, self.core.population, &job, self.core.spec.num_want);
+        format::write_request(&mut c.out, target, self.core.population, &job, self.core.spec);
         c.written = 0;
         c.input.clear();
         if c.stream.is_none() {
@@ -231,7 +231,7 @@ impl<'a> Worker<'a> {
         let c = &mut self.connections[connection];
         c.input = input;
         c.reused = true;
-        if !keep_alive || total.is_none() {
+        if !keep_alive || total.is_none() || self.core.spec.connect_each {
             c.stream = None;
         }
         if valid {

@@ -1,7 +1,7 @@
 //! Handles to the components of a running node.
 
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tidings_api::{ReconcileCounts, SiteReport};
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::Links;
-use tidings_cluster::{Conflict, Membership, NodeId, SealedTransport};
+use tidings_cluster::{Conflict, Membership, NodeId, NodeVerifier, SealedTransport};
 use tidings_common::clock::Clock;
 use tidings_config::Settings;
 use tidings_telemetry::event_loop::EventLoop;
@@ -88,6 +88,10 @@ pub struct ClusterView {
     pub links: Arc<Links>,
     /// Weak, so that membership can shut down before the admin API does.
     pub membership: Weak<Membership>,
+    /// Has the revocation lists of all nodes. `None` in a cluster without keys.
+    pub verifier: Option<Arc<ArcSwap<NodeVerifier>>>,
+    /// Whether the cluster has revoked this node's certificate.
+    pub is_revoked: Arc<AtomicBool>,
     /// `None` when gossip does not go over the network.
     pub sealed: Option<Arc<SealedTransport>>,
     /// Expiry of the node certificate in seconds since the Unix epoch; `None` in a cluster without keys.

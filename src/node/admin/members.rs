@@ -15,7 +15,13 @@ pub(super) fn list(context: &Context) -> Vec<MemberStatus> {
             (Some(member), Expectation::Removed) if member.state == MemberState::Down => {
                 member.state = MemberState::Left
             }
-            (None, Expectation::Running { region, address }) if id != context.settings.node.id => {
+            // It has stopped without `tidings leave`, or without handing over its data.
+            (Some(member), Expectation::Running { .. })
+                if member.state == MemberState::Left && context.settings.private.enabled =>
+            {
+                member.state = MemberState::Down;
+            }
+            (None, Expectation::Running { region, address, .. }) if id != context.settings.node.id => {
                 members.push(forgotten(id, region, address));
             }
             _ => {}

@@ -19,6 +19,7 @@ mod response;
 mod server;
 mod state;
 
+pub(crate) use api::backup::{BackupPart, Contents};
 pub(crate) use api::nodes::{ClusterTotals, gather as gather_nodes};
 pub use context::{Addrs, Context};
 pub(crate) use context::{ClusterView, Connectivity, NetworkFault};

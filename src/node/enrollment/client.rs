@@ -81,10 +81,9 @@ async fn exchange(
 }
 
 fn tls_config(pins: Vec<Pin>) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, rustls::Error> {
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = tidings_common::tls::server_provider();
     let verifier = PinVerifier { pins, algorithms: provider.signature_verification_algorithms };
-    let builder =
-        ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&[&rustls::version::TLS13])?;
+    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&rustls::version::TLS13])?;
     Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)))
 }
 
@@ -143,7 +142,7 @@ mod tests {
         let [ours, theirs] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let [ours, theirs] = [ours.path(), theirs.path()];
         [ours, theirs].into_iter().for_each(|dir| pki::ensure(dir, &["a".into()]).unwrap());
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+        let algorithms = tidings_common::tls::server_provider().signature_verification_algorithms;
         let verifier = PinVerifier { pins: vec![pki::current_pin(ours).unwrap()], algorithms };
         let accepts = |chain: &str| {
             let (chain, name) = (pin::certificates(chain), ISSUER_NAME.try_into().unwrap());

@@ -7,6 +7,7 @@
 mod client;
 mod message;
 mod renewal;
+mod revocation;
 mod seeds;
 mod server;
 mod token;
@@ -14,6 +15,7 @@ mod token;
 use std::sync::Arc;
 
 pub use client::{ClientError, join};
+pub(crate) use revocation::{LISTS_FILE, RevocationMark, SavedLists};
 pub(crate) use seeds::add_remembered_seeds;
 use tidings_tracker::workers::Workers;
 pub use token::JoinToken;
@@ -43,7 +45,12 @@ pub(crate) fn start(context: &Context, listener: Option<TcpListener>) -> Workers
     let workers = context.workers.group();
     let settings = Arc::new(context.settings.clone());
     if let (Some(listener), Some(cluster), Some(dir)) = (listener, &context.cluster, &settings.cluster.authority_dir) {
-        let issuer = server::Issuer { dir: dir.clone(), settings: settings.clone(), status: cluster.status.clone() };
+        let issuer = server::Issuer {
+            dir: dir.clone(),
+            settings: settings.clone(),
+            status: cluster.status.clone(),
+            verifier: cluster.verifier.clone(),
+        };
         workers.spawn("issuer", (Arc::new(issuer), Arc::new(listener)), |(issuer, listener)| issuer.serve(listener));
     }
     if let (Some(file), Some(cluster)) = (seeds::file(&settings), &context.cluster) {

@@ -8,7 +8,8 @@ use tidings_pki as pki;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::client;
+use super::RevocationMark;
+use super::client::{self, ClientError};
 
 /// Also the time that a key rotation needs to reach all nodes.
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
@@ -42,7 +43,16 @@ async fn refresh(settings: Arc<Settings>) -> anyhow::Result<String> {
             Ok(spawn_blocking(renew).await??)
         }
         (None, Some(issuer), Some(dir)) => {
-            let credentials = client::refresh(&issuer, &dir, &id).await?.credentials;
+            let mark = RevocationMark::new(&settings);
+            let presented = mark.as_ref().map(RevocationMark::certificate).unwrap_or_default();
+            let result = client::refresh(&issuer, &dir, &id).await;
+            if let (Err(ClientError::Refused(reason)), Some(mark)) = (&result, mark)
+                && *reason == pki::Refusal::NotMember.to_string()
+                && !mark.is_set()
+            {
+                spawn_blocking(move || mark.set(&presented)).await?;
+            }
+            let credentials = result?.credentials;
             Ok(spawn_blocking(move || credentials.update(&dir, &id)).await??)
         }
         _ => Ok(String::new()),

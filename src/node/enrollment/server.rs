@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
+use tidings_cluster::NodeVerifier;
 use tidings_config::Settings;
 use tidings_pki::{self as pki, Credentials, JoiningHost, PkiError, Refusal, pin};
 use tidings_telemetry::http::accept_with_backoff;
@@ -33,6 +35,7 @@ pub(super) struct Issuer {
     pub dir: PathBuf,
     pub settings: Arc<Settings>,
     pub status: Arc<SharedStatus>,
+    pub verifier: Option<Arc<ArcSwap<NodeVerifier>>>,
 }
 
 impl Issuer {
@@ -97,7 +100,12 @@ impl Issuer {
                 Ok(credentials)
             }
             Request::Refresh { node } => {
-                pki::refresh(&self.dir, node, certificate.ok_or(Refusal::NotMember)?, validity)
+                let certificate = certificate.ok_or(Refusal::NotMember)?;
+                // Other nodes remember the revocations that a restored issuer has forgotten.
+                if self.verifier.as_ref().is_some_and(|it| it.load().is_revoked(certificate, &node.as_str().into())) {
+                    return Err(Refusal::NotMember.into());
+                }
+                pki::refresh(&self.dir, node, certificate, validity)
             }
         }
     }
@@ -114,7 +122,7 @@ impl Issuer {
 
 fn tls_config(dir: &Path) -> anyhow::Result<ServerConfig> {
     let (chain, key) = pki::with_dir(dir, || pki::issuer_identity(dir))?;
-    let (chain, provider) = (pin::certificates(&chain), Arc::new(rustls::crypto::ring::default_provider()));
+    let (chain, provider) = (pin::certificates(&chain), tidings_common::tls::server_provider());
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(chain.iter().skip(1).cloned());
     let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).allow_unauthenticated();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_accounting::Accounting;
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_tracker::frontend::http::Tls;
 use tidings_tracker::metadata::Metadata;
@@ -10,7 +11,7 @@ use tidings_tracker::router::FullScrapes;
 use tidings_tracker::workers::Workers;
 use tokio::time::sleep;
 
-use super::core::{Core, OWNER_TICK_INTERVAL};
+use super::core::Core;
 use super::heap;
 use super::scrape_files::write_scrapes;
 use crate::admin::{self, Context};
@@ -23,11 +24,10 @@ pub(crate) fn spawn_process_workers(
     core: &Core,
     control_loop: &Arc<EventLoop>,
     tls: Option<Arc<Tls>>,
+    accounting: Option<Arc<Accounting>>,
 ) {
-    workers.spawn("heap", core.routes.clone(), heap::run);
-    workers.spawn("control-lag", control_loop.clone(), |event_loop| async move {
-        event_loop.watch(OWNER_TICK_INTERVAL).await
-    });
+    workers.spawn("heap", (core.routes.clone(), accounting), |(routes, accounting)| heap::run(routes, accounting));
+    workers.spawn("control-lag", control_loop.clone(), |event_loop| async move { event_loop.watch().await });
     if let Some(tls) = tls {
         workers.spawn("tls-reload", tls, Tls::watch);
     }

@@ -1,7 +1,6 @@
 //! The I/O-free core of a node: partition owners, the router and replication.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use ractor::{Actor, ActorRef, SpawnErr};
@@ -13,14 +12,11 @@ use tidings_telemetry::trace::Traces;
 use tidings_tracker::access::Emergency;
 use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::partition::{
-    OwnerContext, OwnerIndex, OwnerThread, Owners, Replication, Routes, SharedRoutes, StartOwner, Supervisor,
-    SupervisorArguments,
+    OwnerContext, OwnerIndex, OwnerThread, Owners, Replication, Routes, SharedRoutes, Supervisor, SupervisorArguments,
+    SupervisorMessage,
 };
 use tidings_tracker::router::{ClusterRouting, Router, RouterMetrics, StaleCache};
 use tidings_tracker::workers::WorkerRegistry;
-
-/// Interval between owner ticks. It is short so that each tick does little work.
-pub const OWNER_TICK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Callback for an owner that has restarted with an empty store.
 pub type OnOwnerRestart = Arc<dyn Fn(OwnerIndex) + Send + Sync>;
@@ -75,20 +71,22 @@ impl Core {
         Self { common, router, routes, workers: WorkerRegistry::default(), in_flight: limits.max_in_flight }
     }
 
-    /// Starts one supervised owner per entry of `threads`, which may repeat. `seed` seeds peer selection.
+    /// Starts `owners_per_thread` supervised owners on each of `threads`. `seed` seeds peer selection.
     ///
     /// # Errors
     /// If an actor fails to start.
     pub async fn start_owners(
         &self,
         threads: Vec<OwnerThread>,
+        owners_per_thread: usize,
         seed: u64,
         on_restart: OnOwnerRestart,
-    ) -> Result<ActorRef<StartOwner>, SpawnErr> {
+    ) -> Result<ActorRef<SupervisorMessage>, SpawnErr> {
         let arguments = SupervisorArguments {
             common: self.common.clone(),
             owners: self.router.owners().clone(),
             threads,
+            owners_per_thread,
             in_flight: self.in_flight,
             seed,
             refill: on_restart,

@@ -49,7 +49,7 @@ pub enum StartError {
     AccessList(#[from] ListError),
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-    #[error("cannot open journal.redb and accounts.redb in node.data_dir: {}", .0.cause())]
+    #[error(transparent)]
     Accounting(#[from] StorageError),
     #[error(transparent)]
     Events(#[from] ExportError),

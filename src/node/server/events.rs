@@ -1,10 +1,11 @@
 //! Lifecycle of the thread that exports announce events.
 
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 
 use tidings_config::Settings;
 use tidings_events::Exporter;
+use tidings_tracker::frontend::udp::UdpContext;
 use tidings_tracker::workers::Workers;
 use tokio::sync::oneshot;
 
@@ -16,11 +17,13 @@ pub(super) fn start(
     settings: &Settings,
     core: &Core,
     incarnation: u64,
-    cluster_key: &[u8; 16],
+    udp: Arc<UdpContext>,
     workers: &Workers,
 ) -> Result<(), StartError> {
     let Some(queue) = core.common.events.clone() else { return Ok(()) };
-    let exporter = Exporter::open(settings, queue, core.common.clock.clone(), incarnation, cluster_key)?;
+    // The placement key cannot be rotated in a running cluster, so a revoked node would keep reversing pseudonyms.
+    let key = Box::new(move || udp.connection_ids.load().derive_key("tidings: key for events"));
+    let exporter = Exporter::open(settings, queue, core.common.clock.clone(), incarnation, key)?;
     let ((keep_running, stopped), (running, mut exited)) = (mpsc::channel(), oneshot::channel::<()>());
     thread::Builder::new().name("events".into()).spawn(move || {
         let _running = running;

@@ -35,8 +35,8 @@ impl Files {
             keys: Keys::load(settings, clock)?,
             secret: Secret::load(settings)?,
             tls: match (&settings.tls.cert_file, &settings.tls.key_file) {
-                (Some(cert), Some(key)) => Some(Arc::new(Tls::load(cert, key)?)),
-                _ if settings.tls.shared => Some(Arc::new(Tls::shared()?)),
+                (Some(cert), Some(key)) => Some(Arc::new(Tls::load(cert, key)?.with_http2(settings.tls.http2))),
+                _ if settings.tls.shared => Some(Arc::new(Tls::shared()?.with_http2(settings.tls.http2))),
                 _ => None,
             },
         };

@@ -1,4 +1,4 @@
-//! Heap tuning: huge pages for the store, and the release of free memory after a replication backlog.
+//! Heap tuning: huge pages for the store, and the release of free memory after a backlog or a checkpoint.
 //!
 //! Store access is random, so with 4 KiB pages nearly every announce misses the TLB several times, and in a virtual
 //! machine each miss costs two page walks. Most systems provide huge pages only on request and the allocator does not
@@ -7,12 +7,17 @@
 //! A backlog and the connections that carry it take tens of megabytes. glibc keeps them once they are freed, because
 //! long-lived allocations lie in between. The worker trims the heap, and withdraws huge pages from mappings that this
 //! leaves sparse, whose holes `khugepaged` would fill again.
+//!
+//! An accounting checkpoint indexes its announces on whichever blocking thread is free. Each thread has its own arena, and
+//! without a trim each arena would keep the memory of its largest checkpoint.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use procfs::ProcResult;
 use procfs::process::{MMPermissions, MMapPath, MemoryMap, Process};
+use tidings_accounting::Accounting;
 use tidings_tracker::net::{advise_huge_pages, trim_heap};
 use tidings_tracker::partition::SharedRoutes;
 use tokio::task::spawn_blocking;
@@ -26,21 +31,44 @@ const MIN_MAPPING_BYTES: u64 = 4 << 20;
 const MIN_BACKLOG_BYTES: usize = 2 << 20;
 /// Time from the end of a backlog to the trim. Extra connections stay open for a minute.
 const TRIM_DELAY: Duration = Duration::from_secs(80);
+/// Settled announces from which a checkpoint is worth a trim. They take about 10 MB.
+const MIN_CHECKPOINT_LEN: usize = 50_000;
 /// Interval at which sparse mappings are checked for having filled up.
 const SPARSE_CHECK_INTERVAL: Duration = Duration::from_secs(300);
 
+/// Detects the end of a large checkpoint from the number of unsettled announces.
+#[derive(Default)]
+struct Checkpoints {
+    peak: usize,
+    previous: usize,
+}
+
+impl Checkpoints {
+    fn has_ended(&mut self, unsettled: usize) -> bool {
+        let is_falling = unsettled < std::mem::replace(&mut self.previous, unsettled);
+        self.peak = self.peak.max(unsettled);
+        if is_falling || self.peak - unsettled < MIN_CHECKPOINT_LEN {
+            return false;
+        }
+        self.peak = unsettled;
+        true
+    }
+}
+
 /// Never returns. Missing `/proc` or huge pages are not a failure.
-pub(crate) async fn run(routes: Option<SharedRoutes>) {
+pub(crate) async fn run(routes: Option<SharedRoutes>, accounting: Option<Arc<Accounting>>) {
     let mut ticks = interval(SCAN_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut advised, mut sparse) = (Vec::new(), Vec::new());
     let (mut trim_at, mut check_at) = (None, None);
+    let mut checkpoints = Checkpoints::default();
     loop {
         let now = ticks.tick().await;
         if routes.as_ref().is_some_and(|routes| routes.load().queued_bytes() >= MIN_BACKLOG_BYTES) {
             trim_at = Some(now + TRIM_DELAY);
         }
-        let trim = trim_at.take_if(|at| *at <= now).is_some();
+        let has_settled = accounting.as_ref().is_some_and(|it| checkpoints.has_ended(it.unsettled_len()));
+        let trim = trim_at.take_if(|at| *at <= now).is_some() || has_settled;
         if trim || check_at.is_some_and(|at| at <= now) {
             let task = spawn_blocking(move || {
                 if trim {

@@ -16,6 +16,7 @@ mod memory;
 mod network;
 mod owner_restarts;
 mod private;
+mod scaling;
 mod scrape_files;
 mod secret;
 mod sockets;
@@ -37,8 +38,8 @@ use tidings_tracker::access::Access;
 use tidings_tracker::frontend::http::SharedCertificate;
 use tidings_tracker::net::inherited::{self, InheritedSockets};
 use tidings_tracker::partition::snapshot::{self, DataDir, Snapshots};
-use tidings_tracker::partition::{OwnerThread, StartOwner};
-use tidings_tracker::private::Private;
+use tidings_tracker::partition::{OwnerThread, SupervisorMessage};
+use tidings_tracker::private::{HandoverError, Private};
 use tidings_tracker::router::Router;
 use tidings_tracker::tables::Tables;
 use tidings_tracker::workers::Workers;
@@ -47,7 +48,6 @@ pub use self::cluster::{
     AdvertisedAddrs, Cluster, ClusterError, ClusterParts, Identity, MemberSource, default_route_ip,
 };
 pub use self::core::Core;
-use self::core::OWNER_TICK_INTERVAL;
 pub(crate) use self::error::ReloadError;
 pub use self::error::StartError;
 pub(crate) use self::files::Installed;
@@ -66,13 +66,15 @@ pub use crate::admin::Addrs;
 /// With one owner per thread, every long batch delays the rest of the thread. More than two measurably reduce batch
 /// size and throughput.
 const OWNERS_PER_THREAD: usize = 2;
+/// Time for another node to confirm the last announces. With the handoff, it fits the usual grace period of a minute.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const OWNER_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running node.
 pub struct Node {
     context: Arc<admin::Context>,
     frontends: Frontends,
-    supervisor: ActorRef<StartOwner>,
+    supervisor: ActorRef<SupervisorMessage>,
     snapshots: Option<Snapshots>,
     threads: Threads,
     cluster: Option<Cluster>,
@@ -119,7 +121,7 @@ impl Node {
 
         let access = Arc::new(Access::new(files.lists, &settings, rand::random(), core.common.emergency.clone()));
         let tables = retry.attempt(async || open_tables(&settings, &access, &core)).await?;
-        let private = retry.attempt(async || private::open(&settings, &core, &access, &tables, key).await).await?;
+        let private = retry.attempt(async || private::open(&settings, &core, &tables, key).await).await?;
         let frontends = Frontends::new(&settings, &core, &files.secret, access, private.clone(), files.tls.clone())?;
         let accounting = core.workers.group();
         if let Some(private) = &private {
@@ -127,12 +129,13 @@ impl Node {
         }
         let exporter = core.workers.group();
         let incarnation = identity.as_ref().map_or_else(|| core.common.clock.now().wall_millis, |it| it.me.incarnation);
-        retry.attempt(async || events::start(&settings, &core, incarnation, key, &exporter)).await?;
+        retry.attempt(async || events::start(&settings, &core, incarnation, frontends.udp.clone(), &exporter)).await?;
         tracing::debug!(event = "frontends_built", tls = files.tls.is_some(), "frontends built");
 
         let (mut threads, restarts) = (Threads::start(sockets, &core.workers)?, OwnerRestarts::default());
         let (background, control_loop) = (core.workers.group(), Arc::new(EventLoop::new("control".into())));
-        background::spawn_process_workers(&background, &core, &control_loop, files.tls);
+        let ledger = private.as_ref().map(|private| private.accounting.clone());
+        background::spawn_process_workers(&background, &core, &control_loop, files.tls, ledger);
         let supervisor = start_owners(&core, &threads, &restarts, &background).await?;
 
         // Restore and join before serving, so that clients do not get empty swarms. Restore before joining, so that
@@ -146,7 +149,11 @@ impl Node {
             _ => None,
         };
 
-        threads.serve(&frontends, &settings.announce.trusted_proxies, OWNER_TICK_INTERVAL)?;
+        if let Some(private) = &private {
+            private::start_lifecycle(&accounting, &settings, private, cluster.as_ref()).await;
+        }
+
+        threads.serve(&frontends, &settings.announce.trusted_proxies, &supervisor)?;
         tracing::debug!(event = "frontends_serving", "frontends serving");
 
         let context = Arc::new(admin::Context {
@@ -282,7 +289,13 @@ impl Node {
         self.threads.stop_frontends().await;
         tracing::debug!(event = "frontends_stopped", "frontends stopped");
         if let Some(private) = self.context.http.private.as_ref() {
-            private.accounting.flush().await;
+            let result = private.hand_over(HANDOVER_TIMEOUT).await;
+            if result == Err(HandoverError::Pending) {
+                tracing::warn!(
+                    event = "handover_incomplete",
+                    "no other node has confirmed that it has all users and totals; keep this node's data directory"
+                );
+            }
         }
         self.accounting.stop().await;
 
@@ -349,10 +362,9 @@ async fn start_owners(
     threads: &Threads,
     restarts: &OwnerRestarts,
     workers: &Workers,
-) -> Result<ActorRef<StartOwner>, StartError> {
-    // Owners of neighbouring partitions live on different threads.
-    let owner_threads: Vec<OwnerThread> = (0..OWNERS_PER_THREAD).flat_map(|_| threads.owner_threads()).collect();
-    let supervisor = core.start_owners(owner_threads, rand::random(), restarts.callback()).await?;
+) -> Result<ActorRef<SupervisorMessage>, StartError> {
+    let owner_threads: Vec<OwnerThread> = threads.owner_threads().collect();
+    let supervisor = core.start_owners(owner_threads, OWNERS_PER_THREAD, rand::random(), restarts.callback()).await?;
     let actor = supervisor.clone();
     workers.monitor("owner-supervisor", async move { actor.wait(None).await });
     tracing::debug!(event = "owners_started", owners = core.router.owners().load().len(), "owners started");
@@ -375,7 +387,10 @@ async fn join_cluster(
     let cluster = Cluster::start(settings, core, parts).await?;
     restarts.set_manager(cluster.manager().clone());
     let metadata = cluster.attach_tables(tables, settings, &core.common.outcomes);
-    private.inspect(|private| cluster.attach_accounting(private.accounting.clone()));
+    if let Some(private) = private {
+        cluster.attach_accounting(private.accounting.clone(), rand::random());
+        cluster.attach_unregistered(&private.unregistered);
+    }
     cluster.wait_until_joined().await?;
     if let Some(private) = private {
         // Passkeys may have been added or revoked while this node was down.

@@ -1,26 +1,27 @@
-//! Thread per core: each runs a current-thread runtime with its own sockets, frontends and owners.
+//! Thread per core: each runs a current-thread runtime with its own sockets and frontends, and a share of the owners.
 
 use std::io;
 use std::net::UdpSocket;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use ipnet::IpNet;
+use ractor::ActorRef;
 use socket2::SockRef;
 use tidings_common::clock::Pauses;
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_tracker::frontend::http::{self, HttpListener};
-use tidings_tracker::frontend::udp::{Arrivals, ProxiedFrontend, UdpFrontend};
+use tidings_tracker::frontend::udp::{Arrivals, ProxiedFrontend, UdpContext, UdpFrontend};
 use tidings_tracker::net::outbox::Outbox;
-use tidings_tracker::partition::OwnerThread;
+use tidings_tracker::partition::{OwnerThread, SupervisorMessage};
 use tidings_tracker::workers::{WorkerRegistry, Workers};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::frontends::Frontends;
+use super::scaling::Scaler;
 use super::sockets::Sockets;
 
 /// The serving threads of a node. They exit when this is dropped.
@@ -32,6 +33,8 @@ pub(crate) struct Threads {
     http_frontends: Workers,
     /// Flush the outboxes and tick the owners, also while the frontends drain.
     drivers: Workers,
+    /// Set while the threads serve.
+    scaler: Option<Arc<Scaler>>,
     exit: DropGuard,
 }
 
@@ -77,16 +80,20 @@ impl Threads {
         }
         // The kernel keeps delivering a share of the traffic to a socket whose worker is down.
         let [udp_frontends, http_frontends, drivers] = [(); 3].map(|()| registry.group().without_backoff());
-        Ok(Self { threads, inherited: sockets.inherited, udp_frontends, http_frontends, drivers, exit })
+        Ok(Self { threads, inherited: sockets.inherited, udp_frontends, http_frontends, drivers, scaler: None, exit })
     }
 
     pub(crate) fn len(&self) -> usize {
         self.threads.len()
     }
 
-    /// Returns the runtime and outbox of each thread.
+    /// Returns what an owner needs of each thread.
     pub(crate) fn owner_threads(&self) -> impl Iterator<Item = OwnerThread> {
-        self.threads.iter().map(|thread| OwnerThread { runtime: thread.runtime.clone(), outbox: thread.outbox.clone() })
+        self.threads.iter().map(|thread| OwnerThread {
+            runtime: thread.runtime.clone(),
+            outbox: thread.outbox.clone(),
+            event_loop: thread.event_loop.clone(),
+        })
     }
 
     pub(crate) fn outboxes(&self) -> impl Iterator<Item = &Arc<Outbox>> {
@@ -107,9 +114,16 @@ impl Threads {
     ///
     /// # Errors
     /// If a socket cannot be inspected or registered with its runtime.
-    pub(crate) fn serve(&mut self, frontends: &Frontends, proxies: &[IpNet], tick: Duration) -> io::Result<()> {
+    pub(crate) fn serve(
+        &mut self,
+        frontends: &Frontends,
+        proxies: &[IpNet],
+        supervisor: &ActorRef<SupervisorMessage>,
+    ) -> io::Result<()> {
         let Frontends { udp, http } = frontends;
-        let count = self.threads.len();
+        let sockets = self.threads[0].udp.clone();
+        let scaler = Arc::new(Scaler::new(self.threads.len(), sockets, supervisor.clone(), udp.clock.uptime()));
+        self.scaler = Some(scaler.clone());
         // In a cluster, the clients of queued requests have retried elsewhere, and may have sent newer announces since.
         let discard_queued = self.inherited && udp.router.cluster().is_some();
         for (number, thread) in self.threads.iter_mut().enumerate() {
@@ -131,8 +145,14 @@ impl Threads {
                     true => Arrivals::inherited(pauses, udp.clock.uptime()),
                     false => Arrivals::new(pauses),
                 };
+                let on_backlog = {
+                    let scaler = scaler.clone();
+                    let clock = udp.clock.clone();
+                    move || scaler.relieve_backlog(clock.uptime())
+                };
+                let frontend = UdpFrontend::new(udp.clone(), sockets, index, outbox, arrivals, on_backlog)?;
                 // The lock is taken once per run. It only carries the frontend across a restart.
-                let frontend = Arc::new(Mutex::new(UdpFrontend::new(udp.clone(), sockets, index, outbox, arrivals)?));
+                let frontend = Arc::new(Mutex::new(frontend));
                 self.udp_frontends.spawn(&format!("serve-{number}/udp-{index}"), frontend, |frontend| async move {
                     frontend.lock().await.run().await;
                 });
@@ -150,23 +170,23 @@ impl Threads {
                     outbox.flush();
                 }
             });
-            let state = (udp.clone(), thread.event_loop.clone(), thread.pauses.clone());
-            self.drivers.spawn(&format!("serve-{number}/tick"), state, move |(udp, event_loop, pauses)| async move {
-                let mut ticks = EventLoop::ticks(tick);
-                loop {
-                    event_loop.tick(&mut ticks).await;
-                    pauses.observe(udp.clock.uptime());
-                    for owner in udp.router.owners().load().iter().skip(number).step_by(count) {
-                        owner.tick();
-                    }
-                }
-            });
+            let ticker = Ticker {
+                thread: number,
+                udp: udp.clone(),
+                event_loop: thread.event_loop.clone(),
+                pauses: thread.pauses.clone(),
+                scaler: scaler.clone(),
+            };
+            self.drivers.spawn(&format!("serve-{number}/tick"), ticker, Ticker::run);
         }
         Ok(())
     }
 
     /// Stops accepting datagrams and connections, and drains the open connections.
     pub(crate) async fn stop_frontends(&self) {
+        if let Some(scaler) = &self.scaler {
+            scaler.release_sockets();
+        }
         self.udp_frontends.stop().await;
         // Owners reply without the frontend, but it would have flushed the outbox after its last batch.
         self.outboxes().for_each(|outbox| outbox.flush());
@@ -178,6 +198,35 @@ impl Threads {
         drop((self.drivers, self.exit));
         for thread in self.threads {
             let _ = thread.handle.join();
+        }
+    }
+}
+
+/// The periodic work of one thread.
+#[derive(Clone)]
+struct Ticker {
+    thread: usize,
+    udp: Arc<UdpContext>,
+    event_loop: Arc<EventLoop>,
+    pauses: Arc<Pauses>,
+    scaler: Arc<Scaler>,
+}
+
+impl Ticker {
+    async fn run(self) {
+        let runtime = Handle::current().metrics();
+        let owners = self.udp.router.owners();
+        let mut ticks = self.event_loop.ticks();
+        loop {
+            ticks.next().await;
+            let now = self.udp.clock.uptime();
+            self.pauses.observe(now);
+            self.scaler.tick(self.thread, runtime.worker_total_busy_duration(0), now);
+            for owner in owners.load().iter() {
+                if owner.status().thread.load(Relaxed) == self.thread {
+                    owner.tick();
+                }
+            }
         }
     }
 }

@@ -36,7 +36,7 @@ mod url;
 pub use head::{Head, HeadError, header, parse_head};
 pub use http::{HttpClient, HttpError, HttpReply};
 pub use reply::{AnnounceResponse, ReplyError, read_announce, read_scrape};
-pub use request::{AnnounceParams, announce_target, scrape_target, url_data};
+pub use request::{AnnounceParams, announce_target, announce_target_with_counters, scrape_target, url_data};
 pub use tls::{AnyCertificate, Tls};
 pub use udp::{RetryPolicy, UdpClient, UdpError};
 pub use url::{Scheme, TrackerUrl, UrlError};

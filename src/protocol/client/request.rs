@@ -9,7 +9,7 @@ use crate::{Event, InfoHash, udp};
 pub struct AnnounceParams {
     /// The torrent to announce.
     pub info_hash: InfoHash,
-    /// The client's peer id (BEP 20). Tidings identifies peers by address and port instead.
+    /// The client's peer id (BEP 20). In public mode, Tidings identifies peers by address and port instead.
     pub peer_id: [u8; 20],
     /// Identifies the client across address changes. Ignored by Tidings.
     pub key: u32,
@@ -49,6 +49,17 @@ impl AnnounceParams {
 
 /// Appends the target of an HTTP announce: `path`, which may have a query already, with the parameters.
 pub fn announce_target(out: &mut Vec<u8>, path: &str, params: &AnnounceParams) {
+    announce_target_with_counters(out, path, params, 0, 0);
+}
+
+/// Like [`announce_target`], for a client that has uploaded and downloaded this many bytes (BEP 3).
+pub fn announce_target_with_counters(
+    out: &mut Vec<u8>,
+    path: &str,
+    params: &AnnounceParams,
+    uploaded: u64,
+    downloaded: u64,
+) {
     // Writing to a vector does not fail.
     let _ = write!(out, "{path}{}info_hash=", if path.contains('?') { '&' } else { '?' });
     percent_encode(out, &params.info_hash.0);
@@ -56,7 +67,7 @@ pub fn announce_target(out: &mut Vec<u8>, path: &str, params: &AnnounceParams) {
     percent_encode(out, &params.peer_id);
     let _ = write!(
         out,
-        "&port={}&uploaded=0&downloaded=0&left={}&compact=1&key={:08x}",
+        "&port={}&uploaded={uploaded}&downloaded={downloaded}&left={}&compact=1&key={:08x}",
         params.port, params.left, params.key
     );
     if let Ok(num_want) = u32::try_from(params.num_want) {

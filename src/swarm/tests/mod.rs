@@ -9,6 +9,7 @@ mod replication;
 mod selection;
 mod sequences;
 mod traps;
+mod users;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

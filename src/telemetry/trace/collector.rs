@@ -132,7 +132,7 @@ impl Collector {
     }
 
     fn http(&self, roots: RootCertStore, error: Arc<Mutex<Option<String>>>) -> Result<SpanExporter, CollectorError> {
-        let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let tls = rustls::ClientConfig::builder_with_provider(tidings_common::tls::client_provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
         let tls = match self.identity()? {

@@ -14,18 +14,18 @@ use tidings_tracker::workers::Workers;
 use tokio::time::sleep;
 
 use super::World;
+use super::disk::Disk;
 use crate::transfers::Transfers;
 
 /// Every node ends with exactly the bytes that the clients transferred.
 pub const NAME: &str = "exact totals";
 const CLIENTS: u32 = 12;
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(300);
-const OPTIONS: Options =
-    Options { checkpoint_interval: Duration::from_secs(4), max_unsettled: 100_000, retention: Duration::from_hours(1) };
+const OPTIONS: Options = Options { checkpoint_interval: Duration::from_secs(4), max_unsettled: 100_000 };
 
 /// The state that outlives the processes of the nodes.
 pub struct Ledgers {
-    disks: BTreeMap<usize, Storage>,
+    disks: BTreeMap<usize, Disk>,
     idle: VecDeque<Client>,
     /// Uploaded and downloaded bytes of each client that has stopped for good.
     expected: BTreeMap<u32, [u64; 2]>,
@@ -57,11 +57,11 @@ impl Ledgers {
 
 /// Starts accounting on a node, and the clients that use this node.
 pub(super) fn start(world: &Arc<World>, node: usize, core: &Core, cluster: &Cluster, seed: u64) -> Workers {
-    let storage = world.ledgers.lock().disks.entry(node).or_insert_with(Storage::in_memory).clone();
-    let accounting = Arc::new(Accounting::open(storage, core.common.clock.clone(), seed, OPTIONS).expect("readable"));
+    let storage = Storage::new(world.ledgers.lock().disks.entry(node).or_default().mount());
+    let accounting = Arc::new(Accounting::open(storage, core.common.clock.clone(), OPTIONS).expect("readable"));
     let workers = core.workers.group();
     spawn_accounting(&workers, &accounting);
-    cluster.attach_accounting(accounting.clone());
+    cluster.attach_accounting(accounting.clone(), seed);
     workers
         .spawn("clients", (world.clone(), accounting), move |(world, accounting)| serve(world, node, accounting, seed));
     workers

@@ -3,10 +3,12 @@
 pub mod accounting;
 pub mod chaos;
 mod clients;
+mod disk;
 mod dump;
 pub mod faults;
 mod gossip;
 pub mod invariants;
+pub mod lifecycle;
 mod net;
 mod node;
 mod oracle;

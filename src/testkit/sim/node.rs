@@ -12,11 +12,10 @@ use tidings_cluster::link::{LinkLimits, Security, VERSIONS};
 use tidings_common::clock::{Clock, Pauses};
 use tidings_common::faults;
 use tidings_config::Settings;
-use tidings_node::server::core::OWNER_TICK_INTERVAL;
 use tidings_node::server::{Cluster, ClusterParts, Core, Identity, MemberSource};
+use tidings_telemetry::event_loop::TICK_INTERVAL;
 use tidings_telemetry::trace::Traces;
 use tidings_tracker::frontend::udp::Arrivals;
-use tidings_tracker::net::outbox::Outbox;
 use tidings_tracker::partition::{OwnerThread, Owners};
 use tidings_tracker::router::Router;
 use tokio::sync::{mpsc, oneshot};
@@ -115,9 +114,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let clock: Arc<dyn Clock> = Arc::new(SimClock::new(&world, offset));
     let me = identity(&settings, node, region, ip, versions(&world, restarts), &*clock);
     let core = Core::new(&settings, &[7; 16], Some(&me), clock.clone(), Traces::off());
-    let thread =
-        OwnerThread { runtime: tokio::runtime::Handle::current(), outbox: Arc::new(Outbox::new(Vec::new().into())) };
-    let _supervisor = core.start_owners(vec![thread; OWNERS], seed, Arc::new(|_| {})).await?;
+    let _supervisor = core.start_owners(vec![OwnerThread::current()], OWNERS, seed, Arc::new(|_| {})).await?;
     let (router, routes) = (core.router.clone(), core.routes.clone().expect("a node of a cluster has routes"));
     let owners = router.owners().clone();
     let frontend = Frontend::new(&world, node, &core);
@@ -211,7 +208,7 @@ impl Frontend {
     }
 
     async fn tick(self, owners: Arc<Owners>) {
-        let mut ticks = interval(OWNER_TICK_INTERVAL);
+        let mut ticks = interval(TICK_INTERVAL);
         loop {
             ticks.tick().await;
             if self.world.runs(self.node) {
@@ -235,7 +232,7 @@ impl Frontend {
                 got = world.tickets.recv(&socket) => got,
             };
             while !world.runs(self.node) {
-                sleep(OWNER_TICK_INTERVAL).await;
+                sleep(TICK_INTERVAL).await;
             }
             let late = arrivals.batch(self.clock.uptime(), true) && !faults::APPLY_LATE.is_on();
             let mut next = got.ok();

@@ -1,33 +1,35 @@
 //! Simulated clients and their statistics.
 
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidings_api::ApiClient;
+use tidings_api::{ApiClient, UserPage};
 use tidings_load::LiveLoad;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::members::Members;
 use super::report::{ClientStats, CreditCounts, PeerCounts};
 
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(15);
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(10);
+const AUDIT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// One load generator thread per region. The threads run until the process exits.
 pub(super) struct Clients {
     regions: Vec<Region>,
-    /// Takes the place of the load generators on a private tracker.
-    members: Option<Rc<Members>>,
+    is_private: bool,
     windows: Mutex<Windows>,
 }
 
 struct Region {
     name: &'static str,
     load: Arc<LiveLoad>,
+    /// The IDs of its users, on a private tracker.
+    users: Vec<u32>,
     failure: Arc<Mutex<Option<String>>>,
 }
 
@@ -51,12 +53,20 @@ impl Window {
 }
 
 impl Clients {
-    /// Starts clients for each region and its trackers. `rate` is the total number of requests per second.
-    pub(super) fn start(regions: &[(&'static str, Vec<SocketAddr>)], rate: u32) -> anyhow::Result<Self> {
+    /// Starts clients for each region and its trackers. `rate` is the total number of requests per second. A private
+    /// tracker needs `members` for each region.
+    pub(super) fn start(
+        regions: &[(&'static str, Vec<SocketAddr>)],
+        rate: u32,
+        members: Vec<Members>,
+    ) -> anyhow::Result<Self> {
+        let is_private = !members.is_empty();
+        let mut members = members.into_iter();
         let mut started = Vec::new();
         for (seed, (name, trackers)) in (1..).zip(regions) {
             let each = (rate / regions.len().max(1) as u32).max(1);
-            let load = Arc::new(LiveLoad::new(trackers, each, seed));
+            let (users, site) = members.next().map(|Members { ids, site }| (ids, site)).unzip();
+            let load = Arc::new(LiveLoad::new(trackers, each, seed, site));
             let failure = Arc::new(Mutex::new(None));
             let (running, failed) = (load.clone(), failure.clone());
             thread::Builder::new().name(format!("clients-{name}")).spawn(move || {
@@ -64,23 +74,14 @@ impl Clients {
                     *failed.lock() = Some(format!("{error:#}"));
                 }
             })?;
-            started.push(Region { name, load, failure });
+            started.push(Region { name, load, users: users.unwrap_or_default(), failure });
         }
-        Ok(Self::new(started, None))
-    }
-
-    pub(super) fn private(members: Rc<Members>) -> Self {
-        Self::new(Vec::new(), Some(members))
-    }
-
-    fn new(regions: Vec<Region>, members: Option<Rc<Members>>) -> Self {
         let windows = Windows { all: Window::new([0; 3]), marked: Window::new([0; 3]) };
-        Self { regions, members, windows: Mutex::new(windows) }
+        Ok(Self { regions: started, is_private, windows: Mutex::new(windows) })
     }
 
     pub(super) fn set_trackers(&self, region: &str, trackers: &[SocketAddr]) {
         self.regions.iter().filter(|it| it.name == region).for_each(|it| it.load.set_targets(trackers));
-        self.members.iter().for_each(|members| members.set_trackers(region, trackers));
     }
 
     /// Starts the window of [`Self::stats_since_mark`].
@@ -109,7 +110,7 @@ impl Clients {
 
     /// Counts lost peers using one tracker per region. Returns `None` if a tracker is missing, unresponsive or private.
     pub(super) async fn census(&self, tracker: impl Fn(&str) -> Option<SocketAddr>) -> Option<PeerCounts> {
-        if self.members.is_some() {
+        if self.is_private {
             return None;
         }
         let mut tasks = Vec::new();
@@ -128,13 +129,31 @@ impl Clients {
 
     /// Counts lost credit using one node per region. Returns `None` if a node is missing, unresponsive or public.
     pub(super) async fn audit(&self, admin: impl Fn(&str) -> Option<ApiClient>) -> Option<CreditCounts> {
-        self.members.as_ref()?.audit(admin).await
+        if !self.is_private {
+            return None;
+        }
+        let acknowledged: Vec<_> = self.regions.iter().map(|region| region.load.uploaded()).collect();
+        // The clients may have announced to another node, so credit is missing only if it does not arrive.
+        let deadline = Instant::now() + AUDIT_TIMEOUT;
+        loop {
+            let mut credit = CreditCounts::default();
+            for (region, acknowledged) in self.regions.iter().zip(&acknowledged) {
+                let page: UserPage = admin(region.name)?.get("/api/v1/private/users").await.ok()?;
+                for (id, bytes) in region.users.iter().zip(acknowledged) {
+                    let credited =
+                        page.users.iter().find(|user| user.id == *id).map_or(0, |user| user.totals.raw_uploaded);
+                    credit.acknowledged_bytes += bytes;
+                    credit.missing_bytes += bytes.saturating_sub(credited);
+                }
+            }
+            if credit.missing_bytes == 0 || Instant::now() >= deadline {
+                return Some(credit);
+            }
+            sleep(AUDIT_INTERVAL).await;
+        }
     }
 
     fn counts(&self) -> [u64; 3] {
-        if let Some(members) = &self.members {
-            return members.counts.each_ref().map(std::cell::Cell::get);
-        }
         let progress = || self.regions.iter().map(|region| region.load.progress());
         [
             progress().map(|it| it.responses()).sum(),
@@ -145,7 +164,6 @@ impl Clients {
 
     fn update(&self, windows: &mut Windows) {
         let max_latency = self.regions.iter().map(|region| region.load.progress().take_max_latency()).max();
-        let max_latency = max_latency.or(self.members.as_ref().map(|members| members.max_latency.take()));
         for window in [&mut windows.all, &mut windows.marked] {
             window.max_latency = window.max_latency.max(max_latency.unwrap_or_default());
         }

@@ -17,7 +17,7 @@ use super::clients::Clients;
 use super::cluster::Demo;
 use super::control;
 use super::cuts::Cuts;
-use super::members::Members;
+use super::members;
 use super::nodes::Nodes;
 use super::relay::Relay;
 use super::request::{Request, Response};
@@ -75,14 +75,14 @@ async fn run_async(options: &Options, workdir: &WorkDir) -> Result<(), Failure> 
     };
     let regions = demo.regions();
     let mut text = banner(&demo, options, ready);
-    let clients = if options.private {
+    let mut members = Vec::new();
+    if options.private {
         let config = demo.nodes.borrow().file(&demo.topology.borrow().nodes[0].id, "toml");
         text += &format!("Totals: tidings user list --config {}\n", config.display());
         let admin = demo.nodes.borrow().admin_client(&demo.topology.borrow().nodes[0])?;
-        Clients::private(Members::start(&admin, &regions, options.rate.get()).await?)
-    } else {
-        Clients::start(&regions, options.rate.get())?
-    };
+        members = members::register(&admin, regions.len()).await?;
+    }
+    let clients = Clients::start(&regions, options.rate.get(), members)?;
     *demo.clients.borrow_mut() = Some(Rc::new(clients));
     print(&text)?;
     let polled = demo.clone();

@@ -40,7 +40,7 @@ pub enum RawAnnounce<'a> {
     Http { query: &'a [u8], user_agent: Option<&'a [u8]> },
 }
 
-/// The identity of a client whose request passed [`Admission::check`], which is its only constructor.
+/// The identity of a client whose request passed [`Admission::check`], which is its only public constructor.
 #[derive(Clone, Copy)]
 pub struct Admitted {
     ip: IpAddr,
@@ -91,8 +91,14 @@ impl<'a> Admission<'a> {
     // Callers pass a constant operation, so inlining leaves only the checks that apply to it.
     #[inline(always)]
     pub fn check(&self, request: &ClientRequest<'_>) -> Result<Admitted, Rejection> {
+        self.check_for(request, None)
+    }
+
+    /// Like [`Self::check`], but charges `user` instead of the address, which other users may share.
+    #[inline(always)]
+    pub(crate) fn check_for(&self, request: &ClientRequest<'_>, user: Option<u32>) -> Result<Admitted, Rejection> {
         let ClientRequest { ip, operation } = *request;
-        self.check_address(ip, operation.kind())?;
+        self.check_client(ip, user, operation.kind())?;
         if let Operation::Announce { info_hash, event, raw } = operation {
             let is_allowed = self.access.rates.allow_torrent(info_hash, event == Event::Stopped, self.uptime);
             // Otherwise anyone could fail the health checks by flooding their swarms.
@@ -111,8 +117,13 @@ impl<'a> Admission<'a> {
         Ok(Admitted { ip })
     }
 
+    /// Applies only the rules for the address, so that a request that fails anyway costs its torrent nothing.
+    pub(crate) fn check_address(&self, request: &ClientRequest<'_>) -> Result<(), Rejection> {
+        self.check_client(request.ip, None, request.operation.kind())
+    }
+
     #[inline]
-    fn check_address(&self, ip: IpAddr, kind: RequestKind) -> Result<(), Rejection> {
+    fn check_client(&self, ip: IpAddr, user: Option<u32>, kind: RequestKind) -> Result<(), Rejection> {
         let Access { exempt, rates, emergency, .. } = self.access;
         let in_emergency = emergency.is_on(self.uptime);
         let unrestricted = self.lists.blocklist_is_empty() && rates.is_unlimited(kind) && !in_emergency;
@@ -122,7 +133,12 @@ impl<'a> Admission<'a> {
         if self.lists.blocks(ip) {
             return Err(Rejection::BlockedNetwork);
         }
-        if !rates.allow(kind, ip, self.uptime, emergency.rate_limit_divisor(self.uptime)) {
+        let divisor = emergency.rate_limit_divisor(self.uptime);
+        let is_allowed = match user {
+            Some(user) => rates.allow_user(kind, user, self.uptime, divisor),
+            None => rates.allow(kind, ip, self.uptime, divisor),
+        };
+        if !is_allowed {
             return Err(Rejection::ClientRateLimit);
         }
         if in_emergency && !emergency.admits(self.uptime) {
@@ -154,7 +170,8 @@ impl RawAnnounce<'_> {
         }
     }
 
-    const fn user_agent(&self) -> Option<&[u8]> {
+    /// Returns the `User-Agent` of an HTTP request, if it has one.
+    pub(crate) const fn user_agent(&self) -> Option<&[u8]> {
         match *self {
             Self::Udp { .. } => None,
             Self::Http { user_agent, .. } => user_agent,

@@ -16,7 +16,6 @@ mod torrents;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
-use std::time::Duration;
 
 pub(crate) use admission::RawAnnounce;
 pub use admission::{Admission, ClientRequest, Operation, Rejection};
@@ -29,7 +28,7 @@ pub(crate) use layered_hashes::LayeredHashes;
 pub use list_file::{ListError, first_field, read_list, without_comment};
 pub(crate) use networks::Networks;
 pub use networks::{BlocklistEntry, parse_blocklist_line, read_networks};
-use rate_limits::{RateLimits, RequestKind};
+use rate_limits::RateLimits;
 pub(crate) use replicated::{AGENT_PREFIX, NetworkIndex, ReplicatedLists};
 use tidings_config::Settings;
 use tidings_protocol::InfoHash;
@@ -200,16 +199,6 @@ impl Access {
         self.exempt.contains(client)
     }
 
-    /// Whether a client may present a credential. A limit that still admitted correct ones would not slow a guesser.
-    pub(crate) fn may_guess(&self, client: IpAddr, uptime: Duration) -> bool {
-        !self.rates.is_exhausted(RequestKind::Guess, client, uptime) || self.exempt.contains(client)
-    }
-
-    /// Charges a wrong credential to its client.
-    pub(crate) fn charge_guess(&self, client: IpAddr, uptime: Duration) {
-        self.rates.allow(RequestKind::Guess, client, uptime, 1);
-    }
-
     pub fn stats(&self) -> &ClientStats {
         &self.stats
     }
@@ -221,6 +210,8 @@ impl Access {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use tidings_common::clock::Now;
     use tidings_config::{self as config, RateLimit};
 

@@ -32,9 +32,6 @@ const MAX_SHORT_BURST: Duration = Duration::from_secs(10);
 /// Maximum burst of TLS handshakes, which take CPU time from all other clients.
 const MAX_HANDSHAKE_BURST: Duration = Duration::from_secs(120);
 
-/// Burst of wrong credentials.
-const GUESS_BURST: Duration = Duration::from_secs(600);
-
 /// Request types, each with its own rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -48,8 +45,6 @@ pub(crate) enum RequestKind {
     /// A `stopped` announce. Uses the announce rate but is counted separately: clients do not repeat it, so a peer whose
     /// stop is rejected stays until it expires.
     Stop,
-    /// A credential that turned out to be wrong.
-    Guess,
 }
 
 /// Lock-free rate limiter. Concurrent updates of one slot may leave a request uncounted.
@@ -59,7 +54,7 @@ pub(crate) struct RateLimits {
     /// Prefix masks for an IPv4 address and for the upper half of an IPv6 address.
     masks: [u64; 2],
     /// Indexed by `RequestKind`; `None` if unlimited.
-    quotas: [Option<Quota>; 6],
+    quotas: [Option<Quota>; 5],
     /// A separate table, so that spoofed addresses cannot affect verified clients.
     connects: Table,
     others: Table,
@@ -98,9 +93,6 @@ impl RateLimits {
                 quota(settings.scrapes_per_second, settings.burst.min(MAX_SHORT_BURST)),
                 quota(settings.connects_per_second, settings.burst.min(MAX_HANDSHAKE_BURST)),
                 quota(settings.announces_per_second, settings.burst),
-                ticks(Duration::from_mins(1))
-                    .checked_div(settings.guesses_per_minute.into())
-                    .map(|cost| Quota { cost, tolerance: ticks(GUESS_BURST) }),
             ],
             connects: Table::new(),
             others: Table::new(),
@@ -117,18 +109,22 @@ impl RateLimits {
     /// Charges a request to its client. Returns `false` if it exceeds the configured rate divided by `divisor`.
     #[inline]
     pub(crate) fn allow(&self, request: RequestKind, client: IpAddr, uptime: Duration, divisor: u32) -> bool {
+        self.charge(request, uptime, divisor, || self.hash(request, client))
+    }
+
+    /// Like [`Self::allow`], for a user at any address.
+    pub(crate) fn allow_user(&self, request: RequestKind, user: u32, uptime: Duration, divisor: u32) -> bool {
+        self.charge(request, uptime, divisor, || self.hasher.hash_one((u64::from(user), request as u64)))
+    }
+
+    #[inline]
+    fn charge(&self, request: RequestKind, uptime: Duration, divisor: u32, hash: impl FnOnce() -> u64) -> bool {
         let Some(Quota { cost, tolerance }) = self.quotas[request as usize] else { return true };
         let cost = cost * u64::from(divisor);
         // The burst must hold at least one request.
         let quota = Quota { cost, tolerance: tolerance.max(cost) };
         let table = if request == RequestKind::Connect { &self.connects } else { &self.others };
-        table.try_acquire(self.hash(request, client), &quota, ticks(uptime))
-    }
-
-    /// Returns whether [`Self::allow`] would fail, without charging the client.
-    pub(crate) fn is_exhausted(&self, request: RequestKind, client: IpAddr, uptime: Duration) -> bool {
-        let (Some(quota), now) = (self.quotas[request as usize], ticks(uptime)) else { return false };
-        self.others.find(self.hash(request, client), now).1 + quota.cost > now + quota.tolerance
+        table.try_acquire(hash(), &quota, ticks(uptime))
     }
 
     fn hash(&self, request: RequestKind, client: IpAddr) -> u64 {

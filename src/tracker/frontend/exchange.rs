@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidings_accounting::Recorded;
-use tidings_protocol::private::UserCounters;
+use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, AnnounceReply, Family, Source};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
@@ -46,9 +46,10 @@ impl<'a> Exchange<'a> {
         permit: Option<Permit>,
     ) -> Result<Served<AnnounceReply>, Denial> {
         let result = match permit {
-            None => self.route(router, None).await.map(Served::public).map_err(Denial::from),
+            None => self.route(router, self.announce, None).await.map(Served::public).map_err(Denial::from),
             Some(permit) => {
-                let (result, recorded) = Box::pin(permit.serve(|user| self.route(router, user))).await;
+                let serving = permit.serve(self.announce, |announce, user| self.route(router, announce, user));
+                let (result, recorded) = Box::pin(serving).await;
                 self.recorded = recorded;
                 result
             }
@@ -62,11 +63,16 @@ impl<'a> Exchange<'a> {
         result
     }
 
-    async fn route(&mut self, router: &Router, user: Option<Box<UserCounters>>) -> Result<AnnounceReply, Unavailable> {
+    async fn route(
+        &mut self,
+        router: &Router,
+        announce: Announce,
+        user: Option<Box<UserAnnounce>>,
+    ) -> Result<AnnounceReply, Unavailable> {
         // If the client goes away meanwhile, an existing trace ends with the announce, and needs no second one.
         let meanwhile = if self.trace.is_traced() { TraceSlot::Missed } else { TraceSlot::Unsampled };
         let trace = std::mem::replace(&mut self.trace, meanwhile);
-        let routed = router.announce_traced(self.announce, self.caller, user, trace, self.request.times).await;
+        let routed = router.announce_traced(announce, self.caller, user, trace, self.request.times).await;
         self.trace = routed.trace;
         self.routed =
             Some((routed.reply.as_ref().map(|reply| reply.source).map_err(|reason| *reason), self.outcomes.now()));

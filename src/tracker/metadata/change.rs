@@ -14,21 +14,19 @@ pub(super) const MAX_CHANGE_BYTES: usize = 5 << 19;
 /// Maximum combined length of author and reason. The admin API has tighter limits.
 pub(super) const MAX_AUDIT_BYTES: usize = 2048;
 
+/// No clock reaches this, and counting on from it cannot overflow.
+pub(super) const MAX_STAMP: u64 = 1 << 62;
+
 /// The unique ID of a change and its position in last-writer-wins order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct Version {
-    /// Microseconds since the Unix epoch, raised above every stamp known to the writer.
+    /// Microseconds since the Unix epoch, raised above every stamp known to the writer, however far ahead that is.
     pub stamp: u64,
     /// Random ID of the writing process.
     pub writer: u64,
 }
 
 impl Version {
-    /// Time of the change, in milliseconds since the Unix epoch.
-    pub fn wall_millis(self) -> u64 {
-        self.stamp / 1000
-    }
-
     /// Returns the latest version of each writer in `vector`.
     pub(super) fn latest_in(vector: &VersionVector) -> impl ExactSizeIterator<Item = Self> {
         vector.iter().map(|(writer, stamp)| Self { stamp, writer })
@@ -68,9 +66,17 @@ pub struct ChangeHeader {
     pub audit: Audit,
     /// Number of puts and deletes originally written.
     pub rows: usize,
+    /// The writer's clock, in milliseconds since the Unix epoch. Older versions do not record it.
+    #[serde(default)]
+    pub(super) time: Option<u64>,
 }
 
 impl ChangeHeader {
+    /// Time of the change, in milliseconds since the Unix epoch.
+    pub fn wall_millis(&self) -> u64 {
+        self.time.unwrap_or(self.version.stamp / 1000)
+    }
+
     /// The version below which this change discards all others, if it is a replacement.
     pub(super) fn truncates_before(&self) -> Option<Version> {
         match self.kind {
@@ -115,7 +121,8 @@ impl<S: Schema> Change<S> {
         if self.len() > MAX_CHANGE_ROWS || author.len() + reason.len() > MAX_AUDIT_BYTES {
             return Err(MetadataError::ChangeTooLarge);
         }
-        let is_valid = self.header.truncates_before() <= Some(self.header.version)
+        let is_valid = self.header.version.stamp <= MAX_STAMP
+            && self.header.truncates_before() <= Some(self.header.version)
             && (self.puts.is_empty() || self.deletes.is_empty())
             && self.puts.is_sorted_by(|a, b| a.0 < b.0)
             && self.deletes.is_sorted_by(|a, b| a < b)

@@ -7,7 +7,8 @@
 //!
 //! On disk, a table is a log of *changes*. A change atomically puts and deletes rows, and has a *version*: a hybrid
 //! timestamp and the ID of the process that wrote it. For each key, the greatest version wins. The live rows are held
-//! in an immutable in-memory `Index`, so reads take no lock and never touch the disk.
+//! in an immutable in-memory `Index`, so reads take no lock and never touch the disk. A schema can also merge the values
+//! of concurrent writes.
 //!
 //! # Synchronization
 //!
@@ -27,6 +28,7 @@
 //! The one exception to last-writer-wins is a put that first arrives after a newer tombstone was dropped, because its
 //! writer was isolated for over a week. Unless some node still has the tombstone, that put counts as a new row.
 
+mod backup;
 mod change;
 mod row_map;
 mod schema;
@@ -39,35 +41,33 @@ pub(crate) mod tests;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_common::clock::Clock;
+use tidings_common::database::remedy;
+use tidings_common::volume::{Directory, Memory, Volume};
 use tokio::sync::Notify;
 
+pub use self::backup::{TableCursor, TablePart, TableRestore};
 pub use self::change::{Audit, Change, MAX_CHANGE_ROWS};
 pub(crate) use self::change::{ChangeHeader, ChangeKind};
 pub use self::row_map::RowMap;
 pub use self::schema::{Index, Schema};
 use self::store::Store;
-pub use self::sync::{MetadataRequest, MetadataService};
+pub use self::sync::{MetadataRequest, MetadataService, TableAgreement};
 use self::table::Replica;
 pub use self::table::{Mutation, Table, TableSnapshot};
-use crate::workers::run_blocking;
 
-const FILE_NAME: &str = "metadata.redb";
+/// Name of the file with all tables.
+pub const METADATA_FILE: &str = "metadata.redb";
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-
-fn open_remedy(error: &redb::Error) -> &'static str {
-    match error {
-        redb::Error::Io(error) if error.kind() == std::io::ErrorKind::StorageFull => "free some disk space",
-        _ => "move the file away to start empty and sync from other nodes",
-    }
-}
 
 /// Failure to open, write or merge a table.
 #[derive(Debug, thiserror::Error)]
 pub enum MetadataError {
-    #[error("cannot open {}: {error}; {}", path.display(), open_remedy(error))]
+    #[error("cannot open {}: {error}; {}", path.display(), remedy(error))]
     Open { path: PathBuf, error: Box<redb::Error> },
     #[error("{} is in use by another node; stop that node or change node.data_dir", path.display())]
     InUse { path: PathBuf },
@@ -85,10 +85,10 @@ pub enum MetadataError {
     ReplacementSuperseded,
     #[error("change too large: more than {MAX_CHANGE_ROWS} entries, or an overlong value, author or reason")]
     ChangeTooLarge,
-    #[error("the change has a timestamp in the future; check the clocks of the nodes")]
-    ClockSkew,
     #[error("the version vector of {table} would exceed its maximum of {max} writers")]
     TooManyWriters { table: &'static str, max: usize },
+    #[error("this node is stopping; use another")]
+    Closed,
     #[error("malformed change")]
     Malformed,
 }
@@ -98,15 +98,19 @@ pub struct Metadata {
     shared: Arc<Shared>,
     path: Option<PathBuf>,
     tables: BTreeMap<&'static str, Arc<dyn Replica>>,
+    is_complete: AtomicBool,
 }
 
 /// State shared by the tables of a database.
 struct Shared {
     store: Store,
+    volume: Arc<dyn Volume>,
     clock: Arc<dyn Clock>,
     writer: u64,
     /// Wakes the worker that broadcasts digests.
     changed: Notify,
+    /// Set once only changes from other nodes are accepted.
+    is_closed: AtomicBool,
 }
 
 impl Metadata {
@@ -115,13 +119,57 @@ impl Metadata {
     /// `writer` must be random and new on every start. Otherwise a node restored from a backup would claim to have
     /// seen the changes that it wrote after the backup.
     pub fn new(dir: Option<&Path>, clock: Arc<dyn Clock>, writer: u64) -> Self {
-        let path = dir.map(|dir| dir.join(FILE_NAME));
-        Self::with_store(Store::new(path.clone()), path, clock, writer)
+        match dir {
+            Some(dir) => Self::on_volume(Arc::new(Directory(dir.to_owned())), clock, writer),
+            None => Self::with_store(Store::new(Arc::new(Memory)), Arc::new(Memory), None, clock, writer),
+        }
     }
 
-    fn with_store(store: Store, path: Option<PathBuf>, clock: Arc<dyn Clock>, writer: u64) -> Self {
-        let shared = Arc::new(Shared { store, clock, writer, changed: Notify::new() });
-        Self { shared, path, tables: BTreeMap::new() }
+    /// Like [`new`](Self::new), for a database that outlives the process.
+    pub fn on_volume(volume: Arc<dyn Volume>, clock: Arc<dyn Clock>, writer: u64) -> Self {
+        let path = volume.path(METADATA_FILE);
+        Self::with_store(Store::new(volume.clone()), volume, Some(path), clock, writer)
+    }
+
+    fn with_store(
+        store: Store,
+        volume: Arc<dyn Volume>,
+        path: Option<PathBuf>,
+        clock: Arc<dyn Clock>,
+        writer: u64,
+    ) -> Self {
+        let is_closed = AtomicBool::new(false);
+        let shared = Arc::new(Shared { store, volume, clock, writer, changed: Notify::new(), is_closed });
+        Self { shared, path, tables: BTreeMap::new(), is_complete: AtomicBool::new(false) }
+    }
+
+    /// Whether the tables have held all rows of the cluster at some time. Otherwise, a missing row means nothing.
+    pub fn is_complete(&self) -> bool {
+        self.is_complete.load(Relaxed)
+    }
+
+    /// Declares the tables complete as they are. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// If that cannot be stored.
+    pub fn mark_complete(&self) -> Result<(), MetadataError> {
+        self.shared.store.0.mark_complete(&[])?;
+        self.is_complete.store(true, Relaxed);
+        self.shared.changed.notify_one();
+        Ok(())
+    }
+
+    /// Makes all later local writes fail with [`MetadataError::Closed`]. Blocks until those in progress have ended.
+    pub(crate) fn close(&self) {
+        self.shared.is_closed.store(true, Relaxed);
+        for table in self.tables.values() {
+            table.wait_for_writer();
+        }
+    }
+
+    /// Returns the volume on which blocking methods must run.
+    pub fn volume(&self) -> &Arc<dyn Volume> {
+        &self.shared.volume
     }
 
     /// Loads a table and registers it for synchronization and compaction.
@@ -144,6 +192,7 @@ impl Metadata {
                 },
                 error => error,
             })?;
+            self.is_complete = self.shared.store.0.completion()?.is_some().into();
         }
         let previous = self.tables.insert(S::NAME, table.clone());
         debug_assert!(previous.is_none(), "duplicate table {}", S::NAME);
@@ -161,7 +210,7 @@ impl Metadata {
             tokio::time::sleep(COMPACTION_CHECK_INTERVAL).await;
             for (name, table) in self.tables.iter().filter(|(_, table)| table.needs_compaction()) {
                 let table = table.clone();
-                if let Err(error) = run_blocking(move || table.compact()).await {
+                if let Err(error) = self.shared.volume.run(move || table.compact()).await {
                     tracing::warn!(event = "metadata_compaction_failed", table = name, %error, "cannot compact table");
                 }
             }

@@ -27,6 +27,10 @@ impl<K: Clone + Ord, V: Clone> RowMap<K, V> {
         self.chunks.is_empty()
     }
 
+    pub fn len(&self) -> usize {
+        self.chunks.iter().map(|chunk| chunk.len()).sum()
+    }
+
     /// Iterates in key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &(K, V)> {
         self.chunks.iter().flat_map(|chunk| chunk.iter())

@@ -27,6 +27,14 @@ pub trait Schema: Sized + 'static {
         true
     }
 
+    /// Combines the value of the last write with that of any other write to the key. `None` keeps it as it is.
+    ///
+    /// This lets a ban or revocation outlive a concurrent edit. It must return `None` or an equal value if `last` was
+    /// derived from `other`, and repeated merging must end with the same value in any order.
+    fn merge(_last: &Self::Value, _other: &Self::Value) -> Option<Self::Value> {
+        None
+    }
+
     /// Writes the audit log entry for a local or remote change that has just been stored.
     fn log_change(_header: &ChangeHeader) {}
 }

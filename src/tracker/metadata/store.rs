@@ -1,14 +1,15 @@
 //! Persistence of encoded changes and version vectors in redb.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::sync::Arc;
 
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 use serde_bytes::ByteBuf;
 use tidings_common::database::Database;
+use tidings_common::volume::Volume;
 
-use super::MetadataError;
 use super::change::{Version, VersionVector};
+use super::{METADATA_FILE, MetadataError};
 
 const CACHE_BYTES: usize = 1 << 20;
 
@@ -21,7 +22,7 @@ const VECTORS: TableDefinition<'_, (&str, u64), u64> = TableDefinition::new("ver
 
 type Result<T> = std::result::Result<T, MetadataError>;
 
-pub(super) struct Store(Database);
+pub(super) struct Store(pub Database);
 
 /// Edits to one table that are committed atomically.
 #[derive(Default)]
@@ -35,9 +36,9 @@ pub(super) struct WriteBatch {
 }
 
 impl Store {
-    /// The file is opened or created on first use. Without a path, the store is in memory.
-    pub(crate) fn new(path: Option<PathBuf>) -> Self {
-        Self::with_database(path.map_or_else(Database::memory, |path| Database::file(path, CACHE_BYTES)))
+    /// The file is opened or created on first use.
+    pub(crate) fn new(volume: Arc<dyn Volume>) -> Self {
+        Self::with_database(Database::new(volume, METADATA_FILE, CACHE_BYTES))
     }
 
     pub(crate) fn with_database(database: Database) -> Self {

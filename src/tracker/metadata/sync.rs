@@ -1,6 +1,6 @@
 //! The metadata RPC service: nodes broadcast table digests, and pull from any node whose digest differs.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::change::{Version, VersionVector};
 use super::table::{ChangePage, Replica, RowPage};
 use super::{Metadata, MetadataError};
-use crate::workers::{Workers, run_blocking};
+use crate::workers::Workers;
 
 /// Interval between digests while nothing changes. Bounds the delay before catch-up after a network partition.
 const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +33,12 @@ const PAGE_RETRY_DELAY: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Mismatches of a table beyond this are dropped, and detected again with the next digest.
 const MAX_PENDING_SYNCS: usize = 1024;
+/// Listed among the digests by a node whose tables are complete. Older versions ignore it like an unknown table.
+const COMPLETE: &str = "";
+/// A node without digests for this long is silent.
+const SILENCE: Duration = Duration::from_secs(5);
+/// Time for which a table may differ from another node's without being pulled successfully.
+const TOLERATED_DIFFERENCE: Duration = Duration::from_secs(15);
 
 /// A request to the metadata service.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
@@ -78,6 +84,36 @@ pub struct MetadataService {
     metadata: Arc<Metadata>,
     /// One queue and worker per table, so that a large import does not delay changes to the other tables.
     queues: Arc<BTreeMap<&'static str, SyncQueue>>,
+    remotes: Arc<Mutex<BTreeMap<NodeId, RemoteState>>>,
+}
+
+/// What this node knows about the tables of another. All times are uptimes.
+#[derive(Default)]
+struct RemoteState {
+    heard_at: Duration,
+    is_complete: bool,
+    /// Its latest digest of each table.
+    digests: BTreeMap<String, u64>,
+    /// When its digests last matched all local ones.
+    equal_at: Option<Duration>,
+    /// The tables that have been equal to, or pulled from, this node's since the last silence.
+    synced: BTreeSet<&'static str>,
+    /// For each table, the time of the first difference that has been neither pulled nor resolved.
+    behind_since: BTreeMap<&'static str, Duration>,
+}
+
+/// How the tables of this node compare with those of another that is sending its digests.
+#[derive(Clone, Debug)]
+pub struct TableAgreement {
+    pub node: NodeId,
+    /// Whether the other node's tables are [complete](Metadata::is_complete).
+    pub is_complete: bool,
+    /// The uptime at which all tables were last equal.
+    pub equal_at: Option<Duration>,
+    /// Whether this node has fetched every table since it came into contact with the other.
+    pub has_synced: bool,
+    /// A table whose difference has lasted longer than a pull should take.
+    pub diverged: Option<&'static str>,
 }
 
 #[derive(Default)]
@@ -90,13 +126,15 @@ struct SyncQueue {
     /// Like `has_synced`, but not counting nodes that had nothing either.
     has_loaded: AtomicBool,
     is_pulling: AtomicBool,
+    /// Like `has_synced`, but counting only complete nodes.
+    is_complete: AtomicBool,
 }
 
 impl MetadataService {
     /// Starts the synchronization workers. The caller must register the returned service.
     pub fn start(metadata: Arc<Metadata>, links: &Arc<Links>, workers: &Workers) -> Self {
         let queues = Arc::new(metadata.tables.keys().map(|name| (*name, SyncQueue::default())).collect());
-        let service = Self { metadata, queues };
+        let service = Self { metadata, queues, remotes: Arc::default() };
         let state = (service.clone(), links.clone());
         workers.spawn("metadata-digests", state.clone(), |(service, links)| service.broadcast_digests(links));
         for &table in service.queues.keys() {
@@ -117,8 +155,47 @@ impl MetadataService {
         queues.any(|(_, queue)| queue.is_pulling.load(Relaxed) && !queue.has_loaded.load(Relaxed))
     }
 
-    fn mark_synced(&self, table: &str) {
+    /// Whether all `expected` nodes are sending their digests, and every node's digest of `table` equals this one's.
+    pub(crate) fn is_current(&self, table: &str, mut expected: impl Iterator<Item = NodeId>) -> bool {
+        let now = self.metadata.shared.clock.uptime();
+        let own = self.metadata.tables[table].digest();
+        let mut remotes = self.remotes.lock();
+        remotes.retain(|_, remote| now.saturating_sub(remote.heard_at) < SILENCE);
+        expected.all(|node| remotes.contains_key(&node))
+            && remotes.values().all(|remote| remote.digests.get(table) == Some(&own))
+    }
+
+    /// Returns the comparison with each node that is sending its digests.
+    pub fn agreements(&self) -> Vec<TableAgreement> {
+        let now = self.metadata.shared.clock.uptime();
+        let mut remotes = self.remotes.lock();
+        remotes.retain(|_, remote| now.saturating_sub(remote.heard_at) < SILENCE);
+        let describe = |(node, remote): (&NodeId, &RemoteState)| {
+            let mut behind = remote.behind_since.iter();
+            let diverged = behind.find(|(_, since)| now.saturating_sub(**since) >= TOLERATED_DIFFERENCE);
+            TableAgreement {
+                node: node.clone(),
+                is_complete: remote.is_complete,
+                equal_at: remote.equal_at,
+                has_synced: remote.synced.len() == self.queues.len(),
+                diverged: diverged.map(|(table, _)| *table),
+            }
+        };
+        remotes.iter().map(describe).collect()
+    }
+
+    /// Whether every table has been brought up to date with a complete node since startup.
+    pub(crate) fn has_copied_all(&self) -> bool {
+        self.queues.values().all(|queue| queue.is_complete.load(Relaxed))
+    }
+
+    fn mark_synced(&self, table: &'static str, node: &NodeId, is_source_complete: bool) {
+        if let Some(remote) = self.remotes.lock().get_mut(node) {
+            remote.synced.insert(table);
+            remote.behind_since.remove(table);
+        }
         let queue = &self.queues[table];
+        queue.is_complete.fetch_or(is_source_complete, Relaxed);
         queue.has_synced.store(true, Relaxed);
         if !queue.has_loaded.load(Relaxed) {
             queue.has_loaded.store(self.metadata.tables[table].state().0 != VersionVector::default(), Relaxed);
@@ -127,9 +204,16 @@ impl MetadataService {
 
     async fn broadcast_digests(self, links: Arc<Links>) {
         loop {
+            // Read first, so that the digests are those of the complete tables.
+            let mark = self.metadata.is_complete().then(|| (COMPLETE.to_owned(), 0));
             let digests = self.metadata.tables.iter().map(|(name, table)| ((*name).to_owned(), table.digest()));
-            let request = MetadataRequest::Digests(digests.collect());
-            links.all().iter().for_each(|link| link.notify(Class::Bulk, &request, link.timeout(REQUEST_TIMEOUT)));
+            let request = MetadataRequest::Digests(digests.chain(mark).collect());
+            let mut all = links.all();
+            // The order must be the same in every run of a simulation.
+            all.sort_by(|a, b| a.target().id.cmp(&b.target().id));
+            for link in all {
+                link.notify(Class::Bulk, &request, link.timeout(REQUEST_TIMEOUT));
+            }
             sleep(MIN_DIGEST_INTERVAL).await;
             let _ = timeout(DIGEST_INTERVAL - MIN_DIGEST_INTERVAL, self.metadata.shared.changed.notified()).await;
         }
@@ -147,9 +231,12 @@ impl MetadataService {
             queue.is_pulling.store(true, Relaxed);
             let result = sync_table(table, &self.metadata.tables[table], &*link).await;
             queue.is_pulling.store(false, Relaxed);
-            let Err(error) = result else {
-                self.mark_synced(table);
-                continue;
+            let error = match result {
+                Ok(is_source_complete) => {
+                    self.mark_synced(table, &node, is_source_complete);
+                    continue;
+                }
+                Err(error) => error,
             };
             let now = self.metadata.shared.clock.uptime();
             // Links report their own failures. Any other error leaves the table stale until an operator acts.
@@ -163,10 +250,27 @@ impl MetadataService {
     }
 
     fn compare_digests(&self, from: &NodeId, digests: &BTreeMap<String, u64>) {
+        let now = self.metadata.shared.clock.uptime();
+        let differs = |name: &str| digests.get(name).is_some_and(|it| *it != self.metadata.tables[name].digest());
+        let differing: Vec<&'static str> = self.queues.keys().copied().filter(|name| differs(name)).collect();
+        {
+            let mut remotes = self.remotes.lock();
+            remotes.retain(|_, remote| now.saturating_sub(remote.heard_at) < SILENCE);
+            let remote = remotes.entry(from.clone()).or_default();
+            remote.heard_at = now;
+            remote.digests.clone_from(digests);
+            remote.is_complete = digests.contains_key(COMPLETE);
+            if differing.is_empty() {
+                remote.equal_at = Some(now);
+            }
+            for name in &differing {
+                remote.behind_since.entry(name).or_insert(now);
+            }
+        }
         for (name, queue) in self.queues.iter() {
-            let differs = digests.get(*name).is_some_and(|digest| *digest != self.metadata.tables[name].digest());
+            let differs = differing.contains(name);
             if !differs {
-                self.mark_synced(name);
+                self.mark_synced(name, from, digests.contains_key(COMPLETE));
             }
             let mut nodes = queue.nodes.lock();
             if differs && nodes.len() < MAX_PENDING_SYNCS && !nodes.contains(from) {
@@ -186,11 +290,11 @@ impl Service for MetadataService {
             return reply.send(&MetadataReply::Done, true);
         }
         let metadata = self.metadata.clone();
-        let page = tokio::task::spawn_blocking(move || read(&metadata, &request));
         tokio::spawn(async move {
-            match timeout(REQUEST_TIMEOUT, page).await {
-                Ok(Ok(Ok(page))) => reply.send(&page, true),
-                Ok(Ok(Err(MetadataError::Malformed))) => reply.reject(RejectReason::Malformed),
+            let volume = metadata.volume().clone();
+            match timeout(REQUEST_TIMEOUT, volume.run(move || read(&metadata, &request))).await {
+                Ok(Ok(page)) => reply.send(&page, true),
+                Ok(Err(MetadataError::Malformed)) => reply.reject(RejectReason::Malformed),
                 _ => reply.reject(RejectReason::Overloaded),
             }
         });
@@ -203,7 +307,8 @@ pub(super) fn read(metadata: &Metadata, request: &MetadataRequest) -> Result<Met
     match request {
         MetadataRequest::Digests(_) => Ok(MetadataReply::Done),
         MetadataRequest::Changes { table, seen, after } => {
-            find(table)?.read_changes(seen, *after).map(MetadataReply::Changes)
+            let is_complete = metadata.is_complete();
+            Ok(MetadataReply::Changes(ChangePage { is_complete, ..find(table)?.read_changes(seen, *after)? }))
         }
         MetadataRequest::Rows { table, after } => find(table)?.read_rows(after.as_ref()).map(MetadataReply::Rows),
     }
@@ -230,31 +335,42 @@ impl Remote for Link {
     }
 }
 
-/// Brings the local replica up to date with a remote one.
-pub(super) async fn sync_table(name: &str, local: &Arc<dyn Replica>, remote: &impl Remote) -> Result<(), SyncError> {
-    let (remote_seen, remote_checksum) = pull(name, local, remote).await?;
+/// Brings the local replica up to date with a remote one. Returns whether that one is complete.
+pub(super) async fn sync_table(name: &str, local: &Arc<dyn Replica>, remote: &impl Remote) -> Result<bool, SyncError> {
+    let source = pull(name, local, remote).await?;
     let (seen, checksum) = local.state();
-    if seen != remote_seen || checksum == remote_checksum {
-        return Ok(());
+    if seen != source.seen || checksum == source.checksum {
+        return Ok(source.is_complete);
     }
     // Same history but different rows: one side has missed tombstones that no longer exist.
     let stale = find_stale(name, local, remote).await?;
     if !stale.is_empty() {
         // A row that was overwritten during the comparison must get its new value before it loses the old one.
         pull(name, local, remote).await?;
-        let (local, rows) = (local.clone(), stale.len());
-        run_blocking(move || local.purge(&stale, &seen)).await?;
+        let rows = stale.len();
+        let table = local.clone();
+        local.volume().run(move || table.purge(&stale, &seen)).await?;
         tracing::info!(event = "metadata_repaired", table = name, rows, "reconciled rows after missed deletions");
     }
-    Ok(())
+    Ok(source.is_complete)
 }
 
-/// Merges all missing changes. Returns the latest remote version vector and checksum.
-async fn pull(name: &str, local: &Arc<dyn Replica>, remote: &impl Remote) -> Result<(VersionVector, u64), SyncError> {
-    let (mut after, mut first_seen) = (None, None);
+/// The state of a remote table at the end of a pull.
+struct Source {
+    seen: VersionVector,
+    checksum: u64,
+    /// Whether it was complete from the first page on.
+    is_complete: bool,
+}
+
+/// Merges all missing changes.
+async fn pull(name: &str, local: &Arc<dyn Replica>, remote: &impl Remote) -> Result<Source, SyncError> {
+    let mut after = None;
+    let mut first_seen = None;
+    let mut was_complete = true;
     loop {
         let request = MetadataRequest::Changes { table: name.to_owned(), seen: local.state().0, after };
-        let ChangePage { changes, next, seen, checksum } = match remote.request(request).await? {
+        let ChangePage { changes, next, seen, checksum, is_complete } = match remote.request(request).await? {
             MetadataReply::Changes(page) if page.next.is_none() || page.next > after => page,
             _ => return Err(SyncError::UnexpectedReply),
         };
@@ -262,10 +378,11 @@ async fn pull(name: &str, local: &Arc<dyn Replica>, remote: &impl Remote) -> Res
         // page. It advances only to the vector of the first page, because later arrivals may be behind the cursor.
         let first_seen = first_seen.get_or_insert_with(|| seen.clone());
         let covered = if next.is_none() { first_seen.clone() } else { VersionVector::default() };
-        let local = local.clone();
-        run_blocking(move || local.merge(&changes, &covered)).await?;
+        let table = local.clone();
+        local.volume().run(move || table.merge(&changes, &covered)).await?;
+        was_complete &= is_complete;
         if next.is_none() {
-            return Ok((seen, checksum));
+            return Ok(Source { seen, checksum, is_complete: was_complete });
         }
         after = next;
     }
@@ -277,8 +394,9 @@ async fn find_stale(name: &str, local: &Arc<dyn Replica>, remote: &impl Remote) 
     loop {
         let request = MetadataRequest::Rows { table: name.to_owned(), after: after.clone() };
         let MetadataReply::Rows(page) = remote.request(request).await? else { return Err(SyncError::UnexpectedReply) };
-        let (local, start) = (local.clone(), std::mem::replace(&mut after, page.next.clone()));
-        stale.extend(run_blocking(move || local.find_stale(start.as_ref(), &page)).await?);
+        let table = local.clone();
+        let start = std::mem::replace(&mut after, page.next.clone());
+        stale.extend(local.volume().run(move || table.find_stale(start.as_ref(), &page)).await?);
         if after.is_none() {
             return Ok(stale);
         }

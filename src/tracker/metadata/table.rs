@@ -4,6 +4,7 @@ mod replica;
 
 use std::cmp::Reverse;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -240,7 +241,7 @@ impl<S: Schema> Table<S> {
             Mutation::Delete(keys) => (ChangeKind::Delete, Vec::new(), keys),
             Mutation::Replace(rows) => (ChangeKind::Replace { since: version }, rows, Vec::new()),
         };
-        let header = ChangeHeader { version, kind, audit, rows: puts.len() + deletes.len() };
+        let header = self.header(version, kind, audit, puts.len() + deletes.len());
         self.append(&mut writer, Change { header, puts, deletes })?;
         Ok(summary)
     }
@@ -274,7 +275,7 @@ impl<S: Schema> Table<S> {
         let since = Version { stamp: token.unwrap_or(version.stamp), ..version };
         let kind = if is_last { ChangeKind::Replace { since } } else { ChangeKind::Put };
         // Unchanged rows are written too, because their earlier puts will be discarded.
-        let header = ChangeHeader { version, kind, audit, rows: rows.len() };
+        let header = self.header(version, kind, audit, rows.len());
         self.append(&mut writer, Change { header, puts: rows, deletes: Vec::new() })?;
         writer.replacement = (!is_last).then_some(since.stamp);
         let rows = self.snapshot().row_count();
@@ -317,7 +318,14 @@ impl<S: Schema> Table<S> {
         Version { stamp: self.now_stamp().max(latest + 1), writer: self.shared.writer }
     }
 
+    fn header(&self, version: Version, kind: ChangeKind, audit: Audit, rows: usize) -> ChangeHeader {
+        ChangeHeader { version, kind, audit, rows, time: Some(self.shared.clock.now().wall_millis) }
+    }
+
     fn append(&self, writer: &mut WriterState, change: Change<S>) -> Result<()> {
+        if self.shared.is_closed.load(Relaxed) {
+            return Err(MetadataError::Closed);
+        }
         change.validate()?;
         let seen = vec![change.header.version];
         self.commit(writer, vec![change], seen)

@@ -116,7 +116,13 @@ impl TestNode {
         let store = Store::with_database(tidings_common::database::Database::with_opener(move || {
             Database::builder().create_with_backend(backend.clone())
         }));
-        let mut metadata = Metadata::with_store(store, Some(FILE_NAME.into()), clock.clone(), writer);
+        let mut metadata = Metadata::with_store(
+            store,
+            Arc::new(tidings_common::volume::Memory),
+            Some(METADATA_FILE.into()),
+            clock.clone(),
+            writer,
+        );
         let table = metadata.open_table(|_| {}).unwrap();
         Self { metadata: Arc::new(metadata), table, disk, clock }
     }
@@ -185,7 +191,7 @@ impl Remote for FakeLink<'_> {
 
 fn remote_put(stamp: u64, puts: Vec<(u32, u32)>) -> Change<Numbers> {
     let version = Version { stamp, writer: 99 };
-    let header = ChangeHeader { version, kind: ChangeKind::Put, audit: audit(), rows: puts.len() };
+    let header = ChangeHeader { version, kind: ChangeKind::Put, audit: audit(), rows: puts.len(), time: None };
     Change { header, puts, deletes: Vec::new() }
 }
 
@@ -220,7 +226,7 @@ fn file_is_private_and_locked() {
     let dir = tempfile::tempdir().unwrap();
     let open = || Metadata::new(Some(dir.path()), WallClock::at(START), 1).open_table::<Numbers>(|_| {});
     let first = open().unwrap();
-    assert_eq!(dir.path().join(FILE_NAME).metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(dir.path().join(METADATA_FILE).metadata().unwrap().permissions().mode() & 0o777, 0o600);
     assert!(matches!(open(), Err(MetadataError::InUse { .. })));
     drop(first);
     assert!(open().is_ok());
@@ -282,16 +288,20 @@ fn recovers_from_a_full_disk() {
 }
 
 #[test]
-fn defers_changes_from_the_future() {
-    let ([node], ahead) = (cluster(), TestNode::open(Disk::default(), WallClock::at(START), 1));
-    ahead.put([1]);
-    ahead.clock.advance(MONTH_MILLIS);
-    ahead.put([2]);
-    assert!(matches!(node.try_sync(&ahead, 9), Err(SyncError::Metadata(MetadataError::ClockSkew))));
-    assert_eq!(node.rows(), rows([1]));
-    node.clock.advance(MONTH_MILLIS);
-    node.sync(&ahead);
-    assert_eq!(node.rows(), rows([1, 2]));
+fn wrong_clock_delays_no_change() {
+    let [node] = cluster();
+    let ahead = TestNode::open(Disk::default(), WallClock::at(START + MONTH_MILLIS), 99);
+    ahead.put([1, 2]);
+    let corrected = TestNode::open(ahead.disk.clone(), WallClock::at(START), 100);
+    corrected.put([3]);
+    node.sync(&corrected);
+    assert_eq!(node.rows(), rows([1, 2, 3]));
+
+    node.write(Mutation::Delete(vec![1]));
+    corrected.sync(&node);
+    assert_eq!(corrected.rows(), rows([2, 3]), "a later write wins, although its clock is a month behind");
+    let time = corrected.table.snapshot().history().next().unwrap().wall_millis();
+    assert!(time < START + MONTH_MILLIS, "the history shows the writer's clock");
 }
 
 #[test]

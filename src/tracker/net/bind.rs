@@ -34,6 +34,35 @@ pub fn udp(addr: SocketAddr, reuse_port: bool) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
+/// Makes the kernel deliver datagrams to only the first `active` of the `total` sockets that share the address of
+/// `socket`. Until the next call, those of one source address and port all go to the same socket.
+///
+/// # Errors
+/// Returns the OS error, as on Linux emulations without `SO_ATTACH_REUSEPORT_CBPF`.
+pub fn steer(socket: &UdpSocket, active: usize, total: usize) -> io::Result<()> {
+    use libc::{BPF_A, BPF_ABS, BPF_ALU, BPF_H, BPF_K, BPF_LD, BPF_MISC, BPF_RET, BPF_W, BPF_X};
+
+    let instruction = |code: u32, k: u32| libc::sock_filter { code: code as u16, jt: 0, jf: 0, k };
+    if active >= total {
+        return kernel::attach_reuseport_program(socket.as_fd(), &[instruction(BPF_RET | BPF_K, u32::MAX)]);
+    }
+    // Offsets of the source address's last word, and of the source port after an IP header without options.
+    let (address, port) = if socket.local_addr()?.is_ipv6() { (20, 40) } else { (12, 20) };
+    let in_ip_packet = |offset: i32| (libc::SKF_NET_OFF + offset).cast_unsigned();
+    // Fibonacci hashing: ((address ^ port) * 2^32 / φ >> 16) % active.
+    let program = [
+        instruction(BPF_LD | BPF_W | BPF_ABS, in_ip_packet(address)),
+        instruction(BPF_MISC | libc::BPF_TAX, 0),
+        instruction(BPF_LD | BPF_H | BPF_ABS, in_ip_packet(port)),
+        instruction(BPF_ALU | libc::BPF_XOR | BPF_X, 0),
+        instruction(BPF_ALU | libc::BPF_MUL | BPF_K, 0x9E37_79B9),
+        instruction(BPF_ALU | libc::BPF_RSH | BPF_K, 16),
+        instruction(BPF_ALU | libc::BPF_MOD | BPF_K, active as u32),
+        instruction(BPF_RET | BPF_A, 0),
+    ];
+    kernel::attach_reuseport_program(socket.as_fd(), &program)
+}
+
 /// Binds a non-blocking TCP listener, optionally with `SO_REUSEPORT`. IPv6 listeners are IPv6-only.
 ///
 /// # Errors
@@ -71,4 +100,29 @@ fn bound(addr: SocketAddr, kind: Type, protocol: Protocol, reuse_port: bool) -> 
     socket.set_reuse_port(reuse_port)?;
     socket.bind(&addr.into())?;
     Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_active_sockets_receive() {
+        for ip in ["127.0.0.1", "::1"] {
+            let any_port = SocketAddr::new(ip.parse().unwrap(), 0);
+            let addr = udp(any_port, false).unwrap().local_addr().unwrap();
+            let sockets = [(); 4].map(|()| udp(addr, true).unwrap());
+            let clients: Vec<_> = (0..100).map(|_| UdpSocket::bind(any_port).unwrap()).collect();
+            for active in [1, 3, 4, 2] {
+                steer(&sockets[0], active, sockets.len()).unwrap();
+                for client in &clients {
+                    client.send_to(b"request", addr).unwrap();
+                }
+                // Loopback delivers before `send_to` returns.
+                let received = sockets.each_ref().map(|it| (0..).take_while(|_| it.recv(&mut [0; 8]).is_ok()).count());
+                assert_eq!(received.iter().sum::<usize>(), clients.len());
+                assert_eq!(received.map(|count| count > 0), [0, 1, 2, 3].map(|at| at < active), "{ip}: {received:?}");
+            }
+        }
+    }
 }

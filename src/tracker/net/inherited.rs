@@ -28,7 +28,10 @@ pub struct InheritedSockets(Vec<((Type, SocketAddr), Socket)>);
 impl InheritedSockets {
     /// Takes the sockets that the service manager has passed to this process. Later calls return none.
     pub fn take() -> Self {
-        let sockets = kernel::passed_descriptors().into_iter().map(Socket::from);
+        let mut descriptors = kernel::passed_descriptors();
+        // systemd returns them in any order. Inode numbers almost always follow the order of creation.
+        descriptors.sort_by_cached_key(|descriptor| rustix::fs::fstat(descriptor).ok().map(|stat| stat.st_ino));
+        let sockets = descriptors.into_iter().map(Socket::from);
         let keyed = sockets.filter_map(|socket| {
             let key = (socket.r#type().ok()?, socket.local_addr().ok()?.as_socket()?);
             Some((key, socket))
@@ -79,7 +82,8 @@ impl InheritedSockets {
     /// Removes and returns one socket of this type that is bound to `addr`.
     pub fn take_at(&mut self, kind: Type, addr: SocketAddr) -> Option<Socket> {
         let at = self.0.iter().position(|(key, _)| *key == (kind, addr))?;
-        Some(self.0.swap_remove(at).1)
+        // In order, because steering refers to sockets by the order in which they were bound.
+        Some(self.0.remove(at).1)
     }
 }
 

@@ -7,6 +7,7 @@ use std::mem::{MaybeUninit, zeroed};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::{io, ptr};
@@ -95,20 +96,62 @@ pub(crate) fn allow_fragments(socket: BorrowedFd<'_>, ipv6: bool) -> io::Result<
     if ipv6 { set_int(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU, 1280) } else { v4() }
 }
 
+/// Attaches a classic BPF program that picks, for each datagram, one of the sockets that share the address of `socket`.
+/// It returns an index in the order of binding, or any greater number for the kernel's own choice (socket(7)).
+pub(crate) fn attach_reuseport_program(socket: BorrowedFd<'_>, program: &[libc::sock_filter]) -> io::Result<()> {
+    let len = program.len().try_into().map_err(|_| io::ErrorKind::InvalidInput)?;
+    let program = libc::sock_fprog { len, filter: program.as_ptr().cast_mut() };
+    let pointer = ptr::from_ref(&program).cast();
+    let size = size_of_val(&program) as libc::socklen_t;
+    // SAFETY: the pointer and size describe `program`, which describes the borrowed slice. The call only copies both.
+    let result = unsafe {
+        libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_REUSEPORT_CBPF, pointer, size)
+    };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// A listener that, unlike tokio's, does not register the connections it accepts with the I/O driver.
-pub(crate) struct Acceptor(AsyncFd<Socket>);
+pub(crate) struct Acceptor {
+    listener: Arc<Socket>,
+    /// While it exists, each new connection wakes the thread.
+    registration: Option<AsyncFd<Arc<Socket>>>,
+}
 
 impl Acceptor {
     /// Registers a non-blocking listener with the current runtime.
     pub(crate) fn new(listener: Socket) -> io::Result<Self> {
-        // SAFETY: a `Socket` owns one open descriptor for its whole life, and `Acceptor` never replaces the socket.
-        Ok(Self(unsafe { AsyncFd::register_with_interest(listener, Interest::READABLE) }?))
+        let mut acceptor = Self { listener: Arc::new(listener), registration: None };
+        acceptor.register()?;
+        Ok(acceptor)
     }
 
-    /// Returns a non-blocking connection and its remote address.
-    pub(crate) async fn accept(&self) -> io::Result<(Socket, SockAddr)> {
-        let accept = |listener: &Socket| listener.accept4(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC);
-        self.0.async_io(Interest::READABLE, accept).await
+    /// Returns a non-blocking connection and its remote address, or fails with `WouldBlock` if none is waiting.
+    pub(crate) fn try_accept(&self) -> io::Result<(Socket, SockAddr)> {
+        let accept = |listener: &Arc<Socket>| listener.accept4(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC);
+        match &self.registration {
+            Some(registration) => registration.try_io(Interest::READABLE, accept),
+            None => accept(&self.listener),
+        }
+    }
+
+    /// Waits until a connection may be waiting.
+    pub(crate) async fn readable(&mut self) -> io::Result<()> {
+        self.register()?.readable().await?.retain_ready();
+        Ok(())
+    }
+
+    /// Keeps new connections from waking the thread, until the next call of [`Self::readable`].
+    pub(crate) fn unregister(&mut self) {
+        self.registration = None;
+    }
+
+    fn register(&mut self) -> io::Result<&AsyncFd<Arc<Socket>>> {
+        let registration = match self.registration.take() {
+            Some(registration) => registration,
+            // SAFETY: a `Socket` owns one open descriptor for its whole life, and the `Arc` keeps it from being replaced.
+            None => unsafe { AsyncFd::register_with_interest(self.listener.clone(), Interest::READABLE) }?,
+        };
+        Ok(self.registration.insert(registration))
     }
 }
 

@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_common::clock::Now;
 use tidings_common::faults;
-use tidings_protocol::{Family, InfoHash};
-use tidings_swarm::{AddressFamily, HlcTime, MAX_SKEW, Record, Role, Second, Stamp, Store, V4, V6};
+use tidings_protocol::InfoHash;
+use tidings_swarm::{HlcTime, MAX_SKEW, Record, Role, Second, Stamp};
 
-use crate::partition::Partitions;
 use crate::partition::record_codec::{AgedRecord, CheckedBatch, Malformed, SwarmRecords};
+use crate::partition::{AnyRecord, Partitions, StoredFamily, with_layout};
 
 /// Number of merged records by result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,48 +60,6 @@ impl MergeTotals {
     }
 }
 
-/// A record of either family.
-#[derive(Clone, Copy, Debug)]
-pub enum AnyRecord {
-    V4(Record<V4>),
-    V6(Record<V6>),
-}
-
-/// Maps an address family to its store in [`Partitions`].
-pub trait StoredFamily: AddressFamily {
-    fn store(partitions: &Partitions) -> &Store<Self>;
-    fn store_mut(partitions: &mut Partitions) -> &mut Store<Self>;
-    fn any(record: Record<Self>) -> AnyRecord;
-}
-
-impl StoredFamily for V4 {
-    fn store(partitions: &Partitions) -> &Store<Self> {
-        &partitions.v4
-    }
-
-    fn store_mut(partitions: &mut Partitions) -> &mut Store<Self> {
-        &mut partitions.v4
-    }
-
-    fn any(record: Record<Self>) -> AnyRecord {
-        AnyRecord::V4(record)
-    }
-}
-
-impl StoredFamily for V6 {
-    fn store(partitions: &Partitions) -> &Store<Self> {
-        &partitions.v6
-    }
-
-    fn store_mut(partitions: &mut Partitions) -> &mut Store<Self> {
-        &mut partitions.v6
-    }
-
-    fn any(record: Record<Self>) -> AnyRecord {
-        AnyRecord::V6(record)
-    }
-}
-
 /// Merges deltas from another node, counts new completions, and calls `changed` for each record that changed the store.
 ///
 /// `waited` is the age of the batch in seconds, rounded up.
@@ -114,10 +72,7 @@ pub fn merge_deltas(
 ) -> MergeCounts {
     let mut merger = Merger::new(partitions, now, waited);
     for swarm in batch.swarms() {
-        match swarm.family {
-            Family::V4 => merger.merge_delta::<V4>(&swarm, &mut changed),
-            Family::V6 => merger.merge_delta::<V6>(&swarm, &mut changed),
-        }
+        with_layout!(swarm.layout, F => merger.merge_delta::<F>(&swarm, &mut changed));
     }
     merger.counts
 }
@@ -126,10 +81,7 @@ pub fn merge_deltas(
 pub(crate) fn preview_deltas(batch: CheckedBatch<'_>, partitions: &mut Partitions, now: Now) -> MergeCounts {
     let mut merger = Merger::new(partitions, now, 0);
     for swarm in batch.swarms() {
-        match swarm.family {
-            Family::V4 => merger.preview::<V4>(&swarm),
-            Family::V6 => merger.preview::<V6>(&swarm),
-        }
+        with_layout!(swarm.layout, F => merger.preview::<F>(&swarm));
     }
     merger.counts
 }
@@ -143,10 +95,7 @@ pub fn merge_chunk(bytes: &[u8], waited: u32, partitions: &mut Partitions, now: 
     let mut merger = Merger::new(partitions, now, waited);
     for swarm in batch.swarms() {
         let SwarmRecords { info_hash, completed, .. } = &swarm;
-        match swarm.family {
-            Family::V4 => merger.merge_copy::<V4>(info_hash, *completed, swarm.records()),
-            Family::V6 => merger.merge_copy::<V6>(info_hash, *completed, swarm.records()),
-        }
+        with_layout!(swarm.layout, F => merger.merge_copy::<F>(info_hash, *completed, swarm.records()));
     }
     Ok(merger.counts)
 }

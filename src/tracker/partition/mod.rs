@@ -1,6 +1,7 @@
 //! Partition storage: owner actors, replication, anti-entropy, handoff and snapshots.
 
 pub mod anti_entropy;
+mod layouts;
 mod manager;
 pub mod merge;
 mod owner;
@@ -11,14 +12,16 @@ pub mod snapshot;
 #[cfg(test)]
 mod testing;
 
+pub use layouts::{AnyRecord, StoredFamily};
+pub(crate) use layouts::{map_stores, with_layout};
 pub use manager::{Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedStatus};
 pub(crate) use owner::{
     AnnounceBatch, AnnounceReplyTo, AnnounceRequest, Overloaded, OwnerMessage, PartialReplies, RemoteBatch, ReplyData,
     ReplyWriter, RoutedReply,
 };
 pub use owner::{
-    OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, StartOwner, Supervisor,
-    SupervisorArguments, UdpClient,
+    OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, Supervisor, SupervisorArguments,
+    SupervisorMessage, UdpClient,
 };
 pub use replication::{Replication, Route, Routes, SharedRoutes};
 

@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! batch  = entry…                                               all numbers little-endian
-//! entry  = 4 or 6 · info hash (20) · completed (LEB128) · count (LEB128) · record…
-//! record = stamp (u64) · age in seconds (u16) · key (6 or 18)
+//! entry  = layout · info hash (20) · completed (LEB128) · count (LEB128) · record…
+//! layout = 4 or 6, plus 128 if the keys include a user
+//! record = stamp (u64) · age in seconds (u16) · key (6 or 18, plus 8 with a user)
 //! ```
 //!
 //! Ages are relative to the time of encoding; the reader adds the time elapsed since. A swarm may span several entries,
@@ -11,8 +12,8 @@
 
 use std::marker::PhantomData;
 
-use tidings_protocol::{Family, InfoHash};
-use tidings_swarm::{AddressFamily, Record, Second, Stamp};
+use tidings_protocol::InfoHash;
+use tidings_swarm::{AddressFamily, Layout, Record, Second, Stamp};
 use tidings_telemetry::trace::TraceContext;
 
 /// Maximum size of an entry header.
@@ -59,8 +60,8 @@ impl RecordBatch {
 
     /// Appends an entry for a swarm, with ages relative to `now`.
     pub fn push<F: AddressFamily>(&mut self, info_hash: &InfoHash, completed: u32, records: &[Record<F>], now: Second) {
-        self.bytes.reserve(MAX_HEADER_LEN + records.len() * stride(F::FAMILY));
-        self.head(F::FAMILY, info_hash, completed, records.len());
+        self.bytes.reserve(MAX_HEADER_LEN + records.len() * stride(F::LAYOUT));
+        self.head(F::LAYOUT, info_hash, completed, records.len());
         records.iter().for_each(|record| self.record(record, now));
     }
 
@@ -68,13 +69,13 @@ impl RecordBatch {
     pub fn push_one<F: AddressFamily>(&mut self, info_hash: &InfoHash, record: &Record<F>, now: Second) {
         match self
             .open
-            .filter(|at| self.bytes[*at] == family_tag(F::FAMILY) && self.bytes[at + 1..at + 21] == info_hash.0)
+            .filter(|at| self.bytes[*at] == layout_tag(F::LAYOUT) && self.bytes[at + 1..at + 21] == info_hash.0)
             .filter(|at| self.bytes[at + COUNT_OFFSET] < MAX_ONE_BYTE)
         {
             Some(at) => self.bytes[at + COUNT_OFFSET] += 1,
             None => {
                 let at = self.bytes.len();
-                self.head(F::FAMILY, info_hash, 0, 1);
+                self.head(F::LAYOUT, info_hash, 0, 1);
                 self.open = Some(at);
             }
         }
@@ -83,7 +84,7 @@ impl RecordBatch {
 
     /// Appends an entry of another batch.
     pub(crate) fn push_swarm(&mut self, swarm: &SwarmRecords<'_>) {
-        self.head(swarm.family, &swarm.info_hash, swarm.completed, swarm.len());
+        self.head(swarm.layout, &swarm.info_hash, swarm.completed, swarm.len());
         self.bytes.extend_from_slice(swarm.records);
         self.records += swarm.len();
     }
@@ -106,8 +107,8 @@ impl RecordBatch {
         self.entries == 0
     }
 
-    fn head(&mut self, family: Family, info_hash: &InfoHash, completed: u32, records: usize) {
-        self.bytes.push(family_tag(family));
+    fn head(&mut self, layout: Layout, info_hash: &InfoHash, completed: u32, records: usize) {
+        self.bytes.push(layout_tag(layout));
         self.bytes.extend_from_slice(&info_hash.0);
         write_varint(&mut self.bytes, completed);
         write_varint(&mut self.bytes, records as u32);
@@ -135,7 +136,7 @@ pub struct AgedRecord<F: AddressFamily> {
 /// A borrowed entry of an encoded batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SwarmRecords<'a> {
-    pub family: Family,
+    pub layout: Layout,
     pub info_hash: InfoHash,
     /// The completed count of the swarm; 0 if the entry does not contain one.
     pub completed: u32,
@@ -144,7 +145,7 @@ pub struct SwarmRecords<'a> {
 
 impl<'a> SwarmRecords<'a> {
     pub fn len(&self) -> usize {
-        self.records.len() / stride(self.family)
+        self.records.len() / stride(self.layout)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -153,13 +154,13 @@ impl<'a> SwarmRecords<'a> {
 
     /// Returns whether data residency confines any of the records to its region.
     pub(crate) fn has_region_local(&self) -> bool {
-        let stamps = self.records.chunks_exact(stride(self.family)).filter_map(|record| record.first_chunk());
+        let stamps = self.records.chunks_exact(stride(self.layout)).filter_map(|record| record.first_chunk());
         stamps.into_iter().any(|stamp| Stamp::from_bits(u64::from_le_bytes(*stamp)).is_region_local())
     }
 
-    /// Iterates over the records; empty if `F` is not the entry's family.
+    /// Iterates over the records; empty if `F` is not the entry's layout.
     pub fn records<F: AddressFamily>(&self) -> AgedRecords<'a, F> {
-        let bytes = if self.family == F::FAMILY { self.records } else { &[] };
+        let bytes = if self.layout == F::LAYOUT { self.records } else { &[] };
         AgedRecords { bytes, family: PhantomData }
     }
 }
@@ -177,14 +178,14 @@ impl<F: AddressFamily> Iterator for AgedRecords<'_, F> {
     fn next(&mut self) -> Option<AgedRecord<F>> {
         let (stamp, rest) = self.bytes.split_first_chunk()?;
         let (age, rest) = rest.split_first_chunk()?;
-        let (key, rest) = rest.split_at_checked(F::FAMILY.stride())?;
+        let (key, rest) = rest.split_at_checked(F::LAYOUT.key_len())?;
         self.bytes = rest;
         let (stamp, age) = (Stamp::from_bits(u64::from_le_bytes(*stamp)), u16::from_le_bytes(*age));
         Some(AgedRecord { stamp, age, key: F::key_from(key)? })
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        let left = self.bytes.len() / stride(F::FAMILY);
+        let left = self.bytes.len() / stride(F::LAYOUT);
         (left, Some(left))
     }
 }
@@ -197,7 +198,7 @@ impl<'a> CheckedBatch<'a> {
     /// Validates an encoded batch.
     ///
     /// # Errors
-    /// Fails if an entry is truncated or has an unknown family.
+    /// Fails if an entry is truncated or has an unknown layout.
     pub fn new(bytes: &'a [u8]) -> Result<Self, Malformed> {
         check(bytes).map(|_| Self(bytes))
     }
@@ -219,26 +220,22 @@ pub fn swarms(bytes: &[u8]) -> SwarmRecordsIter<'_> {
 /// Validates an encoded batch and returns its record count.
 ///
 /// # Errors
-/// Fails if an entry is truncated or has an unknown family.
+/// Fails if an entry is truncated or has an unknown layout.
 pub fn check(bytes: &[u8]) -> Result<usize, Malformed> {
     swarms(bytes).try_fold(0, |records, swarm| Ok(records + swarm?.len()))
 }
 
 impl<'a> SwarmRecordsIter<'a> {
     fn entry(&mut self) -> Option<SwarmRecords<'a>> {
-        let (&family_tag, rest) = self.0.split_first()?;
-        let family = match family_tag {
-            4 => Family::V4,
-            6 => Family::V6,
-            _ => return None,
-        };
+        let (&tag, rest) = self.0.split_first()?;
+        let layout = Layout::ALL.into_iter().find(|layout| layout_tag(*layout) == tag)?;
         let (info_hash, rest) = rest.split_first_chunk()?;
         let (completed, rest) = read_varint(rest)?;
         let (count, rest) = read_varint(rest)?;
-        let length = usize::try_from(count).ok()?.checked_mul(stride(family))?;
+        let length = usize::try_from(count).ok()?.checked_mul(stride(layout))?;
         let (records, rest) = rest.split_at_checked(length)?;
         self.0 = rest;
-        Some(SwarmRecords { family, info_hash: InfoHash(*info_hash), completed, records })
+        Some(SwarmRecords { layout, info_hash: InfoHash(*info_hash), completed, records })
     }
 }
 
@@ -274,15 +271,17 @@ fn read_varint(bytes: &[u8]) -> Option<(u32, &[u8])> {
 }
 
 /// Encoded size of a record.
-fn stride(family: Family) -> usize {
-    10 + family.stride()
+fn stride(layout: Layout) -> usize {
+    10 + layout.key_len()
 }
 
 /// The first byte of an entry.
-fn family_tag(family: Family) -> u8 {
-    match family {
-        Family::V4 => 4,
-        Family::V6 => 6,
+fn layout_tag(layout: Layout) -> u8 {
+    match layout {
+        Layout::V4 => 4,
+        Layout::V6 => 6,
+        Layout::UserV4 => 128 + 4,
+        Layout::UserV6 => 128 + 6,
     }
 }
 
@@ -292,6 +291,7 @@ mod tests {
     use tidings_swarm::{V4, V6};
 
     use super::*;
+    use crate::partition::with_layout;
 
     fn record<F: AddressFamily>(stamp: u64, age: u16, key: u8, now: Second) -> Record<F> {
         let key = F::key_from(&vec![key; F::FAMILY.stride()]).unwrap();
@@ -301,12 +301,16 @@ mod tests {
     proptest! {
         #[test]
         fn decodes_or_rejects_arbitrary_bytes(
-            bytes in prop::collection::vec(prop_oneof![Just(4u8), Just(6), Just(0), any::<u8>()], 0..400),
+            bytes in prop::collection::vec(
+                prop_oneof![prop::sample::select(Layout::ALL.map(layout_tag).to_vec()), Just(0), Just(4), any::<u8>()],
+                0..400,
+            ),
         ) {
             let mut whole = RecordBatch::default();
             for part in swarms(&bytes) {
                 let Ok(part) = part else { break };
-                let records = part.records::<V4>().count() + part.records::<V6>().count();
+                let read_as = |layout| with_layout!(layout, F => part.records::<F>().count());
+                let records: usize = Layout::ALL.into_iter().map(read_as).sum();
                 prop_assert_eq!(records, part.len());
                 whole.push_swarm(&part);
             }

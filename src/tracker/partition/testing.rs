@@ -12,8 +12,9 @@ use crate::partition::Partitions;
 use crate::partition::anti_entropy::chunk::ChunkWriter;
 use crate::partition::anti_entropy::digest::Window;
 use crate::partition::anti_entropy::scan::{ScanCursor, ScanScope};
-use crate::partition::merge::{AnyRecord, MergeCounts, StoredFamily};
+use crate::partition::merge::MergeCounts;
 use crate::partition::record_codec::{self, CheckedBatch, RecordBatch};
+use crate::partition::{AnyRecord, StoredFamily};
 
 pub(crate) const TTL: u16 = 2_700;
 pub(crate) const WALL: u64 = 1_700_000_000_000;
@@ -98,6 +99,7 @@ impl Node {
         match change? {
             AnyRecord::V4(record) => batch.push_one(&info_hash, &record, second),
             AnyRecord::V6(record) => batch.push_one(&info_hash, &record, second),
+            AnyRecord::UserV4(_) | AnyRecord::UserV6(_) => unreachable!(),
         }
         Some(batch.into_bytes())
     }

@@ -1,6 +1,5 @@
 //! Maps a credential to a user.
 
-use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_accounting::Factors;
@@ -11,7 +10,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{Denial, Private};
 use crate::metadata::Index;
-use crate::tables::directory::{PasskeyDigest, Revoked, passkey_digest};
+use crate::tables::directory::{Revoked, User, UserIndex, passkey_digest};
 
 /// Time after its expiry for which a credential can still report its last bytes, in seconds.
 const FINAL_REPORT_SECONDS: u64 = 3 * 3600;
@@ -21,13 +20,23 @@ const FINAL_REPORT_SECONDS: u64 = 3 * 3600;
 pub(crate) enum Credential<'a> {
     None,
     /// A passkey or, if it contains a dot, a token.
-    Secret(&'a [u8]),
+    Secret(&'a [u8], Channel),
     Certificate(ClientCertificate),
 }
 
+/// How a request has travelled from the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Channel {
+    Cleartext,
+    Tls,
+}
+
 impl<'a> Credential<'a> {
-    pub(crate) fn in_url(path: &'a [u8], query: &'a [u8]) -> Self {
-        tidings_protocol::private::credential(path, query).map_or(Self::None, Self::Secret)
+    pub(crate) fn in_url(path: &'a [u8], query: &'a [u8], channel: Channel) -> Self {
+        match tidings_protocol::private::credential(path, query) {
+            Some(secret) => Self::Secret(secret, channel),
+            None => Self::None,
+        }
     }
 }
 
@@ -75,71 +84,65 @@ impl Identity {
 }
 
 impl Private {
-    /// Verifies a credential, subject to the rate limit on guesses.
-    pub(super) fn authenticate(&self, credential: Credential<'_>, ip: IpAddr, now: Now) -> Result<Identity, Denial> {
-        if matches!(credential, Credential::Secret(_)) && !self.access.may_guess(ip, now.uptime) {
-            return Err(Denial::TooManyGuesses);
+    /// Verifies a credential, and looks up what its holder may do.
+    pub(super) fn authenticate(&self, credential: Credential<'_>, now: Now) -> Result<Identity, Denial> {
+        if self.is_excluded.load(Relaxed) {
+            return Err(Denial::Excluded);
         }
-        self.identify(credential, ip, now)
-    }
-
-    pub(super) fn identify(&self, credential: Credential<'_>, ip: IpAddr, now: Now) -> Result<Identity, Denial> {
-        let (users, mut holder) = (self.directory.users.snapshot(), None);
-        let mut identity = match credential {
+        let users = self.directory.users.snapshot();
+        let identity = match credential {
             Credential::None => return Err(Denial::NoCredential),
+            Credential::Secret(_, Channel::Cleartext) if self.settings.require_tls => return Err(Denial::TlsRequired),
+            Credential::Secret(token, _) if token.contains(&b'.') => {
+                self.verify_token(token, now.wall_millis / 1000).map_err(|denial| self.unless_loading(denial))?
+            }
+            Credential::Secret(passkey, _) => return self.verify_passkey(passkey, users.index(), now),
             Credential::Certificate(ClientCertificate { user, issued }) => {
                 let restriction = self.is_revoked(user, issued).then_some(Denial::Revoked);
                 Identity { user: Some(user), restriction, ..Identity::default() }
             }
-            Credential::Secret(token) if token.contains(&b'.') => {
-                self.verify_token(token, now.wall_millis / 1000).map_err(|denial| match denial {
-                    Denial::InvalidToken => self.wrong_guess(denial, passkey_digest(token), ip, now),
-                    denial => self.unless_loading(denial),
-                })?
-            }
-            Credential::Secret(passkey) => {
-                let digest = passkey_digest(passkey);
-                let found = users.index().find_passkey(digest);
-                let (id, expires, user) =
-                    found.ok_or_else(|| self.wrong_guess(Denial::UnknownPasskey, digest, ip, now))?;
-                holder = Some(user);
-                let restriction = expires.filter(|at| *at <= now.wall_millis).map(|_| Denial::ExpiredPasskey);
-                Identity {
-                    user: Some(id),
-                    restriction,
-                    expires: expires.map(|millis| millis / 1000),
-                    ..Identity::default()
-                }
-            }
         };
         let Some(id) = identity.user else { return Ok(identity) };
-        let user = holder.or_else(|| users.index().get(&id)).ok_or_else(|| self.unless_loading(Denial::UnknownUser))?;
-        (identity.factors, identity.is_seed_only) = (user.factors, user.access == UserAccess::SeedOnly);
+        let user = users.index().find(id).ok_or_else(|| self.unless_loading(Denial::UnknownUser))?;
+        Ok(self.with_rights_of(user, identity))
+    }
+
+    fn verify_passkey(&self, passkey: &[u8], users: &UserIndex, now: Now) -> Result<Identity, Denial> {
+        let Some((id, expires_millis, user)) = users.find_passkey(passkey_digest(passkey)) else {
+            return Err(self.unless_loading(Denial::UnknownPasskey));
+        };
+        let is_expired = expires_millis.is_some_and(|at| at <= now.wall_millis);
+        let identity = Identity {
+            user: Some(id),
+            restriction: is_expired.then_some(Denial::ExpiredPasskey),
+            expires: expires_millis.map(|millis| millis / 1000),
+            ..Identity::default()
+        };
+        Ok(self.with_rights_of(user, identity))
+    }
+
+    /// Adds the rights and restrictions of a user and of the user's group.
+    fn with_rights_of(&self, user: &User, mut identity: Identity) -> Identity {
+        identity.factors = user.factors;
+        identity.is_seed_only = user.access == UserAccess::SeedOnly;
         let mut is_disabled = user.access == UserAccess::Disabled;
-        match user.group.map(|id| self.directory.groups.snapshot().index().get(&id).copied()) {
-            Some(Some(group)) => {
-                is_disabled |= group.is_disabled;
-                (identity.factors, identity.download_slots) = (user.factors.best(group.factors), group.download_slots);
+        if let Some(id) = user.group {
+            match self.directory.groups.snapshot().index().get(&id) {
+                Some(group) => {
+                    is_disabled |= group.is_disabled;
+                    identity.factors = user.factors.best(group.factors);
+                    identity.download_slots = group.download_slots;
+                }
+                None => is_disabled = true,
             }
-            Some(None) => is_disabled = true,
-            None => {}
         }
-        identity.restriction = identity.restriction.or(is_disabled.then(|| self.unless_loading(Denial::Disabled)));
-        Ok(identity)
+        if is_disabled && identity.restriction.is_none() {
+            identity.restriction = Some(self.unless_loading(Denial::Disabled));
+        }
+        identity
     }
 
     pub(super) fn is_revoked(&self, user: u32, issued: u64) -> bool {
         self.directory.revocations.snapshot().index().get(&Revoked::User(user)).is_some_and(|at| issued <= *at)
-    }
-
-    /// Charges a wrong credential to its client, unless it is a repetition. A client with a revoked passkey repeats it
-    /// for every torrent, and must not lock out the other users at its address.
-    pub(super) fn wrong_guess(&self, denial: Denial, digest: PasskeyDigest, ip: IpAddr, now: Now) -> Denial {
-        let (denial, fingerprint) = (self.unless_loading(denial), u128::from_be_bytes(*digest) as u64);
-        let slot = &self.guesses[fingerprint as usize % self.guesses.len()];
-        if denial != Denial::Loading && slot.swap(fingerprint, Relaxed) != fingerprint {
-            self.access.charge_guess(ip, now.uptime);
-        }
-        denial
     }
 }

@@ -17,14 +17,14 @@ impl Private {
             Some(TorrentStatus::Pending | TorrentStatus::Rejected | TorrentStatus::Postponed) => {
                 Some(Reason::Moderation)
             }
-            Some(TorrentStatus::Unknown) | None => Some(Reason::UnregisteredTorrent),
+            Some(TorrentStatus::Unknown | TorrentStatus::Removed) | None => Some(Reason::UnregisteredTorrent),
         }
     }
 
     /// Returns what restricts a user, or `None` if they may download.
     pub fn user_verdict(&self, id: u32) -> Option<Reason> {
         let users = self.directory.users.snapshot();
-        let Some(user) = users.index().get(&id) else { return Some(Reason::UnknownUser) };
+        let Some(user) = users.index().find(id) else { return Some(Reason::UnknownUser) };
         let groups = self.directory.groups.snapshot();
         let is_group_disabled = user.group.is_some_and(|id| groups.index().get(&id).is_none_or(|it| it.is_disabled));
         if user.access == UserAccess::Disabled || is_group_disabled {

@@ -1,27 +1,37 @@
 //! Changes to users and torrents through the admin API. All of them block on disk I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
 
 use tidings_accounting::Factors;
-use tidings_api::{MAX_PRIVATE_BATCH, SavedUser, TorrentInfo, TorrentSpec, UserSpec};
+use tidings_api::{MAX_PRIVATE_BATCH, SavedUser, TorrentInfo, TorrentSpec, UserAccess, UserSpec};
+use tidings_protocol::private::MIN_PASSKEY_LEN;
 use tidings_protocol::{InfoHash, health_check};
 
 use super::Private;
 use crate::metadata::{Audit, Index, MetadataError, Mutation};
-use crate::tables::directory::{
-    MAX_PASSKEYS, Passkey, Revoked, Torrent, TorrentKey, TorrentStatus, User, passkey_digest,
-};
+use crate::tables::directory::{Adjustment, Revoked, Torrent, TorrentKey, TorrentStatus, User, passkey_digest};
 
-/// Marks a torrent ID that consists of the first six bytes of its info hash. Such IDs stay exact in JavaScript.
-const DERIVED_ID: u64 = 1 << 48;
+/// The IDs that a site may give to torrents.
+const SITE_IDS: Range<u64> = 1..1 << 48;
+/// Marks a torrent ID whose lower bits are derived from its info hash. Such IDs stay exact in JavaScript.
+const DERIVED_ID: u64 = 1 << 52;
 
 /// A failed change. No message contains a credential.
 #[derive(Debug, thiserror::Error)]
 pub enum ManageError {
     #[error("no such user")]
     UnknownUser,
+    #[error("several users are named {0}: use one of their IDs, {1:?}")]
+    AmbiguousName(String, Vec<u32>),
     #[error("this torrent is not registered")]
     UnknownTorrent,
+    #[error("this user is disabled, so the token would be refused")]
+    DisabledUser,
+    #[error("cannot derive an ID for {0}, because another torrent has it: give this one an id")]
+    TorrentIdTaken(String),
+    #[error("invalid factors: expected an upload factor from 100 to 255, and a download factor from 0 to 100")]
+    Factors,
     #[error("a new user needs a name")]
     NoName,
     #[error("invalid name \"{0:.80}\": expected 1 to 64 letters, digits, `.`, `_`, `@` and `-`, including a letter")]
@@ -65,10 +75,6 @@ fn is_word(text: &str, lengths: std::ops::RangeInclusive<usize>, punctuation: &[
     lengths.contains(&text.len()) && text.bytes().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(&c))
 }
 
-fn derived_id(info_hash: &[u8; 20]) -> u64 {
-    info_hash[..6].iter().fold(1, |id, byte| id << 8 | u64::from(*byte))
-}
-
 fn override_factors(factors: Factors, upload: Option<u8>, download: Option<u8>) -> Factors {
     Factors { upload: upload.unwrap_or(factors.upload), download: download.unwrap_or(factors.download) }
 }
@@ -77,9 +83,16 @@ impl Private {
     /// Looks up a user by ID or name.
     pub fn find_user(&self, key: &str) -> Result<(u32, User), ManageError> {
         let users = self.directory.users.snapshot();
-        let by_id = key.parse().ok().and_then(|id| Some((id, users.index().get(&id)?)));
-        let by_name = || users.index().by_id.iter().find(|(_, user)| user.name == key).map(|(id, user)| (*id, &**user));
-        by_id.or_else(by_name).map(|(id, user)| (id, user.clone())).ok_or(ManageError::UnknownUser)
+        let index = users.index();
+        let id = match key.parse().ok().filter(|id| index.find(*id).is_some()) {
+            Some(id) => id,
+            None => match index.find_name(key)[..] {
+                [] => return Err(ManageError::UnknownUser),
+                [id] => id,
+                ref ids => return Err(ManageError::AmbiguousName(key.into(), ids.into())),
+            },
+        };
+        index.find(id).map(|user| (id, user.clone())).ok_or(ManageError::UnknownUser)
     }
 
     /// Creates or updates users, all or none.
@@ -87,46 +100,66 @@ impl Private {
         let _editing = self.begin_edit(specs.len())?;
         let (snapshot, now) = (self.directory.users.snapshot(), self.clock.now().wall_millis);
         let index = snapshot.index();
-        let mut names: HashMap<_, _> = index.by_id.iter().map(|(id, user)| (user.name.clone(), *id)).collect();
-        let (mut rows, mut digests, mut saved) = (BTreeMap::<u32, User>::new(), BTreeSet::new(), Vec::new());
+        let mut names = HashMap::new();
+        let mut rows = BTreeMap::<u32, User>::new();
+        let mut digests = BTreeSet::new();
+        let mut saved = Vec::new();
         for spec in specs {
             // Random, so that nodes need not coordinate, and a new user does not inherit a deleted one's accounts.
             let mut unused = std::iter::repeat_with(|| rand::random_range(1_000_000_000..i32::MAX as u32))
                 .filter(|id| index.get(id).is_none() && !rows.contains_key(id));
             let id = spec.id.or_else(|| unused.next()).filter(|id| *id > 0).ok_or(ManageError::Id(0))?;
-            let existing = rows.get(&id).or_else(|| index.get(&id)).cloned();
-            if spec.must_be_new && existing.is_some() {
+            let before = rows.get(&id).or_else(|| index.get(&id)).cloned();
+            let is_new = before.as_ref().is_none_or(User::is_removed);
+            if spec.must_be_new && !is_new {
                 return Err(ManageError::IdTaken(id));
             }
-            let needs_passkey = existing.is_none() || spec.rotate_passkey;
-            let mut user =
-                existing.or_else(|| spec.name.as_ref().map(|_| User::default())).ok_or(ManageError::NoName)?;
+            if is_new && spec.name.is_none() {
+                return Err(ManageError::NoName);
+            }
+            let needs_passkey = is_new || spec.rotate_passkey;
+            let mut user = before.clone().unwrap_or_default();
+            if let Some(access) = spec.access.or(is_new.then_some(UserAccess::Full)) {
+                user.set_access(access);
+            }
             if let Some(name) = spec.name {
                 if !is_word(&name, 1..=64, b"._@-") || !name.bytes().any(|c| c.is_ascii_alphabetic()) {
                     return Err(ManageError::Name(name.escape_debug().collect()));
                 }
-                if *names.entry(name.clone()).or_insert(id) != id {
+                let is_taken = name != user.name && !index.find_name(&name).is_empty();
+                if is_taken || *names.entry(name.clone()).or_insert(id) != id {
                     return Err(ManageError::NameTaken(name));
                 }
                 user.name = name;
             }
-            user.access = spec.access.unwrap_or(user.access);
             user.factors = override_factors(user.factors, spec.upload_factor, spec.download_factor);
+            user.adjustment = Adjustment {
+                uploaded: spec.upload_adjustment.unwrap_or(user.adjustment.uploaded),
+                downloaded: spec.download_adjustment.unwrap_or(user.adjustment.downloaded),
+            };
+            let is_edited = |before: User| {
+                (before.name.as_str(), before.factors, before.adjustment)
+                    != (user.name.as_str(), user.factors, user.adjustment)
+            };
+            if before.is_none_or(is_edited) {
+                user.revise();
+            }
 
             let generated = (needs_passkey && spec.passkey.is_none()).then(|| hex::encode(rand::random::<[u8; 16]>()));
             if let Some(passkey) = spec.passkey.as_ref().or(generated.as_ref()) {
                 let digest = passkey_digest(passkey.as_bytes());
-                if !is_word(passkey, 16..=64, b"_-") {
+                if !is_word(passkey, MIN_PASSKEY_LEN..=64, b"_-") {
                     return Err(ManageError::Passkey(user.name));
                 }
                 if index.find_passkey(digest).is_some_and(|(owner, ..)| owner != id) || !digests.insert(digest) {
                     return Err(ManageError::PasskeyTaken(user.name));
                 }
                 // Otherwise a repeated import would restore a revoked passkey.
-                if !needs_passkey && user.passkeys.first().is_some_and(|current| current.digest != digest) {
+                if !needs_passkey && user.passkeys.first().is_none_or(|current| current.digest != digest) {
                     return Err(ManageError::PasskeyDiffers(user.name));
                 }
-                replace_passkey(&mut user, Passkey { digest, expires: None }, spec.grace_seconds, now);
+                let grace = Some(spec.grace_seconds).filter(|seconds| *seconds > 0);
+                user.replace_passkey(digest, grace.map(|seconds| now.saturating_add(seconds.saturating_mul(1000))));
             }
             saved.push(SavedUser { id, name: user.name.clone(), passkey: generated });
             rows.insert(id, user);
@@ -140,26 +173,51 @@ impl Private {
         let _editing = self.begin_edit(1)?;
         let (id, user) = self.find_user(key)?;
         self.revoke(Revoked::User(id))?;
-        self.directory.users.write(Mutation::Delete(vec![id]), audit())?;
+        let mut removed = user.clone();
+        removed.remove();
+        self.directory.users.write(Mutation::Put(vec![(id, removed)]), audit())?;
         Ok(SavedUser { id, name: user.name, passkey: None })
     }
 
     /// Registers or updates torrents, all or none.
     pub fn save_torrents(&self, specs: Vec<TorrentSpec>) -> Result<Vec<TorrentInfo>, ManageError> {
         let _editing = self.begin_edit(specs.len())?;
-        let (snapshot, mut rows) = (self.directory.torrents.snapshot(), Vec::new());
+        let snapshot = self.directory.torrents.snapshot();
+        let mut rows = Vec::new();
+        let mut derived = HashMap::new();
         for spec in specs {
             let hash = parse_info_hash(&spec.info_hash)?.0;
-            let existing = snapshot.index().get(&hash.into());
-            if let Some(id) = spec.id.filter(|id| !(1..DERIVED_ID).contains(id)) {
-                return Err(ManageError::Id(id));
-            }
-            let id = spec.id.or(existing.map(|it| it.id)).unwrap_or_else(|| derived_id(&hash));
-            let factors = existing.map(|it| it.factors).unwrap_or_default();
+            // A torrent that was removed gets its accounts back.
+            let known = snapshot.index().get(&hash.into());
+            let id = match (spec.id, known) {
+                (Some(id), _) if !SITE_IDS.contains(&id) => return Err(ManageError::Id(id)),
+                (Some(id), _) => id,
+                (None, Some(known)) => known.id,
+                (None, None) => {
+                    let id = DERIVED_ID | (self.torrent_ids.hash(&hash) % DERIVED_ID);
+                    if *derived.entry(id).or_insert(hash) != hash {
+                        return Err(ManageError::TorrentIdTaken(spec.info_hash));
+                    }
+                    id
+                }
+            };
+            let factors = known.filter(|it| it.exists()).map(|it| it.factors).unwrap_or_default();
             let factors = override_factors(factors, spec.upload_factor, spec.download_factor);
             let hybrid = spec.hybrid_info_hash.as_deref().map(parse_info_hash).transpose()?.map(|it| it.0);
-            let torrent = Torrent { id, status: TorrentStatus::Approved, factors };
-            rows.extend([Some(hash), hybrid].into_iter().flatten().map(|hash| (hash.into(), torrent)));
+            for key in [Some(hash), hybrid].into_iter().flatten().map(TorrentKey::from) {
+                let before = snapshot.index().get(&key);
+                let revision = before.map_or(0, |before| before.revision);
+                let mut torrent = Torrent { id, status: TorrentStatus::Approved, factors, revision };
+                if before != Some(&torrent) {
+                    torrent.revision = revision.saturating_add(1);
+                }
+                rows.push((key, torrent));
+            }
+        }
+        if !derived.is_empty()
+            && let Some(hash) = snapshot.index().iter().find_map(|(_, torrent)| derived.get(&torrent.id))
+        {
+            return Err(ManageError::TorrentIdTaken(hex::encode(hash)));
         }
         let saved = rows.iter().map(Self::describe_torrent).collect();
         // The first row of a key counts.
@@ -172,22 +230,56 @@ impl Private {
     pub fn delete_torrent(&self, info_hash: &str) -> Result<Vec<TorrentInfo>, ManageError> {
         let _editing = self.begin_edit(1)?;
         let snapshot = self.directory.torrents.snapshot();
-        let id = snapshot.index().get(&parse_info_hash(info_hash)?.0.into()).ok_or(ManageError::UnknownTorrent)?.id;
-        let rows: Vec<_> = snapshot.index().iter().filter(|(_, torrent)| torrent.id == id).collect();
-        self.directory.torrents.write(Mutation::Delete(rows.iter().map(|(hash, _)| *hash).collect()), audit())?;
+        let torrent = snapshot.index().get(&parse_info_hash(info_hash)?.0.into()).filter(|torrent| torrent.exists());
+        let id = torrent.ok_or(ManageError::UnknownTorrent)?.id;
+        let rows: Vec<_> = snapshot.index().iter().filter(|(_, it)| it.id == id && it.exists()).collect();
+        let removed = rows.iter().map(|(hash, torrent)| (*hash, torrent.removed()));
+        self.directory.torrents.write(Mutation::Put(removed.collect()), audit())?;
         Ok(rows.into_iter().map(Self::describe_torrent).collect())
     }
 
-    pub fn describe_torrent((hash, torrent): &(TorrentKey, Torrent)) -> TorrentInfo {
+    /// Returns up to `limit` registered torrents whose info hashes are above `after`.
+    pub fn list_torrents(&self, after: Option<InfoHash>, limit: usize) -> Vec<TorrentInfo> {
+        let snapshot = self.directory.torrents.snapshot();
+        let rows = snapshot.index().seek(|hash| after.is_some_and(|after| **hash <= after.0));
+        rows.filter(|(_, torrent)| torrent.exists()).take(limit).map(Self::describe_torrent).collect()
+    }
+
+    fn describe_torrent((hash, torrent): &(TorrentKey, Torrent)) -> TorrentInfo {
         let Factors { upload, download } = torrent.factors;
         TorrentInfo { info_hash: hex::encode(**hash), id: torrent.id, upload_factor: upload, download_factor: download }
     }
 
-    /// Returns the info hash of a registered torrent whose ID was derived from it.
-    pub fn info_hash_of(&self, id: u64) -> Option<String> {
+    /// Returns an info hash for each of these torrents that is or was registered. It reads the whole table.
+    pub fn info_hashes_of(&self, ids: &BTreeSet<u64>) -> BTreeMap<u64, String> {
         let torrents = self.directory.torrents.snapshot();
-        let (hash, _) = torrents.index().seek(|hash| derived_id(hash) < id).next().filter(|(_, it)| it.id == id)?;
-        Some(hex::encode(**hash))
+        let wanted = torrents.index().iter().filter(|(_, torrent)| ids.contains(&torrent.id));
+        wanted.map(|(hash, torrent)| (torrent.id, hex::encode(**hash))).collect()
+    }
+
+    /// Returns the factors for all users and torrents: the better of the settings and of those set at run time.
+    pub fn site_factors(&self) -> Factors {
+        let configured = Factors { upload: self.settings.upload_factor, download: self.settings.download_factor };
+        self.directory.site_factors.snapshot().index().get(&()).map_or(configured, |it| configured.best(*it))
+    }
+
+    /// Changes the factors for all users and torrents on all nodes, also if a site manages those.
+    pub fn set_site_factors(&self, upload: Option<u8>, download: Option<u8>) -> Result<Factors, ManageError> {
+        let _editing = self.editing.lock();
+        let table = &self.directory.site_factors;
+        let factors =
+            override_factors(table.snapshot().index().get(&()).copied().unwrap_or_default(), upload, download);
+        if factors.best(Factors::default()) != factors {
+            return Err(ManageError::Factors);
+        }
+        table.write(Mutation::Put(vec![((), factors)]), audit())?;
+        tracing::info!(
+            event = "factors_changed",
+            upload = factors.upload,
+            download = factors.download,
+            "changed the site's factors"
+        );
+        Ok(self.site_factors())
     }
 
     fn begin_edit(&self, items: usize) -> Result<parking_lot::MutexGuard<'_, ()>, ManageError> {
@@ -197,16 +289,4 @@ impl Private {
             _ => Err(ManageError::TooMany),
         }
     }
-}
-
-/// Makes `new` the current passkey. All others expire within the grace period, or are forgotten if there is none.
-fn replace_passkey(user: &mut User, new: Passkey, grace_seconds: u64, now_millis: u64) {
-    if user.passkeys.first() == Some(&new) {
-        return;
-    }
-    let deadline = now_millis.saturating_add(grace_seconds.saturating_mul(1000));
-    user.passkeys.retain(|old| old.digest != new.digest && grace_seconds > 0);
-    user.passkeys.iter_mut().for_each(|old| old.expires = Some(old.expires.map_or(deadline, |at| at.min(deadline))));
-    user.passkeys.insert(0, new);
-    user.passkeys.truncate(MAX_PASSKEYS);
 }

@@ -1,44 +1,50 @@
 //! Private mode: authentication and authorization of clients, and the hand-over of their announces to accounting.
 //!
-//! It runs after [admission](crate::access), on the node that receives a request. Nothing here logs or keeps a
+//! It runs on the node that receives a request, together with [admission](crate::access). Nothing here logs or keeps a
 //! credential.
 
 mod authenticate;
+mod authorize;
 mod denial;
 mod explain;
+mod lifecycle;
 mod manage;
 mod permit;
 mod site;
+mod slots;
 #[cfg(test)]
 mod tests;
 mod tokens;
 mod tracker_id;
+mod unregistered;
 
-use std::collections::BTreeSet;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use tidings_accounting::Accounting;
+use siphasher::sip::SipHasher24;
+use tidings_accounting::{Accounting, Entry, Factors, Profile, Stamp};
 use tidings_common::clock::Clock;
 use tidings_config as config;
 use tidings_protocol::InfoHash;
 
 pub use self::authenticate::ClientCertificate;
-pub(crate) use self::authenticate::Credential;
+pub(crate) use self::authenticate::{Channel, Credential};
+pub(crate) use self::authorize::{PrivateAnnounce, Refusal};
 pub(crate) use self::denial::Denial;
+pub use self::lifecycle::{CompletionError, HandoverError, Neighbours, Shortfall};
 pub use self::manage::ManageError;
-pub(crate) use self::permit::{Permit, PrivateAnnounce, Refusal, Served};
-pub use self::site::{Site, SiteMetrics, SiteRequest};
+pub(crate) use self::permit::{Permit, Served};
+pub(crate) use self::site::SiteDenial;
+pub use self::site::{HeldReread, Site, SiteMetrics, SiteRequest};
+use self::slots::Slots;
 pub use self::tokens::fuzz_token;
 pub use self::tracker_id::TrackerIds;
-use crate::access::Access;
-use crate::metadata::MetadataService;
-use crate::tables::directory::Directory;
-use crate::tables::roster;
-
-/// Number of wrong credentials that are remembered, so that repeating one does not count as another guess.
-const REMEMBERED_GUESSES: usize = 4096;
+pub use self::unregistered::{Announced, Unregistered};
+use crate::metadata::{Index, Metadata, MetadataService, Schema};
+use crate::tables::Tables;
+use crate::tables::directory::{Directory, Torrents};
+use crate::tables::roster::{self, Roster};
 
 /// The state of private mode, shared by all threads.
 pub struct Private {
@@ -46,57 +52,117 @@ pub struct Private {
     pub accounting: Arc<Accounting>,
     /// Set once a site adapter runs on this node.
     pub site: OnceLock<Site>,
+    /// Unknown torrents that known users have announced, for the site.
+    pub unregistered: Unregistered,
     /// Set on a clustered node.
     pub metadata: OnceLock<MetadataService>,
+    /// Set while the cluster has revoked this node, which then no longer learns of bans and must serve nobody.
+    pub is_excluded: AtomicBool,
+    /// Cleared once the node has caught up after its start.
+    is_starting: AtomicBool,
+    tables: Arc<Metadata>,
+    roster: Roster,
+    me: String,
+    /// Held by a request to leave, so that a second one does not withdraw its announcement.
+    leaving: tokio::sync::Mutex<()>,
     settings: config::Private,
     has_events: bool,
-    access: Arc<Access>,
+    /// Whether the settings configure a site adapter on this node.
+    has_adapter: bool,
     clock: Arc<dyn Clock>,
     tracker_ids: TrackerIds,
-    guesses: Box<[AtomicU64]>,
-    /// Unknown torrents that known users have announced, for the site.
-    unregistered: Mutex<BTreeSet<(u32, InfoHash)>>,
+    /// Derives the IDs of torrents. It is keyed, so that nobody can make a torrent that gets the ID of another.
+    torrent_ids: SipHasher24,
+    slots: Arc<Slots>,
     /// Serializes the read-modify-write cycles of the admin API.
     editing: Mutex<()>,
+}
+
+/// Returns an observer that follows the download slots that other nodes grant.
+fn follow_downloads(directory: Directory, slots: Arc<Slots>) -> tidings_accounting::Observer {
+    Box::new(move |entries: &[Entry]| {
+        // Only the announces of a site have details.
+        for entry in entries.iter().filter(|entry| entry.report.client.is_some()) {
+            if directory.download_slots(entry.account.user).is_some() {
+                slots.observe(entry);
+            }
+        }
+    })
 }
 
 impl Private {
     /// `cluster_key` must be secret and the same on all nodes.
     pub fn new(
         settings: &config::Settings,
+        tables: &Tables,
         directory: Directory,
         accounting: Arc<Accounting>,
-        access: Arc<Access>,
         clock: Arc<dyn Clock>,
         cluster_key: &[u8; 16],
     ) -> Self {
+        let factors = Factors { upload: settings.private.upload_factor, download: settings.private.download_factor };
+        let is_new = accounting.is_new() && !tables.metadata.is_complete();
+        accounting.update_profile(|profile| *profile = Profile { factors, is_new, is_leaving: false });
+        let slots = Arc::new(Slots::new(settings.announce.peer_ttl));
+        accounting.set_observer(follow_downloads(directory.clone(), slots.clone()));
         Self {
             directory,
             accounting,
             site: OnceLock::new(),
             metadata: OnceLock::new(),
+            is_excluded: AtomicBool::new(false),
+            is_starting: AtomicBool::new(true),
+            tables: tables.metadata.clone(),
+            roster: tables.roster.clone(),
+            me: settings.node.id.clone(),
+            leaving: tokio::sync::Mutex::default(),
             settings: settings.private.clone(),
             has_events: settings.events.enabled,
-            access,
+            has_adapter: settings.unit3d.database_url_file.is_some(),
             clock,
             tracker_ids: TrackerIds::new(cluster_key),
-            guesses: (0..REMEMBERED_GUESSES).map(|_| AtomicU64::new(0)).collect(),
-            unregistered: Mutex::default(),
+            torrent_ids: SipHasher24::new_with_key(cluster_key),
+            slots,
+            unregistered: Unregistered::default(),
             editing: Mutex::default(),
         }
     }
 
-    /// Whether this node is still fetching the users and torrents from another.
+    /// Whether this node lacks the users and torrents, or is still fetching them from another.
     pub fn is_loading(&self) -> bool {
-        self.metadata.get().is_some_and(|metadata| metadata.is_loading(|table| table != roster::TABLE))
+        let is_fetching = |metadata: &MetadataService| metadata.is_loading(|table| table != roster::TABLE);
+        !self.tables.is_complete() || self.awaits_site() || self.metadata.get().is_some_and(is_fetching)
     }
 
-    /// Tools delete torrents that a tracker calls unregistered, so a node that is still loading must not say so.
+    /// Whether the users are to come from a site's database, which no node has read yet.
+    pub fn awaits_site(&self) -> bool {
+        self.has_adapter && self.directory.users.snapshot().row_count() == 0
+    }
+
+    /// Whether this node is in contact with all others, and has their latest changes to the torrents.
+    fn has_current_torrents(&self) -> bool {
+        self.metadata.get().is_none_or(|metadata| metadata.is_current(Torrents::NAME, self.expected_nodes()))
+    }
+
+    /// Returns the number of users who had completed a torrent at the last checkpoint. Unlike the count of its swarm, that
+    /// outlives the peers.
+    pub(crate) fn completions(&self, info_hash: &InfoHash) -> u32 {
+        let torrents = self.directory.torrents.snapshot();
+        torrents.index().get(&info_hash.0.into()).map_or(0, |torrent| self.accounting.completions(torrent.id))
+    }
+
+    /// A node that is still loading must not blame the client.
     fn unless_loading(&self, denial: Denial) -> Denial {
         if self.is_loading() { Denial::Loading } else { denial }
     }
 
-    fn unix_seconds(&self) -> u64 {
+    /// Returns the wall-clock time. Unlike the stamps of announces, it is never ahead of this node's clock.
+    pub fn wall_time(&self) -> Stamp {
+        Stamp::from_millis(self.clock.now().wall_millis)
+    }
+
+    /// Returns the wall-clock time in seconds since the Unix epoch.
+    pub fn unix_seconds(&self) -> u64 {
         self.clock.now().wall_millis / 1000
     }
 }

@@ -4,12 +4,14 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use tidings_accounting::{AccountId, Factors, Options, Storage};
-use tidings_api::UserAccess;
-use tidings_protocol::private::{MissingParameter, Transfer};
+use tidings_api::{TokenRequest, TorrentSpec, UserAccess};
+use tidings_protocol::private::MissingParameter;
 use tidings_protocol::{Announce, Event, PeerAddr};
 
+use super::authorize::Decision;
+use super::permit::{Effect, Warning};
 use super::*;
-use crate::access::{Emergency, FileLists, Rejection};
+use crate::access::{Access, Admission, Emergency, FileLists, RawAnnounce, Rejection};
 use crate::metadata::Mutation;
 use crate::metadata::tests::{START, WallClock, audit};
 use crate::tables::Tables;
@@ -22,6 +24,7 @@ const HOUR_MILLIS: u64 = 3_600_000;
 const APPROVED: u8 = 1;
 const FREELEECH: u8 = 2;
 const PENDING: u8 = 3;
+const DELETED: u8 = 4;
 const UNREGISTERED: u8 = 9;
 
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +36,9 @@ struct Request {
     left: Option<u64>,
     port: u16,
     agent: &'static str,
+    ip: IpAddr,
+    channel: Channel,
+    /// The result of admission, which [`decide`] takes as given.
     rejection: Option<Rejection>,
 }
 
@@ -43,6 +49,8 @@ const START_DOWNLOAD: Request = Request {
     left: Some(1),
     port: 51413,
     agent: "Transmission/4.1",
+    ip: CLIENT,
+    channel: Channel::Cleartext,
     rejection: None,
 };
 const STOP: Request = Request { event: Event::Stopped, ..START_DOWNLOAD };
@@ -51,48 +59,72 @@ impl Request {
     const fn by(self, passkey: &'static str) -> Self {
         Self { passkey: Some(passkey), ..self }
     }
+
+    fn parsed<T>(self, with: impl FnOnce(&PrivateAnnounce<'_>) -> T) -> T {
+        let left = self.left.map(|left| format!("&left={left}")).unwrap_or_default();
+        let query = format!("peer_id=-TR4100-0123456789ab&uploaded=5&downloaded=7{left}");
+        let announce = Announce {
+            info_hash: InfoHash([self.torrent; 20]),
+            peer: PeerAddr::new(self.ip, self.port),
+            event: self.event,
+            seeder: self.left == Some(0),
+            num_want: 50,
+        };
+        with(&PrivateAnnounce {
+            announce: &announce,
+            raw: RawAnnounce::Http { query: query.as_bytes(), user_agent: Some(self.agent.as_bytes()) },
+            ip: self.ip,
+            credential: self.passkey.map_or(Credential::None, |it| Credential::Secret(it.as_bytes(), self.channel)),
+            url: [b"tracker.test", b"/announce"],
+        })
+    }
 }
 
 /// What happens to an authorized announce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Effect {
-    is_recorded: bool,
-    is_routed: bool,
-    sees_swarm: bool,
-    has_warning: bool,
+enum Outcome {
+    Recorded(Effect),
+    Unrecorded(Effect),
 }
 
-const IGNORED: Effect = Effect { is_recorded: false, is_routed: false, sees_swarm: false, has_warning: false };
-const SERVED: Effect = Effect { is_recorded: true, is_routed: true, sees_swarm: true, has_warning: false };
-const SERVED_WITHOUT_PEERS: Effect = Effect { sees_swarm: false, ..SERVED };
-const ONLY_ROUTED: Effect = Effect { is_routed: true, ..IGNORED };
+const SERVED: Outcome = Outcome::Recorded(Effect::Join);
+const IGNORED: Outcome = Outcome::Unrecorded(Effect::IgnoreStop);
 
 /// Returns a user whose name is also the passkey.
 fn user(name: &str, expires: Option<u64>) -> User {
-    let passkeys = vec![Passkey { digest: passkey_digest(name.as_bytes()), expires }];
+    let passkeys = vec![Passkey { digest: passkey_digest(name.as_bytes()), expires, generation: 0 }];
     User { name: name.into(), passkeys, ..User::default() }
 }
 
+fn access(settings: &config::Settings) -> Arc<Access> {
+    Arc::new(Access::new(FileLists::default(), settings, 7, Arc::new(Emergency::new(settings))))
+}
+
 fn private(users: Vec<User>) -> Arc<Private> {
-    let settings = config::Settings::default();
+    private_with(&config::Settings::default(), users)
+}
+
+fn private_with(settings: &config::Settings, users: Vec<User>) -> Arc<Private> {
     let clock: Arc<dyn Clock> = WallClock::at(START);
-    let access = Arc::new(Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings))));
-    let directory = Tables::open(None, &access, &clock, 1, true).unwrap().directory.unwrap();
+    let tables = Tables::open(None, &access(settings), &clock, 1, true).unwrap();
+    tables.metadata.mark_complete().unwrap();
+    let directory = tables.directory.clone().unwrap();
     directory.users.write(Mutation::Put((1..).zip(users).collect()), audit()).unwrap();
     let torrents = [
         (APPROVED, TorrentStatus::Approved, 100),
         (FREELEECH, TorrentStatus::Approved, 0),
         (PENDING, TorrentStatus::Pending, 100),
+        (DELETED, TorrentStatus::Removed, 100),
     ];
     let rows = torrents.map(|(id, status, download)| {
-        ([id; 20].into(), Torrent { id: id.into(), status, factors: Factors { upload: 100, download } })
+        ([id; 20].into(), Torrent { id: id.into(), status, factors: Factors { upload: 100, download }, revision: 1 })
     });
     directory.torrents.write(Mutation::Put(rows.into()), audit()).unwrap();
 
     let hour = Duration::from_millis(HOUR_MILLIS);
-    let options = Options { checkpoint_interval: hour, max_unsettled: 1000, retention: hour };
-    let accounting = Arc::new(Accounting::open(Storage::in_memory(), clock.clone(), 1, options).unwrap());
-    Arc::new(Private::new(&settings, directory, accounting, access, clock, &[7; 16]))
+    let options = Options { checkpoint_interval: hour, max_unsettled: 1000 };
+    let accounting = Arc::new(Accounting::open(Storage::in_memory(), clock.clone(), options).unwrap());
+    Arc::new(Private::new(settings, &tables, directory, accounting, clock, &[7; 16]))
 }
 
 fn users() -> Vec<User> {
@@ -107,38 +139,21 @@ fn users() -> Vec<User> {
     ]
 }
 
-fn authorize(private: &Arc<Private>, request: Request) -> Result<Permit, Denial> {
-    let left = request.left.map(|left| format!("&left={left}")).unwrap_or_default();
-    let query = format!("peer_id=-TR4100-0123456789ab&uploaded=5&downloaded=7{left}");
-    let announce = Announce {
-        info_hash: InfoHash([request.torrent; 20]),
-        peer: PeerAddr::new(CLIENT, request.port),
-        event: request.event,
-        seeder: request.left == Some(0),
-        num_want: 50,
-    };
-    let result = private.authorize(&PrivateAnnounce {
-        announce: &announce,
-        ip: CLIENT,
-        credential: request.passkey.map_or(Credential::None, |passkey| Credential::Secret(passkey.as_bytes())),
-        transfer: Transfer::from_query(query.as_bytes()),
-        url: [b"tracker.test", b"/announce"],
-        agent: Some(request.agent.as_bytes()),
-        rejection: request.rejection,
-    });
-    result.map_err(|refusal| refusal.denial)
+fn decide(private: &Private, request: Request) -> Result<Decision, Denial> {
+    request.parsed(|announce| {
+        let now = private.clock.now();
+        private.decide(announce, &private.authenticate(announce.credential, now)?, request.rejection, now)
+    })
 }
 
 #[track_caller]
-fn check(private: &Arc<Private>, cases: &[(Request, Result<Effect, Denial>)]) {
+fn check(private: &Private, cases: &[(Request, Result<Outcome, Denial>)]) {
     for (request, expected) in cases {
-        let effect = authorize(private, *request).map(|permit| Effect {
-            is_recorded: permit.entry.is_some(),
-            is_routed: permit.is_routed,
-            sees_swarm: permit.sees_swarm,
-            has_warning: permit.warning.is_some(),
+        let outcome = decide(private, *request).map(|decision| match decision.entry {
+            Some(_) => Outcome::Recorded(decision.effect),
+            None => Outcome::Unrecorded(decision.effect),
         });
-        assert_eq!(effect, *expected, "{request:?}");
+        assert_eq!(outcome, *expected, "{request:?}");
     }
 }
 
@@ -159,7 +174,8 @@ fn announce_needs_a_permitted_user_and_an_approved_torrent() {
         (Request { torrent: UNREGISTERED, ..START_DOWNLOAD }, Err(Denial::UnknownTorrent)),
         // A stranger must not learn which torrents are registered.
         (Request { torrent: UNREGISTERED, ..START_DOWNLOAD.by("stranger") }, Err(Denial::UnknownPasskey)),
-        (Request { torrent: PENDING, ..START_DOWNLOAD }, Ok(Effect { has_warning: true, ..IGNORED })),
+        (Request { torrent: PENDING, ..START_DOWNLOAD }, Ok(Outcome::Unrecorded(Effect::Withhold(Warning::Pending)))),
+        (Request { torrent: DELETED, ..START_DOWNLOAD }, Err(Denial::DeletedTorrent)),
         (Request { rejection: Some(rate_limit), ..START_DOWNLOAD }, Err(rate_limit.into())),
     ];
     check(&private(users()), &cases);
@@ -168,15 +184,15 @@ fn announce_needs_a_permitted_user_and_an_approved_torrent() {
 #[test]
 fn known_user_can_always_stop() {
     let cases = [
-        (STOP, Ok(SERVED)),
+        (STOP, Ok(Outcome::Recorded(Effect::Leave))),
         (STOP.by("stranger"), Err(Denial::UnknownPasskey)),
-        (STOP.by("disabled"), Ok(SERVED_WITHOUT_PEERS)),
-        (STOP.by("just-expired"), Ok(SERVED_WITHOUT_PEERS)),
-        (STOP.by("long-expired"), Ok(ONLY_ROUTED)),
-        (Request { torrent: PENDING, ..STOP }, Ok(ONLY_ROUTED)),
+        (STOP.by("disabled"), Ok(Outcome::Recorded(Effect::LeaveUninformed))),
+        (STOP.by("just-expired"), Ok(Outcome::Recorded(Effect::LeaveUninformed))),
+        (STOP.by("long-expired"), Ok(Outcome::Unrecorded(Effect::LeaveUninformed))),
+        (Request { torrent: PENDING, ..STOP }, Ok(Outcome::Unrecorded(Effect::LeaveUninformed))),
         (Request { torrent: UNREGISTERED, ..STOP }, Ok(IGNORED)),
-        (Request { left: None, ..STOP }, Ok(Effect { is_recorded: false, ..SERVED })),
-        (Request { rejection: Some(Rejection::DeniedTorrent), ..STOP }, Ok(SERVED_WITHOUT_PEERS)),
+        (Request { left: None, ..STOP }, Ok(Outcome::Unrecorded(Effect::Leave))),
+        (Request { rejection: Some(Rejection::DeniedTorrent), ..STOP }, Ok(Outcome::Recorded(Effect::LeaveUninformed))),
         (Request { rejection: Some(Rejection::ClientRateLimit), ..STOP }, Ok(IGNORED)),
     ];
     check(&private(users()), &cases);
@@ -193,7 +209,7 @@ fn best_factors_apply_and_are_never_multiplied() {
     ];
     for (passkey, torrent, factors) in cases {
         let (account, report) =
-            authorize(&private, Request { torrent, ..START_DOWNLOAD.by(passkey) }).unwrap().entry.unwrap();
+            decide(&private, Request { torrent, ..START_DOWNLOAD.by(passkey) }).unwrap().entry.unwrap();
         assert_eq!(report.factors, factors, "{passkey} on torrent {torrent}");
         let user = if passkey == "member" { 1 } else { 7 };
         assert_eq!(account, AccountId { user, torrent: torrent.into() });
@@ -208,16 +224,116 @@ fn site_rules_restrict_groups_slots_and_clients() {
     let members = Group { is_disabled: false, factors: Factors::default(), download_slots: Some(1) };
     let groups = vec![(1, members), (2, Group { is_disabled: true, ..members })];
     private.directory.groups.write(Mutation::Put(groups), audit()).unwrap();
-    private.directory.full_slots.write(Mutation::Put(vec![(2, vec![FREELEECH.into()])]), audit()).unwrap();
     let cases = [
         (START_DOWNLOAD, Ok(SERVED)),
         (START_DOWNLOAD.by("banned"), Err(Denial::Disabled)),
         (START_DOWNLOAD.by("orphan"), Err(Denial::Disabled)),
-        (START_DOWNLOAD.by("busy"), Ok(Effect { is_recorded: true, has_warning: true, ..IGNORED })),
+        (Request { torrent: FREELEECH, ..START_DOWNLOAD.by("busy") }, Ok(SERVED)),
+        (START_DOWNLOAD.by("busy"), Ok(Outcome::Recorded(Effect::Expel(Warning::DownloadSlots)))),
         (Request { torrent: FREELEECH, ..START_DOWNLOAD.by("busy") }, Ok(SERVED)),
         (Request { left: Some(0), ..START_DOWNLOAD.by("busy") }, Ok(SERVED)),
+        (Request { torrent: FREELEECH, left: Some(0), ..START_DOWNLOAD.by("busy") }, Ok(SERVED)),
+        (START_DOWNLOAD.by("busy"), Ok(SERVED)),
+        (STOP.by("busy"), Ok(Outcome::Recorded(Effect::Leave))),
+        (Request { torrent: FREELEECH, ..START_DOWNLOAD.by("busy") }, Ok(SERVED)),
         (Request { agent: "", ..START_DOWNLOAD }, Err(Denial::BannedClient)),
         (Request { port: 80, ..START_DOWNLOAD }, Err(Denial::BannedPort)),
     ];
     check(&private, &cases);
+}
+
+#[test]
+fn nobody_uses_up_the_allowance_of_another_user() {
+    let mut settings = config::Settings::default();
+    settings.rate_limit.announces_per_second = 10;
+    settings.rate_limit.burst = Duration::from_secs(1);
+    let private = private_with(&settings, users());
+    let mut old_and_new = user("rotated", None);
+    old_and_new.passkeys.extend(user("leaked", Some(START)).passkeys);
+    private.directory.users.write(Mutation::Put(vec![(99, old_and_new)]), audit()).unwrap();
+    let over_limit = Some(Denial::Rejected(Rejection::ClientRateLimit));
+
+    for flood in [None, Some("stranger"), Some("not.a.token"), Some("disabled"), Some("leaked"), Some("member")] {
+        let access = access(&settings);
+        let admission = Admission::new(&access, Duration::from_secs(1));
+        let denial =
+            |request: Request| request.parsed(|it| private.authorize(it, &admission).err().map(|it| it.denial));
+        let request = Request { passkey: flood, ..START_DOWNLOAD };
+        let denials: Vec<_> = (0..100).map(|_| denial(request)).collect();
+        assert_eq!(denials.iter().filter(|it| **it == over_limit).count(), 90, "{flood:?}");
+        assert_eq!(denial(START_DOWNLOAD.by("rotated")), None, "{flood:?}");
+        // A user's allowance does not grow with the number of addresses.
+        let elsewhere = denial(Request { ip: Ipv4Addr::new(192, 0, 2, 2).into(), ..request });
+        assert_eq!(elsewhere == over_limit, flood == Some("member"), "{flood:?}");
+    }
+}
+
+#[test]
+fn tls_can_be_required() {
+    let mut settings = config::Settings::default();
+    settings.private.require_tls = true;
+    let cases = [
+        (Request { channel: Channel::Tls, ..START_DOWNLOAD }, Ok(SERVED)),
+        (START_DOWNLOAD, Err(Denial::TlsRequired)),
+        (START_DOWNLOAD.by("stranger"), Err(Denial::TlsRequired)),
+        (START_DOWNLOAD.by("not.a.token"), Err(Denial::TlsRequired)),
+        (STOP, Err(Denial::TlsRequired)),
+    ];
+    check(&private_with(&settings, users()), &cases);
+}
+
+#[test]
+fn node_that_has_not_read_the_site_is_starting() {
+    let mut settings = config::Settings::default();
+    settings.unit3d.database_url_file = Some("database".into());
+    check(&private_with(&settings, Vec::new()), &[(START_DOWNLOAD, Err(Denial::Loading))]);
+    check(&private_with(&settings, users()), &[(START_DOWNLOAD, Ok(SERVED))]);
+}
+
+#[test]
+fn site_factors_change_at_run_time() {
+    let private = private(users());
+    let factors = || decide(&private, START_DOWNLOAD).unwrap().entry.unwrap().1.factors;
+    private.set_site_factors(None, Some(0)).unwrap();
+    assert_eq!(factors(), Factors { upload: 100, download: 0 });
+    private.set_site_factors(Some(200), None).unwrap();
+    assert_eq!(factors(), Factors { upload: 200, download: 0 });
+    assert!(matches!(private.set_site_factors(Some(99), None), Err(ManageError::Factors)));
+    private.set_site_factors(Some(100), Some(100)).unwrap();
+    assert_eq!(factors(), Factors::default());
+}
+
+#[test]
+fn similar_info_hashes_are_different_torrents() {
+    let private = private(users());
+    let register = |at: usize| {
+        let mut info_hash = [0xaa; 20];
+        info_hash[at] = 0;
+        let spec = TorrentSpec { info_hash: hex::encode(info_hash), ..TorrentSpec::default() };
+        private.save_torrents(vec![spec]).unwrap().remove(0)
+    };
+    let torrents: Vec<_> = (0..20).map(register).collect();
+    let ids = torrents.iter().map(|torrent| torrent.id).collect();
+    assert_eq!(private.info_hashes_of(&ids).len(), 20);
+    assert!(ids.iter().all(|id| *id < 1 << 53));
+
+    private.delete_torrent(&torrents[19].info_hash).unwrap();
+    assert_eq!(register(18).id, torrents[18].id);
+    assert_eq!(register(19).id, torrents[19].id);
+}
+
+#[test]
+fn token_that_would_be_refused_is_not_issued() {
+    let private = private(users());
+    for (user, torrent, error) in [
+        ("member", APPROVED, None),
+        ("seed-only", APPROVED, None),
+        ("member", UNREGISTERED, Some("this torrent is not registered")),
+        ("member", DELETED, Some("this torrent is not registered")),
+        ("disabled", APPROVED, Some("this user is disabled, so the token would be refused")),
+    ] {
+        let request =
+            TokenRequest { user: Some(user.into()), info_hash: Some(hex::encode([torrent; 20])), ttl_seconds: 60 };
+        assert_eq!(private.issue_token(&request).err().map(|error| error.to_string()).as_deref(), error);
+    }
 }

@@ -12,6 +12,7 @@ use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 use tidings_api::{IssuedToken, TokenKey, TokenRequest};
+use tidings_telemetry::outcome::Reason;
 
 use super::authenticate::Identity;
 use super::manage::{audit, parse_info_hash};
@@ -112,7 +113,7 @@ fn decode(token: &[u8], find: impl FnOnce(u32) -> Option<[u8; 32]>) -> Result<(C
     let parts =
         key_id.split_once('-').and_then(|(id, end)| Some((u32::from_str_radix(id, 16).ok()?, end.parse().ok()?)));
     let (secret_id, period_end) = parts.ok_or(Denial::InvalidToken)?;
-    let key = derive_key(&find(secret_id).ok_or(Denial::Revoked)?, &key_id);
+    let key = derive_key(&find(secret_id).ok_or(Denial::InvalidToken)?, &key_id);
     let decoded =
         DecodingKey::from_secret(key.as_bytes()).and_then(|key| jsonwebtoken::decode(token, &key, &VALIDATION));
     Ok((decoded.map_err(|_| Denial::InvalidToken)?.claims, period_end))
@@ -202,7 +203,15 @@ impl Private {
             return Err(ManageError::Lifetime(max));
         }
         let info_hash = request.info_hash.as_deref().map(parse_info_hash).transpose()?;
-        let (key, now, id) = (self.token_key()?, self.unix_seconds(), hex::encode(rand::random::<[u8; 8]>()));
+        if info_hash.is_some_and(|hash| self.torrent_verdict(&hash) == Some(Reason::UnregisteredTorrent)) {
+            return Err(ManageError::UnknownTorrent);
+        }
+        if user.is_some_and(|user| self.user_verdict(user) == Some(Reason::DisabledUser)) {
+            return Err(ManageError::DisabledUser);
+        }
+        let key = self.token_key()?;
+        let now = self.unix_seconds();
+        let id = hex::encode(rand::random::<[u8; 8]>());
         let claims = Claims {
             sub: Subject::Text(user.map_or_else(|| INVITE.into(), |id| id.to_string())),
             // A revocation covers its whole second.
@@ -228,7 +237,7 @@ impl Private {
         let expired = snapshot.index().iter().filter(|(it, at)| matches!(it, Revoked::Token(_)) && *at < oldest);
         table.write(Mutation::Delete(expired.take(1024).map(|(it, _)| it.clone()).collect()), audit())?;
         // Covers a token that was issued in the same second as an earlier revocation.
-        let at = now + u64::from(snapshot.index().get(&subject).is_some_and(|at| *at >= now));
+        let at = snapshot.index().get(&subject).map_or(now, |earlier| now.max(earlier + 1));
         Ok(table.write(Mutation::Put(vec![(subject, at)]), audit()).map(drop)?)
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 use tidings_cluster::NodeIndex;
-use tidings_protocol::private::UserCounters;
+use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, AnnounceReply, Source};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
@@ -129,7 +129,7 @@ impl Router {
         &self,
         announce: Announce,
         caller: Caller,
-        user: Option<Box<UserCounters>>,
+        user: Option<Box<UserAnnounce>>,
         mut trace: TraceSlot,
         times: BatchTimes,
     ) -> RoutedReply {

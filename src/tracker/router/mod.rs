@@ -23,6 +23,7 @@ use std::time::Duration;
 
 pub(crate) use dispatch::{RoutedBatch, RoutingSnapshot};
 pub use full_scrape::{FullScrapeBatch, FullScrapeError, FullScrapes};
+pub(crate) use sample::Sample;
 pub use service::{ReplicationService, TrackerService};
 pub use stale::StaleCache;
 use tidings_cluster::NodeIndex;

@@ -8,13 +8,14 @@ use tidings_api::{PeerRecord, ReconcileCounts};
 use tidings_cluster::NodeId;
 use tidings_cluster::link::Class;
 use tidings_cluster::rpc::{RejectReason, ReplicationReply, ReplicationRequest};
+use tidings_protocol::private::UserClient;
 use tidings_protocol::{InfoHash, PeerAddr, Source};
-use tidings_swarm::{AddressFamily, MAX_SKEW, Record, Second, Stamp, V4, V6};
+use tidings_swarm::{AddressFamily, Layout, MAX_SKEW, Record, Second, Stamp};
 
 use super::{Router, Unavailable};
 use crate::partition::merge::MergeCounts;
 use crate::partition::record_codec::{self, RecordBatch};
-use crate::partition::{Route, serving};
+use crate::partition::{Route, serving, with_layout};
 
 /// Timeout of one attempt, before the allowance for the link.
 const RPC_TIMEOUT: Duration = Duration::from_secs(4);
@@ -25,6 +26,7 @@ const VISIT_RECORDS: usize = 512;
 struct Restored {
     info_hash: InfoHash,
     peer: PeerAddr,
+    client: Option<UserClient>,
     stamp: Stamp,
     age: u16,
 }
@@ -35,7 +37,7 @@ type Group = (Option<NodeId>, Vec<Restored>);
 impl Restored {
     fn encode<F: AddressFamily>(&self, batch: &mut RecordBatch) {
         let now = Second::default();
-        if let Some(key) = F::key(self.peer) {
+        if let Some(key) = F::key_of(self.peer, self.client) {
             batch.push_one(&self.info_hash, &Record::<F> { stamp: self.stamp, seen: now.minus(self.age), key }, now);
         }
     }
@@ -44,8 +46,7 @@ impl Restored {
 fn encode(records: &[Restored]) -> Vec<u8> {
     let mut batch = RecordBatch::default();
     for record in records {
-        record.encode::<V4>(&mut batch);
-        record.encode::<V6>(&mut batch);
+        with_layout!(Layout::new(record.peer.family(), record.client.is_some()), F => record.encode::<F>(&mut batch));
     }
     batch.into_bytes()
 }
@@ -74,7 +75,8 @@ impl Router {
             } else {
                 let age = now.saturating_sub(record.time).div_ceil(1000).min(Second::MAX_AGE.into()) as u16;
                 let peer = PeerAddr::new(record.address.ip(), record.address.port());
-                pending.push(Restored { info_hash: InfoHash(record.info_hash.0), peer, stamp, age });
+                let client = record.user_client.map(|bytes| UserClient::from_bytes(bytes.0));
+                pending.push(Restored { info_hash: InfoHash(record.info_hash.0), peer, client, stamp, age });
             }
         }
         let (mut merged, mut tried) = (MergeCounts::default(), Vec::new());

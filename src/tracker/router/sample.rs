@@ -4,24 +4,33 @@ use std::net::IpAddr;
 
 use tidings_cluster::link::Class;
 use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
-use tidings_protocol::{Announce, Family, InfoHash, PeerAddr, retain_reachable};
+use tidings_protocol::{Announce, Counts, Family, InfoHash, PeerAddr, retain_reachable};
 use tidings_swarm::{Role, Second};
 
 use super::{Router, Unavailable};
 use crate::partition::{Partitions, Route};
 
+/// Some peers of an IPv4 swarm.
+#[derive(Default)]
+pub(crate) struct Sample {
+    /// In compact form (BEP 23).
+    pub peers: Vec<u8>,
+    /// The counts of the whole swarm.
+    pub counts: Counts,
+}
+
 impl Router {
-    /// Returns up to `num_want` IPv4 peers, in compact form, for a client that announces over IPv6.
+    /// Returns up to `num_want` IPv4 peers for a client that announces over IPv6.
     ///
     /// They only supplement the reply, so the result is empty if the first holder fails. `client` is the address
     /// before any translation.
-    pub(crate) async fn ipv4_peers(&self, announce: &Announce, client: IpAddr) -> Vec<u8> {
-        let mut peers = self.holders_ipv4_peers(announce).await;
-        retain_reachable(PeerAddr::new(client, 0), &mut peers, Family::V4.stride());
-        peers
+    pub(crate) async fn ipv4_peers(&self, announce: &Announce, client: IpAddr) -> Sample {
+        let mut sample = self.holders_ipv4_peers(announce).await;
+        retain_reachable(PeerAddr::new(client, 0), &mut sample.peers, Family::V4.stride());
+        sample
     }
 
-    async fn holders_ipv4_peers(&self, announce: &Announce) -> Vec<u8> {
+    async fn holders_ipv4_peers(&self, announce: &Announce) -> Sample {
         let Announce { info_hash, num_want, .. } = *announce;
         let uploader = announce.seeder || announce.event == tidings_protocol::Event::Paused;
         let remote = self.cluster.as_ref().and_then(|cluster| {
@@ -33,10 +42,13 @@ impl Router {
         let Some((link, timeout)) = remote else {
             return self.local_ipv4_peers(info_hash, uploader, num_want).await.unwrap_or_default();
         };
-        let request = TrackerRequest::Ipv4Peers { info_hash: info_hash.0.into(), uploader, num_want };
+        let request =
+            TrackerRequest::Ipv4Peers { info_hash: info_hash.0.into(), uploader, num_want, with_counts: true };
         match link.call(Class::Request, &request, timeout).await {
-            Ok(TrackerReply::Peers(peers)) => peers.into_vec(),
-            _ => Vec::new(),
+            Ok(TrackerReply::Swarm { peers, counts }) => Sample { peers: peers.into_vec(), counts: counts.into() },
+            // From an earlier version, during a rolling upgrade.
+            Ok(TrackerReply::Peers(peers)) => Sample { peers: peers.into_vec(), counts: Counts::default() },
+            _ => Sample::default(),
         }
     }
 
@@ -45,12 +57,17 @@ impl Router {
         info_hash: InfoHash,
         uploader: bool,
         num_want: u16,
-    ) -> Result<Vec<u8>, Unavailable> {
+    ) -> Result<Sample, Unavailable> {
         let (key, role) = (self.owners.key(info_hash), if uploader { Role::Seeder } else { Role::Leecher });
         self.visit_owner(self.owners.owner_of_swarm(key.hash), move |partitions: &mut Partitions, now| {
             // The clock varies enough to spread clients over a swarm, and keeps simulations deterministic.
             let random = tidings_swarm::mix(key.hash ^ now.uptime.as_nanos() as u64);
-            partitions.v4.sample(&key, role, num_want.into(), Second::new(now.uptime.as_secs()), random)
+            let second = Second::new(now.uptime.as_secs());
+            let peers = match partitions.user_v4.records(&info_hash).is_empty() {
+                true => partitions.v4.sample(&key, role, num_want.into(), second, random),
+                false => partitions.user_v4.sample(&key, role, num_want.into(), second, random),
+            };
+            Sample { peers, counts: partitions.counts(Family::V4, &key) }
         })
         .await
     }

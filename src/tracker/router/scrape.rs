@@ -155,11 +155,5 @@ async fn scrape_node(
         Ok(TrackerReply::Counts(received)) if received.len() == swarms.len() => Some(received),
         _ => None,
     };
-    let counts = |[seeders, leechers, partial_seeds, completed]: [u32; 4]| Counts {
-        seeders,
-        leechers,
-        partial_seeds,
-        completed,
-    };
-    (link.target().id.clone(), swarms, received.map(|received| received.into_iter().map(counts).collect()))
+    (link.target().id.clone(), swarms, received.map(|received| received.into_iter().map(Counts::from).collect()))
 }

@@ -54,10 +54,13 @@ impl Service for TrackerService {
             }
             TrackerRequest::Announces(packed) => self.announces(cluster, from, &packed, reply),
             TrackerRequest::Scrape { v6, info_hashes } => self.scrape(v6, &info_hashes, reply),
-            TrackerRequest::Ipv4Peers { info_hash, uploader, num_want } => {
+            TrackerRequest::Ipv4Peers { info_hash, uploader, num_want, with_counts } => {
                 self.respond(reply, move |router| async move {
-                    let peers = router.local_ipv4_peers(InfoHash(info_hash.into_array()), uploader, num_want).await?;
-                    Ok(TrackerReply::Peers(peers.into()))
+                    let sample = router.local_ipv4_peers(InfoHash(info_hash.into_array()), uploader, num_want).await?;
+                    Ok(match with_counts {
+                        true => TrackerReply::Swarm { peers: sample.peers.into(), counts: sample.counts.into() },
+                        false => TrackerReply::Peers(sample.peers.into()),
+                    })
                 })
             }
             TrackerRequest::InfoHashes { v6, cursor } => self.respond(reply, move |router| async move {
@@ -137,8 +140,7 @@ impl TrackerService {
         let keys: Vec<_> = info_hashes.map(|info_hash| self.router.owners.key(info_hash)).collect();
         self.respond(reply, move |router| async move {
             let counts = router.scrape_local(family(v6), &keys).await?;
-            let counts = counts.iter().map(|it| [it.seeders, it.leechers, it.partial_seeds, it.completed]);
-            Ok(TrackerReply::Counts(counts.collect()))
+            Ok(TrackerReply::Counts(counts.into_iter().map(Into::into).collect()))
         });
     }
 

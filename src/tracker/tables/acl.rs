@@ -262,7 +262,7 @@ fn audit_record(header: &ChangeHeader) -> AclChange {
         ChangeKind::Replace { .. } => AclAction::Replace,
     };
     let Audit { author, reason } = header.audit.clone();
-    AclChange { time_unix_millis: header.version.wall_millis(), action, entries: header.rows, author, reason }
+    AclChange { time_unix_millis: header.wall_millis(), action, entries: header.rows, author, reason }
 }
 
 fn log_change(list: AclName, header: &ChangeHeader) {

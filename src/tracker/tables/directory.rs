@@ -6,12 +6,9 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 use tidings_accounting::{AccountId, Factors};
-use tidings_api::UserAccess;
 
+pub use super::user::{Adjustment, Passkey, User, UserIndex};
 use crate::metadata::{Index, Metadata, MetadataError, RowMap, Schema, Table};
-
-/// Maximum number of passkeys per user, including those in their grace period.
-pub(crate) const MAX_PASSKEYS: usize = 4;
 
 /// The first half of a passkey's SHA-256. Passkeys themselves are not stored.
 pub type PasskeyDigest = ByteArray<16>;
@@ -24,24 +21,6 @@ pub fn passkey_digest(passkey: &[u8]) -> PasskeyDigest {
     ByteArray::new(std::array::from_fn(|at| hash.as_ref()[at]))
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-pub struct User {
-    pub name: String,
-    pub access: UserAccess,
-    pub factors: Factors,
-    /// The user's group on a site that has groups.
-    pub group: Option<u32>,
-    /// The current passkey comes first.
-    pub passkeys: Vec<Passkey>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
-pub struct Passkey {
-    pub digest: PasskeyDigest,
-    /// End of a replaced passkey's grace period, in milliseconds since the Unix epoch.
-    pub expires: Option<u64>,
-}
-
 /// A registered torrent. It serializes without field names, because a site may have millions.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(from = "TorrentFields", into = "TorrentFields")]
@@ -50,19 +29,37 @@ pub struct Torrent {
     pub id: u64,
     pub status: TorrentStatus,
     pub factors: Factors,
+    /// Of two concurrent writes, the greater revision wins. Zero if a site manages the torrent.
+    pub revision: u32,
 }
 
-type TorrentFields = (u64, TorrentStatus, u8, u8);
+type TorrentFields = (u64, TorrentStatus, u8, u8, u32);
+
+impl Torrent {
+    /// Returns the row that unregisters this torrent. It outranks any number of concurrent edits that is realistic.
+    pub(crate) fn removed(self) -> Self {
+        Self { status: TorrentStatus::Removed, revision: self.revision.saturating_add(1 << 16), ..self }
+    }
+
+    /// Whether the torrent is registered, whatever its moderation status.
+    pub fn exists(&self) -> bool {
+        self.status != TorrentStatus::Removed
+    }
+
+    fn merge(&self, other: &Self) -> Option<Self> {
+        (self.revision > 0 && other.revision > self.revision).then_some(*other)
+    }
+}
 
 impl From<TorrentFields> for Torrent {
-    fn from((id, status, upload, download): TorrentFields) -> Self {
-        Self { id, status, factors: Factors { upload, download } }
+    fn from((id, status, upload, download, revision): TorrentFields) -> Self {
+        Self { id, status, factors: Factors { upload, download }, revision }
     }
 }
 
 impl From<Torrent> for TorrentFields {
-    fn from(Torrent { id, status, factors }: Torrent) -> Self {
-        (id, status, factors.upload, factors.download)
+    fn from(Torrent { id, status, factors, revision }: Torrent) -> Self {
+        (id, status, factors.upload, factors.download, revision)
     }
 }
 
@@ -75,6 +72,8 @@ pub enum TorrentStatus {
     Postponed,
     /// A status that this version does not know.
     Unknown,
+    /// Unregistered through the admin API. The row stays, so that a concurrent edit does not register it again.
+    Removed,
 }
 
 /// A class of users.
@@ -96,6 +95,12 @@ pub struct TokenSecret {
     pub(crate) expires: Option<u64>,
 }
 
+impl TokenSecret {
+    fn merge(&self, other: &Self) -> Option<Self> {
+        Some(Self { expires: self.expires.into_iter().chain(other.expires).min(), ..self.clone() })
+    }
+}
+
 /// The subject of a revocation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub enum Revoked {
@@ -105,57 +110,12 @@ pub enum Revoked {
     User(u32),
 }
 
-/// Users by ID and by passkey.
-#[derive(Clone, Default)]
-pub struct UserIndex {
-    pub by_id: RowMap<u32, Arc<User>>,
-    by_passkey: RowMap<(PasskeyDigest, u32), (Option<u64>, Arc<User>)>,
-}
-
-impl UserIndex {
-    /// Returns the ID of a passkey's user, the passkey's expiry and the user.
-    pub fn find_passkey(&self, digest: PasskeyDigest) -> Option<(u32, Option<u64>, &User)> {
-        let ((found, id), (expires, user)) = self.by_passkey.floor(&(digest, u32::MAX))?;
-        (*found == digest).then_some((*id, *expires, user))
-    }
-
-    fn remove_passkeys(&mut self, id: u32) {
-        for passkey in self.by_id.get(&id).iter().flat_map(|user| &user.passkeys) {
-            self.by_passkey.remove(&(passkey.digest, id));
-        }
-    }
-}
-
-impl Index<u32, User> for UserIndex {
-    fn get(&self, id: &u32) -> Option<&User> {
-        self.by_id.get(id).map(Arc::as_ref)
-    }
-
-    fn put(&mut self, rows: Vec<(u32, User)>) {
-        for (id, user) in rows {
-            self.remove_passkeys(id);
-            let user = Arc::new(user);
-            for passkey in &user.passkeys {
-                self.by_passkey.insert((passkey.digest, id), (passkey.expires, user.clone()));
-            }
-            self.by_id.insert(id, user);
-        }
-    }
-
-    fn delete(&mut self, ids: Vec<u32>) {
-        for id in ids {
-            self.remove_passkeys(id);
-            self.by_id.remove(&id);
-        }
-    }
-
-    fn page(&self, after: Option<&u32>, limit: usize) -> Vec<(u32, User)> {
-        self.by_id.page(after, limit).into_iter().map(|(id, user)| (id, User::clone(&user))).collect()
-    }
+fn later(last: &u64, other: &u64) -> Option<u64> {
+    (other > last).then_some(*other)
 }
 
 macro_rules! schemas {
-    ($($(#[$doc:meta])* $schema:ident($name:literal, $max_rows:expr): $key:ty => $value:ty, $index:ty;)*) => {$(
+    ($($(#[$doc:meta])* $schema:ident($name:literal, $max_rows:expr): $key:ty => $value:ty, $index:ty $(, $merge:expr)?;)*) => {$(
         $(#[$doc])*
         pub struct $schema;
 
@@ -166,37 +126,41 @@ macro_rules! schemas {
             type Key = $key;
             type Value = $value;
             type Index = $index;
+
+            $(fn merge(last: &$value, other: &$value) -> Option<$value> {
+                $merge(last, other)
+            })?
         }
     )*};
 }
 
 schemas! {
     /// Users by ID.
-    Users("users", 2_000_000): u32 => User, UserIndex;
+    Users("users", 2_000_000): u32 => User, UserIndex, User::merge;
     /// Registered torrents by info hash.
-    Torrents("torrents", 20_000_000): TorrentKey => Torrent, RowMap<TorrentKey, Torrent>;
+    Torrents("torrents", 20_000_000): TorrentKey => Torrent, RowMap<TorrentKey, Torrent>, Torrent::merge;
     /// Groups by ID.
     Groups("groups", 10_000): u32 => Group, RowMap<u32, Group>;
     /// Free downloads. Torrent 0 stands for all torrents, and user 0 for all users, who also get double upload.
     Freeleech("freeleech", 20_000_000): AccountId => (), RowMap<AccountId, ()>;
-    /// The torrents that each user without a free download slot is downloading.
-    FullSlots("full-slots", 2_000_000): u32 => Vec<u64>, RowMap<u32, Vec<u64>>;
+    /// The factors for all users and torrents, in at most one row.
+    SiteFactors("site-factors", 1): () => Factors, RowMap<(), Factors>;
     /// Peer ID prefixes that the site rejects.
     BannedClients("banned-clients", 1000): ByteBuf => (), RowMap<ByteBuf, ()>;
     /// Token secrets by a random ID.
-    TokenSecrets("token-secrets", 100): u32 => TokenSecret, RowMap<u32, TokenSecret>;
+    TokenSecrets("token-secrets", 100): u32 => TokenSecret, RowMap<u32, TokenSecret>, TokenSecret::merge;
     /// The time of each revocation, in seconds since the Unix epoch.
-    Revocations("revocations", 1_000_000): Revoked => u64, RowMap<Revoked, u64>;
+    Revocations("revocations", 1_000_000): Revoked => u64, RowMap<Revoked, u64>, later;
 }
 
-/// The tables of private mode. Only a site adapter writes `groups`, `freeleech`, `full_slots` and `banned_clients`.
+/// The tables of private mode. Only a site adapter writes `groups`, `freeleech` and `banned_clients`.
 #[derive(Clone)]
 pub struct Directory {
     pub users: Arc<Table<Users>>,
     pub torrents: Arc<Table<Torrents>>,
     pub groups: Arc<Table<Groups>>,
     pub freeleech: Arc<Table<Freeleech>>,
-    pub full_slots: Arc<Table<FullSlots>>,
+    pub site_factors: Arc<Table<SiteFactors>>,
     pub banned_clients: Arc<Table<BannedClients>>,
     pub(crate) token_secrets: Arc<Table<TokenSecrets>>,
     pub(crate) revocations: Arc<Table<Revocations>>,
@@ -209,11 +173,17 @@ impl Directory {
             torrents: metadata.open_table(|_| {})?,
             groups: metadata.open_table(|_| {})?,
             freeleech: metadata.open_table(|_| {})?,
-            full_slots: metadata.open_table(|_| {})?,
+            site_factors: metadata.open_table(|_| {})?,
             banned_clients: metadata.open_table(|_| {})?,
             token_secrets: metadata.open_table(|_| {})?,
             revocations: metadata.open_table(|_| {})?,
         })
+    }
+
+    /// Returns the maximum number of a user's concurrent downloads, if the user's group limits them.
+    pub(crate) fn download_slots(&self, user: u32) -> Option<u32> {
+        let group = self.users.snapshot().index().find(user)?.group?;
+        self.groups.snapshot().index().get(&group)?.download_slots
     }
 
     /// Whether a site adapter manages the users and torrents. It need not run on this node.

@@ -69,7 +69,7 @@ impl EmergencyTable {
     pub fn status(&self) -> EmergencyStatus {
         let (snapshot, now) = (self.table.snapshot(), self.clock.now().wall_millis);
         let (end, last) = (snapshot.index().get(&()), snapshot.history().next());
-        let age = |change: &ChangeHeader| Duration::from_millis(now.saturating_sub(change.version.wall_millis()));
+        let age = |change: &ChangeHeader| Duration::from_millis(now.saturating_sub(change.wall_millis()));
         EmergencyStatus {
             remaining: Duration::from_millis(end.map_or(0, |end| end.saturating_sub(now))),
             stopped_ago: last.filter(|_| end.is_none()).map(age),
@@ -99,7 +99,7 @@ impl EmergencyTable {
 
 /// Returns the past or future end of emergency mode on this node, in milliseconds since the Unix epoch.
 fn effective_end(snapshot: &TableSnapshot<EmergencySchema>, now: Now) -> u64 {
-    let changed_at = snapshot.history().next().map_or(0, |change| change.version.wall_millis());
+    let changed_at = snapshot.history().next().map_or(0, ChangeHeader::wall_millis);
     // A clock that has not been set yet must not restart an old emergency.
     let is_clock_set = changed_at <= now.wall_millis + MAX_SKEW.as_millis() as u64;
     match snapshot.index().get(&()) {

@@ -8,6 +8,7 @@ mod plans;
 pub mod roster;
 #[cfg(test)]
 mod tests;
+mod user;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -48,7 +49,19 @@ impl Tables {
         writer: u64,
         is_private: bool,
     ) -> Result<Self, MetadataError> {
-        let mut metadata = Metadata::new(dir, clock.clone(), writer);
+        Self::open_in(Metadata::new(dir, clock.clone(), writer), access, clock, is_private)
+    }
+
+    /// Like [`open`](Self::open), in a given database.
+    ///
+    /// # Errors
+    /// If the database file is locked or unreadable.
+    pub fn open_in(
+        mut metadata: Metadata,
+        access: &Arc<Access>,
+        clock: &Arc<dyn Clock>,
+        is_private: bool,
+    ) -> Result<Self, MetadataError> {
         Ok(Self {
             acls: Acls::open(&mut metadata, access)?,
             emergency: EmergencyTable::open(&mut metadata, access.clone(), clock.clone())?,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::metadata::{Audit, Metadata, MetadataError, Mutation, RowMap, Schema, Table};
+use crate::metadata::{Audit, Index, Metadata, MetadataError, Mutation, RowMap, Schema, Table};
 
 pub(crate) const TABLE: &str = "roster";
 /// Maximum length of a node ID, a region or an address.
@@ -17,7 +17,13 @@ const MAX_TEXT: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Expectation {
     /// It should be running, in this region and at this RPC address.
-    Running { region: String, address: String },
+    Running {
+        region: String,
+        address: String,
+        /// Whether it has stopped after another node confirmed having all its users and totals.
+        #[serde(default)]
+        has_handed_over: bool,
+    },
     /// An operator has removed it, so it is not missed even while gossip lists it as down.
     Removed,
 }
@@ -35,7 +41,7 @@ impl Schema for RosterSchema {
     fn is_valid(node: &String, expectation: &Expectation) -> bool {
         let is_word = |text: &str| text.len() <= MAX_TEXT && text.bytes().all(|byte| byte.is_ascii_graphic());
         match expectation {
-            Expectation::Running { region, address } => is_word(node) && is_word(region) && is_word(address),
+            Expectation::Running { region, address, .. } => is_word(node) && is_word(region) && is_word(address),
             Expectation::Removed => is_word(node),
         }
     }
@@ -53,6 +59,11 @@ impl Roster {
     /// Returns all rows, sorted by node ID.
     pub fn list(&self) -> Vec<(String, Expectation)> {
         self.0.snapshot().index().iter().cloned().collect()
+    }
+
+    /// Returns the row of a node.
+    pub fn get(&self, node: &str) -> Option<Expectation> {
+        self.0.snapshot().index().get(&node.to_owned()).cloned()
     }
 
     /// Sets or, with `None`, deletes the row of a node. Blocks on disk I/O.

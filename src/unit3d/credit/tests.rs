@@ -1,106 +1,254 @@
-//! The credit that [`Changes::add`] gives, as tables of cases.
+//! The credit and the rows of an [`Update`], as tables of cases.
 
-use tidings_accounting::{Counters, Factors, Report, Stamp};
+use tidings_accounting::{Client, Counters, Entry, Factors, History, Report, Stamp};
+use tidings_protocol::Event::{self, Started, Stopped};
+use tidings_swarm::MAX_USER_PEERS;
 
+use super::rows::{AccountRows, Given, PeerRow};
+use super::sums::Sums;
+use super::update::MAX_PEER_ROWS;
 use super::*;
 
 const ID: AccountId = AccountId { user: 1, torrent: 2 };
-const PEER_ID: [u8; 20] = *b"-qB5000-0123456789ab";
 /// Time of the first announce, in seconds since the Unix epoch.
 const FIRST: u64 = 1_700_000_000;
 const INTERVAL: u64 = 1800;
+const NOTHING: Sums =
+    Sums { uploaded: 0, downloaded: 0, raw_uploaded: 0, raw_downloaded: 0, seed_seconds: 0, completed: 0 };
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Credit {
-    uploaded: i128,
-    downloaded: i128,
-    raw_uploaded: i128,
-    raw_downloaded: i128,
-    seed_seconds: i128,
-    completed: i128,
+/// An announce with double upload and half download.
+#[derive(Clone, Copy)]
+struct Announce {
+    /// Seconds after [`FIRST`].
+    at: u64,
+    client: u8,
+    /// Tells apart streams with the same peer ID.
+    key: u8,
+    event: Event,
+    uploaded: u64,
+    downloaded: u64,
+    left: u64,
 }
 
-const NOTHING: Credit =
-    Credit { uploaded: 0, downloaded: 0, raw_uploaded: 0, raw_downloaded: 0, seed_seconds: 0, completed: 0 };
+const fn seeding(at: u64, uploaded: u64) -> Announce {
+    Announce { at, client: 1, key: 0, event: Event::None, uploaded, downloaded: 0, left: 0 }
+}
 
-/// Returns the account of a client that reports `uploaded`, `downloaded` and `left` at each interval, with double
-/// upload and half download.
-fn account(announces: &[(u64, u64, u64)]) -> Account {
-    let mut account = Account::default();
-    for (number, &(uploaded, downloaded, left)) in (0..).zip(announces) {
+fn account(announces: &[Announce]) -> Account {
+    let mut history = History::default();
+    for &Announce { at, client, key, event, uploaded, downloaded, left } in announces {
         let addr = "192.0.2.1:51413".parse().unwrap();
-        let client = Client { peer_id: PEER_ID, addr, agent: "qBittorrent".into(), is_visible: true };
         let report = Report {
-            stream: 1,
+            stream: u16::from_be_bytes([client, key]).into(),
             url: 0,
-            event: Event::None,
+            event,
             counters: Counters::new(uploaded, downloaded, 0),
             left,
             factors: Factors { upload: 200, download: 50 },
             echo: None,
-            client: Some(Box::new(client)),
+            client: Some(Box::new(Client {
+                peer_id: [client; 20],
+                addr,
+                agent: "qBittorrent".into(),
+                is_visible: true,
+            })),
         };
-        account.apply(Stamp((FIRST + number * INTERVAL) * 1_000_000), &report);
+        let time = FIRST + at;
+        history.add([&Entry { account: ID, stamp: Stamp(time * 1_000_000), time: time as u32, report }]);
     }
-    account
+    history.account()
 }
 
-/// Returns what the site is given in addition, or `None` if nothing is written.
-fn credit(account: &Account, given: Given, rows: &[PeerRow]) -> Option<Credit> {
-    let mut changes = Changes::default();
-    let user = UserRow { is_immune: false, download_slots: None };
-    if !changes.add(ID, account, given, (&user, rows), FIRST + INTERVAL) {
-        assert_eq!(changes.statements().count(), 0);
-        return None;
+/// Applies the update of an account to `rows` as the database would. Returns the credit, or `None` if nothing is written.
+fn write(announces: &[Announce], rows: &mut AccountRows) -> Option<Sums> {
+    let account = account(announces);
+    let update = Update::new(ID, &account, rows, FIRST + announces.last().unwrap().at)?;
+    for row in rows.peers.iter_mut().filter(|row| update.replaced.contains(&row.peer_id)) {
+        row.is_active = false;
     }
-    let [(ID, [uploaded, downloaded, raw_uploaded, raw_downloaded, seed_seconds, completed])] = changes.differences[..]
-    else {
-        panic!("{:?}", changes.differences);
-    };
-    Some(Credit { uploaded, downloaded, raw_uploaded, raw_downloaded, seed_seconds, completed })
+    for peer in &update.peers {
+        rows.peers.retain(|row| row.peer_id != peer.client.peer_id && Some(row.peer_id) != peer.reuses);
+        rows.peers.push(peer.row());
+    }
+    rows.given = update.given;
+    Some(update.credit)
+}
+
+/// Returns the row that another tracker writes for an announce.
+fn foreign(announce: Announce) -> PeerRow {
+    PeerRow {
+        peer_id: [announce.client; 20],
+        updated_at: FIRST + announce.at,
+        uploaded: announce.uploaded,
+        downloaded: announce.downloaded,
+        is_seeder: announce.left == 0,
+        is_active: announce.event != Stopped,
+        is_visible: true,
+    }
+}
+
+const fn upload(bytes: i128, seed_seconds: i128) -> Sums {
+    Sums { uploaded: 2 * bytes, raw_uploaded: bytes, seed_seconds, ..NOTHING }
 }
 
 #[test]
 fn site_gets_the_difference_from_what_it_was_given() {
-    let account = account(&[(0, 0, 900), (100, 400, 500)]);
-    let given = |announces, uploaded| Given { opened: Some(FIRST), announces, sums: [uploaded, 200, 100, 400, 0, 0] };
-    let all = Credit { uploaded: 200, downloaded: 200, raw_uploaded: 100, raw_downloaded: 400, ..NOTHING };
+    let announces =
+        [Announce { left: 900, ..seeding(0, 0) }, Announce { downloaded: 400, left: 500, ..seeding(INTERVAL, 100) }];
+    let all = Sums { uploaded: 200, downloaded: 200, raw_uploaded: 100, raw_downloaded: 400, ..NOTHING };
+    let given = |announces: u64, uploaded| Given {
+        latest: Stamp((FIRST + (announces - 1) * INTERVAL) * 1_000_000),
+        volume: 500,
+        sums: Sums { uploaded, ..all },
+        ..Given::default()
+    };
     let cases = [
         ("first write", Given::default(), Some(all)),
         ("repeated write", given(2, 200), None),
-        ("new announce", given(1, 150), Some(Credit { uploaded: 50, ..NOTHING })),
+        ("new announce", given(1, 150), Some(Sums { uploaded: 50, ..NOTHING })),
         ("new announce without transfers", given(1, 200), Some(NOTHING)),
-        ("corrected total", given(2, 260), Some(Credit { uploaded: -60, ..NOTHING })),
+        ("corrected total", given(2, 260), Some(Sums { uploaded: -60, ..NOTHING })),
         ("an earlier writer had more announces", given(3, 260), None),
+        (
+            "an earlier writer had older ones that this node lacks",
+            Given { volume: 530, ..given(1, 260) },
+            Some(NOTHING),
+        ),
     ];
     for (name, given, expected) in cases {
-        assert_eq!(credit(&account, given, &[]), expected, "{name}");
+        assert_eq!(write(&announces, &mut AccountRows { given, ..AccountRows::default() }), expected, "{name}");
     }
 }
 
 #[test]
 fn row_of_another_tracker_is_credited_once() {
-    let account = account(&[(1000, 600, 0)]);
-    let row = || PeerRow {
-        peer_id: PEER_ID.into(),
-        updated_at: FIRST - 60,
-        uploaded: 700,
-        downloaded: 500,
-        is_seeder: true,
-        is_active: true,
-        is_visible: true,
-    };
-    let bytes = Credit { uploaded: 600, downloaded: 50, raw_uploaded: 300, raw_downloaded: 100, ..NOTHING };
+    const NOW: u64 = 10_000;
+    let first = Announce { downloaded: 600, ..seeding(NOW, 1000) };
+    let row = || foreign(Announce { downloaded: 500, ..seeding(NOW - 60, 700) });
+    let bytes = Sums { uploaded: 600, downloaded: 50, raw_uploaded: 300, raw_downloaded: 100, ..NOTHING };
     let cases = [
-        ("seeder", row(), Credit { seed_seconds: 60, ..bytes }),
-        ("leecher that has completed", PeerRow { is_seeder: false, ..row() }, Credit { completed: 1, ..bytes }),
-        ("long silence", PeerRow { updated_at: FIRST - MAX_SEED_GAP_SECONDS, ..row() }, bytes),
-        ("counters were reset", PeerRow { uploaded: 1001, ..row() }, Credit { seed_seconds: 60, ..NOTHING }),
+        ("seeder", row(), Sums { seed_seconds: 60, ..bytes }),
+        ("leecher that has completed", PeerRow { is_seeder: false, ..row() }, Sums { completed: 1, ..bytes }),
+        ("long silence", PeerRow { updated_at: FIRST + NOW - 9000, ..row() }, bytes),
+        ("in the same second", PeerRow { updated_at: FIRST + NOW, ..row() }, bytes),
+        (
+            "counters were reset",
+            PeerRow { uploaded: 1001, downloaded: 601, ..row() },
+            Sums { seed_seconds: 60, ..NOTHING },
+        ),
         ("stopped", PeerRow { is_active: false, ..row() }, NOTHING),
-        ("another client", PeerRow { peer_id: vec![0; 20], ..row() }, NOTHING),
-        ("already taken over", PeerRow { updated_at: FIRST, ..row() }, NOTHING),
+        ("another client", PeerRow { peer_id: [9; 20], ..row() }, NOTHING),
     ];
     for (name, row, expected) in cases {
-        assert_eq!(credit(&account, Given::default(), &[row]), Some(expected), "{name}");
+        let mut rows = AccountRows { peers: vec![row], ..AccountRows::default() };
+        assert_eq!(write(&[first], &mut rows), Some(expected), "{name}");
+        let next = Announce { at: NOW + 1, ..first };
+        assert_eq!(write(&[first, next], &mut rows), Some(upload(0, 1)), "{name}");
+    }
+}
+
+#[test]
+fn client_that_returns_from_another_tracker_is_credited_from_its_row() {
+    let restart = |at| Announce { event: Started, ..seeding(at, 0) };
+    let stop = |at, uploaded| Announce { event: Stopped, ..seeding(at, uploaded) };
+    let here = [seeding(0, 1), seeding(100, 3)];
+    // The last announce at the other tracker, and those after the return.
+    let cases: [(&str, Announce, &[Announce], Sums); 6] = [
+        ("one announce", seeding(200, 8), &[seeding(300, 9)], upload(1, 100)),
+        ("several announces", seeding(200, 8), &[seeding(300, 9), seeding(400, 12)], upload(4, 200)),
+        ("after a day", seeding(86_000, 8), &[seeding(86_400, 9)], upload(1, 400)),
+        ("stopped there", stop(200, 8), &[restart(300), seeding(400, 2)], upload(2, 100)),
+        ("restarted here", seeding(200, 8), &[stop(300, 9), restart(310), seeding(400, 2)], upload(3, 190)),
+        ("in the same second", seeding(200, 8), &[seeding(200, 9)], upload(1, 0)),
+    ];
+    for (name, there, back, expected) in cases {
+        let mut rows = AccountRows::default();
+        assert_eq!(write(&here, &mut rows), Some(upload(2, 100)));
+        rows.peers = vec![foreign(there)];
+        let mut all = [&here, back].concat();
+        assert_eq!(write(&all, &mut rows), Some(expected), "{name}");
+        let last = back[back.len() - 1];
+        all.push(seeding(last.at + 10, last.uploaded + 5));
+        assert_eq!(write(&all, &mut rows), Some(upload(5, 10)), "{name}");
+    }
+}
+
+#[test]
+fn announce_that_the_other_tracker_has_covered_is_not_credited_again() {
+    let mut rows = AccountRows::default();
+    let mut all = vec![seeding(0, 1)];
+    write(&all, &mut rows);
+    // This one is not written before the way back.
+    all.push(seeding(100, 3));
+    rows.peers = vec![foreign(seeding(200, 8))];
+    assert_eq!(write(&all, &mut rows), Some(NOTHING));
+    all.push(seeding(300, 9));
+    assert_eq!(write(&all, &mut rows), Some(upload(1, 100)));
+}
+
+#[test]
+fn client_whose_row_was_deleted_is_not_credited_again() {
+    for (announced_elsewhere, expected) in [(FIRST + 200, NOTHING), (FIRST, upload(8, 300))] {
+        let mut rows = AccountRows::default();
+        write(&[seeding(0, 1)], &mut rows);
+        rows.peers.clear();
+        rows.announced = announced_elsewhere;
+        assert_eq!(write(&[seeding(0, 1), seeding(300, 9)], &mut rows), Some(expected));
+    }
+}
+
+#[test]
+fn first_intervals_count_each_row_and_each_second_once() {
+    let second = |at, uploaded| Announce { client: 2, ..seeding(at, uploaded) };
+    let same_peer_id: Vec<_> = (0..16).map(|key| Announce { key, ..seeding(100, 9) }).collect();
+    for (announces, expected) in [(same_peer_id, upload(1, 90)), (vec![seeding(100, 9), second(100, 7)], upload(3, 90))]
+    {
+        let peers = vec![foreign(seeding(0, 8)), foreign(second(10, 5))];
+        assert_eq!(write(&announces, &mut AccountRows { peers, ..AccountRows::default() }), Some(expected));
+    }
+}
+
+#[test]
+fn member_completes_a_torrent_once() {
+    let mut rows = AccountRows::default();
+    let mut all = Vec::new();
+    let mut completed = 0;
+    for client in 0..10 {
+        let leeching = Announce { client, left: 1, ..seeding(2 * u64::from(client), 0) };
+        all.extend([leeching, Announce { at: leeching.at + 1, downloaded: 1, left: 0, ..leeching }]);
+        completed += write(&all, &mut rows).unwrap().completed;
+    }
+    assert_eq!(completed, 1);
+}
+
+#[test]
+fn two_clients_return_one_after_the_other() {
+    let second = |at, uploaded| Announce { client: 2, ..seeding(at, uploaded) };
+    let mut rows = AccountRows::default();
+    let mut all = vec![seeding(0, 0), second(1, 0)];
+    write(&all, &mut rows);
+    rows.peers = vec![foreign(second(100, 50)), foreign(seeding(200, 8))];
+    for (announces, expected) in [
+        (vec![seeding(300, 9)], upload(1, 100)),
+        (vec![seeding(350, 11)], upload(2, 50)),
+        (vec![seeding(390, 14), second(400, 70)], upload(23, 50)),
+    ] {
+        all.extend(announces);
+        assert_eq!(write(&all, &mut rows), Some(expected));
+    }
+}
+
+#[test]
+fn many_peer_ids_take_few_rows() {
+    for per_write in [1, 2, 5, 50] {
+        let all: Vec<_> = (0..200).map(|client| Announce { client, ..seeding(client.into(), 0) }).collect();
+        let mut rows = AccountRows::default();
+        for len in (per_write..=all.len()).step_by(per_write) {
+            write(&all[..len], &mut rows);
+            let active = rows.peers.iter().filter(|row| row.is_active).count();
+            assert_eq!(active, len.min(MAX_USER_PEERS), "{len} by {per_write}");
+            assert!(rows.peers.len() <= MAX_PEER_ROWS && rows.given.own_peers.len() == rows.peers.len());
+            assert!(rows.peer(&[all[len - 1].client; 20]).is_some());
+        }
     }
 }

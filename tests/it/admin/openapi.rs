@@ -43,6 +43,7 @@ async fn responses_match_openapi_document() {
         let target = target.replace("/lookup", &format!("/lookup?subject={HASH}"));
         let has_get = document["paths"][path].get("get").is_some();
         if path.starts_with("/api/v1/acl")
+            || path == "/api/v1/backup"
             || path == "/api/v1/plans"
             || (path.starts_with("/api/v1/private") && has_get)
         {

@@ -66,6 +66,9 @@ fn trap_37_slow_owner_queue_is_bounded() {
     drop(held);
     // The visit may have timed out.
     let _ = node.runtime.block_on(busy);
+    // These connects queue behind the backlog, and new sockets get no late replies to it.
+    let clients: Vec<Client> = (0..16).map(|_| node.v4()).collect();
+    wait_until("the owners are idle", || owners.load().iter().all(|owner| owner.status().in_flight.load(Relaxed) == 0));
     // Shedding is temporary: once the owner resumes, announces succeed.
     for client in &clients {
         let reply = client.request(&swarm(1).bytes(client.id, 1)).unwrap();

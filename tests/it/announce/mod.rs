@@ -7,4 +7,5 @@ mod node;
 mod proxied;
 mod requests;
 mod scrapes;
+mod threads;
 mod traps_list;

@@ -115,7 +115,7 @@ fn assert_responses_match_schema(cluster: &tidings_testkit::cluster::Cluster) {
     let hash: String = HASH.iter().map(|byte| format!("{byte:02x}")).collect();
     // The `admin` tests cover the paths that need a trace id or a token.
     let needs_token =
-        |path: &str| path.starts_with("/api/v1/acl") || path.starts_with("/api/v1/private") || path == "/api/v1/plans";
+        |path: &str| ["acl", "private", "plans", "backup"].iter().any(|it| path.starts_with(&format!("/api/v1/{it}")));
     let skipped = |path: &str| path.ends_with(".json") || path.ends_with("{id}") || needs_token(path);
     let described = paths.iter().filter(|(path, item)| item.get("get").is_some() && !skipped(path));
     let described: Vec<&String> = described.map(|(path, _)| path).collect();

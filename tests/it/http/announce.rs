@@ -186,13 +186,24 @@ fn trap_28_failures_have_status_200_and_a_reason() {
         (&format!("/announce?info_hash={HASH}"), "port"),
         ("/scrape?info_hash=short", "info_hash"),
         ("/scrape", "single"),
-        ("/0123456789abcdef/announce?info_hash=x", "/announce"),
-        ("/announce.php", "/announce"),
+        ("/tracker.php?info_hash=x", "/announce"),
         (&format!("/stats?info_hash={HASH}&port=1"), "/announce"),
         (&format!("/?info_hash={HASH}&port=1"), "/announce"),
     ] {
         let failure = tracker.get(target).failure();
         assert!(failure.contains(reason), "{target}: {failure}");
+    }
+}
+
+#[test]
+fn urls_of_other_tracker_software_work() {
+    let tracker = Tracker::new();
+    for url in ["/announce.php?", "/announce.php?passkey=KEY&", "/KEY/announce?", "/announce/KEY?", "/x/announce.php?"]
+    {
+        assert!(tracker.get(&format!("{url}info_hash={HASH}&port=6881&left=1")).int("interval") > 0, "{url}");
+        let scrape = tracker.get(&format!("{}info_hash={HASH}", url.replace("announce", "scrape")));
+        let body = scrape.body.escape_ascii().to_string();
+        assert!(body.contains("10:incompletei1e"), "{url}: {body}");
     }
 }
 

@@ -16,7 +16,6 @@ use tidings_telemetry::trace::Transport;
 use tidings_tracker::access::{Access, Emergency, FileLists};
 use tidings_tracker::frontend::http::{HttpContext, HttpListener, HttpOptions, serve};
 use tidings_tracker::net::bind;
-use tidings_tracker::net::outbox::Outbox;
 use tidings_tracker::partition::OwnerThread;
 use tidings_tracker::router::Router;
 use tokio_util::sync::CancellationToken;
@@ -45,9 +44,7 @@ pub fn context(options: HttpOptions) -> HttpContext {
 /// Starts an owner for `router` on the current runtime.
 pub async fn start_owner(router: Router) {
     let core = Core { router, ..core() };
-    let thread =
-        OwnerThread { runtime: tokio::runtime::Handle::current(), outbox: Arc::new(Outbox::new(Arc::new([]))) };
-    core.start_owners(vec![thread], 7, Arc::new(|_| {})).await.unwrap();
+    core.start_owners(vec![OwnerThread::current()], 1, 7, Arc::new(|_| {})).await.unwrap();
 }
 
 /// A running frontend on a thread of its own, stopped when dropped.

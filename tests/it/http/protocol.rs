@@ -109,13 +109,13 @@ fn trap_33_enforces_header_size_limit() {
 }
 
 #[test]
-fn trap_33_accepts_74_hash_scrape() {
+fn trap_33_accepts_100_hash_scrape() {
     let tracker = Tracker::new();
-    let hashes: String = (0..74).map(|n| format!("info_hash={}%{n:02X}&", "%FF".repeat(19))).collect();
+    let hashes: String = (0..100).map(|n| format!("info_hash={}%{n:02X}&", "%FF".repeat(19))).collect();
     let reply = tracker.get(&format!("/scrape?{hashes}"));
     let parsed = tidings_protocol::bencode::parse(&reply.body).unwrap();
     let tidings_protocol::bencode::Value::Dict(files) = parsed.get("files").unwrap() else { panic!() };
-    assert_eq!(files.len(), 74);
+    assert_eq!(files.len(), 100);
 }
 
 #[test]

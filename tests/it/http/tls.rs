@@ -8,8 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned};
 use tidings_config::{RateLimit, Settings};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_tracker::access::{Access, Emergency, FileLists};
@@ -36,9 +38,13 @@ fn tracker_with(mut context: HttpContext, directory: &Path) -> Tracker {
 }
 
 fn client_config(root: &CertificateDer<'static>) -> ClientConfig {
+    client_config_with(root, tidings_common::tls::client_provider())
+}
+
+fn client_config_with(root: &CertificateDer<'static>, provider: Arc<CryptoProvider>) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots.add(root.clone()).unwrap();
-    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)
@@ -68,6 +74,44 @@ fn tls_and_plain_http_on_one_port() {
     let reply = announce(&tracker, &root).unwrap();
     assert!(reply.starts_with(b"HTTP/1.0 200"), "{}", reply.escape_ascii());
     assert_eq!(tracker.get(&format!("/announce?info_hash={HASH}&port=2&left=0")).int("complete"), 2);
+}
+
+fn handshake(tracker: &Tracker, config: ClientConfig) -> ClientConnection {
+    let mut connection = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
+    connection.complete_io(&mut TcpStream::connect(tracker.addr).unwrap()).unwrap();
+    connection
+}
+
+#[test]
+fn first_key_share_of_common_clients_is_accepted() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = certificate(directory.path());
+    let tracker = tracker(directory.path());
+    // The client sends a share for the first group. Our own clients offer the same groups as OpenSSL 3.0.
+    for kx_groups in [
+        tidings_common::tls::client_provider().kx_groups.clone(),
+        vec![X25519, SECP384R1],
+        vec![SECP256R1, SECP384R1, X25519],
+        vec![X25519],
+        vec![SECP256R1],
+    ] {
+        let first = kx_groups[0].name();
+        let provider = CryptoProvider { kx_groups, ..Arc::unwrap_or_clone(tidings_common::tls::client_provider()) };
+        let connection = handshake(&tracker, client_config_with(&root, Arc::new(provider)));
+        assert_eq!(connection.negotiated_key_exchange_group().unwrap().name(), first);
+        assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Full), "no HelloRetryRequest");
+    }
+}
+
+#[test]
+fn http_2_can_be_turned_off() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = certificate(directory.path());
+    let tls = Tls::load(&directory.path().join("cert.pem"), &directory.path().join("key.pem")).unwrap();
+    let tracker = Tracker::with(HttpContext { tls: Some(Arc::new(tls.with_http2(false))), ..context(options()) });
+    let mut config = client_config(&root);
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    assert_eq!(handshake(&tracker, config).alpn_protocol(), Some(&b"http/1.1"[..]));
 }
 
 #[test]

@@ -1,128 +1,18 @@
 //! `tidings cluster`: hosts join with a token, and their keys stay current without an operator.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::Write;
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
-use tempfile::TempDir;
-use tidings_testkit::binary::binary;
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::{wait_for, wait_until};
 
-/// A host with its own address, settings file and data directory.
-struct Host<'a> {
-    network: &'a Network,
-    id: &'static str,
-    ip: String,
-    dir: TempDir,
-    node: Option<Child>,
-}
-
-impl<'a> Host<'a> {
-    fn new(network: &'a Network, id: &'static str) -> Self {
-        Self { network, id, ip: network.ip(id).to_string(), dir: TempDir::new().unwrap(), node: None }
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    fn command(&self, arguments: &str) -> Command {
-        let mut command = self.network.command(&self.id[..2], &binary());
-        command.env("TIDINGS_CONFIG", self.path("etc/tidings.toml")).args(arguments.split_whitespace());
-        command
-    }
-
-    /// Returns the exit code and the combined output.
-    fn run(&self, arguments: &str) -> (i32, String) {
-        let output = self.command(arguments).output().unwrap();
-        (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-    }
-
-    #[track_caller]
-    fn succeed(&self, arguments: &str) -> String {
-        let (code, text) = self.run(arguments);
-        assert_eq!(code, 0, "{arguments}: {text}");
-        text
-    }
-
-    /// Returns a `cluster` command with the flags that several hosts need to share a machine.
-    fn setup(&self, command: &str) -> String {
-        let (Self { id, ip, .. }, data) = (self, self.path("data"));
-        let issuer =
-            if command.starts_with("init") { format!("--set cluster.join_listen={ip}:7073") } else { String::new() };
-        format!(
-            "cluster {command} --id {id} --region {} --advertise {ip} --data-dir {} {issuer} \
-             --set cluster.gossip_listen={ip}:7071 --set cluster.rpc_listen={ip}:7072 --set admin.listen={ip}:7070 \
-             --set announce.udp_listen=[\"{ip}:6969\"] --set announce.http_listen=[\"{ip}:6969\"] --set announce.threads=1",
-            &id[..2],
-            data.display(),
-        )
-    }
-
-    /// Creates a cluster, starts its first node, and returns the printed token.
-    fn init(&mut self, flags: &str) -> String {
-        let text = self.succeed(&self.setup(&format!("init {flags}")));
-        self.start();
-        text.split_whitespace().find(|word| word.starts_with("tidings1-")).unwrap().to_owned()
-    }
-
-    fn join(&mut self, token: &str) {
-        self.succeed(&self.setup(&format!("join --token {token}")));
-        self.start();
-    }
-
-    fn start(&mut self) {
-        let log = File::options().create(true).append(true).open(self.path("log")).unwrap();
-        self.node = Some(self.command("serve").stdout(Stdio::null()).stderr(log).spawn().unwrap());
-        let admin = self.addr(7070);
-        wait_until("the node is running", || self.network.enter(&self.id[..2], || TcpStream::connect(admin).is_ok()));
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut node) = self.node.take() {
-            node.kill().unwrap();
-            node.wait().unwrap();
-        }
-    }
-
-    fn addr(&self, port: u16) -> SocketAddr {
-        SocketAddr::new(self.ip.parse().unwrap(), port)
-    }
-
-    fn members_up(&self) -> usize {
-        self.run("status").1.lines().filter(|line| line.contains("  up  ")).count()
-    }
-
-    fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.path(name)).unwrap()
-    }
-
-    fn is_untouched(&self) -> bool {
-        fs::read_dir(self.dir.path()).unwrap().next().is_none()
-    }
-}
-
-impl Drop for Host<'_> {
-    fn drop(&mut self) {
-        self.kill();
-        if std::thread::panicking() {
-            println!("--- {}\n{}", self.id, fs::read_to_string(self.path("log")).unwrap_or_default());
-        }
-    }
-}
-
-fn wait_for_cluster(hosts: &[&Host<'_>]) {
-    let is_healthy = |host: &&Host<'_>| host.run("status").0 == 0 && host.members_up() == hosts.len();
-    wait_until("all nodes are up", || hosts.iter().all(is_healthy));
-}
+use crate::hosts::{Host, wait_for_cluster};
 
 #[test]
 fn hosts_join_and_restart_without_issuer() {

@@ -375,11 +375,9 @@ fn joins_large_cluster_without_ip_fragments() {
         let id = Alphanumeric.sample_string(&mut rng, 63);
         start(&mut cluster, &node, &format!("{shared} node.id={id} cluster.weight=0"));
         wait_for_members(&cluster, "eu-1", known);
-        // A failed member takes as much room in gossip as a live one, but no CPU.
-        cluster.signal(&node, Signal::KILL);
     }
     start(&mut cluster, "us-1", &shared);
-    cluster.wait_ready();
+    cluster.wait_ready_at(&NODES[..2]);
     for node in &NODES[..2] {
         wait_for_members(&cluster, node, 21);
         assert_eq!(dropped_packets(&cluster, node), 0);

@@ -130,7 +130,7 @@ fn failing_export_is_only_a_warning() {
     ];
     drop(dead);
     for (name, environment, cause) in cases {
-        let mut site = Site(Cluster::new(Network::loopback(), &["telemetry.sample_ratio=1", "cluster.seeds=[]"]));
+        let mut site = Site::from(Cluster::new(Network::loopback(), &["telemetry.sample_ratio=1", "cluster.seeds=[]"]));
         site.environment = environment;
         site.launch("eu-1", &[]);
         site.wait_ready();

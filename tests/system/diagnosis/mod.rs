@@ -26,7 +26,7 @@ const DIAGNOSIS_TIME: Duration = Duration::from_secs(30);
 
 /// Starts a public cluster whose nodes have data directories, and with them admin tokens.
 fn public(network: Network, nodes: &[&str], settings: &[&str]) -> Site {
-    let mut site = Site(Cluster::new(network, settings));
+    let mut site = Site::from(Cluster::new(network, settings));
     for node in nodes {
         site.launch(node, &[]);
     }

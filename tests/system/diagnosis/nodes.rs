@@ -44,7 +44,8 @@ fn paused_node() {
 #[test]
 #[ignore = "needs root, ip"]
 fn distant_node() {
-    let mut site = Site(Cluster::new(Network::wan(&[("eu", "us", Wan::round_trip_millis(1))]), &["node.region=eu"]));
+    let mut site =
+        Site::from(Cluster::new(Network::wan(&[("eu", "us", Wan::round_trip_millis(1))]), &["node.region=eu"]));
     for node in ["eu-1", "eu-2", "us-1"] {
         site.launch(node, &[]);
     }
@@ -111,7 +112,7 @@ fn one_way_cut() {
 #[test]
 #[ignore = "slow"]
 fn dead_node_is_missed_until_it_is_removed() {
-    let mut site = Site(Cluster::new(Network::loopback(), &[]));
+    let mut site = Site::from(Cluster::new(Network::loopback(), &[]));
     // As after `cluster init` and `cluster join`.
     let first = ["cluster.seeds=[]".to_owned()];
     site.launch("eu-1", &first);

@@ -101,7 +101,7 @@ fn rate_limited_client() {
 #[test]
 #[ignore = "slow"]
 fn full_store() {
-    let mut site = Site(Cluster::new(Network::loopback(), &[]));
+    let mut site = Site::from(Cluster::new(Network::loopback(), &[]));
     site.launch("eu-1", &[]);
     site.launch("us-1", &["limits.max_swarms=20".into()]);
     wait_until_healthy(&site, "eu-1");

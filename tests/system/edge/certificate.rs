@@ -10,7 +10,6 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -108,7 +107,7 @@ type Connection = StreamOwned<ClientConnection, TcpStream>;
 fn connect(cluster: &Cluster, node: &str, roots: &Path) -> Connection {
     let mut store = RootCertStore::empty();
     CertificateDer::pem_file_iter(roots).unwrap().for_each(|root| store.add(root.unwrap()).unwrap());
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let config = ClientConfig::builder_with_provider(tidings_common::tls::client_provider());
     let config =
         config.with_safe_default_protocol_versions().unwrap().with_root_certificates(store).with_no_client_auth();
     let session = ClientConnection::new(Arc::new(config), NAME.try_into().unwrap()).unwrap();

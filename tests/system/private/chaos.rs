@@ -22,7 +22,7 @@ use tidings_testkit::transfers::Transfers;
 use tidings_testkit::wait::{wait_for, wait_until};
 use tokio::time::timeout;
 
-use super::mariadb::MariaDb;
+use super::database::Database;
 use super::{Site, block_on, passkey, target, tracker_id};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
@@ -130,7 +130,7 @@ fn restart(site: &mut Site, node: &str, down: Duration) {
     site.wait_ready();
 }
 
-fn inject_faults(site: &mut Site, db: &mut MariaDb, trap: &CommitTrap) {
+fn inject_faults(site: &mut Site, db: &mut Database, trap: &CommitTrap) {
     let seconds = |quick, full| Duration::from_secs(choose(quick, full));
     for reaches_database in [false, true] {
         *trap.armed.lock() = Some(reaches_database);
@@ -168,7 +168,7 @@ fn inject_faults(site: &mut Site, db: &mut MariaDb, trap: &CommitTrap) {
 /// Returns the numbers of wrong totals in the database and on the nodes.
 fn run(users: u32, is_planted: bool, figures: &Figures) -> [u64; 2] {
     let network = Network::wan(&[("eu", "us", Wan::round_trip_millis(100).loss_percent(0.5))]);
-    let mut db = MariaDb::create(&network, users, TORRENTS);
+    let mut db = Database::create(&network, users, TORRENTS);
     let (trap, relay_addr) = (Arc::<CommitTrap>::default(), SocketAddr::new(db.addr.ip(), 3307));
     let (eu, listener) =
         (network.namespaces().region("eu").file(), network.enter("eu", || TcpListener::bind(relay_addr).unwrap()));
@@ -214,7 +214,7 @@ fn run(users: u32, is_planted: bool, figures: &Figures) -> [u64; 2] {
     count_wrong_totals(&site, &db, &load.finished.lock())
 }
 
-fn count_wrong_totals(site: &Site, db: &MariaDb, accounts: &BTreeMap<(u32, u32), [u64; 2]>) -> [u64; 2] {
+fn count_wrong_totals(site: &Site, db: &Database, accounts: &BTreeMap<(u32, u32), [u64; 2]>) -> [u64; 2] {
     // The cursor passes this time only once all announces are written.
     db.wait_for(
         &format!("SELECT watermark > {} * 1e6 FROM tidings_cursor", db.sql("SELECT UNIX_TIMESTAMP(NOW(3))")),

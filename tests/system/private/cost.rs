@@ -1,61 +1,86 @@
-//! CPU time and memory of private HTTP announces, relative to public ones with the same requests.
+//! CPU time and memory of private HTTP announces, relative to public ones and to an earlier commit.
 
 use std::cell::Cell;
 use std::fs;
-use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::Command;
-use std::thread::sleep;
+use std::sync::Arc;
+use std::thread::{scope, sleep};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use tidings_protocol::client::parse_head;
+use tidings_load::{LoadTest, Mix, Population, Progress, Spec, Target, Transport};
+use tidings_protocol::InfoHash;
+use tidings_testkit::binary::binary;
 use tidings_testkit::comparison::pin_to_core;
-use tidings_testkit::figures::{Figures, cores};
+use tidings_testkit::figures::{Figures, choose, cores};
 use tidings_testkit::network::Network;
-use tidings_testkit::wait::wait_until;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tidings_testkit::wait::{assert_converges, wait_until};
 
-use super::{Site, block_on, passkey, target, text_field};
+use super::{Site, info_hash, passkey};
 
-const PEERS_PER_TORRENT: u64 = 5;
-const CONNECTIONS: usize = 512;
+const USERS: u32 = 100_000;
+const PEERS_PER_TORRENT: u32 = 5;
+const CONNECTIONS: u32 = 512;
 const ROUNDS: u64 = 2;
 
 struct Subject {
     site: Site,
-    is_private: bool,
+    spec: Spec,
+    population: Population,
     nodes: Vec<&'static str>,
-    /// Announces so far. They visit the peers in a scattered order, again and again.
-    sent: Cell<u64>,
+    /// The load saturates the node, which sheds requests if it is also kept off its core.
     shed: Cell<u64>,
 }
 
-fn users() -> u64 {
-    100_000
-}
-
-fn peers() -> u64 {
-    5_000_000
+pub(super) fn spec(site: &Site, is_private: bool, peers: u32) -> Spec {
+    let swarms = peers / PEERS_PER_TORRENT;
+    let members = || tidings_load::Site {
+        passkeys: (1..=USERS).map(passkey).collect(),
+        info_hashes: (1..=swarms).map(info_hash).map(InfoHash).collect(),
+    };
+    let path = if is_private { "/announce/PASSKEY" } else { "/announce" };
+    Spec {
+        transport: Transport::Http,
+        targets: vec![Target { addr: site.announce("eu-1"), host: "t".into(), path: path.into() }],
+        failover: false,
+        attempts: 1,
+        verify_at: Vec::new(),
+        verify_after: Duration::ZERO,
+        verify_within: Duration::ZERO,
+        open: None,
+        swarms,
+        peers,
+        zipf_exponent: 0.0,
+        sources: CONNECTIONS,
+        distinct_addresses: true,
+        window: 1,
+        workers: 1,
+        seed: 1,
+        num_want: 50,
+        mix: Mix { seeders: 0.5, completes: 0.0, stops: 0.0, scrapes: 0.0 },
+        connect_each: false,
+        timeout: Duration::from_secs(30),
+        site: is_private.then(members).map(Arc::new),
+    }
 }
 
 impl Subject {
-    fn start(is_private: bool) -> Self {
+    fn start(binary: PathBuf, is_private: bool, peers: u32) -> Self {
         let settings = [
             &format!("private.enabled={is_private}"),
-            "announce.trusted_proxies=['127.0.0.0/8']",
             "announce.threads=1",
+            // The limits are checked, but never reached.
+            "rate_limit.exempt_networks=[]",
+            "rate_limit.announces_per_second=10000",
         ];
-        let mut it = Self {
-            site: Site::start(Network::loopback(), &[], &settings),
-            is_private,
-            nodes: Vec::new(),
-            sent: Cell::new(0),
-            shed: Cell::new(0),
-        };
+        let mut site = Site::start(Network::loopback(), &[], &settings);
+        site.binary = binary;
+        let spec = spec(&site, is_private, peers);
+        let population = Population::new(&spec);
+        let mut it = Self { site, spec, population, nodes: Vec::new(), shed: Cell::new(0) };
         it.add_node("eu-1");
         if is_private {
-            it.site.populate("eu-1", users() as u32, (peers() / PEERS_PER_TORRENT) as u32);
+            it.site.populate("eu-1", USERS, it.spec.swarms);
         }
         it
     }
@@ -64,7 +89,7 @@ impl Subject {
         self.site.launch(node, &[]);
         self.site.wait_ready();
         wait_until("the accounts are copied", || {
-            self.nodes.is_empty() || !self.is_private || self.site.try_run(node, "user show 1", "").is_ok()
+            self.nodes.is_empty() || self.spec.site.is_none() || self.site.try_run(node, "user show 1", "").is_ok()
         });
         self.nodes.push(node);
         if let Some(core) = cores()[0] {
@@ -73,58 +98,39 @@ impl Subject {
         }
     }
 
-    fn request(&self, number: u64, keep_alive: bool) -> String {
-        let (peer, visit) = (number % peers() * 2_654_435_761 % peers(), number / peers());
-        let (user, torrent) = (1 + peer * 7919 % users(), 1 + peer / PEERS_PER_TORRENT);
-        let rest = format!("&uploaded={}&left={}", visit * 123_456_789, peer % 2);
-        let target = target(&passkey(user as u32), torrent as u32, &rest);
-        let target = if self.is_private {
-            target
-        } else {
-            target.replace("/announce/", "/announce?key=").replace("?info", "&info")
-        };
-        let ([_, a, b, c], connection) = ((user as u32).to_be_bytes(), if keep_alive { "keep-alive" } else { "close" });
-        format!(
-            "GET {target} HTTP/1.1\r\nhost: t\r\nconnection: {connection}\r\nx-forwarded-for: 11.{a}.{b}.{c}\r\n\r\n"
-        )
+    fn fill(&self) {
+        let progress = Progress::default();
+        LoadTest::new(&self.spec, &self.population).unwrap().fill(&progress).unwrap();
+        assert_converges("all peers are stored", self.spec.peers, || self.site.metrics("eu-1").records() as u32);
     }
 
-    async fn announce_until(&self, addr: SocketAddr, end: u64, keep_alive: bool) {
-        let (mut open, mut reply, mut retry) = (None, Vec::new(), None);
-        while retry.is_some() || self.sent.get() < end {
-            let next = || self.request(self.sent.replace(self.sent.get() + 1), keep_alive);
-            let request = retry.take().unwrap_or_else(next);
-            let mut stream = match open.take() {
-                Some(stream) => stream,
-                None => TcpStream::connect(addr).await.unwrap(),
-            };
-            stream.write_all(request.as_bytes()).await.unwrap();
-            reply.clear();
-            while parse_head(&reply).unwrap().and_then(|head| head.total).is_none_or(|total| reply.len() < total) {
-                reply.reserve(1024);
-                assert!(stream.read_buf(&mut reply).await.unwrap() > 0);
-            }
-            open = keep_alive.then_some(stream);
-            // The load saturates the node, which sheds requests if it is also kept off its core.
-            if (5..=10).any(|minutes| reply.ends_with(format!("8:retry ini{minutes}ee").as_bytes())) {
-                self.shed.set(self.shed.get() + 1);
-                retry = Some(request);
-                continue;
-            }
-            let is_recorded = text_field(&reply, "tracker id").is_some();
-            assert!(
-                reply.ends_with(b"e")
-                    && text_field(&reply, "failure reason").is_none()
-                    && is_recorded == self.is_private,
-                "{}",
-                reply.escape_ascii()
-            );
-        }
+    /// Sends at least this many announces, and returns the number of successful ones.
+    fn load(&self, announces: u64, keep_alive: bool) -> u64 {
+        let spec = Spec { connect_each: !keep_alive, ..self.spec.clone() };
+        let progress = Progress::default();
+        let report = scope(|threads| {
+            threads.spawn(|| {
+                while progress.responses() < announces && !progress.is_stopped() {
+                    sleep(Duration::from_millis(20));
+                }
+                progress.stop();
+            });
+            let report =
+                LoadTest::new(&spec, &self.population).and_then(|mut it| it.load(Duration::from_mins(10), &progress));
+            progress.stop();
+            report.unwrap()
+        });
+        let stats = report.stats;
+        assert!(stats.malformed.count == 0 && stats.errors.count < announces / 20, "{:?}", stats.errors);
+        self.shed.update(|shed| shed + stats.errors.count);
+        progress.responses()
     }
 
-    fn load(&self, announces: u64, keep_alive: bool) {
-        let (addr, end) = (self.site.announce("eu-1"), self.sent.get() + announces);
-        block_on(join_all((0..CONNECTIONS).map(|_| self.announce_until(addr, end, keep_alive))));
+    /// Checks that a private node has done the work of recording the announces.
+    fn assert_credited(&self) {
+        let Some(&acknowledged) = self.population.uploaded().first() else { return };
+        let credited = self.site.json("eu-1", "user show 1")["totals"]["uploaded"].as_u64().unwrap();
+        assert!(credited >= acknowledged, "{credited} of {acknowledged}");
     }
 
     /// Returns the CPU seconds of all threads of all nodes, once a running checkpoint has ended.
@@ -146,21 +152,32 @@ impl Subject {
     }
 }
 
-/// Returns the CPU microseconds per public and per private announce. Each measurement spans whole checkpoints.
+/// Returns the CPU microseconds per announce of each subject. Each measurement spans whole checkpoints.
 fn compare(subjects: &[Subject; 2], keep_alive: bool) -> [f64; 2] {
-    let (before, announces) = (subjects.each_ref().map(Subject::cpu_seconds), 520_000);
-    for subject in (0..ROUNDS).flat_map(|_| subjects) {
-        subject.load(announces / ROUNDS, keep_alive);
+    let before = subjects.each_ref().map(Subject::cpu_seconds);
+    let mut announces = [0; 2];
+    for _ in 0..ROUNDS {
+        for (subject, announces) in subjects.iter().zip(&mut announces) {
+            *announces += subject.load(choose(20_000, 520_000) / ROUNDS, keep_alive);
+        }
     }
-    [0, 1].map(|at| (subjects[at].cpu_seconds() - before[at]) * 1e6 / announces as f64)
+    let costs = [0, 1].map(|at| (subjects[at].cpu_seconds() - before[at]) * 1e6 / announces[at] as f64);
+    for subject in subjects {
+        subject.assert_credited();
+    }
+    costs
 }
 
 #[test]
 #[ignore = "acceptance"]
 fn private_announce_costs_at_most_twice_a_public_one() {
-    let (mut subjects, mut figures) = ([false, true].map(Subject::start), Figures::default());
+    let peers = choose(50_000, 5_000_000);
+    let mut subjects = [false, true].map(|is_private| Subject::start(binary(), is_private, peers));
+    let mut figures = Figures::default();
     pin_to_core(cores()[1]);
-    subjects.iter().for_each(|subject| subject.load(peers(), true));
+    for subject in &subjects {
+        subject.fill();
+    }
     for has_replica in [false, true] {
         let name = if has_replica { "two nodes" } else { "one node" };
         for (keep_alive, kind) in [(true, "keep-alive"), (false, "a connection each")] {
@@ -176,21 +193,45 @@ fn private_announce_costs_at_most_twice_a_public_one() {
             }
         }
         let shed = subjects.each_ref().map(|it| it.shed.take());
-        figures.note(&format!("{name}: public and private requests shed and repeated"), format!("{shed:?}"));
+        figures.note(&format!("{name}: public and private requests shed"), format!("{shed:?}"));
         let site = &subjects[1].site;
-        let peak = subjects[1].nodes.iter().map(|node| site.peak_memory(node) / peers()).max().unwrap();
+        let peak = subjects[1].nodes.iter().map(|node| site.peak_memory(node) / u64::from(peers)).max().unwrap();
         figures.timing(&format!("{name}: peak memory per peer and node"), format!("{peak} B"), "≤ 300 B", peak <= 300);
-        let file = |name| fs::metadata(site.dir.path().join("eu-1").join(name)).unwrap().len() / peers();
+        let file = |name| fs::metadata(site.dir.path().join("eu-1").join(name)).unwrap().len() / u64::from(peers);
         figures.note(
             &format!("{name}: checkpoint and journal files per peer"),
             format!("{} B, {} B", file("accounts.redb"), file("journal.redb")),
         );
         for subject in &mut subjects {
-            assert_eq!(subject.site.metrics("eu-1").records() as u64, peers());
+            assert_eq!(subject.site.metrics("eu-1").records() as u32, peers);
             if !has_replica {
                 subject.add_node("eu-2");
             }
         }
+    }
+    figures.assert_passed();
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn repairable_accounts_cost_no_more_than_the_earlier_ledger() {
+    let peers = choose(50_000, 1_000_000);
+    let earlier = std::env::var_os("BEFORE_OUTCOMES_BINARY").expect("tests/acceptance sets BEFORE_OUTCOMES_BINARY");
+    let mut subjects = [earlier.into(), binary()].map(|binary| Subject::start(binary, true, peers));
+    let mut figures = Figures::default();
+    pin_to_core(cores()[1]);
+    for subject in &subjects {
+        subject.fill();
+    }
+    for (name, added_node) in [("one node", None), ("two nodes", Some("eu-2"))] {
+        if let Some(node) = added_node {
+            for subject in &mut subjects {
+                subject.add_node(node);
+            }
+        }
+        let [before, now] = compare(&subjects, true);
+        let value = format!("{:.2} × ({now:.1} µs against {before:.1} µs)", now / before);
+        figures.timing(&format!("{name}: CPU per announce"), value, "≤ 1 ×", now <= before);
     }
     figures.assert_passed();
 }

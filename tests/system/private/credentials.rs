@@ -76,7 +76,7 @@ fn every_url_form_works_and_nothing_is_public() {
     wait_until("the gateway is ready", || report().is_some_and(|it| it["ready"] == true));
     let (key, hash) = (passkey(1), escaped(&info_hash(1)));
     for (bytes, url) in
-        (0..).zip(["/announce/KEY?", "/KEY/announce?", "/announce?passkey=KEY&", "/announce?passkey=KEY?"])
+        (0..).zip(["/announce/KEY?", "/KEY/announce?", "/announce.php?passkey=KEY&", "/announce?passkey=KEY?"])
     {
         let url = url.replace("KEY", &key);
         assert_eq!(site.failure("eu-2", &format!("{url}{}", query(1, &format!("&uploaded={bytes}")))), None, "{url}");
@@ -102,12 +102,12 @@ fn every_url_form_works_and_nothing_is_public() {
                 (format!("/announce?{}", query(1, "")), "this tracker is private"),
                 (format!("/announce?{}", query(1, "&event=stopped")), "this tracker is private"),
                 (format!("/tracker.php?{}", query(1, "")), "followed by your passkey"),
-                (target(&wrong, 1, ""), "unknown or revoked passkey"),
-                (target(&key, 3, ""), "unregistered torrent"),
+                (target(&wrong, 1, ""), "unknown passkey"),
+                (target(&key, 3, ""), "does not know this torrent"),
                 (target(&key, 1, "&uploaded="), "uploaded is missing"),
                 (format!("/scrape?info_hash={hash}"), "this tracker is private"),
                 (format!("/scrape?info_hash=tidings-healthchecka&info_hash={hash}"), "this tracker is private"),
-                (format!("/scrape/{wrong}?info_hash={hash}"), "unknown or revoked passkey"),
+                (format!("/scrape/{wrong}?info_hash={hash}"), "unknown passkey"),
                 (format!("/scrape/{key}"), "full scrape is disabled"),
             ] {
                 assert!(site.failure(node, &target).is_some_and(|it| it.contains(reason)), "{node} {target}");
@@ -115,7 +115,7 @@ fn every_url_form_works_and_nothing_is_public() {
             assert_eq!(["/stats", "/stats.json"].map(|path| site.request(node, path).status), [404; 2]);
             let udp = Client::new(site.announce(node));
             assert!(udp.error(&udp_announce(&udp, "", 0)).contains("this tracker is private"));
-            assert!(udp.error(&udp_announce(&udp, &format!("/announce/{wrong}"), 0)).contains("unknown or revoked"));
+            assert!(udp.error(&udp_announce(&udp, &format!("/announce/{wrong}"), 0)).contains("unknown passkey"));
             assert_eq!(udp.error(&[udp_client::head(udp.id, 2, 7), info_hash(1).into()].concat()), "private tracker");
         }
         // The gateway is left with its stale cache.
@@ -195,7 +195,7 @@ fn tokens_are_checked() {
         (token(json!({ "exp": now + 91 * 86_400 })), "valid for longer"),
         (token(json!({ "iat": now + 400 * 86_400, "exp": now + 401 * 86_400 })), "valid for longer"),
         (token(json!({ "sub": "invite", "exp": now + 8 * 86_400 })), "valid for longer"),
-        (token(json!({ "sub": "99" })), "does not exist"),
+        (token(json!({ "sub": "99" })), "does not know your account"),
         (token(json!({ "jti": "lost" })), "was revoked"),
         (token(scoped.clone()), "for another torrent"),
         (mint(&other_key, &json!({ "sub": "1", "iat": now, "exp": now + 600 })), "invalid token"),
@@ -219,27 +219,65 @@ fn tokens_are_checked() {
 
 #[test]
 #[ignore = "slow"]
-fn guessing_is_limited_but_repeating_is_not() {
-    let site = single(&["announce.trusted_proxies=['127.0.0.0/8']"]);
-    let from = |host: u8, target: String| {
-        let reply = http::get_with(site.announce("eu-1"), &target, &format!("x-forwarded-for: 203.0.113.{host}\r\n"));
+fn failures_never_refuse_a_valid_credential() {
+    let limit = ["rate_limit.announces_per_second=1", "rate_limit.scrapes_per_second=1", "rate_limit.burst=10s"];
+    let site = single(&[&limit[..], &["announce.trusted_proxies=['127.0.0.0/8']"]].concat());
+    for endpoint in ["announce", "scrape"] {
+        let failure = |user| site.failure("eu-1", &format!("/{endpoint}/{}?{}", passkey(user), query(1, "")));
+        let is_limited = |user| failure(user).is_some_and(|it| it.contains("too many requests"));
+        assert!((100..200).filter(|user| is_limited(*user)).count() > 0, "{endpoint}");
+        assert!((0..100).filter(|_| is_limited(2)).count() > 0, "{endpoint}");
+        assert_eq!(failure(1), None, "{endpoint}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn tls_can_be_required_behind_a_proxy() {
+    let mut site = single(&["private.require_tls=true"]);
+    let failure = |site: &Site, header: &str| {
+        let headers = format!("x-forwarded-for: 192.0.2.1\r\n{header}");
+        let reply = http::get_with(site.announce("eu-1"), &target(&passkey(1), 1, ""), &headers);
         text_field(&reply.body, "failure reason").unwrap_or_default()
     };
-    let limited = |host, key: fn(u32) -> u32| {
-        (0..200).filter(|it| from(host, target(&passkey(key(*it)), 1, "")).contains("too many")).count()
+    assert!(failure(&site, "x-forwarded-proto: https\r\n").contains("requires HTTPS"), "the proxy is not trusted");
+    let udp = Client::new(site.announce("eu-1"));
+    assert!(udp.error(&udp_announce(&udp, &format!("/announce/{}", passkey(1)), 0)).contains("requires HTTPS"));
+
+    site.signal("eu-1", Signal::KILL);
+    site.launch("eu-1", &["announce.trusted_proxies=['127.0.0.0/8']".into()]);
+    site.wait_ready();
+    assert_eq!(failure(&site, "x-forwarded-proto: https\r\n"), "");
+    for header in ["", "x-forwarded-proto: http\r\n"] {
+        assert!(failure(&site, header).contains("requires HTTPS"), "{header}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn only_a_node_in_contact_with_all_calls_a_torrent_unregistered() {
+    let mut site = Site::start(Network::loopback(), &["eu-1", "us-1"], &[]);
+    site.populate("eu-1", 1, 1);
+    site.wait_for_access("us-1", &passkey(1), 1);
+    let is_told_to_retry = |site: &Site, user, torrent| {
+        let reply = site.request("us-1", &target(&passkey(user), torrent, ""));
+        reply.contains(b"try again later") && reply.contains(b"8:intervali")
     };
-    assert_eq!(limited(1, |_| 99), 0);
-    assert!((135..=140).contains(&limited(2, |it| 100 + it)));
-    assert!(from(2, target(&passkey(1), 1, "")).contains("too many"), "a right guess must not show");
-    assert_eq!(from(1, target(&passkey(1), 1, "")), "");
-    let stop = |user| {
-        let target = target(&passkey(user), 1, "&event=stopped&uploaded=5");
-        let reply = http::get_with(site.announce("eu-1"), &target, "x-forwarded-for: 203.0.113.2\r\n");
-        // The interval has jitter.
-        reply.text().replace(char::is_numeric, "")
-    };
-    assert_eq!(stop(1), stop(999));
-    wait_until("the stop is recorded", || site.json("eu-1", "user show 1")["totals"]["uploaded"] == 5);
+    let is_final =
+        |site: &Site| site.failure("us-1", &target(&passkey(1), 1, "")).is_some_and(|it| it == "unregistered torrent");
+    assert!(is_told_to_retry(&site, 1, 2), "the torrent may be about to be registered");
+    assert!(is_told_to_retry(&site, 2, 1), "the user may be about to be added");
+    site.json("eu-1", &format!("torrent remove {}", hex::encode(info_hash(1))));
+    wait_until("the removal is final", || is_final(&site));
+
+    site.signal("eu-1", Signal::KILL);
+    wait_until("us-1 is in doubt", || is_told_to_retry(&site, 1, 1));
+    site.signal("us-1", Signal::KILL);
+    site.launch("us-1", &[]);
+    wait_until("us-1 has started", || site.try_status("us-1").is_some());
+    assert!(is_told_to_retry(&site, 1, 1));
+    site.launch("eu-1", &[]);
+    wait_until("the removal is final again", || is_final(&site));
 }
 
 #[test]
@@ -282,7 +320,7 @@ fn client_certificates_identify_users() {
     };
     assert!(announce("ann", 0).contains("tracker id") && announce("ann", 5).contains("tracker id"));
     assert_eq!(site.json("eu-1", "user show 1")["totals"]["uploaded"], 5);
-    assert!(announce("nobody", 0).contains("does not exist"));
+    assert!(announce("nobody", 0).contains("does not know your account"));
     let with_passkey = target(&passkey(1), 1, "");
     assert_eq!(
         [announce("foreign", 0), curl("https", None, &with_passkey), curl("http", None, &with_passkey)],
@@ -439,5 +477,5 @@ fn import_names_the_bad_record_and_restores_no_passkey() {
         let result = site.try_run("eu-1", &format!("{kind} import -"), input);
         assert!(result.as_ref().is_err_and(|text| text.contains(error)), "{error}: {result:?}");
     }
-    assert_refused(&site, &target(&passkey(1), 1, ""), "unknown or revoked");
+    assert_refused(&site, &target(&passkey(1), 1, ""), "unknown passkey");
 }

@@ -1,13 +1,17 @@
-//! Private mode: credentials, accounting, and the UNIT3D adapter against MariaDB.
+//! Private mode: credentials, accounting, and the UNIT3D adapter against a database.
 
 mod chaos;
 mod cost;
 mod credentials;
-pub mod mariadb;
+pub mod database;
+mod members;
+mod migration;
 mod recordings;
+mod site_cost;
 mod storage;
 mod unit3d;
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
@@ -19,37 +23,67 @@ use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http::{self, Reply, escaped};
 use tidings_testkit::network::Network;
-use tidings_testkit::wait::wait_for_ok;
+use tidings_testkit::wait::{wait_for_ok, wait_until};
 
 /// A cluster in private mode, with a data directory per node.
-pub struct Site(pub Cluster);
+pub struct Site {
+    cluster: Cluster,
+    /// The nodes that were or will be started. A new private cluster waits for all seeds, so no others may be among
+    /// them. `None` keeps the seeds of `cluster-configs`.
+    seeds: Option<BTreeSet<String>>,
+}
+
+impl From<Cluster> for Site {
+    fn from(cluster: Cluster) -> Self {
+        Self { cluster, seeds: None }
+    }
+}
 
 impl Deref for Site {
     type Target = Cluster;
 
     fn deref(&self) -> &Cluster {
-        &self.0
+        &self.cluster
     }
 }
 
 impl DerefMut for Site {
     fn deref_mut(&mut self) -> &mut Cluster {
-        &mut self.0
+        &mut self.cluster
     }
 }
 
 impl Site {
     pub fn start(network: Network, nodes: &[&str], settings: &[&str]) -> Self {
-        let mut site = Self(Cluster::new(network, &[&["private.enabled=true"], settings].concat()));
-        nodes.iter().for_each(|node| site.launch(node, &[]));
+        let cluster = Cluster::new(network, &[&["private.enabled=true"], settings].concat());
+        let mut site = Self { cluster, seeds: Some(nodes.iter().map(|node| (*node).to_owned()).collect()) };
+        for node in nodes {
+            site.launch(node, &[]);
+        }
         site.wait_ready();
         site
     }
 
     /// Starts or restarts a node without waiting for it.
     pub fn launch(&mut self, node: &str, settings: &[String]) {
-        let data_dir = format!("node.data_dir={}", self.dir.path().join(node).display());
-        self.start_node_with(node, &[&[data_dir], settings].concat());
+        let mut own = vec![format!("node.data_dir={}", self.dir.path().join(node).display())];
+        if let Some(seeds) = &mut self.seeds {
+            seeds.insert(node.to_owned());
+            let addrs: Vec<_> = seeds.iter().map(|seed| self.cluster.gossip(seed).to_string()).collect();
+            own.push(format!("cluster.seeds={addrs:?}"));
+        }
+        self.start_node_with(node, &[&own, settings].concat());
+    }
+
+    /// Waits until every node sees all others up, holds its partitions, and has the users and totals.
+    pub fn wait_ready(&self) {
+        self.cluster.wait_ready();
+        let is_loading = |condition: &Value| condition["name"] == "loading";
+        for node in self.seeds.iter().flatten() {
+            wait_until(&format!("{node} has the users and totals"), || {
+                self.try_status(node).is_none_or(|it| !it["conditions"].as_array().unwrap().iter().any(is_loading))
+            });
+        }
     }
 
     /// Runs a command against a node. Returns its standard output, or its standard error if it fails.
@@ -82,9 +116,14 @@ impl Site {
     }
 
     pub fn request(&self, node: &str, target: &str) -> Reply {
+        self.request_from("192.0.2.1", node, target)
+    }
+
+    /// The node believes the address `client` if `announce.trusted_proxies` has its own network.
+    pub fn request_from(&self, client: &str, node: &str, target: &str) -> Reply {
         let addr = self.announce(node);
-        self.network
-            .enter(&node[..2], || http::get_with(addr, target, "user-agent: Deluge\r\nx-forwarded-for: 192.0.2.1\r\n"))
+        let headers = format!("user-agent: Deluge\r\nx-forwarded-for: {client}\r\n");
+        self.network.enter(&node[..2], || http::get_with(addr, target, &headers))
     }
 
     /// Returns the failure reason, if there is one.
@@ -129,6 +168,14 @@ pub fn text_field(body: &[u8], key: &str) -> Option<String> {
     let text = String::from_utf8_lossy(body);
     let (length, rest) = text.split_once(&format!("{}:{key}", key.len()))?.1.split_once(':')?;
     Some(rest[..length.parse().ok()?].to_owned())
+}
+
+/// Extracts a number from a bencoded dictionary.
+#[track_caller]
+pub fn number_field(body: &[u8], key: &str) -> u64 {
+    let text = String::from_utf8_lossy(body);
+    let Some((_, rest)) = text.split_once(&format!("{}:{key}i", key.len())) else { panic!("no {key} in {text}") };
+    rest.split_once('e').unwrap().0.parse().unwrap()
 }
 
 /// Returns a keep-alive client that uses the same URL for every node, as clients behind one name do.

@@ -20,7 +20,7 @@ CREATE TABLE peers (
     peer_id BINARY(20) NOT NULL, ip VARBINARY(16) NOT NULL, port SMALLINT UNSIGNED NOT NULL, agent VARCHAR(64) NOT NULL,
     uploaded BIGINT UNSIGNED NOT NULL, downloaded BIGINT UNSIGNED NOT NULL, `left` BIGINT UNSIGNED NOT NULL,
     seeder BOOL NOT NULL, active BOOL NOT NULL, visible BOOL NOT NULL, connectable BOOL NOT NULL,
-    created_at TIMESTAMP NULL, updated_at TIMESTAMP NULL, PRIMARY KEY (user_id, torrent_id, peer_id)
+    created_at TIMESTAMP NULL, updated_at TIMESTAMP NULL, PRIMARY KEY (user_id, torrent_id, peer_id), KEY (torrent_id)
 );
 CREATE TABLE history (
     user_id INT UNSIGNED NOT NULL REFERENCES users (id), torrent_id INT UNSIGNED NOT NULL REFERENCES torrents (id),
@@ -28,7 +28,7 @@ CREATE TABLE history (
     actual_downloaded BIGINT UNSIGNED NOT NULL, client_uploaded BIGINT UNSIGNED NOT NULL,
     client_downloaded BIGINT UNSIGNED NOT NULL, seedtime BIGINT UNSIGNED NOT NULL, agent VARCHAR(64) NOT NULL,
     seeder BOOL NOT NULL, active BOOL NOT NULL, immune BOOL NOT NULL, created_at TIMESTAMP NULL,
-    updated_at TIMESTAMP NULL, completed_at DATETIME NULL, PRIMARY KEY (user_id, torrent_id)
+    updated_at TIMESTAMP NULL, completed_at DATETIME NULL, PRIMARY KEY (user_id, torrent_id), KEY (torrent_id)
 );
 CREATE TABLE unregistered_info_hashes (
     user_id INT UNSIGNED NOT NULL REFERENCES users (id), info_hash BINARY(20) NOT NULL, created_at TIMESTAMP NULL,

@@ -8,19 +8,19 @@ use tidings_testkit::http;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
-use super::mariadb::{API_KEY, MariaDb, PASSWORD};
+use super::database::{API_KEY, Database, PASSWORD};
 use super::{Site, info_hash, passkey, target, text_field};
 
 struct Fixture {
     site: Site,
-    db: MariaDb,
+    db: Database,
 }
 
 impl Fixture {
     /// Runs `sql` on a site with nine users and nine torrents, then starts a node.
     fn start(sql: &str, settings: &[&str]) -> Self {
         let network = Network::loopback();
-        let db = MariaDb::create(&network, 9, 9);
+        let db = Database::create(&network, 9, 9);
         db.sql(sql);
         let [url, key] = db.settings(db.addr);
         let site = Site::start(network, &["eu-1"], &[&[&url, &key, "unit3d.flush_interval=200ms"], settings].concat());
@@ -87,7 +87,7 @@ fn credit_follows_the_rules_of_the_site() {
     for (user, torrent, rest, reason) in [
         (3, 1, "", "is disabled"),
         (7, 1, "&left=1", "not download"),
-        (9, 1, "", "unknown or revoked passkey"),
+        (9, 1, "", "unknown passkey"),
         (1, 5, "", "awaiting moderation"),
         (1, 6, "", "unregistered torrent"),
         (1, 1, "&peer_id=-XX0001-0123456789ab", "BitTorrent client"),
@@ -97,8 +97,6 @@ fn credit_follows_the_rules_of_the_site() {
     }
     it.db.wait_for("SELECT user_id FROM unregistered_info_hashes WHERE info_hash = UNHEX(SHA1(6))", "1");
 
-    // The seeders above share one address, which user 8 has withdrawn from the swarm.
-    assert_eq!(it.announce(1, 1, "&uploaded=1000&downloaded=1000"), "");
     // A twin or a retry gets peers, and a second download waits for the only slot.
     for _ in 0..2 {
         assert!(
@@ -106,11 +104,10 @@ fn credit_follows_the_rules_of_the_site() {
         );
     }
     it.db.wait_for("SELECT leechers FROM torrents WHERE id = 1", "1");
-    std::thread::sleep(std::time::Duration::from_secs(1));
     assert!(it.announce(4, 2, "&left=9").contains("download slots"));
     it.db.wait_for("SELECT visible FROM peers WHERE user_id = 4 AND torrent_id = 2", "0");
     it.announce(4, 1, "&left=9&port=50000&event=stopped");
-    wait_until("the slot is free", || it.announce(4, 2, "&left=9").is_empty());
+    assert_eq!(it.announce(4, 2, "&left=9"), "");
 
     it.db.sql("UPDATE peers SET updated_at = NOW() - INTERVAL 3 HOUR");
     it.db.wait_for("SELECT SUM(seeders) FROM torrents", "0");
@@ -118,10 +115,117 @@ fn credit_follows_the_rules_of_the_site() {
 
 #[test]
 #[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
+fn history_rises_and_falls_from_what_the_site_has() {
+    let it = Fixture::start("SELECT 1", &[]);
+    let history = "SELECT uploaded, downloaded, actual_downloaded FROM history";
+    it.announce(1, 1, "&event=started&left=9000");
+    it.announce(1, 1, "&uploaded=100&downloaded=1000&left=8000");
+    it.db.wait_for(history, "100 1000 1000");
+
+    it.db.sql("UPDATE history SET uploaded = uploaded + 7, downloaded = 200");
+    it.announce(1, 1, "&uploaded=150&downloaded=700&corrupt=300&left=8300");
+    it.db.wait_for(history, "157 0 700");
+
+    it.db.sql(&format!("UPDATE history SET uploaded = {}", u64::MAX));
+    it.announce(1, 1, "&uploaded=160&downloaded=1200&corrupt=300&left=7800");
+    it.db.wait_for(history, &format!("{} 500 1200", i64::MAX));
+}
+
+#[test]
+#[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
+fn torrent_is_updated_whenever_its_counts_change() {
+    let it = Fixture::start("SELECT 1", &[]);
+    let updated = "SELECT id, seeders, leechers FROM torrents WHERE updated_at IS NOT NULL";
+    for (rest, row) in
+        [("&left=1", "1 0 1"), ("&left=1&event=stopped", "1 0 0"), ("&peer_id=-qB5000-another-seed", "1 1 0")]
+    {
+        it.announce(1, 1, rest);
+        it.db.wait_for(updated, row);
+        it.db.sql("UPDATE torrents SET updated_at = NULL");
+    }
+    it.db.sql("UPDATE peers SET updated_at = NOW() - INTERVAL 3 HOUR");
+    it.db.wait_for(updated, "1 0 0");
+}
+
+#[test]
+#[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
+fn api_answers_only_the_networks_of_the_site() {
+    for (proxies, cases) in [
+        ("[]", [("", 200), ("x-forwarded-for: 192.0.2.1", 403), ("x-real-ip: 10.0.0.1", 403), ("forwarded: x", 403)]),
+        (
+            "['127.0.0.0/8']",
+            [
+                ("x-forwarded-for: 10.0.0.1", 200),
+                ("x-forwarded-for: 10.0.0.1, 192.0.2.1", 403),
+                ("x-forwarded-for: unknown", 403),
+                ("x-real-ip: 192.0.2.1", 403),
+            ],
+        ),
+    ] {
+        let it = Fixture::start("SELECT 1", &[&format!("announce.trusted_proxies={proxies}")]);
+        assert_eq!(it.api("GET", "users/1", &Value::Null).0, 200);
+        for (header, status) in cases {
+            let headers = if header.is_empty() { String::new() } else { format!("{header}\r\n") };
+            let reply = http::get_with(it.site.announce("eu-1"), &format!("/announce/{API_KEY}/users/1"), &headers);
+            assert_eq!(reply.status, status, "{proxies} {header}");
+            assert_eq!(reply.contains(passkey(1).as_bytes()), status == 200);
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
+fn emptied_table_is_held_until_it_is_refilled_or_released() {
+    let it = Fixture::start("SELECT 1", &["unit3d.sync_interval=1s"]);
+    let status = || it.site.get("eu-1", "/api/v1/cluster").unwrap();
+    for table in ["torrents", "users", "groups"] {
+        it.db.sql(&format!(
+            "SET foreign_key_checks = 0; CREATE TABLE saved_{table} SELECT * FROM `{table}`; DELETE FROM `{table}`"
+        ));
+        wait_until("the reread is held", || status().contains(&format!("{table}, so eu-1 does not apply")));
+        assert!(it.site.try_run("eu-1", "status", "").is_err());
+        assert_eq!(it.announce(1, 1, ""), "", "{table}");
+        it.db.sql(&format!("INSERT INTO `{table}` SELECT * FROM saved_{table}"));
+    }
+    wait_until("the reread is applied", || !status().contains("reread_held"));
+
+    it.db.sql("UPDATE torrents SET deleted_at = NOW()");
+    wait_until("the reread is held", || status().contains("reread_held"));
+    assert_eq!(it.announce(1, 1, ""), "");
+    assert_eq!(it.api("POST", "reread", &Value::Null).0, 200);
+    assert_eq!(it.announce(1, 1, ""), "unregistered torrent");
+    wait_until("the condition has ended", || !status().contains("reread_held"));
+
+    it.db.sql("SET foreign_key_checks = 0; DELETE FROM users; UPDATE torrents SET deleted_at = NULL");
+    wait_until("a torrent returns although the reread is held", || it.announce(1, 1, "").is_empty());
+}
+
+#[test]
+#[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
+fn node_is_starting_until_it_has_read_the_database() {
+    let network = Network::loopback();
+    let mut db = Database::create(&network, 1, 1);
+    db.kill();
+    let [url, key] = db.settings(db.addr);
+    let mut site = Site::start(network, &[], &[&url, &key]);
+    site.launch("eu-1", &[]);
+    wait_until("the node names the cause", || {
+        site.get("eu-1", "/api/v1/cluster").is_some_and(|it| it.contains("from the UNIT3D database"))
+    });
+    let report: Value = serde_json::from_str(&site.get("eu-1", "/readyz").unwrap()).unwrap();
+    assert_eq!(report["ready"], false);
+    assert!(site.failure("eu-1", &target(&passkey(1), 1, "")).unwrap().contains("the tracker is starting"));
+    db.start(&site.network);
+    site.wait_ready();
+    assert_eq!(site.failure("eu-1", &target(&passkey(1), 1, "")), None);
+}
+
+#[test]
+#[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
 fn api_has_the_routes_and_types_that_the_site_expects() {
     let it = Fixture::start("SELECT 1", &[]);
     assert_eq!(it.site.request("eu-1", "/announce/health/ping").text(), "PONG");
-    assert_eq!(it.site.request("eu-1", &format!("/announce/{}/stats", passkey(1))).status, 404);
+    assert_eq!(http::get(it.site.announce("eu-1"), &format!("/announce/{}/stats", passkey(1))).status, 404);
     let call = |method, path, body: Value| assert_eq!(it.api(method, path, &body).0, 200, "{method} {path} {body}");
     let hash = hex::encode(info_hash(10));
     let torrent = json!({ "id": 10, "status": 1, "info_hash": hash, "is_deleted": false, "seeders": 0, "leechers": 0,
@@ -142,7 +246,7 @@ fn api_has_the_routes_and_types_that_the_site_expects() {
     call("PUT", "personal-freeleech", json!({ "user_id": 4 }));
     call("PUT", "featured-torrents", json!({ "torrent_id": 1 }));
     call("PUT", "blacklisted-agents", json!({ "peer_id_prefix": "The name of a client" }));
-    assert!(it.announce(2, 10, "").contains("unknown or revoked"));
+    assert!(it.announce(2, 10, "").contains("unknown passkey"));
     [(20, 10), (3, 10), (4, 10), (5, 1)].into_iter().for_each(|(user, torrent)| it.transfer(user, torrent));
     call("DELETE", "personal-freeleech", json!({ "user_id": 4 }));
     call("DELETE", "featured-torrents", json!({ "torrent_id": 1 }));
@@ -183,14 +287,17 @@ fn api_has_the_routes_and_types_that_the_site_expects() {
             && found["receive_seed_list_rates"]["rates"].is_array()
     );
 
-    call("DELETE", "torrents", json!({ "id": 10, "info_hash": hash }));
+    for _ in 0..2 {
+        call("DELETE", "torrents", json!({ "id": 10, "info_hash": hash }));
+    }
     call("DELETE", "users", json!({ "id": 3, "passkey": passkey(3) }));
     call("DELETE", "groups", json!({ "id": 5 }));
-    for (user, torrent, reason) in [(1, 10, "unregistered"), (3, 1, "unknown or revoked"), (20, 1, "is disabled")] {
+    for (user, torrent, reason) in
+        [(1, 10, "does not know this torrent"), (3, 1, "unknown passkey"), (20, 1, "is disabled")]
+    {
         assert!(it.announce(user, torrent, "").contains(reason), "{reason}");
     }
     for (method, path, body, status) in [
-        ("DELETE", "torrents", json!({ "id": 10, "info_hash": hash }), 400),
         ("PUT", "torrents", json!({ "id": 10, "info_hash": "short" }), 400),
         ("PUT", "users", user(1, "short".into()), 400),
         ("PUT", "personal-freeleech", json!({ "user_id": 0 }), 400),

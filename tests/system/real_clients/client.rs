@@ -15,6 +15,8 @@ pub const PYTHON: &str = "/usr/bin/python3";
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Client {
     Transmission,
+    /// Debian 13's, from `tests/setup sites`.
+    Transmission4,
     Aria2,
     /// The library behind qBittorrent and Deluge, driven by a script.
     Libtorrent,
@@ -40,10 +42,11 @@ impl Client {
         let (ip, port) = address;
         let torrent = directory.join("it.torrent");
         let (name, command) = match self {
-            Self::Transmission => {
+            Self::Transmission | Self::Transmission4 => {
                 let config = directory.join(format!("transmission-{port}"));
                 configure_transmission(&config, &torrent, content, port);
-                let mut command = host.command(Path::new("transmission-daemon"));
+                let program = if self == Self::Transmission { "transmission-daemon" } else { "transmission4-daemon" };
+                let mut command = host.command(Path::new(program));
                 command.args(["--foreground", "--log-debug", "--config-dir"]).arg(config);
                 command.env("CURL_CA_BUNDLE", directory.join("ca.pem"));
                 ("transmission", command)

@@ -11,6 +11,7 @@ mod private;
 mod process;
 mod seedbox;
 mod tracker;
+mod verdicts;
 
 use std::net::IpAddr;
 use std::path::Path;

@@ -18,7 +18,7 @@ use tidings_testkit::{http, namespace};
 
 use super::client::Client::{self, Aria2, Libtorrent, Rtorrent, Transmission};
 use super::{has_content, process};
-use crate::private::mariadb::MariaDb;
+use crate::private::database::Database;
 use crate::private::{Site, passkey};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
@@ -48,7 +48,7 @@ fn relay(mut stream: &TcpStream, mut nodes: Vec<SocketAddr>, reported: &Reported
 /// Each pair is a seeder and a leecher with a torrent of their own.
 fn transfer(pairs: &[[Client; 2]]) {
     let network = Network::Namespaces(Namespaces::new(&["eu", "us"]));
-    let db = MariaDb::create(&network, 2 * pairs.len() as u32, pairs.len() as u32 + 1);
+    let db = Database::create(&network, 2 * pairs.len() as u32, pairs.len() as u32 + 1);
     let torrents: Vec<_> = pairs.iter().map(|_| Torrent::new("", true)).collect();
     for (id, torrent) in (2..).zip(&torrents) {
         db.sql(&format!("UPDATE torrents SET info_hash = X'{}' WHERE id = {id}", hex::encode(torrent.info_hash)));

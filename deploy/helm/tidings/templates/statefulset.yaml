@@ -1,4 +1,8 @@
 {{- $name := include "tidings.name" . }}
+{{- $private := eq (toString (get .Values.settings "private.enabled")) "true" }}
+{{- if and $private (not .Values.persistence.enabled) }}
+{{- fail "private.enabled needs persistence.enabled: without volumes, replacing all pods would erase the users and totals" }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -8,6 +12,8 @@ spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicaCount }}
   podManagementPolicy: Parallel
+  # Scaling down or uninstalling must not discard the last copy of the data.
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   # Lets a restarted node catch up before the next one stops.
   minReadySeconds: 10
   selector:
@@ -45,6 +51,12 @@ spec:
             - --advertise=$(POD_IP)
             - --region={{ .Values.region }}
             - --seed={{ $name }}-nodes:7071
+            {{- if $private }}
+            {{- /* A pod with an empty volume must not start a new ledger while the other pods do not exist. */}}
+            {{- range until (int .Values.replicaCount) }}
+            - --seed={{ $name }}-{{ . }}.{{ $name }}-nodes:7071
+            {{- end }}
+            {{- end }}
             {{- range .Values.extraSeeds }}
             - {{ printf "--seed=%s" . | quote }}
             {{- end }}

@@ -106,7 +106,7 @@ struct Pair {
     net: Arc<SlowNet>,
     link: Arc<Link>,
     server: Arc<Links>,
-    _client: Arc<Links>,
+    client: Arc<Links>,
 }
 
 impl Pair {
@@ -118,7 +118,7 @@ impl Pair {
         };
         let (server, client) = (start("b").await.unwrap(), start("a").await.unwrap());
         let link = up(&client, target("b", server.local_addr())).await;
-        Self { net, link, server, _client: client }
+        Self { net, link, server, client }
     }
 
     /// Sends `count` requests of `size` bytes at once, and returns the time until all have succeeded.
@@ -171,6 +171,22 @@ async fn extra_connections_need_distance_and_capacity() {
             pair.upload(class, 8, 100_000).await;
             assert_eq!(pair.server.inbound().connections, connections, "{class:?}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn closing_a_link_fails_its_transfers_at_once() {
+    // Before, during and after the handshake of an extra connection.
+    for millis in [0, 100, 300, 500, 1500] {
+        let pair = Pair::start(ROUND_TRIP, LinkLimits::default()).await;
+        let request = Upload(vec![0; 100_000].into());
+        let close = async {
+            sleep(Duration::from_millis(millis)).await;
+            pair.client.set_remote_nodes(&[]);
+            Instant::now()
+        };
+        let (reply, closed) = tokio::join!(pair.link.call(Class::Bulk, &request, TEST_TIMEOUT), close);
+        assert!(reply.is_err() && closed.elapsed() < SECOND, "{reply:?} after {:?}", closed.elapsed());
     }
 }
 

@@ -2,7 +2,6 @@
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::RootCertStore;
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 
@@ -32,7 +31,7 @@ impl Authority {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.clone()).unwrap();
         let roots = Arc::new(roots);
-        let provider = Arc::new(ring::default_provider());
+        let provider = tidings_common::tls::server_provider();
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build().unwrap();
         let versions = [&rustls::version::TLS13];
         let server = rustls::ServerConfig::builder_with_provider(provider.clone())

@@ -25,6 +25,8 @@ pub struct Seed {
     name: String,
     /// Result of the last successful lookup, without this node's own addresses. It outlasts resolver outages.
     pub(super) addrs: Vec<SocketAddr>,
+    /// One of `addrs` for each host: those of this node's own family, if the name has any.
+    hosts: Vec<SocketAddr>,
     error: Option<SeedError>,
 }
 
@@ -40,7 +42,8 @@ enum SeedError {
 
 impl Seed {
     pub(super) fn new(name: &str, config: &MembershipConfig) -> Self {
-        let mut seed = Self { name: name.into(), addrs: Vec::new(), error: Some(SeedError::Pending) };
+        let mut seed =
+            Self { name: name.into(), addrs: Vec::new(), hosts: Vec::new(), error: Some(SeedError::Pending) };
         if let Ok(addr) = name.parse() {
             seed.set_addrs(vec![addr], config);
         }
@@ -52,18 +55,27 @@ impl Seed {
         self.addrs.is_empty() && self.error.is_none()
     }
 
+    /// Whether the seed has been resolved, and all of its hosts are among `members`.
+    pub(super) fn is_among(&self, members: &[SocketAddr]) -> bool {
+        let is_resolved = !self.addrs.is_empty() || self.is_own();
+        is_resolved && self.hosts.iter().all(|host| members.contains(host))
+    }
+
     fn set_addrs(&mut self, mut addrs: Vec<SocketAddr>, config: &MembershipConfig) {
         let MembershipConfig { listen, advertise, .. } = config;
         // A wildcard IPv6 socket also reaches IPv4.
         let dual_stack = listen.is_ipv6() && listen.ip().is_unspecified();
         addrs.retain(|addr| dual_stack || addr.is_ipv4() == listen.is_ipv4());
         self.error = addrs.is_empty().then_some(SeedError::Family);
+        let is_own_family = |addr: &SocketAddr| addr.is_ipv4() == advertise.is_ipv4();
+        let has_own_family = addrs.iter().any(is_own_family);
         addrs.retain(|addr| {
             let loops_back = listen.ip().is_unspecified() && addr.ip().is_loopback() && addr.port() == listen.port();
             addr != advertise && addr != listen && !loops_back
         });
         // Name servers rotate their answers.
         addrs.sort_unstable();
+        self.hosts = addrs.iter().copied().filter(|addr| is_own_family(addr) || !has_own_family).collect();
         self.addrs = addrs;
     }
 }

@@ -154,6 +154,90 @@ async fn separate_groups_merge_through_late_seed() {
     until(5, "all alive", || nodes.iter().all(|node| alive(node).len() == 4)).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_a_seed_itself_counts_as_reached() {
+    let network = memory();
+    let seed = config("n1", None, 500);
+    let second = config("n2", Some(seed.advertise), 500);
+    let node = start(&second, network.clone()).await;
+    assert!(node.is_seed_missing());
+    let third = start(&config("n3", Some(second.advertise), 500), network.clone()).await;
+    until(5, "n3 has reached its seed", || !third.is_seed_missing() && alive(&node).len() == 2).await;
+    assert!(node.is_seed_missing());
+
+    let mut incompatible = seed.clone();
+    incompatible.me.secret += 1;
+    let incompatible = start(&incompatible, network.clone()).await;
+    sleep(Duration::from_secs(5)).await;
+    assert!(node.is_seed_missing());
+    incompatible.stop().await;
+
+    let mut seed = seed;
+    seed.me.incarnation += 1;
+    let first = start(&seed, network).await;
+    assert!(!first.is_seed_missing(), "it has no seeds");
+    until(5, "n2 has reached its seed", || !node.is_seed_missing()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarts_leave_no_generations_behind() {
+    let network = memory();
+    let mut configs = [config("n1", None, 500), config("n2", None, 500)];
+    configs[0].seeds.push(configs[1].advertise.to_string());
+    let mut nodes = vec![start(&configs[0], network.clone()).await, start(&configs[1], network.clone()).await];
+    // Each learns the dead generations again from the other.
+    for turn in 0..40 {
+        nodes.remove(0).stop().await;
+        configs[turn % 2].me.incarnation += 1;
+        nodes.push(start(&configs[turn % 2], network.clone()).await);
+        sleep(Duration::from_secs(5)).await;
+    }
+    sleep(Duration::from_secs(30)).await;
+    for node in &nodes {
+        assert_eq!((node.status().live, node.status().observed), (2, 1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_node_is_listed_and_contacted_for_15_minutes() {
+    let network = memory();
+    let first = config("n1", None, 500);
+    let mut second = config("n2", Some(first.advertise), 500);
+    let node = start(&first, network.clone()).await;
+    for _ in 0..2 {
+        let other = start(&second, network.clone()).await;
+        until(5, "both are alive", || alive(&node).len() == 2).await;
+        other.stop().await;
+        sleep(Duration::from_mins(14)).await;
+        assert_eq!(node.status().dead, 1);
+        second.seeds.clear();
+        second.me.incarnation += 1;
+    }
+    sleep(Duration::from_mins(2)).await;
+    assert_eq!((node.status().dead, node.status().observed), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn partition_heals_after_any_duration() {
+    for seconds in [8, 14, 19, 24, 29, 60, 600] {
+        let network = memory();
+        let first = config("n1", None, 500);
+        let second = config("n2", Some(first.advertise), 500);
+        let nodes = [start(&first, network.clone()).await, start(&second, network.clone()).await];
+        sleep(Duration::from_secs(10)).await;
+        network.remove_link(first.advertise, second.advertise).await;
+        sleep(Duration::from_secs(seconds)).await;
+        assert!(nodes.iter().all(|node| node.status().dead == 1), "after {seconds} s");
+        network.add_link(first.advertise, second.advertise).await;
+        until(3, "both are alive", || {
+            assert!(nodes.iter().all(|node| node.members().borrow().0.len() == 2), "after {seconds} s");
+            nodes.iter().all(|node| alive(node).len() == 2)
+        })
+        .await;
+        assert!(nodes.iter().all(|node| node.status().ignored == 0));
+    }
+}
+
 /// An in-memory network with a round trip of 400 ms.
 #[derive(Clone, Default)]
 struct Distant(Arc<Mutex<HashMap<SocketAddr, mpsc::Sender<RecvOutcome>>>>);

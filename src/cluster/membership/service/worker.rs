@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::dead_nodes::DeadNodes;
 use super::gossiper::{Gossiper, observations, start};
 use super::{MembershipConfig, MembershipError, SharedMembership, seeds};
 use crate::membership::conflict::Conflict;
@@ -38,6 +39,7 @@ pub(super) struct Worker {
     members: watch::Sender<Arc<Members>>,
     conflict: watch::Sender<Option<Conflict>>,
     view: View,
+    dead_nodes: DeadNodes,
     guard: PauseGuard,
     started: Instant,
     generation: u64,
@@ -45,7 +47,7 @@ pub(super) struct Worker {
     restarts: VecDeque<Duration>,
     /// The gossip addresses of the nodes that were alive at the last refresh.
     live_addrs: Vec<SocketAddr>,
-    /// Ticks since the start, which pace the gossip with seeds.
+    /// Ticks since the start, which pace the gossip with seeds and dead nodes.
     ticks: usize,
 }
 
@@ -58,23 +60,21 @@ impl Worker {
         members: watch::Sender<Arc<Members>>,
         conflict: watch::Sender<Option<Conflict>>,
     ) -> Self {
-        let (view, generation) = (View::new(config.me.clone(), config.advertise), config.me.incarnation);
-        let guard = PauseGuard::new(period(&config), Duration::ZERO);
-        let (restarts, live_addrs, started) = (VecDeque::new(), Vec::new(), Instant::now());
         Self {
+            view: View::new(config.me.clone(), config.advertise),
+            dead_nodes: DeadNodes::new(config.me.id.clone()),
+            guard: PauseGuard::new(period(&config), Duration::ZERO),
+            started: Instant::now(),
+            generation: config.me.incarnation,
+            restarts: VecDeque::new(),
+            live_addrs: Vec::new(),
+            ticks: 0,
             config,
             transport,
             clock,
             shared,
             members,
             conflict,
-            view,
-            guard,
-            started,
-            generation,
-            restarts,
-            live_addrs,
-            ticks: 0,
         }
     }
 
@@ -113,7 +113,7 @@ impl Worker {
                 () = self.shared.changed.notified() => false,
             };
             if ticked {
-                self.gossip_with_seeds(&gossip.handle);
+                self.gossip_with_absent(&gossip.handle);
             }
             if !self.refresh(gossip).await {
                 tracing::error!(
@@ -126,21 +126,24 @@ impl Worker {
         }
     }
 
-    /// Contacts the seeds that are not live members.
+    /// Contacts the dead nodes in turn, and the seeds that are not live members.
     ///
-    /// A node that is alone contacts all at once, to find its cluster before it starts serving. Otherwise it takes them
+    /// A node that is alone contacts all seeds at once, to find its cluster before it starts serving. Otherwise it takes them
     /// in turn, so that groups that formed separately merge. A whole group contacts about one seed per tick.
-    fn gossip_with_seeds(&mut self, handle: &ChitchatHandle) {
+    fn gossip_with_absent(&mut self, handle: &ChitchatHandle) {
         self.ticks = self.ticks.wrapping_add(1);
         let live = self.live_addrs.len() + 1;
         if !self.ticks.is_multiple_of(live) {
             return;
         }
+        if let Some(dead) = self.dead_nodes.address(self.ticks / live).filter(|it| !self.live_addrs.contains(it)) {
+            // Fails only if gossip has terminated, which `watch` detects.
+            let _ = handle.gossip(dead);
+        }
         let mut seeds: Vec<_> = self.shared.seeds.lock().iter().flat_map(|seed| &seed.addrs).copied().collect();
         seeds.retain(|seed| !self.live_addrs.contains(seed));
         for (turn, seed) in seeds.iter().enumerate() {
             if live == 1 || turn == self.ticks / live % seeds.len() {
-                // Fails only if gossip has terminated, which `watch` detects.
                 let _ = handle.gossip(*seed);
             }
         }
@@ -160,7 +163,7 @@ impl Worker {
             let own = self.shared.own.lock();
             (own.advertised.clone(), own.to_keys())
         };
-        let (observed, revoked) = {
+        let (mut observed, revoked) = {
             let chitchat = gossip.handle.chitchat();
             let mut chitchat = chitchat.lock().await;
             if !gossip.write(&mut chitchat, keys) {
@@ -173,6 +176,7 @@ impl Worker {
             *before = revoked;
             changed
         });
+        self.dead_nodes.update(&mut observed, now);
         self.live_addrs = observed.iter().filter(|node| node.alive).map(|node| node.start.gossip).collect();
         let before = self.members.borrow().clone();
         let hold = self.guard.holds(now);
@@ -194,9 +198,13 @@ impl Worker {
         for event in diff(&before, &members) {
             event.log();
         }
+        let is_member = |id: &str| members.0.iter().any(|member| member.alive && member.id.as_str() == id);
+        let live_members = observed.iter().filter(|node| node.alive && is_member(&node.start.id));
+        let member_addrs = live_members.map(|node| node.start.gossip).collect();
         if *before != members {
             self.members.send_replace(Arc::new(members));
         }
+        *self.shared.member_addrs.lock() = member_addrs;
         self.publish_conflict(conflict);
         true
     }

@@ -1,6 +1,7 @@
 //! `/api/v1/cluster` and `/api/v1/leave`: this node's cluster membership.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
@@ -8,6 +9,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use tidings_api::{ClockStatus, ClusterStatus, ManagerStatus, Problem};
 use tidings_cluster::gossip::clocks::ClockReading;
+use tidings_tracker::private::HandoverError;
 use tidings_tracker::tables::roster::Expectation;
 
 use super::error::ApiError;
@@ -17,6 +19,9 @@ use crate::admin::response::{ok, text};
 use crate::admin::state::AdminState;
 use crate::admin::{health, members};
 
+/// Shorter than the life of a connection to the admin server.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(7);
+
 /// Get this node's view of the cluster.
 #[utoipa::path(get, path = "/api/v1/cluster", responses((status = OK, body = ClusterStatus)))]
 pub(super) async fn get_cluster(State(state): State<Arc<AdminState>>) -> Response {
@@ -24,6 +29,8 @@ pub(super) async fn get_cluster(State(state): State<Arc<AdminState>>) -> Respons
 }
 
 /// Hand off all partitions to other nodes and stop.
+///
+/// In private mode, the node first waits up to seven seconds for another node to have all users and totals.
 #[utoipa::path(
     post,
     path = "/api/v1/leave",
@@ -31,11 +38,26 @@ pub(super) async fn get_cluster(State(state): State<Arc<AdminState>>) -> Respons
     responses(
         (status = OK, description = "The node is leaving", body = String, content_type = "text/plain"),
         AuthResponses,
+        (status = CONFLICT, description = "The node may have the last copy of the users and totals", body = Problem,
+            content_type = "application/problem+json"),
+        (status = SERVICE_UNAVAILABLE, description = "No other node has all users and totals yet; ask again",
+            body = Problem, content_type = "application/problem+json"),
     )
 )]
 pub(super) async fn leave(_: Authorized, State(state): State<Arc<AdminState>>) -> Response {
-    state.context.leave.notify_one();
-    text(StatusCode::OK, "leaving\n")
+    let context = state.context.clone();
+    // A task, so that a client that hangs up does not leave the node announced as leaving.
+    let leave = tokio::spawn(async move {
+        if let Some(private) = &context.http.private {
+            private.prepare_to_leave(HANDOVER_TIMEOUT).await?;
+        }
+        context.leave.notify_one();
+        Ok(())
+    });
+    match leave.await.unwrap_or(Err(HandoverError::Pending)) {
+        Ok(()) => text(StatusCode::OK, "leaving\n"),
+        Err(error) => ApiError::from(error).response(),
+    }
 }
 
 /// Stop expecting a node that is down and will not return.

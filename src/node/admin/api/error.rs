@@ -1,13 +1,16 @@
 //! Errors of the handlers that read and change cluster metadata.
 
 use axum::http::StatusCode;
+use axum::response::Response;
 use tidings_accounting::StorageError;
 use tidings_api::{InvalidNote, MAX_ACL_PAGE, MAX_PRIVATE_BATCH, UnknownAcl};
 use tidings_tracker::frontend::http::ShareError;
 use tidings_tracker::metadata::MetadataError;
-use tidings_tracker::private::ManageError;
+use tidings_tracker::private::{HandoverError, ManageError};
 use tidings_tracker::tables::PlanError;
 use tidings_tracker::tables::acl::AclError;
+
+use crate::admin::response::problem;
 
 /// A failed admin API request. The message becomes the `detail` of the response.
 #[derive(Debug, thiserror::Error)]
@@ -42,8 +45,16 @@ pub(crate) enum ApiError {
     Users(usize, usize),
     #[error("invalid token ID: expected the token's jti claim, not the token itself")]
     TokenId,
-    #[error("this node is still fetching announces from the others, so its totals are incomplete")]
+    #[error("this node has yet to fetch announces from the others, so its totals are incomplete")]
     CatchingUp,
+    #[error("this node does not have all users, torrents and totals; `tidings status` says why")]
+    Loading,
+    #[error("this node is revoked, so it gets no changes from the others and they get none from it; use another")]
+    Revoked,
+    #[error("invalid query: expected cursor=NEXT from the previous part")]
+    Cursor,
+    #[error(transparent)]
+    Handover(#[from] HandoverError),
     #[error("the cluster has no such node")]
     UnknownMember,
     #[error("{0} is running; to take it out of the cluster, run `tidings leave` on it")]
@@ -55,6 +66,10 @@ pub(crate) enum ApiError {
 }
 
 impl ApiError {
+    pub(super) fn response(&self) -> Response {
+        problem(self.status(), &self.to_string())
+    }
+
     pub(super) fn status(&self) -> StatusCode {
         match self {
             Self::UnknownAcl(_)
@@ -62,15 +77,23 @@ impl ApiError {
             | Self::Manage(ManageError::UnknownUser | ManageError::UnknownTorrent) => StatusCode::NOT_FOUND,
             Self::Manage(
                 ManageError::IdTaken(_)
+                | ManageError::TorrentIdTaken(_)
+                | ManageError::DisabledUser
                 | ManageError::NameTaken(_)
+                | ManageError::AmbiguousName(..)
                 | ManageError::PasskeyTaken(_)
                 | ManageError::PasskeyDiffers(_)
                 | ManageError::ManagedBySite,
             ) => StatusCode::CONFLICT,
-            Self::CatchingUp | Self::Accounting(_) | Self::Manage(ManageError::Signing(_)) => {
-                StatusCode::SERVICE_UNAVAILABLE
+            Self::CatchingUp
+            | Self::Loading
+            | Self::Revoked
+            | Self::Handover(HandoverError::Pending)
+            | Self::Accounting(_)
+            | Self::Manage(ManageError::Signing(_)) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Plan(PlanError::QuotaExceeded) | Self::MemberRunning(_) | Self::Handover(HandoverError::Alone) => {
+                StatusCode::CONFLICT
             }
-            Self::Plan(PlanError::QuotaExceeded) | Self::MemberRunning(_) => StatusCode::CONFLICT,
             Self::Metadata(error)
             | Self::Manage(ManageError::Metadata(error))
             | Self::Acl(AclError::Metadata(error))

@@ -299,7 +299,7 @@ async fn local_peers(context: &Context, subject: Subject) -> Option<[SwarmPeers;
     let hash = context.router.owners().hash(&info_hash);
     let peers = context.router.visit(&info_hash, move |partitions, now| {
         let now = Second::new(now.uptime.as_secs());
-        [swarm::peers(&partitions.v4, hash, &info_hash, now), swarm::peers(&partitions.v6, hash, &info_hash, now)]
+        swarm::peers_by_family(partitions, hash, &info_hash, now)
     });
     timeout(fanout::LOCAL_TIMEOUT, peers).await.ok()?.ok()
 }

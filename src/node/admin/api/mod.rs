@@ -1,6 +1,7 @@
 //! Handlers for `/api/v1`, one module per resource.
 
 pub(super) mod acl;
+pub(super) mod backup;
 mod certificate;
 mod clients;
 mod cluster;
@@ -46,6 +47,7 @@ openapi::routes!(
     acl::list_acls,
     acl::get_acl,
     acl::update_acl,
+    backup::get_backup,
     certificate::get_certificate,
     certificate::set_certificate,
     clients::get_clients,
@@ -71,6 +73,8 @@ openapi::routes!(
     private::list_torrents,
     private::save_torrents,
     private::delete_torrent,
+    private::get_factors,
+    private::set_factors,
     private::get_token_key,
     private::rotate_token_key,
     private::issue_token,

@@ -1,6 +1,8 @@
 //! `/api/v1/private`: users, torrents, tokens and totals. Reads require the token too.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{FromRequestParts, Path, Query};
@@ -8,21 +10,27 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
-use tidings_accounting::{AccountId, Stamp};
+use tidings_accounting::{AccountId, Factors, Stamp};
 use tidings_api::{
-    AccountInfo, AccountPage, IssuedToken, MAX_PRIVATE_BATCH, Problem, Revocation, RotationRequest, SavedUser,
-    TokenKey, TokenRequest, TorrentInfo, TorrentPage, TorrentsRequest, Totals, UserInfo, UserPage, UsersRequest,
+    AccountInfo, AccountPage, FactorsRequest, IssuedToken, MAX_PRIVATE_BATCH, Problem, Revocation, RotationRequest,
+    SavedUser, SiteFactors, TokenKey, TokenRequest, TorrentInfo, TorrentPage, TorrentsRequest, Totals, UserInfo,
+    UserPage, UsersRequest,
 };
 use tidings_protocol::InfoHash;
 use tidings_tracker::metadata::Index;
 use tidings_tracker::private::Private;
-use tidings_tracker::tables::directory::{Revoked, User};
+use tidings_tracker::tables::directory::{Adjustment, Revoked, User};
+use tidings_tracker::workers::run_blocking;
+use tokio::time::{Instant, sleep};
 use utoipa::{IntoParams, IntoResponses};
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, segment};
 use crate::admin::response::{ok, problem};
 use crate::admin::state::AdminState;
+
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(4);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const DEFAULT_LIMIT: usize = 100;
 const MAX_TOKEN_ID_BYTES: usize = 256;
@@ -34,9 +42,14 @@ impl FromRequestParts<Arc<AdminState>> for Enabled {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, state: &Arc<AdminState>) -> Result<Self, Response> {
-        let private = state.context.http.private.clone().map(Self);
         Authorized::from_request_parts(parts, state).await?;
-        private.ok_or_else(|| problem(StatusCode::NOT_FOUND, "private mode is off: set private.enabled = true"))
+        match &state.context.http.private {
+            None => Err(problem(StatusCode::NOT_FOUND, "private mode is off: set private.enabled = true")),
+            Some(private) if private.is_excluded.load(Relaxed) => Err(ApiError::Revoked.response()),
+            // An empty list would be taken for the truth, and a write would duplicate what exists.
+            Some(private) if !private.has_tables() => Err(ApiError::Loading.response()),
+            Some(private) => Ok(Self(private.clone())),
+        }
     }
 }
 
@@ -86,7 +99,7 @@ fn page<T: std::str::FromStr>(query: PageResult) -> Result<(Option<T>, usize), A
 }
 
 async fn respond<T: Serialize>(result: impl Future<Output = Result<T, ApiError>>) -> Response {
-    result.await.map_or_else(|error| problem(error.status(), &error.to_string()), |report| ok(&report))
+    result.await.map_or_else(|error| error.response(), |report| ok(&report))
 }
 
 fn totals(it: tidings_accounting::Totals) -> Totals {
@@ -102,15 +115,32 @@ fn totals(it: tidings_accounting::Totals) -> Totals {
     }
 }
 
-fn check_caught_up(private: &Private) -> Result<(), ApiError> {
-    if private.accounting.is_catching_up() { Err(ApiError::CatchingUp) } else { Ok(()) }
+fn adjusted(totals: Totals, adjustment: Adjustment) -> Totals {
+    Totals {
+        uploaded: totals.uploaded.saturating_add_signed(adjustment.uploaded),
+        downloaded: totals.downloaded.saturating_add_signed(adjustment.downloaded),
+        ..totals
+    }
+}
+
+/// Waits briefly, because every node that comes into contact has to be compared first.
+pub(super) async fn wait_until_caught_up(private: &Private) -> Result<(), ApiError> {
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    while private.accounting.is_catching_up() {
+        if !private.accounting.is_complete() || Instant::now() >= deadline {
+            return Err(ApiError::CatchingUp);
+        }
+        sleep(CATCH_UP_POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Adds the totals to users, which must be sorted by ID.
 pub(in crate::admin) async fn describe(private: &Private, users: Vec<(u32, User)>) -> Result<Vec<UserInfo>, ApiError> {
-    check_caught_up(private)?;
+    wait_until_caught_up(private).await?;
     let Some(((first, _), (last, _))) = users.first().zip(users.last()) else { return Ok(Vec::new()) };
-    let (sums, now) = (private.accounting.user_totals(*first..=*last).await?, private.accounting.now().unix_seconds());
+    let sums = private.accounting.user_totals(*first..=*last).await?;
+    let now = private.unix_seconds();
     let describe = |(id, user): (u32, User)| UserInfo {
         id,
         access: user.access,
@@ -123,7 +153,9 @@ pub(in crate::admin) async fn describe(private: &Private, users: Vec<(u32, User)
             .max()
             .filter(|at| *at > now),
         name: user.name,
-        totals: totals(sums.get(&id).copied().unwrap_or_default()),
+        upload_adjustment: user.adjustment.uploaded,
+        download_adjustment: user.adjustment.downloaded,
+        totals: adjusted(totals(sums.get(&id).copied().unwrap_or_default()), user.adjustment),
     };
     Ok(users.into_iter().map(describe).collect())
 }
@@ -133,7 +165,8 @@ pub(in crate::admin) async fn user_page(
     after: Option<u32>,
     limit: usize,
 ) -> Result<UserPage, ApiError> {
-    let mut users = private.directory.users.snapshot().index().page(after.as_ref(), limit + 1);
+    let rows = private.directory.users.snapshot().index().by_id.page(after.as_ref(), limit + 1);
+    let mut users: Vec<_> = rows.into_iter().map(|(id, user)| (id, User::clone(&user))).collect();
     let next = (users.len() > limit).then(|| users[limit - 1].0);
     users.truncate(limit);
     Ok(UserPage { users: describe(private, users).await?, next })
@@ -186,16 +219,18 @@ pub(super) async fn delete_user(Enabled(private): Enabled, user: PathResult) -> 
 pub(super) async fn list_accounts(Enabled(private): Enabled, user: PathResult, query: PageResult) -> Response {
     respond(async {
         let ((user, _), (after, limit)) = (private.find_user(&segment(user))?, page::<u64>(query)?);
-        check_caught_up(&private)?;
+        wait_until_caught_up(&private).await?;
         let from = AccountId { user, torrent: after.map_or(0, |after| after.saturating_add(1)) };
         let page = private.accounting.page(from..=AccountId { user, torrent: u64::MAX }, Stamp(0)).await?;
         let has_more = page.accounts.len() > limit || page.next.is_some();
+        let torrents = page.accounts.iter().take(limit).map(|(id, _)| id.torrent).collect();
+        let mut info_hashes = run_blocking(move || private.info_hashes_of(&torrents)).await;
         let accounts = page.accounts.into_iter().take(limit).map(|(id, account)| AccountInfo {
             torrent: id.torrent,
-            info_hash: private.info_hash_of(id.torrent),
+            info_hash: info_hashes.remove(&id.torrent),
             totals: totals(account.totals),
-            completed_at: account.completed_at.map(Stamp::unix_seconds),
-            last_announce_at: account.latest().map(|latest| latest.stamp.unix_seconds()),
+            completed_at: account.completed_at.map(u64::from),
+            last_announce_at: account.latest().map(|latest| latest.time.into()),
         });
         let accounts: Vec<_> = accounts.collect();
         Ok(AccountPage { next: accounts.last().map(|last| last.torrent).filter(|_| has_more), accounts })
@@ -209,9 +244,9 @@ pub(super) async fn list_accounts(Enabled(private): Enabled, user: PathResult, q
 pub(super) async fn list_torrents(Enabled(private): Enabled, query: PageResult) -> Response {
     blocking(move || {
         let (after, limit) = page::<InfoHash>(query)?;
-        let rows = private.directory.torrents.snapshot().index().page(after.map(|it| it.0.into()).as_ref(), limit + 1);
-        let torrents: Vec<_> = rows.iter().take(limit).map(Private::describe_torrent).collect();
-        let next = torrents.last().filter(|_| rows.len() > limit).map(|last| last.info_hash.clone());
+        let mut torrents = private.list_torrents(after, limit + 1);
+        let next = (torrents.len() > limit).then(|| torrents[limit - 1].info_hash.clone());
+        torrents.truncate(limit);
         Ok(TorrentPage { torrents, next })
     })
     .await
@@ -230,6 +265,30 @@ pub(super) async fn save_torrents(Enabled(private): Enabled, LimitedBody(body): 
     responses((status = OK, body = Vec<TorrentInfo>), AuthResponses, Errors))]
 pub(super) async fn delete_torrent(Enabled(private): Enabled, info_hash: PathResult) -> Response {
     blocking(move || Ok(private.delete_torrent(&segment(info_hash))?)).await
+}
+
+fn site_factors(Factors { upload, download }: Factors) -> SiteFactors {
+    SiteFactors { upload_factor: upload, download_factor: download }
+}
+
+/// Get the factors for all users and torrents.
+#[utoipa::path(get, path = "/api/v1/private/factors", params(Bearer),
+    responses((status = OK, body = SiteFactors), AuthResponses, Errors))]
+pub(super) async fn get_factors(Enabled(private): Enabled) -> Response {
+    ok(&site_factors(private.site_factors()))
+}
+
+/// Start or end freeleech or double upload for all users and torrents.
+#[utoipa::path(post, path = "/api/v1/private/factors", params(Bearer), request_body = FactorsRequest,
+    responses((status = OK, body = SiteFactors), AuthResponses, BodyResponses, Errors))]
+pub(super) async fn set_factors(Enabled(private): Enabled, LimitedBody(body): LimitedBody) -> Response {
+    blocking(move || {
+        // serde would also take an array for a struct.
+        let fields: serde_json::Map<_, _> = serde_json::from_slice(&body)?;
+        let FactorsRequest { upload_factor, download_factor } = serde_json::from_value(fields.into())?;
+        Ok(site_factors(private.set_site_factors(upload_factor, download_factor)?))
+    })
+    .await
 }
 
 /// Get the current key for signing announce tokens.

@@ -11,6 +11,7 @@ use tidings_api::{Problem, RegionCounts, RegionHolders, SwarmPeers, SwarmReport}
 use tidings_cluster::RoutingTable;
 use tidings_protocol::{Counts, Family, InfoHash, InfoHashError, is_private_peer};
 use tidings_swarm::{AddressFamily, Partition, Record, Role, Second, Store};
+use tidings_tracker::partition::Partitions;
 use tidings_tracker::router::Unavailable;
 
 use crate::admin::context::Context;
@@ -73,8 +74,8 @@ async fn find(context: &Context, hex: &str) -> Result<SwarmReport, SwarmError> {
     let hash = owners.hash(&info_hash);
     let found = context.router.visit(&info_hash, move |partitions, now| {
         let now = Second::new(now.uptime.as_secs());
-        let families = [peers(&partitions.v4, hash, &info_hash, now), peers(&partitions.v6, hash, &info_hash, now)];
-        let known = !partitions.v4.records(&info_hash).is_empty() || !partitions.v6.records(&info_hash).is_empty();
+        let families = peers_by_family(partitions, hash, &info_hash, now);
+        let known = families.iter().any(|it| it.seeders > 0 || it.leechers > 0 || it.stopped > 0);
         (known, families)
     });
     let (known, [ipv4, ipv6]) = found.await?;
@@ -127,13 +128,28 @@ pub(super) fn holders(table: &RoutingTable, partition: Partition) -> (bool, Vec<
     (table.is_held_here(partition), regions)
 }
 
-pub(super) fn peers<F: AddressFamily>(store: &Store<F>, hash: u64, info_hash: &InfoHash, now: Second) -> SwarmPeers {
+/// Describes the IPv4 and the IPv6 swarm of an info hash.
+pub(super) fn peers_by_family(
+    partitions: &Partitions,
+    hash: u64,
+    info_hash: &InfoHash,
+    now: Second,
+) -> [SwarmPeers; 2] {
+    let Partitions { v4, v6, user_v4, user_v6, .. } = partitions;
+    if user_v4.records(info_hash).is_empty() && user_v6.records(info_hash).is_empty() {
+        [peers(v4, hash, info_hash, now), peers(v6, hash, info_hash, now)]
+    } else {
+        [peers(user_v4, hash, info_hash, now), peers(user_v6, hash, info_hash, now)]
+    }
+}
+
+fn peers<F: AddressFamily>(store: &Store<F>, hash: u64, info_hash: &InfoHash, now: Second) -> SwarmPeers {
     let Counts { seeders, leechers, partial_seeds, completed } = store.counts(hash, info_hash);
     let records = store.records(info_hash);
     let is_active = |record: &&Record<F>| record.stamp.role() != Role::Stopped;
     let step = records.len() / MAX_AGE_SAMPLES + 1;
     let sample = records.iter().step_by(step).filter(is_active);
-    let private_addresses = sample.clone().filter(|record| is_private_peer(record.key.as_ref())).count() * step;
+    let private_addresses = sample.clone().filter(|record| is_private_peer(F::compact(&record.key))).count() * step;
     let ages = sample.map(|record| record.seen.age(now));
     SwarmPeers {
         seeders,

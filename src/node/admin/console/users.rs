@@ -30,10 +30,11 @@ pub(super) async fn content(private: &Private, query: &UserQuery) -> Markup {
             async { Ok(UserPage { users: describe(private, vec![private.find_user(user)?]).await?, next: None }) }.await
         }
     };
-    let (users, torrents) = (private.directory.users.snapshot(), private.directory.torrents.snapshot());
+    let users = private.directory.users.snapshot().index().by_id.len();
+    let torrents = private.directory.torrents.snapshot().index().iter().filter(|(_, it)| it.exists()).count();
     html! {
         h1 { "Users" }
-        p { "Users: " (count(users.row_count() as u64)) ". Registered info hashes: " (count(torrents.row_count() as u64)) "." }
+        p { "Users: " (count(users as u64)) ". Registered info hashes: " (count(torrents as u64)) "." }
         form action="/console/users" method="get" {
             label for="user" { "Name or ID" }
             input #user name="user" maxlength="64" autocomplete="off" spellcheck="false";

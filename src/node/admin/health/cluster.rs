@@ -9,6 +9,7 @@ use tidings_cluster::gossip::clocks::ClockReading;
 use tidings_cluster::link::{Class, ConnectFailure};
 use tidings_config::Replicate;
 use tidings_swarm::MAX_SKEW;
+use tidings_tracker::tables::roster::Expectation;
 
 use super::kind::{Kind, Raised, link_subject};
 use crate::admin::context::{ClusterView, Context, NetworkFault};
@@ -45,10 +46,19 @@ struct Other {
     state: MemberState,
     /// Known only for a node that is down.
     is_gateway: bool,
+    /// In private mode: this node has seen it stop, after another had confirmed having all its data.
+    has_handed_over: bool,
     is_starved: bool,
     /// The median; `None` unless connected.
     round_trip: Option<Duration>,
     failure: Option<ConnectFailure>,
+}
+
+/// The roster alone does not prove it, because the node may have run again while this one was down.
+fn has_handed_over(context: &Context, view: &ClusterView, id: &str) -> bool {
+    let has_left = |member: &MemberStatus| member.id == id && member.state == MemberState::Left;
+    view.status.now.load().members.iter().any(has_left)
+        && matches!(context.tables.roster.get(id), Some(Expectation::Running { has_handed_over: true, .. }))
 }
 
 impl Facts {
@@ -63,6 +73,7 @@ impl Facts {
                 round_trip: connected.map(|link| link.median_round_trip()),
                 // Those that gossip has forgotten are on the roster, which has no gateways.
                 is_gateway: member.held == 0 && member.incarnation != 0,
+                has_handed_over: has_handed_over(context, view, &member.id),
                 failure: link.and_then(|link| link.connect_failure()),
                 id: member.id,
                 region: member.region,
@@ -137,6 +148,11 @@ impl Facts {
             return;
         }
         let observation = match failure {
+            _ if other.has_handed_over => {
+                format!(
+                    "it has handed over its data and stopped; if it is gone for good, run `tidings cluster remove {id}`"
+                )
+            }
             Some(ConnectFailure::Refused) => format!("its host refuses connections to {address}, so it is not running"),
             Some(ConnectFailure::Silent) => {
                 format!("its host accepts connections to {address}, but the process is paused or frozen")
@@ -242,6 +258,7 @@ mod tests {
             address: "192.0.2.1:7072".into(),
             state: MemberState::Up,
             is_gateway: false,
+            has_handed_over: false,
             is_starved: false,
             round_trip: Some(Duration::from_millis(1)),
             failure: None,

@@ -43,6 +43,11 @@ kinds! {
     UnderReplicated, "under_replicated", Error;
     SingleCopy, "single_copy", Error;
     Loading, "loading", Error;
+    Diverged, "diverged", Error;
+    FactorsDiffer, "factors_differ", Error;
+    DuplicateName, "duplicate_name", Warning;
+    RereadHeld, "reread_held", Error;
+    Revoked, "revoked", Error;
     CpuStarved, "cpu_starved", Warning;
     ThreadStalled, "thread_stalled", Error;
     DiskStalled, "disk_stalled", Error;

@@ -7,11 +7,13 @@ mod cluster;
 mod kind;
 mod merge;
 mod node;
+mod private;
 mod requests;
 mod serving;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -41,6 +43,9 @@ pub(super) fn conditions(context: &Context) -> Vec<Condition> {
     let load = context.load.load(LOAD_WINDOW);
     let is_starved = node::check_cpu(&load, &mut raised);
     node::check(context, is_starved, &mut raised);
+    if let Some(private) = &context.http.private {
+        private::check(private, context.cluster.is_some(), &mut raised);
+    }
     if let Some(view) = &context.cluster {
         serving::check(context, view, &mut raised);
         cluster::Facts::gather(context, view, is_starved).check(&mut raised);
@@ -60,6 +65,9 @@ pub(crate) async fn monitor(context: Arc<Context>) {
         if let Some(view) = &context.cluster {
             let is_own = |condition: &Condition| condition.subject == context.settings.node.id;
             view.clocks.set_starved(conditions.iter().any(|it| Kind::CpuStarved.is(it) && is_own(it)));
+            if let Some(private) = &context.http.private {
+                private.is_excluded.store(view.is_revoked.load(Relaxed), Relaxed);
+            }
         }
         log.update(&conditions);
         sleep(CHECK_INTERVAL).await;

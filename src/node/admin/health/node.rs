@@ -55,19 +55,11 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
     };
     if let Some(private) = &context.http.private {
         check_disk(private.accounting.journal_disk(), "accounting journal", JOURNAL_STALL);
+        check_disk(private.accounting.checkpoint_disk(), "accounts", SNAPSHOT_STALL);
     }
     if let Some(snapshots) = &context.snapshots {
         check_disk(&snapshots.writes, "snapshot", SNAPSHOT_STALL);
         check_free_space(snapshots, raised);
-    }
-    if let Some(private) = &context.http.private {
-        if private.is_loading() {
-            raised.own(Kind::Loading, format!("{me} is still loading the users and torrents")).unready = true;
-        }
-        if private.accounting.is_backlogged() {
-            let cause = format!("accounting is backlogged on {me}: check the disk of node.data_dir");
-            raised.own(Kind::AccountingBacklog, cause).unready = true;
-        }
     }
     check_workers(&context.workers.status(), raised);
     let limits = metrics::limits_reached(&metrics::totals(&context.router.owners().load()), &context.settings.limits);

@@ -1,5 +1,6 @@
 //! Rules that decide whether this node is enough of a cluster member to serve clients.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_api::MemberState;
@@ -21,6 +22,10 @@ pub(super) fn check(context: &Context, view: &ClusterView, raised: &mut Raised<'
             _ => me,
         };
         raised.about(Kind::Conflict, subject, format!("{me} reports: {conflict}")).unready = conflict.is_outvoted();
+    }
+    if view.is_revoked.load(Relaxed) {
+        let cause = format!("the certificate of {me} is revoked, so it is no longer in the cluster: stop it");
+        raised.own(Kind::Revoked, cause).unready = true;
     }
     let Some(routes) = context.router.routes() else { return };
     let table = &routes.table;

@@ -39,6 +39,7 @@ pub(super) fn gather(context: &Context, format: Format) -> Exposition {
     kernel_queues(&mut out, context);
     let loops = context.event_loops.iter().map(|event_loop| ([event_loop.name.clone()], event_loop.lag.snapshot()));
     out.histograms(&metric::EVENT_LOOP_LAG, loops);
+    out.single(&metric::ACTIVE_THREADS, context.router.owners().threads.load(Relaxed) as f64);
     http_connections(&mut out, &context.http.metrics, context.http.options.max_connections);
     swarms(&mut out, context);
     owners(&mut out, context);

@@ -10,10 +10,15 @@ use tidings_tracker::private::{Private, SiteMetrics};
 
 pub(super) fn gather(out: &mut Exposition, private: &Private) {
     let sample = |(label, count): (&'static str, &AtomicU64)| ([label], count.load(Relaxed) as f64);
-    let Metrics { replicated, local, unrecorded, late, flagged, gaps, storage_errors } = private.accounting.metrics();
+    let Metrics { replicated, local, unrecorded, late, flagged, overflows, repaired, storage_errors } =
+        private.accounting.metrics();
     let outcomes = [("replicated", replicated), ("local", local), ("unrecorded", unrecorded)];
     out.by_label(&metric::ACCOUNTING_ANNOUNCES, outcomes.map(sample));
-    out.by_label(&metric::ACCOUNTING_ANOMALIES, [("flagged", flagged), ("late", late), ("gap", gaps)].map(sample));
+    out.by_label(
+        &metric::ACCOUNTING_ANOMALIES,
+        [("flagged", flagged), ("late", late), ("overflow", overflows)].map(sample),
+    );
+    out.single(&metric::ACCOUNTING_REPAIRED, repaired.load(Relaxed) as f64);
     out.single(&metric::ACCOUNTING_STORAGE_ERRORS, storage_errors.load(Relaxed) as f64);
     out.single(&metric::ACCOUNTING_UNSETTLED, private.accounting.unsettled_len() as f64);
     if let Some(site) = private.site.get() {

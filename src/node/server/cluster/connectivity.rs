@@ -17,8 +17,8 @@ use tokio::time::sleep;
 
 use crate::admin::{ClusterView, Connectivity, NetworkFault};
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-const CHECKS_PER_DIAGNOSIS: u32 = 10;
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECKS_PER_DIAGNOSIS: u32 = 4;
 /// Time for which a fault must last. Longer than failure detection or a reconnect takes, even between regions.
 const FAULT_DELAY: Duration = Duration::from_secs(10);
 /// Silence on all inbound links after which this node is unreachable. Shorter than the isolation timeout of readiness,

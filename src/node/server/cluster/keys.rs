@@ -4,12 +4,14 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use rustls::CertificateError;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use tidings_cluster::gossip::keyring::KeyRing;
 use tidings_cluster::key_dir::{CA, CERT, CRL, GOSSIP_KEYS, KEY};
 use tidings_cluster::link::{IdentityProof, Links, Security};
@@ -17,12 +19,15 @@ use tidings_cluster::{KeyDir, KeyDirError, Membership, NodeId, NodeVerifier, nod
 use tidings_common::clock::Clock;
 use tidings_common::faults::IGNORE_CHANGED_FILES;
 use tidings_config::Settings;
-use tidings_tracker::workers::Workers;
+use tidings_tracker::workers::{Workers, run_blocking};
 use tokio::sync::Notify;
-use tokio::time::{interval, sleep};
+use tokio::time::{interval, sleep, timeout};
+
+use crate::enrollment::{RevocationMark, SavedLists};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Remaining certificate lifetime below which a daily warning is logged.
 const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -35,6 +40,12 @@ pub struct Keys {
     pub(super) expires: Arc<AtomicU64>,
     /// Notified after new keys are installed.
     pub(super) changed: Arc<Notify>,
+    /// Whether the cluster has revoked this node's certificate.
+    pub(super) is_revoked: Arc<AtomicBool>,
+    mark: RevocationMark,
+    saved_lists: SavedLists,
+    /// Notified when the verifier may have new revocation lists.
+    lists_changed: Arc<Notify>,
     dir: PathBuf,
     id: NodeId,
     /// Change times of the files at startup.
@@ -51,15 +62,24 @@ impl Keys {
     /// If a file is unreadable or invalid.
     pub fn load(settings: &Settings, clock: &dyn Clock) -> Result<Option<(Self, KeyDir)>, KeyDirError> {
         let Some(dir) = settings.cluster.keys_dir.clone() else { return Ok(None) };
+        let Some(mark) = RevocationMark::new(settings) else { return Ok(None) };
+        let Some(saved_lists) = SavedLists::new(settings) else { return Ok(None) };
         let id = NodeId::from(settings.node.id.as_str());
         // Taken before reading the files, so that no later change is missed.
         let change_times = change_times(&dir);
         let files = KeyDir::load(&dir, &id, clock)?;
+        for list in saved_lists.load() {
+            files.verifier.add_list(&list, clock.now());
+        }
         let keys = Self {
             gossip: Arc::new(ArcSwap::from_pointee(files.gossip.clone())),
             verifier: Arc::new(ArcSwap::new(files.verifier.clone())),
             expires: Arc::new(AtomicU64::new(files.verifier.own_expiry(clock.now()).as_secs())),
             changed: Arc::default(),
+            is_revoked: Arc::new(AtomicBool::new(mark.is_set() || files.verifier.is_own_revoked())),
+            mark,
+            saved_lists,
+            lists_changed: Arc::default(),
             dir,
             id,
             change_times,
@@ -77,6 +97,7 @@ impl Keys {
         let (state, membership) = ((self.clone(), links.clone(), clock.clone()), membership.clone());
         workers.spawn("keys-reload", state.clone(), |(keys, links, clock)| reload_changed(keys, links, clock));
         workers.spawn("keys-expiry", state.clone(), |(keys, _, clock)| warn_before_expiry(keys.expires, clock));
+        workers.spawn("revocations-save", self.clone(), save_revocations);
         workers.spawn("revocations", state, move |(keys, links, clock)| {
             sync_revocations(membership.clone(), keys, links, clock)
         });
@@ -93,6 +114,20 @@ impl Keys {
         self.gossip.store(Arc::new(files.gossip.clone()));
         self.changed.notify_one();
         links.set_security(security(files, clock.clone()));
+    }
+
+    /// Notes whether a revocation list or the issuer has said that this node's certificate is revoked.
+    fn check_own_revocation(&self) {
+        let verifier = self.verifier.load();
+        let is_listed = verifier.is_own_revoked();
+        if is_listed && !self.mark.is_set() {
+            // The file may already hold a new certificate that is about to be loaded.
+            let text = self.mark.certificate();
+            if CertificateDer::from_pem_slice(&text).is_ok_and(|der| verifier.is_own(&der)) {
+                self.mark.set(&text);
+            }
+        }
+        self.is_revoked.store(is_listed || self.mark.is_set(), Relaxed);
     }
 
     /// Reads the directory again without installing the result.
@@ -129,6 +164,7 @@ async fn reload_changed(keys: Keys, links: Arc<Links>, clock: Arc<dyn Clock>) {
     let mut known = keys.change_times;
     loop {
         sleep(POLL_INTERVAL).await;
+        keys.check_own_revocation();
         let change_times = change_times(&keys.dir);
         if change_times == known || IGNORE_CHANGED_FILES.is_on() {
             continue;
@@ -164,12 +200,35 @@ async fn sync_revocations(membership: Arc<Membership>, keys: Keys, links: Arc<Li
         if rejected > 0 {
             tracing::debug!(event = "revocation_list_rejected", rejected, "revocation list not signed by the CA");
         }
+        keys.lists_changed.notify_one();
+        keys.check_own_revocation();
         links.reverify();
         membership.set_revoked(&lists);
         tokio::select! {
             Ok(()) = gossiped.changed() => {}
             () = keys.changed.notified() => {}
         }
+    }
+}
+
+/// Writes the revocation lists to disk. It runs apart from [`sync_revocations`], which a slow disk must not delay.
+async fn save_revocations(keys: Keys) {
+    let mut saved = Vec::new();
+    let mut is_failing = false;
+    loop {
+        let lists = keys.verifier.load().lists();
+        if lists != saved {
+            let store = keys.saved_lists.clone();
+            let result = run_blocking(move || store.save(&lists).map(|()| lists)).await;
+            if let (Err(error), false) = (&result, is_failing) {
+                tracing::warn!(event = "revocation_not_saved", "a restart could forget a revocation: {error}");
+            }
+            is_failing = result.is_err();
+            if let Ok(lists) = result {
+                saved = lists;
+            }
+        }
+        let _ = timeout(SAVE_RETRY_INTERVAL, keys.lists_changed.notified()).await;
     }
 }
 
@@ -195,11 +254,9 @@ async fn warn_before_expiry(expires: Arc<AtomicU64>, clock: Arc<dyn Clock>) {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use rustls::pki_types::CertificateDer;
     use tidings_cluster::key_dir::SECRET;
     use tidings_cluster::link::{Services, testing};
     use tidings_common::clock::SystemClock;
-    use tokio::time::timeout;
 
     use super::*;
 

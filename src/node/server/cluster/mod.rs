@@ -35,6 +35,7 @@ use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::partition::{
     Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedRoutes, SharedStatus,
 };
+use tidings_tracker::private::Unregistered;
 use tidings_tracker::router;
 use tidings_tracker::tables::Tables;
 use tidings_tracker::workers::Workers;
@@ -242,10 +243,13 @@ impl Cluster {
     ) -> MetadataService {
         let service = MetadataService::start(tables.metadata.clone(), &self.links, &self.workers);
         self.services.register(service.clone());
-        let state = (self.status.clone(), settings.node.id.clone(), tables.roster.clone());
-        let is_gateway = settings.cluster.weight == 0;
-        self.workers
-            .spawn("roster", state, move |(status, me, roster)| roster::maintain(status, me, is_gateway, roster));
+        let role = roster::Role {
+            me: settings.node.id.clone(),
+            is_gateway: settings.cluster.weight == 0,
+            is_private: settings.private.enabled,
+        };
+        let state = (self.status.clone(), role, tables.roster.clone());
+        self.workers.spawn("roster", state, |(status, role, roster)| roster::maintain(status, role, roster));
         if !settings.emergency.region_loss_delay.is_zero() {
             let me = NodeId::from(settings.node.id.as_str());
             let state =
@@ -262,12 +266,18 @@ impl Cluster {
         let _ = timeout(JOIN_TIMEOUT, poll_until(|| self.links.all().is_empty() || tables.has_synced())).await;
     }
 
-    /// Starts replicating the accounting journal.
-    pub fn attach_accounting(&self, accounting: Arc<Accounting>) {
-        let service = AccountingService::new(accounting, self.links.clone());
+    /// Starts replicating the accounts. `process` must be a fresh random number.
+    pub fn attach_accounting(&self, accounting: Arc<Accounting>, process: u64) {
+        let service = AccountingService::new(accounting, self.links.clone(), process);
         self.services.register(service.clone());
         self.workers.spawn("accounting-status", service.clone(), AccountingService::run_status);
         self.workers.spawn("accounting-repair", service, AccountingService::run_repair);
+    }
+
+    /// Lets the node that writes to a site collect the unknown torrents of all nodes.
+    pub(crate) fn attach_unregistered(&self, unregistered: &Unregistered) {
+        unregistered.attach(self.links.clone());
+        self.services.register(unregistered.clone());
     }
 
     /// Waits until the partition manager exits. Routes no longer follow the membership after that.
@@ -282,6 +292,8 @@ impl Cluster {
             membership: self.membership.as_ref().map(Arc::downgrade).unwrap_or_default(),
             sealed: self.sealed.clone(),
             certificate_expires: self.keys.as_ref().map(|keys| keys.expires.clone()),
+            verifier: self.keys.as_ref().map(|keys| keys.verifier.clone()),
+            is_revoked: self.keys.as_ref().map(|keys| keys.is_revoked.clone()).unwrap_or_default(),
             conflict: self.conflict.clone(),
             clocks: self.clocks.clone(),
             connectivity: self.connectivity.clone(),

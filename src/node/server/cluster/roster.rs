@@ -17,13 +17,23 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Checks after which any node makes a deletion that the first one has not, as when its disk is full.
 const CHECKS_UNTIL_TAKEOVER: u32 = 30;
 
-/// Gateway nodes stay off the roster, because they hold no data and do not see each other.
-pub(super) async fn maintain(status: Arc<SharedStatus>, me: String, is_gateway: bool, roster: Roster) {
+/// The settings of this node that concern the roster.
+#[derive(Clone)]
+pub(super) struct Role {
+    pub me: String,
+    /// Gateway nodes stay off the roster, because they hold no data and do not see each other.
+    pub is_gateway: bool,
+    /// In private mode, a leaving node strikes itself off once it has handed over its data.
+    pub is_private: bool,
+}
+
+pub(super) async fn maintain(status: Arc<SharedStatus>, role: Role, roster: Roster) {
+    let Role { me, is_gateway, is_private } = role;
     let mut checks_with_obsolete_row = 0;
     loop {
         let members = &status.now.load_full().members;
         let rows: Rows = roster.list().into_iter().collect();
-        let obsolete = obsolete_row(members, &rows);
+        let obsolete = obsolete_row(members, &rows, is_private);
         checks_with_obsolete_row = if obsolete.is_some() { checks_with_obsolete_row + 1 } else { 0 };
         let is_due = first_writer(members, &rows) == Some(&me) || checks_with_obsolete_row > CHECKS_UNTIL_TAKEOVER;
         let change = match missing_own_row(members, &me, &rows).filter(|_| !is_gateway) {
@@ -45,14 +55,15 @@ pub(super) async fn maintain(status: Arc<SharedStatus>, me: String, is_gateway: 
 
 fn missing_own_row(members: &[MemberStatus], me: &str, rows: &Rows) -> Option<Expectation> {
     let own = members.iter().find(|member| member.id == me && member.state == MemberState::Up)?;
-    let running = Expectation::Running { region: own.region.clone(), address: own.address.clone() };
+    let running =
+        Expectation::Running { region: own.region.clone(), address: own.address.clone(), has_handed_over: false };
     (rows.get(me) != Some(&running)).then_some(running)
 }
 
 /// Returns a node that is expected but has left, or that was removed but is back.
-fn obsolete_row(members: &[MemberStatus], rows: &Rows) -> Option<String> {
+fn obsolete_row(members: &[MemberStatus], rows: &Rows, is_private: bool) -> Option<String> {
     let is_obsolete = |member: &&MemberStatus| match rows.get(&member.id) {
-        Some(Expectation::Running { .. }) => member.state == MemberState::Left,
+        Some(Expectation::Running { .. }) => member.state == MemberState::Left && !is_private,
         Some(Expectation::Removed) => member.state == MemberState::Up,
         None => false,
     };

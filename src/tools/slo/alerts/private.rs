@@ -5,7 +5,7 @@ use crate::slo::alert::Alert;
 pub(crate) fn alerts() -> Vec<Alert> {
     let failing = "increase(tidings_accounting_storage_errors_total[5m]) > 0\n\
                    or sum without (outcome) (increase(tidings_accounting_announces_total{outcome=\"unrecorded\"}[5m])) > 0";
-    let degraded = "sum by (instance) (increase(tidings_accounting_anomalies_total{kind=~\"late|gap\"}[30m])) > 0\n\
+    let degraded = "sum by (instance) (increase(tidings_accounting_anomalies_total{kind=~\"late|overflow\"}[30m])) > 0\n\
                     or sum by (instance) (rate(tidings_accounting_announces_total{outcome=\"local\"}[5m])) > 0\n  \
                     and on (instance) sum by (instance) (tidings_cluster_members{state!=\"left\"}) > 1";
     let stalled = "max(tidings_unit3d_writer) == 0\n\

@@ -13,7 +13,7 @@ use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulConnection;
 use tidings_common::clock::Pauses;
 use tidings_protocol::proxy_protocol::read_client;
-use tidings_telemetry::outcome::Action;
+use tidings_telemetry::outcome::{Action, Reason};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::activity::Activity;
 use super::context::HttpContext;
+use super::handshakes::{Handshakes, Shed};
 use super::paced::Paced;
 use super::request_line::RepairedStream;
 use super::service::Session;
@@ -45,6 +46,7 @@ pub(super) struct Protocols {
     /// Detects the HTTP version. Used only for connections that may be HTTP/2.
     auto_detect: auto::Builder<TokioExecutor>,
     tls: Option<TlsAcceptor>,
+    handshakes: Handshakes,
     /// Plain connections are closed, and TLS requires a client certificate.
     is_mutual: bool,
 }
@@ -79,7 +81,8 @@ impl Protocols {
             .initial_connection_window_size(64 * 1024)
             .keep_alive_interval(None);
         let tls = context.tls.as_ref().and_then(|tls| if is_mutual { tls.mutual_config() } else { Some(tls.config()) });
-        Self { context, pauses, http1, auto_detect, tls: tls.map(TlsAcceptor::from), is_mutual }
+        let tls = tls.map(TlsAcceptor::from);
+        Self { context, pauses, http1, auto_detect, tls, handshakes: Handshakes::default(), is_mutual }
     }
 
     /// Serves `stream` until it closes, times out or the node stops. `remote` is `None` on a Unix socket.
@@ -144,19 +147,24 @@ impl Protocols {
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
         session.is_tls.store(true, Relaxed);
-        let accepted = timeout_at(deadline, tls.accept(stream)).await;
-        if let Ok(Ok(stream)) = &accepted
-            && let Some([leaf, ..]) = stream.get_ref().1.peer_certificates()
+        let stream = match timeout_at(deadline, self.handshakes.run(tls.accept(stream))).await {
+            Ok(Ok(Ok(stream))) => stream,
+            Ok(Err(Shed)) => return session.turn_down(Action::Other, session.remote, Reason::Overloaded),
+            Ok(Ok(Err(_))) | Err(_) => {
+                self.context.metrics.tls_handshake_failures.fetch_add(1, Relaxed);
+                return;
+            }
+        };
+        let (_, connection) = stream.get_ref();
+        if let Some([leaf, ..]) = connection.peer_certificates()
             && let Some(certificate) = ClientCertificate::parse(leaf)
         {
             session.certificate.get_or_init(|| certificate);
         }
-        match accepted {
-            Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
-                self.auto_detect(stream, session, shutdown).await;
-            }
-            Ok(Ok(stream)) => self.http1(stream, session, shutdown).await,
-            Ok(Err(_)) | Err(_) => _ = self.context.metrics.tls_handshake_failures.fetch_add(1, Relaxed),
+        if connection.alpn_protocol() == Some(b"h2") {
+            self.auto_detect(stream, session, shutdown).await;
+        } else {
+            self.http1(stream, session, shutdown).await;
         }
     }
 

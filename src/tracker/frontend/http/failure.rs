@@ -48,7 +48,8 @@ impl Failure {
     pub(super) fn is_transient(&self) -> bool {
         let reason = self.reason();
         reason.outcome() == Outcome::Failed
-            || matches!(reason, Reason::ClientRateLimit | Reason::TorrentRateLimit | Reason::TooManyGuesses)
+            || matches!(reason, Reason::ClientRateLimit | Reason::TorrentRateLimit)
             || matches!(self, Self::FullScrape(_))
+            || matches!(self, Self::Denied(denial) if denial.is_provisional())
     }
 }

@@ -3,23 +3,46 @@
 use std::io;
 use std::net::{IpAddr, TcpListener};
 use std::os::fd::AsFd;
+use std::pin::Pin;
+use std::time::Duration;
 
-use socket2::Socket;
+use socket2::{SockAddr, Socket};
+use tidings_common::coalescing::Coalescing;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::stream::LazyStream;
 use crate::net::{Acceptor, defer_accept};
 
+/// Longest time for which connections gather in the accept queue.
+const MAX_PAUSE: Duration = Duration::from_millis(7);
+/// Connections beyond which a longer pause saves little.
+const MAX_GATHERED: u32 = 16;
+
 pub(super) trait Listener: Send {
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 
-    /// Accepts a connection. The remote address is `None` on a Unix socket.
-    fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Option<IpAddr>)>> + Send;
+    /// Accepts a connection. The remote address is `None` on a Unix socket. Cancel safe.
+    fn accept(&mut self) -> impl Future<Output = io::Result<(Self::Stream, Option<IpAddr>)>> + Send;
+
+    /// Returns a connection that the listener has kept waiting, if there is one.
+    fn accept_gathered(&mut self) -> Option<(Self::Stream, Option<IpAddr>)> {
+        None
+    }
 }
 
-/// A TCP listener that accepts a connection once its first data has arrived, or else after a second.
-pub(super) struct DeferredListener(Acceptor);
+/// A TCP listener that accepts a connection once its first data has arrived, or else after a second. If
+/// connections are frequent, it lets them gather, so that they share a wake-up.
+pub(super) struct DeferredListener {
+    acceptor: Acceptor,
+    coalescing: Coalescing,
+    created: Instant,
+    /// Connections since the queue was last empty.
+    accepted: usize,
+    pause: Option<Pin<Box<Sleep>>>,
+}
 
 impl DeferredListener {
     pub(super) fn new(listener: TcpListener) -> io::Result<Self> {
@@ -29,25 +52,155 @@ impl DeferredListener {
         // acknowledges the request.
         let _ = defer_accept(socket.as_fd());
         let _ = socket.set_tcp_quickack(false);
-        Acceptor::new(socket).map(Self)
+        Ok(Self {
+            acceptor: Acceptor::new(socket)?,
+            coalescing: Coalescing::new(MAX_PAUSE, MAX_GATHERED),
+            created: Instant::now(),
+            accepted: 0,
+            pause: None,
+        })
+    }
+
+    async fn next_connection(&mut self) -> io::Result<(Socket, SockAddr)> {
+        loop {
+            // A queue that is never empty must not monopolise the thread.
+            consume_budget().await;
+            if let Some(pause) = &mut self.pause {
+                pause.await;
+                self.pause = None;
+            }
+            match self.acceptor.try_accept() {
+                Ok(connection) => {
+                    self.accepted += 1;
+                    return Ok(connection);
+                }
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                Err(_) if self.accepted > 0 => self.end_batch(),
+                Err(_) => self.acceptor.readable().await?,
+            }
+        }
+    }
+
+    fn end_batch(&mut self) {
+        self.coalescing.record(self.accepted, true, self.created.elapsed());
+        self.accepted = 0;
+        if let Some(pause) = self.coalescing.pause() {
+            self.acceptor.unregister();
+            self.pause = Some(Box::pin(sleep(pause)));
+        }
     }
 }
 
 impl Listener for DeferredListener {
     type Stream = LazyStream;
 
-    async fn accept(&self) -> io::Result<(LazyStream, Option<IpAddr>)> {
-        let (socket, remote) = self.0.accept().await?;
-        // Without an address, the client would pass for a local proxy.
-        let remote = remote.as_socket().ok_or(io::ErrorKind::ConnectionAborted)?;
-        Ok((LazyStream::new(socket), Some(remote.ip())))
+    async fn accept(&mut self) -> io::Result<(LazyStream, Option<IpAddr>)> {
+        into_stream(self.next_connection().await?)
     }
+
+    fn accept_gathered(&mut self) -> Option<(LazyStream, Option<IpAddr>)> {
+        self.coalescing.pause()?;
+        self.acceptor.try_accept().and_then(into_stream).ok()
+    }
+}
+
+fn into_stream((socket, remote): (Socket, SockAddr)) -> io::Result<(LazyStream, Option<IpAddr>)> {
+    // Without an address, the client would pass for a local proxy.
+    let remote = remote.as_socket().ok_or(io::ErrorKind::ConnectionAborted)?;
+    Ok((LazyStream::new(socket), Some(remote.ip())))
 }
 
 impl Listener for UnixListener {
     type Stream = UnixStream;
 
-    async fn accept(&self) -> io::Result<(UnixStream, Option<IpAddr>)> {
-        Ok((Self::accept(self).await?.0, None))
+    async fn accept(&mut self) -> io::Result<(UnixStream, Option<IpAddr>)> {
+        let (stream, _) = Self::accept(&*self).await?;
+        Ok((stream, None))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::io::Write;
+    use std::net::{SocketAddr, TcpStream};
+
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const CONNECTIONS: usize = 1000;
+    const MILLISECOND: Duration = Duration::from_millis(1);
+
+    struct Fixture {
+        listener: DeferredListener,
+        addr: SocketAddr,
+    }
+
+    fn connect(addr: SocketAddr) {
+        TcpStream::connect(addr).unwrap().write_all(b"G").unwrap();
+    }
+
+    impl Fixture {
+        fn new() -> Self {
+            let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+            Self { addr: socket.local_addr().unwrap(), listener: DeferredListener::new(socket).unwrap() }
+        }
+
+        /// Connects once per `interval`, and returns at how many different times the connections were accepted.
+        async fn wake_ups(&mut self, interval: Duration) -> usize {
+            let addr = self.addr;
+            tokio::spawn(async move {
+                for _ in 0..CONNECTIONS {
+                    connect(addr);
+                    sleep(interval).await;
+                }
+            });
+            let deadline = Instant::now() + 2 * interval * CONNECTIONS as u32;
+            let mut times = Vec::new();
+            while times.len() < CONNECTIONS {
+                assert!(Instant::now() < deadline, "only {} connections were accepted", times.len());
+                // The accept loop cancels the call whenever a connection ends.
+                if let Ok(connection) = timeout(2 * MILLISECOND, self.listener.accept()).await {
+                    connection.unwrap();
+                    times.push(Instant::now());
+                }
+            }
+            BTreeSet::from_iter(times).len()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn frequent_connections_share_wake_ups() {
+        let wake_ups = Fixture::new().wake_ups(MILLISECOND).await;
+        assert!(wake_ups < CONNECTIONS / 4, "{wake_ups}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rare_connections_are_accepted_one_by_one() {
+        assert_eq!(Fixture::new().wake_ups(5 * MILLISECOND).await, CONNECTIONS);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connection_after_a_lull_wakes_the_listener() {
+        let mut it = Fixture::new();
+        it.wake_ups(MILLISECOND).await;
+        let addr = it.addr;
+        let accepted = tokio::spawn(async move { it.listener.accept().await.is_ok() });
+        sleep(100 * MILLISECOND).await;
+        connect(addr);
+        sleep(2 * MILLISECOND).await;
+        assert!(accepted.is_finished() && accepted.await.unwrap());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn shutdown_gets_the_connections_of_a_pause() {
+        let mut it = Fixture::new();
+        it.wake_ups(MILLISECOND).await;
+        assert!(timeout(MILLISECOND, it.listener.accept()).await.is_err());
+        for _ in 0..3 {
+            connect(it.addr);
+        }
+        assert_eq!(std::iter::from_fn(|| it.listener.accept_gathered()).count(), 3);
     }
 }

@@ -8,6 +8,7 @@ mod connections;
 mod context;
 mod failure;
 mod forwarded;
+mod handshakes;
 mod listener;
 mod metrics;
 mod paced;
@@ -33,7 +34,7 @@ use listener::{DeferredListener, Listener};
 pub use metrics::HttpMetrics;
 pub use shared_certificate::{CertificateInfo, ShareError, SharedCertificate};
 use tidings_common::clock::Pauses;
-use tidings_telemetry::http::accept_with_backoff;
+use tidings_telemetry::http::back_off;
 pub use tls::{LoadedCertificate, Tls, TlsError};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -94,7 +95,7 @@ pub async fn serve(
 }
 
 async fn accept_loop(
-    listener: impl Listener,
+    mut listener: impl Listener,
     context: Arc<HttpContext>,
     protocols: Protocols,
     shutdown: CancellationToken,
@@ -102,33 +103,45 @@ async fn accept_loop(
     // Every poll of a connection locks its token, so threads must not share one.
     let shutdown = shutdown.child_token();
     let protocols = Arc::new(protocols);
-    let (mut connections, mut batch) = (JoinSet::new(), 0);
+    // Returns whether the connection has taken the last free slot.
+    let start = |connections: &mut JoinSet<()>, stream, remote: Option<IpAddr>| {
+        let client = remote.filter(|remote| !context.options.proxies.is_proxy(*remote));
+        let Some(slot) = context.connections.admit(client, &context.metrics) else {
+            context.metrics.connections_rejected.fetch_add(1, Relaxed);
+            return false;
+        };
+        let protocols = protocols.clone();
+        let stop = shutdown.clone();
+        let registration = slot.registration();
+        let is_full = slot.is_last;
+        registration.set(connections.spawn(async move {
+            protocols.run(stream, remote, slot.activity(), stop).await;
+        }));
+        is_full
+    };
+    let mut connections = JoinSet::new();
+    let mut batch = 0;
     loop {
         let (stream, remote) = tokio::select! {
-            accepted = accept_with_backoff(|| accept(&listener, &context.metrics)) => accepted,
+            accepted = accept(&mut listener, &context.metrics) => accepted,
             Some(ended) = connections.join_next() => {
                 report_panic(&context.metrics, ended);
                 continue;
             }
             () = shutdown.cancelled() => break,
         };
-        let client = remote.filter(|remote| !context.options.proxies.is_proxy(*remote));
-        let Some(slot) = context.connections.admit(client, &context.metrics) else {
-            context.metrics.connections_rejected.fetch_add(1, Relaxed);
-            continue;
-        };
-        let (protocols, stop, registration) = (protocols.clone(), shutdown.clone(), slot.registration());
-        let is_full = slot.is_last;
-        let task = connections.spawn(async move {
-            protocols.run(stream, remote, slot.activity(), stop).await;
-        });
-        registration.set(task);
+        let is_full = start(&mut connections, stream, remote);
         // At a limit, an evicted connection must close its descriptor before another one is accepted.
         batch += 1;
         if batch == ACCEPT_BATCH || is_full {
             batch = 0;
             yield_once().await;
         }
+    }
+    // Closing the listener would reset the connections that it has kept waiting.
+    for _ in 0..TCP_BACKLOG {
+        let Some((stream, remote)) = listener.accept_gathered() else { break };
+        start(&mut connections, stream, remote);
     }
     drop(listener);
     let drained = async {
@@ -140,11 +153,15 @@ async fn accept_loop(
 }
 
 /// Accepts a connection and counts errors. Aborted connections are skipped, so that clients cannot trigger the backoff.
-async fn accept<L: Listener>(listener: &L, metrics: &HttpMetrics) -> io::Result<(L::Stream, Option<IpAddr>)> {
+async fn accept<L: Listener>(listener: &mut L, metrics: &HttpMetrics) -> (L::Stream, Option<IpAddr>) {
     loop {
         match listener.accept().await {
+            Ok(connection) => return connection,
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
-            result => return result.inspect_err(|_| _ = metrics.accept_errors.fetch_add(1, Relaxed)),
+            Err(error) => {
+                metrics.accept_errors.fetch_add(1, Relaxed);
+                back_off(&error).await;
+            }
         }
     }
 }

@@ -16,7 +16,7 @@ use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use tidings_common::clock::Pauses;
 use tidings_protocol::answered_by::{NODE_HEADER, PROBE_HEADER, REGION_HEADER};
 use tidings_protocol::bencode::{self, RetryIn};
-use tidings_protocol::private::{Endpoint, Transfer, split_path};
+use tidings_protocol::private::{Endpoint, split_path};
 use tidings_protocol::query::{AnnounceQuery, ScrapeQuery};
 use tidings_protocol::{Announce, AnnounceReply, Event, Family, PeerAddr, health_check};
 use tidings_swarm::SAMPLED;
@@ -32,7 +32,7 @@ use super::site;
 use crate::access::{Admission, ClientRequest, Freshness, Operation, RawAnnounce};
 use crate::frontend::exchange::Exchange;
 use crate::outcomes::{self, TraceSlot};
-use crate::private::{ClientCertificate, Credential, Permit, Private, PrivateAnnounce, Refusal};
+use crate::private::{Channel, ClientCertificate, Credential, Permit, Private, PrivateAnnounce, Refusal};
 use crate::router;
 
 /// Body of `GET /`.
@@ -43,6 +43,7 @@ const RETRY_SECONDS: Range<u32> = 300..600;
 
 /// Parsed once instead of with each request.
 static PROBE: HeaderName = HeaderName::from_static(PROBE_HEADER);
+static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
 /// Headers with which proxies and CDNs pass on a client's address.
 const FORWARDING_HEADERS: [&str; 5] =
@@ -117,13 +118,13 @@ impl Session {
         let action = match path.strip_suffix('/').unwrap_or(path) {
             "/announce" => Action::Announce,
             "/scrape" => Action::Scrape,
-            _ => match self.context.private.as_ref().map(|private| (private, split_path(path.as_bytes()))) {
-                Some((_, Some((Endpoint::Announce, _)))) => Action::Announce,
-                Some((_, Some((Endpoint::Scrape, _)))) => Action::Scrape,
-                Some((private, None)) if site::split(path).is_some() => {
+            _ => match (split_path(path.as_bytes()), &self.context.private) {
+                (Some((Endpoint::Announce, _)), _) => Action::Announce,
+                (Some((Endpoint::Scrape, _)), _) => Action::Scrape,
+                (None, Some(private)) if site::split(path).is_some() => {
                     return Ok(Box::pin(self.site_request(private, request)).await);
                 }
-                _ => Action::Other,
+                (None, _) => Action::Other,
             },
         };
         let mut response = match (request.method(), action) {
@@ -183,8 +184,7 @@ impl Session {
     }
 
     async fn site_request(&self, private: &Private, request: Request<Incoming>) -> Response<ReplyBody> {
-        // The site calls directly, even if its host is also a trusted proxy.
-        let client = self.client(request.headers()).unwrap_or(self.remote);
+        let client = self.site_client(request.headers());
         let must_close = !request.body().is_end_stream() && request.version() < Version::HTTP_2;
         let (code, body) = site::handle(private, client, request).await;
         self.count(Action::Other, if code.is_success() { Reason::Served } else { Reason::Malformed });
@@ -197,9 +197,33 @@ impl Session {
         response
     }
 
-    fn credential<'a>(&self, uri: &'a Uri) -> Credential<'a> {
-        let in_url = || Credential::in_url(uri.path().as_bytes(), uri.query().unwrap_or_default().as_bytes());
-        self.certificate.get().map_or_else(in_url, |certificate| Credential::Certificate(*certificate))
+    /// Returns the address of a caller of the site API, or `None` if a proxy may be hiding it.
+    fn site_client(&self, headers: &HeaderMap) -> Option<IpAddr> {
+        match self.client(headers) {
+            Ok(_) if self.has_untrusted_proxy(headers) => None,
+            Ok(client) => Some(client),
+            // The site calls directly, even if its host is also a trusted proxy.
+            Err(ProxyHeaderError::Missing) if !has_forwarding_header(headers) => Some(self.remote),
+            Err(_) => None,
+        }
+    }
+
+    fn has_untrusted_proxy(&self, headers: &HeaderMap) -> bool {
+        !self.behind_proxy && !self.has_proxy_header && has_forwarding_header(headers)
+    }
+
+    fn credential<'a>(&self, uri: &'a Uri, headers: &HeaderMap) -> Credential<'a> {
+        if let Some(certificate) = self.certificate.get() {
+            return Credential::Certificate(*certificate);
+        }
+        let is_proxied = self.behind_proxy || self.has_proxy_header;
+        let is_tls = match is_proxied.then(|| headers.get(&FORWARDED_PROTO)).flatten() {
+            Some(scheme) => scheme.as_bytes().eq_ignore_ascii_case(b"https"),
+            // Behind an HTTP proxy, this connection says nothing about the client's.
+            None => !self.behind_proxy && self.is_tls.load(Relaxed),
+        };
+        let channel = if is_tls { Channel::Tls } else { Channel::Cleartext };
+        Credential::in_url(uri.path().as_bytes(), uri.query().unwrap_or_default().as_bytes(), channel)
     }
 
     /// Records the failure of a request that is not a valid announce.
@@ -222,9 +246,8 @@ impl Session {
     }
 
     fn fallback(&self, path: &str, query: &str, headers: &HeaderMap) -> Response<ReplyBody> {
-        let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
         // Torrents often list the tracker's web page (trap 32) or the path of other tracker software.
-        if matches!(last, "announce" | "announce.php" | "scrape" | "scrape.php") || query.contains("info_hash=") {
+        if query.contains("info_hash=") {
             let failure = self.context.private.as_ref().map_or(Failure::WrongPath, |_| Failure::WrongPrivatePath);
             return self.failure(&self.reject(Action::Other, headers, failure));
         }
@@ -265,18 +288,20 @@ impl Session {
 
         let serving = exchange.serve(router, permit);
         // aria2 1.37, Transmission 3 and rtorrent 0.9 announce only over IPv6 if they can, but connect to IPv4 peers.
-        let (served, mut ipv4_peers) = match announce.peer.family() {
+        let (served, mut ipv4) = match announce.peer.family() {
             Family::V6 if announce.num_want > 0 => join(serving, Box::pin(router.ipv4_peers(&announce, client))).await,
-            _ => (serving.await, Vec::new()),
+            _ => (serving.await, router::Sample::default()),
         };
         let served = served?;
         if served.reply.is_none() {
-            ipv4_peers.clear();
+            ipv4 = router::Sample::default();
         }
         let mut reply = served.reply.unwrap_or_else(|| AnnounceReply::empty(announce.peer.family()));
-        if !ipv4_peers.is_empty() {
-            share_num_want(announce.num_want.into(), &mut ipv4_peers, &mut reply.peers.compact);
+        if !ipv4.peers.is_empty() {
+            share_num_want(announce.num_want.into(), &mut ipv4.peers, &mut reply.peers.compact);
         }
+        reply.counts.add(&ipv4.counts);
+        reply.counts.completed = reply.counts.completed.max(served.completed);
 
         let mut out = Vec::new();
         let stale = reply.stale;
@@ -290,7 +315,7 @@ impl Session {
             min_interval: options.min_interval.min(interval),
             external_ip: Some(external_ip),
             peers: &reply.peers,
-            ipv4_peers: &ipv4_peers,
+            ipv4_peers: &ipv4.peers,
             compact: query.compact,
             tracker_id: served.tracker_id.as_deref(),
             warning: served.warning,
@@ -322,28 +347,29 @@ impl Session {
         if random().is_multiple_of(SAMPLED as u32) {
             access.stats().count(client, raw.peer_id().as_ref(), outcomes.clock().now());
         }
-        let operation = Operation::Announce { info_hash: &announce.info_hash, event: announce.event, raw };
-        let rejection = Admission::new(access, received).check(&ClientRequest { ip: client, operation }).err();
 
+        let admission = Admission::new(access, received);
         let mut times = BatchTimes::at(received);
         let verdict = match private.as_ref().filter(|_| !health_check::is_reserved(&announce.info_hash)) {
-            None => match rejection {
-                Some(rejection) => Err(Refusal { denial: rejection.into(), user: None }),
-                None => Ok(None),
-            },
+            None => {
+                let operation = Operation::Announce { info_hash: &announce.info_hash, event: announce.event, raw };
+                match admission.check(&ClientRequest { ip: client, operation }) {
+                    Ok(_) => Ok(None),
+                    Err(rejection) => Err(Refusal { denial: rejection.into(), user: None }),
+                }
+            }
             Some(private) => {
                 times.admitted = Some(traces.now());
                 let host =
                     uri.authority().map(|it| it.as_str().as_bytes()).or(headers.get(HOST).map(|it| it.as_bytes()));
-                let authorized = private.authorize(&PrivateAnnounce {
+                let request = PrivateAnnounce {
                     announce: &announce,
+                    raw,
                     ip: client,
-                    credential: self.credential(uri),
-                    transfer: Transfer::from_query(query),
+                    credential: self.credential(uri, headers),
                     url: [host.unwrap_or_default(), uri.path().as_bytes()],
-                    agent: Some(user_agent.unwrap_or_default()),
-                    rejection,
-                });
+                };
+                let authorized = private.authorize(&request, &admission);
                 times.dispatched = traces.now();
                 authorized.map(Some)
             }
@@ -385,8 +411,7 @@ impl Session {
 
     /// Returns why the client's address is probably not its own.
     fn address_warning(&self, headers: &HeaderMap, client: IpAddr) -> Option<Reason> {
-        let is_direct = !self.behind_proxy && !self.has_proxy_header;
-        if is_direct && headers.keys().any(|name| FORWARDING_HEADERS.contains(&name.as_str())) {
+        if self.has_untrusted_proxy(headers) {
             return Some(Reason::UntrustedProxy);
         }
         (self.context.outcomes.gateway() == Some(client)).then_some(Reason::GatewayAddress)
@@ -400,16 +425,26 @@ impl Session {
         let is_full_scrape = hashes.is_empty();
         {
             let admission = Admission::new(&self.context.access, self.context.outcomes.now());
-            admission.check(&ClientRequest { ip: client, operation: Operation::Scrape })?;
+            match &self.context.private {
+                Some(private) => {
+                    private.authorize_scrape(self.credential(uri, headers), client, &admission, &mut hashes)?;
+                }
+                None => _ = admission.check(&ClientRequest { ip: client, operation: Operation::Scrape })?,
+            }
             hashes.retain(|hash| admission.lists().permits(hash));
         }
-        match self.context.private.as_ref() {
-            Some(_) if is_full_scrape => return Err(Failure::FullScrapeDisabled),
-            Some(private) => private.authorize_scrape(self.credential(uri), client, &mut hashes)?,
-            None if is_full_scrape => return self.full_scrape(family).await,
-            None => {}
+        if is_full_scrape {
+            if self.context.private.is_some() {
+                return Err(Failure::FullScrapeDisabled);
+            }
+            return self.full_scrape(family).await;
         }
-        let counts = self.context.router.scrape(family, &hashes).await?;
+        let mut counts = self.context.router.scrape(family, &hashes).await?;
+        if let Some(private) = &self.context.private {
+            for (info_hash, counts) in hashes.iter().zip(&mut counts) {
+                counts.completed = counts.completed.max(private.completions(info_hash));
+            }
+        }
         let mut swarms = hashes.into_iter().zip(counts).collect();
         let mut out = Vec::new();
         bencode::write_scrape(&mut out, &mut swarms);
@@ -454,6 +489,10 @@ impl Session {
     fn client(&self, headers: &HeaderMap) -> Result<IpAddr, ProxyHeaderError> {
         if self.behind_proxy { self.context.options.proxies.client_ip(headers) } else { Ok(self.remote) }
     }
+}
+
+fn has_forwarding_header(headers: &HeaderMap) -> bool {
+    headers.keys().any(|name| FORWARDING_HEADERS.contains(&name.as_str()))
 }
 
 /// Truncates two compact peer lists to `num_want` peers in total. Each family gets half, plus what the other leaves.

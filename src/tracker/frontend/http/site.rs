@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
 use tokio::time::timeout;
 
-use crate::private::{Private, SiteRequest};
+use crate::private::{Private, SiteDenial, SiteRequest};
 
 const MAX_BODY_BYTES: usize = 16 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,14 +19,26 @@ pub(super) fn split(path: &str) -> Option<(&str, &str)> {
 }
 
 /// Handles a request whose path [`split`] accepts. Returns the status and the body.
-pub(super) async fn handle(private: &Private, client: IpAddr, request: Request<Incoming>) -> (StatusCode, String) {
+pub(super) async fn handle(
+    private: &Private,
+    client: Option<IpAddr>,
+    request: Request<Incoming>,
+) -> (StatusCode, String) {
     let (parts, body) = request.into_parts();
     let (key, path) = split(parts.uri.path()).unwrap_or_default();
     if (key, path) == ("health", "ping") {
         return (StatusCode::OK, "PONG".into());
     }
-    let Some(site) = private.authenticate_site(key.as_bytes(), client) else {
-        return (StatusCode::NOT_FOUND, r#"{"error":"wrong key, or no [unit3d] settings on this node"}"#.into());
+    let site = match private.authenticate_site(key.as_bytes(), client) {
+        Ok(site) => site,
+        Err(denial) => {
+            let status = match denial {
+                SiteDenial::Network => StatusCode::FORBIDDEN,
+                SiteDenial::Key => StatusCode::NOT_FOUND,
+                SiteDenial::Excluded => StatusCode::SERVICE_UNAVAILABLE,
+            };
+            return (status, format!(r#"{{"error":"{denial}"}}"#));
+        }
     };
     let Ok(Ok(body)) = timeout(BODY_TIMEOUT, to_bytes(Body::new(body), MAX_BODY_BYTES)).await else {
         return (StatusCode::BAD_REQUEST, r#"{"error":"the body is incomplete or too large"}"#.into());

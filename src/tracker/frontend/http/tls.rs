@@ -102,13 +102,20 @@ impl Tls {
 
     fn new(served: Option<Arc<CertifiedKey>>, files: Option<Files>) -> Result<Self, rustls::Error> {
         let current = Arc::new(CurrentCertificate(served.into()));
-        let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let mut config = ServerConfig::builder_with_provider(tidings_common::tls::server_provider())
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_cert_resolver(current.clone());
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        config.alpn_protocols = alpn_protocols(true);
         config.ticketer = ring::Ticketer::new()?;
         Ok(Self { config: Arc::new(config), mutual: OnceLock::new(), current, files })
+    }
+
+    /// Sets whether clients are offered HTTP/2, which is the default. Call it before [`Self::load_client_cas`].
+    #[must_use]
+    pub fn with_http2(mut self, is_offered: bool) -> Self {
+        Arc::make_mut(&mut self.config).alpn_protocols = alpn_protocols(is_offered);
+        self
     }
 
     pub fn config(&self) -> Arc<ServerConfig> {
@@ -118,7 +125,7 @@ impl Tls {
     /// Reads the CAs, in PEM, whose certificates the mutual TLS listener accepts.
     pub fn load_client_cas(&self, path: &Path) -> Result<(), TlsError> {
         let build = || {
-            let (mut roots, provider) = (RootCertStore::empty(), Arc::new(ring::default_provider()));
+            let (mut roots, provider) = (RootCertStore::empty(), tidings_common::tls::server_provider());
             for certificate in CertificateDer::pem_file_iter(path)? {
                 roots.add(certificate?)?;
             }
@@ -223,6 +230,11 @@ impl Tls {
     }
 }
 
+fn alpn_protocols(with_http2: bool) -> Vec<Vec<u8>> {
+    let http1 = b"http/1.1".to_vec();
+    if with_http2 { vec![b"h2".to_vec(), http1] } else { vec![http1] }
+}
+
 fn change_times(cert: &Path, key: &Path) -> ChangeTimes {
     [cert, key].map(|path| std::fs::metadata(path).map(|metadata| (metadata.ctime(), metadata.ctime_nsec())).ok())
 }
@@ -236,7 +248,7 @@ pub(crate) fn parse_pair(chain: &str, key: &str) -> Result<CertifiedKey, TlsErro
     let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>();
     let chain = chain.map_err(|error| shared(&error))?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| shared(&error))?;
-    CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| shared(&error))
+    CertifiedKey::from_der(chain, key, &tidings_common::tls::server_provider()).map_err(|error| shared(&error))
 }
 
 fn read(cert: &Path, key: &Path) -> Result<CertifiedKey, TlsError> {
@@ -249,7 +261,7 @@ fn read(cert: &Path, key: &Path) -> Result<CertifiedKey, TlsError> {
         .and_then(|chain| if chain.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(chain) })
         .map_err(read_error("a certificate", cert, "tls.cert_file"))?;
     let private = PrivateKeyDer::from_pem_file(key).map_err(read_error("a private key", key, "tls.key_file"))?;
-    CertifiedKey::from_der(chain, private, &ring::default_provider()).map_err(|error| TlsError::Pair {
+    CertifiedKey::from_der(chain, private, &tidings_common::tls::server_provider()).map_err(|error| TlsError::Pair {
         cert: cert.to_owned(),
         key: key.to_owned(),
         error,

@@ -34,6 +34,12 @@ impl ConnectionIds {
         ConnectionId(u64::from(now) << 32 | u64::from(tag))
     }
 
+    /// Derives a key for another purpose, which changes whenever the issuing key is rotated.
+    pub fn derive_key(&self, purpose: &str) -> [u8; 16] {
+        let key = self.keys.first().map(SipHasher24::key).unwrap_or_default();
+        siphasher::sip128::SipHasher24::new_with_key(&key).hash(purpose.as_bytes()).as_bytes()
+    }
+
     /// Whether `id` was issued for `ip` and has not expired.
     pub fn check(&self, id: ConnectionId, ip: IpAddr, now: u32) -> bool {
         let (issued, claimed) = ((id.0 >> 32) as u32, id.0 as u32);

@@ -6,6 +6,8 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_common::clock::Now;
+use tidings_common::coalescing::{Coalescing, MIN_PAUSE};
 use tidings_protocol::{Family, InfoHash, Source, udp};
 use tidings_swarm::Sampler;
 use tidings_telemetry::outcome::{Action, Reason};
@@ -28,6 +30,14 @@ use crate::router::{RoutedBatch, RoutingSnapshot};
 const MAX_BATCH: usize = 64;
 /// Consecutive non-empty batches after which a socket is busy-polled.
 const BUSY_THRESHOLD: u32 = 8;
+/// Consecutive full batches that make a backlog: four times what a pause is meant to gather.
+const BACKLOG_BATCHES: u32 = 8;
+/// Longest time for which a standalone node lets datagrams gather.
+const MAX_PAUSE: Duration = Duration::from_millis(3);
+/// The same in a cluster, where each batch also wakes other nodes.
+const MAX_CLUSTER_PAUSE: Duration = Duration::from_millis(7);
+/// Datagrams beyond which a longer pause saves little. They fit into the smallest common receive buffer, 208 KiB.
+const MAX_GATHERED: u32 = 128;
 /// Consecutive receive errors that are retried without backoff.
 const MAX_IMMEDIATE_RETRIES: u32 = 8;
 /// Delay before retrying a socket that cannot be polled or keeps failing.
@@ -47,6 +57,8 @@ pub struct UdpFrontend {
     outbox: Arc<Outbox>,
     receiver: Receiver,
     arrivals: Arrivals,
+    coalescing: Coalescing,
+    on_backlog: Box<dyn Fn() + Send + Sync>,
     polled: Polled,
     /// Announces of the current batch.
     announces: RoutedBatch,
@@ -61,7 +73,7 @@ pub struct UdpFrontend {
 }
 
 impl UdpFrontend {
-    /// Creates the frontend for `sockets[index]`.
+    /// Creates the frontend for `sockets[index]`. It calls `on_backlog` whenever datagrams arrive faster than it reads.
     ///
     /// # Errors
     /// Fails if the socket's address cannot be read or its descriptor cannot be duplicated.
@@ -71,13 +83,17 @@ impl UdpFrontend {
         index: usize,
         outbox: Arc<Outbox>,
         arrivals: Arrivals,
+        on_backlog: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let local = sockets[index].local_addr()?;
         let family = Family::of(local.ip());
         let receiver = Receiver::new(MAX_BATCH, MAX_REQUEST_BYTES, local.ip().is_unspecified());
+        let max_pause = if context.router.cluster().is_some() { MAX_CLUSTER_PAUSE } else { MAX_PAUSE };
         Ok(Self {
             polled: Polled::new(&sockets[index])?,
             arrivals,
+            coalescing: Coalescing::new(max_pause, MAX_GATHERED),
+            on_backlog: Box::new(on_backlog),
             countdown: context.traces.countdown(),
             sampler: Sampler::default(),
             context,
@@ -104,7 +120,9 @@ impl UdpFrontend {
         let socket = &sockets[self.index];
         // While a socket is registered for polling, the kernel wakes the poller for every datagram sent through it,
         // which costs a busy tracker 4 % of its CPU time. Busy sockets are therefore deregistered until they drain.
-        let (mut rounds, mut failures) = (0, 0);
+        let mut rounds: u32 = 0;
+        let mut full_rounds = 0;
+        let mut failures = 0;
         loop {
             let received = match self.polled.get() {
                 Some(polled) => polled.try_io(Interest::READABLE, || self.receiver.receive(socket.as_fd())),
@@ -113,16 +131,29 @@ impl UdpFrontend {
             match received {
                 // Under load more datagrams are already queued, so receiving again is cheaper than awaiting readiness.
                 Ok(count) => {
-                    self.handle_batch(count);
+                    let now = self.context.clock.now();
+                    self.handle_batch(count, now);
                     yield_once().await;
                     self.outbox.flush();
-                    (rounds, failures) = (rounds + 1, 0);
+                    failures = 0;
+                    rounds = rounds.saturating_add(1);
                     if rounds == BUSY_THRESHOLD {
                         self.polled.unregister();
                     }
+                    if count < MAX_BATCH {
+                        full_rounds = 0;
+                        self.let_datagrams_gather(now.uptime).await;
+                    } else {
+                        full_rounds = (full_rounds + 1) % BACKLOG_BATCHES;
+                        if full_rounds == 0 {
+                            (self.on_backlog)();
+                        }
+                    }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    (rounds, failures) = (0, 0);
+                    rounds = 0;
+                    full_rounds = 0;
+                    failures = 0;
                     self.arrivals.mark_drained();
                     let ready = match self.polled.register(socket) {
                         Some(polled) => polled.readable().await.is_ok(),
@@ -142,10 +173,22 @@ impl UdpFrontend {
         }
     }
 
+    /// Leaves the socket alone for a moment if requests are frequent. It was empty at the uptime `drained_at`.
+    async fn let_datagrams_gather(&mut self, drained_at: Duration) {
+        let Some(pause) = self.coalescing.pause() else { return };
+        // Otherwise each datagram would still wake the thread.
+        self.polled.unregister();
+        // The pause began with the batch. tokio sleeps for whole milliseconds, and one more than it is asked to.
+        let left = pause.saturating_sub(self.context.clock.uptime().saturating_sub(drained_at));
+        let millis = left.div_duration_f64(MIN_PAUSE).round() as u32;
+        sleep(MIN_PAUSE * millis.saturating_sub(1)).await;
+    }
+
     /// Handles the `count` datagrams just received, and dispatches their announces to the owners.
-    fn handle_batch(&mut self, count: usize) {
-        let now = self.context.clock.now();
-        let late = self.arrivals.batch(now.uptime, count < self.receiver.capacity());
+    fn handle_batch(&mut self, count: usize, now: Now) {
+        let is_drained = count < self.receiver.capacity();
+        let late = self.arrivals.batch(now.uptime, is_drained);
+        self.coalescing.record(count, is_drained, now.uptime);
         let mut endings = Endings::default();
         let context = self.context.clone();
         let snapshot = context.router.snapshot();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use arc_swap::Guard;
 use tidings_common::clock::Now;
 use tidings_protocol::answered_by::WHICH_NODE;
-use tidings_protocol::private::{Transfer, split_url};
+use tidings_protocol::private::split_url;
 use tidings_protocol::udp::{self, ConnectionId, ParseError, Request, TransactionId};
 use tidings_protocol::{Announce, AnnounceReply, Counts, Family, InfoHash, PeerAddr, health_check};
 use tidings_telemetry::outcome::{Action, Reason};
@@ -16,10 +16,10 @@ use tidings_telemetry::trace::{BatchTimes, Caller, Countdown, Parent, Transport}
 
 use super::connection_id::ConnectionIds;
 use super::context::UdpContext;
-use crate::access::{AccessLists, Admission, ClientRequest, Freshness, Operation, RawAnnounce, Rejection};
+use crate::access::{AccessLists, Admission, ClientRequest, Freshness, Operation, RawAnnounce};
 use crate::frontend::exchange::Exchange;
 use crate::outcomes::{self, TraceSlot};
-use crate::private::{Credential, Denial, Permit, Private, PrivateAnnounce, Refusal};
+use crate::private::{Channel, Credential, Denial, Permit, Private, PrivateAnnounce, Refusal};
 
 /// Receive buffer size for one request; larger than an Ethernet frame. A longer scrape gets the counts of its
 /// first torrents.
@@ -161,14 +161,13 @@ impl<'a> Handler<'a> {
         ip: IpAddr,
         countdown: &mut Countdown,
     ) -> Disposition {
+        if let Some(private) = self.private.filter(|_| !health_check::is_reserved(&request.info_hash)) {
+            return self.private_announce(private, request, datagram, ip, countdown);
+        }
         let transaction_id = request.transaction_id;
         let raw = RawAnnounce::Udp { datagram };
         let operation = Operation::Announce { info_hash: &request.info_hash, event: request.event, raw };
-        let admitted = self.admission.check(&ClientRequest { ip, operation });
-        if let Some(private) = self.private.filter(|_| !health_check::is_reserved(&request.info_hash)) {
-            return self.private_announce(private, request, datagram, ip, admitted.err(), countdown);
-        }
-        match admitted {
+        match self.admission.check(&ClientRequest { ip, operation }) {
             Ok(client) => {
                 let announce = self.normalize(request, client.ip());
                 let chosen = countdown.hit();
@@ -196,27 +195,22 @@ impl<'a> Handler<'a> {
         request: &udp::Announce<'_>,
         datagram: &[u8],
         ip: IpAddr,
-        rejection: Option<Rejection>,
         countdown: &mut Countdown,
     ) -> Disposition {
-        let (transaction_id, announce) = (request.transaction_id, self.normalize(request, ip));
+        let transaction_id = request.transaction_id;
+        let announce = self.normalize(request, ip);
         let url: Vec<u8> = request.options.url_data().flatten().copied().collect();
         let (path, query) = split_url(&url);
-        let (credential, transfer) = (Credential::in_url(path, query), Transfer::from_datagram(datagram));
-        let url = [&[][..], path];
-        // A flood must not cost two clock readings for each datagram.
-        let now = || if rejection.is_some() { self.now.uptime } else { self.context.traces.now() };
-        let admitted = now();
-        let authorized = private.authorize(&PrivateAnnounce {
+        let to_authorize = PrivateAnnounce {
             announce: &announce,
+            raw: RawAnnounce::Udp { datagram },
             ip,
-            credential,
-            transfer,
-            url,
-            agent: None,
-            rejection,
-        });
-        let times = BatchTimes { received: self.now.uptime, admitted: Some(admitted), dispatched: now() };
+            credential: Credential::in_url(path, query, Channel::Cleartext),
+            url: [&[], path],
+        };
+        let admitted = Some(self.context.traces.now());
+        let authorized = private.authorize(&to_authorize, &self.admission);
+        let times = BatchTimes { received: self.now.uptime, admitted, dispatched: self.context.traces.now() };
         let described = |user| outcomes::Request::announce(Caller { user, ..Caller::udp(ip) }, announce, times);
         match authorized {
             Ok(permit) => {

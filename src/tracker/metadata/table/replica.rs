@@ -1,16 +1,20 @@
 //! Type-erased table operations for synchronization and compaction.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-use tidings_swarm::MAX_SKEW;
+use tidings_common::faults;
+use tidings_common::volume::Volume;
 
 use super::{HISTORY_LEN, Result, Table, WriterState};
 use crate::metadata::MetadataError;
 use crate::metadata::change::{
-    Change, MAX_CHANGE_BYTES, Version, VersionVector, decode, encode, keep_first_per_key, stable_hash,
+    Audit, Change, ChangeKind, MAX_CHANGE_BYTES, MAX_STAMP, Version, VersionVector, decode, encode, keep_first_per_key,
+    stable_hash,
 };
 use crate::metadata::schema::{Index, Row, Schema};
 use crate::metadata::store::WriteBatch;
@@ -24,6 +28,8 @@ const MAX_COMPACTION_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const MAX_WRITERS: usize = 65_536;
 /// Maximum number of changes or rows in a page. Small in tests, so that they exercise pagination.
 const MAX_PAGE_ITEMS: usize = if cfg!(test) { 3 } else { 8192 };
+/// Maximum number of merged rows in one change, which keeps it below the size limit.
+const MAX_MERGED_ROWS: usize = 1024;
 
 /// Encoded changes in version order, and the state of the replica that sent them.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
@@ -34,6 +40,9 @@ pub struct ChangePage {
     pub seen: VersionVector,
     /// Checksum of the live rows.
     pub checksum: u64,
+    /// Whether all tables of the sender are [complete](crate::metadata::Metadata::is_complete).
+    #[serde(default)]
+    pub is_complete: bool,
 }
 
 /// Encoded live rows in key order.
@@ -46,6 +55,9 @@ pub struct RowPage {
 
 /// A table of any schema. Methods that return a `Result` may block.
 pub(crate) trait Replica: Send + Sync {
+    /// Returns the volume on which blocking methods must run.
+    fn volume(&self) -> Arc<dyn Volume>;
+
     /// Returns the version vector and the checksum of the live rows.
     fn state(&self) -> (VersionVector, u64);
 
@@ -69,6 +81,9 @@ pub(crate) trait Replica: Send + Sync {
     /// Erases the puts of `keys` that `seen` covers. Writes no tombstones, which could override a concurrent put.
     fn purge(&self, keys: &[ByteBuf], seen: &VersionVector) -> Result<()>;
 
+    /// Blocks until a write that is in progress has ended.
+    fn wait_for_writer(&self);
+
     fn needs_compaction(&self) -> bool;
 
     /// Drops superseded rows and expired tombstones from the stored log.
@@ -76,6 +91,10 @@ pub(crate) trait Replica: Send + Sync {
 }
 
 impl<S: Schema> Replica for Table<S> {
+    fn volume(&self) -> Arc<dyn Volume> {
+        self.shared.volume.clone()
+    }
+
     fn state(&self) -> (VersionVector, u64) {
         let log = &self.snapshot().log;
         (log.seen.clone(), log.checksum)
@@ -91,7 +110,7 @@ impl<S: Schema> Replica for Table<S> {
         let starts: Vec<_> =
             Version::latest_in(&log.stored).filter(|latest| !latest.is_covered_by(seen)).map(start).collect();
         let (changes, next) = self.shared.store.read_from(S::NAME, &starts, MAX_PAGE_ITEMS, MAX_CHANGE_BYTES)?;
-        Ok(ChangePage { changes, next, seen: log.seen.clone(), checksum: log.checksum })
+        Ok(ChangePage { changes, next, seen: log.seen.clone(), checksum: log.checksum, is_complete: false })
     }
 
     fn merge(&self, changes: &[ByteBuf], seen: &VersionVector) -> Result<()> {
@@ -100,7 +119,7 @@ impl<S: Schema> Replica for Table<S> {
         let log = self.snapshot().log.clone();
         let is_new = |version: Version| !version.is_covered_by(&log.seen) && version >= log.truncated_before;
         changes.retain(|change| is_new(change.header.version));
-        let seen: Vec<_> = Version::latest_in(seen).filter(|version| !version.is_covered_by(&log.seen)).collect();
+        let mut seen: Vec<_> = Version::latest_in(seen).filter(|version| !version.is_covered_by(&log.seen)).collect();
         let incoming = || changes.iter().map(|change| change.header.version).chain(seen.iter().copied());
 
         // Several nodes can fill a table concurrently and must still converge. Only a faulty node sends far more.
@@ -114,12 +133,21 @@ impl<S: Schema> Replica for Table<S> {
             return Err(MetadataError::TooManyWriters { table: S::NAME, max: MAX_WRITERS });
         }
 
-        // A change from the future would win against every write until then. The changes before it still apply.
-        let max_stamp = self.now_stamp().saturating_add(MAX_SKEW.as_micros() as u64);
-        if incoming().any(|version| version.stamp > max_stamp) {
-            changes.retain(|change| change.header.version.stamp <= max_stamp);
-            self.commit(&mut writer, changes, Vec::new())?;
-            return Err(MetadataError::ClockSkew);
+        let latest = incoming().map(|version| version.stamp).max().unwrap_or_default();
+        if latest > MAX_STAMP {
+            return Err(MetadataError::Malformed);
+        }
+
+        // Merged values are new writes, so that they survive the compaction of the writes that they come from.
+        changes.sort_by_key(|change| Reverse(change.header.version));
+        let mut version = self.next_version();
+        version.stamp = version.stamp.max(latest);
+        for puts in self.merged_rows(&changes)?.chunks(MAX_MERGED_ROWS) {
+            version.stamp += 1;
+            let audit = Audit { author: "cluster".into(), reason: "concurrent writes".into() };
+            let header = self.header(version, ChangeKind::Put, audit, puts.len());
+            changes.push(Change { header, puts: puts.to_vec(), deletes: Vec::new() });
+            seen.push(version);
         }
         self.commit(&mut writer, changes, seen)
     }
@@ -170,6 +198,10 @@ impl<S: Schema> Replica for Table<S> {
         })
     }
 
+    fn wait_for_writer(&self) {
+        drop(self.writer.lock());
+    }
+
     fn needs_compaction(&self) -> bool {
         let log = &self.snapshot().log;
         // Waiting until half of the log is garbage keeps the amortized cost of a write constant.
@@ -186,17 +218,41 @@ impl<S: Schema> Replica for Table<S> {
 }
 
 impl<S: Schema> Table<S> {
+    /// Returns the rows for which [`Schema::merge`] differs from the last write, given `changes` newest first.
+    fn merged_rows(&self, changes: &[Change<S>]) -> Result<Vec<Row<S>>> {
+        if faults::LAST_WRITE_WINS.is_on() {
+            return Ok(Vec::new());
+        }
+        let (updates, _) = self.resolve_conflicts(changes)?;
+        let snapshot = self.snapshot();
+        let mut rows = BTreeMap::new();
+        for (key, incoming) in changes.iter().flat_map(|change| &change.puts) {
+            let stored = snapshot.index.get(key);
+            let last = match updates.binary_search_by(|(other, _)| other.cmp(key)) {
+                Ok(at) => updates[at].1.as_ref(),
+                Err(_) => stored,
+            };
+            let Some(last) = last else { continue };
+            for other in stored.into_iter().chain([incoming]).filter(|other| *other != last) {
+                if let Some(merged) = S::merge(rows.get(key).unwrap_or(last), other).filter(|merged| merged != last) {
+                    rows.insert(key.clone(), merged);
+                }
+            }
+        }
+        Ok(rows.into_iter().collect())
+    }
+
     /// Compacts the log in one transaction, also dropping the puts selected by `is_stale`.
     fn rewrite_log(&self, writer: &mut WriterState, is_stale: impl Fn(&S::Key, Version) -> bool) -> Result<()> {
         let mut next = self.snapshot().fork();
-        let expiry = self.now_stamp().saturating_sub(TOMBSTONE_TTL.as_micros() as u64);
+        let expiry = self.shared.clock.now().wall_millis.saturating_sub(TOMBSTONE_TTL.as_millis() as u64);
         let (mut batch, mut newer_keys, mut purged) = (WriteBatch::default(), BTreeSet::new(), BTreeSet::new());
         // The vector does not cover the puts of an interrupted pull, so only tombstones keep those from returning.
         let is_complete = Version::latest_in(&next.log.stored).all(|version| version.is_covered_by(&next.log.seen));
         (next.log.changes, next.log.stored_rows) = (0, 0);
         self.scan(Version::default(), |mut change| {
             let (version, len_before) = (change.header.version, change.len());
-            let is_expired = is_complete && version.stamp < expiry;
+            let is_expired = is_complete && change.header.wall_millis() < expiry;
             change.deletes.retain(|key| newer_keys.insert(key.clone()) && !is_expired);
             change.puts.retain(|(key, _)| newer_keys.insert(key.clone()));
             purged.extend(change.puts.extract_if(.., |(key, _)| is_stale(key, version)).map(|(key, _)| key));

@@ -1,20 +1,19 @@
 //! Reads and scrubs the [`Digest`]s that the stores maintain.
 
 pub use tidings_cluster::rpc::Window;
-use tidings_protocol::Family;
-use tidings_swarm::{AddressFamily, Checksum, Digest, HlcTime, Partition, Record, Role, Second, Stamp, V4};
+use tidings_swarm::{AddressFamily, Checksum, Digest, HlcTime, Layout, Partition, Record, Role, Second, Stamp, V4};
 
 use super::copy::{self, LocalCopy, OwnerUnavailable, Reader};
 use super::scan::{ScanCursor, ScanScope, ScannedSwarm, Visitor};
-use crate::partition::Partitions;
+use crate::partition::{Partitions, map_stores};
 
-/// Returns the checksum of the records of both families in all epochs that overlap `window`.
+/// Returns the checksum of the records of all stores in all epochs that overlap `window`.
 pub fn checksum(partitions: &Partitions, partition: Partition, window: Window, shareable_only: bool) -> Checksum {
     sum(partitions, partition, |digest| digest.records(window.from..window.to, shareable_only))
 }
 
 fn sum(partitions: &Partitions, partition: Partition, part: impl Fn(&Digest) -> Checksum) -> Checksum {
-    let digests = [partitions.v4.digest(partition), partitions.v6.digest(partition)];
+    let digests = map_stores!(partitions, |store| store.digest(partition));
     digests.into_iter().flatten().fold(Checksum::default(), |sum, digest| sum + part(digest))
 }
 
@@ -56,18 +55,18 @@ pub(super) fn corrupt(partitions: &mut Partitions, partition: Partition, millis:
 }
 
 fn digests_mut(partitions: &mut Partitions, partition: Partition) -> impl Iterator<Item = &mut Digest> {
-    [partitions.v4.digest_mut(partition), partitions.v6.digest_mut(partition)].into_iter().flatten()
+    map_stores!(partitions, |store| store.digest_mut(partition)).into_iter().flatten()
 }
 
-/// The IPv4 and IPv6 digests of the scanned records.
+/// The digests of the scanned records, by layout.
 #[derive(Default)]
-struct Recomputed([Digest; 2]);
+struct Recomputed([Digest; Layout::ALL.len()]);
 
 impl Reader for Recomputed {}
 
 impl Visitor for Recomputed {
     fn visit<F: AddressFamily>(&mut self, ScannedSwarm { hash, completed, records, .. }: ScannedSwarm<'_, F>) {
-        let digest = &mut self.0[usize::from(F::FAMILY == Family::V6)];
+        let digest = &mut self.0[F::LAYOUT as usize];
         records.iter().for_each(|record| digest.insert(hash, record));
         digest.update_completed::<F>(hash, 0, completed.unwrap_or(0));
     }

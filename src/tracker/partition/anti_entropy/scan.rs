@@ -7,11 +7,10 @@
 use std::ops::RangeInclusive;
 
 use tidings_cluster::rpc::BUCKETS;
-use tidings_protocol::{Family, InfoHash};
-use tidings_swarm::{AddressFamily, Partition, Record, Store, V4, V6, scan_order};
+use tidings_protocol::InfoHash;
+use tidings_swarm::{AddressFamily, Layout, Partition, Record, Store, scan_order};
 
-use crate::partition::Partitions;
-use crate::partition::merge::StoredFamily;
+use crate::partition::{Partitions, StoredFamily, with_layout};
 
 /// Quarters of the scan order. A bucket is one stripe of one quarter.
 const QUARTERS: u32 = BUCKETS as u32 / 16;
@@ -28,7 +27,7 @@ pub fn bucket(hash: u64) -> usize {
 /// The position of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanCursor {
-    family: Family,
+    layout: Layout,
     at: Position,
 }
 
@@ -88,7 +87,7 @@ impl<V: Visitor> Visitor for ResidencyFilter<'_, V> {
 }
 
 impl ScanCursor {
-    pub const START: Self = Self { family: Family::V4, at: Position::Start };
+    pub const START: Self = Self { layout: Layout::V4, at: Position::Start };
 
     /// Scans until the budget is exhausted. Returns the cursor to resume from, or `None` at the end.
     pub fn scan(self, partitions: &Partitions, scope: ScanScope, visitor: &mut impl Visitor) -> Option<Self> {
@@ -100,48 +99,51 @@ impl ScanCursor {
 
     fn scan_all(self, partitions: &Partitions, scope: ScanScope, visitor: &mut impl Visitor) -> Option<Self> {
         let ScanScope { partition, buckets, budget, .. } = scope;
-        let (budget_total, mut left) = (budget.max(1), budget.max(1));
+        let budget_total = budget.max(1);
+        let mut left = budget_total;
         let mut at = self.at;
-        if self.family == Family::V4 {
-            let mut pass = Pass { store: V4::store(partitions), partition, buckets, budget_total, left };
-            if let Some(at) = pass.scan(at, visitor) {
-                return Some(Self { family: Family::V4, at });
-            }
-            (left, at) = (pass.left, Position::Start);
+        for layout in Layout::ALL.into_iter().filter(|layout| *layout >= self.layout) {
+            with_layout!(layout, F => {
+                let mut pass = Pass { store: F::store(partitions), partition, buckets, budget_total, left };
+                if let Some(at) = pass.scan(at, visitor) {
+                    return Some(Self { layout, at });
+                }
+                left = pass.left;
+            });
+            at = Position::Start;
         }
-        let mut pass = Pass { store: V6::store(partitions), partition, buckets, budget_total, left };
-        pass.scan(at, visitor).map(|at| Self { family: Family::V6, at })
+        None
     }
 
     /// Encodes the cursor. The result is never empty.
     pub fn to_bytes(self) -> Vec<u8> {
-        let family = self.family.stride() as u8;
+        let tag = self.layout.key_len() as u8;
         match self.at {
-            Position::Start => vec![family],
-            Position::After(info_hash) => [&[family][..], &info_hash.0].concat(),
+            Position::Start => vec![tag],
+            Position::After(info_hash) => [&[tag][..], &info_hash.0].concat(),
             Position::Inside { info_hash, from, completed } => {
-                [&[family][..], &info_hash.0, &from.to_le_bytes(), &completed.to_le_bytes()].concat()
+                [&[tag][..], &info_hash.0, &from.to_le_bytes(), &completed.to_le_bytes()].concat()
             }
         }
     }
 
     /// Decodes a cursor; `None` if malformed. Empty input decodes to [`ScanCursor::START`].
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let Some((&family, rest)) = bytes.split_first() else { return Some(Self::START) };
-        let family = [Family::V4, Family::V6].into_iter().find(|it| it.stride() == usize::from(family))?;
+        let Some((&tag, rest)) = bytes.split_first() else { return Some(Self::START) };
+        let layout = Layout::ALL.into_iter().find(|it| it.key_len() == usize::from(tag))?;
         let Some((info_hash, rest)) = rest.split_first_chunk() else {
-            return rest.is_empty().then_some(Self { family, at: Position::Start });
+            return rest.is_empty().then_some(Self { layout, at: Position::Start });
         };
         let info_hash = InfoHash(*info_hash);
         let Some((from, rest)) = rest.split_first_chunk() else {
-            return rest.is_empty().then_some(Self { family, at: Position::After(info_hash) });
+            return rest.is_empty().then_some(Self { layout, at: Position::After(info_hash) });
         };
         let (from, completed) = (u32::from_le_bytes(*from), u32::from_le_bytes(rest.try_into().ok()?));
-        Some(Self { family, at: Position::Inside { info_hash, from, completed } })
+        Some(Self { layout, at: Position::Inside { info_hash, from, completed } })
     }
 }
 
-/// The scan of one family.
+/// The scan of one store.
 struct Pass<'a, F: AddressFamily> {
     store: &'a Store<F>,
     partition: Partition,
@@ -253,10 +255,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cursor_round_trips(v6: bool, info_hash in info_hash(), from: u32, completed: u32) {
-            let family = if v6 { Family::V6 } else { Family::V4 };
+        fn cursor_round_trips(layout in 0..Layout::ALL.len(), info_hash in info_hash(), from: u32, completed: u32) {
+            let layout = Layout::ALL[layout];
             for at in [Position::Start, Position::After(info_hash), Position::Inside { info_hash, from, completed }] {
-                let cursor = ScanCursor { family, at };
+                let cursor = ScanCursor { layout, at };
                 prop_assert_eq!(ScanCursor::from_bytes(&cursor.to_bytes()), Some(cursor));
             }
         }

@@ -15,6 +15,7 @@ use tracing::{Instrument, Span, field};
 
 use crate::partition::SharedRoutes;
 use crate::partition::anti_entropy::pull::{self, PullError, PullKind, PullReport, RemoteCopy, Response};
+use crate::partition::map_stores;
 use crate::partition::owner::Owners;
 use crate::partition::serving::OwnedCopy;
 
@@ -92,8 +93,8 @@ pub(crate) async fn drop_partition(owners: &Owners, partition: Partition) {
     let step = || {
         owners.visit(partition, move |partitions, _| {
             partitions.log.invalidate();
-            let v4 = partitions.v4.drop_partition_step(partition, DROP_STEP);
-            partitions.v6.drop_partition_step(partition, DROP_STEP) && v4
+            let is_empty = map_stores!(partitions, |store| store.drop_partition_step(partition, DROP_STEP));
+            !is_empty.contains(&false)
         })
     };
     // If the owner is overloaded or was replaced, the remaining records expire normally.

@@ -3,6 +3,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use tidings_protocol::Event;
 use tidings_swarm::PartitionCount;
+use tidings_swarm::V4;
 
 use super::*;
 use crate::partition::anti_entropy::digest::Window;

@@ -11,11 +11,14 @@ use tidings_cluster::NodeIndex;
 use tidings_common::clock::{Clock, Now};
 use tidings_common::faults;
 use tidings_config::Replicate;
-use tidings_protocol::{Counts, Family, Source, health_check, udp};
-use tidings_swarm::{AddressFamily, HlcTime, KeyedHash, Limit, PartitionCount, Quota, Second, Stamp, Store};
+use tidings_protocol::private::UserAnnounce;
+use tidings_protocol::{Announce, Counts, Event, Source, health_check, udp};
+use tidings_swarm::{HlcTime, KeyedHash, Limit, PartitionCount, Quota, Record, Second, Stamp};
+use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{BatchTimes, ReplySource};
+use tokio::sync::oneshot;
 
 use super::backlog::Backlog;
 use super::clock_history::ClockHistory;
@@ -23,13 +26,14 @@ use super::handle::OwnerStatus;
 use super::message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage, RemoteBatch};
 use super::partitions::Partitions;
 use super::reply::{PendingAcks, ReplyContext, ReplyData, ReplyWriter, trace_slow};
+use super::supervisor::OwnerThread;
 use super::sweep::Sweep;
 use super::torrent_count::TorrentCount;
 use crate::access::{Emergency, Freshness};
 use crate::net::outbox::Outbox;
 use crate::outcomes::{Outcomes, served_from};
 use crate::partition::replication::{Cause, CrossRegion, RecordChange, Replication};
-use crate::partition::snapshot::ChangeLog;
+use crate::partition::{StoredFamily, map_stores, with_layout};
 
 /// Configuration and services shared by all owners of a node.
 pub struct OwnerContext {
@@ -51,22 +55,20 @@ pub struct OwnerContext {
     pub events: Option<Arc<tidings_events::Queue>>,
 }
 
-/// Startup arguments of an [`Owner`].
-pub(crate) struct OwnerArguments {
-    /// Shared by all owners.
-    pub common: Arc<OwnerContext>,
-    /// The outbox of the owner's thread.
-    pub outbox: Arc<Outbox>,
-    pub status: Arc<OwnerStatus>,
-    /// Seed for peer selection.
-    pub seed: u64,
+/// The actor of an owner on one thread. An owner moves to another thread by handing its state to a new actor.
+pub(super) struct Owner(pub OwnerThread);
+
+/// Where an [`Owner`] actor stands in a hand-over.
+pub(super) enum Tenure {
+    /// Its predecessor is still handling earlier messages.
+    Waiting(oneshot::Receiver<Box<OwnerState>>),
+    Serving(Box<OwnerState>),
+    HandedOver,
 }
 
-pub(crate) struct Owner;
-
-pub(crate) struct OwnerState {
+/// The partitions of an owner, and everything else that moves with it.
+pub struct OwnerState {
     common: Arc<OwnerContext>,
-    outbox: Arc<Outbox>,
     status: Arc<OwnerStatus>,
     partitions: Partitions,
     random: SmallRng,
@@ -86,34 +88,92 @@ pub(crate) struct OwnerState {
 
 impl Actor for Owner {
     type Msg = OwnerMessage;
-    type State = OwnerState;
-    type Arguments = OwnerArguments;
+    type State = Tenure;
+    type Arguments = Tenure;
 
-    async fn pre_start(
+    async fn pre_start(&self, _: ActorRef<OwnerMessage>, tenure: Tenure) -> Result<Tenure, ActorProcessingErr> {
+        Ok(tenure)
+    }
+
+    /// Messages wait in the mailbox meanwhile, which keeps them in order across a hand-over.
+    async fn post_start(&self, _: ActorRef<OwnerMessage>, tenure: &mut Tenure) -> Result<(), ActorProcessingErr> {
+        if let Tenure::Waiting(state) = tenure {
+            let state = state.await.map_err(|_| "it failed before it could move to another thread")?;
+            *tenure = Tenure::Serving(state);
+            // Changes may be waiting for a tick.
+            self.0.event_loop.mark_busy();
+        }
+        Ok(())
+    }
+
+    async fn handle(
         &self,
-        _: ActorRef<OwnerMessage>,
-        arguments: OwnerArguments,
-    ) -> Result<OwnerState, ActorProcessingErr> {
-        let OwnerArguments { common, outbox, status, seed } = arguments;
+        myself: ActorRef<OwnerMessage>,
+        message: OwnerMessage,
+        tenure: &mut Tenure,
+    ) -> Result<(), ActorProcessingErr> {
+        let Tenure::Serving(state) = tenure else { return Ok(()) };
+        let OwnerThread { outbox, event_loop, .. } = &self.0;
+        let weight = message.weight();
+        let now = state.common.clock.now();
+        if !state.sweep.ages_are_exact(now) {
+            state.discard_all(now);
+        }
+        match message {
+            OwnerMessage::Announces(batch) => {
+                state.handle_announces(batch, outbox, now);
+                event_loop.mark_busy();
+            }
+            OwnerMessage::Deltas(deltas) => {
+                deltas.merge(&mut state.partitions, state.common.hash, now);
+                event_loop.mark_busy();
+            }
+            OwnerMessage::Scrape(family, keys, reply) => {
+                // The caller may have timed out.
+                let _ = reply.send(keys.iter().map(|key| state.partitions.counts(family, key)).collect());
+            }
+            OwnerMessage::Tick => {
+                state.status.tick_pending.store(false, Relaxed);
+                state.tick(event_loop, now);
+            }
+            OwnerMessage::Visit(visit) => {
+                visit(&mut state.partitions, now);
+                if state.has_unpublished_totals() {
+                    event_loop.mark_busy();
+                }
+            }
+            OwnerMessage::HandOver(successor) => {
+                if let Tenure::Serving(state) = std::mem::replace(tenure, Tenure::HandedOver) {
+                    // The successor is gone only if the node is stopping.
+                    let _ = successor.send(state);
+                }
+                myself.stop(None);
+                return Ok(());
+            }
+        }
+        state.status.in_flight.fetch_sub(weight, Relaxed);
+        Ok(())
+    }
+}
+
+impl OwnerState {
+    /// Creates an owner without peers. `seed` seeds peer selection.
+    pub(super) fn new(common: Arc<OwnerContext>, status: Arc<OwnerStatus>, seed: u64) -> Box<Self> {
         let peer_ttl = common.emergency.peer_ttl(common.clock.uptime());
         let mut partitions = Partitions::new(common.hash, common.partitions, peer_ttl, &common.quota);
         // An older record may still arrive from another node, or from the event stream.
         if common.replication.is_some() || common.events.is_some() {
-            partitions.v4.keep_all_stops();
-            partitions.v6.keep_all_stops();
+            map_stores!(&mut partitions, |store| store.keep_all_stops());
         }
         if common.replication.is_some() {
-            partitions.v4.enable_digests();
-            partitions.v6.enable_digests();
+            map_stores!(&mut partitions, |store| store.enable_digests());
         }
         if common.replicate != Replicate::Full {
-            partitions.v4.keep_in_region();
-            partitions.v6.keep_in_region();
+            map_stores!(&mut partitions, |store| store.keep_in_region());
         }
         let sweep = Sweep::new(common.clock.uptime());
-        Ok(OwnerState {
+        Box::new(Self {
             common,
-            outbox,
             status,
             partitions,
             random: SmallRng::seed_from_u64(seed),
@@ -128,36 +188,6 @@ impl Actor for Owner {
         })
     }
 
-    async fn handle(
-        &self,
-        _: ActorRef<OwnerMessage>,
-        message: OwnerMessage,
-        state: &mut OwnerState,
-    ) -> Result<(), ActorProcessingErr> {
-        let weight = message.weight();
-        let now = state.common.clock.now();
-        if !state.sweep.ages_are_exact(now) {
-            state.discard_all(now);
-        }
-        match message {
-            OwnerMessage::Announces(batch) => state.handle_announces(batch, now),
-            OwnerMessage::Deltas(deltas) => deltas.merge(&mut state.partitions, state.common.hash, now),
-            OwnerMessage::Scrape(family, keys, reply) => {
-                // The caller may have timed out.
-                let _ = reply.send(keys.iter().map(|key| state.partitions.counts(family, key)).collect());
-            }
-            OwnerMessage::Tick => {
-                state.status.tick_pending.store(false, Relaxed);
-                state.tick(now);
-            }
-            OwnerMessage::Visit(visit) => visit(&mut state.partitions, now),
-        }
-        state.status.in_flight.fetch_sub(weight, Relaxed);
-        Ok(())
-    }
-}
-
-impl OwnerState {
     /// Queues deltas for replicas. `pending` replies are sent when their replica acknowledges.
     fn flush(&mut self, now: Now, mut pending: PendingAcks) {
         if let Some(replication) = &self.common.replication {
@@ -179,7 +209,7 @@ impl OwnerState {
         }
     }
 
-    fn tick(&mut self, now: Now) {
+    fn tick(&mut self, event_loop: &EventLoop, now: Now) {
         if let Some(replication) = &self.common.replication {
             self.clock_history.push(now.uptime, self.partitions.tick(now));
             self.backlog.tick(replication.is_stranded(), &mut self.partitions);
@@ -191,8 +221,15 @@ impl OwnerState {
         self.partitions.set_peer_ttl(self.common.emergency.peer_ttl(now.uptime));
         self.sweep.tick(&mut self.partitions, now);
         self.status.torrents.store(self.torrents.get(&self.partitions, now.uptime), Relaxed);
-        let Partitions { v4, v6, .. } = &self.partitions;
-        *self.status.totals.lock() = [v4.totals(), v6.totals()];
+        // Expiry and the replay of a backlog advance by the tick.
+        if self.has_unpublished_totals() || self.backlog.is_pending() {
+            event_loop.mark_busy();
+        }
+        *self.status.totals.lock() = self.partitions.totals();
+    }
+
+    fn has_unpublished_totals(&self) -> bool {
+        *self.status.totals.lock() != self.partitions.totals()
     }
 }
 
@@ -206,8 +243,6 @@ struct Applied {
     counts: Counts,
     /// The record changed and must be replicated.
     changed: bool,
-    /// The stamp of the peer's record, if it has one.
-    stamp: Option<Stamp>,
     /// The limit that kept the peer from being stored.
     refused_by: Option<Limit>,
 }
@@ -222,17 +257,9 @@ struct WriteTime {
     earliest: HlcTime,
 }
 
-/// Time and randomness for applying one announce.
-#[derive(Clone, Copy)]
-struct ApplyContext {
-    now: Now,
-    stamp: HlcTime,
-    random: u64,
-}
-
 impl OwnerState {
     /// Applies the announces of a batch and replies to them.
-    fn handle_announces(&mut self, mut batch: AnnounceBatch, now: Now) {
+    fn handle_announces(&mut self, mut batch: AnnounceBatch, outbox: &Arc<Outbox>, now: Now) {
         if now.uptime > batch.until {
             return batch.shed(Reason::Late);
         }
@@ -248,9 +275,8 @@ impl OwnerState {
         }
 
         let randoms = std::mem::take(&mut self.randoms);
-        let outbox = self.outbox.clone();
         let by_udp = requests.iter().any(|request| matches!(request.reply_to, AnnounceReplyTo::Udp(_)));
-        let mut out = ReplyWriter::new(by_udp.then_some(&*outbox));
+        let mut out = ReplyWriter::new(by_udp.then_some(&**outbox));
         if remote.is_some() {
             out.reserve_for_remote(requests.len());
         }
@@ -338,19 +364,14 @@ impl OwnerState {
         if let [_] = requests {
             return self.randoms.push(self.random.next_u64());
         }
-        for AnnounceRequest { announce, hash, .. } in requests {
-            match announce.peer.family() {
-                Family::V4 => self.partitions.v4.prefetch_swarm(*hash, &announce.info_hash),
-                Family::V6 => self.partitions.v6.prefetch_swarm(*hash, &announce.info_hash),
-            }
+        for request in requests {
+            let AnnounceRequest { announce, hash, .. } = request;
+            with_layout!(request.layout(), F => F::store(&self.partitions).prefetch_swarm(*hash, &announce.info_hash));
         }
         for request in requests {
             let random = self.random.next_u64();
             self.randoms.push(random);
-            match request.announce.peer.family() {
-                Family::V4 => prefetch_peers(&self.partitions.v4, request, random),
-                Family::V6 => prefetch_peers(&self.partitions.v6, request, random),
-            }
+            with_layout!(request.layout(), F => prefetch_peers::<F>(&self.partitions, request, random));
         }
     }
 
@@ -379,32 +400,81 @@ impl OwnerState {
     fn apply(
         &mut self,
         request: &AnnounceRequest,
+        time: WriteTime,
+        random: u64,
+        out: &mut Vec<u8>,
+        head: impl FnOnce(Counts, &mut Vec<u8>),
+    ) -> Applied {
+        with_layout!(request.layout(), F => self.apply_to::<F>(request, time, random, out, head))
+    }
+
+    fn apply_to<F: StoredFamily>(
+        &mut self,
+        request: &AnnounceRequest,
         WriteTime { now, overdue_millis, earliest }: WriteTime,
         random: u64,
         out: &mut Vec<u8>,
         head: impl FnOnce(Counts, &mut Vec<u8>),
     ) -> Applied {
-        let Partitions { v4, v6, changes, log, hlc, .. } = &mut self.partitions;
-        let stamp = hlc.tick(now.wall_millis).minus(overdue_millis).max(earliest);
-        let moment = ApplyContext { now, stamp, random };
-        let changes = self.common.replication.is_some().then_some(changes);
-        let applied = match request.announce.peer.family() {
-            Family::V4 => apply_to(v4, request, moment, out, head, log, changes.map(|changes| &mut changes.v4)),
-            Family::V6 => apply_to(v6, request, moment, out, head, log, changes.map(|changes| &mut changes.v6)),
-        };
+        let AnnounceRequest { announce, hash, .. } = request;
+        let Some(key) = request.peer_key::<F>() else { return Applied::default() };
+        if faults::LOSE_PEERS.is_on() && hash.wrapping_add(announce.peer.port().into()).is_multiple_of(500) {
+            head(Counts::default(), out);
+            return Applied::default();
+        }
+        let time = self.partitions.tick(now).minus(overdue_millis).max(earliest);
+        let second = Second::new(now.uptime.as_secs());
+        let mut outcome = F::store_mut(&mut self.partitions).announce(*hash, announce, key, second, time);
+        let mut changed = outcome.change.is_some();
+        if F::LAYOUT.has_user() {
+            let store = F::store_mut(&mut self.partitions);
+            for tombstone in store.displace(*hash, announce.info_hash, &mut outcome, second, time) {
+                changed = true;
+                self.publish_displaced(request, tombstone, outcome.counts, now);
+            }
+        }
+        head(outcome.counts, out);
+        F::store_mut(&mut self.partitions).select(&outcome, announce.num_want.into(), second, random, out);
+        if let Some(record) = outcome.change {
+            self.publish(request, record, outcome.counts, now);
+        }
+        if self.common.events.is_some() {
+            self.events.push(event(request, outcome.stamp, outcome.counts, now));
+        }
+        Applied {
+            counts: outcome.counts,
+            changed: changed && self.common.replication.is_some(),
+            refused_by: outcome.refused_by,
+        }
+    }
+
+    /// Queues a changed record for the snapshot and the replicas.
+    #[inline]
+    fn publish<F: StoredFamily>(&mut self, request: &AnnounceRequest, record: Record<F>, counts: Counts, now: Now) {
+        let info_hash = request.announce.info_hash;
+        self.partitions.log.push(&info_hash, counts.completed, &[record], now);
+        if self.common.replication.is_some() {
+            let change = RecordChange { hash: request.hash, info_hash, record, forwarded: false };
+            F::changes(&mut self.partitions.changes).push(change);
+        }
+    }
+
+    /// Like [`Self::publish`], but also emits a `stopped` event, without which a replay would restore the peer.
+    fn publish_displaced<F: StoredFamily>(
+        &mut self,
+        request: &AnnounceRequest,
+        tombstone: Record<F>,
+        counts: Counts,
+        now: Now,
+    ) {
+        self.publish(request, tombstone, counts, now);
         if self.common.events.is_some() {
             self.events.push(tidings_events::Applied {
-                announce: request.announce,
-                receiver: None,
-                received_millis: 0,
-                wall_millis: now.wall_millis,
-                stamp: applied.stamp,
-                counts: applied.counts,
-                user: request.user.clone(),
-                trace: request.trace.context(),
+                announce: Announce { peer: F::peer(tombstone.key), event: Event::Stopped, ..request.announce },
+                user: F::client(&tombstone.key).map(|client| Box::new(UserAnnounce { client, counters: None })),
+                ..event(request, Some(tombstone.stamp), counts, now)
             });
         }
-        applied
     }
 
     /// Returns the replica that must acknowledge an announce before the reply is sent.
@@ -424,40 +494,22 @@ fn warn_unstored(request: &mut AnnounceRequest, limit: Limit, times: BatchTimes,
     outcomes.warn(&request.describe(times), warning, &mut request.trace);
 }
 
-fn prefetch_peers<F: AddressFamily>(store: &Store<F>, request: &AnnounceRequest, random: u64) {
-    if let Some(key) = F::key(request.announce.peer) {
-        store.prefetch_peers(request.hash, &request.announce.info_hash, key, random);
+fn prefetch_peers<F: StoredFamily>(partitions: &Partitions, request: &AnnounceRequest, random: u64) {
+    if let Some(key) = request.peer_key::<F>() {
+        F::store(partitions).prefetch_peers(request.hash, &request.announce.info_hash, key, random);
     }
 }
 
-fn apply_to<F: AddressFamily>(
-    store: &mut Store<F>,
-    request: &AnnounceRequest,
-    ApplyContext { now, stamp, random }: ApplyContext,
-    out: &mut Vec<u8>,
-    head: impl FnOnce(Counts, &mut Vec<u8>),
-    log: &mut ChangeLog,
-    changes: Option<&mut Vec<RecordChange<F>>>,
-) -> Applied {
-    let AnnounceRequest { announce, hash, .. } = request;
-    let Some(key) = F::key(announce.peer) else { return Applied::default() };
-    if faults::LOSE_PEERS.is_on() && hash.wrapping_add(announce.peer.port().into()).is_multiple_of(500) {
-        head(Counts::default(), out);
-        return Applied::default();
+/// Returns the event of an announce, without its origin.
+fn event(request: &AnnounceRequest, stamp: Option<Stamp>, counts: Counts, now: Now) -> tidings_events::Applied {
+    tidings_events::Applied {
+        announce: request.announce,
+        receiver: None,
+        received_millis: 0,
+        wall_millis: now.wall_millis,
+        stamp,
+        counts,
+        user: request.user.clone(),
+        trace: request.trace.context(),
     }
-    let second = Second::new(now.uptime.as_secs());
-    let outcome = store.announce(*hash, announce, key, second, stamp);
-    head(outcome.counts, out);
-    store.select(&outcome, announce.num_want.into(), second, random, out);
-    if let Some(record) = outcome.change {
-        log.push(&announce.info_hash, outcome.counts.completed, &[record], now);
-    }
-    let changed = match (changes, outcome.change) {
-        (Some(changes), Some(record)) => {
-            changes.push(RecordChange { hash: *hash, info_hash: announce.info_hash, record, forwarded: false });
-            true
-        }
-        _ => false,
-    };
-    Applied { counts: outcome.counts, changed, stamp: outcome.stamp, refused_by: outcome.refused_by }
 }

@@ -3,41 +3,48 @@
 //! Hints are queued for a node only while it remains in the placement. The store has each peer's latest record, so no
 //! log is needed: all records are resent.
 
-use tidings_swarm::{AddressFamily, Store};
+use tidings_swarm::Layout;
 
 use super::partitions::Partitions;
 use crate::partition::replication::RecordChange;
+use crate::partition::{StoredFamily, map_stores, with_layout};
 
 /// Records per family and tick, rounded up to a whole swarm. Small, so that the replay does not delay new deltas.
 const RECORDS_PER_TICK: usize = 32;
 
-/// The number of swarms of each family that have yet to be sent.
+/// The number of swarms of each store that have yet to be sent.
 #[derive(Default)]
-pub(crate) struct Backlog([usize; 2]);
+pub(crate) struct Backlog([usize; Layout::ALL.len()]);
 
 impl Backlog {
     /// Replays the next records unless the node `is_stranded`. Call at every tick, before flushing.
     pub(crate) fn tick(&mut self, is_stranded: bool, partitions: &mut Partitions) {
-        let Partitions { v4, v6, changes, .. } = partitions;
         if is_stranded {
-            self.0 = [v4.len(), v6.len()];
+            self.0 = map_stores!(&*partitions, |store| store.len());
             return;
         }
-        let [left_v4, left_v6] = &mut self.0;
-        send(v4, left_v4, &mut changes.v4);
-        send(v6, left_v6, &mut changes.v6);
+        for (layout, left) in Layout::ALL.into_iter().zip(&mut self.0) {
+            with_layout!(layout, F => send::<F>(partitions, left));
+        }
+    }
+
+    /// Whether any swarms have yet to be sent.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.0.iter().any(|left| *left > 0)
     }
 }
 
-/// Iterates in descending order, so that concurrent removals skip no swarm ([`Store::swarm`]).
-fn send<F: AddressFamily>(store: &Store<F>, left: &mut usize, changes: &mut Vec<RecordChange<F>>) {
-    let limit = changes.len() + RECORDS_PER_TICK;
-    while *left > 0 && changes.len() < limit {
+/// Iterates in descending order, so that concurrent removals skip no swarm (`Store::swarm`).
+fn send<F: StoredFamily>(partitions: &mut Partitions, left: &mut usize) {
+    let store = F::store(partitions);
+    let mut changes = Vec::new();
+    while *left > 0 && changes.len() < RECORDS_PER_TICK {
         *left -= 1;
         let Some((info_hash, _, records)) = store.swarm(*left) else { continue };
         let hash = store.hash(&info_hash);
         changes.extend(records.iter().map(|&record| RecordChange { hash, info_hash, record, forwarded: false }));
     }
+    F::changes(&mut partitions.changes).append(&mut changes);
 }
 
 #[cfg(test)]
@@ -45,7 +52,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use tidings_protocol::Event;
-    use tidings_swarm::{PartitionCount, V4, V6};
+    use tidings_swarm::{AddressFamily, PartitionCount, V4, V6};
 
     use super::*;
     use crate::partition::anti_entropy::digest::Window;

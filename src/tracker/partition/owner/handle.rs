@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use ractor::{ActorRef, MessagingErr};
 use tidings_common::clock::Now;
 use tidings_protocol::InfoHash;
@@ -14,6 +14,7 @@ use tidings_swarm::{KeyedHash, Partition, PartitionCount, SwarmKey, Totals};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::actor::OwnerState;
 use super::message::OwnerMessage;
 use super::partitions::Partitions;
 use crate::partition::merge::MergeTotals;
@@ -32,13 +33,15 @@ const MAX_UNQUEUED_RECORDS: usize = 50_000;
 pub struct OwnerStatus {
     /// Requests queued or being processed.
     pub in_flight: AtomicUsize,
+    /// The index of the thread that runs the owner, and ticks it.
+    pub thread: AtomicUsize,
     /// A tick is queued in the mailbox.
     pub(super) tick_pending: AtomicBool,
     /// IPv4 and IPv6 totals at the owner's last tick.
     pub totals: Mutex<[Totals; 2]>,
     /// Torrents with peers in either address family; an estimate if there are thousands.
     pub torrents: AtomicUsize,
-    /// Held during [`Owners::visit`], so that an announce waits behind at most one step of background work.
+    /// Held during [`Owners::visit`], so that an announce waits behind at most one step of background work per owner.
     visiting: tokio::sync::Mutex<()>,
 }
 
@@ -51,7 +54,8 @@ impl OwnerStatus {
 /// Bounded sender to one owner. ractor mailboxes are unbounded, so the handle enforces an in-flight limit.
 #[derive(Clone)]
 pub struct OwnerHandle {
-    actor: ActorRef<OwnerMessage>,
+    /// Locked while sending, so that no message reaches an actor after it has been told to hand over.
+    actor: Arc<RwLock<ActorRef<OwnerMessage>>>,
     status: Arc<OwnerStatus>,
     limit: usize,
 }
@@ -64,7 +68,7 @@ pub struct Overloaded;
 impl OwnerHandle {
     /// Creates a handle that allows `limit` requests in flight.
     pub fn new(actor: ActorRef<OwnerMessage>, status: Arc<OwnerStatus>, limit: usize) -> Self {
-        Self { actor, status, limit }
+        Self { actor: Arc::new(RwLock::new(actor)), status, limit }
     }
 
     /// Sends a message.
@@ -99,7 +103,8 @@ impl OwnerHandle {
     }
 
     fn cast(&self, message: OwnerMessage) -> Result<(), Overloaded> {
-        self.actor.cast(message).map_err(|error| {
+        let result = self.actor.read().cast(message);
+        result.map_err(|error| {
             if let MessagingErr::SendErr(message) = error {
                 message.shed();
             }
@@ -111,8 +116,16 @@ impl OwnerHandle {
         &self.status
     }
 
-    pub(crate) fn actor(&self) -> &ActorRef<OwnerMessage> {
-        &self.actor
+    /// Whether both handles reach the same state, that is, the owner was not restarted in between.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.status, &other.status)
+    }
+
+    /// Sends all later messages to `successor`. The present actor handles those that it has, and then sends its `state`.
+    pub(super) fn redirect(&self, successor: ActorRef<OwnerMessage>, state: oneshot::Sender<Box<OwnerState>>) {
+        let predecessor = std::mem::replace(&mut *self.actor.write(), successor);
+        // If it has failed, so does the successor for want of the state, and the supervisor restarts the owner.
+        let _ = predecessor.cast(OwnerMessage::HandOver(state));
     }
 }
 
@@ -127,6 +140,8 @@ pub struct Owners {
     partitions: PartitionCount,
     /// Restarts of failed owners and UDP frontends since node startup.
     pub restarts: AtomicU64,
+    /// The number of threads over which the owners are spread.
+    pub threads: AtomicUsize,
     /// Requests shed since node startup.
     pub shed: AtomicU64,
     /// Records received from other nodes since node startup.
@@ -136,8 +151,15 @@ pub struct Owners {
 impl Owners {
     /// Creates an empty registry.
     pub fn new(hash: KeyedHash, partitions: PartitionCount) -> Self {
-        let (restarts, shed, merged) = Default::default();
-        Self { handles: ArcSwap::default(), hash, partitions, restarts, shed, merged }
+        Self {
+            handles: ArcSwap::default(),
+            hash,
+            partitions,
+            restarts: AtomicU64::new(0),
+            threads: AtomicUsize::new(0),
+            shed: AtomicU64::new(0),
+            merged: Arc::default(),
+        }
     }
 
     /// Returns the current owners. Load once per batch.

@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use tidings_cluster::rpc::TrackerReply;
 use tidings_common::clock::Now;
-use tidings_protocol::private::UserCounters;
+use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::udp::TransactionId;
 use tidings_protocol::{Announce, AnnounceReply, Counts, Family, Source};
-use tidings_swarm::SwarmKey;
+use tidings_swarm::{AddressFamily, Layout, SwarmKey};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{BatchTimes, Caller, ErrorType, RequestTrace, Tail};
 use tokio::sync::oneshot;
 
+use super::actor::OwnerState;
 use super::deltas::DeltaBatch;
 use super::partitions::Partitions;
 use super::reply::PartialReplies;
@@ -31,6 +32,8 @@ pub enum OwnerMessage {
     Tick,
     /// Runs a closure. Used by the scans and queries of anti-entropy, the reconciler, snapshots and the admin API.
     Visit(Visit),
+    /// Gives the owner's state to the actor that replaces this one on another thread. No message follows it.
+    HandOver(oneshot::Sender<Box<OwnerState>>),
 }
 
 /// A closure that runs on an owner's thread with access to its partitions.
@@ -47,8 +50,8 @@ pub struct AnnounceRequest {
     pub source: Source,
     pub reply_to: AnnounceReplyTo,
     pub trace: TraceSlot,
-    /// Set in private mode, if the event stream is enabled.
-    pub user: Option<Box<UserCounters>>,
+    /// Set in private mode.
+    pub user: Option<Box<UserAnnounce>>,
 }
 
 /// Destination of an announce reply.
@@ -112,6 +115,16 @@ impl AnnounceRequest {
     /// Returns the store key of the announced swarm.
     pub fn key(&self) -> SwarmKey {
         SwarmKey { hash: self.hash, info_hash: self.announce.info_hash }
+    }
+
+    /// Returns the layout of the store that holds the announcing peer.
+    pub(super) fn layout(&self) -> Layout {
+        Layout::new(self.announce.peer.family(), self.user.is_some())
+    }
+
+    /// Returns the key of the announcing peer, unless `F` has another layout.
+    pub(super) fn peer_key<F: AddressFamily>(&self) -> Option<F::Key> {
+        F::key_of(self.announce.peer, self.user.as_ref().map(|user| user.client))
     }
 
     /// Moves the request out of its batch, leaving an answered placeholder.

@@ -24,4 +24,4 @@ pub use message::UdpClient;
 pub(crate) use message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage, RemoteBatch, RoutedReply};
 pub use partitions::Partitions;
 pub(crate) use reply::{PartialReplies, ReplyData, ReplyWriter};
-pub use supervisor::{OwnerThread, StartOwner, Supervisor, SupervisorArguments};
+pub use supervisor::{OwnerThread, Supervisor, SupervisorArguments, SupervisorMessage};

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use tidings_common::clock::Now;
 use tidings_protocol::{Counts, Family, InfoHash};
 use tidings_swarm::{
-    Busiest, ClockAhead, Hlc, HlcTime, KeyedHash, PartitionCount, Quota, Sampler, Store, SwarmKey, V4, V6,
+    Busiest, ClockAhead, Hlc, HlcTime, KeyedHash, PartitionCount, Quota, Sampler, Store, SwarmKey, Totals, UserV4,
+    UserV6, V4, V6,
 };
 
-use crate::partition::merge::AnyRecord;
 use crate::partition::replication::{Changes, RecordChange};
 use crate::partition::snapshot::ChangeLog;
+use crate::partition::{AnyRecord, map_stores};
 
 /// The stores and pending deltas of one owner.
 pub struct Partitions {
@@ -18,6 +19,10 @@ pub struct Partitions {
     pub v4: Store<V4>,
     /// IPv6 peers.
     pub v6: Store<V6>,
+    /// The IPv4 peers of users. In private mode, only the health check swarms are in the other stores.
+    pub user_v4: Store<UserV4>,
+    /// The IPv6 peers of users.
+    pub user_v6: Store<UserV6>,
     /// Changes to be replicated at the next flush.
     pub changes: Changes,
     /// Changes to be appended to the snapshot.
@@ -36,6 +41,8 @@ impl Partitions {
         Self {
             v4: Store::new(hash, partitions, peer_ttl, quota.clone()),
             v6: Store::new(hash, partitions, peer_ttl, quota.clone()),
+            user_v4: Store::new(hash, partitions, peer_ttl, quota.clone()),
+            user_v6: Store::new(hash, partitions, peer_ttl, quota.clone()),
             changes: Changes::default(),
             log: ChangeLog::default(),
             busiest: Busiest::default(),
@@ -46,8 +53,7 @@ impl Partitions {
 
     /// Sets the peer TTL in seconds.
     pub(crate) fn set_peer_ttl(&mut self, peer_ttl: u16) {
-        self.v4.set_ttl(peer_ttl);
-        self.v6.set_ttl(peer_ttl);
+        map_stores!(self, |store| store.set_ttl(peer_ttl));
     }
 
     /// Queues a record for this region's replicas and, unless it was `forwarded` from another region, for the other
@@ -56,13 +62,23 @@ impl Partitions {
         match record {
             AnyRecord::V4(record) => self.changes.v4.push(RecordChange { hash, info_hash, record, forwarded }),
             AnyRecord::V6(record) => self.changes.v6.push(RecordChange { hash, info_hash, record, forwarded }),
+            AnyRecord::UserV4(record) => self.changes.user_v4.push(RecordChange { hash, info_hash, record, forwarded }),
+            AnyRecord::UserV6(record) => self.changes.user_v6.push(RecordChange { hash, info_hash, record, forwarded }),
         }
     }
 
     /// Removes all records and pending deltas, and returns the number of records removed.
     pub fn clear(&mut self) -> usize {
         self.changes = Changes::default();
-        self.v4.clear() + self.v6.clear()
+        map_stores!(self, |store| store.clear()).iter().sum()
+    }
+
+    /// Returns the totals of IPv4 and of IPv6.
+    pub fn totals(&self) -> [Totals; 2] {
+        let [mut v4, mut v6, user_v4, user_v6] = map_stores!(self, |store| store.totals());
+        v4 += user_v4;
+        v6 += user_v6;
+        [v4, v6]
     }
 
     /// Advances the hybrid logical clock past a replicated or restored stamp.
@@ -80,9 +96,12 @@ impl Partitions {
 
     /// The counts of a swarm in one family.
     pub fn counts(&self, family: Family, key: &SwarmKey) -> Counts {
-        match family {
-            Family::V4 => self.v4.counts(key.hash, &key.info_hash),
-            Family::V6 => self.v6.counts(key.hash, &key.info_hash),
-        }
+        let SwarmKey { hash, info_hash } = key;
+        let (mut counts, of_users) = match family {
+            Family::V4 => (self.v4.counts(*hash, info_hash), self.user_v4.counts(*hash, info_hash)),
+            Family::V6 => (self.v6.counts(*hash, info_hash), self.user_v6.counts(*hash, info_hash)),
+        };
+        counts.add(&of_users);
+        counts
     }
 }

@@ -1,13 +1,16 @@
-//! Starts owners and restarts them on failure.
+//! Starts owners, restarts them on failure, and moves them between threads.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use ractor::{Actor, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use tidings_telemetry::event_loop::EventLoop;
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
-use super::actor::{Owner, OwnerArguments, OwnerContext};
+use super::actor::{Owner, OwnerContext, OwnerState, Tenure};
 use super::handle::{OwnerHandle, OwnerIndex, OwnerStatus, Owners};
 use super::message::OwnerMessage;
 use crate::net::outbox::Outbox;
@@ -18,11 +21,27 @@ const RESTART_DELAY: Duration = Duration::from_millis(20);
 /// Delay before retrying a failed start.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// Time for a thread to start an owner's successor. One that hangs must not hold up restarts elsewhere.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// A thread that runs owners.
 #[derive(Clone)]
 pub struct OwnerThread {
     pub runtime: Handle,
     pub outbox: Arc<Outbox>,
+    /// Ticks the owners of this thread.
+    pub event_loop: Arc<EventLoop>,
+}
+
+impl OwnerThread {
+    /// Returns the calling thread, without UDP sockets, for tests and simulations that tick the owners themselves.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn current() -> Self {
+        let outbox = Arc::new(Outbox::new(Vec::new().into()));
+        Self { runtime: Handle::current(), outbox, event_loop: Arc::new(EventLoop::new("current".into())) }
+    }
 }
 
 /// Callback that restores the data of an owner after it has restarted.
@@ -34,8 +53,10 @@ pub struct SupervisorArguments {
     pub common: Arc<OwnerContext>,
     /// Registry to which started owners are added.
     pub owners: Arc<Owners>,
-    /// The thread of each owner, by owner index.
+    /// The threads that may run owners. At first, all do.
     pub threads: Vec<OwnerThread>,
+    /// The number of owners, per thread.
+    pub owners_per_thread: usize,
     /// Maximum requests in flight per owner.
     pub in_flight: usize,
     /// Seed for peer selection.
@@ -47,73 +68,134 @@ pub struct SupervisorArguments {
 /// The actor that supervises all owners of the node.
 pub struct Supervisor;
 
-/// Supervisor message that starts the owner with this index.
-pub struct StartOwner(OwnerIndex);
+/// A message to the [`Supervisor`].
+pub enum SupervisorMessage {
+    /// Starts an owner that has failed, without its peers.
+    Restart(OwnerIndex),
+    /// Moves the owners to the first `n` threads: owner `i` to thread `i % n`.
+    UseThreads(usize),
+}
+
+pub struct SupervisorState {
+    arguments: SupervisorArguments,
+    /// The actor that receives each owner's messages; `None` while the owner waits for its restart.
+    actors: Vec<Option<ActorId>>,
+}
 
 impl Actor for Supervisor {
-    type Msg = StartOwner;
-    type State = SupervisorArguments;
+    type Msg = SupervisorMessage;
+    type State = SupervisorState;
     type Arguments = SupervisorArguments;
 
     async fn pre_start(
         &self,
-        myself: ActorRef<StartOwner>,
-        mut arguments: SupervisorArguments,
-    ) -> Result<SupervisorArguments, ActorProcessingErr> {
-        for at in 0..arguments.threads.len() {
-            arguments.start(OwnerIndex(at), &myself).await?;
+        myself: ActorRef<SupervisorMessage>,
+        arguments: SupervisorArguments,
+    ) -> Result<SupervisorState, ActorProcessingErr> {
+        arguments.owners.threads.store(arguments.threads.len(), Relaxed);
+        let count = arguments.threads.len() * arguments.owners_per_thread;
+        let mut state = SupervisorState { arguments, actors: vec![None; count] };
+        for at in 0..count {
+            state.start(OwnerIndex(at), &myself).await?;
         }
-        Ok(arguments)
+        Ok(state)
     }
 
     async fn handle(
         &self,
-        myself: ActorRef<StartOwner>,
-        StartOwner(number): StartOwner,
-        state: &mut SupervisorArguments,
+        myself: ActorRef<SupervisorMessage>,
+        message: SupervisorMessage,
+        state: &mut SupervisorState,
     ) -> Result<(), ActorProcessingErr> {
-        if let Err(error) = state.start(number, &myself).await {
-            // The other owners keep running, and still need their supervisor.
-            tracing::error!(event = "owner_start_failed", owner = number.0, %error, "cannot start owner; retrying");
-            myself.send_after(RETRY_DELAY, move || StartOwner(number));
-            return Ok(());
+        match message {
+            SupervisorMessage::Restart(owner) => state.restart(owner, &myself).await,
+            SupervisorMessage::UseThreads(count) => state.use_threads(count, &myself).await,
         }
-        state.owners.restarts.fetch_add(1, Relaxed);
-        (state.refill)(number);
         Ok(())
     }
 
     async fn handle_supervisor_evt(
         &self,
-        myself: ActorRef<StartOwner>,
+        myself: ActorRef<SupervisorMessage>,
         event: SupervisionEvent,
-        state: &mut SupervisorArguments,
+        state: &mut SupervisorState,
     ) -> Result<(), ActorProcessingErr> {
         let SupervisionEvent::ActorFailed(cell, error) = event else { return Ok(()) };
-        let owners = state.owners.load();
-        let failed = owners.iter().enumerate().find(|(_, handle)| handle.actor().get_id() == cell.get_id());
-        if let Some((at, handle)) = failed {
-            let requests = handle.status().in_flight.load(Relaxed);
+        if let Some(at) = state.actors.iter().position(|actor| *actor == Some(cell.get_id())) {
+            state.actors[at] = None;
+            let requests = state.arguments.owners.load()[at].status().in_flight.load(Relaxed);
             tracing::error!(event = "owner_failed", owner = at, requests, %error, "partition owner failed; restarting");
-            myself.send_after(RESTART_DELAY, move || StartOwner(OwnerIndex(at)));
+            myself.send_after(RESTART_DELAY, move || SupervisorMessage::Restart(OwnerIndex(at)));
         }
         Ok(())
     }
 }
 
-impl SupervisorArguments {
-    async fn start(&mut self, number: OwnerIndex, myself: &ActorRef<StartOwner>) -> Result<(), SpawnErr> {
-        let OwnerThread { runtime, outbox } = self.threads[number.0].clone();
-        let status = Arc::new(OwnerStatus::default());
+impl SupervisorState {
+    async fn restart(&mut self, owner: OwnerIndex, myself: &ActorRef<SupervisorMessage>) {
+        if let Err(error) = self.start(owner, myself).await {
+            // The other owners keep running, and still need their supervisor.
+            tracing::error!(event = "owner_start_failed", owner = owner.0, %error, "cannot start owner; retrying");
+            myself.send_after(RETRY_DELAY, move || SupervisorMessage::Restart(owner));
+            return;
+        }
+        self.arguments.owners.restarts.fetch_add(1, Relaxed);
+        (self.arguments.refill)(owner);
+    }
+
+    async fn start(&mut self, owner: OwnerIndex, myself: &ActorRef<SupervisorMessage>) -> Result<(), SpawnErr> {
+        let SupervisorArguments { common, seed, .. } = &mut self.arguments;
         // A restarted owner must not repeat its predecessor's random sequence.
-        self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let arguments = OwnerArguments { common: self.common.clone(), outbox, status: status.clone(), seed: self.seed };
-        let supervisor = myself.get_cell();
-        // Spawn on the owner's runtime, so that its messages are handled on that thread.
-        let spawned = runtime.spawn(async move { Owner::spawn_linked(None, Owner, arguments, supervisor).await });
-        let (actor, _): (ActorRef<OwnerMessage>, _) =
-            spawned.await.map_err(|error| SpawnErr::StartupFailed(error.into()))??;
-        self.owners.set(number, &OwnerHandle::new(actor, status, self.in_flight));
+        *seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        let status = Arc::new(OwnerStatus::default());
+        let state = OwnerState::new(common.clone(), status.clone(), *seed);
+        let thread = self.thread_for(owner);
+        status.thread.store(thread, Relaxed);
+        let actor = self.spawn(thread, Tenure::Serving(state), myself).await?;
+        self.actors[owner.0] = Some(actor.get_id());
+        self.arguments.owners.set(owner, &OwnerHandle::new(actor, status, self.arguments.in_flight));
         Ok(())
     }
+
+    async fn use_threads(&mut self, count: usize, myself: &ActorRef<SupervisorMessage>) {
+        self.arguments.owners.threads.store(count.clamp(1, self.arguments.threads.len()), Relaxed);
+        let handles = Vec::clone(&self.arguments.owners.load());
+        for (at, handle) in handles.iter().enumerate() {
+            let thread = self.thread_for(OwnerIndex(at));
+            if self.actors[at].is_none() || handle.status().thread.load(Relaxed) == thread {
+                continue;
+            }
+            let (sender, receiver) = oneshot::channel();
+            let Ok(Ok(successor)) = timeout(MOVE_TIMEOUT, self.spawn(thread, Tenure::Waiting(receiver), myself)).await
+            else {
+                // The owner keeps serving where it is. A successor that starts late ends for want of the state.
+                tracing::debug!(event = "owner_move_failed", owner = at, thread, "cannot move owner");
+                continue;
+            };
+            self.actors[at] = Some(successor.get_id());
+            handle.status().thread.store(thread, Relaxed);
+            handle.redirect(successor, sender);
+        }
+    }
+
+    fn thread_for(&self, owner: OwnerIndex) -> usize {
+        owner.0 % self.arguments.owners.threads.load(Relaxed)
+    }
+
+    async fn spawn(
+        &self,
+        thread: usize,
+        tenure: Tenure,
+        myself: &ActorRef<SupervisorMessage>,
+    ) -> Result<ActorRef<OwnerMessage>, SpawnErr> {
+        let thread = &self.arguments.threads[thread];
+        let started = Owner::spawn_linked(None, Owner(thread.clone()), tenure, myself.get_cell());
+        // ractor handles an actor's messages on the runtime that starts it.
+        let (actor, _) =
+            thread.runtime.spawn(started).await.map_err(|error| SpawnErr::StartupFailed(error.into()))??;
+        Ok(actor)
+    }
 }
+
+#[cfg(test)]
+mod tests;

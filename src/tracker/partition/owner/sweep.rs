@@ -7,9 +7,10 @@
 use std::time::Duration;
 
 use tidings_common::clock::Now;
-use tidings_swarm::{AddressFamily, Second, Store, Totals};
+use tidings_swarm::{AddressFamily, Layout, Second, Store, Totals};
 
 use super::partitions::Partitions;
+use crate::partition::{StoredFamily, with_layout};
 
 /// Duration of a pass that has to examine every record.
 const PASS_DURATION: Duration = Duration::from_secs(60);
@@ -25,8 +26,8 @@ const EXACT_AGE_PERIOD: Duration = Duration::from_secs(Second::MAX_AGE as u64);
 pub(crate) struct Sweep {
     /// The uptime of the last tick.
     last: Duration,
-    /// IPv4 and IPv6.
-    passes: [Passes; 2],
+    /// One for each store.
+    passes: [Passes; Layout::ALL.len()],
     exact_until: Duration,
 }
 
@@ -46,7 +47,7 @@ impl Sweep {
     pub(crate) fn new(now: Duration) -> Self {
         Self {
             last: now,
-            passes: [Passes { began: now, complete: now, records: 0 }; 2],
+            passes: [Passes { began: now, complete: now, records: 0 }; Layout::ALL.len()],
             exact_until: now + EXACT_AGE_PERIOD,
         }
     }
@@ -60,10 +61,12 @@ impl Sweep {
     pub(crate) fn tick(&mut self, partitions: &mut Partitions, now: Now) {
         let elapsed = now.uptime.saturating_sub(self.last).min(MAX_CATCH_UP);
         self.last = now.uptime;
-        let [v4, v6] = &mut self.passes;
-        v4.step(&mut partitions.v4, now, elapsed);
-        v6.step(&mut partitions.v6, now, elapsed);
-        self.exact_until = v4.complete.min(v6.complete) + EXACT_AGE_PERIOD;
+        let mut complete = now.uptime;
+        for (layout, passes) in Layout::ALL.into_iter().zip(&mut self.passes) {
+            with_layout!(layout, F => passes.step(F::store_mut(partitions), now, elapsed));
+            complete = complete.min(passes.complete);
+        }
+        self.exact_until = complete + EXACT_AGE_PERIOD;
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use ractor::Actor;
+use ractor::{Actor, ActorRef};
 use tidings_common::clock::{Clock, Now};
 use tidings_config::Settings;
 use tidings_protocol::{Announce, Event, PeerAddr, Source};
@@ -13,17 +13,16 @@ use tidings_swarm::{AddressFamily, KeyedHash, PartitionCount, Quota, V4};
 use tidings_telemetry::trace::{BatchTimes, Caller, Traces};
 use tokio::sync::oneshot;
 
-use super::actor::{Owner, OwnerArguments};
+use super::actor::{Owner, OwnerState, Tenure};
 use super::*;
 use crate::access::Emergency;
-use crate::net::outbox::Outbox;
 use crate::outcomes::{Outcomes, TraceSlot};
 use crate::partition::testing::{TTL, WALL, info_hash};
 
 const PARTITIONS: PartitionCount = PartitionCount::new(4);
 
 #[derive(Default)]
-struct TestClock {
+pub(super) struct TestClock {
     uptime_millis: AtomicU64,
     /// Milliseconds by which the wall clock was set back.
     set_back: AtomicU64,
@@ -37,7 +36,26 @@ impl Clock for TestClock {
     }
 }
 
+/// Returns the context of a standalone node without limits.
+pub(super) fn context(clock: Arc<TestClock>) -> Arc<OwnerContext> {
+    let hash = KeyedHash::new(&[1; 16]);
+    let mut settings = Settings::default();
+    settings.announce.peer_ttl = Duration::from_secs(TTL.into());
+    Arc::new(OwnerContext {
+        hash,
+        partitions: PARTITIONS,
+        emergency: Arc::new(Emergency::new(&settings)),
+        replicate: settings.cluster.replicate,
+        quota: Arc::new(Quota::new(usize::MAX, usize::MAX, usize::MAX)),
+        clock: clock.clone(),
+        replication: None,
+        events: None,
+        outcomes: Arc::new(Outcomes::new(clock, Traces::off(), hash, PARTITIONS)),
+    })
+}
+
 struct TestOwner {
+    actor: ActorRef<OwnerMessage>,
     handle: OwnerHandle,
     status: Arc<OwnerStatus>,
     hash: KeyedHash,
@@ -49,26 +67,12 @@ impl TestOwner {
     /// Starts an owner that allows `limit` requests in flight.
     async fn start(limit: usize) -> Self {
         let clock = Arc::new(TestClock::default());
-        let hash = KeyedHash::new(&[1; 16]);
-        let mut settings = Settings::default();
-        settings.announce.peer_ttl = Duration::from_secs(TTL.into());
-        let outcomes = Arc::new(Outcomes::new(clock.clone(), Traces::off(), hash, PARTITIONS));
-        let common = Arc::new(OwnerContext {
-            hash,
-            partitions: PARTITIONS,
-            emergency: Arc::new(Emergency::new(&settings)),
-            replicate: settings.cluster.replicate,
-            quota: Arc::new(Quota::new(usize::MAX, usize::MAX, usize::MAX)),
-            clock: clock.clone(),
-            replication: None,
-            events: None,
-            outcomes: outcomes.clone(),
-        });
+        let common = context(clock.clone());
         let status = Arc::new(OwnerStatus::default());
-        let outbox = Arc::new(Outbox::new(Vec::new().into()));
-        let arguments = OwnerArguments { common, outbox, status: status.clone(), seed: 1 };
-        let (actor, _) = Owner::spawn(None, Owner, arguments).await.unwrap();
-        Self { handle: OwnerHandle::new(actor, status.clone(), limit), status, hash, clock, outcomes }
+        let tenure = Tenure::Serving(OwnerState::new(common.clone(), status.clone(), 1));
+        let (actor, _) = Owner::spawn(None, Owner(OwnerThread::current()), tenure).await.unwrap();
+        let handle = OwnerHandle::new(actor.clone(), status.clone(), limit);
+        Self { actor, handle, status, hash: common.hash, clock, outcomes: common.outcomes.clone() }
     }
 
     fn advance(&self, seconds: u64) {
@@ -146,7 +150,7 @@ async fn overloaded_owner_still_expires_peers() {
     }
     owner.advance(u64::from(TTL) + 1);
     // A limit of zero sheds every message.
-    owner.handle = OwnerHandle::new(owner.handle.actor().clone(), owner.status.clone(), 0);
+    owner.handle = OwnerHandle::new(owner.actor.clone(), owner.status.clone(), 0);
     assert_eq!(owner.handle.send(OwnerMessage::Tick), Err(Overloaded));
     owner.handle.tick();
     assert_eq!(owner.records().await, 0);

@@ -9,6 +9,7 @@ use tidings_protocol::{Counts, InfoHash};
 use tidings_swarm::{AddressFamily, Store, Totals};
 
 use super::partitions::Partitions;
+use crate::partition::map_stores;
 
 /// Swarms examined per address family. Up to this many are counted exactly; beyond, the error is a few percent.
 const MAX_SAMPLES: usize = 1_024;
@@ -25,16 +26,23 @@ pub(super) struct TorrentCount {
 
 impl TorrentCount {
     /// Returns the count, which is at most two seconds old.
-    pub(super) fn get(&mut self, Partitions { v4, v6, .. }: &Partitions, uptime: Duration) -> usize {
-        let totals = [v4.totals(), v6.totals()];
+    pub(super) fn get(&mut self, partitions: &Partitions, uptime: Duration) -> usize {
+        let totals = partitions.totals();
         if totals != self.totals && uptime >= self.due {
-            let lacks_ipv4 = |info_hash: &InfoHash| !has_peers(&v4.counts(v4.hash(info_hash), info_hash));
-            let samples = v4.len().min(MAX_SAMPLES) + v6.len().min(MAX_SAMPLES);
+            let samples: usize = map_stores!(partitions, |store| store.len().min(MAX_SAMPLES)).iter().sum();
             let due = uptime + INTERVAL_PER_SAMPLE * samples as u32;
-            *self = Self { count: estimate(v4, |_| true) + estimate(v6, lacks_ipv4), totals, due };
+            let count =
+                estimate_both(&partitions.v4, &partitions.v6) + estimate_both(&partitions.user_v4, &partitions.user_v6);
+            *self = Self { count, totals, due };
         }
         self.count
     }
+}
+
+/// Estimates the number of torrents that have peers in either family.
+fn estimate_both(v4: &Store<impl AddressFamily>, v6: &Store<impl AddressFamily>) -> usize {
+    let lacks_ipv4 = |info_hash: &InfoHash| !has_peers(&v4.counts(v4.hash(info_hash), info_hash));
+    estimate(v4, |_| true) + estimate(v6, lacks_ipv4)
 }
 
 fn has_peers(counts: &Counts) -> bool {

@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 use std::hash::BuildHasher;
 
-use tidings_swarm::{AddressFamily, Record, Second, Stamp, V4, V6};
+use tidings_swarm::{AddressFamily, Record, Second, Stamp};
 
 use crate::partition::record_codec::{self, AgedRecord, RecordBatch, SwarmRecords};
+use crate::partition::with_layout;
 
 /// Maximum peers tracked in one pass, which takes 17 MiB. Further peers keep all their deltas.
 const MAX_PEERS: usize = 900_000;
@@ -26,8 +27,7 @@ impl Coalescer {
     pub(super) fn filter(&mut self, batch: &[u8], forward: bool) -> RecordBatch {
         let mut kept = RecordBatch::default();
         for swarm in record_codec::swarms(batch).map_while(Result::ok) {
-            self.filter_swarm::<V4>(&swarm, forward, &mut kept);
-            self.filter_swarm::<V6>(&swarm, forward, &mut kept);
+            with_layout!(swarm.layout, F => self.filter_swarm::<F>(&swarm, forward, &mut kept));
         }
         kept
     }
@@ -54,6 +54,7 @@ impl Coalescer {
 #[cfg(test)]
 mod tests {
     use tidings_protocol::InfoHash;
+    use tidings_swarm::V6;
     use tidings_swarm::{HlcTime, Role};
 
     use super::*;

@@ -16,7 +16,7 @@ use tidings_common::clock::Now;
 use tidings_common::faults;
 use tidings_config::Ack;
 use tidings_protocol::InfoHash;
-use tidings_swarm::{AddressFamily, Partition, PartitionCount, Record, Second, V4, V6};
+use tidings_swarm::{AddressFamily, Layout, Partition, PartitionCount, Record, Second, UserV4, UserV6, V4, V6};
 use tidings_telemetry::trace::TraceContext;
 
 pub(crate) use self::ack::OnAck;
@@ -25,6 +25,7 @@ pub(crate) use self::queue::DeltaQueue;
 pub(crate) use self::routes::RemoteHandle;
 pub use self::routes::{Route, Routes, SharedRoutes};
 use crate::partition::record_codec::RecordBatch;
+use crate::partition::{StoredFamily, with_layout};
 
 /// One changed record.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +54,8 @@ pub struct Cause {
 pub struct Changes {
     pub v4: Vec<RecordChange<V4>>,
     pub v6: Vec<RecordChange<V6>>,
+    pub user_v4: Vec<RecordChange<UserV4>>,
+    pub user_v6: Vec<RecordChange<UserV6>>,
     /// Spans of the changes that are traced, usually none.
     pub causes: Vec<Cause>,
 }
@@ -148,16 +151,18 @@ impl Replication {
     ) {
         let routes = self.routes.load();
         if routes.table.is_alone() {
-            changes.v4.clear();
-            changes.v6.clear();
+            for layout in Layout::ALL {
+                with_layout!(layout, F => F::changes(changes).clear());
+            }
             changes.causes.clear();
             cross_region.batches.clear();
             return;
         }
         let batches = routes.table.indexes().map(|_| Vec::new()).collect();
         let mut out = OutgoingDeltas { routes: &routes, batches };
-        self.distribute(&mut changes.v4, &mut out, cross_region, now);
-        self.distribute(&mut changes.v6, &mut out, cross_region, now);
+        for layout in Layout::ALL {
+            with_layout!(layout, F => self.distribute(F::changes(changes), &mut out, cross_region, now));
+        }
         self.distribute_causes(&mut changes.causes, &mut out, cross_region);
 
         for (node, batches) in routes.table.indexes().zip(out.batches).filter(|(_, batches)| !batches.is_empty()) {

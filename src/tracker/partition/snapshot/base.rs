@@ -4,8 +4,8 @@ use tidings_common::clock::Now;
 use tidings_swarm::{AddressFamily, Partition, PartitionCount};
 
 use super::log::Frame;
-use crate::partition::Partitions;
 use crate::partition::anti_entropy::scan::{ScanCursor, ScanScope, ScannedSwarm, Visitor};
+use crate::partition::{Partitions, map_stores};
 
 /// Maximum records read per step, during which announces wait.
 pub(super) const MAX_STEP: usize = 768;
@@ -31,7 +31,7 @@ impl BaseCursor {
             if copier.read > budget / 2 {
                 return (copier.frame, Some(self));
             }
-            if partitions.v4.partition_len(partition) + partitions.v6.partition_len(partition) > 0 {
+            if map_stores!(partitions, |store| store.partition_len(partition) > 0).contains(&true) {
                 let budget = budget - copier.read;
                 let scope = ScanScope { partition, buckets: u64::MAX, budget, shareable_only: false };
                 if let Some(within) = self.within.scan(partitions, scope, &mut copier) {

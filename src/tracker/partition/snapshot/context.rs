@@ -36,11 +36,6 @@ impl Context {
     }
 }
 
-/// Returns the IPv4 and IPv6 totals of an owner.
-pub(super) fn totals(partitions: &Partitions) -> [Totals; 2] {
-    [partitions.v4.totals(), partitions.v6.totals()]
-}
-
 /// Returns the number of peers and tombstones.
 pub(super) fn records(totals: Totals) -> u64 {
     (totals.leechers + totals.partial_seeds + totals.seeders + totals.stopped) as u64

@@ -1,13 +1,12 @@
 //! Decodes the frames of a file into batches that an owner merges in one step each.
 
 use tidings_common::clock::Now;
-use tidings_protocol::Family;
-use tidings_swarm::{AddressFamily, SwarmKey, V4, V6};
+use tidings_swarm::{AddressFamily, Layout, SwarmKey, UserV4, UserV6, V4, V6};
 
-use super::context::{records, totals};
-use crate::partition::Partitions;
-use crate::partition::merge::{Merger, StoredFamily};
+use super::context::records;
+use crate::partition::merge::Merger;
 use crate::partition::record_codec::{AgedRecord, SwarmRecords};
+use crate::partition::{Partitions, StoredFamily};
 
 /// Swarms whose cache misses overlap. The entries of a log are in random order.
 const PREFETCHED_SWARMS: usize = 64;
@@ -55,31 +54,41 @@ impl FileClock {
 pub(super) struct ReplayBatch {
     v4: Entries<V4>,
     v6: Entries<V6>,
+    user_v4: Entries<UserV4>,
+    user_v6: Entries<UserV6>,
+    entries: usize,
+    records: usize,
 }
 
 impl ReplayBatch {
     /// Appends an entry that was written `age` seconds ago.
     pub(super) fn push(&mut self, key: SwarmKey, swarm: &SwarmRecords<'_>, age: u16) {
-        match swarm.family {
-            Family::V4 => self.v4.push(key, swarm, age),
-            Family::V6 => self.v6.push(key, swarm, age),
+        match swarm.layout {
+            Layout::V4 => self.v4.push(key, swarm, age),
+            Layout::V6 => self.v6.push(key, swarm, age),
+            Layout::UserV4 => self.user_v4.push(key, swarm, age),
+            Layout::UserV6 => self.user_v6.push(key, swarm, age),
         }
+        self.entries += 1;
+        self.records += swarm.len();
     }
 
     pub(super) fn records(&self) -> usize {
-        self.v4.records.len() + self.v6.records.len()
+        self.records
     }
 
     /// Returns the number of entries and records.
     pub(super) fn weight(&self) -> usize {
-        self.v4.entries.len() + self.v6.entries.len() + self.records()
+        self.entries + self.records
     }
 
     pub(super) fn merge(&self, partitions: &mut Partitions, now: Now) -> RestoreCounts {
-        let stored = |partitions: &Partitions| totals(partitions).into_iter().map(records).sum::<u64>();
+        let stored = |partitions: &Partitions| partitions.totals().into_iter().map(records).sum::<u64>();
         let before = stored(partitions);
         let mut counts = self.v4.merge(partitions, now);
         counts += self.v6.merge(partitions, now);
+        counts += self.user_v4.merge(partitions, now);
+        counts += self.user_v6.merge(partitions, now);
         RestoreCounts { kept: stored(partitions).saturating_sub(before), ..counts }
     }
 }

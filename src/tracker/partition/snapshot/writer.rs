@@ -15,7 +15,7 @@ use tidings_swarm::Totals;
 use tidings_telemetry::trace::names;
 
 use super::base::{BaseCursor, MAX_STEP};
-use super::context::{Context, MAX_CLOCK_STEP, Stop, records, totals, visit_blocking};
+use super::context::{Context, MAX_CLOCK_STEP, Stop, records, visit_blocking};
 use super::file::SnapshotFile;
 use super::replay::RestoreCounts;
 use super::restore::{Restored, restore};
@@ -161,7 +161,7 @@ impl SnapshotWriter {
     fn refill_restarted(&mut self) {
         let handles = std::sync::Arc::clone(&self.context.owners.load());
         for owner in 0..self.slots.len() {
-            if handles[owner].actor().get_id() != self.slots[owner].handle.actor().get_id() {
+            if !handles[owner].is_same(&self.slots[owner].handle) {
                 self.refill(owner, &handles);
             }
         }
@@ -214,7 +214,7 @@ impl SnapshotWriter {
 
     fn flush_owner(&mut self, owner: usize) -> Result<(), WriteError> {
         let slot = &mut self.slots[owner];
-        let taken = visit_blocking(&slot.handle, |partitions, now| (partitions.log.take(), totals(partitions), now));
+        let taken = visit_blocking(&slot.handle, |partitions, now| (partitions.log.take(), partitions.totals(), now));
         let (log, totals, now) = taken.ok_or(WriteError::Owner)?;
         slot.totals = totals;
         let new = self.compaction.as_mut().filter(|it| it.owner == owner).map(|it| &mut it.file);

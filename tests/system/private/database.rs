@@ -1,8 +1,8 @@
-//! A MariaDB server with the tables of a UNIT3D site.
+//! A database server with the tables of a UNIT3D site: MariaDB, or MySQL if `TEST_MYSQLD` names its `mysqld`.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use tempfile::TempDir;
@@ -12,30 +12,48 @@ use tidings_testkit::wait::wait_for_ok;
 pub const API_KEY: &str = "the0key0of0the0site0is0this0long";
 pub const PASSWORD: &str = "database0canary";
 
+fn mysqld() -> Option<PathBuf> {
+    std::env::var_os("TEST_MYSQLD").map(PathBuf::from)
+}
+
+/// Selects the numbers from 1 to `last` as `seq`.
+fn sequence(last: u32) -> String {
+    match mysqld() {
+        Some(_) => format!(
+            "(WITH RECURSIVE s (seq) AS (SELECT 1 UNION ALL SELECT seq + 1 FROM s WHERE seq < {last}) SELECT seq FROM s) s"
+        ),
+        None => format!("seq_1_to_{last}"),
+    }
+}
+
 /// Listens in region `eu`, at the address of the unused node `eu-3`.
-pub struct MariaDb {
+pub struct Database {
     pub addr: SocketAddr,
     dir: TempDir,
     server: Option<Child>,
 }
 
-impl MariaDb {
+impl Database {
     /// Creates users and torrents like [`Site::populate`](super::Site::populate).
     pub fn create(network: &Network, users: u32, torrents: u32) -> Self {
         let mut it = Self { addr: (network.ip("eu-3"), 3306).into(), dir: TempDir::new().unwrap(), server: None };
-        let mut install = Command::new("mariadb-install-db");
-        let output = install
-            .args(["--no-defaults", "--skip-test-db", "--auth-root-authentication-method=normal", &it.data_dir()])
-            .output()
-            .unwrap();
+        let (installer, options) = match mysqld() {
+            Some(mysqld) => (mysqld, ["--initialize-insecure", "--user=root"]),
+            None => ("mariadb-install-db".into(), ["--skip-test-db", "--auth-root-authentication-method=normal"]),
+        };
+        let mut install = Command::new(installer);
+        let output =
+            install.arg("--no-defaults").args(options).args([it.data_dir(), it.temporary_dir()]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         it.start(network);
         it.query(&format!(
             "CREATE DATABASE site; USE site; {}
              CREATE USER tidings IDENTIFIED BY '{PASSWORD}'; GRANT SELECT, INSERT, UPDATE, CREATE ON site.* TO tidings;
-             INSERT INTO users (id, username, passkey) SELECT seq, CONCAT('user', seq), LPAD(seq, 32, 0) FROM seq_1_to_{users};
-             INSERT INTO torrents (id, info_hash) SELECT seq, UNHEX(SHA1(seq)) FROM seq_1_to_{torrents}",
-            include_str!("site.sql")
+             INSERT INTO users (id, username, passkey) SELECT seq, CONCAT('user', seq), LPAD(seq, 32, 0) FROM {};
+             INSERT INTO torrents (id, info_hash) SELECT seq, UNHEX(SHA1(seq)) FROM {}",
+            include_str!("site.sql"),
+            sequence(users),
+            sequence(torrents),
         ))
         .unwrap();
         it
@@ -45,25 +63,36 @@ impl MariaDb {
         format!("--datadir={}/data", self.dir.path().display())
     }
 
+    /// A starting server deletes the temporary tables that it finds there, even those of other servers.
+    fn temporary_dir(&self) -> String {
+        format!("--tmpdir={}", self.dir.path().display())
+    }
+
     fn socket(&self) -> String {
         format!("--socket={}/socket", self.dir.path().display())
     }
 
     pub fn start(&mut self, network: &Network) {
-        let mut command = network.command("eu", Path::new("mariadbd"));
+        let mysqld = mysqld();
+        let mut command = network.command("eu", mysqld.as_deref().unwrap_or(Path::new("mariadbd")));
         command.args([
             "--no-defaults",
             "--user=root",
             "--skip-name-resolve",
-            "--skip-ssl",
+            if mysqld.is_some() { "--mysqlx=off" } else { "--skip-ssl" },
             &self.data_dir(),
             &self.socket(),
+            &self.temporary_dir(),
         ]);
         let log = File::create(self.dir.path().join("log")).unwrap();
         self.server = Some(command.arg(format!("--bind-address={}", self.addr.ip())).stderr(log).spawn().unwrap());
-        wait_for_ok("MariaDB starts", || {
+        wait_for_ok("the database starts", || {
             self.query("SELECT 1").map_err(|_| fs::read_to_string(self.dir.path().join("log")).unwrap())
         });
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.server.as_ref().unwrap().id()
     }
 
     pub fn kill(&mut self) {
@@ -96,7 +125,8 @@ impl MariaDb {
 
     /// Returns the settings of a node that reaches the database at `addr`.
     pub fn settings(&self, addr: SocketAddr) -> [String; 2] {
-        let url = format!("mysql://tidings:{PASSWORD}@{addr}/site\n");
+        // Without TLS, MySQL's default authentication needs RSA.
+        let url = format!("mysql://tidings:{PASSWORD}@{addr}/site?ssl-mode=disabled\n");
         [("database_url_file", &*url), ("api_key_file", API_KEY)].map(|(key, text)| {
             let path = self.dir.path().join(key);
             tidings_common::files::replace(&path, text.as_bytes()).unwrap();
@@ -105,7 +135,7 @@ impl MariaDb {
     }
 }
 
-impl Drop for MariaDb {
+impl Drop for Database {
     fn drop(&mut self) {
         self.kill();
     }

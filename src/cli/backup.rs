@@ -1,0 +1,172 @@
+//! `tidings backup` and `tidings restore`.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow};
+use indicatif::ProgressBar;
+use tidings_common::files;
+use tidings_config::{self as config, Settings};
+use tidings_node::backup::{self, Backup, BackupError, Kept, LocalNode, Origin, Summary};
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{counted, print};
+use tidings_tools::runtime::block_on;
+
+use crate::admin::AdminArgs;
+use crate::cluster::make_data_dir;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The node keeps serving. The backup has its settings and keys, the access lists and, in private mode, all users, torrents
+and totals. On the issuer, it has the cluster's CA. With --admin, it has no settings and keys.
+
+The file is not encrypted, and only its owner can read it. An existing backup is replaced once the new one is complete.
+
+Examples:
+  tidings backup /var/backups/tidings.backup
+  tidings backup tidings.backup --admin 10.0.0.1:7070 --token-file admin-token")]
+pub(crate) struct BackupArgs {
+    /// The file to write
+    file: PathBuf,
+    #[command(flatten)]
+    node: AdminArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Stop the node first. The backup is merged into the data that the node still has, so nothing counts twice and later changes
+stay. Keys are restored only where they are missing, and the settings only if this host has none of its own.
+
+Examples:
+  tidings restore /var/backups/tidings.backup
+  tidings restore --accept-loss")]
+pub(crate) struct RestoreArgs {
+    /// A file from `tidings backup`
+    #[arg(required_unless_present = "accept_loss")]
+    file: Option<PathBuf>,
+    /// Without a backup: go on with the users and totals that this node still has, because no other node has them
+    #[arg(long, conflicts_with = "file")]
+    accept_loss: bool,
+    /// Merge a backup although it has another CA or ledger than this node
+    #[arg(long, conflicts_with = "accept_loss")]
+    force: bool,
+    /// Settings file [default: /etc/tidings/tidings.toml]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+}
+
+impl BackupArgs {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let target = self.node.node()?;
+        let is_local = self.node.admin.is_none();
+        let settings = is_local.then(|| config::load_node(self.node.config.as_deref(), &[])).transpose()?;
+        let file = config::file(self.node.config.as_deref());
+        let local = settings.as_ref().map(|settings| LocalNode { settings, file: file.as_deref() });
+        let spinner = ProgressBar::new_spinner();
+        let progress = |summary: &Summary| spinner.set_message(describe(summary));
+        let result = block_on(backup::create(&target.client, local, &self.file, progress))?;
+        spinner.finish_and_clear();
+        let summary = result.map_err(|error| match error {
+            BackupError::Client(error) => target.failure(error),
+            error => Failure::Run(error.into()),
+        })?;
+        print(&format!("Wrote {}, with {}.\n", self.file.display(), describe(&summary))).map(drop)
+    }
+}
+
+impl RestoreArgs {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let config = self.config.as_deref();
+        let Some(path) = &self.file else {
+            let settings = config::load_node(config, &[])?;
+            if !settings.private.enabled {
+                return Err(Failure::Settings(anyhow!("private.enabled is off, so this node waits for no data")));
+            }
+            create_data_dir(&settings)?;
+            let Kept { users, torrents } = backup::accept_loss(&settings).map_err(anyhow::Error::from)?;
+            let kept = format!("{}, {}", counted(users, "user", "users"), counted(torrents, "torrent", "torrents"));
+            return print(&format!("The node now takes its {kept} and totals as complete. Start it.\n")).map(drop);
+        };
+
+        let mut backup = Backup::open(path).map_err(|error| Failure::Settings(error.into()))?;
+        let file = config::file(config).unwrap_or_else(|| config::DEFAULT_FILE.into());
+        let mut report = String::new();
+        if let Some(text) = backup.settings().filter(|_| is_unconfigured(&file)) {
+            write_settings(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
+            report += &format!("Restored the settings to {}.\n", file.display());
+        }
+        let settings = config::load_node(config, &[])?;
+        let dir = create_data_dir(&settings)?;
+        let origin = if self.force { Origin::Any } else { Origin::SameCluster };
+        let restored = backup.restore(&settings, origin).map_err(anyhow::Error::from)?;
+        if restored.key_files > 0 {
+            report += &format!("Restored {}.\n", counted(restored.key_files, "key file", "key files"));
+        }
+        if let Some(other) = backup.node().filter(|node| *node != settings.node.id) {
+            report +=
+                &format!("The backup has the keys of {other}, which were not restored to {}.\n", settings.node.id);
+        }
+        if restored.is_issuer {
+            report += "Revoked all join tokens. Unless another node is running, repeat the revocations of nodes made after \
+                       the backup before you start this one.\n";
+        }
+        for dir in &restored.skipped {
+            report += &format!(
+                "Kept {} as it is, because it has another CA. For the backup's, move it away and restore again.\n",
+                dir.display()
+            );
+        }
+        if restored.has_other_ledger {
+            report += "Warning: the node had started a new ledger. An account with a week of history in both keeps only \
+                       the larger of the two older parts.\n";
+        }
+        let data = describe(&Summary { has_authority: false, has_settings: false, ..backup.summary });
+        report += &format!("Merged {data} into {}. Start the node.\n", dir.display());
+        if settings.private.enabled {
+            report +=
+                "Until it reaches another node, it lacks the bans and passkey revocations made after the backup.\n";
+        }
+        print(&report).map(drop)
+    }
+}
+
+fn describe(summary: &Summary) -> String {
+    let mut parts = Vec::new();
+    if summary.has_settings {
+        parts.push("the settings and keys".to_owned());
+    }
+    if summary.has_authority {
+        parts.push("the CA".to_owned());
+    }
+    parts.push(match summary.accounts {
+        Some(accounts) => format!("the tables and {}", counted(accounts as usize, "account", "accounts")),
+        None => "the tables".to_owned(),
+    });
+    parts.join(", ")
+}
+
+/// Whether the file is missing, or sets nothing but the data directory, like the one that the package installs.
+fn is_unconfigured(file: &Path) -> bool {
+    let is_trivial = |line: &str| ["#", "[node]", "data_dir"].iter().any(|start| line.starts_with(start));
+    match fs::read_to_string(file) {
+        Ok(text) => text.lines().map(str::trim).all(|line| line.is_empty() || is_trivial(line)),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+fn write_settings(file: &Path, text: &str) -> io::Result<()> {
+    if let Some(dir) = file.parent() {
+        fs::create_dir_all(dir)?;
+    }
+    files::replace(file, text.as_bytes())?;
+    // The node runs as another user, and the file has no secrets.
+    fs::set_permissions(file, Permissions::from_mode(0o644))
+}
+
+fn create_data_dir(settings: &Settings) -> Result<&Path, Failure> {
+    let dir = settings.node.data_dir.as_deref().ok_or(Failure::Settings(BackupError::NoDataDir.into()))?;
+    make_data_dir(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    Ok(dir)
+}

@@ -1,0 +1,38 @@
+//! `tidings factors`: freeleech and double upload for the whole site.
+
+use tidings_api::{FactorsRequest, SiteFactors};
+use tidings_tools::failure::Failure;
+
+use super::{Common, FactorArgs};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Requires private.enabled and the API token (admin.token_file). Changes reach all nodes within a second.
+
+Examples:
+  tidings factors --download-factor 0     start freeleech
+  tidings factors --download-factor 100   end it
+  tidings factors                         show the factors")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    common: Common,
+    #[command(flatten)]
+    factors: FactorArgs,
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let FactorArgs { upload_factor, download_factor } = self.factors;
+        let factors: SiteFactors = match (upload_factor, download_factor) {
+            (None, None) => self.common.get("factors")?,
+            _ => self.common.post("factors", &FactorsRequest { upload_factor, download_factor })?,
+        };
+        if upload_factor.is_some_and(|wanted| wanted != factors.upload_factor) {
+            eprintln!("warning: private.upload_factor is higher, and still applies");
+        }
+        if download_factor.is_some_and(|wanted| wanted != factors.download_factor) {
+            eprintln!("warning: private.download_factor is lower, and still applies");
+        }
+        self.common.show(&factors, |it| format!("Upload:   {}%\nDownload: {}%\n", it.upload_factor, it.download_factor))
+    }
+}

@@ -1,0 +1,119 @@
+//! `/api/v1/backup`: the tables and accounts of a running node, part by part.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use tidings_accounting::{AccountId, BackupPage};
+use tidings_api::{MESSAGE_PACK, Problem};
+use tidings_tracker::metadata::{MetadataError, TableCursor, TablePart};
+use tidings_tracker::workers::run_blocking;
+use utoipa::IntoParams;
+
+use super::error::ApiError;
+use super::private::wait_until_caught_up;
+use super::{AuthResponses, Authorized};
+use crate::admin::context::Context;
+use crate::admin::response::uncached;
+use crate::admin::state::AdminState;
+
+/// A part of a backup. All tables come before the accounts.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct BackupPart {
+    pub contents: Contents,
+    /// The `cursor` of the next part, if any.
+    pub next: Option<String>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(crate) enum Contents {
+    Table(TablePart),
+    Accounts(BackupPage),
+}
+
+#[derive(Deserialize, Serialize)]
+enum Cursor {
+    Table(TableCursor),
+    Accounts(AccountId),
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct BackupQuery {
+    /// From the previous part
+    cursor: Option<String>,
+}
+
+/// Read a part of a backup. The format is internal to `tidings backup`.
+#[utoipa::path(
+    get,
+    path = "/api/v1/backup",
+    params(
+        BackupQuery,
+        ("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file"),
+    ),
+    responses(
+        (status = OK, description = "The part", content_type = MESSAGE_PACK),
+        AuthResponses,
+        (status = BAD_REQUEST, description = "Invalid cursor", body = Problem, content_type = "application/problem+json"),
+        (status = SERVICE_UNAVAILABLE, description = "Storage error, or this node does not have all data",
+            body = Problem, content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn get_backup(
+    _: Authorized,
+    State(state): State<Arc<AdminState>>,
+    query: Result<Query<BackupQuery>, QueryRejection>,
+) -> Response {
+    let part = async {
+        let cursor = match query.map_err(|_| ApiError::Cursor)?.0.cursor {
+            Some(text) => Cursor::parse(&text).ok_or(ApiError::Cursor)?,
+            None => first(&state.context).await?,
+        };
+        let part = read(&state.context, cursor).await?;
+        Ok::<_, ApiError>(rmp_serde::to_vec_named(&part).map_err(|_| MetadataError::Malformed)?)
+    };
+    part.await.map_or_else(|error| error.response(), |bytes| uncached(StatusCode::OK, MESSAGE_PACK, bytes))
+}
+
+impl Cursor {
+    fn parse(text: &str) -> Option<Self> {
+        tidings_cluster::rpc::decode(&hex::decode(text).ok()?).ok()
+    }
+
+    fn to_text(&self) -> String {
+        hex::encode(rmp_serde::to_vec(self).unwrap_or_default())
+    }
+}
+
+async fn first(context: &Context) -> Result<Cursor, ApiError> {
+    if let Some(private) = context.http.private.as_ref().filter(|private| private.is_complete()) {
+        wait_until_caught_up(private).await?;
+    }
+    Ok(Cursor::Table(TableCursor::default()))
+}
+
+async fn read(context: &Context, cursor: Cursor) -> Result<BackupPart, ApiError> {
+    let private = context.http.private.as_ref();
+    if private.is_some_and(|private| !private.is_complete()) {
+        return Err(ApiError::Loading);
+    }
+    let (contents, next) = match cursor {
+        Cursor::Table(cursor) => {
+            let metadata = context.tables.metadata.clone();
+            let part = run_blocking(move || metadata.backup_part(&cursor)).await?;
+            let accounts = private.map(|_| Cursor::Accounts(AccountId::default()));
+            let next = part.next.clone().map(Cursor::Table).or(accounts);
+            (Contents::Table(part), next)
+        }
+        Cursor::Accounts(from) => {
+            let page = private.ok_or(ApiError::Cursor)?.accounting.backup_page(from).await?;
+            let next = page.next.map(Cursor::Accounts);
+            (Contents::Accounts(page), next)
+        }
+    };
+    Ok(BackupPart { contents, next: next.as_ref().map(Cursor::to_text) })
+}

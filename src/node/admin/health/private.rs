@@ -1,0 +1,59 @@
+//! Rules about this node's copy of the users, torrents and totals.
+
+use tidings_tracker::private::{HeldReread, Private, Shortfall};
+
+use super::kind::{Kind, Raised, link_subject};
+
+pub(super) fn check(private: &Private, is_clustered: bool, raised: &mut Raised<'_>) {
+    let me = raised.me;
+    for shortfall in private.shortfalls() {
+        match shortfall {
+            Shortfall::Empty => {
+                let cause = format!(
+                    "{me} has no users and totals yet: it must copy them from another node or, in a new cluster, reach \
+                     all of its seeds"
+                );
+                raised.own(Kind::Loading, cause).unready = true;
+            }
+            Shortfall::Partial => {
+                let remedy =
+                    if is_clustered { "it must copy the rest from another node" } else { "see `tidings restore`" };
+                let cause = format!("{me} has only part of the users and totals: {remedy}");
+                raised.own(Kind::Loading, cause).unready = true;
+            }
+            Shortfall::CatchingUp { is_starting } => {
+                let cause = format!("{me} is fetching the changes to users and totals that it may have missed");
+                raised.own(Kind::Loading, cause).unready = is_starting;
+            }
+            Shortfall::Diverged { node, part } => {
+                let cause = format!("{me} and {node} have different {part}, and have not repaired that yet");
+                raised.about(Kind::Diverged, &link_subject(me, node.as_str()), cause);
+            }
+            Shortfall::OtherFactors { node, factors } => {
+                let cause = format!(
+                    "{node} has private.upload_factor = {} and private.download_factor = {}, unlike {me}, so credit \
+                     depends on the node that a client reaches",
+                    factors.upload, factors.download
+                );
+                raised.about(Kind::FactorsDiffer, &link_subject(me, node.as_str()), cause);
+            }
+            Shortfall::DuplicateName { ids } => {
+                let cause = format!("the users with the IDs {ids:?} have the same name; rename or remove all but one");
+                raised.about(Kind::DuplicateName, "cluster", cause);
+            }
+        }
+    }
+    if private.is_complete() && private.is_loading() {
+        let source = if private.awaits_site() { " from the UNIT3D database" } else { "" };
+        raised.own(Kind::Loading, format!("{me} is still loading the users and torrents{source}")).unready = true;
+    }
+    if let Some(HeldReread { table, missing, rows }) = private.site.get().and_then(|site| *site.held_reread.lock()) {
+        let cause =
+            format!("the UNIT3D database lacks {missing} of {rows} {table}, so {me} does not apply what it reads");
+        raised.own(Kind::RereadHeld, cause);
+    }
+    if private.accounting.is_backlogged() {
+        let cause = format!("accounting is backlogged on {me}: check the disk of node.data_dir");
+        raised.own(Kind::AccountingBacklog, cause).unready = true;
+    }
+}

@@ -1,0 +1,182 @@
+//! The backup file: one zstd frame with a checksum, which holds a signature, a header and the parts in MessagePack.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufReader, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Component, Path, PathBuf};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use tidings_common::files::{TEMPORARY, sync_dir};
+
+use super::{BackupError, io_error};
+use crate::admin::{BackupPart, Contents};
+
+const SIGNATURE: &[u8] = b"tidings backup 1\n";
+/// Maximum size of the header or a part.
+const MAX_RECORD_BYTES: u32 = 128 << 20;
+
+/// The identity of the node. It is empty if the backup was taken from another host.
+#[derive(Default, Deserialize, Serialize)]
+pub(super) struct Header {
+    pub node: Option<String>,
+    /// The text of the settings file.
+    pub settings: Option<String>,
+    pub files: Vec<SavedFile>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct SavedFile {
+    pub root: Root,
+    /// Relative to the root.
+    pub path: PathBuf,
+    pub contents: ByteBuf,
+}
+
+/// A directory that the settings name.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) enum Root {
+    Data,
+    Authority,
+    Keys,
+}
+
+/// What a backup contains.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Summary {
+    pub has_authority: bool,
+    pub has_settings: bool,
+    /// `None` in public mode.
+    pub accounts: Option<u64>,
+}
+
+impl Summary {
+    fn new(header: &Header) -> Self {
+        let has_authority = header.files.iter().any(|file| file.root == Root::Authority);
+        Self { has_authority, has_settings: header.settings.is_some(), accounts: None }
+    }
+
+    fn add(&mut self, part: &BackupPart) {
+        if let Contents::Accounts(page) = &part.contents {
+            *self.accounts.get_or_insert_default() += page.account_count() as u64;
+        }
+    }
+}
+
+pub(super) struct Writer {
+    output: zstd::Encoder<'static, File>,
+    temporary: Temporary,
+    path: PathBuf,
+    summary: Summary,
+}
+
+/// A file that is deleted on drop, unless it has been renamed.
+struct Temporary(PathBuf);
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+impl Writer {
+    pub(super) fn create(path: &Path, header: &Header) -> Result<Self, BackupError> {
+        let temporary = Temporary(path.with_added_extension(TEMPORARY));
+        let begin = || {
+            // A leftover may have wider permissions, or be a link.
+            let _ = fs::remove_file(&temporary.0);
+            let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary.0)?;
+            let mut output = zstd::Encoder::new(file, zstd::DEFAULT_COMPRESSION_LEVEL)?;
+            output.include_checksum(true)?;
+            output.write_all(SIGNATURE)?;
+            write_record(&mut output, header)?;
+            Ok(output)
+        };
+        let output = begin().map_err(io_error("write", path))?;
+        Ok(Self { output, temporary, path: path.to_owned(), summary: Summary::new(header) })
+    }
+
+    pub(super) fn add(&mut self, part: &BackupPart) -> Result<&Summary, BackupError> {
+        write_record(&mut self.output, part).map_err(io_error("write", &self.path))?;
+        self.summary.add(part);
+        Ok(&self.summary)
+    }
+
+    pub(super) fn finish(self) -> Result<Summary, BackupError> {
+        let Self { output, temporary, path, summary } = self;
+        let publish = || {
+            output.finish()?.sync_all()?;
+            fs::rename(&temporary.0, &path)?;
+            sync_dir(path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new(".")))
+        };
+        publish().map_err(io_error("write", &path))?;
+        Ok(summary)
+    }
+}
+
+fn write_record(output: &mut impl Write, record: &impl Serialize) -> io::Result<()> {
+    let bytes = rmp_serde::to_vec_named(record).map_err(io::Error::other)?;
+    let len = u32::try_from(bytes.len()).ok().filter(|len| *len <= MAX_RECORD_BYTES);
+    output.write_all(&len.ok_or(io::ErrorKind::FileTooLarge)?.to_be_bytes())?;
+    output.write_all(&bytes)
+}
+
+fn read_record<T: DeserializeOwned>(input: &mut impl Read) -> Option<T> {
+    let mut len = [0; 4];
+    input.read_exact(&mut len).ok()?;
+    let len = Some(u32::from_be_bytes(len)).filter(|len| *len <= MAX_RECORD_BYTES)?;
+    let mut bytes = Vec::new();
+    input.take(len.into()).read_to_end(&mut bytes).ok()?;
+    tidings_cluster::rpc::decode(&bytes).ok()
+}
+
+/// Whether `path` is missing, is empty, or begins like a backup.
+pub(super) fn is_replaceable(path: &Path) -> bool {
+    if !fs::metadata(path).is_ok_and(|metadata| metadata.len() > 0) {
+        return true;
+    }
+    let mut signature = [0; SIGNATURE.len()];
+    let result = fs::File::open(path).and_then(zstd::Decoder::new).and_then(|mut it| it.read_exact(&mut signature));
+    result.is_ok() && signature == SIGNATURE
+}
+
+/// Reads a whole backup, passing each part to `visit`. The checksum is verified only at the end.
+pub(super) fn read(
+    input: impl Read,
+    path: &Path,
+    mut visit: impl FnMut(&BackupPart) -> Result<(), BackupError>,
+) -> Result<(Header, Summary), BackupError> {
+    let malformed = || BackupError::Malformed(path.to_owned());
+    let mut input = BufReader::new(zstd::Decoder::new(input).map_err(io_error("read", path))?);
+    let mut signature = [0; SIGNATURE.len()];
+    if input.read_exact(&mut signature).is_err() || signature != SIGNATURE {
+        return Err(malformed());
+    }
+    let header: Header = read_record(&mut input).ok_or_else(malformed)?;
+    let stays_inside = |file: &SavedFile| file.path.components().all(|it| matches!(it, Component::Normal(_)));
+    if !header.files.iter().all(stays_inside) {
+        return Err(malformed());
+    }
+    let mut summary = Summary::new(&header);
+    loop {
+        let part: BackupPart = read_record(&mut input).ok_or_else(malformed)?;
+        summary.add(&part);
+        visit(&part)?;
+        if part.next.is_none() {
+            break;
+        }
+    }
+    match input.read(&mut [0]) {
+        Ok(0) => Ok((header, summary)),
+        _ => Err(malformed()),
+    }
+}
+
+/// Parses arbitrary contents of a backup. Not part of the API.
+#[doc(hidden)]
+pub fn fuzz(input: &[u8]) {
+    let _ = read(input, Path::new(""), |_| Ok(()));
+    let _ = read_record::<Header>(&mut &*input);
+    let _ = read_record::<BackupPart>(&mut &*input);
+}

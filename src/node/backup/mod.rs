@@ -1,0 +1,136 @@
+//! Backups of a running node, and their restoration.
+//!
+//! A backup has the node's settings and keys, its metadata tables and, in private mode, all accounts. Peers are left
+//! out, because they announce again. Restoring merges, as if the backup were a node that had been away, so it never
+//! undoes a later change and never overwrites a key.
+
+mod format;
+mod restore;
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use tidings_accounting::StorageError;
+use tidings_api::{ApiClient, ClientError};
+use tidings_config::Settings;
+use tidings_tracker::metadata::MetadataError;
+
+use self::format::{Header, Root, SavedFile, Writer};
+pub use self::format::{Summary, fuzz};
+pub use self::restore::{Backup, Kept, Origin, Restored, accept_loss};
+use crate::admin::BackupPart;
+use crate::enrollment::LISTS_FILE;
+
+/// The files in the data directory that identify a node. All others are data or caches.
+const IDENTITY_FILES: [&str; 4] = ["admin-token", "secret", "seeds", LISTS_FILE];
+
+/// A failure to write or restore a backup.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    #[error("cannot {action} {}: {error}", path.display())]
+    Io { action: &'static str, path: PathBuf, error: io::Error },
+    #[error("{} is damaged, incomplete, or not from `tidings backup`", .0.display())]
+    Malformed(PathBuf),
+    #[error("the node's reply is not a part of a backup; is this command as new as the node?")]
+    UnexpectedReply,
+    #[error("the backup has users and totals, but private.enabled is off in this node's settings")]
+    NotPrivate,
+    #[error("{} exists and is not a backup; choose another name", .0.display())]
+    NotABackup(PathBuf),
+    #[error("the data directory is in use; stop the node first")]
+    Running,
+    #[error(
+        "the backup is of another cluster, or from before this one got a new CA or ledger; to merge its users and lists \
+         anyway, add --force"
+    )]
+    OtherCluster,
+    #[error("node.data_dir is not set, so this node keeps no data")]
+    NoDataDir,
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error(transparent)]
+    Keys(#[from] tidings_pki::PkiError),
+    #[error(transparent)]
+    Tables(#[from] MetadataError),
+    #[error(transparent)]
+    Accounts(#[from] StorageError),
+}
+
+fn io_error(action: &'static str, path: &Path) -> impl Fn(io::Error) -> BackupError + use<> {
+    let path = path.to_owned();
+    move |error| BackupError::Io { action, path: path.clone(), error }
+}
+
+/// The node on this host, whose settings and keys go into a backup.
+pub struct LocalNode<'a> {
+    pub settings: &'a Settings,
+    /// The file that `settings` come from, if any.
+    pub file: Option<&'a Path>,
+}
+
+/// Writes a backup to `path`, which appears only once it is complete. `progress` is called after each part.
+///
+/// # Errors
+/// If a file is unreadable, or the node is unreachable or does not have all data.
+pub async fn create(
+    client: &ApiClient,
+    local: Option<LocalNode<'_>>,
+    path: &Path,
+    progress: impl Fn(&Summary),
+) -> Result<Summary, BackupError> {
+    // A slip of the shell's completion must not replace the CA's key.
+    if !format::is_replaceable(path) {
+        return Err(BackupError::NotABackup(path.to_owned()));
+    }
+    let header = local.map(read_identity).transpose()?.unwrap_or_default();
+    let mut writer = Writer::create(path, &header)?;
+    let mut cursor = None;
+    loop {
+        let bytes = client.backup_part(cursor.as_deref()).await?;
+        let part: BackupPart = tidings_cluster::rpc::decode(&bytes).map_err(|_| BackupError::UnexpectedReply)?;
+        progress(writer.add(&part)?);
+        cursor = part.next;
+        if cursor.is_none() {
+            return writer.finish();
+        }
+    }
+}
+
+fn read_identity(LocalNode { settings, file }: LocalNode<'_>) -> Result<Header, BackupError> {
+    let text = file.map(|file| fs::read_to_string(file).map_err(io_error("read", file))).transpose()?;
+    let mut files = Vec::new();
+    let cluster = &settings.cluster;
+    // The issuer's own keys are inside the CA's directory.
+    let keys =
+        cluster.keys_dir.as_ref().filter(|keys| cluster.authority_dir.as_ref().is_none_or(|it| !keys.starts_with(it)));
+    for (root, dir) in [(Root::Authority, cluster.authority_dir.as_ref()), (Root::Keys, keys)] {
+        if let Some(dir) = dir {
+            tidings_pki::with_dir(dir, || read_tree(root, dir, Path::new(""), &mut files))?;
+        }
+    }
+    for name in IDENTITY_FILES {
+        if let Some(path) = settings.node.data_dir.as_ref().map(|dir| dir.join(name)).filter(|path| path.exists()) {
+            let contents = fs::read(&path).map_err(io_error("read", &path))?.into();
+            files.push(SavedFile { root: Root::Data, path: name.into(), contents });
+        }
+    }
+    Ok(Header { node: Some(settings.node.id.clone()), settings: text, files })
+}
+
+/// Adds the files below `dir.join(relative)`.
+fn read_tree(root: Root, dir: &Path, relative: &Path, files: &mut Vec<SavedFile>) -> Result<(), BackupError> {
+    let current = dir.join(relative);
+    for entry in fs::read_dir(&current).map_err(io_error("read", &current))? {
+        let entry = entry.map_err(io_error("read", &current))?;
+        let path = relative.join(entry.file_name());
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            if entry.file_name() != "lost+found" {
+                read_tree(root, dir, &path, files)?;
+            }
+        } else if entry.path().is_file() {
+            let contents = fs::read(entry.path()).map_err(io_error("read", &entry.path()))?.into();
+            files.push(SavedFile { root, path, contents });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,207 @@
+//! Clients that announce to any node, and administrators who write to any node.
+
+use std::collections::BTreeMap;
+
+use futures_util::FutureExt;
+use rand::RngExt;
+use tidings_accounting::{AccountId, Counters, Factors, Recorded, Report, Stamp};
+use tidings_api::{TorrentSpec, UserAccess, UserSpec};
+use tidings_protocol::{Event, InfoHash};
+use tidings_tracker::metadata::MetadataError;
+use tidings_tracker::private::{ManageError, Private};
+use tokio::task::JoinHandle;
+
+use super::oracle::{Nodes, Promise};
+use super::{NODES, Simulation, node};
+use crate::transfers::Transfers;
+
+const CLIENTS: u32 = 8;
+const USERS: u32 = 12;
+const TORRENTS: u8 = 6;
+/// Chance that an idle client announces in a step.
+const ANNOUNCE_CHANCE: f64 = 0.03;
+
+pub(super) struct Client {
+    account: AccountId,
+    transfers: Transfers,
+    /// UDP has no `tracker id`.
+    echoes: bool,
+    echo: Option<Stamp>,
+    /// Whether it starts a new account at a restart. The others have long histories.
+    moves_on: bool,
+    request: Option<Request>,
+    is_done: bool,
+}
+
+/// An announce whose reply has not been collected.
+struct Request {
+    receiver: usize,
+    task: JoinHandle<Recorded>,
+    /// The nodes that have lost data since it was sent.
+    destroyed: Nodes,
+}
+
+/// The clients, and the bytes that each has reported or tried to report.
+pub(super) struct Clients {
+    all: Vec<Client>,
+    pub transferred: BTreeMap<AccountId, [u64; 2]>,
+}
+
+impl Clients {
+    /// Without a `tracker id`, only the nodes' clocks can order the announces of a client that moves between them.
+    pub(super) fn new(has_wrong_clocks: bool) -> Self {
+        let client = |user| Client {
+            account: AccountId { user, torrent: 1 },
+            transfers: Transfers::default(),
+            echoes: has_wrong_clocks || user % 3 != 0,
+            echo: None,
+            moves_on: user >= 2,
+            request: None,
+            is_done: false,
+        };
+        Self { all: (0..CLIENTS).map(client).collect(), transferred: BTreeMap::new() }
+    }
+
+    pub(super) fn is_any_waiting(&self) -> bool {
+        self.all.iter().any(|client| client.request.is_some())
+    }
+
+    pub(super) fn mark_destroyed(&mut self, node: usize) {
+        for request in self.all.iter_mut().filter_map(|client| client.request.as_mut()) {
+            request.destroyed |= 1 << node;
+        }
+    }
+
+    pub(super) fn are_done(&self) -> bool {
+        self.all.iter().all(|client| client.is_done)
+    }
+}
+
+fn info_hash(torrent: u8) -> InfoHash {
+    InfoHash([torrent + 1; 20])
+}
+
+fn torrent_spec(torrent: u8, upload_factor: u8) -> TorrentSpec {
+    let info_hash = info_hash(torrent).to_string();
+    TorrentSpec {
+        info_hash,
+        hybrid_info_hash: None,
+        id: None,
+        upload_factor: Some(upload_factor),
+        download_factor: None,
+    }
+}
+
+pub(super) fn populate(private: &Private) {
+    let user = |id| UserSpec { id: Some(id), name: Some(format!("user{id}")), ..UserSpec::default() };
+    private.save_users((1..=USERS).map(user).collect()).expect("valid");
+    private.save_torrents((0..TORRENTS).map(|torrent| torrent_spec(torrent, 100)).collect()).expect("valid");
+}
+
+impl Simulation {
+    /// Collects replies, and sends new announces. A client repeats an announce until it is answered.
+    pub(super) fn run_clients(&mut self, must_finish: bool) {
+        self.collect_replies(must_finish);
+        self.send_announces();
+    }
+
+    pub(super) fn collect_replies(&mut self, must_finish: bool) {
+        for client in &mut self.clients.all {
+            let Some(request) = &mut client.request else { continue };
+            let Some(recorded) = (&mut request.task).now_or_never() else { continue };
+            let Request { receiver, destroyed, .. } = *request;
+            client.request = None;
+            // The receiver may have been killed.
+            let Ok(recorded) = recorded else { continue };
+            let (Ok(stamp), Some(timeline)) = (recorded.result, recorded.timeline()) else { continue };
+            let write = timeline.writes.iter().find(|write| write.error.is_none()).expect("it is stored");
+            let holder = (0..NODES).find(|holder| write.node == Some(node::id(*holder))).unwrap_or(receiver);
+            let holder = Some(holder).filter(|holder| destroyed & 1 << holder == 0);
+            self.oracle.promise(Promise::Credit(client.account, client.transfers.totals), receiver, holder, self.now);
+            client.echo = client.echoes.then_some(stamp);
+            let has_stopped = client.transfers.event == Event::Stopped;
+            client.is_done = !client.transfers.advance(&mut self.random, must_finish);
+            if has_stopped && client.moves_on && self.random.random_bool(0.3) {
+                client.account.torrent += 1;
+                client.transfers = Transfers::default();
+                client.echo = None;
+            }
+        }
+    }
+
+    fn send_announces(&mut self) {
+        for client in self.clients.all.iter_mut().filter(|client| !client.is_done && client.request.is_none()) {
+            let receiver = self.random.random_range(0..NODES);
+            let Some(process) = self.hosts[receiver].process.as_ref().filter(|it| it.private.has_tables()) else {
+                continue;
+            };
+            if self.leaving.as_ref().is_some_and(|leave| leave.node == receiver && leave.has_stopped_serving)
+                || !self.random.random_bool(ANNOUNCE_CHANCE)
+            {
+                continue;
+            }
+            let Transfers { event, uploaded, downloaded, left, totals } = client.transfers;
+            let counters = Counters::new(uploaded, downloaded, 0);
+            let factors = Factors::default();
+            let report = Report { stream: 0, url: 0, event, counters, left, factors, echo: client.echo, client: None };
+            let account = client.account;
+            self.clients.transferred.insert(account, totals);
+            let accounting = process.private.accounting.clone();
+            let task = process.runtime.spawn(async move { accounting.record_timed(account, report).await });
+            client.request = Some(Request { receiver, task, destroyed: 0 });
+        }
+    }
+
+    /// Edits, bans, unbans, revokes or removes something at a node, as far as that node knows it.
+    pub(super) fn administer(&mut self, node: usize) {
+        let Some(private) = self.hosts[node].usable().map(|it| it.private.clone()).filter(|it| it.has_tables()) else {
+            return;
+        };
+        let id = self.random.random_range(1..=USERS);
+        let torrent = self.random.random_range(0..TORRENTS);
+        let is_registered = private.torrent_verdict(&info_hash(torrent)).is_none();
+        let Ok((_, user)) = private.find_user(&id.to_string()) else { return };
+        let spec = UserSpec { id: Some(id), ..UserSpec::default() };
+        let save = |spec| private.save_users(vec![spec]).map(drop);
+        let mut promises = Vec::new();
+        let mut retracted = None;
+        let result = match self.random.random_range(0..40) {
+            0..4 if user.access == UserAccess::Disabled => {
+                retracted = Some(Promise::Banned(id));
+                save(UserSpec { access: Some(UserAccess::Full), ..spec })
+            }
+            4..9 if user.access != UserAccess::Disabled => {
+                promises.push(Promise::Banned(id));
+                save(UserSpec { access: Some(UserAccess::Disabled), ..spec })
+            }
+            9..14 => {
+                promises.extend(user.passkeys.iter().map(|passkey| Promise::Revoked(passkey.digest)));
+                save(UserSpec { rotate_passkey: true, ..spec })
+            }
+            14..18 => save(UserSpec { rotate_passkey: true, grace_seconds: 1 << 30, ..spec }),
+            18 => {
+                promises.push(Promise::UserRemoved(id));
+                private.delete_user(&id.to_string()).map(drop)
+            }
+            19 if is_registered => {
+                promises.push(Promise::TorrentRemoved(info_hash(torrent)));
+                private.delete_torrent(&info_hash(torrent).to_string()).map(drop)
+            }
+            20..27 if is_registered => {
+                private.save_torrents(vec![torrent_spec(torrent, self.random.random())]).map(drop)
+            }
+            _ => save(UserSpec { upload_factor: Some(self.random.random()), ..spec }),
+        };
+        match result {
+            Err(ManageError::Metadata(MetadataError::Closed)) => return,
+            result => result.expect("the disk works"),
+        }
+        if let Some(promise) = retracted {
+            self.oracle.retract(&promise);
+        }
+        for promise in promises {
+            self.log(format!("{promise:?} n{node}"));
+            self.oracle.promise(promise, node, Some(node), self.now);
+        }
+    }
+}

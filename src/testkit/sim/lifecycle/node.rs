@@ -1,0 +1,269 @@
+//! A node of a private tracker, without swarms and frontends: its tables, its ledger and its links.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use tidings_accounting::{
+    ACCOUNTS_FILE, AccountId, Accounting, AccountingService, BackupPage, JOURNAL_FILE, Options, Stamp, Storage,
+    StorageError, Totals,
+};
+use tidings_cluster::NodeId;
+use tidings_cluster::link::{LinkConfig, LinkLimits, Links, RemoteNode, Security, Services, VERSIONS};
+use tidings_cluster::rpc::Hello;
+use tidings_common::clock::{Clock, Now};
+use tidings_common::volume::Volume;
+use tidings_config::Settings;
+use tidings_node::server::spawn_accounting;
+use tidings_tracker::access::{Access, Emergency, FileLists};
+use tidings_tracker::metadata::{
+    METADATA_FILE, Metadata, MetadataError, MetadataService, TableCursor, TablePart, TableRestore,
+};
+use tidings_tracker::private::{Neighbours, Private};
+use tidings_tracker::tables::Tables;
+use tidings_tracker::tables::roster::Expectation;
+use tidings_tracker::workers::{WorkerRegistry, Workers};
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::sleep;
+
+use super::net::{self, Network};
+use super::{NODES, STEP};
+use crate::sim::EPOCH;
+use crate::sim::disk::{Condition, Disk};
+
+pub(super) const FILES: [&str; 3] = [METADATA_FILE, ACCOUNTS_FILE, JOURNAL_FILE];
+const OPTIONS: Options = Options { checkpoint_interval: Duration::from_secs(20), max_unsettled: 100_000 };
+
+pub(super) fn id(node: usize) -> NodeId {
+    format!("n{node}").as_str().into()
+}
+
+/// A machine, whether or not its node is running.
+pub(super) struct Host {
+    pub number: usize,
+    pub disk: Disk,
+    /// The error of its wall clock in milliseconds.
+    pub offset: Arc<AtomicI64>,
+    /// The true time in milliseconds since the start of the simulation.
+    pub time: Arc<AtomicU64>,
+    pub process: Option<Process>,
+    pub starts: u64,
+}
+
+pub(super) struct Process {
+    pub private: Arc<Private>,
+    pub tables: Tables,
+    links: Arc<Links>,
+    neighbours: Arc<Mutex<Neighbours>>,
+    _workers: Workers,
+    pub runtime: Runtime,
+}
+
+/// The contents of a backup.
+pub(super) struct Backup {
+    tables: Vec<TablePart>,
+    accounts: Vec<BackupPage>,
+}
+
+struct HostClock {
+    time: Arc<AtomicU64>,
+    offset: Arc<AtomicI64>,
+    started: u64,
+}
+
+impl Clock for HostClock {
+    fn now(&self) -> Now {
+        let millis = self.time.load(Relaxed);
+        let wall_millis = (EPOCH + millis).saturating_add_signed(self.offset.load(Relaxed));
+        Now { uptime: Duration::from_millis(millis - self.started), wall_millis }
+    }
+}
+
+/// The files of a node, opened.
+struct Opened {
+    volume: Arc<dyn Volume>,
+    settings: Settings,
+    clock: Arc<dyn Clock>,
+    tables: Tables,
+    accounting: Accounting,
+}
+
+impl Host {
+    /// Opens the files. Like an operator who reads the error, moves a damaged one away.
+    fn open(&mut self) -> Opened {
+        self.starts += 1;
+        let mut settings = Settings::default();
+        settings.node.id = id(self.number).to_string();
+        let started = self.time.load(Relaxed);
+        let clock: Arc<dyn Clock> =
+            Arc::new(HostClock { time: self.time.clone(), offset: self.offset.clone(), started });
+        let access = Arc::new(Access::new(FileLists::default(), &settings, 0, Arc::new(Emergency::new(&settings))));
+        loop {
+            let volume = self.disk.mount();
+            let metadata = Metadata::on_volume(volume.clone(), clock.clone(), self.starts << 8 | self.number as u64);
+            let tables = Tables::open_in(metadata, &access, &clock, true);
+            match (tables, Accounting::open(Storage::new(volume.clone()), clock.clone(), OPTIONS)) {
+                (Ok(tables), Ok(accounting)) => return Opened { volume, settings, clock, tables, accounting },
+                (Err(MetadataError::Open { path, .. }), _) | (_, Err(StorageError::Open { path, .. })) => {
+                    self.disk.remove(path.to_str().expect("a file name"));
+                }
+                (tables, accounting) => panic!("{:?} {:?}", tables.err(), accounting.err()),
+            }
+        }
+    }
+
+    pub(super) fn start(&mut self, network: &Network) {
+        self.disk.set_condition(Condition::Working);
+        let Opened { settings, clock, tables, accounting, .. } = self.open();
+        let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("no I/O");
+        let accounting = Arc::new(accounting);
+        let directory = tables.directory.clone().expect("private mode");
+        let private = Private::new(&settings, &tables, directory, accounting.clone(), clock.clone(), &[7; 16]);
+        let private = Arc::new(private);
+
+        let hello = Hello {
+            cluster: "sim".into(),
+            node: settings.node.id.clone(),
+            region: "eu".into(),
+            incarnation: self.starts,
+            versions: VERSIONS,
+            partitions: 16,
+            replicas: 2,
+            peer_ttl: 2400,
+            secret: 7,
+        };
+        let config = LinkConfig { hello, security: Security::Plain, limits: LinkLimits::default() };
+        let services = Arc::new(Services::new(|_| true));
+        let links =
+            Links::start(net::address(self.number), config, network.interface(self.number), clock, services.clone());
+        let links = runtime.block_on(links).expect("the address is free");
+
+        let entered = runtime.enter();
+        let workers = WorkerRegistry::default().group();
+        let metadata = MetadataService::start(tables.metadata.clone(), &links, &workers);
+        services.register(private.metadata.get_or_init(|| metadata).clone());
+        let service = AccountingService::new(accounting.clone(), links.clone(), self.starts);
+        services.register(service.clone());
+        spawn_accounting(&workers, &accounting);
+        workers.spawn("status", service.clone(), AccountingService::run_status);
+        workers.spawn("repair", service, AccountingService::run_repair);
+        workers.spawn("compaction", tables.metadata.clone(), Metadata::run_compaction);
+        let neighbours = Arc::new(Mutex::new(Neighbours { is_seed_missing: true, ..Neighbours::default() }));
+        let current = neighbours.clone();
+        tokio::spawn(private.clone().run_lifecycle(Arc::new(move || current.lock().clone())));
+        drop(entered);
+        self.process = Some(Process { private, tables, links, neighbours, _workers: workers, runtime });
+    }
+
+    pub(super) fn kill(&mut self) {
+        self.disk.mount();
+        self.process = None;
+    }
+
+    /// Does what `tidings restore` does, with a backup or with `--accept-loss`.
+    pub(super) fn restore(&mut self, backup: Option<&Backup>) {
+        self.disk.set_condition(Condition::Working);
+        let Opened { volume, tables, accounting, .. } = self.open();
+        drop(accounting);
+        let storage = Storage::new(volume);
+        let mut restore = TableRestore::default();
+        match backup {
+            Some(backup) => {
+                for part in &backup.tables {
+                    restore.add(&tables.metadata, part).expect("the disk works");
+                }
+                for page in &backup.accounts {
+                    storage.restore(page).expect("the disk works");
+                }
+            }
+            None => storage.mark_complete(self.starts).expect("the disk works"),
+        }
+        tables.metadata.mark_complete().expect("the disk works");
+    }
+
+    /// Returns the process if its disk works, so that it can be queried.
+    pub(super) fn usable(&self) -> Option<&Process> {
+        self.process.as_ref().filter(|_| self.disk.condition() == Condition::Working)
+    }
+}
+
+impl Process {
+    pub(super) fn step(&self) {
+        self.runtime.block_on(async { sleep(STEP).await });
+    }
+
+    /// Tells the node which others are alive, with their incarnations, as gossip would. All nodes are seeds.
+    pub(super) fn set_alive(&self, alive: &[(usize, u64)]) {
+        let _entered = self.runtime.enter();
+        let remote = |&(node, incarnation): &_| RemoteNode { id: id(node), incarnation, addr: net::address(node) };
+        self.links.set_remote_nodes(&alive.iter().map(remote).collect::<Vec<_>>());
+        let is_seed_missing = alive.len() < NODES - 1;
+        *self.neighbours.lock() =
+            Neighbours { alive: alive.iter().map(|(node, _)| id(*node)).collect(), is_seed_missing };
+    }
+
+    /// Adds the node to the roster, as a running node does once a second.
+    pub(super) fn enrol(&self, node: usize) {
+        let running = Expectation::Running {
+            region: "eu".into(),
+            address: net::address(node).to_string(),
+            has_handed_over: false,
+        };
+        self.tables.roster.set(id(node).to_string(), Some(running)).expect("the disk works");
+    }
+
+    /// Whether `tidings status` would report no error about the data or a missing node.
+    pub(super) fn is_green(&self) -> bool {
+        let private = &self.private;
+        let alive = self.neighbours.lock().alive.clone();
+        let replicas = private.accounting.replicas();
+        let tables = private.metadata.get().map(MetadataService::agreements).unwrap_or_default();
+        let is_reachable = |node: NodeId| {
+            self.links.link(&node).is_some_and(|link| link.is_routable())
+                && replicas.iter().any(|replica| replica.node == node)
+                && tables.iter().any(|table| table.node == node)
+        };
+        private.shortfalls().is_empty()
+            && !private.is_loading()
+            && private.accounting.journal_disk().error().is_none()
+            && private.accounting.checkpoint_disk().error().is_none()
+            && private.expected_nodes().chain(alive).all(is_reachable)
+    }
+
+    pub(super) fn totals(&self) -> BTreeMap<AccountId, Totals> {
+        let mut totals = BTreeMap::new();
+        let mut next = Some(AccountId::default());
+        while let Some(from) = next {
+            let page = at_once(self.private.accounting.page(from..=AccountId::MAX, Stamp(0))).expect("the disk works");
+            totals.extend(page.accounts.into_iter().map(|(id, account)| (id, account.totals)));
+            next = page.next;
+        }
+        totals
+    }
+
+    pub(super) fn backup(&self) -> Backup {
+        let mut backup = Backup { tables: Vec::new(), accounts: Vec::new() };
+        let mut cursor = Some(TableCursor::default());
+        while let Some(at) = cursor {
+            let part = self.tables.metadata.backup_part(&at).expect("the disk works");
+            cursor = part.next.clone();
+            backup.tables.push(part);
+        }
+        let mut next = Some(AccountId::default());
+        while let Some(from) = next {
+            let page = at_once(self.private.accounting.backup_page(from)).expect("the disk works");
+            next = page.next;
+            backup.accounts.push(page);
+        }
+        backup
+    }
+}
+
+/// A working disk completes its work without waiting.
+fn at_once<T>(future: impl Future<Output = T>) -> T {
+    future.now_or_never().expect("the disk works")
+}

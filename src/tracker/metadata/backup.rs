@@ -1,0 +1,63 @@
+//! Copies of all tables, for backups. They are the pages that a new node would pull.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::change::{Version, VersionVector};
+use super::table::ChangePage;
+use super::{Metadata, MetadataError};
+
+/// The position of a part in a backup. The default is the first.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct TableCursor {
+    /// The first table whose name is not below this one.
+    table: String,
+    after: Option<Version>,
+}
+
+/// A part of a backup.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct TablePart {
+    table: String,
+    page: ChangePage,
+    /// The position of the next part, if any.
+    pub next: Option<TableCursor>,
+}
+
+/// Merges the parts of a backup, which must be added in order.
+#[derive(Default)]
+pub struct TableRestore {
+    /// The vector of each table's first page. Later changes may be behind the cursor.
+    covered: BTreeMap<String, VersionVector>,
+}
+
+impl Metadata {
+    /// Reads a part of a backup. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// If the cursor is beyond the last table, or the database is unreadable.
+    pub fn backup_part(&self, cursor: &TableCursor) -> Result<TablePart, MetadataError> {
+        let mut tables = self.tables.iter().skip_while(|(name, _)| **name < cursor.table.as_str());
+        let (name, table) = tables.next().ok_or(MetadataError::Malformed)?;
+        let page = table.read_changes(&VersionVector::default(), cursor.after)?;
+        let next = match page.next {
+            Some(after) => Some(TableCursor { table: (*name).into(), after: Some(after) }),
+            None => tables.next().map(|(name, _)| TableCursor { table: (*name).into(), after: None }),
+        };
+        Ok(TablePart { table: (*name).into(), page, next })
+    }
+}
+
+impl TableRestore {
+    /// Merges the next part into `metadata`, whose newer rows and deletions stay. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// If the part is malformed or for an unknown table, or cannot be stored.
+    pub fn add(&mut self, metadata: &Metadata, part: &TablePart) -> Result<(), MetadataError> {
+        let table = metadata.tables.get(part.table.as_str()).ok_or(MetadataError::Malformed)?;
+        let first = self.covered.entry(part.table.clone()).or_insert_with(|| part.page.seen.clone());
+        let covered = if part.page.next.is_none() { first.clone() } else { VersionVector::default() };
+        table.merge(&part.page.changes, &covered)
+    }
+}

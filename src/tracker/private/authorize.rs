@@ -1,0 +1,314 @@
+//! Authorization of announces and scrapes.
+
+use std::hash::Hasher;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use siphasher::sip::SipHasher13;
+use tidings_accounting::{AccountId, Client, Counters, Factors, Report};
+use tidings_common::clock::Now;
+use tidings_protocol::private::{MissingParameter, Transfer, UserClient};
+use tidings_protocol::{Announce, Event, InfoHash, health_check};
+
+use super::authenticate::Identity;
+use super::permit::{Effect, Warning};
+use super::slots::Downloader;
+use super::{Credential, Denial, Permit, Private};
+use crate::access::{Admission, ClientRequest, Operation, RawAnnounce, Rejection};
+use crate::metadata::Index;
+use crate::tables::directory::{Torrent, TorrentStatus};
+
+const MAX_AGENT_BYTES: usize = 64;
+const FEATURED: Factors = Factors { upload: 200, download: 0 };
+
+/// An announce to authorize.
+pub(crate) struct PrivateAnnounce<'a> {
+    pub announce: &'a Announce,
+    pub raw: RawAnnounce<'a>,
+    /// The client's address, before any translation.
+    pub ip: IpAddr,
+    pub credential: Credential<'a>,
+    /// Host and path of the announce URL, as far as they are known.
+    pub url: [&'a [u8]; 2],
+}
+
+/// A denied announce.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    pub denial: Denial,
+    /// Known if the credential was authentic.
+    pub user: Option<u32>,
+}
+
+/// The parts of a [`Permit`] that depend on the request.
+pub(super) struct Decision {
+    pub client: UserClient,
+    pub effect: Effect,
+    pub entry: Option<(AccountId, Report)>,
+}
+
+impl<'a> PrivateAnnounce<'a> {
+    fn transfer(&self) -> Result<Transfer<'a>, MissingParameter> {
+        match self.raw {
+            RawAnnounce::Udp { datagram } => Transfer::from_datagram(datagram),
+            RawAnnounce::Http { query, .. } => Transfer::from_query(query),
+        }
+    }
+
+    fn client(&self, transfer: &Transfer<'_>, is_visible: bool) -> Client {
+        let agent = self.raw.user_agent().unwrap_or_default();
+        let printable = agent.iter().filter(|byte| matches!(byte, b' '..=b'~'));
+        Client {
+            peer_id: transfer.peer_id,
+            addr: SocketAddr::new(self.announce.peer.ip(), self.announce.peer.port()),
+            agent: printable.take(MAX_AGENT_BYTES).copied().map(char::from).collect(),
+            is_visible,
+        }
+    }
+}
+
+impl Private {
+    /// Authenticates, admits and authorizes an announce.
+    pub(crate) fn authorize(
+        self: &Arc<Self>,
+        request: &PrivateAnnounce<'_>,
+        admission: &Admission<'_>,
+    ) -> Result<Permit, Refusal> {
+        let Announce { info_hash, event, .. } = request.announce;
+        let operation = Operation::Announce { info_hash, event: *event, raw: request.raw };
+        let now = self.clock.now();
+        let (identity, rejection) = self
+            .admit(request.credential, &ClientRequest { ip: request.ip, operation }, admission, now)
+            .map_err(|denial| Refusal { denial, user: None })?;
+        let user = identity.user;
+        match self.decide(request, &identity, rejection, now) {
+            Ok(Decision { client, effect, entry }) => Ok(Permit { private: self.clone(), user, client, effect, entry }),
+            Err(denial) => Err(Refusal { denial, user }),
+        }
+    }
+
+    /// Like [`Self::authorize`] for a scrape, from which it removes the torrents that the client may not see. The health
+    /// check swarms need no credential.
+    pub(crate) fn authorize_scrape(
+        &self,
+        credential: Credential<'_>,
+        ip: IpAddr,
+        admission: &Admission<'_>,
+        info_hashes: &mut Vec<InfoHash>,
+    ) -> Result<(), Denial> {
+        let request = ClientRequest { ip, operation: Operation::Scrape };
+        if info_hashes.iter().all(health_check::is_reserved) {
+            return Ok(admission.check_address(&request)?);
+        }
+        let (identity, rejection) = self.admit(credential, &request, admission, self.clock.now())?;
+        if let Some(denial) = rejection.map(Denial::Rejected).or(identity.restriction) {
+            return Err(denial);
+        }
+        let is_approved = |torrent: Torrent| torrent.status == TorrentStatus::Approved;
+        info_hashes.retain(|hash| self.torrent_for(&identity, *hash).is_ok_and(is_approved));
+        Ok(())
+    }
+
+    /// Returns the holder of an authentic credential, and the access rule that rejects the request, if any.
+    ///
+    /// Users share addresses. A credential in good standing is therefore charged to its user, and anything else to its
+    /// address, so that nobody can use up the allowance of another.
+    fn admit(
+        &self,
+        credential: Credential<'_>,
+        request: &ClientRequest<'_>,
+        admission: &Admission<'_>,
+        now: Now,
+    ) -> Result<(Identity, Option<Rejection>), Denial> {
+        match self.authenticate(credential, now) {
+            Ok(identity) => {
+                let rejection = match identity.restriction {
+                    None => admission.check_for(request, identity.user).err(),
+                    Some(_) => admission.check_address(request).err(),
+                };
+                Ok((identity, rejection))
+            }
+            Err(denial) => {
+                admission.check_address(request)?;
+                Err(denial)
+            }
+        }
+    }
+
+    pub(super) fn decide(
+        &self,
+        request: &PrivateAnnounce<'_>,
+        identity: &Identity,
+        rejection: Option<Rejection>,
+        now: Now,
+    ) -> Result<Decision, Denial> {
+        if request.announce.event == Event::Stopped {
+            return self.decide_stop(request, identity, rejection, now);
+        }
+        if let Some(denial) = rejection.map(Denial::Rejected).or(identity.restriction) {
+            return Err(denial);
+        }
+        let transfer = request.transfer()?;
+        let info_hash = request.announce.info_hash;
+        let torrent = self.torrent_for(identity, info_hash);
+        if let (Err(Denial::UnknownTorrent | Denial::DeletedTorrent), Some(user)) = (torrent, identity.user)
+            && self.directory.has_site()
+        {
+            self.unregistered.note(user, info_hash);
+        }
+        let torrent = torrent?;
+        if self.directory.has_site() {
+            self.check_client(request, &transfer.peer_id)?;
+        }
+        let moderation = match torrent.status {
+            TorrentStatus::Approved => None,
+            TorrentStatus::Pending => Some(Warning::Pending),
+            TorrentStatus::Rejected => Some(Warning::Rejected),
+            TorrentStatus::Postponed => Some(Warning::Postponed),
+            TorrentStatus::Unknown | TorrentStatus::Removed => return Err(Denial::UnknownTorrent),
+        };
+        let client = UserClient::new(identity.user.unwrap_or_default(), &transfer.peer_id);
+        if let Some(warning) = moderation {
+            return Ok(Decision { client, effect: Effect::Withhold(warning), entry: None });
+        }
+        if transfer.left > 0 && identity.is_seed_only {
+            return Err(Denial::SeedOnly);
+        }
+        let may_join = self.update_slot(request, &transfer, identity, torrent, now);
+        // Another node may have admitted the peer.
+        let effect = if may_join { Effect::Join } else { Effect::Expel(Warning::DownloadSlots) };
+        Ok(Decision { client, effect, entry: self.entry(request, &transfer, identity, torrent, effect) })
+    }
+
+    /// A known user's `stopped` always succeeds: libtorrent and rtorrent do not repeat it, and Transmission adds its
+    /// counters to the next run.
+    fn decide_stop(
+        &self,
+        request: &PrivateAnnounce<'_>,
+        identity: &Identity,
+        rejection: Option<Rejection>,
+        now: Now,
+    ) -> Result<Decision, Denial> {
+        let transfer = request.transfer();
+        // Without a peer ID, the user's peer is still found by its address.
+        let peer_id = transfer.as_ref().map(|transfer| transfer.peer_id).unwrap_or_default();
+        let client = UserClient::new(identity.user.unwrap_or_default(), &peer_id);
+        let ignored = Decision { client, effect: Effect::IgnoreStop, entry: None };
+        // Otherwise one user could fill the journal.
+        if matches!(rejection, Some(Rejection::ClientRateLimit | Rejection::BlockedNetwork)) {
+            return Ok(ignored);
+        }
+        let torrent = match self.torrent_for(identity, request.announce.info_hash) {
+            Ok(torrent) => torrent,
+            // Some clients repeat it, and a success would end that.
+            Err(Denial::Loading) => return Err(Denial::Loading),
+            Err(_) => return Ok(ignored),
+        };
+        let is_approved = torrent.status == TorrentStatus::Approved;
+        let may_see_swarm = is_approved && identity.restriction.is_none() && rejection.is_none();
+        let effect = if may_see_swarm { Effect::Leave } else { Effect::LeaveUninformed };
+        let entry = match transfer {
+            Ok(transfer) if is_approved && identity.may_report(now) => {
+                self.update_slot(request, &transfer, identity, torrent, now);
+                self.entry(request, &transfer, identity, torrent, effect)
+            }
+            _ => None,
+        };
+        Ok(Decision { client, effect, entry })
+    }
+
+    fn torrent_for(&self, identity: &Identity, info_hash: InfoHash) -> Result<Torrent, Denial> {
+        let torrents = self.directory.torrents.snapshot();
+        let find = |hash: InfoHash| torrents.index().get(&hash.0.into()).copied();
+        let row = find(info_hash);
+        if let Some(scope) = identity.scope.filter(|scope| *scope != info_hash) {
+            // A token covers both hashes of a hybrid torrent.
+            let is_same_torrent = find(scope).zip(row).is_some_and(|(scope, row)| scope.exists() && scope.id == row.id);
+            if !is_same_torrent {
+                return Err(Denial::WrongTorrent);
+            }
+        }
+        match row {
+            Some(torrent) if torrent.exists() => Ok(torrent),
+            _ if self.is_loading() => Err(Denial::Loading),
+            Some(_) if self.is_known_to_be_removed(info_hash) => Err(Denial::DeletedTorrent),
+            _ => Err(Denial::UnknownTorrent),
+        }
+    }
+
+    /// Whether no other node can have registered a removed torrent again.
+    fn is_known_to_be_removed(&self, info_hash: InfoHash) -> bool {
+        // The row is read afterwards, because a pull may end at any moment.
+        self.has_current_torrents()
+            && self.directory.torrents.snapshot().index().get(&info_hash.0.into()).is_some_and(|it| !it.exists())
+    }
+
+    /// Takes a download slot if the announce needs one, and otherwise frees its client's. Returns `false` if it needs one
+    /// and none is free.
+    fn update_slot(
+        &self,
+        request: &PrivateAnnounce<'_>,
+        transfer: &Transfer<'_>,
+        identity: &Identity,
+        torrent: Torrent,
+        now: Now,
+    ) -> bool {
+        let (Some(user), Some(limit)) = (identity.user, identity.download_slots) else { return true };
+        let account = AccountId { user, torrent: torrent.id };
+        let client =
+            Downloader { stream: Report::stream(&transfer.peer_id, &transfer.key), addr: request.announce.peer.into() };
+        if transfer.left > 0 && request.announce.event != Event::Stopped {
+            return self.slots.request(account, client, limit, now.wall_seconds());
+        }
+        self.slots.release(account, client);
+        true
+    }
+
+    /// Returns what to record for an announce; `None` for the holder of an invite token.
+    fn entry(
+        &self,
+        request: &PrivateAnnounce<'_>,
+        transfer: &Transfer<'_>,
+        identity: &Identity,
+        torrent: Torrent,
+        effect: Effect,
+    ) -> Option<(AccountId, Report)> {
+        let account = AccountId { user: identity.user?, torrent: torrent.id };
+        let mut factors = self.site_factors().best(identity.factors).best(torrent.factors);
+        let mut client = None;
+        if self.directory.has_site() {
+            factors = self.with_freeleech(account, factors);
+            let is_visible = !matches!(effect, Effect::Expel(_));
+            client = Some(Box::new(request.client(transfer, is_visible)));
+        }
+        let mut url = SipHasher13::new();
+        for part in request.url {
+            url.write(part);
+        }
+        let stream = Report::stream(&transfer.peer_id, &transfer.key);
+        let report = Report {
+            stream,
+            url: url.finish() as u16,
+            event: request.announce.event,
+            counters: Counters::new(transfer.uploaded, transfer.downloaded, transfer.corrupt),
+            left: transfer.left,
+            factors,
+            echo: self.tracker_ids.verify(account, stream, transfer.tracker_id),
+            client,
+        };
+        Some((account, report))
+    }
+
+    /// Applies a site's featured torrents, freeleech tokens and personal freeleech.
+    fn with_freeleech(&self, account: AccountId, factors: Factors) -> Factors {
+        let grants = self.directory.freeleech.snapshot();
+        let is_granted = |id| grants.index().get(&id).is_some();
+        if is_granted(AccountId { user: 0, ..account }) {
+            factors.best(FEATURED)
+        } else if is_granted(account) || is_granted(AccountId { torrent: 0, ..account }) {
+            Factors { download: 0, ..factors }
+        } else {
+            factors
+        }
+    }
+}

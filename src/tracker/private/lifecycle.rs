@@ -1,0 +1,278 @@
+//! This node's copy of the users, torrents and totals: how it becomes complete, what it lacks, and when it may go.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tidings_accounting::{Factors, Replica, Stamp, StorageError};
+use tidings_cluster::NodeId;
+use tidings_common::faults;
+use tokio::time::{sleep, timeout};
+
+use super::Private;
+use crate::metadata::{MetadataError, MetadataService, TableAgreement};
+use crate::tables::roster::Expectation;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A node that first hears of others this soon after its start is not ready until it has caught up with them.
+const STARTUP: Duration = Duration::from_secs(30);
+/// After this long, it serves anyway, because the others may be waiting for it in the same way.
+const MAX_STARTUP: Duration = Duration::from_mins(10);
+
+/// The other nodes, as far as membership knows them.
+#[derive(Clone, Debug, Default)]
+pub struct Neighbours {
+    /// The nodes that are alive.
+    pub alive: BTreeSet<NodeId>,
+    /// Whether the settings point to a node that is not among them, and that may have data.
+    pub is_seed_missing: bool,
+}
+
+/// A reason not to trust this node's copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Shortfall {
+    /// It has never had the data.
+    Empty,
+    /// It has only some of its files, or has fetched only some.
+    Partial,
+    /// It has not yet fetched what changed while it was apart from another node.
+    CatchingUp {
+        /// Whether it has only just started, so that other nodes can serve its clients.
+        is_starting: bool,
+    },
+    /// It has differed from another node's for longer than a repair should take.
+    Diverged {
+        node: NodeId,
+        /// `totals`, or the name of a table.
+        part: &'static str,
+    },
+    /// Another node credits transfers differently.
+    OtherFactors { node: NodeId, factors: Factors },
+    /// These users have the same name.
+    DuplicateName { ids: Vec<u32> },
+}
+
+/// Why a node must keep its copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HandoverError {
+    #[error(
+        "no other node that stays is reachable, so this one may have the last copy of the users and totals; to stop it \
+         and keep its disk, send it SIGTERM"
+    )]
+    Alone,
+    #[error("no other node has all users and totals yet")]
+    Pending,
+}
+
+/// A failure to mark the copy as complete.
+#[derive(Debug, thiserror::Error)]
+pub enum CompletionError {
+    #[error(transparent)]
+    Accounts(#[from] StorageError),
+    #[error(transparent)]
+    Tables(#[from] MetadataError),
+}
+
+impl Private {
+    /// Whether this node has had all users, torrents and totals at some time.
+    pub fn is_complete(&self) -> bool {
+        self.tables.is_complete() && self.accounting.is_complete()
+    }
+
+    /// Whether this node has had all users and torrents at some time.
+    pub fn has_tables(&self) -> bool {
+        self.tables.is_complete()
+    }
+
+    fn is_new(&self) -> bool {
+        !self.tables.is_complete() && self.accounting.is_new()
+    }
+
+    /// Keeps the copy's state current. Never returns.
+    pub async fn run_lifecycle(self: Arc<Self>, neighbours: Arc<dyn Fn() -> Neighbours + Send + Sync>) {
+        loop {
+            if let Err(error) = self.update_lifecycle(&neighbours()).await {
+                // A failing disk is a health condition of its own.
+                tracing::debug!(%error, "cannot mark this node's data as complete");
+            }
+            sleep(if self.is_complete() { 10 * POLL_INTERVAL } else { POLL_INTERVAL }).await;
+        }
+    }
+
+    /// Marks the copy as complete if the cluster is new or the tables have arrived, and tells accounting whom to expect.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub async fn update_lifecycle(&self, neighbours: &Neighbours) -> Result<(), CompletionError> {
+        let mut expected = neighbours.alive.clone();
+        // A node that was converted to a standalone one still has its old roster.
+        if self.metadata.get().is_some() {
+            expected.extend(self.expected_nodes());
+        }
+        if self.is_cluster_new(&expected, neighbours) {
+            self.accounting.initialize(rand::random()).await?;
+            self.mark_tables_complete().await?;
+            tracing::info!(event = "ledger_created", "no node has earlier data, so users and totals start empty");
+        } else if !self.tables.is_complete() && self.metadata.get().is_some_and(MetadataService::has_copied_all) {
+            self.mark_tables_complete().await?;
+        }
+        if self.tables.is_complete() {
+            self.accounting.expect_nodes(expected);
+        }
+        let uptime = self.clock.uptime();
+        if uptime >= MAX_STARTUP || (uptime >= STARTUP && !self.accounting.is_catching_up()) {
+            self.is_starting.store(false, Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Returns the other nodes on the roster.
+    pub fn expected_nodes(&self) -> impl Iterator<Item = NodeId> {
+        let is_other = |(id, it): &(String, _)| *id != self.me && matches!(it, Expectation::Running { .. });
+        self.roster.list().into_iter().filter(is_other).map(|(id, _)| id.as_str().into())
+    }
+
+    /// Empty files prove nothing. The cluster is new only if every node that this one has heard of says the same.
+    fn is_cluster_new(&self, expected: &BTreeSet<NodeId>, neighbours: &Neighbours) -> bool {
+        if faults::TRUST_EMPTY_DISK.is_on() {
+            return !self.is_complete();
+        }
+        let replicas = self.accounting.replicas();
+        let is_new = |replica: &Replica| replica.profile.is_new && !replica.is_complete;
+        self.is_new()
+            && !neighbours.is_seed_missing
+            && replicas.iter().all(is_new)
+            && expected.iter().all(|node| replicas.iter().any(|replica| replica.node == *node))
+    }
+
+    async fn mark_tables_complete(&self) -> Result<(), MetadataError> {
+        let tables = self.tables.clone();
+        self.tables.volume().run(move || tables.mark_complete()).await?;
+        self.accounting.update_profile(|profile| profile.is_new = false);
+        Ok(())
+    }
+
+    fn table_agreements(&self) -> Vec<TableAgreement> {
+        self.metadata.get().map(MetadataService::agreements).unwrap_or_default()
+    }
+
+    /// Returns all reasons not to trust this node's copy, apart from nodes that it cannot reach.
+    pub fn shortfalls(&self) -> Vec<Shortfall> {
+        if !self.is_complete() {
+            return vec![if self.is_new() { Shortfall::Empty } else { Shortfall::Partial }];
+        }
+        let mut found = Vec::new();
+        let replicas = self.accounting.replicas();
+        let tables = self.table_agreements();
+        let is_source = |node: &NodeId| replicas.iter().any(|replica| replica.node == *node && replica.is_complete);
+        let lacks_tables = tables.iter().any(|it| !it.has_synced && is_source(&it.node));
+        if self.accounting.is_unverified() || lacks_tables {
+            let is_behind = self.accounting.is_catching_up();
+            found.push(Shortfall::CatchingUp { is_starting: self.is_starting.load(Relaxed) && is_behind });
+        }
+        let own = Factors { upload: self.settings.upload_factor, download: self.settings.download_factor };
+        for Replica { node, profile, diverged_for, .. } in &replicas {
+            if diverged_for.is_some() {
+                found.push(Shortfall::Diverged { node: node.clone(), part: "totals" });
+            }
+            if profile.factors != own {
+                found.push(Shortfall::OtherFactors { node: node.clone(), factors: profile.factors });
+            }
+        }
+        for TableAgreement { node, diverged, .. } in tables {
+            found.extend(diverged.map(|part| Shortfall::Diverged { node, part }));
+        }
+        let users = self.directory.users.snapshot();
+        if let Some(name) = users.index().duplicate_names().next() {
+            found.push(Shortfall::DuplicateName { ids: users.index().find_name(name) });
+        }
+        found
+    }
+
+    /// Announces that this node is leaving, and waits up to `patience` for a node that stays to have everything.
+    ///
+    /// # Errors
+    /// If no such node is found. The announcement is then withdrawn.
+    pub async fn prepare_to_leave(&self, patience: Duration) -> Result<(), HandoverError> {
+        let _leaving = self.leaving.lock().await;
+        let mut was_leaving = false;
+        self.accounting.update_profile(|profile| was_leaving = std::mem::replace(&mut profile.is_leaving, true));
+        // An agreement up to the present is newer than the announcement, so two nodes cannot rely on each other.
+        let result = self.wait_for_successor(self.accounting.now(), patience).await;
+        if result.is_err() {
+            self.accounting.update_profile(|profile| profile.is_leaving = was_leaving);
+        }
+        result
+    }
+
+    /// Waits up to `patience` for a node that stays to have the last announces and writes. Call it after the frontends
+    /// have stopped.
+    ///
+    /// After [`Self::prepare_to_leave`], it also strikes this node off the roster. A node that merely stops stays on it,
+    /// because it may start again while the others are down, and then has announces that they must wait for.
+    ///
+    /// # Errors
+    /// If no such node is found. The others then keep expecting this one.
+    pub async fn hand_over(&self, patience: Duration) -> Result<(), HandoverError> {
+        let mut is_final = false;
+        self.accounting.update_profile(|profile| is_final = std::mem::replace(&mut profile.is_leaving, true));
+        self.accounting.flush().await;
+        match self.wait_for_successor(self.accounting.latest(), patience).await {
+            Ok(()) if is_final => self.resign(None, patience).await,
+            Ok(()) => {
+                let mut row = self.roster.get(&self.me);
+                if let Some(Expectation::Running { has_handed_over, .. }) = &mut row {
+                    *has_handed_over = true;
+                }
+                self.resign(row, patience).await
+            }
+            // The operator was told that the disk is no longer needed.
+            Err(HandoverError::Alone) if is_final => Err(HandoverError::Pending),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Sets or deletes this node's `row` in the roster, ends all writes, and waits for a node that stays to have those too.
+    async fn resign(&self, row: Option<Expectation>, patience: Duration) -> Result<(), HandoverError> {
+        let tables = self.tables.clone();
+        let roster = self.roster.clone();
+        let me = self.me.clone();
+        let close = move || {
+            let result = roster.set(me, row);
+            tables.close();
+            result
+        };
+        let Ok(Ok(())) = timeout(patience, self.tables.volume().run(close)).await else {
+            return Err(HandoverError::Pending);
+        };
+        self.wait_for_successor(self.accounting.latest(), patience).await.map_err(|_| HandoverError::Pending)
+    }
+
+    async fn wait_for_successor(&self, through: Stamp, patience: Duration) -> Result<(), HandoverError> {
+        if faults::LEAVE_AT_ONCE.is_on() {
+            return Ok(());
+        }
+        let start = self.clock.uptime();
+        loop {
+            let mut candidates = self.accounting.replicas();
+            candidates.retain(|replica| !replica.profile.is_leaving);
+            let tables = self.table_agreements();
+            let has_everything = |replica: &Replica| {
+                replica.is_complete
+                    && replica.agrees_through >= Some(through)
+                    && tables.iter().any(|it| it.node == replica.node && it.is_complete && it.equal_at >= Some(start))
+            };
+            if candidates.iter().any(has_everything) {
+                return Ok(());
+            }
+            if candidates.is_empty() {
+                return Err(HandoverError::Alone);
+            }
+            if self.clock.uptime() >= start + patience {
+                return Err(HandoverError::Pending);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,391 @@
+//! The row of a user, in which a ban, a removal or the revocation of a passkey outlives any concurrent edit.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
+use tidings_accounting::Factors;
+use tidings_api::UserAccess;
+
+use super::directory::PasskeyDigest;
+use crate::metadata::{Index, RowMap};
+
+/// Maximum number of passkeys per user, including those in their grace period.
+const MAX_PASSKEYS: usize = 4;
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+pub struct User {
+    pub name: String,
+    /// Follows from `restrictions`, unless a site manages the user.
+    pub access: UserAccess,
+    pub factors: Factors,
+    /// The user's group on a site that has groups.
+    pub group: Option<u32>,
+    /// The current passkey comes first.
+    pub passkeys: Vec<Passkey>,
+    #[serde(default)]
+    pub adjustment: Adjustment,
+    /// What merging needs to know about earlier writes.
+    #[serde(default)]
+    pub lineage: Lineage,
+}
+
+/// Bytes that an administrator has added to a user's credited totals, or taken from them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Adjustment {
+    pub uploaded: i64,
+    pub downloaded: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+pub struct Passkey {
+    pub digest: PasskeyDigest,
+    /// End of a replaced passkey's grace period, in milliseconds since the Unix epoch.
+    pub expires: Option<u64>,
+    /// Greater than that of the passkeys that it has replaced.
+    #[serde(default)]
+    pub generation: u32,
+}
+
+/// The earlier writes to a user. It is empty if a site manages the user, because the site's last word counts.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+pub struct Lineage {
+    /// Number of edits. The name, the factors and the adjustment come from the write with the greater one.
+    revision: u32,
+    /// Passkeys of lower generations are revoked.
+    revoked_below: u32,
+    /// Sorted by ID. Lifted ones stay, so that an older copy of the row does not impose them again.
+    restrictions: Vec<Restriction>,
+}
+
+/// A write can only lift the restrictions that it has seen, as in an observed-remove set (Shapiro et al., 2011).
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+struct Restriction {
+    /// Random.
+    id: u32,
+    level: Level,
+    is_lifted: bool,
+}
+
+/// From the mildest to the strictest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+enum Level {
+    SeedOnly,
+    Disabled,
+    Removed,
+}
+
+impl User {
+    /// Whether the user has been deleted. The row stays, without the name and the passkeys.
+    pub fn is_removed(&self) -> bool {
+        self.level() == Some(Level::Removed)
+    }
+
+    /// Counts a change of the name, the factors or the adjustment.
+    pub(crate) fn revise(&mut self) {
+        self.lineage.revision = self.lineage.revision.saturating_add(1);
+    }
+
+    /// Sets the access, also of a removed user.
+    pub(crate) fn set_access(&mut self, access: UserAccess) {
+        let level = match access {
+            UserAccess::Full => None,
+            UserAccess::SeedOnly => Some(Level::SeedOnly),
+            UserAccess::Disabled => Some(Level::Disabled),
+        };
+        if level != self.level() || access != self.access {
+            self.restrict(level);
+        }
+    }
+
+    pub(crate) fn remove(&mut self) {
+        self.lineage.revoked_below = self.next_generation();
+        self.restrict(Some(Level::Removed));
+    }
+
+    /// Makes a passkey the current one. The others expire by `deadline`, in milliseconds since the Unix epoch, or are
+    /// revoked if there is none.
+    pub(crate) fn replace_passkey(&mut self, digest: PasskeyDigest, deadline: Option<u64>) {
+        if self.passkeys.first().is_some_and(|current| current.digest == digest && current.expires.is_none()) {
+            return;
+        }
+        let generation = self.next_generation();
+        match deadline {
+            Some(deadline) => {
+                for old in &mut self.passkeys {
+                    old.expires = earlier(old.expires, Some(deadline));
+                }
+            }
+            None => self.lineage.revoked_below = generation,
+        }
+        self.passkeys.push(Passkey { digest, expires: None, generation });
+        self.normalize();
+    }
+
+    pub(super) fn merge(&self, other: &Self) -> Option<Self> {
+        if self.group.is_some() || other.group.is_some() {
+            return None;
+        }
+        // A removal erases the name, so it has none to contribute if the user was also added again.
+        let rank = |user: &Self| (!user.name.is_empty(), user.lineage.revision);
+        let (newer, older) = if rank(other) > rank(self) { (other, self) } else { (self, other) };
+        let mut merged = newer.clone();
+        merged.passkeys.extend(&older.passkeys);
+        let lineage = &mut merged.lineage;
+        lineage.revision = lineage.revision.max(older.lineage.revision);
+        lineage.revoked_below = lineage.revoked_below.max(older.lineage.revoked_below);
+        lineage.restrictions.extend(&older.lineage.restrictions);
+        merged.normalize();
+        Some(merged)
+    }
+
+    fn level(&self) -> Option<Level> {
+        self.lineage.restrictions.iter().filter(|it| !it.is_lifted).map(|it| it.level).max()
+    }
+
+    fn restrict(&mut self, level: Option<Level>) {
+        let restrictions = &mut self.lineage.restrictions;
+        for restriction in restrictions.iter_mut() {
+            restriction.is_lifted = true;
+        }
+        restrictions.extend(level.map(|level| Restriction { id: rand::random(), level, is_lifted: false }));
+        self.normalize();
+    }
+
+    fn next_generation(&self) -> u32 {
+        let latest = self.passkeys.iter().map(|passkey| passkey.generation).max();
+        latest.unwrap_or_default().max(self.lineage.revoked_below).saturating_add(1)
+    }
+
+    /// Removes duplicates and revoked passkeys, and derives the access.
+    fn normalize(&mut self) {
+        let Lineage { revoked_below, restrictions, .. } = &mut self.lineage;
+        restrictions.sort_by_key(|it| (it.id, it.level, !it.is_lifted));
+        restrictions.dedup_by_key(|it| (it.id, it.level));
+
+        let passkeys = &mut self.passkeys;
+        passkeys.sort_by_key(|it| (it.digest, Reverse(it.generation), it.expires.unwrap_or(u64::MAX)));
+        passkeys.dedup_by_key(|it| it.digest);
+        passkeys.sort_by_key(|it| (Reverse(it.generation), it.digest));
+        if let Some(surplus) = passkeys.get(MAX_PASSKEYS) {
+            *revoked_below = surplus.generation.saturating_add(1).max(*revoked_below);
+        }
+        passkeys.retain(|it| it.generation >= *revoked_below);
+
+        self.access = match self.level() {
+            None => UserAccess::Full,
+            Some(Level::SeedOnly) => UserAccess::SeedOnly,
+            Some(Level::Disabled | Level::Removed) => UserAccess::Disabled,
+        };
+        if self.is_removed() {
+            // A concurrent rotation must not leave a passkey for whoever gets this ID next.
+            if let Some(current) = self.passkeys.first() {
+                self.lineage.revoked_below = current.generation.saturating_add(1);
+            }
+            self.passkeys.clear();
+            self.name.clear();
+            self.factors = Factors::default();
+        }
+    }
+}
+
+fn earlier(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+    one.into_iter().chain(other).min()
+}
+
+/// Users by ID, by passkey and by name.
+#[derive(Clone, Default)]
+pub struct UserIndex {
+    /// Without removed users.
+    pub by_id: RowMap<u32, Arc<User>>,
+    removed: RowMap<u32, Arc<User>>,
+    by_passkey: RowMap<(PasskeyDigest, u32), (Option<u64>, Arc<User>)>,
+    /// The hash of each name, with the user's ID.
+    by_name: RowMap<(u64, u32), ()>,
+    /// The names that several users have. That happens if nodes add them while they cannot reach each other.
+    duplicate_names: RowMap<String, ()>,
+}
+
+fn name_hash(name: &str) -> u64 {
+    SipHasher13::new().hash(name.as_bytes())
+}
+
+impl UserIndex {
+    /// Returns a user who has not been removed.
+    pub fn find(&self, id: u32) -> Option<&User> {
+        self.by_id.get(&id).map(Arc::as_ref)
+    }
+
+    /// Returns the ID of a passkey's user, the passkey's expiry and the user.
+    pub fn find_passkey(&self, digest: PasskeyDigest) -> Option<(u32, Option<u64>, &User)> {
+        let ((found, id), (expires, user)) = self.by_passkey.floor(&(digest, u32::MAX))?;
+        (*found == digest).then_some((*id, *expires, user))
+    }
+
+    /// Returns the IDs of the users with this name, in order.
+    pub fn find_name(&self, name: &str) -> Vec<u32> {
+        let hash = name_hash(name);
+        let rows = self.by_name.seek(|(other, _)| *other < hash).take_while(|((other, _), ())| *other == hash);
+        rows.map(|((_, id), ())| *id).filter(|id| self.find(*id).is_some_and(|user| user.name == name)).collect()
+    }
+
+    /// Returns the names that several users have.
+    pub fn duplicate_names(&self) -> impl Iterator<Item = &str> {
+        self.duplicate_names.iter().map(|(name, ())| name.as_str())
+    }
+
+    fn remove(&mut self, id: u32) {
+        self.removed.remove(&id);
+        let Some(user) = self.by_id.get(&id).cloned() else { return };
+        for passkey in &user.passkeys {
+            self.by_passkey.remove(&(passkey.digest, id));
+        }
+        self.by_id.remove(&id);
+        self.by_name.remove(&(name_hash(&user.name), id));
+        if self.find_name(&user.name).len() < 2 {
+            self.duplicate_names.remove(&user.name);
+        }
+    }
+}
+
+/// The rows of the table, which include removed users.
+impl Index<u32, User> for UserIndex {
+    fn get(&self, id: &u32) -> Option<&User> {
+        self.find(*id).or_else(|| self.removed.get(id).map(Arc::as_ref))
+    }
+
+    fn put(&mut self, rows: Vec<(u32, User)>) {
+        for (id, user) in rows {
+            self.remove(id);
+            let user = Arc::new(user);
+            if user.is_removed() {
+                self.removed.insert(id, user);
+                continue;
+            }
+            for passkey in &user.passkeys {
+                self.by_passkey.insert((passkey.digest, id), (passkey.expires, user.clone()));
+            }
+            // A site has its own rules for names, and sends new users without one.
+            if user.group.is_none() && !self.find_name(&user.name).is_empty() {
+                self.duplicate_names.insert(user.name.clone(), ());
+            }
+            if !user.name.is_empty() {
+                self.by_name.insert((name_hash(&user.name), id), ());
+            }
+            self.by_id.insert(id, user);
+        }
+    }
+
+    fn delete(&mut self, ids: Vec<u32>) {
+        for id in ids {
+            self.remove(id);
+        }
+    }
+
+    fn page(&self, after: Option<&u32>, limit: usize) -> Vec<(u32, User)> {
+        let mut rows = [self.by_id.page(after, limit), self.removed.page(after, limit)].concat();
+        rows.sort_by_key(|(id, _)| *id);
+        rows.into_iter().take(limit).map(|(id, user)| (id, User::clone(&user))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[derive(Clone, Copy, Debug)]
+    enum Edit {
+        Factor(u8),
+        Access(UserAccess),
+        Rotate(u8, Option<u64>),
+        Remove,
+    }
+
+    fn key(number: u8) -> PasskeyDigest {
+        [number; 16].into()
+    }
+
+    fn edited(edits: &[Edit], base: &User) -> User {
+        let mut user = base.clone();
+        for edit in edits {
+            match *edit {
+                _ if user.is_removed() => {}
+                Edit::Factor(upload) => {
+                    user.factors.upload = upload;
+                    user.revise();
+                }
+                Edit::Access(access) => user.set_access(access),
+                Edit::Rotate(number, deadline) => user.replace_passkey(key(number), deadline),
+                Edit::Remove => user.remove(),
+            }
+        }
+        user
+    }
+
+    fn ann() -> User {
+        edited(&[Edit::Rotate(0, None)], &User { name: "ann".into(), ..User::default() })
+    }
+
+    #[test]
+    fn withdrawal_outlives_any_concurrent_edit() {
+        use Edit::{Access, Factor, Remove, Rotate};
+        use UserAccess::{Disabled, Full, SeedOnly};
+        let concurrent: [&[Edit]; 5] = [
+            &[Factor(200)],
+            &[Factor(1), Factor(2), Factor(3)],
+            &[Access(Disabled), Access(Full)],
+            &[Access(SeedOnly)],
+            &[Rotate(8, Some(u64::MAX)), Rotate(9, Some(u64::MAX))],
+        ];
+        for edits in concurrent {
+            let other = edited(edits, &ann());
+            for withdrawal in [Access(Disabled), Rotate(1, None), Remove] {
+                let withdrawn = edited(&[withdrawal], &ann());
+                for merged in [withdrawn.merge(&other).unwrap(), other.merge(&withdrawn).unwrap()] {
+                    let has_old_key = merged.passkeys.iter().any(|it| it.digest == key(0));
+                    assert!(merged.access == Disabled || !has_old_key, "{withdrawal:?} and {edits:?}: {merged:?}");
+                    assert_eq!(merged.is_removed(), matches!(withdrawal, Remove));
+                    assert!(merged.is_removed() || merged.factors == other.factors, "the edit is kept too");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn index_reports_names_while_they_are_duplicates() {
+        let mut index = UserIndex::default();
+        index.put(vec![(1, ann()), (2, ann()), (3, ann())]);
+        index.put(vec![(3, edited(&[Edit::Remove], &ann()))]);
+        assert_eq!(index.find_name("ann"), [1, 2]);
+        assert_eq!(index.duplicate_names().collect::<Vec<_>>(), ["ann"]);
+        index.put(vec![(2, User { name: "bob".into(), ..ann() })]);
+        assert_eq!(index.duplicate_names().count(), 0);
+    }
+
+    fn edits() -> impl Strategy<Value = Vec<Edit>> {
+        let access = prop::sample::select(vec![UserAccess::Full, UserAccess::SeedOnly, UserAccess::Disabled]);
+        let edit = prop_oneof![
+            3 => any::<u8>().prop_map(Edit::Factor),
+            3 => access.prop_map(Edit::Access),
+            6 => (0..12u8, prop::option::weighted(0.7, 0..9u64)).prop_map(|(key, end)| Edit::Rotate(key, end)),
+            1 => Just(Edit::Remove),
+        ];
+        prop::collection::vec(edit, 0..8)
+    }
+
+    proptest! {
+        #[test]
+        fn merging_adds_nothing_twice(shared in edits(), one in edits(), other in edits()) {
+            let base = edited(&shared, &ann());
+            let one = edited(&one, &base);
+            let other = edited(&other, &base);
+            prop_assert_eq!(&one.merge(&base).unwrap(), &one);
+            let merged = one.merge(&other).unwrap();
+            prop_assert_eq!(&merged.merge(&other).unwrap(), &merged);
+            prop_assert_eq!(&merged.merge(&one).unwrap(), &merged);
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The credit of clients that come from another tracker.
+//!
+//! That tracker has credited each client up to its row in `peers`. If the client is new here, the ledger lacks the
+//! interval from the row to its first announce. If it has been here before, the ledger has too much: it counts from the
+//! client's last announce here.
+
+use std::time::Duration;
+
+use tidings_accounting::{Account, AccountId, Counters, Entry, History, Observation, Report, Stream};
+use tidings_protocol::Event;
+
+use super::rows::{AccountRows, PeerRow};
+use super::sums::Sums;
+
+/// Returns what the site is owed. `counted` is what the ledger has counted since the last write.
+pub(super) fn credit(account: &Account, rows: &AccountRows, counted: Sums) -> Sums {
+    if account.streams.iter().any(|stream| has_returned(stream, rows)) {
+        return since_rows(account, rows);
+    }
+    let mut credit = Sums::default();
+    // Several streams can have one peer ID, but a row is credited once.
+    for row in rows.peers.iter().filter(|row| !rows.is_own(row)) {
+        let is_new_here =
+            |stream: &&Stream| row_of(stream, rows) == Some(row) && row.updated_at <= stream.baseline.time.into();
+        if let Some(stream) = account.streams.iter().find(is_new_here) {
+            let interval = first_interval(stream, row);
+            let seed_seconds =
+                credit.seed_seconds.max(interval.seed_seconds.min(uncredited(rows, stream.baseline.time)));
+            credit = Sums { seed_seconds, ..credit + interval };
+        }
+    }
+    counted + credit
+}
+
+/// Whether a client has announced at another tracker after its first announce here, and now has something to write.
+fn has_returned(stream: &Stream, rows: &AccountRows) -> bool {
+    let first = u64::from(stream.baseline.time);
+    let latest = stream.latest();
+    let is_unwritten = latest.stamp > rows.given.latest;
+    match row_of(stream, rows) {
+        Some(row) if rows.is_own(row) || row.updated_at <= first => false,
+        Some(row) => is_unwritten || u64::from(latest.time) >= row.updated_at,
+        // The site deletes the rows of inactive peers.
+        None => is_unwritten && first <= rows.given.announced && rows.announced > rows.given.announced,
+    }
+}
+
+/// Returns the seconds from the newest row until `time`. Seed time up to that row is credited, even if by another client.
+fn uncredited(rows: &AccountRows, time: u32) -> i128 {
+    let credited_until = rows.peers.iter().map(|row| row.updated_at).max().unwrap_or_default();
+    u64::from(time).saturating_sub(credited_until).into()
+}
+
+fn row_of<'a>(stream: &Stream, rows: &'a AccountRows) -> Option<&'a PeerRow> {
+    rows.peer(&stream.client.as_ref()?.peer_id)
+}
+
+/// Returns the credit from a row to the first announce of its stream.
+fn first_interval(stream: &Stream, row: &PeerRow) -> Sums {
+    if !row.is_active {
+        return Sums::default();
+    }
+    let latest = stream.latest();
+    let first = Entry {
+        time: stream.baseline.time,
+        report: Report {
+            event: Event::None,
+            counters: stream.baseline.counters,
+            left: (!stream.baseline.is_complete).into(),
+            ..entry(0, &latest).report
+        },
+        ..entry(0, &latest)
+    };
+    fold(&[before(&first, row), first])
+}
+
+/// Returns the credit of all clients since their rows, by applying the merge rule to their recent announces.
+fn since_rows(account: &Account, rows: &AccountRows) -> Sums {
+    let mut entries = Vec::new();
+    for (number, stream) in (0..).zip(&account.streams) {
+        let row = row_of(stream, rows);
+        let is_new = |it: &&Observation| match row {
+            Some(row) if u64::from(it.time) != row.updated_at => u64::from(it.time) > row.updated_at,
+            _ => it.stamp > rows.given.latest,
+        };
+        let new: Vec<_> = stream.recent().iter().filter(is_new).map(|it| entry(number, it)).collect();
+        entries.extend(new.first().zip(row).map(|(first, row)| before(first, row)));
+        entries.extend(new);
+    }
+    let credit = fold(&entries);
+    let uncredited = account.latest().map_or(0, |latest| uncredited(rows, latest.time));
+    Sums { seed_seconds: credit.seed_seconds.min(uncredited), ..credit }
+}
+
+fn fold(entries: &[Entry]) -> Sums {
+    let mut history = History::default();
+    history.add(entries);
+    history.account().totals.into()
+}
+
+fn entry(stream: u64, &Observation { stamp, time, event, counters, left, factors, .. }: &Observation) -> Entry {
+    let report = Report { stream, url: 0, event, counters, left, factors, echo: None, client: None };
+    Entry { account: AccountId::default(), stamp, time, report }
+}
+
+/// Returns a row as the announce before `next`.
+fn before(next: &Entry, row: &PeerRow) -> Entry {
+    let gap = Duration::from_secs(u64::from(next.time).saturating_sub(row.updated_at));
+    let report = Report {
+        event: if row.is_active { Event::None } else { Event::Stopped },
+        // The row does not tell how much was corrupt.
+        counters: Counters::new(row.uploaded, row.downloaded, next.report.counters.corrupt),
+        left: (!row.is_seeder).into(),
+        ..next.report.clone()
+    };
+    Entry { stamp: next.stamp.minus(gap.max(Duration::from_micros(1))), report, ..*next }
+}

@@ -1,0 +1,89 @@
+//! The number of active threads follows the load, and clients notice nothing.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread;
+use std::time::Duration;
+
+use tidings_testkit::udp_client::{Announce, Client, leecher};
+use tidings_testkit::wait::wait_until;
+use tidings_tracker::partition::OwnerIndex;
+
+use super::node::{Node, settings};
+
+const THREADS: usize = 4;
+const SWARMS: u8 = 32;
+
+/// Returns the name of each owner's thread, which first spends `work`; `None` if the owner is too busy to tell.
+fn owner_threads(node: &Node, work: Duration) -> Vec<Option<String>> {
+    let router = node.get().router();
+    let visit = move |_: &mut _, _| {
+        thread::sleep(work);
+        thread::current().name().unwrap().to_owned()
+    };
+    let owners = (0..router.owners().load().len()).map(OwnerIndex);
+    owners.map(|owner| node.runtime.block_on(router.visit_owner(owner, visit)).ok()).collect()
+}
+
+/// Returns what [`owner_threads`] does while this many threads are active.
+fn spread_over(active: usize) -> Vec<Option<String>> {
+    (0..2 * THREADS).map(|owner| Some(format!("serve-{}", owner % active))).collect()
+}
+
+/// Returns the number of threads that send any of the replies to 64 new clients.
+fn replying_threads(node: &Node) -> usize {
+    let sent = || node.get().context().outboxes.iter().map(|outbox| outbox.sent()).collect::<Vec<_>>();
+    let before = sent();
+    for _ in 0..64 {
+        node.v4();
+    }
+    sent().iter().zip(before).filter(|(after, before)| **after > *before).count()
+}
+
+/// Adds a peer to each swarm in turn until `stop` is set, and checks that none is ever missing.
+fn announce_until(client: &Client, stop: &AtomicBool) {
+    for port in (1..).take_while(|_| !stop.load(Relaxed)) {
+        let swarm = (port % u16::from(SWARMS)) as u8;
+        let reply = client.announce(&Announce { info_hash: [swarm + 1; 20], ..leecher(port) });
+        assert_eq!(reply.leechers, u32::from(port.div_ceil(SWARMS.into())), "swarm {swarm}");
+        thread::sleep(Duration::from_millis(5));
+    }
+}
+
+#[test]
+fn owners_gather_on_one_thread_and_spread_under_load_without_losing_a_peer() {
+    let mut settings = settings();
+    settings.announce.threads = THREADS;
+    settings.limits.max_swarm_peers_per_host = 10_000;
+    let node = Node::start(settings);
+    let clients = [node.v4(), node.v6()];
+    let stop = AtomicBool::new(false);
+    thread::scope(|scope| {
+        for client in &clients {
+            scope.spawn(|| announce_until(client, &stop));
+        }
+        let changes = scope.spawn(|| {
+            for _ in 0..2 {
+                wait_until("one thread runs all owners", || owner_threads(&node, Duration::ZERO) == spread_over(1));
+                let work = Duration::from_millis(60);
+                wait_until("all threads run owners", || owner_threads(&node, work) == spread_over(THREADS));
+            }
+        });
+        let result = changes.join();
+        stop.store(true, Relaxed);
+        result.unwrap();
+    });
+    assert_eq!(node.get().router().owners().restarts.load(Relaxed), 0);
+}
+
+#[test]
+fn requests_reach_only_the_active_threads() {
+    let mut settings = settings();
+    settings.announce.threads = THREADS;
+    let node = Node::start(settings);
+    wait_until("one thread replies", || replying_threads(&node) == 1);
+    wait_until("all threads reply", || {
+        owner_threads(&node, Duration::from_millis(60));
+        replying_threads(&node) == THREADS
+    });
+}

@@ -1,0 +1,140 @@
+//! Absences of days, wrong clocks, and writes on both sides of a cut.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use tidings_testkit::figures::choose;
+use tidings_testkit::network::{Namespaces, Network};
+use tidings_testkit::wait::{assert_converges, wait_until};
+
+use super::{MB, USERS, assert_totals, cluster};
+use crate::hosts::wait_for_cluster;
+use crate::private::info_hash;
+
+const TOTAL: u64 = USERS as u64 * MB;
+
+#[test]
+#[ignore = "needs root, ip, libfaketime"]
+fn node_that_returns_after_days_and_serves_alone_converges() {
+    let network = Network::Namespaces(Namespaces::new(&["eu", "us"]));
+    let [mut eu, mut us] = cluster(&network, ["eu-1", "us-1"]);
+    eu.upload(1..=USERS, MB);
+    us.kill();
+    eu.upload(1..=USERS, 10 * MB);
+
+    network.namespaces().isolate("us");
+    for host in [&mut eu, &mut us] {
+        host.clock = Some("+2d");
+        host.restart();
+        host.wait_until_ready();
+    }
+    eu.upload(1..=USERS, 100 * MB);
+    us.upload(1..=USERS, 1000 * MB);
+    us.wait_for_condition("node_down");
+    // Long enough for both sides to write checkpoints.
+    sleep(Duration::from_secs(choose(0, 16 * 60)));
+
+    network.namespaces().heal();
+    wait_for_cluster(&[&eu, &us]);
+    assert_totals(&[&eu, &us], 1111 * TOTAL);
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn write_under_a_wrong_clock_stops_no_revocation() {
+    let network = Network::loopback();
+    let [mut eu, mut us] = cluster(&network, ["eu-1", "us-1"]);
+    for (clock, [edited, banned, rotated]) in [("+8h", [1, 2, 3]), ("+30d", [4, 5, 6])] {
+        eu.kill();
+        us.clock = Some(clock);
+        us.restart();
+        us.wait_until_ready();
+        us.succeed(&format!("user set {edited} --upload-factor 150"));
+        us.clock = None;
+        us.restart();
+        eu.start();
+        wait_until("the nodes have met", || us.members_up() == 2 && us.is_ready() && eu.is_ready());
+
+        us.succeed(&format!("user set {banned} --access disabled"));
+        us.succeed(&format!("user rotate {rotated} --grace 0s"));
+        eu.succeed(&format!("user set {edited} --access disabled"));
+        for host in [&eu, &us] {
+            for (user, refusal) in [(edited, "disabled"), (banned, "disabled"), (rotated, "unknown passkey")] {
+                let what = format!("{} refuses user {user} as {refusal}", host.id);
+                wait_until(&what, || {
+                    // Slower than the rate limit.
+                    sleep(Duration::from_millis(200));
+                    host.announce(user, 1, "").is_some_and(|reason| reason.contains(refusal))
+                });
+            }
+        }
+        wait_for_cluster(&[&eu, &us]);
+    }
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn corrected_clock_costs_no_credit() {
+    let network = Network::loopback();
+    let [mut eu] = cluster(&network, ["eu-1"]);
+    let mut total = 0;
+    for clock in [Some("+1d"), None, Some("-8h"), None, Some("+30d"), None] {
+        eu.clock = clock;
+        eu.restart();
+        eu.wait_until_ready();
+        // One client keeps running, and another is restarted.
+        assert_eq!(eu.announce(1, 1, &format!("&uploaded={total}")), None);
+        total += MB;
+        assert_eq!(eu.announce(1, 1, &format!("&uploaded={total}")), None);
+        eu.upload(2..=2, MB);
+        assert_eq!(eu.uploaded(), Ok(2 * total), "{clock:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn withdrawals_outlive_edits_on_the_other_side() {
+    let network = Network::loopback();
+    let [mut eu, mut us] = cluster(&network, ["eu-1", "us-1"]);
+    let torrent = hex::encode(info_hash(2));
+    us.kill();
+    for command in ["user remove 1", "user set 2 --access disabled", "user rotate 3 --grace 0s", "user add ann"] {
+        eu.succeed(command);
+    }
+    eu.succeed(&format!("torrent remove {torrent}"));
+    eu.kill();
+    us.start();
+    us.wait_until_ready();
+    for user in 1..=3 {
+        us.succeed(&format!("user set {user} --upload-factor 150"));
+    }
+    us.succeed(&format!("torrent add {torrent} --download-factor 0"));
+    us.succeed("user add ann");
+    eu.start();
+    wait_for_cluster(&[&eu, &us]);
+
+    for host in [&eu, &us] {
+        wait_until("the edit has arrived", || host.run("user show 2").1.contains("150"));
+        assert_converges("the removal", Some("unregistered torrent".into()), || host.announce(4, 2, ""));
+        for (user, refusal) in [(1, "unknown passkey"), (2, "disabled"), (3, "unknown passkey")] {
+            let reason = host.announce(user, 1, "");
+            assert!(reason.as_ref().is_some_and(|it| it.contains(refusal)), "user {user} at {}: {reason:?}", host.id);
+        }
+        host.wait_for_condition("duplicate_name");
+        assert!(host.run("user set ann --access disabled").1.contains("several users are named ann"));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn different_factors_are_an_error() {
+    let network = Network::loopback();
+    let [eu, mut us] = cluster(&network, ["eu-1", "us-1"]);
+    let settings = us.read("etc/tidings.toml");
+    assert!(settings.contains("upload_factor = 100"));
+    std::fs::write(us.path("etc/tidings.toml"), settings.replace("upload_factor = 100", "upload_factor = 200"))
+        .unwrap();
+    us.restart();
+    eu.wait_for_condition("factors_differ");
+    assert_eq!(eu.run("status").0, 1);
+}

@@ -1,0 +1,132 @@
+//! Maintenance of a private tracker, with real processes and the commands of the guides.
+//!
+//! Most tests separate nodes by running only one side at a time, which needs no privileges.
+
+mod bounds;
+mod clocks;
+mod disks;
+mod revocation;
+
+use std::fs;
+use std::ops::RangeInclusive;
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tidings_testkit::http;
+use tidings_testkit::network::Network;
+use tidings_testkit::wait::{assert_converges, wait_for_ok, wait_until};
+
+use crate::hosts::{Host, wait_for_cluster};
+use crate::private::{info_hash, passkey, target, text_field};
+
+const MB: u64 = 1_000_000;
+const USERS: u32 = 20;
+const TORRENTS: u32 = 3;
+
+/// Creates a private cluster with `tidings cluster init` and `join`, and imports users and torrents.
+fn cluster<'a, const N: usize>(network: &'a Network, ids: [&'static str; N]) -> [Host<'a>; N] {
+    let mut hosts = ids.map(|id| Host::new(network, id));
+    let token = hosts[0].init("--set private.enabled=true");
+    for host in &mut hosts[1..] {
+        host.join(&token);
+    }
+    wait_for_cluster(&hosts.each_ref());
+    hosts[0].import(USERS, TORRENTS);
+    for host in &hosts {
+        wait_until("the users have arrived", || host.run(&format!("user show {USERS}")).0 == 0);
+    }
+    hosts
+}
+
+/// Returns the join token in the output of a command.
+fn token_in(text: &str) -> &str {
+    text.split_whitespace().find(|word| word.starts_with("tidings1-")).unwrap()
+}
+
+impl Host<'_> {
+    fn import(&self, users: u32, torrents: u32) {
+        let torrent = |id| format!("{{\"id\":{id},\"info_hash\":\"{}\"}}\n", hex::encode(info_hash(id)));
+        let user = |id| format!("{{\"id\":{id},\"name\":\"user{id}\",\"passkey\":\"{}\"}}\n", passkey(id));
+        let file = self.path("import.jsonl");
+        fs::write(&file, (1..=torrents).map(torrent).collect::<String>()).unwrap();
+        self.succeed(&format!("torrent import {}", file.display()));
+        fs::write(&file, (1..=users).map(user).collect::<String>()).unwrap();
+        self.succeed(&format!("user import {}", file.display()));
+    }
+
+    /// Returns the failure reason, if there is one.
+    fn announce(&self, user: u32, torrent: u32, rest: &str) -> Option<String> {
+        let addr = self.addr(6969);
+        let reply = self.network.enter(&self.id[..2], || http::get(addr, &target(&passkey(user), torrent, rest)));
+        text_field(&reply.body, "failure reason")
+    }
+
+    /// Each of `users` starts a client, uploads `bytes` and stops it.
+    #[track_caller]
+    fn upload(&self, users: RangeInclusive<u32>, bytes: u64) {
+        for user in users {
+            assert_eq!(self.announce(user, 1, "&event=started"), None);
+            assert_eq!(self.announce(user, 1, &format!("&uploaded={}", bytes / 2)), None);
+            assert_eq!(self.announce(user, 1, &format!("&uploaded={bytes}&event=stopped")), None);
+        }
+    }
+
+    /// Returns the sum of all users' uploads, or the error of `tidings user list`.
+    fn uploaded(&self) -> Result<u64, String> {
+        let (code, text) = self.run("user list --json");
+        if code != 0 {
+            return Err(text);
+        }
+        let users: Vec<Value> = serde_json::from_str(&text).unwrap();
+        Ok(users.iter().map(|user| user["totals"]["uploaded"].as_u64().unwrap()).sum())
+    }
+
+    fn admin_get(&self, path: &str) -> http::Reply {
+        let addr = self.addr(7070);
+        self.network.enter(&self.id[..2], || http::get(addr, path))
+    }
+
+    fn is_ready(&self) -> bool {
+        self.admin_get("/readyz").status == 200
+    }
+
+    #[track_caller]
+    fn wait_until_ready(&self) {
+        wait_until(&format!("{} is ready", self.id), || self.is_ready());
+    }
+
+    #[track_caller]
+    fn wait_for_condition(&self, name: &str) {
+        wait_until(&format!("{} reports {name}", self.id), || self.run("status").1.contains(name));
+    }
+
+    fn wait_for_exit(&mut self) {
+        wait_until("the node has stopped", || self.node.as_mut().unwrap().try_wait().unwrap().is_some());
+        self.node = None;
+    }
+
+    fn terminate(&mut self) {
+        kill_process(Pid::from_child(self.node.as_ref().unwrap()), Signal::TERM).unwrap();
+        self.wait_for_exit();
+    }
+
+    /// Kills the node and empties its data directory. The settings are on another disk.
+    fn lose_disk(&mut self) {
+        self.kill();
+        fs::remove_dir_all(self.path("data")).unwrap();
+        fs::create_dir(self.path("data")).unwrap();
+    }
+
+    fn restart(&mut self) {
+        self.kill();
+        self.start();
+    }
+}
+
+#[track_caller]
+fn assert_totals(hosts: &[&Host<'_>], expected: u64) {
+    for host in hosts {
+        wait_for_ok(&format!("{} reports totals", host.id), || host.uploaded());
+        assert_converges(&format!("the totals of {}", host.id), Ok(expected), || host.uploaded());
+    }
+}

@@ -1,0 +1,306 @@
+//! Members who share addresses cannot harm each other.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Instant;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use rustix::process::Signal;
+use serde_json::Value;
+use tidings_testkit::binary::binary;
+use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::http::{Reply, compact_peers, escaped};
+use tidings_testkit::network::Network;
+use tidings_testkit::wait::{assert_converges, wait_until};
+
+use super::{Site, info_hash, number_field, passkey, target, text_field};
+
+const NODES: [&str; 2] = ["eu-1", "eu-2"];
+const SHARED: &str = "203.0.113.1";
+const SHARED_IPV6: &str = "2001:db8::1";
+const GIB: u64 = 1 << 30;
+/// The user who looks at swarms.
+const OBSERVER: u32 = 1;
+
+fn start(nodes: &[&str], users: u32, torrents: u32, settings: &[&str]) -> Site {
+    let site =
+        Site::start(Network::loopback(), nodes, &[&["announce.trusted_proxies=['127.0.0.0/8']"], settings].concat());
+    site.populate(nodes[0], users, torrents);
+    for node in nodes {
+        site.wait_for_access(node, &passkey(users), torrents);
+    }
+    site
+}
+
+impl Site {
+    #[track_caller]
+    fn announce_as(&self, user: u32, client: &str, torrent: u32, rest: &str) -> Reply {
+        let reply = self.request_from(client, "eu-1", &target(&passkey(user), torrent, rest));
+        assert_eq!(text_field(&reply.body, "failure reason"), None);
+        reply
+    }
+
+    /// Returns the IPv4 peers that a leecher gets, sorted.
+    fn peers(&self, node: &str, torrent: u32) -> Vec<SocketAddr> {
+        let observe = |event| {
+            let rest = format!("&left=1&numwant=200&event={event}");
+            self.request_from("198.51.100.1", node, &target(&passkey(OBSERVER), torrent, &rest))
+        };
+        let mut peers = compact_peers(&observe("started"));
+        observe("stopped");
+        peers.sort();
+        peers
+    }
+
+    fn ports(&self, torrent: u32) -> Vec<u16> {
+        self.peers("eu-1", torrent).iter().map(SocketAddr::port).collect()
+    }
+
+    fn total(&self, user: u32, name: &str) -> u64 {
+        self.json("eu-1", &format!("user show {user}"))["totals"][name].as_u64().unwrap()
+    }
+}
+
+fn peer_id(number: u32) -> String {
+    format!("&peer_id=-qB5000-{number:012}")
+}
+
+#[test]
+#[ignore = "slow"]
+fn peer_belongs_to_its_user_on_every_node() {
+    let mut site = start(&NODES, 4, 4, &[]);
+    site.try_run("eu-1", "user set 4 --access disabled", "").unwrap();
+    site.announce_as(2, SHARED, 1, "&port=5000&event=started");
+    for (neighbour, rest) in
+        [(3, "&event=stopped"), (4, "&event=stopped"), (3, "&left=9"), (3, "&left=9&event=stopped")]
+    {
+        let reply = site.announce_as(neighbour, SHARED, 1, &format!("&port=5000{rest}"));
+        assert!(neighbour == 4 || number_field(&reply.body, "complete") == 1, "{rest}");
+    }
+    assert_eq!(site.ports(1), [5000]);
+
+    for port in 6000..6005 {
+        site.announce_as(2, SHARED, 2, &format!("&port={port}"));
+    }
+    assert_eq!(site.ports(2), [6004], "the port of a VPN has changed");
+    site.announce_as(2, "203.0.113.2", 2, "&port=6005");
+    assert_eq!(site.ports(2), [6005], "its address has changed");
+    site.announce_as(2, "203.0.113.2", 2, &format!("&port=6005{}", peer_id(1)));
+    assert_eq!(site.ports(2), [6005], "the peer ID has changed");
+    site.announce_as(2, "203.0.113.2", 2, "&port=6005&event=stopped");
+    assert_eq!(site.ports(2), [6005], "the old peer ID stops late");
+    site.announce_as(2, SHARED, 2, &format!("&port=6006&event=stopped{}", peer_id(1)));
+    assert_eq!(site.ports(2), [0; 0], "a stop comes from yet another port");
+
+    site.announce_as(2, SHARED, 3, "&port=5000");
+    for number in 0..100 {
+        site.announce_as(3, SHARED, 3, &format!("&port={}{}", 7000 + number, peer_id(number)));
+    }
+    let flooded = site.ports(3);
+    assert_eq!(flooded, [5000, 7061, 7062, 7063], "three peers, and 64 records in all");
+
+    site.announce_as(2, SHARED, 4, "&port=5000");
+    site.announce_as(2, SHARED_IPV6, 4, "&port=5000");
+    let reply = site.announce_as(3, SHARED_IPV6, 4, "&port=5001&left=1");
+    assert_eq!(
+        (compact_peers(&reply).len(), number_field(&reply.body, "complete")),
+        (1, 2),
+        "one client in each family"
+    );
+
+    // Replicas, snapshots and pulls all keep the users.
+    let expected = [vec![5000], vec![], flooded];
+    for (lost, other) in [("eu-2", "eu-1"), ("eu-1", "eu-2")] {
+        site.signal(lost, Signal::KILL);
+        let ports = |torrent| site.peers(other, torrent).iter().map(SocketAddr::port).collect::<Vec<_>>();
+        assert_converges("the peers are still there", expected.clone(), || [1, 2, 3].map(ports));
+        site.launch(lost, &[]);
+        site.wait_ready();
+    }
+    site.announce_as(3, SHARED, 1, "&port=5000&event=stopped");
+    assert_eq!(site.ports(1), [5000]);
+    site.announce_as(2, SHARED, 1, "&port=5000&event=stopped");
+    assert_eq!(site.ports(1), [0; 0]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn administrator_corrects_totals_and_starts_freeleech() {
+    let site = start(&NODES, 2, 1, &[]);
+    let transfer = |gib: u64| site.announce_as(2, SHARED, 1, &format!("&uploaded={0}&downloaded={0}", gib * GIB));
+    let totals = || ["uploaded", "downloaded"].map(|name| site.total(2, name) / GIB);
+    transfer(0);
+    transfer(50);
+    for (correction, expected) in [("--uploaded 2GiB", [2, 50]), ("--uploaded 3GiB --downloaded 60GiB", [3, 60])] {
+        site.try_run("eu-1", &format!("user set 2 {correction}"), "").unwrap();
+        assert_eq!(totals(), expected);
+    }
+    transfer(51);
+    assert_eq!(totals(), [4, 61]);
+    let shown = site.try_run("eu-1", "user show 2", "").unwrap();
+    assert!(shown.contains("-47.0 GiB / +10.0 GiB") && shown.contains(&hex::encode(info_hash(1))), "{shown}");
+
+    site.try_run("eu-2", "factors --download-factor 0 --upload-factor 200", "").unwrap();
+    wait_until("the other node has the factors", || site.json("eu-1", "factors")["download_factor"] == 0);
+    transfer(52);
+    assert_eq!(totals(), [6, 61]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn completed_count_outlives_the_swarm() {
+    let timing =
+        ["announce.interval=2s", "announce.min_interval=1s", "announce.peer_ttl=4s", "private.checkpoint_interval=1s"];
+    let mut site = start(&["eu-1"], 3, 1, &timing);
+    for (user, downloaded) in [(2, 9), (3, 0)] {
+        site.announce_as(user, SHARED, 1, "&left=9&event=started");
+        site.announce_as(user, SHARED, 1, &format!("&downloaded={downloaded}"));
+    }
+    let swarm = format!("/api/v1/swarms/{}", hex::encode(info_hash(1)));
+    wait_until("the swarm has expired", || {
+        site.get("eu-1", &swarm).is_none_or(|it| it.contains("no recent announces"))
+    });
+    let scrape = format!("/scrape/{}?info_hash={}", passkey(2), escaped(&info_hash(1)));
+    assert_converges("only the download counts", 1, || number_field(&site.request("eu-1", &scrape).body, "downloaded"));
+    site.signal("eu-1", Signal::KILL);
+    site.launch("eu-1", &[]);
+    site.wait_ready();
+    assert_eq!(number_field(&site.announce_as(3, SHARED, 1, "").body, "downloaded"), 1);
+}
+
+/// A seeder that follows the protocol, with a VPN whose port may change.
+struct Honest {
+    user: u32,
+    ip: &'static str,
+    port: u16,
+    is_running: bool,
+    /// Since the last start.
+    uploaded: u64,
+    total: u64,
+}
+
+impl Honest {
+    fn step(&mut self, site: &Site, torrent: u32, random: &mut StdRng) {
+        let event = match self.is_running {
+            false => "started",
+            true if random.random_bool(0.2) => "stopped",
+            true => "",
+        };
+        let bytes = if self.is_running { random.random_range(0..GIB / 4) } else { 0 };
+        self.uploaded = if self.is_running { self.uploaded + bytes } else { 0 };
+        self.total += bytes;
+        self.is_running = event != "stopped";
+        if random.random_bool(0.2) {
+            self.port += 10;
+        }
+        let rest = format!("&port={}&uploaded={}&event={event}{}", self.port, self.uploaded, peer_id(self.user));
+        let reply =
+            site.request_from(self.ip, NODES.choose(random).unwrap(), &target(&passkey(self.user), torrent, &rest));
+        assert!(reply.contains(b"tracker id") && !reply.contains(b"warning"), "{}", reply.text());
+    }
+}
+
+/// Sends anything, mostly with the address, port or peer ID of `victim`.
+fn attack(site: &Site, user: u32, torrent: u32, victim: &Honest, random: &mut StdRng) {
+    let ip = *[victim.ip, victim.ip, SHARED, SHARED_IPV6].choose(random).unwrap();
+    let port = if random.random_bool(0.7) { victim.port } else { random.random() };
+    let peer_id = peer_id(if random.random_bool(0.5) { victim.user } else { random.random() });
+    let event = *["", "started", "stopped", "stopped", "completed", "paused"].choose(random).unwrap();
+    let mut rest = format!("&port={port}&event={event}{peer_id}");
+    for name in ["uploaded", "downloaded", "corrupt", "left"] {
+        let shift = *[0, 20, 24, 28, 30, 50, 63].choose(random).unwrap();
+        rest += &format!("&{name}={}", random.random::<u64>() >> shift);
+    }
+    site.request_from(ip, NODES.choose(random).unwrap(), &target(&passkey(user), torrent, &rest));
+}
+
+#[test]
+#[ignore = "slow"]
+fn hostile_members_harm_nobody_and_stay_within_their_allowance() {
+    const HONEST: u32 = 4;
+    /// The last of them is banned.
+    const HOSTILE: u32 = 3;
+    let seeds: u32 = choose(2, 40);
+    let site = start(&NODES, OBSERVER + seeds * (HONEST + HOSTILE), seeds, &[]);
+    let mut requests = 0;
+    for torrent in 1..=seeds {
+        let mut random = StdRng::seed_from_u64(torrent.into());
+        let began = Instant::now();
+        let first = OBSERVER + 1 + (torrent - 1) * (HONEST + HOSTILE);
+        let honest = |(user, ip)| Honest {
+            user,
+            ip,
+            port: 5000 + (user - first) as u16,
+            is_running: false,
+            uploaded: 0,
+            total: 0,
+        };
+        let mut honest: Vec<_> = (first..).zip([SHARED, SHARED, SHARED, "203.0.113.2"]).map(honest).collect();
+        let hostile: Vec<_> = (first + HONEST..first + HONEST + HOSTILE).collect();
+        site.try_run("eu-1", &format!("user set {} --access disabled", hostile[2]), "").unwrap();
+
+        for step in 0..60 {
+            honest[random.random_range(0..HONEST as usize)].step(&site, torrent, &mut random);
+            for _ in 0..4 {
+                attack(
+                    &site,
+                    *hostile.choose(&mut random).unwrap(),
+                    torrent,
+                    honest.choose(&mut random).unwrap(),
+                    &mut random,
+                );
+            }
+            let mut listed = site.peers("eu-1", torrent);
+            for member in honest.iter().filter(|member| member.is_running) {
+                let addr = SocketAddr::new(member.ip.parse().unwrap(), member.port);
+                let at = listed.iter().position(|peer| *peer == addr);
+                listed.remove(at.unwrap_or_else(|| panic!("seed {torrent}, step {step}: {addr} is gone")));
+            }
+            // The ban may take a moment to reach the other node.
+            assert!(listed.len() <= 3 * hostile.len(), "seed {torrent}, step {step}: {listed:?}");
+            requests += 7;
+        }
+
+        for member in &honest {
+            assert_converges("an honest total is exact", member.total, || site.total(member.user, "uploaded"));
+            assert_eq!(["downloaded", "flagged"].map(|name| site.total(member.user, name)), [0, 0]);
+        }
+        let allowance = 64 * GIB + began.elapsed().as_micros() as u64 * 1250;
+        for user in hostile {
+            assert!(site.total(user, "uploaded") <= allowance, "seed {torrent}");
+        }
+        let swarm = site.get("eu-1", &format!("/api/v1/swarms/{}", hex::encode(info_hash(torrent)))).unwrap();
+        let swarm: Value = serde_json::from_str(&swarm).unwrap();
+        let ports: BTreeSet<_> = honest.iter().flat_map(|member| (5000..=member.port).rev().step_by(10)).collect();
+        let records: u64 =
+            ["seeders", "leechers", "stopped"].iter().map(|name| swarm["ipv4"][name].as_u64().unwrap()).sum();
+        assert!(
+            records <= u64::from(64 * HOSTILE + OBSERVER) + ports.len() as u64,
+            "seed {torrent}: {records} records"
+        );
+    }
+    Figures::default().note("requests without a violation", requests);
+}
+
+#[test]
+#[ignore = "slow"]
+fn load_generator_announces_with_passkeys() {
+    let site = start(&["eu-1"], 20, 1, &["announce.trusted_proxies=[]"]);
+    let write = |name: &str, lines: Vec<String>| {
+        let path = site.dir.path().join(name);
+        std::fs::write(&path, lines.join("\n")).unwrap();
+        path
+    };
+    let mut load = Command::new(binary());
+    load.args(["load", "--fill", "--verify", "--duration", "1s", "--target"]);
+    load.arg(format!("http://{}/announce/PASSKEY", site.announce("eu-1")));
+    load.arg("--passkeys").arg(write("passkeys", (1..=20).map(passkey).collect()));
+    load.arg("--torrents").arg(write("torrents", vec![hex::encode(info_hash(1))]));
+    let output = load.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains(" 0 extra"), "{output:?}");
+    assert!((1..=20).any(|user| site.total(user, "uploaded") > 0));
+}

@@ -1,0 +1,226 @@
+//! A UNIT3D site with three nodes: moving between trackers, and the rules that span nodes.
+
+use std::thread::{scope, sleep};
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::http::{self, compact_peers, escaped};
+use tidings_testkit::network::Network;
+use tidings_testkit::wait::assert_converges;
+
+use super::database::{API_KEY, Database};
+use super::{Site, info_hash, number_field, passkey, target, text_field};
+
+const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
+/// The site's rows tell times only to the second.
+const SWITCH_DELAY: Duration = Duration::from_millis(1100);
+
+/// Starts the nodes, of which only the first can reach the database.
+fn start(network: Network, db: &Database) -> Site {
+    let mut site =
+        Site::start(network, &[], &["announce.trusted_proxies=['127.0.0.0/8']", "unit3d.flush_interval=300ms"]);
+    site.launch(NODES[0], &db.settings(db.addr));
+    site.wait_ready();
+    for node in &NODES[1..] {
+        site.launch(node, &[]);
+    }
+    site.wait_ready();
+    for node in NODES {
+        site.wait_for_access(node, &passkey(1), 1);
+    }
+    site
+}
+
+fn post(site: &Site, path: &str) -> http::Reply {
+    http::send(site.announce(NODES[0]), &format!("POST /announce/{API_KEY}/{path}"), "content-length: 0\r\n").unwrap()
+}
+
+/// A client that downloads and uploads for ever, and is restarted from time to time.
+struct Client {
+    user: u32,
+    torrent: u32,
+    random: StdRng,
+    peer_id: String,
+    tracker_id: String,
+    event: &'static str,
+    /// Uploaded in this run. It has downloaded half as much.
+    uploaded: u64,
+    total: u64,
+}
+
+impl Client {
+    fn advance(&mut self) {
+        if self.event == "stopped" {
+            // qBittorrent keeps its peer ID when a torrent is resumed, but not when it is restarted.
+            if self.peer_id.is_empty() || self.random.random() {
+                self.peer_id = format!("-qB5000-{:012}", self.random.random::<u32>());
+                self.tracker_id.clear();
+            }
+            self.event = "started";
+            self.uploaded = 0;
+            return;
+        }
+        let bytes = 2 * self.random.random_range(0..1_000_000);
+        self.uploaded += bytes;
+        self.total += bytes;
+        self.event = if self.random.random_bool(0.2) { "stopped" } else { "" };
+    }
+
+    fn announce_to(&mut self, site: &Site) {
+        let Self { user, peer_id, tracker_id, event, uploaded, .. } = &self;
+        let rest = format!(
+            "&peer_id={peer_id}&port={}&uploaded={uploaded}&downloaded={}&left=1&event={event}&trackerid={tracker_id}",
+            50_000 + user,
+            uploaded / 2
+        );
+        let reply =
+            site.request(NODES.choose(&mut self.random).unwrap(), &target(&passkey(self.user), self.torrent, &rest));
+        self.tracker_id = text_field(&reply.body, "tracker id").unwrap_or_else(|| panic!("{}", reply.text()));
+    }
+
+    /// Returns what the other tracker does for the announce: it credits the increase over the client's row.
+    fn announce_sql(&self) -> String {
+        let Self { user, torrent, peer_id, uploaded, .. } = self;
+        let downloaded = uploaded / 2;
+        let row = format!("user_id = {user} AND torrent_id = {torrent} AND peer_id = '{peer_id}'");
+        let increase =
+            |column, new: u64| format!("COALESCE((SELECT {new} - LEAST({column}, {new}) FROM peers WHERE {row}), 0)");
+        format!(
+            "UPDATE users SET uploaded = uploaded + {}, downloaded = downloaded + {} WHERE id = {user}; \
+             REPLACE INTO peers VALUES ({user}, {torrent}, '{peer_id}', X'C0000201', {}, 'old', {uploaded}, {downloaded}, 1, \
+             FALSE, {}, TRUE, FALSE, NOW(), NOW());",
+            increase("uploaded", *uploaded),
+            increase("downloaded", downloaded),
+            50_000 + user,
+            self.event != "stopped",
+        )
+    }
+}
+
+#[test]
+#[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
+fn moving_back_and_forth_counts_every_byte_once() {
+    const ROUNDS: usize = 4;
+    let users: u32 = choose(12, 100);
+    let torrents: u32 = choose(2, 10);
+    let network = Network::loopback();
+    let db = Database::create(&network, users + 1, torrents);
+    let site = start(network, &db);
+    let mut clients = Vec::new();
+    for (user, torrent) in (1..=users).flat_map(|user| (1..=torrents).map(move |torrent| (user, torrent))) {
+        let random = StdRng::seed_from_u64(clients.len() as u64);
+        let peer_id = String::new();
+        clients.push(Client {
+            user,
+            torrent,
+            random,
+            peer_id,
+            tracker_id: String::new(),
+            event: "stopped",
+            uploaded: 0,
+            total: 0,
+        });
+    }
+
+    for _ in 0..4 {
+        for _ in 0..ROUNDS {
+            for clients in clients.chunks_mut(100) {
+                let mut sql = String::new();
+                for client in clients {
+                    client.advance();
+                    sql += &client.announce_sql();
+                }
+                db.sql(&format!("BEGIN; {sql} COMMIT"));
+            }
+        }
+        sleep(SWITCH_DELAY);
+
+        assert_eq!(post(&site, "reread").status, 200);
+        let newcomer =
+            |event| site.request("us-1", &target(&passkey(users + 1), 1, &format!("&numwant=200&event={event}")));
+        for client in clients.iter().filter(|client| client.torrent == 1 && client.event != "stopped") {
+            let is_listed =
+                || compact_peers(&newcomer("")).iter().any(|peer| u32::from(peer.port()) == 50_000 + client.user);
+            assert_converges("the swarm has the other tracker's peers", true, is_listed);
+        }
+        newcomer("stopped");
+
+        scope(|threads| {
+            for clients in clients.chunks_mut(4 * torrents as usize) {
+                threads.spawn(|| {
+                    for _ in 0..ROUNDS {
+                        for client in &mut *clients {
+                            client.advance();
+                            client.announce_to(&site);
+                        }
+                    }
+                });
+            }
+        });
+        let totals = clients.chunks(torrents as usize).map(|own| own.iter().map(|client| client.total).sum::<u64>());
+        let expected: Vec<_> = totals.map(|total| format!("{total} {}", total / 2)).collect();
+        db.wait_for(
+            &format!("SELECT uploaded, downloaded FROM users WHERE id <= {users} ORDER BY id"),
+            &expected.join("\n"),
+        );
+        sleep(SWITCH_DELAY);
+    }
+    Figures::default()
+        .note(&format!("exact totals on {}", db.sql("SELECT VERSION()")), format!("{} clients", clients.len()));
+}
+
+#[test]
+#[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
+fn rules_of_the_site_hold_across_nodes() {
+    const TORRENTS: u32 = 20;
+    let network = Network::loopback();
+    let db = Database::create(&network, 2, TORRENTS);
+    db.sql("UPDATE `groups` SET download_slots = 2");
+    let site = start(network, &db);
+    let has_slot = |torrent: u32, rest: &str| {
+        let reply = site.request(NODES[torrent as usize % 3], &target(&passkey(1), torrent, rest));
+        assert!(reply.contains(b"tracker id"), "{}", reply.text());
+        !reply.contains(b"download slots")
+    };
+    let download_all = || -> Vec<u32> {
+        scope(|threads| {
+            let announce = |torrent| threads.spawn(move || has_slot(torrent, "&left=9").then_some(torrent));
+            let announces: Vec<_> = (1..=TORRENTS).map(announce).collect();
+            announces.into_iter().filter_map(|announce| announce.join().unwrap()).collect()
+        })
+    };
+    let at_first = download_all().len();
+    assert!((2..=2 * NODES.len()).contains(&at_first), "{at_first}");
+    assert_converges("two downloads have a slot", 2, || download_all().len());
+    let downloads = download_all();
+    assert_eq!(download_all(), downloads);
+    db.wait_for("SELECT SUM(leechers) FROM torrents", "2");
+    let leechers = |torrent| {
+        let scrape = format!("/scrape/{}?info_hash={}", passkey(2), escaped(&info_hash(torrent)));
+        number_field(&site.request("eu-1", &scrape).body, "incomplete")
+    };
+    assert_converges("the swarms have two leechers", 2, || (1..=TORRENTS).map(leechers).sum::<u64>());
+    let next = (1..=TORRENTS).find(|it| it % 3 == downloads[0] % 3 && !downloads.contains(it)).unwrap();
+    has_slot(downloads[0], "&downloaded=9");
+    assert!(has_slot(next, "&left=9"), "a download begins just after another has finished");
+    Figures::default().note("downloads with a slot, at first and settled", format!("{at_first}, {}", downloads.len()));
+
+    assert!(site.failure("us-1", &target(&passkey(2), 99, "")).is_some());
+    db.wait_for("SELECT user_id FROM unregistered_info_hashes WHERE info_hash = UNHEX(SHA1(99))", "2");
+
+    for number in 0..choose(60, 1500) {
+        site.request("eu-2", &target(&passkey(2), 1, &format!("&peer_id=-qB5000-{number:012}&uploaded={number}")));
+    }
+    let last = choose(59, 1499);
+    db.wait_for(
+        "SELECT MAX(uploaded), SUM(active), COUNT(*) <= 8 FROM peers WHERE user_id = 2",
+        &format!("{last} 3 1"),
+    );
+
+    let reload = post(&site, "config/reload");
+    assert!(reload.status == 501 && reload.contains(b"tidings factors"), "{}", reload.text());
+    site.try_run("eu-2", "factors --download-factor 0", "").unwrap();
+}
