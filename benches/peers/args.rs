@@ -20,7 +20,7 @@ pub struct Args {
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Subject::DEFAULT)]
     only: Vec<Subject>,
     /// Measurements to run.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Udp, Part::Http, Part::Connections, Part::Memory])]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Part::value_variants().to_vec())]
     parts: Vec<Part>,
     /// Also measure another build of Tidings, such as the last release, and report the ratio.
     #[arg(long, value_name = "BINARY")]
@@ -45,12 +45,16 @@ pub struct Args {
 /// A kind of measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Part {
+    /// UDP clients at 10,000 and 2,000 per second, and no clients. Ignores `--only`.
+    Paced,
     /// UDP announces from `aquatic_udp_load_test`.
     Udp,
     /// HTTP keep-alive announces from `wrk`.
     Http,
-    /// One HTTP or HTTPS connection per announce, against Debian's opentracker. Ignores `--only`.
+    /// One HTTP connection per announce, against Debian's opentracker. Ignores `--only`.
     Connections,
+    /// A full TLS handshake per announce, and UDP beside 500 handshakes. Ignores `--only`.
+    Https,
     /// Resident memory with a million swarms.
     Memory,
 }

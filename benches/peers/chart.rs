@@ -60,7 +60,11 @@ pub fn svg(report: &Report) -> String {
 
 fn colour(subject: Subject) -> &'static str {
     match subject {
-        Subject::Tidings | Subject::TidingsWildcard | Subject::TidingsTls | Subject::Reference => "#0f766e",
+        Subject::Tidings
+        | Subject::TidingsWildcard
+        | Subject::TidingsEightThreads
+        | Subject::TidingsCluster
+        | Subject::Reference => "#0f766e",
         Subject::Aquatic | Subject::AquaticWildcard | Subject::Opentracker => "#7c8ea3",
         Subject::Bare | Subject::BareWildcard => "#c9a227",
     }

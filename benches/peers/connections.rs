@@ -1,4 +1,4 @@
-//! One connection per announce, as real clients use HTTP: Tidings against opentracker, and Tidings over TLS.
+//! One connection per announce, as real clients use HTTP: Tidings against opentracker.
 
 use anyhow::{Context, Result, ensure};
 
@@ -11,7 +11,7 @@ use crate::servers::{BareReply, Server, Transport};
 use crate::subject::Subject;
 
 pub fn rounds(args: &Args, tools: &Tools) -> Result<Rows> {
-    let subjects = [Subject::Opentracker, Subject::Tidings, Subject::TidingsTls, Subject::Reference];
+    let subjects = [Subject::Opentracker, Subject::Tidings, Subject::Reference];
     let subjects = subjects.into_iter().filter(|it| *it != Subject::Reference || args.reference.is_some());
     let load = HttpLoad::new(tools, Population::Leechers)?;
     let mut rows = Rows::default();

@@ -13,6 +13,9 @@ pub fn write(report: &Report) -> Result<()> {
     if !report.connections.0.is_empty() {
         replace_section(&root.join("docs/results/performance.md"), "connections", &report.connections_table())?;
     }
+    for (name, table) in report.other_tables() {
+        replace_section(&root.join("docs/results/performance.md"), name, &table)?;
+    }
     if report.udp.0.is_empty() {
         return Ok(());
     }

@@ -108,11 +108,7 @@ impl HttpLoad {
             format!("--connections={CONNECTIONS}"),
             "--duration=1s".to_owned(),
             "--script=announces.lua".to_owned(),
-            format!(
-                "{}://{}/announce",
-                if server.subject == Subject::TidingsTls { "https" } else { "http" },
-                server.address
-            ),
+            format!("http://{}/announce", server.address),
         ];
         let cpu = server.process.cpu_seconds()?;
         let mut wrk = Pinned::spawn(LOAD_CORE, "wrk", &self.work, "wrk".as_ref(), args, Stdio::piped())?;

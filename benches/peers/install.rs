@@ -47,11 +47,13 @@ impl Tools {
         if args.includes(Part::Udp) {
             tools.install("aquatic_udp_load_test", &root)?;
         }
-        if aquatic && (args.includes(Part::Udp) || args.includes(Part::Memory)) {
+        if args.includes(Part::Paced) || (aquatic && (args.includes(Part::Udp) || args.includes(Part::Memory))) {
             tools.install("aquatic_udp", &root)?;
         }
         if args.includes(Part::Connections) {
             check_wrk()?;
+        }
+        if args.includes(Part::Connections) || args.includes(Part::Paced) {
             let found = Command::new("opentracker").arg("-h").output().is_ok();
             ensure!(found, "opentracker is missing: install it (apt-get install opentracker) or pass --parts");
         }

@@ -13,9 +13,12 @@ mod connections;
 mod docs;
 mod http_client;
 mod http_load;
+mod https;
 mod install;
 mod machine;
 mod memory;
+mod paced;
+mod paced_client;
 mod report;
 mod servers;
 mod subject;
@@ -26,6 +29,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
+use rustix::thread::{CpuSet, sched_setaffinity};
+use tidings_testkit::pinned::LOAD_CORE;
 
 use crate::args::{Args, Bare, Part};
 use crate::http_client::Population;
@@ -63,6 +68,13 @@ fn bench(args: &Args) -> Result<()> {
 
     let tools = Tools::prepare(args)?;
     let mut report = Report::new(args);
+    // Some workloads are sent by this process. Its threads inherit the affinity.
+    let mut load_core = CpuSet::new();
+    load_core.set(LOAD_CORE);
+    sched_setaffinity(None, &load_core).context("cannot pin the load")?;
+    if args.includes(Part::Paced) {
+        report.paced = paced::Samples::measure(args, &tools)?;
+    }
     if args.includes(Part::Udp) {
         report.udp = udp_rounds(args, &tools)?;
     }
@@ -72,11 +84,17 @@ fn bench(args: &Args) -> Result<()> {
     if args.includes(Part::Connections) {
         report.connections = connections::rounds(args, &tools)?;
     }
+    if args.includes(Part::Https) {
+        report.https = https::Samples::measure(args, &tools)?;
+    }
     if args.includes(Part::Memory) {
         report.memory = memory::measure(args, &tools)?;
     }
 
     println!("\n{}\n{}", report.markdown(), report.connections_table());
+    for (_, table) in report.other_tables() {
+        println!("{table}");
+    }
     if let Some(path) = &args.json {
         let json = serde_json::to_string_pretty(&report)?;
         std::fs::write(path, json).with_context(|| format!("cannot write {}", path.display()))?;

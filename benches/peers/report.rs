@@ -6,8 +6,11 @@ use serde::Serialize;
 use tidings_testkit::comparison::median;
 
 use crate::args::Args;
+use crate::http_client::PEERS_WANTED;
+use crate::https::{self, Certificate};
 use crate::machine::Machine;
 use crate::memory::{self, Memory};
+use crate::paced;
 use crate::subject::Subject;
 
 /// One server in one round.
@@ -90,9 +93,11 @@ pub struct Report {
     /// Length of a window in seconds.
     pub seconds: u64,
     pub machine: Machine,
+    pub paced: paced::Samples,
     pub udp: Rows,
     pub http: Rows,
     pub connections: Rows,
+    pub https: https::Samples,
     pub memory: Vec<Memory>,
 }
 
@@ -102,25 +107,38 @@ impl Report {
             rounds: args.rounds,
             seconds: args.seconds,
             machine: Machine::detect(),
+            paced: paced::Samples::default(),
             udp: Rows::default(),
             http: Rows::default(),
             connections: Rows::default(),
+            https: https::Samples::default(),
             memory: Vec::new(),
         }
     }
 
-    /// Renders the README table. It includes the peers per reply, which differ between servers and affect throughput.
+    /// Renders the README table, per CPU second. The peers per reply follow in parentheses, as they affect throughput.
     pub fn summary(&self) -> String {
-        let mut text = "| | Tidings | aquatic 0.9.0 | bare responder |\n|---|---:|---:|---:|\n".to_owned();
+        let mut text =
+            "| | Tidings | aquatic 0.9.0 | opentracker | bare responder |\n|---|---:|---:|---:|---:|\n".to_owned();
         let mut add_row = |label: String, cell: &dyn Fn(Subject) -> Option<String>| {
-            let subjects = [Subject::Tidings, Subject::Aquatic, Subject::Bare];
+            let subjects = [Subject::Tidings, Subject::Aquatic, Subject::Opentracker, Subject::Bare];
             let cells = subjects.map(|subject| cell(subject).unwrap_or_else(|| "–".to_owned()));
             text += &format!("| {label} | {} |\n", cells.join(" | "));
         };
-        add_row("UDP replies per CPU second".into(), &|subject| {
-            self.udp.get(subject).map(|row| thousands(row.median(Sample::per_cpu_second) as u32))
+        let speed = |per_cpu_second: f64, peers: f64| format!("{} ({peers:.0})", thousands(per_cpu_second as u32));
+        let row_speed = |row: &Row| speed(row.median(Sample::per_cpu_second), row.median(|it| it.peers_per_reply));
+        for rate in paced::RATES {
+            add_row(format!("UDP clients, at {} per second", thousands(rate)), &|subject| {
+                let clients = self.paced.median(subject, rate, |sample| sample.clients_per_cpu_second)?;
+                Some(speed(clients, self.paced.median(subject, rate, |sample| sample.peers_per_reply)?))
+            });
+        }
+        add_row("UDP replies, saturated".into(), &|subject| self.udp.get(subject).map(row_speed));
+        add_row("HTTP announces, a connection each".into(), &|subject| self.connections.get(subject).map(row_speed));
+        add_row("HTTPS announces, a full handshake each".into(), &|subject| {
+            let announces = self.https.median(Certificate::P256, |sample| sample.announces_per_cpu_second)?;
+            (subject == Subject::Tidings).then(|| speed(announces, PEERS_WANTED as f64))
         });
-        add_row("UDP peers per reply".into(), &|subject| self.udp.get(subject).map(peers));
         let label = format!("Memory for {} swarms and {} peers", thousands(memory::SWARMS), thousands(memory::PEERS));
         add_row(label, &|subject| {
             self.memory.iter().find(|row| row.subject == subject).map(|row| megabytes(row.growth() as f64))
@@ -141,6 +159,13 @@ impl Report {
         } else {
             rows.fold(head.to_owned(), |text, row| text + &row) + &problems(&self.connections)
         }
+    }
+
+    /// Renders the results of the paced and HTTPS workloads, if there are any, each with the name of its section.
+    pub fn other_tables(&self) -> Vec<(&'static str, String)> {
+        let paced = (!self.paced.is_empty()).then(|| ("paced", self.paced.table()));
+        let https = (!self.https.is_empty()).then(|| ("https", self.https.table()));
+        paced.into_iter().chain(https).collect()
     }
 
     /// Renders the other result tables as Markdown.

@@ -6,12 +6,16 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use tidings_testkit::http;
+use tidings_testkit::metrics::Metrics;
 use tidings_testkit::pinned::{Pinned, SERVER_CORE};
+use tidings_testkit::wait::wait_until;
 
 use crate::install::Tools;
 use crate::subject::Subject;
 
 const START_TIMEOUT: Duration = Duration::from_secs(20);
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 /// The protocol of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,25 +46,89 @@ pub struct Server {
 impl Server {
     /// Starts `subject` and waits until it answers.
     pub fn start(tools: &Tools, subject: Subject, transport: Transport, bare: BareReply) -> Result<Self> {
-        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, free_port(transport)?);
+        let address = free_address()?;
         let bind =
             if subject.is_wildcard() { SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, address.port()) } else { address };
         let (program, args) = match subject {
             Subject::Aquatic | Subject::AquaticWildcard => aquatic(tools, transport, bind)?,
-            Subject::Tidings | Subject::TidingsWildcard => (tools.tidings.clone(), tidings_args(transport, bind)),
-            Subject::Reference => {
-                (tools.reference.clone().context("--reference is not set")?, tidings_args(transport, bind))
+            Subject::Tidings | Subject::TidingsWildcard => (tools.tidings.clone(), tidings_args(transport, bind, &[])),
+            Subject::TidingsEightThreads => {
+                (tools.tidings.clone(), tidings_args(transport, bind, &["announce.threads=8".into()]))
             }
-            Subject::TidingsTls => (tools.tidings.clone(), [tidings_args(transport, bind), tls_args(tools)?].concat()),
-            Subject::Opentracker => ("opentracker".into(), opentracker_args(bind)),
+            Subject::TidingsCluster => bail!("a cluster has several servers"),
+            Subject::Reference => {
+                (tools.reference.clone().context("--reference is not set")?, tidings_args(transport, bind, &[]))
+            }
+            Subject::Opentracker => ("opentracker".into(), opentracker_args(transport, bind)),
             Subject::Bare | Subject::BareWildcard => (tools.bench.clone(), bare_args(bare, bind)),
         };
-        let name = subject.name().replace(' ', "-");
-        let process = Pinned::spawn(SERVER_CORE, &name, &tools.work, &program, args, Stdio::null())
-            .with_context(|| format!("cannot start {subject}"))?;
-        let mut server = Self { subject, process, address };
+        let mut server = Self::spawn(tools, subject, address, &program, args)?;
         server.wait_until_answering(transport).with_context(|| format!("{subject} on {bind}"))?;
         Ok(server)
+    }
+
+    /// Starts Tidings for UDP, HTTP and HTTPS on one port, with the work directory's `cert.pem` and `key.pem`.
+    pub fn start_with_tls(tools: &Tools) -> Result<Self> {
+        let address = free_address()?;
+        let settings = [
+            format!("announce.http_listen=[\"{address}\"]"),
+            "tls.cert_file=cert.pem".into(),
+            "tls.key_file=key.pem".into(),
+            "limits.max_http_connections_per_host=10000".into(),
+        ];
+        let args = tidings_args(Transport::Udp, address, &settings);
+        let mut server = Self::spawn(tools, Subject::Tidings, address, &tools.tidings, args)?;
+        server.wait_until_answering(Transport::Udp)?;
+        Ok(server)
+    }
+
+    /// Starts the nodes of [`Subject::TidingsCluster`] for UDP, and waits until they hold their partitions.
+    pub fn start_cluster(tools: &Tools) -> Result<Vec<Self>> {
+        let keys_dir = tools.work.join("keys");
+        // Left by an earlier round.
+        let _ = std::fs::remove_dir_all(&keys_dir);
+        let mut init = Command::new(&tools.tidings);
+        init.args(["keys", "init"]).arg(&keys_dir).args(NODES.map(|id| format!("--node={id}")));
+        ensure!(init.output()?.status.success(), "tidings keys init failed");
+
+        let mut nodes = Vec::new();
+        let mut seeds = Vec::new();
+        let mut admins = Vec::new();
+        for id in NODES {
+            let address = free_address()?;
+            let internal = free_address()?;
+            let admin = free_address()?;
+            seeds.push(internal.to_string());
+            admins.push(admin);
+            let settings = [
+                "announce.threads=2".into(),
+                format!("node.id={id}"),
+                format!("admin.listen={admin}"),
+                format!("cluster.gossip_listen={internal}"),
+                format!("cluster.rpc_listen={internal}"),
+                format!("cluster.seeds={seeds:?}"),
+                format!("cluster.keys_dir=keys/{id}"),
+            ];
+            let args = tidings_args(Transport::Udp, address, &settings);
+            let mut node = Self::spawn(tools, Subject::TidingsCluster, address, &tools.tidings, args)?;
+            node.wait_until_answering(Transport::Udp).with_context(|| format!("node {id}"))?;
+            nodes.push(node);
+        }
+        wait_until("the nodes hold their partitions", || admins.iter().copied().all(is_settled));
+        Ok(nodes)
+    }
+
+    fn spawn(
+        tools: &Tools,
+        subject: Subject,
+        address: SocketAddrV4,
+        program: &Path,
+        args: Vec<String>,
+    ) -> Result<Self> {
+        let name = format!("{}-{}", subject.name().replace(',', "").replace(' ', "-"), address.port());
+        let process = Pinned::spawn(SERVER_CORE, &name, &tools.work, program, args, Stdio::null())
+            .with_context(|| format!("cannot start {subject}"))?;
+        Ok(Self { subject, process, address })
     }
 
     /// Path of the file that captures the server's standard error.
@@ -94,13 +162,23 @@ fn answers_connect(address: SocketAddrV4) -> Result<bool> {
     Ok(socket.send(&request).and_then(|_| socket.recv(&mut [0; 64])).is_ok_and(|length| length == 16))
 }
 
-/// Returns a currently unused port. Another process may bind it before the server does.
-fn free_port(transport: Transport) -> Result<u16> {
-    let any = (Ipv4Addr::LOCALHOST, 0);
-    Ok(match transport {
-        Transport::Udp => UdpSocket::bind(any)?.local_addr()?.port(),
-        Transport::Http => TcpListener::bind(any)?.local_addr()?.port(),
-    })
+/// Whether a node sees all others, and holds exactly its share of the partitions.
+fn is_settled(admin: SocketAddrV4) -> bool {
+    let metrics = Metrics::parse(&http::get(admin.into(), "/metrics").text());
+    let partitions = |role: &str| metrics.get(&format!("tidings_cluster_partitions{{role=\"{role}\"}}"));
+    metrics.get("tidings_cluster_members{state=\"up\"}") == Some(NODES.len() as f64)
+        && partitions("held") == partitions("assigned")
+}
+
+/// Returns a port that is unused for both TCP and UDP. Another process may bind it before the server does.
+fn free_address() -> Result<SocketAddrV4> {
+    loop {
+        let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
+        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
+        if UdpSocket::bind(address).is_ok() {
+            return Ok(address);
+        }
+    }
 }
 
 fn aquatic(tools: &Tools, transport: Transport, bind: SocketAddrV4) -> Result<(PathBuf, Vec<String>)> {
@@ -120,7 +198,8 @@ fn aquatic(tools: &Tools, transport: Transport, bind: SocketAddrV4) -> Result<(P
     Ok((program, vec!["-c".to_owned(), path.display().to_string()]))
 }
 
-fn tidings_args(transport: Transport, bind: SocketAddrV4) -> Vec<String> {
+/// `overrides` replace the settings with the same keys.
+fn tidings_args(transport: Transport, bind: SocketAddrV4, overrides: &[String]) -> Vec<String> {
     let (on, off) = match transport {
         Transport::Udp => ("udp", "http"),
         Transport::Http => ("http", "udp"),
@@ -134,21 +213,20 @@ fn tidings_args(transport: Transport, bind: SocketAddrV4) -> Vec<String> {
         "limits.max_peers_per_host=1000000000".to_owned(),
     ];
     let mut args = vec!["serve".to_owned()];
-    args.extend(settings.into_iter().flat_map(|setting| ["--set".to_owned(), setting]));
+    args.extend(
+        settings.into_iter().chain(overrides.iter().cloned()).flat_map(|setting| ["--set".to_owned(), setting]),
+    );
     args
 }
 
-/// Writes a self-signed ECDSA P-256 certificate.
-fn tls_args(tools: &Tools) -> Result<Vec<String>> {
-    let pair = rcgen::generate_simple_self_signed(["localhost".into()])?;
-    std::fs::write(tools.work.join("cert.pem"), pair.cert.pem())?;
-    std::fs::write(tools.work.join("key.pem"), pair.signing_key.serialize_pem())?;
-    Ok(["--set=tls.cert_file=cert.pem", "--set=tls.key_file=key.pem"].map(str::to_owned).into())
-}
-
-/// Debian's build serves only the torrents of a whitelist, which [`HttpLoad`](crate::http_load::HttpLoad) writes.
-fn opentracker_args(bind: SocketAddrV4) -> Vec<String> {
-    format!("-i {} -p {} -d . -w whitelist.txt", bind.ip(), bind.port()).split(' ').map(str::to_owned).collect()
+/// Debian's build serves only the torrents of a whitelist, which the workload writes.
+fn opentracker_args(transport: Transport, bind: SocketAddrV4) -> Vec<String> {
+    let option = match transport {
+        Transport::Udp => "-P",
+        Transport::Http => "-p",
+    };
+    let args = format!("-i {} {option} {} -d . -w whitelist.txt", bind.ip(), bind.port());
+    args.split(' ').map(str::to_owned).collect()
 }
 
 fn bare_args(reply: BareReply, bind: SocketAddrV4) -> Vec<String> {

@@ -22,9 +22,12 @@ pub enum Subject {
     /// The `--reference` build of Tidings on 127.0.0.1.
     #[value(skip)]
     Reference,
-    /// Tidings with TLS on 127.0.0.1.
+    /// Tidings with eight threads on 127.0.0.1.
     #[value(skip)]
-    TidingsTls,
+    TidingsEightThreads,
+    /// Three nodes of Tidings with two threads each, in one region.
+    #[value(skip)]
+    TidingsCluster,
     /// opentracker on 127.0.0.1.
     #[value(skip)]
     Opentracker,
@@ -47,6 +50,16 @@ impl Subject {
     ];
     /// Subjects measured without `--only`.
     pub const DEFAULT: [Self; 4] = [Self::Aquatic, Self::Tidings, Self::TidingsWildcard, Self::Bare];
+    /// Subjects of the paced workload.
+    pub const PACED: [Self; 7] = [
+        Self::Aquatic,
+        Self::Opentracker,
+        Self::Tidings,
+        Self::TidingsEightThreads,
+        Self::TidingsCluster,
+        Self::Reference,
+        Self::Bare,
+    ];
 
     /// Whether the server's socket is bound to 0.0.0.0.
     pub fn is_wildcard(self) -> bool {
@@ -66,7 +79,8 @@ impl Subject {
             Self::Tidings => "tidings",
             Self::TidingsWildcard => "tidings wildcard",
             Self::Reference => "reference",
-            Self::TidingsTls => "tidings tls",
+            Self::TidingsEightThreads => "tidings, 8 threads",
+            Self::TidingsCluster => "tidings, 3 nodes",
             Self::Opentracker => "opentracker",
             Self::Bare => "bare",
             Self::BareWildcard => "bare wildcard",
