@@ -239,13 +239,21 @@ mod tests {
     #[test]
     fn silence_counts_only_while_a_holder_is_reachable() {
         let mut monitor = InboundMonitor::default();
-        let mut checks_until_unreachable = |bytes, holders| (0..1000).find(|_| monitor.is_unreachable(bytes, holders));
-        assert_eq!(checks_until_unreachable(0, Reachable), Some(0), "joining");
-        assert_eq!(checks_until_unreachable(1, Reachable), Some(70), "after the last ping");
-        assert_eq!(checks_until_unreachable(1, NoneReachable), None, "there is no node to forward to");
-        assert_eq!(checks_until_unreachable(1, Reachable), Some(0), "a reconnect proves nothing");
-        assert_eq!(checks_until_unreachable(1, OnlyThisNode), None, "a lone survivor");
-        assert_eq!(checks_until_unreachable(1, Reachable), Some(69), "returning nodes get time to connect");
+        let mut unreachable_after = |bytes, holders| {
+            let checks = (0..1000).find(|_| monitor.is_unreachable(bytes, holders))?;
+            Some(CHECK_INTERVAL * checks)
+        };
+        let timeout = Duration::from_secs(7);
+        assert_eq!(unreachable_after(0, Reachable), Some(Duration::ZERO), "joining");
+        assert_eq!(unreachable_after(1, Reachable), Some(timeout), "after the last ping");
+        assert_eq!(unreachable_after(1, NoneReachable), None, "there is no node to forward to");
+        assert_eq!(unreachable_after(1, Reachable), Some(Duration::ZERO), "a reconnect proves nothing");
+        assert_eq!(unreachable_after(1, OnlyThisNode), None, "a lone survivor");
+        assert_eq!(
+            unreachable_after(1, Reachable),
+            Some(timeout - CHECK_INTERVAL),
+            "returning nodes get time to connect"
+        );
     }
 
     #[test]
