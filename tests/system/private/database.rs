@@ -126,7 +126,12 @@ impl Database {
     /// Returns the settings of a node that reaches the database at `addr`.
     pub fn settings(&self, addr: SocketAddr) -> [String; 2] {
         // Without TLS, MySQL's default authentication needs RSA.
-        let url = format!("mysql://tidings:{PASSWORD}@{addr}/site?ssl-mode=disabled\n");
+        self.settings_with_ssl_mode(addr, "disabled")
+    }
+
+    /// Like [`Self::settings`], with the given `ssl-mode` in the URL.
+    pub fn settings_with_ssl_mode(&self, addr: SocketAddr, mode: &str) -> [String; 2] {
+        let url = format!("mysql://tidings:{PASSWORD}@{addr}/site?ssl-mode={mode}\n");
         [("database_url_file", &*url), ("api_key_file", API_KEY)].map(|(key, text)| {
             let path = self.dir.path().join(key);
             tidings_common::files::replace(&path, text.as_bytes()).unwrap();

@@ -78,11 +78,13 @@ impl Site {
     /// Waits until every node sees all others up, holds its partitions, and has the users and totals.
     pub fn wait_ready(&self) {
         self.cluster.wait_ready();
-        let is_loading = |condition: &Value| condition["name"] == "loading";
+        let is_loading = |status: Value| {
+            // The earlier build that the cost tests compare with has no conditions.
+            let mut conditions = status["conditions"].as_array().into_iter().flatten();
+            conditions.any(|condition| condition["name"] == "loading")
+        };
         for node in self.seeds.iter().flatten() {
-            wait_until(&format!("{node} has the users and totals"), || {
-                self.try_status(node).is_none_or(|it| !it["conditions"].as_array().unwrap().iter().any(is_loading))
-            });
+            wait_until(&format!("{node} has the users and totals"), || !self.try_status(node).is_some_and(is_loading));
         }
     }
 

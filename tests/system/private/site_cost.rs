@@ -51,7 +51,8 @@ impl Subject {
     fn start(binary: PathBuf) -> Self {
         let network = Network::loopback();
         let db = Database::create(&network, USERS, TORRENTS);
-        let [url, key] = db.settings(db.addr);
+        // The earlier commit can log in to MySQL only over TLS.
+        let [url, key] = db.settings_with_ssl_mode(db.addr, "preferred");
         let mut site = Site::start(network, &[], &[&url, &key, "announce.threads=1"]);
         site.binary = binary;
         site.launch("eu-1", &[]);
