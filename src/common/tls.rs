@@ -1,7 +1,7 @@
 //! The cryptography of all TLS connections.
 //!
-//! It comes from ring, which has no post-quantum key exchange. aws-lc-rs has, but makes every first build a minute
-//! longer.
+//! It comes from ring, which has no post-quantum key exchange. aws-lc-rs has, but adds a large C library to every first
+//! build.
 
 use std::sync::Arc;
 
