@@ -104,7 +104,8 @@ impl KeyDir {
         for certificate in certificates(&ca)? {
             roots.add(certificate).map_err(tls)?;
         }
-        let (roots, provider) = (Arc::new(roots), tidings_common::tls::server_provider());
+        let roots = Arc::new(roots);
+        let provider = tidings_common::tls::server_provider();
         let unusable = |error: rustls::server::VerifierBuilderError| tls(rustls::Error::General(error.to_string()));
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone());
         let servers = servers.build().map_err(unusable)?;

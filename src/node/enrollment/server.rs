@@ -122,7 +122,8 @@ impl Issuer {
 
 fn tls_config(dir: &Path) -> anyhow::Result<ServerConfig> {
     let (chain, key) = pki::with_dir(dir, || pki::issuer_identity(dir))?;
-    let (chain, provider) = (pin::certificates(&chain), tidings_common::tls::server_provider());
+    let chain = pin::certificates(&chain);
+    let provider = tidings_common::tls::server_provider();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(chain.iter().skip(1).cloned());
     let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).allow_unauthenticated();

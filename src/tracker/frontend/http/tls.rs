@@ -125,7 +125,8 @@ impl Tls {
     /// Reads the CAs, in PEM, whose certificates the mutual TLS listener accepts.
     pub fn load_client_cas(&self, path: &Path) -> Result<(), TlsError> {
         let build = || {
-            let (mut roots, provider) = (RootCertStore::empty(), tidings_common::tls::server_provider());
+            let provider = tidings_common::tls::server_provider();
+            let mut roots = RootCertStore::empty();
             for certificate in CertificateDer::pem_file_iter(path)? {
                 roots.add(certificate?)?;
             }
