@@ -28,6 +28,7 @@
 x-settings: &settings
   TIDINGS_ANNOUNCE__UDP_LISTEN: '["0.0.0.0:6969"]'
   TIDINGS_ANNOUNCE__HTTP_LISTEN: '["0.0.0.0:6969"]'
+  TIDINGS_ANNOUNCE__WEBTORRENT: "true"
   TIDINGS_NODE__DATA_DIR: /data
   # Gives keepalived time to move the floating address before the node stops answering.
   TIDINGS_NODE__SHUTDOWN_DELAY: 5s

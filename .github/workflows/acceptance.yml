@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [node, cluster, diagnosis, wan, scale, soak, containers, clients, edge, deploy, private, lifecycle, events, fuzz]
+        suite: [node, cluster, diagnosis, wan, scale, soak, containers, clients, edge, deploy, private, lifecycle, events, webtorrent, fuzz]
     steps:
       - uses: actions/checkout@v4
         with:

@@ -49,13 +49,13 @@ groups:
       slo: latency_region
   - record: tidings:slo_bad:rate5m
     expr: |-
-      (sum(rate(tidings_announce_duration_seconds_count{source=~"owner|replica"}[5m])) or vector(0))
-      - (sum(rate(tidings_announce_duration_seconds_bucket{source=~"owner|replica",le="0.1"}[5m])) or vector(0))
+      (sum(rate(tidings_announce_duration_seconds_count{transport!="websocket",source=~"owner|replica"}[5m])) or vector(0))
+      - (sum(rate(tidings_announce_duration_seconds_bucket{transport!="websocket",source=~"owner|replica",le="0.1"}[5m])) or vector(0))
     labels:
       slo: latency_region
   - record: tidings:slo_total:rate5m
     expr: |-
-      (sum(rate(tidings_announce_duration_seconds_count{source=~"owner|replica"}[5m])) or vector(0))
+      (sum(rate(tidings_announce_duration_seconds_count{transport!="websocket",source=~"owner|replica"}[5m])) or vector(0))
     labels:
       slo: latency_region
   - record: tidings:slo_objective:ratio
@@ -65,13 +65,13 @@ groups:
       slo: latency_cross_region
   - record: tidings:slo_bad:rate5m
     expr: |-
-      (sum(rate(tidings_announce_duration_seconds_count{source="remote_region"}[5m])) or vector(0))
-      - (sum(rate(tidings_announce_duration_seconds_bucket{source="remote_region",le="0.25"}[5m])) or vector(0))
+      (sum(rate(tidings_announce_duration_seconds_count{transport!="websocket",source="remote_region"}[5m])) or vector(0))
+      - (sum(rate(tidings_announce_duration_seconds_bucket{transport!="websocket",source="remote_region",le="0.25"}[5m])) or vector(0))
     labels:
       slo: latency_cross_region
   - record: tidings:slo_total:rate5m
     expr: |-
-      (sum(rate(tidings_announce_duration_seconds_count{source="remote_region"}[5m])) or vector(0))
+      (sum(rate(tidings_announce_duration_seconds_count{transport!="websocket",source="remote_region"}[5m])) or vector(0))
     labels:
       slo: latency_cross_region
   - record: tidings:slo_bad:ratio_rate5m

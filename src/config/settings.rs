@@ -155,6 +155,9 @@ pub struct Announce {
     /// Example: `"/run/tidings/http.sock"`
     #[serde(with = "off")]
     pub http_socket: Option<PathBuf>,
+    /// Serve WebTorrent (`ws://` and `wss://`) on the HTTP listeners. Each client keeps a connection open, which counts
+    /// towards `limits.max_http_connections`. Not available in private mode.
+    pub webtorrent: bool,
     /// Publish cluster-wide statistics at `/stats` and `/stats.json`: torrents, peers, announces and client software.
     pub public_stats: bool,
     /// Return every swarm for an HTTP scrape without an info hash. Expensive with many swarms.
@@ -193,6 +196,7 @@ impl Default for Announce {
             proxy_header: "x-forwarded-for".into(),
             proxy_protocol: false,
             http_socket: None,
+            webtorrent: false,
             public_stats: false,
             full_scrape: false,
             full_scrape_dir: None,

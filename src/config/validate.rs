@@ -212,6 +212,11 @@ impl Settings {
             "private.enabled needs to persist users and accounts: set node.data_dir"
         );
         ensure!(
+            !announce.webtorrent,
+            ["private.enabled", "announce.webtorrent"],
+            "announce.webtorrent serves peers without authorization: turn it off in private mode"
+        );
+        ensure!(
             !announce.public_stats && !announce.full_scrape && announce.full_scrape_dir.is_none(),
             ["announce.public_stats", "announce.full_scrape", "announce.full_scrape_dir"],
             "announce.public_stats, announce.full_scrape and announce.full_scrape_dir publish counts without \

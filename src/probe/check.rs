@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use tidings_common::clock::Clock;
-use tidings_protocol::client::{Scheme, TrackerUrl};
+use tidings_protocol::client::TrackerUrl;
 
 use crate::error::ProbeError;
 use crate::round::Round;
@@ -37,7 +37,7 @@ impl Checker {
     /// Fails if a target uses HTTPS and TLS cannot be configured.
     pub fn new(targets: Vec<TrackerUrl>, timeout: Duration, random: StdRng) -> Result<Self, TrustError> {
         // The certificate is issued for the public name, which these URLs may not use. `tidings probe` verifies it.
-        let any_https = targets.iter().any(|target| target.scheme == Scheme::Https);
+        let any_https = targets.iter().any(|target| target.scheme.is_tls());
         let spec = Spec {
             tls: any_https.then(|| client_config(None, true)).transpose()?,
             ..Spec::new(targets, Limits { timeout, slow: timeout, replication: timeout })

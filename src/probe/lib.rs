@@ -21,6 +21,7 @@ mod spec;
 mod target;
 mod torrent;
 mod trust;
+mod webtorrent;
 
 pub use check::{CheckError, Checker};
 pub use error::ProbeError;

@@ -30,6 +30,7 @@ pub(crate) enum Module {
     UdpAnnounce,
     HttpAnnounce,
     HttpsAnnounce,
+    WebTorrent,
     /// One announce followed by a scrape.
     Scrape,
     /// Replication between two targets, in both directions.
@@ -41,10 +42,11 @@ pub(crate) enum Module {
 }
 
 impl Module {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::UdpAnnounce,
         Self::HttpAnnounce,
         Self::HttpsAnnounce,
+        Self::WebTorrent,
         Self::Scrape,
         Self::Replication,
         Self::Dns,
@@ -57,6 +59,7 @@ impl Module {
             Self::UdpAnnounce => "udp_announce",
             Self::HttpAnnounce => "http_announce",
             Self::HttpsAnnounce => "https_announce",
+            Self::WebTorrent => "webtorrent",
             Self::Scrape => "scrape",
             Self::Replication => "replication",
             Self::Dns => "dns",
@@ -70,6 +73,7 @@ impl Module {
             Scheme::Udp => Self::UdpAnnounce,
             Scheme::Http => Self::HttpAnnounce,
             Scheme::Https => Self::HttpsAnnounce,
+            Scheme::Ws | Scheme::Wss => Self::WebTorrent,
         }
     }
 
@@ -89,13 +93,14 @@ impl Module {
             Self::UdpAnnounce => (schemes == [Scheme::Udp], "one udp:// target"),
             Self::HttpAnnounce => (schemes == [Scheme::Http], "one http:// target"),
             Self::HttpsAnnounce | Self::Certificate => (schemes == [Scheme::Https], "one https:// target"),
+            Self::WebTorrent => (matches!(schemes[..], [Scheme::Ws | Scheme::Wss]), "one ws:// or wss:// target"),
             Self::Scrape | Self::Dns => (schemes.len() == 1, "one target"),
             Self::Replication => (schemes.len() == 2, "two comma-separated targets"),
         };
         if !valid {
             return Err(QueryError::WrongTarget { module: self, expected });
         }
-        if schemes.contains(&Scheme::Https) && template.tls.is_none() {
+        if schemes.iter().any(|scheme| scheme.is_tls()) && template.tls.is_none() {
             return Err(QueryError::NoRoots);
         }
         Ok(Spec {

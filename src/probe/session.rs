@@ -18,6 +18,7 @@ use x509_parser::parse_x509_certificate;
 use crate::error::ProbeError;
 use crate::identity::Trace;
 use crate::spec::{Limits, Spec};
+use crate::webtorrent::Socket;
 
 /// BEP 15 allows a connection id to be used for a minute; renew it a little earlier.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(50);
@@ -81,7 +82,7 @@ impl<'a> Session<'a> {
             Transport::Udp { client, options: udp_options(url, trace), connection: None }
         } else {
             let tls = match &spec.tls {
-                Some(config) if url.scheme == Scheme::Https => {
+                Some(config) if url.scheme.is_tls() => {
                     let name =
                         ServerName::try_from(url.host.clone()).map_err(|error| ProbeError::Tls(error.to_string()))?;
                     Some(Tls { config: config.clone(), name })
@@ -148,6 +149,16 @@ impl<'a> Session<'a> {
             }
         })
         .await
+    }
+
+    /// Opens a WebSocket over the connection that [`Self::connect`] has opened.
+    pub(crate) async fn upgrade(&mut self, trace: Option<&Trace>) -> Result<Socket<'a>, ProbeError> {
+        let Transport::Http(client) = &mut self.transport else { return Err(ProbeError::Kind("upgrade")) };
+        let stream = client.take_stream().ok_or(ProbeError::Kind("upgrade"))?;
+        let opening = Socket::open(stream, self.url, trace, self.clock, self.limits);
+        let (socket, node) = with_limits(self.clock, self.limits, opening).await?;
+        self.nodes.extend(node.filter(|node| !self.nodes.contains(node)));
+        Ok(socket)
     }
 
     /// Sends an announce and decodes the response.
@@ -261,7 +272,7 @@ impl<'a> Session<'a> {
 }
 
 /// Applies the timeout and the latency limit to a request.
-async fn with_limits<T>(
+pub(crate) async fn with_limits<T>(
     clock: &dyn Clock,
     limits: Limits,
     work: impl Future<Output = Result<T, ProbeError>>,

@@ -14,6 +14,7 @@ use crate::expect::{Expected, validate_counts, warnings};
 use crate::identity::{Identities, Trace};
 use crate::session::Session;
 use crate::spec::Spec;
+use crate::webtorrent;
 
 /// One target and its state in the round.
 pub(crate) struct TargetProbe<'a> {
@@ -74,6 +75,9 @@ impl<'a> TargetProbe<'a> {
         let session = self.session.as_mut()?;
         if spec.only_connect {
             return Some(());
+        }
+        if url.scheme.is_websocket() {
+            return webtorrent::check(session, report, &self.identities, spec, clock, trace).await;
         }
         session.identify_node().await;
 

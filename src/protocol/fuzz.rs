@@ -4,7 +4,7 @@
 
 use crate::bencode::Value;
 use crate::query::{AnnounceQuery, ScrapeQuery};
-use crate::{Event, Family, udp};
+use crate::{Event, Family, udp, webtorrent};
 
 /// Valid requests round-trip, and error replies are no longer than the request.
 pub fn udp_request(datagram: &[u8]) {
@@ -51,6 +51,26 @@ pub fn http_query(query: &[u8]) {
     }
     if let Ok(scrape) = ScrapeQuery::parse(query, 3) {
         assert!(scrape.info_hashes.len() <= 3);
+    }
+}
+
+/// Whatever is relayed to another client is valid JSON, with the session description unchanged.
+pub fn webtorrent(message: &[u8]) {
+    let check = |text: String, kind: &str, sdp: &webtorrent::Sdp| {
+        let relayed: serde_json::Value = serde_json::from_str(&text).expect("valid JSON");
+        assert!(sdp.0.len() <= webtorrent::MAX_SDP_BYTES);
+        assert_eq!(relayed[kind]["sdp"], sdp.0);
+        assert_eq!(relayed["peer_id"].as_str().map(|id| id.chars().count()), Some(20));
+    };
+    match webtorrent::parse_request(message) {
+        Ok(webtorrent::Request::Announce(announce)) => {
+            assert!(announce.offers.len() <= webtorrent::MAX_OFFERS);
+            for offer in &announce.offers {
+                check(webtorrent::relayed_offer(announce.info_hash, announce.peer_id, offer), "offer", &offer.sdp);
+            }
+        }
+        Ok(webtorrent::Request::Answer(answer)) => check(webtorrent::relayed_answer(&answer), "answer", &answer.sdp),
+        Ok(webtorrent::Request::Scrape(_)) | Err(_) => {}
     }
 }
 

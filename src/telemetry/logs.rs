@@ -81,8 +81,10 @@ impl Logs {
     pub fn install(self, traces: Option<&TraceExport>) {
         let lines = fmt::layer().with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
         let lines = if self.json { lines.json().boxed() } else { lines.boxed() };
-        // Spans made for export would otherwise prefix every line.
-        let filter = self.filter.and(FilterFn::new(|metadata| metadata.target() != TARGET));
+        // Spans made for export would otherwise prefix every line. tungstenite logs whole WebSocket messages, whose
+        // offers contain addresses, so no directive may enable it.
+        let is_loggable = |target: &str| target != TARGET && !target.contains("tungstenite");
+        let filter = self.filter.and(FilterFn::new(move |metadata| is_loggable(metadata.target())));
         let subscriber =
             registry().with(lines.with_filter(filter)).with(traces.map(|traces| traces.layer())).with(events::layer());
         // The only error is that a subscriber is already installed.

@@ -135,6 +135,16 @@ pub const HTTP_ACCEPT_ERRORS: Metric = counter(
 pub const HTTP_TLS_HANDSHAKE_FAILURES: Metric =
     counter("tidings_http_tls_handshake_failures_total", &[], "TLS handshakes that failed.");
 
+pub const WEBTORRENT_SOCKETS: Metric =
+    gauge("tidings_webtorrent_sockets", &[], "Open WebSockets. They also count as HTTP connections.");
+pub const WEBTORRENT_PEERS: Metric =
+    gauge("tidings_webtorrent_peers", &[], "WebRTC peers on this node's sockets. Each peer counts on one node.");
+pub const WEBTORRENT_SIGNALS: Metric = counter(
+    "tidings_webtorrent_signals_total",
+    &["kind", "outcome"],
+    "Offers and answers that had a recipient. The outcome is delivered, gone, queue_full or unreachable.",
+);
+
 pub const SWARMS: Metric =
     gauge("tidings_swarms", &["family"], "Swarms stored, including swarms that contain only tombstones.");
 pub const SWARMS_LIMIT: Metric =

@@ -3,11 +3,11 @@
 /// The type of a client request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// A request for a connection ID (BEP 15).
+    /// A request for a connection ID (BEP 15), or for a WebSocket.
     Connect,
     Announce,
     Scrape,
-    /// Any other request, a TLS handshake, or a datagram that was not understood.
+    /// Any other request, a TLS handshake, a WebTorrent answer, or a datagram that was not understood.
     Other,
 }
 
@@ -104,6 +104,8 @@ reasons! {
     BlockedClient, "blocked_client", Refused, "the client software is blocked";
     BlockedPort, "blocked_port", Refused, "the site does not allow the peer's port";
     DeniedTorrent, "denied_torrent", Refused, "the torrent is denied, or missing from the allow list";
+    TooManySockets, "too_many_sockets", Refused, "the host has limits.max_http_connections_per_host WebSockets";
+    PeerIdInUse, "peer_id_in_use", Refused, "another WebSocket has the same peer id in this swarm";
     NoCredential, "no_credential", Refused, "the request had no passkey, token or certificate";
     WrongCredential, "wrong_credential", Refused, "the passkey or token is unknown or invalid";
     ExpiredCredential, "expired_credential", Refused, "the credential has expired or was revoked";
@@ -118,6 +120,7 @@ reasons! {
     BadConnectionId, "bad_connection_id", Invalid, "the connection ID is expired, forged or from another cluster";
     Malformed, "malformed", Invalid, "it is not a valid request, or has the wrong path";
     Discarded, "discarded", Invalid, "the datagram is oversized, has source port 0, or lacks a trusted proxy header";
+    UnexpectedAnswer, "unexpected_answer", Invalid, "the WebTorrent answer matches no offer that its socket was sent in the last 15 s";
     Cancelled, "cancelled", Invalid, "the client went away before the reply";
     Overloaded, "overloaded", Failed, "a queue on the node was full, or an owner was too busy to answer a scrape";
     EmergencyRateLimit, "emergency_rate_limit", Failed, "the node is over emergency.max_requests_per_second";

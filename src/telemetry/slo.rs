@@ -24,10 +24,11 @@ pub struct Objective {
     pub total: String,
 }
 
-/// Matches announces served within the region that received them.
-const REGION: &str = r#"source=~"owner|replica""#;
+/// Matches announces served within the region that received them. The owner of a WebRTC swarm may be anywhere, so
+/// the latency objectives leave WebTorrent out.
+const REGION: &str = r#"transport!="websocket",source=~"owner|replica""#;
 /// Matches announces served by another region because no local holder was reachable.
-const CROSS_REGION: &str = r#"source="remote_region""#;
+const CROSS_REGION: &str = r#"transport!="websocket",source="remote_region""#;
 
 /// Returns the availability, correctness, in-region latency and cross-region latency objectives, in that order.
 pub fn objectives(slo: &Slo) -> [Objective; 4] {

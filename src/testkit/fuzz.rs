@@ -15,7 +15,7 @@ use tidings_cluster::rpc::{
 };
 use tidings_events::Event;
 use tidings_node::admin::ReportRequest;
-use tidings_protocol::fuzz::{bencode, http_query, udp_request, udp_response};
+use tidings_protocol::fuzz::{bencode, http_query, udp_request, udp_response, webtorrent};
 use tidings_protocol::private::{self, Transfer};
 use tidings_protocol::proxy_protocol::read_client;
 use tidings_protocol::spp;
@@ -35,11 +35,12 @@ const MAX_FRAME_BYTES: usize = 1 << 20;
 pub type Target = fn(&[u8]);
 
 /// All targets, including the protocol crate's, by directory name in `fuzz/seeds/`.
-pub const TARGETS: [(&str, Target); 12] = [
+pub const TARGETS: [(&str, Target); 13] = [
     ("udp_request", udp_request),
     ("udp_response", udp_response),
     ("http_query", http_query),
     ("bencode", bencode),
+    ("webtorrent", webtorrent),
     ("frame", frame),
     ("replication", replication),
     ("proxy_header", proxy_header),

@@ -31,3 +31,4 @@ pub mod transfers;
 pub mod udp_client;
 pub mod udp_proxy;
 pub mod wait;
+pub mod websocket_client;

@@ -14,4 +14,5 @@ pub mod partition;
 pub mod private;
 pub mod router;
 pub mod tables;
+pub mod webtorrent;
 pub mod workers;

@@ -19,3 +19,4 @@ mod status;
 mod traces;
 mod udp_outcomes;
 mod warm_restart;
+mod webtorrent;

@@ -353,7 +353,9 @@ fn parse_target(text: &str) -> anyhow::Result<(Transport, Target)> {
     let transport = match url.scheme {
         Scheme::Udp => Transport::Udp,
         Scheme::Http => Transport::Http,
-        Scheme::Https => bail!("--target {text}: expected udp://HOST:PORT or http://HOST:PORT/announce"),
+        Scheme::Https | Scheme::Ws | Scheme::Wss => {
+            bail!("--target {text}: expected udp://HOST:PORT or http://HOST:PORT/announce")
+        }
     };
     ensure!(!url.path.contains('?'), "--target {text}: query strings are not supported");
     let resolved = url.resolve().with_context(|| format!("--target {text}: cannot resolve {}", url.host))?;

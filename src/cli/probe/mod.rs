@@ -14,7 +14,7 @@ use rand::rngs::{StdRng, SysRng};
 use tidings_common::clock::SystemClock;
 use tidings_probe::{Exporter, Limits, Round, Spec, client_config};
 use tidings_protocol::Family;
-use tidings_protocol::client::{Scheme, TrackerUrl};
+use tidings_protocol::client::TrackerUrl;
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{Reader, print};
 use tidings_tools::runtime::{block_on, shutdown_token};
@@ -62,7 +62,7 @@ Exit codes: 0 all probes passed, 1 a probe failed in any round or a single round
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
-    /// Tracker URL: `udp://HOST:PORT`, `http://HOST:PORT/announce` or `https://HOST/announce` (repeatable)
+    /// Tracker URL: `udp://HOST:PORT`, `http://HOST:PORT/announce`, `https://HOST/announce`, `ws://HOST:PORT` or `wss://HOST` (repeatable)
     #[arg(long, required_unless_present = "listen", value_name = "URL")]
     target: Vec<String>,
     /// Timeout for each request
@@ -206,9 +206,12 @@ impl Args {
         if let Some(interval) = self.interval {
             check_range("--interval", interval, 1000, 86_400)?;
         }
-        let any_https = targets.iter().any(|target| target.scheme == Scheme::Https);
+        let any_https = targets.iter().any(|target| target.scheme.is_tls());
         let may_use_tls = any_https || self.listen.is_some();
-        ensure!(may_use_tls || (self.ca.is_none() && !self.insecure), "--ca and --insecure require an https:// target");
+        ensure!(
+            may_use_tls || (self.ca.is_none() && !self.insecure),
+            "--ca and --insecure require an https:// or wss:// target"
+        );
         let tls = may_use_tls.then(|| client_config(self.ca.as_deref(), self.insecure));
         // An exporter without HTTPS targets still starts on a host that has no root certificates.
         let tls = tls.filter(|config| any_https || self.ca.is_some() || config.is_ok()).transpose();

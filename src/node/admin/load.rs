@@ -124,7 +124,7 @@ impl RequestCounts {
             };
             let over = |transport| actions.iter().map(|action| count(transport, *action)).sum::<u64>();
             counts.by_reason[reason as usize] =
-                over(Transport::Udp) + over(Transport::Http) + outcomes.warnings(reason);
+                Transport::ALL.into_iter().map(over).sum::<u64>() + outcomes.warnings(reason);
         }
         counts.http_announces = outcomes.requests_over(Transport::Http, Action::Announce, Reason::Served);
         counts
@@ -262,7 +262,7 @@ pub async fn measure(context: Weak<Context>) {
 fn read(context: &Context) -> Reading {
     let mut reading = Reading { uptime: context.clock.uptime(), ..Reading::default() };
     for source in Source::ALL {
-        reading.announces += served(context, source);
+        reading.announces += served(context, &Transport::ALL, source);
     }
     reading.requests = RequestCounts::read(&context.outcomes);
     let delays = context.event_loops.iter().map(|event_loop| event_loop.lag.snapshot().seconds);
@@ -285,16 +285,17 @@ fn read_objectives(context: &Context) -> ObjectiveCounts {
         + context.outboxes.iter().map(|outbox| outbox.dropped()).sum::<u64>();
     let requests = RequestCounts::read(&context.outcomes);
     let lost = requests.with_outcome(Outcome::Failed) + dropped;
-    let responses: u64 = Source::ALL.into_iter().map(|source| served(context, source).count).sum();
+    let responses = context.outcomes.served_announces();
     let http = &context.http.metrics;
-    let over_http = |action| context.outcomes.requests_over(Transport::Http, action, Reason::BadProxy);
-    let bad_proxy: u64 = Action::ALL.into_iter().map(over_http).sum();
+    let bad_proxy_over =
+        |transport| Action::ALL.map(|it| context.outcomes.requests_over(transport, it, Reason::BadProxy));
+    let bad_proxy: u64 = Transport::ALL.into_iter().flat_map(bad_proxy_over).sum();
     let stale = context.router.cluster().map_or(0, |cluster| cluster.stale.served.load(Relaxed));
     let wrong = bad_proxy + stale + http.connection_panics.load(Relaxed);
     let late = |sources: &[Source], threshold: std::time::Duration| {
         let bound = BOUNDS_MICROS.partition_point(|bound| u128::from(*bound) < threshold.as_micros());
         let mut snapshot = HistogramSnapshot::default();
-        sources.iter().for_each(|source| snapshot += served(context, *source));
+        sources.iter().for_each(|source| snapshot += served(context, &[Transport::Udp, Transport::Http], *source));
         [snapshot.count - snapshot.up_to.get(bound).copied().unwrap_or(snapshot.count), snapshot.count]
     };
     [
@@ -306,9 +307,9 @@ fn read_objectives(context: &Context) -> ObjectiveCounts {
 }
 
 /// Returns the latency histogram of client announces served from `source`.
-fn served(context: &Context, source: Source) -> HistogramSnapshot {
+fn served(context: &Context, transports: &[Transport], source: Source) -> HistogramSnapshot {
     let mut sum = HistogramSnapshot::default();
-    for transport in [Transport::Udp, Transport::Http] {
+    for &transport in transports {
         for family in [Family::V4, Family::V6] {
             sum += context.outcomes.durations(transport, family, source).snapshot();
         }

@@ -8,6 +8,7 @@ use tidings_telemetry::event_loop::EventLoop;
 use tidings_tracker::frontend::http::Tls;
 use tidings_tracker::metadata::Metadata;
 use tidings_tracker::router::FullScrapes;
+use tidings_tracker::webtorrent::WebTorrent;
 use tidings_tracker::workers::Workers;
 use tokio::time::sleep;
 
@@ -39,6 +40,9 @@ pub(crate) fn spawn_node_workers(workers: &Workers, context: &Arc<Context>) {
     workers.spawn("health", context.clone(), admin::health::monitor);
     workers.spawn("client-data-expiry", context.clone(), expire_client_data);
     workers.spawn("metadata-compaction", context.tables.metadata.clone(), Metadata::run_compaction);
+    if let Some(webtorrent) = context.http.webtorrent.clone() {
+        workers.spawn("webtorrent-leases", webtorrent, WebTorrent::run);
+    }
     if let Some(dir) = context.settings.announce.full_scrape_dir.clone() {
         workers.spawn("scrape-files", (dir, context.clone()), |(dir, context)| {
             let scrapes = FullScrapes::new(context.router.clone());

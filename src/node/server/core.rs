@@ -16,6 +16,7 @@ use tidings_tracker::partition::{
     SupervisorMessage,
 };
 use tidings_tracker::router::{ClusterRouting, Router, RouterMetrics, StaleCache};
+use tidings_tracker::webtorrent::WebTorrent;
 use tidings_tracker::workers::WorkerRegistry;
 
 /// Callback for an owner that has restarted with an empty store.
@@ -27,6 +28,8 @@ pub struct Core {
     pub router: Router,
     /// `None` on a standalone node.
     pub routes: Option<SharedRoutes>,
+    /// `None` unless `announce.webtorrent` is set.
+    pub webtorrent: Option<Arc<WebTorrent>>,
     pub workers: WorkerRegistry,
     /// Maximum number of requests in flight to one owner.
     pub in_flight: usize,
@@ -68,7 +71,11 @@ impl Core {
         let owners = Arc::new(Owners::new(hash, partitions));
         let routing = me.zip(routes.clone()).map(|(me, routes)| cluster_routing(settings, me, routes, &common));
         let router = Router::new(owners, routing, clock, common.outcomes.clone());
-        Self { common, router, routes, workers: WorkerRegistry::default(), in_flight: limits.max_in_flight }
+        let webtorrent = settings.announce.webtorrent.then(|| {
+            let me = settings.node.id.as_str().into();
+            Arc::new(WebTorrent::new(me, router.clone(), common.outcomes.clone(), &limits, rand::random))
+        });
+        Self { common, router, routes, webtorrent, workers: WorkerRegistry::default(), in_flight: limits.max_in_flight }
     }
 
     /// Starts `owners_per_thread` supervised owners on each of `threads`. `seed` seeds peer selection.

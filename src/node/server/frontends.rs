@@ -85,6 +85,7 @@ pub fn http_context(
     HttpContext {
         statistics: OnceLock::new(),
         private,
+        webtorrent: core.webtorrent.clone(),
         options,
         router: core.router.clone(),
         access,

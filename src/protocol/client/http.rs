@@ -15,7 +15,8 @@ use super::tls::Tls;
 /// Far more than an announce response needs.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+/// A TCP connection, with or without TLS.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
@@ -149,6 +150,11 @@ impl HttpClient {
             }
         });
         Ok(())
+    }
+
+    /// Gives up the connection that [`Self::connect`] has opened, for use with another protocol.
+    pub fn take_stream(&mut self) -> Option<Box<dyn Stream>> {
+        self.stream.take()
     }
 
     /// Sends a GET request for `target`, connecting if necessary. Has no timeout of its own, and is cancel safe.

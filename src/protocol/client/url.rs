@@ -13,6 +13,22 @@ pub enum Scheme {
     Http,
     /// BEP 3 over TLS.
     Https,
+    /// WebTorrent over a plain WebSocket.
+    Ws,
+    /// WebTorrent over TLS.
+    Wss,
+}
+
+impl Scheme {
+    /// Whether this is `https` or `wss`.
+    pub const fn is_tls(self) -> bool {
+        matches!(self, Self::Https | Self::Wss)
+    }
+
+    /// Whether this is `ws` or `wss`.
+    pub const fn is_websocket(self) -> bool {
+        matches!(self, Self::Ws | Self::Wss)
+    }
 }
 
 /// A valid announce URL.
@@ -24,7 +40,7 @@ pub struct TrackerUrl {
     pub host: String,
     /// The explicit port, or the scheme's default.
     pub port: u16,
-    /// Path and query of the announce URL, `/announce` if the URL has none.
+    /// Path and query of the announce URL, `/announce` if the URL has none. For a WebSocket it is then `/`.
     pub path: String,
     text: String,
 }
@@ -32,8 +48,8 @@ pub struct TrackerUrl {
 /// An announce URL is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
-    /// The scheme is missing, or is not `udp`, `http` or `https`.
-    #[error("expected udp://HOST:PORT, http://HOST:PORT/announce or https://HOST/announce")]
+    /// The scheme is missing, or is not `udp`, `http`, `https`, `ws` or `wss`.
+    #[error("expected udp://HOST:PORT, http://HOST:PORT/announce, https://HOST/announce, ws://HOST:PORT or wss://HOST")]
     Scheme,
     /// The host or port in this authority is invalid.
     #[error("{0:?} is not HOST:PORT; put an IPv6 address in brackets")]
@@ -54,6 +70,8 @@ impl FromStr for TrackerUrl {
             Some(("udp", rest)) => (Scheme::Udp, rest),
             Some(("http", rest)) => (Scheme::Http, rest),
             Some(("https", rest)) => (Scheme::Https, rest),
+            Some(("ws", rest)) => (Scheme::Ws, rest),
+            Some(("wss", rest)) => (Scheme::Wss, rest),
             _ => return Err(UrlError::Scheme),
         };
         let (authority, path) = rest.find(['/', '?']).map_or((rest, ""), |at| rest.split_at(at));
@@ -74,15 +92,16 @@ impl FromStr for TrackerUrl {
         let port = match (port, scheme) {
             (Some(port), _) => port.parse().ok().filter(|port| *port != 0).ok_or_else(invalid)?,
             (None, Scheme::Udp) => return Err(UrlError::NoPort),
-            (None, Scheme::Http) => 80,
-            (None, Scheme::Https) => 443,
+            (None, Scheme::Http | Scheme::Ws) => 80,
+            (None, Scheme::Https | Scheme::Wss) => 443,
         };
         if path.contains(|c: char| !c.is_ascii_graphic() || c == '#') {
             return Err(UrlError::Path);
         }
+        let default_path = if scheme.is_websocket() { "/" } else { "/announce" };
         let path = match path {
-            "" | "/" => "/announce".to_owned(),
-            path if path.starts_with('?') => format!("/announce{path}"),
+            "" | "/" => default_path.to_owned(),
+            path if path.starts_with('?') => format!("{default_path}{path}"),
             path => path.to_owned(),
         };
         Ok(Self { scheme, host: host.to_owned(), port, path, text: text.to_owned() })
@@ -101,7 +120,7 @@ impl TrackerUrl {
     pub fn authority(&self) -> String {
         let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
         match (self.scheme, self.port) {
-            (Scheme::Http, 80) | (Scheme::Https, 443) => host,
+            (Scheme::Http | Scheme::Ws, 80) | (Scheme::Https | Scheme::Wss, 443) => host,
             (_, port) => format!("{host}:{port}"),
         }
     }
@@ -132,6 +151,8 @@ mod tests {
             ("http://127.0.0.1", Scheme::Http, "127.0.0.1", 80, "/announce", "127.0.0.1"),
             ("http://[2001:db8::1]/", Scheme::Http, "2001:db8::1", 80, "/announce", "[2001:db8::1]"),
             ("https://t.example/a/announce?k=1", Scheme::Https, "t.example", 443, "/a/announce?k=1", "t.example"),
+            ("wss://t.example", Scheme::Wss, "t.example", 443, "/", "t.example"),
+            ("ws://t.example:6969?k=1", Scheme::Ws, "t.example", 6969, "/?k=1", "t.example:6969"),
             ("https://t.example:8443?k=1", Scheme::Https, "t.example", 8443, "/announce?k=1", "t.example:8443"),
         ] {
             let url = parse(text).unwrap();
@@ -142,7 +163,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_urls() {
-        for text in ["", "t.example:80", "ftp://t.example", "wss://t.example", "UDP://t.example:1"] {
+        for text in ["", "t.example:80", "ftp://t.example", "quic://t.example", "UDP://t.example:1"] {
             assert_eq!(parse(text), Err(UrlError::Scheme), "{text}");
         }
         for text in

@@ -22,17 +22,20 @@ pub enum Transport {
     Udp,
     /// HTTP or HTTPS (BEP 3).
     Http,
+    /// WebTorrent, with or without TLS.
+    WebSocket,
 }
 
 impl Transport {
     /// All variants, in declaration order.
-    pub const ALL: [Self; 2] = [Self::Udp, Self::Http];
+    pub const ALL: [Self; 3] = [Self::Udp, Self::Http, Self::WebSocket];
 
     /// Returns the value of the metric label `transport`.
     pub const fn label(self) -> &'static str {
         match self {
             Self::Udp => "udp",
             Self::Http => "http",
+            Self::WebSocket => "websocket",
         }
     }
 }
@@ -144,6 +147,9 @@ impl RequestTrace {
         root.set(key::CLIENT, inner.client(ip));
         if let Some(user) = user {
             root.set(key::USER, inner.user(user));
+        }
+        if transport == Transport::WebSocket {
+            root.set(key::URL_SCHEME, if is_tls { "wss" } else { "ws" });
         }
         if transport == Transport::Http && action != Action::Other {
             let route = if action == Action::Scrape { "/scrape" } else { "/announce" };

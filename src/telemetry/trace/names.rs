@@ -34,6 +34,16 @@ pub mod span {
     pub const PROCESS: &str = "process";
     /// The RPC that forwards announces, on both client and server.
     pub const CALL_ANNOUNCES: &str = "tidings.Rpc/Announces";
+    /// The RPC that takes a WebTorrent announce to its owner, on both client and server.
+    pub const CALL_WEBTORRENT: &str = "tidings.Rpc/WebTorrent";
+    /// The wait for all nodes to register their WebRTC peers with a new owner.
+    pub const SETTLE: &str = "webtorrent.settle";
+    /// Sending offers or an answer to another node, until it confirms them.
+    pub const RELAY: &str = "webtorrent.relay";
+    /// An offer, from its arrival at the recipient's node until it is queued on the socket.
+    pub const DELIVER_OFFER: &str = "webtorrent.offer";
+    /// The same for an answer.
+    pub const DELIVER_ANSWER: &str = "webtorrent.answer";
     /// Delivery of a replication batch, including retries.
     pub const REPLICATE: &str = "replicate";
     /// The RPC that replicates changes, on both client and server.

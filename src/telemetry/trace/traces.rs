@@ -179,6 +179,13 @@ impl Traces {
         Some(Box::new(RequestTrace::at_server(inner, method, caller)))
     }
 
+    /// Starts a span that may outlast its parent, which may be on any node.
+    pub fn start_child(&self, name: &'static str, parent: TraceContext) -> Option<Box<RequestTrace>> {
+        let inner = self.0.as_ref()?;
+        let span = OpenSpan::begin(inner, name, SpanKind::Internal, Some((parent, true)), inner.now());
+        Some(Box::new(RequestTrace::of(span)))
+    }
+
     /// Starts the trace of a replication batch created at uptime `made`, linked to the spans that caused its changes.
     pub fn start_batch(&self, made: Duration, of: &[TraceContext]) -> Option<Box<RequestTrace>> {
         let inner = self.0.as_ref().filter(|_| !of.is_empty())?;

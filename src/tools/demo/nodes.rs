@@ -153,6 +153,7 @@ fn settings(node: &NodeSpec, all: &[NodeSpec], keys: &Path, data_dir: Option<&Pa
     let private = |dir: &Path| {
         format!("data_dir = {}\n\n[private]\nenabled = true\n", toml::Value::from(&*dir.to_string_lossy()))
     };
+    let webtorrent = data_dir.is_none();
     let private = data_dir.map(private).unwrap_or_default();
     let NodeSpec { id, region, ip, advertised } = node;
     let others = all.iter().filter(|other| other.id != *id);
@@ -161,7 +162,7 @@ fn settings(node: &NodeSpec, all: &[NodeSpec], keys: &Path, data_dir: Option<&Pa
     format!(
         "[node]\nid = {id:?}\nregion = {region:?}\n{private}\n\
          [announce]\nudp_listen = [\"{ip}:{ANNOUNCE_PORT}\"]\nhttp_listen = [\"{ip}:{ANNOUNCE_PORT}\"]\n\
-         threads = 1\nmax_numwant = 600\n\n\
+         threads = 1\nmax_numwant = 600\nwebtorrent = {webtorrent}\n\n\
          [admin]\nlisten = \"{ip}:{ADMIN_PORT}\"\n\n\
          [limits]\nmax_udp_reply_size = \"4000B\"\n\n\
          [cluster]\nname = \"demo\"\ngossip_listen = \"{ip}:{GOSSIP_PORT}\"\nrpc_listen = \"{ip}:{RPC_PORT}\"\n\

@@ -46,7 +46,7 @@ pub(crate) async fn gather(settings: &Settings, proxies: &ProxyRules) -> Vec<Att
         let work = async {
             match transport {
                 Transport::Udp => probe_udp(addr).await,
-                Transport::Http => probe_http(addr, proxies).await,
+                Transport::Http | Transport::WebSocket => probe_http(addr, proxies).await,
             }
         };
         let done = timeout(PROBE_TIMEOUT, work).await;
@@ -78,7 +78,7 @@ pub(crate) fn check(attempts: &[Attempt], report: &mut Report) {
         let Some(error) = error else { continue };
         let (scheme, protocol) = match transport {
             Transport::Udp => ("udp", "udp"),
-            Transport::Http => ("http", "tcp"),
+            Transport::Http | Transport::WebSocket => ("http", "tcp"),
         };
         let port = addr.port();
         if *external {

@@ -22,6 +22,7 @@ pub struct ClientRequest<'a> {
 #[derive(Clone, Copy)]
 pub enum Operation<'a> {
     /// A datagram whose source address may be spoofed: a BEP 15 connect, or a request with an invalid connection id.
+    /// Also the opening of a WebSocket.
     Connect,
     TlsHandshake,
     /// Denied torrents do not fail a scrape. They are filtered from its reply with [`AccessLists::permits`].
@@ -38,6 +39,7 @@ pub enum Operation<'a> {
 pub enum RawAnnounce<'a> {
     Udp { datagram: &'a [u8] },
     Http { query: &'a [u8], user_agent: Option<&'a [u8]> },
+    WebSocket { peer_id: &'a [u8; 20], user_agent: Option<&'a [u8]> },
 }
 
 /// The identity of a client whose request passed [`Admission::check`], which is its only public constructor.
@@ -167,6 +169,7 @@ impl RawAnnounce<'_> {
         match *self {
             Self::Udp { datagram } => udp::announced_peer_id(datagram),
             Self::Http { query, .. } => query::peer_id(query),
+            Self::WebSocket { peer_id, .. } => Some(*peer_id),
         }
     }
 
@@ -174,7 +177,7 @@ impl RawAnnounce<'_> {
     pub(crate) const fn user_agent(&self) -> Option<&[u8]> {
         match *self {
             Self::Udp { .. } => None,
-            Self::Http { user_agent, .. } => user_agent,
+            Self::Http { user_agent, .. } | Self::WebSocket { user_agent, .. } => user_agent,
         }
     }
 }

@@ -29,7 +29,7 @@ pub use self::request::{Request, Subject, TraceSlot};
 pub use self::watch::{MAX_WATCH, TooManyWatches, Watches};
 
 /// Indexed by transport and address family.
-type ByOrigin<T> = [[T; 2]; 2];
+type ByOrigin<T> = [[T; 2]; Transport::ALL.len()];
 type ByReason = [AtomicU64; Reason::ALL.len()];
 
 /// Outcomes and latencies since node startup, shared by all threads.

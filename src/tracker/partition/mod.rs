@@ -16,8 +16,9 @@ pub use layouts::{AnyRecord, StoredFamily};
 pub(crate) use layouts::{map_stores, with_layout};
 pub use manager::{Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedStatus};
 pub(crate) use owner::{
-    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, Overloaded, OwnerMessage, PartialReplies, RemoteBatch, ReplyData,
-    ReplyWriter, RoutedReply,
+    ANSWERS_PER_ANNOUNCE, AnnounceBatch, AnnounceReplyTo, AnnounceRequest, Command, Overloaded, OwnerMessage,
+    PartialReplies, PeerKey, Recipient, Registration, RemoteBatch, ReplyData, ReplyWriter, RoutedReply, SocketId,
+    Verdict, WebRtcRequest,
 };
 pub use owner::{
     OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, Supervisor, SupervisorArguments,

@@ -52,6 +52,8 @@ impl<'a> PrivateAnnounce<'a> {
         match self.raw {
             RawAnnounce::Udp { datagram } => Transfer::from_datagram(datagram),
             RawAnnounce::Http { query, .. } => Transfer::from_query(query),
+            // Private mode has no WebSockets.
+            RawAnnounce::WebSocket { .. } => Transfer::from_query(b""),
         }
     }
 

@@ -95,7 +95,9 @@ impl Private {
 
     pub(super) fn check_client(&self, request: &PrivateAnnounce<'_>, peer_id: &[u8; 20]) -> Result<(), Denial> {
         let has_banned_agent = match request.raw {
-            RawAnnounce::Http { user_agent, .. } => is_banned_agent(user_agent.unwrap_or_default()),
+            RawAnnounce::Http { user_agent, .. } | RawAnnounce::WebSocket { user_agent, .. } => {
+                is_banned_agent(user_agent.unwrap_or_default())
+            }
             RawAnnounce::Udp { .. } => false,
         };
         let prefixes = self.directory.banned_clients.snapshot();

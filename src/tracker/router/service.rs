@@ -258,6 +258,11 @@ impl Router {
             table.nodes().len() <= 1 || table.index_of(node).is_some()
         })
     }
+
+    /// Whether data residency forbids exchanging peers with a node.
+    pub(crate) fn crosses_residency_boundary(&self, node: &NodeId) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| crosses_residency_boundary(cluster, node))
+    }
 }
 
 fn crosses_residency_boundary(cluster: &ClusterRouting, node: &NodeId) -> bool {

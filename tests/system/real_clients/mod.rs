@@ -8,7 +8,7 @@ mod floating;
 mod namespace;
 mod paths;
 mod private;
-mod process;
+pub mod process;
 mod seedbox;
 mod tracker;
 mod verdicts;

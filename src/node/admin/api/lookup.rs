@@ -10,12 +10,13 @@ use axum::response::Response;
 use data_encoding::BASE32;
 use serde::{Deserialize, Serialize};
 use tidings_api::{Holder, LookupReport, Problem, RecentOutcome, SubjectKind, SwarmPeers, Verdict};
-use tidings_protocol::{InfoHash, is_private};
+use tidings_protocol::{Counts, InfoHash, is_private};
 use tidings_swarm::Second;
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::key;
 use tidings_telemetry::trace::{TraceFilter, TraceSummary, info_hash_prefix};
 use tidings_tracker::outcomes::{RecentCount, Subject};
+use tidings_tracker::webtorrent::SwarmStatus;
 use tokio::time::timeout;
 
 use super::traces::{LocalTraces, merge_traces};
@@ -160,7 +161,10 @@ pub(in crate::admin) async fn find(
     report.recent.sort_by_key(|recent| recent.age_seconds);
     report.traces.truncate(MAX_TRACES);
     match subject {
-        Subject::Torrent(info_hash) => add_swarm(&mut report, context, &InfoHash(info_hash), &answers),
+        Subject::Torrent(info_hash) => {
+            add_swarm(&mut report, context, &InfoHash(info_hash), &answers);
+            report.notes.extend(webrtc_note(context, InfoHash(info_hash)).await);
+        }
         Subject::Client(ip) if is_private(ip) => {
             report.notes.push("this address is private, so only clients that have one too are given it".into());
         }
@@ -205,6 +209,20 @@ fn add_swarm(report: &mut LookupReport, context: &Context, info_hash: &InfoHash,
         }
     }
     report.notes = swarm_notes(&report.holders);
+}
+
+/// Describes the torrent's WebRTC swarm, unless it is empty or WebTorrent is off.
+async fn webrtc_note(context: &Context, info_hash: InfoHash) -> Option<String> {
+    let SwarmStatus { owner, counts } = context.http.webtorrent.as_ref()?.swarm_status(info_hash).await;
+    let Some(Counts { seeders, leechers, .. }) = counts else {
+        return Some(format!("{owner}, which owns the separate WebTorrent swarm, did not respond"));
+    };
+    (seeders + leechers > 0).then(|| {
+        format!(
+            "{owner} owns a separate WebTorrent swarm, with {seeders} seeding and {leechers} leeching; its peers meet \
+             only each other"
+        )
+    })
 }
 
 /// Explains what the counts mean for a client that wants to download.

@@ -20,6 +20,7 @@ use tidings_tracker::net::kernel_queue;
 use tidings_tracker::net::outbox::Outbox;
 use tidings_tracker::partition::OwnerHandle;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
+use tidings_tracker::webtorrent::{Fate, SignalKind, WebTorrent};
 
 use crate::admin::context::Context;
 use crate::admin::health;
@@ -60,6 +61,9 @@ pub(super) fn gather(context: &Context, format: Format) -> Exposition {
     if let Some(private) = context.http.private.as_ref() {
         private::gather(&mut out, private);
     }
+    if let Some(tracker) = &context.http.webtorrent {
+        webtorrent(&mut out, tracker);
+    }
     events(&mut out, context);
     if let Some((counts, limit)) = context.udp.traces.counts() {
         let outcomes = [("exported", &counts.exported), ("queue_full", &counts.queue_full), ("failed", &counts.failed)];
@@ -75,9 +79,14 @@ pub(super) fn gather(context: &Context, format: Format) -> Exposition {
     out
 }
 
+/// Returns the transports that this node serves.
+fn transports(context: &Context) -> impl Iterator<Item = Transport> {
+    Transport::ALL.into_iter().filter(|it| *it != Transport::WebSocket || context.http.webtorrent.is_some())
+}
+
 fn requests(out: &mut Exposition, context: &Context) {
     let mut series = Vec::new();
-    for transport in Transport::ALL {
+    for transport in transports(context) {
         for family in FAMILIES {
             for action in Action::ALL {
                 for reason in Reason::ALL {
@@ -116,11 +125,10 @@ fn is_always_exposed(transport: Transport, action: Action, reason: Reason) -> bo
 }
 
 fn announce_durations(out: &mut Exposition, context: &Context) {
-    let transports = [(Transport::Udp, "udp"), (Transport::Http, "http")];
-    let durations = transports.into_iter().flat_map(|(transport, transport_label)| {
+    let durations = transports(context).flat_map(|transport| {
         FAMILIES.iter().flat_map(move |&family| {
             Source::ALL.map(move |source| {
-                let labels = [transport_label, family.label(), source.label()];
+                let labels = [transport.label(), family.label(), source.label()];
                 let metrics = &context.outcomes;
                 let snapshot = metrics.durations(transport, family, source).snapshot();
                 (labels, snapshot, metrics.exemplars(transport, family, source))
@@ -154,6 +162,14 @@ fn http_connections(out: &mut Exposition, counts: &HttpMetrics, limit: usize) {
     ] {
         out.single(metric, count.load(Relaxed) as f64);
     }
+}
+
+fn webtorrent(out: &mut Exposition, tracker: &WebTorrent) {
+    out.single(&metric::WEBTORRENT_SOCKETS, tracker.sockets() as f64);
+    out.single(&metric::WEBTORRENT_PEERS, tracker.peers() as f64);
+    let of_kind =
+        |kind: SignalKind| Fate::ALL.map(|fate| ([kind.label(), fate.label()], tracker.signals(kind, fate) as f64));
+    out.by_label(&metric::WEBTORRENT_SIGNALS, SignalKind::ALL.into_iter().flat_map(of_kind));
 }
 
 fn swarms(out: &mut Exposition, context: &Context) {

@@ -38,6 +38,7 @@ use tidings_tracker::partition::{
 use tidings_tracker::private::Unregistered;
 use tidings_tracker::router;
 use tidings_tracker::tables::Tables;
+use tidings_tracker::webtorrent::WebTorrentService;
 use tidings_tracker::workers::Workers;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -130,6 +131,10 @@ impl Cluster {
         let (workers, router) = (core.workers.group(), core.router.clone());
         let services = Arc::new(Services::new(move |node| router.accepts_requests_from(node)));
         services.register(router::TrackerService::new(core.router.clone()));
+        // Before any link exists, because other nodes take a missing service for the setting being off.
+        if let Some(webtorrent) = &core.webtorrent {
+            services.register(WebTorrentService(webtorrent.clone()));
+        }
         let hello = identity.hello(&settings.cluster.name);
         let config = LinkConfig { hello, security, limits };
         let addr = identity.link;

@@ -26,6 +26,7 @@ use super::handshakes::{Handshakes, Shed};
 use super::paced::Paced;
 use super::request_line::RepairedStream;
 use super::service::Session;
+use super::websocket::{self, End};
 use crate::access::{Admission, ClientRequest, Operation};
 use crate::private::ClientCertificate;
 
@@ -127,7 +128,10 @@ impl Protocols {
         if first == TLS_HANDSHAKE && self.tls.is_some() && !self.admits_handshake(&session) {
             return;
         }
-        let stream = Paced::new(stream);
+        let stream = match self.context.webtorrent {
+            Some(_) => Paced::with_unanswered_messages(stream),
+            None => Paced::new(stream),
+        };
         match (first, &self.tls) {
             (TLS_HANDSHAKE, Some(tls)) => boxed(move || self.tls(tls, stream, deadline, session, shutdown)).await,
             _ if self.is_mutual => _ = self.context.metrics.connections_malformed.fetch_add(1, Relaxed),
@@ -203,10 +207,21 @@ impl Protocols {
     {
         let handler = session.clone();
         let service = service_fn(move |request| handler.clone().handle(request));
-        let connection = pin!(self.http1.serve_connection(TokioIo::new(RepairedStream::new(stream)), service));
-        let error = self.drive(connection, &session, shutdown).await;
+        let mut connection = self.http1.serve_connection(TokioIo::new(RepairedStream::new(stream)), service);
+        let error = self.drive(Pin::new(&mut connection), &session, &shutdown).await;
         if error.is_some_and(|error| error.is_parse()) {
             self.context.metrics.connections_malformed.fetch_add(1, Relaxed);
+        }
+        let Some(upgraded) = session.upgraded.lock().take() else { return };
+        let serving = boxed(|| {
+            // No frame begins like a request line, so `RepairedStream` passes them on unchanged.
+            let http1::Parts { io, read_buf, .. } = connection.into_parts();
+            websocket::serve(io.into_inner(), read_buf.to_vec(), *upgraded, &session.activity, shutdown)
+        });
+        match serving.await {
+            End::TimedOut => _ = self.context.metrics.connections_timed_out.fetch_add(1, Relaxed),
+            End::Violation(_) => _ = self.context.metrics.connections_malformed.fetch_add(1, Relaxed),
+            End::Disconnected | End::Shutdown => {}
         }
     }
 
@@ -217,7 +232,7 @@ impl Protocols {
         let handler = session.clone();
         let service = service_fn(move |request| handler.clone().handle(request));
         let connection = pin!(self.auto_detect.serve_connection(TokioIo::new(stream), service));
-        if self.drive(connection, &session, shutdown).await.is_some() {
+        if self.drive(connection, &session, &shutdown).await.is_some() {
             self.context.metrics.connections_malformed.fetch_add(1, Relaxed);
         }
     }
@@ -238,7 +253,7 @@ impl Protocols {
         &self,
         mut connection: Pin<&mut C>,
         session: &Session,
-        shutdown: CancellationToken,
+        shutdown: &CancellationToken,
     ) -> Option<C::Error> {
         let mut deadline = pin!(sleep_until(self.deadline(session)));
         let mut stop = pin!(shutdown.cancelled());

@@ -20,6 +20,7 @@ use crate::frontend::external::ExternalAddrs;
 use crate::outcomes::Outcomes;
 use crate::private::Private;
 use crate::router::{self, FullScrapeError, Router};
+use crate::webtorrent::WebTorrent;
 
 /// A running full scrape: batches of swarms, in the order of their info hashes.
 type Batches = mpsc::Receiver<router::FullScrapeBatch>;
@@ -109,6 +110,8 @@ pub struct HttpContext {
     pub statistics: OnceLock<Box<StatisticsSource>>,
     /// `None` in public mode.
     pub private: Option<Arc<Private>>,
+    /// If set, HTTP/1.1 connections may be upgraded to WebSockets.
+    pub webtorrent: Option<Arc<WebTorrent>>,
     /// Random source for jitter and sampling; uniform over all of `u32`.
     pub random: fn() -> u32,
     pub traces: Traces,

@@ -1,4 +1,4 @@
-//! The HTTP frontend: BEP 3, 7, 21, 23, 24, 31 and 48 over HTTP/1.0, 1.1 and 2, plain and TLS.
+//! The HTTP frontend: BEP 3, 7, 21, 23, 24, 31 and 48 over HTTP/1.0, 1.1 and 2, plain and TLS, and WebSockets.
 
 mod activity;
 mod body;
@@ -18,6 +18,7 @@ mod shared_certificate;
 mod site;
 mod stream;
 mod tls;
+mod websocket;
 
 use std::io;
 use std::net::{IpAddr, TcpListener};

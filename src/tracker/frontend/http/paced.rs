@@ -15,6 +15,8 @@ const MAX_UNPACED_READS: u32 = 4;
 const INITIAL_BACKOFF: Duration = Duration::from_millis(2);
 /// Caps the delay at 1,024 ms.
 const MAX_DOUBLINGS: u32 = 9;
+/// Less than any WebTorrent answer.
+const MIN_MESSAGE_BYTES: usize = 128;
 
 /// A stream that lets trickled bytes accumulate in the kernel. Otherwise hundreds of clients sending single bytes could
 /// keep the thread busy and delay UDP traffic.
@@ -22,12 +24,19 @@ pub(crate) struct Paced<S> {
     inner: S,
     /// Reads since the last write.
     reads: u32,
+    /// Size of a read that ends the backoff, as a write does.
+    substantial_bytes: usize,
     pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> Paced<S> {
     pub(crate) fn new(inner: S) -> Self {
-        Self { inner, reads: 0, pause: None }
+        Self { inner, reads: 0, substantial_bytes: usize::MAX, pause: None }
+    }
+
+    /// For a connection that may become a WebSocket, on which some messages get no reply.
+    pub(crate) fn with_unanswered_messages(inner: S) -> Self {
+        Self { substantial_bytes: MIN_MESSAGE_BYTES, ..Self::new(inner) }
     }
 }
 
@@ -37,8 +46,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Paced<S> {
             ready!(pause.as_mut().poll(cx));
             self.pause = None;
         }
+        let before = buf.filled().len();
         ready!(Pin::new(&mut self.inner).poll_read(cx, buf))?;
-        self.reads += 1;
+        self.reads = if buf.filled().len() - before >= self.substantial_bytes { 0 } else { self.reads + 1 };
         if let Some(paced) = self.reads.checked_sub(MAX_UNPACED_READS + 1) {
             self.pause = Some(Box::pin(sleep(INITIAL_BACKOFF * (1 << paced.min(MAX_DOUBLINGS)))));
         }

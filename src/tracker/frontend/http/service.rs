@@ -11,8 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join;
 use hyper::body::{Body, Incoming};
-use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue, USER_AGENT};
+use hyper::header::{
+    ALLOW, CONNECTION, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, SEC_WEBSOCKET_ACCEPT, UPGRADE,
+    USER_AGENT,
+};
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
+use parking_lot::Mutex;
 use tidings_common::clock::Pauses;
 use tidings_protocol::answered_by::{NODE_HEADER, PROBE_HEADER, REGION_HEADER};
 use tidings_protocol::bencode::{self, RetryIn};
@@ -28,12 +32,13 @@ use super::body::ReplyBody;
 use super::context::HttpContext;
 use super::failure::Failure;
 use super::forwarded::ProxyHeaderError;
-use super::site;
+use super::{connections, site, websocket};
 use crate::access::{Admission, ClientRequest, Freshness, Operation, RawAnnounce};
 use crate::frontend::exchange::Exchange;
 use crate::outcomes::{self, TraceSlot};
 use crate::private::{Channel, ClientCertificate, Credential, Permit, Private, PrivateAnnounce, Refusal};
 use crate::router;
+use crate::webtorrent::{self, WebTorrent};
 
 /// Body of `GET /`.
 const WELCOME: &str = "This is a BitTorrent tracker. Its announce URL is /announce on this host.\n";
@@ -62,6 +67,8 @@ pub(super) struct Session {
     has_proxy_header: bool,
     /// Set by the handshake on the listener that requires one.
     pub(super) certificate: OnceLock<ClientCertificate>,
+    /// Set by the response that turns the connection into a WebSocket.
+    pub(super) upgraded: Mutex<Option<Box<webtorrent::Session>>>,
     pauses: Arc<Pauses>,
 }
 
@@ -91,6 +98,7 @@ impl Session {
             is_tls: AtomicBool::new(false),
             has_proxy_header: proxied_client.is_some(),
             certificate: OnceLock::new(),
+            upgraded: Mutex::new(None),
             pauses,
         }
     }
@@ -132,6 +140,13 @@ impl Session {
             (&Method::HEAD, Action::Announce | Action::Scrape) => {
                 self.count(Action::Other, Reason::Served);
                 text(Bytes::new())
+            }
+            (&Method::GET, _)
+                if let Some(tracker) = &self.context.webtorrent
+                    && (action == Action::Announce || path == "/")
+                    && websocket::is_upgrade(request.headers()) =>
+            {
+                self.upgrade(tracker, &request).unwrap_or_else(|(code, text)| status(code, text))
             }
             (&Method::GET, Action::Announce) => {
                 let received = self.context.outcomes.now();
@@ -180,6 +195,60 @@ impl Session {
         if !request.body().is_end_stream() && request.version() < Version::HTTP_2 {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
+        Ok(response)
+    }
+
+    /// Accepts a WebSocket, or returns the status and text of the refusal.
+    #[cold]
+    fn upgrade(
+        &self,
+        tracker: &Arc<WebTorrent>,
+        request: &Request<Incoming>,
+    ) -> Result<Response<ReplyBody>, (StatusCode, &'static str)> {
+        let HttpContext { access, outcomes, traces, .. } = &*self.context;
+        let headers = request.headers();
+        let client = self.client(headers);
+        let ip = *client.as_ref().unwrap_or(&self.remote);
+        let caller = Caller { transport: Transport::WebSocket, ..self.caller(ip, None) };
+        let refuse = |reason, code, text| {
+            let request = outcomes::Request::other(Action::Connect, caller, outcomes.now());
+            outcomes.abandon(&request, reason, outcomes.sample(&request, false, None));
+            Err((code, text))
+        };
+        if client.is_err() {
+            return refuse(Reason::BadProxy, StatusCode::BAD_REQUEST, "the proxy sent no valid client address");
+        }
+        let is_well_formed = request.version() == Version::HTTP_11 && request.body().is_end_stream();
+        let Some(accept) = websocket::accept_key(headers).filter(|_| is_well_formed) else {
+            return refuse(Reason::Malformed, StatusCode::BAD_REQUEST, "invalid WebSocket handshake");
+        };
+        let admitted =
+            Admission::new(access, outcomes.now()).check(&ClientRequest { ip, operation: Operation::Connect });
+        if let Err(rejection) = admitted {
+            let is_blocked = rejection.reason() == Reason::BlockedNetwork;
+            let code = if is_blocked { StatusCode::FORBIDDEN } else { StatusCode::TOO_MANY_REQUESTS };
+            return refuse(rejection.reason(), code, rejection.message());
+        }
+        let parent = headers.get(TRACEPARENT).filter(|_| traces.trusts(ip));
+        let client = webtorrent::Client {
+            caller,
+            host: connections::network(ip),
+            user_agent: headers.get(USER_AGENT).map(|agent| agent.as_bytes().into()),
+            is_browser: headers.contains_key(ORIGIN),
+            parent: parent.and_then(|parent| Parent::parse(parent.to_str().ok()?)),
+        };
+        let Ok(session) = webtorrent::Session::open(tracker.clone(), access.clone(), client) else {
+            let text = "too many connections from your address";
+            return refuse(Reason::TooManySockets, StatusCode::TOO_MANY_REQUESTS, text);
+        };
+        *self.upgraded.lock() = Some(Box::new(session));
+        outcomes.count(Transport::WebSocket, Family::of(ip), Action::Connect, Reason::Served, 1);
+
+        let mut response = Response::new(ReplyBody::Full(Bytes::new()));
+        *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+        response.headers_mut().insert(UPGRADE, HeaderValue::from_static("websocket"));
+        response.headers_mut().insert(SEC_WEBSOCKET_ACCEPT, accept);
         Ok(response)
     }
 

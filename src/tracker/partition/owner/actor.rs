@@ -29,6 +29,7 @@ use super::reply::{PendingAcks, ReplyContext, ReplyData, ReplyWriter, trace_slow
 use super::supervisor::OwnerThread;
 use super::sweep::Sweep;
 use super::torrent_count::TorrentCount;
+use super::webrtc::{WebRtcRequest, WebRtcSwarms};
 use crate::access::{Emergency, Freshness};
 use crate::net::outbox::Outbox;
 use crate::outcomes::{Outcomes, served_from};
@@ -71,6 +72,7 @@ pub struct OwnerState {
     common: Arc<OwnerContext>,
     status: Arc<OwnerStatus>,
     partitions: Partitions,
+    webrtc: WebRtcSwarms,
     random: SmallRng,
     /// Reusable buffer with one random number per announce of a batch.
     randoms: Vec<u64>,
@@ -132,6 +134,10 @@ impl Actor for Owner {
                 // The caller may have timed out.
                 let _ = reply.send(keys.iter().map(|key| state.partitions.counts(family, key)).collect());
             }
+            OwnerMessage::WebRtc(request) => {
+                let WebRtcRequest { from, partition, command, reply } = *request;
+                reply(state.webrtc.apply(&from, partition, command, now.uptime, state.random.next_u64()));
+            }
             OwnerMessage::Tick => {
                 state.status.tick_pending.store(false, Relaxed);
                 state.tick(event_loop, now);
@@ -176,6 +182,7 @@ impl OwnerState {
             common,
             status,
             partitions,
+            webrtc: WebRtcSwarms::default(),
             random: SmallRng::seed_from_u64(seed),
             randoms: Vec::new(),
             peers: Vec::new(),
@@ -220,6 +227,7 @@ impl OwnerState {
         }
         self.partitions.set_peer_ttl(self.common.emergency.peer_ttl(now.uptime));
         self.sweep.tick(&mut self.partitions, now);
+        self.webrtc.expire(now.uptime);
         self.status.torrents.store(self.torrents.get(&self.partitions, now.uptime), Relaxed);
         // Expiry and the replay of a backlog advance by the tick.
         if self.has_unpublished_totals() || self.backlog.is_pending() {

@@ -17,6 +17,7 @@ use super::actor::OwnerState;
 use super::deltas::DeltaBatch;
 use super::partitions::Partitions;
 use super::reply::PartialReplies;
+use super::webrtc::WebRtcRequest;
 use crate::net::Endpoint;
 use crate::outcomes::{Outcomes, Request, TraceSlot};
 
@@ -28,6 +29,8 @@ pub enum OwnerMessage {
     Deltas(Box<DeltaBatch>),
     /// Requests the counts of the given swarms.
     Scrape(Family, Vec<SwarmKey>, oneshot::Sender<Vec<Counts>>),
+    /// Changes or queries the swarms of WebRTC peers.
+    WebRtc(Box<WebRtcRequest>),
     /// Flushes deltas and expires peers.
     Tick,
     /// Runs a closure. Used by the scans and queries of anti-entropy, the reconciler, snapshots and the admin API.

@@ -13,6 +13,7 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 mod torrent_count;
+mod webrtc;
 
 pub use actor::OwnerContext;
 pub(crate) use deltas::{DeltaAck, DeltaBatch};
@@ -25,3 +26,6 @@ pub(crate) use message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerM
 pub use partitions::Partitions;
 pub(crate) use reply::{PartialReplies, ReplyData, ReplyWriter};
 pub use supervisor::{OwnerThread, Supervisor, SupervisorArguments, SupervisorMessage};
+pub(crate) use webrtc::{
+    ANSWERS_PER_ANNOUNCE, Command, PeerKey, Recipient, Registration, SocketId, Verdict, WebRtcRequest,
+};

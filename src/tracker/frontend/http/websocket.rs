@@ -1,0 +1,213 @@
+//! WebSockets (RFC 6455) for WebTorrent: the upgrade, and the I/O of a session.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_util::{SinkExt, StreamExt};
+use hyper::header::{HeaderMap, HeaderValue, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE};
+use tidings_protocol::webtorrent::MAX_MESSAGE_BYTES;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::error::ProtocolError;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{Error, Message};
+use tokio_util::sync::CancellationToken;
+
+use super::activity::Activity;
+use crate::webtorrent::Session;
+
+/// tungstenite's default of 128 KiB would be most of the memory of an idle socket.
+const READ_BUFFER_BYTES: usize = 4 << 10;
+/// Messages gather up to the size of a TLS record before they are written.
+const WRITE_BUFFER_BYTES: usize = 16 << 10;
+/// Bounds the pongs of a client that does not read. The largest scrape reply fits.
+const MAX_WRITE_BUFFER_BYTES: usize = 1 << 20;
+/// Messages that are read before other tasks get a turn.
+const MESSAGES_PER_TURN: usize = 16;
+/// Silence after which a client is pinged. It also keeps proxies from closing the socket; nginx waits for 60 s.
+const PING_AFTER: Duration = Duration::from_secs(30);
+/// The same for a client that is sent an offer, so that a dead one wastes few of them.
+const PING_WITH_OFFER_AFTER: Duration = Duration::from_secs(5);
+/// Time after a ping within which the client must send anything at all.
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for the last messages and the closing handshake. Less than the listener waits at shutdown.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether a request asks for a WebSocket.
+pub(super) fn is_upgrade(headers: &HeaderMap) -> bool {
+    headers.get(UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+}
+
+/// Returns the value of `Sec-WebSocket-Accept`, or `None` if the request is not a valid handshake.
+pub(super) fn accept_key(headers: &HeaderMap) -> Option<HeaderValue> {
+    headers.get(SEC_WEBSOCKET_VERSION).filter(|version| *version == "13")?;
+    derive_accept_key(headers.get(SEC_WEBSOCKET_KEY)?.as_bytes()).try_into().ok()
+}
+
+/// Why a socket ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum End {
+    /// The client has closed or lost the connection.
+    Disconnected,
+    /// The client has not answered a ping.
+    TimedOut,
+    /// The client has broken the protocol.
+    Violation(CloseCode),
+    Shutdown,
+}
+
+/// Where a socket stands in the search for dead clients.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ping {
+    Unneeded,
+    Unsent,
+    Sent,
+}
+
+struct Socket<'a, S> {
+    stream: WebSocketStream<S>,
+    session: Session,
+    activity: &'a Activity,
+    ping: Ping,
+    /// Fires at the end of a ping's timeout, or else at least once in [`PING_AFTER`].
+    timer: Pin<&'a mut Sleep>,
+}
+
+/// Serves an upgraded connection, from which the HTTP parser has already taken the bytes `read`.
+pub(super) async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    read: Vec<u8>,
+    session: Session,
+    activity: &Activity,
+    shutdown: CancellationToken,
+) -> End {
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BUFFER_BYTES)
+        .write_buffer_size(WRITE_BUFFER_BYTES)
+        .max_write_buffer_size(MAX_WRITE_BUFFER_BYTES)
+        .max_message_size(Some(MAX_MESSAGE_BYTES))
+        .max_frame_size(Some(MAX_MESSAGE_BYTES));
+    let stream = WebSocketStream::from_partially_read(stream, read, Role::Server, Some(config)).await;
+    let mut socket = Socket { stream, session, activity, ping: Ping::Unneeded, timer: pin!(sleep(PING_AFTER)) };
+    let end = shutdown.run_until_cancelled(poll_fn(|cx| socket.poll(cx))).await.unwrap_or(End::Shutdown);
+    // Boxed, so that an open socket does not need the memory.
+    let _ = Box::pin(timeout(CLOSE_TIMEOUT, socket.close(end))).await;
+    end
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
+    /// Reads and writes independently of each other, so that a client that does not read holds up nobody else.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
+        let has_more = match self.read(cx) {
+            Ok(has_more) => has_more,
+            Err(end) => return Poll::Ready(end),
+        };
+        let has_offer = self.session.advance(cx);
+        if has_offer && self.ping == Ping::Unneeded && self.activity.last().elapsed() >= PING_WITH_OFFER_AFTER {
+            self.start_ping();
+        }
+        while self.timer.as_mut().poll(cx).is_ready() {
+            if self.ping != Ping::Unneeded {
+                return Poll::Ready(End::TimedOut);
+            }
+            match self.activity.last() + PING_AFTER {
+                due if due > Instant::now() => self.timer.as_mut().reset(due),
+                _ => self.start_ping(),
+            }
+        }
+        if let Poll::Ready(Err(_)) = self.poll_write(cx) {
+            return Poll::Ready(End::Disconnected);
+        }
+        if has_more && self.session.is_ready() {
+            cx.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    fn start_ping(&mut self) {
+        self.ping = Ping::Unsent;
+        self.timer.as_mut().reset(Instant::now() + PING_TIMEOUT);
+    }
+
+    /// Returns whether it has stopped before the socket was drained.
+    fn read(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+        for _ in 0..MESSAGES_PER_TURN {
+            if !self.session.is_ready() {
+                // A pong may be among the messages that wait.
+                self.ping = Ping::Unneeded;
+                break;
+            }
+            let message = match self.stream.poll_next_unpin(cx) {
+                Poll::Pending => return Ok(false),
+                Poll::Ready(None | Some(Ok(Message::Close(_)))) => return Err(End::Disconnected),
+                Poll::Ready(Some(Ok(message))) => message,
+                Poll::Ready(Some(Err(error))) => return Err(self.classify(&error)),
+            };
+            self.activity.touch();
+            self.ping = Ping::Unneeded;
+            if (message.is_text() || message.is_binary()) && self.session.receive(&message.into_data()).is_err() {
+                return Err(End::Violation(CloseCode::Invalid));
+            }
+        }
+        Ok(true)
+    }
+
+    fn classify(&self, error: &Error) -> End {
+        let code = match error {
+            Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => return End::Disconnected,
+            Error::Protocol(_) => CloseCode::Protocol,
+            Error::Capacity(_) => CloseCode::Size,
+            Error::Utf8(_) => CloseCode::Invalid,
+            _ => return End::Disconnected,
+        };
+        self.session.count_malformed();
+        End::Violation(code)
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        loop {
+            ready!(self.stream.poll_ready_unpin(cx))?;
+            let message = if self.ping == Ping::Unsent {
+                self.ping = Ping::Sent;
+                Message::Ping(Default::default())
+            } else if let Some(text) = self.session.next_message() {
+                Message::text(text)
+            } else {
+                break;
+            };
+            self.stream.start_send_unpin(message)?;
+        }
+        self.stream.poll_flush_unpin(cx)
+    }
+
+    async fn close(self, end: End) -> Result<(), Error> {
+        let Self { mut stream, session, .. } = self;
+        let code = match end {
+            End::Shutdown => {
+                for message in session.into_farewell() {
+                    stream.feed(Message::text(message)).await?;
+                }
+                CloseCode::Restart
+            }
+            End::Violation(code) => {
+                drop(session);
+                code
+            }
+            End::Disconnected => {
+                drop(session);
+                // Answers the client's close frame, if there was one.
+                return stream.flush().await;
+            }
+            End::TimedOut => return Ok(()),
+        };
+        stream.close(Some(CloseFrame { code, reason: Default::default() })).await?;
+        // Closing with unread input would reset the connection, and discard what the client has not read.
+        while let Some(Ok(_)) = stream.next().await {}
+        Ok(())
+    }
+}

@@ -1,0 +1,91 @@
+//! WebTorrent: introduces WebRTC peers to each other, whichever nodes have their sockets.
+//!
+//! The node that has a socket owns its [`Session`]. The `registry` keeps that node's peers registered with the owners of
+//! their swarms, which select the recipients of offers. Offers and answers then go straight from node to node, through
+//! the `relay`. See `docs/design/webtorrent.md`.
+
+mod outbox;
+mod owner;
+mod pending_offers;
+mod quota;
+mod registry;
+mod relay;
+mod requests;
+mod service;
+mod session;
+
+use std::sync::Arc;
+
+pub use relay::{Fate, SignalKind};
+pub use service::{WebTorrentRequest, WebTorrentService};
+pub(crate) use session::{Client, Session};
+use tidings_cluster::NodeId;
+use tidings_config::Limits;
+use tidings_protocol::{Counts, InfoHash};
+use tokio::time::sleep;
+
+use self::quota::Quota;
+use self::registry::{RENEW_INTERVAL, Registry};
+use self::relay::Relay;
+use crate::outcomes::{Outcomes, TraceSlot};
+use crate::router::Router;
+
+/// The WebTorrent state of a node.
+pub struct WebTorrent {
+    registry: Registry,
+    relay: Relay,
+    quota: Quota,
+    outcomes: Arc<Outcomes>,
+    max_scrape_hashes: usize,
+    random: fn() -> u64,
+}
+
+/// What a node knows about the WebRTC swarm of a torrent.
+pub struct SwarmStatus {
+    pub owner: NodeId,
+    /// `None` if the owner did not respond.
+    pub counts: Option<Counts>,
+}
+
+impl WebTorrent {
+    /// Creates the state of the node `me`. [`Self::run`] must follow. `random` must be uniform.
+    pub fn new(me: NodeId, router: Router, outcomes: Arc<Outcomes>, limits: &Limits, random: fn() -> u64) -> Self {
+        Self {
+            relay: Relay::new(me.clone(), router.clone(), outcomes.traces().clone(), random()),
+            registry: Registry::new(me, router, outcomes.clone(), random),
+            quota: Quota::new(limits),
+            outcomes,
+            max_scrape_hashes: limits.max_scrape_hashes,
+            random,
+        }
+    }
+
+    /// Keeps this node's peers registered with their owners, until the task is aborted.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            self.registry.renew().await;
+            sleep(RENEW_INTERVAL).await;
+        }
+    }
+
+    /// Asks the owner of a torrent's WebRTC swarm for its counts.
+    pub async fn swarm_status(&self, info_hash: InfoHash) -> SwarmStatus {
+        let selection = self.registry.count(info_hash.into(), &mut TraceSlot::Missed).await;
+        SwarmStatus { owner: self.registry.owner_of(info_hash.into()), counts: selection.ok().map(|it| it.counts) }
+    }
+
+    /// Returns the number of open WebSockets.
+    pub fn sockets(&self) -> usize {
+        self.relay.sockets()
+    }
+
+    /// Returns the number of peers on this node's sockets.
+    pub fn peers(&self) -> usize {
+        self.quota.peers()
+    }
+
+    /// Returns how many offers or answers have ended on this node in the given way.
+    pub fn signals(&self, kind: SignalKind, fate: Fate) -> u64 {
+        self.relay.count(kind, fate)
+    }
+}

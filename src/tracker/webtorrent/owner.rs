@@ -1,0 +1,178 @@
+//! The choice of the one node that owns a partition's WebRTC swarms, and calls to it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use tidings_cluster::link::{Class, Completion, Link, LinkError, RemoteNode};
+use tidings_cluster::rpc::RejectReason;
+use tidings_cluster::{NodeId, NodeIndex};
+use tidings_protocol::Source;
+use tidings_swarm::Partition;
+use tidings_telemetry::trace::{ErrorType, TraceContext};
+use tokio::sync::oneshot;
+
+use super::service::WebTorrentRequest;
+use crate::partition::{Command, Routes, Verdict, WebRtcRequest};
+use crate::router::{OWNER_TIMEOUT, Router};
+
+/// The owner of a partition's WebRTC swarms, as this node sees it.
+#[derive(Clone)]
+pub(super) enum Owner {
+    Here,
+    Remote(Arc<Link>, Source),
+}
+
+impl Owner {
+    /// Returns the node; `None` for this one.
+    pub(super) fn node(&self) -> Option<&RemoteNode> {
+        match self {
+            Self::Here => None,
+            Self::Remote(link, _) => Some(link.target()),
+        }
+    }
+
+    pub(super) fn source(&self) -> Source {
+        match self {
+            Self::Here => Source::Owner,
+            Self::Remote(_, source) => *source,
+        }
+    }
+}
+
+/// Whether the owner may lack changes that were made under a lease.
+pub(super) type IsBroken = Arc<AtomicBool>;
+
+/// The incarnations of the nodes that have `announce.webtorrent` turned off, or predate it.
+type Abstainers = Arc<RwLock<HashMap<NodeId, u64>>>;
+
+/// Chooses and calls owners.
+pub(super) struct OwnerClient {
+    pub(super) me: NodeId,
+    pub(super) router: Router,
+    abstainers: Abstainers,
+}
+
+impl OwnerClient {
+    pub(super) fn new(me: NodeId, router: Router) -> Self {
+        Self { me, router, abstainers: Abstainers::default() }
+    }
+
+    /// Returns the first reachable holder of the partition, with the regions in an order that all nodes agree on. This
+    /// node stands in if there is none.
+    pub(super) fn choose(&self, partition: Partition) -> Owner {
+        let Some(routes) = self.router.routes() else { return Owner::Here };
+        let table = &routes.table;
+        let hasher = self.router.owners().hasher();
+        // Rendezvous hashing, so that the loss of a region moves only its own partitions.
+        let rank = |node: &NodeIndex| {
+            let region = hasher.hash(table.node(*node).region.as_str().as_bytes());
+            hasher.hash(&(region ^ u64::from(partition.0)).to_le_bytes())
+        };
+        let usable = |node: &NodeIndex| *node == table.me() || self.can_call(&routes, *node);
+        let Some(node) = table.candidates(partition).iter().copied().filter(usable).min_by_key(rank) else {
+            return Owner::Here;
+        };
+        let source = if table.is_in_own_region(node) { Source::Owner } else { Source::RemoteRegion };
+        routes.remote(node).map_or(Owner::Here, |remote| Owner::Remote(remote.link.clone(), source))
+    }
+
+    fn can_call(&self, routes: &Routes, node: NodeIndex) -> bool {
+        let Some(link) = routes.remote(node).map(|remote| &remote.link) else { return false };
+        let RemoteNode { id, incarnation, .. } = link.target();
+        link.is_routable()
+            && !routes.table.crosses_residency_boundary(node)
+            && self.abstainers.read().get(id) != Some(incarnation)
+    }
+
+    /// Forgets nodes that have left the cluster.
+    pub(super) fn prune(&self) {
+        if let Some(routes) = self.router.routes() {
+            self.abstainers.write().retain(|node, _| routes.table.index_of(node).is_some());
+        }
+    }
+
+    /// Returns how long to wait for a verdict.
+    pub(super) fn timeout(&self, owner: &Owner) -> Duration {
+        match (owner, self.router.cluster()) {
+            (Owner::Remote(link, _), Some(cluster)) => link.timeout(cluster.request_timeout),
+            _ => OWNER_TIMEOUT,
+        }
+    }
+
+    /// Sends a command without blocking. An owner applies commands in the order in which they were sent.
+    pub(super) fn send(&self, owner: &Owner, partition: Partition, command: Command, call: Call) {
+        match owner {
+            Owner::Here => {
+                let reply = Box::new(move |verdict| call.finish(Ok(verdict)));
+                self.router.send_webrtc(WebRtcRequest { from: self.me.clone(), partition, command, reply });
+            }
+            Owner::Remote(link, _) => {
+                let request = WebTorrentRequest::Owner { partition: partition.0, command };
+                let trace = call.trace.map(|context| (0, context));
+                let call = RemoteCall { call: Some(call), link: link.clone(), abstainers: self.abstainers.clone() };
+                link.send_traced(Class::Request, &request, trace.as_slice(), self.timeout(owner), Box::new(call));
+            }
+        }
+    }
+}
+
+/// Awaits the verdict on a command. It has failed if it is dropped without one.
+#[derive(Default)]
+pub(super) struct Call {
+    /// Set unless the call succeeds.
+    pub(super) is_broken: Option<IsBroken>,
+    pub(super) waiter: Option<oneshot::Sender<Result<Verdict, ErrorType>>>,
+    pub(super) trace: Option<TraceContext>,
+}
+
+impl Call {
+    fn finish(mut self, result: Result<Verdict, ErrorType>) {
+        if let Some(is_broken) = self.is_broken.take()
+            && matches!(result, Ok(Verdict::UnknownLease) | Err(_))
+        {
+            is_broken.store(true, Relaxed);
+        }
+        if let Some(waiter) = self.waiter.take() {
+            // The client may have gone away.
+            let _ = waiter.send(result);
+        }
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        if let Some(is_broken) = &self.is_broken {
+            is_broken.store(true, Relaxed);
+        }
+    }
+}
+
+struct RemoteCall {
+    call: Option<Call>,
+    link: Arc<Link>,
+    abstainers: Abstainers,
+}
+
+impl Completion for RemoteCall {
+    type Reply = Verdict;
+
+    fn reply(&mut self, verdict: Verdict, _last: bool) {
+        if let Some(call) = self.call.take() {
+            call.finish(Ok(verdict));
+        }
+    }
+
+    fn failed(self: Box<Self>, error: LinkError) {
+        if error == LinkError::Rejected(RejectReason::UnknownService) {
+            let node = self.link.target();
+            self.abstainers.write().insert(node.id.clone(), node.incarnation);
+        }
+        if let Some(call) = self.call {
+            call.finish(Err(ErrorType::Other(error.kind())));
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! Delivery of offers and answers to sockets on any node.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use serde::{Deserialize, Serialize};
+use tidings_cluster::NodeId;
+use tidings_cluster::link::{Class, Completion, LinkError};
+use tidings_protocol::webtorrent::Id;
+use tidings_telemetry::trace::names::{key, span};
+use tidings_telemetry::trace::{ErrorType, RequestTrace, TraceContext, Traces};
+
+use super::service::WebTorrentRequest;
+use crate::partition::{PeerKey, SocketId, Verdict};
+use crate::router::Router;
+
+/// Bytes of messages that may wait for a socket's task to run.
+const MAX_INBOX_BYTES: usize = 256 << 10;
+/// Bytes of messages that one other node may have yet to confirm: a quarter of the queue that they share with handoffs.
+const MAX_UNCONFIRMED_BYTES: usize = 4 << 20;
+/// Timeout for another node to accept signals, before the allowance for the link.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The two kinds of message between peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum SignalKind {
+    Offer,
+    Answer,
+}
+
+impl SignalKind {
+    pub const ALL: [Self; 2] = [Self::Offer, Self::Answer];
+
+    /// Returns the value of the metric label `kind`.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Offer => "offer",
+            Self::Answer => "answer",
+        }
+    }
+}
+
+/// What became of an offer or an answer that had a recipient.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// It was queued on the recipient's socket.
+    Delivered,
+    /// The recipient had closed its socket or left the swarm.
+    Gone,
+    /// The recipient was not reading, or had too many offers to answer.
+    QueueFull,
+    /// The recipient's node did not confirm it, or the link to it was congested.
+    Unreachable,
+}
+
+impl Fate {
+    pub const ALL: [Self; 4] = [Self::Delivered, Self::Gone, Self::QueueFull, Self::Unreachable];
+
+    /// Returns the value of the metric label `outcome`.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Delivered => "delivered",
+            Self::Gone => "gone",
+            Self::QueueFull => "queue_full",
+            Self::Unreachable => "unreachable",
+        }
+    }
+}
+
+/// An offer or an answer on its way to a peer.
+#[derive(Deserialize, Serialize)]
+pub struct Signal {
+    pub(super) kind: SignalKind,
+    pub(super) to: PeerKey,
+    pub(super) to_socket: SocketId,
+    pub(super) from_peer_id: Id,
+    pub(super) from_socket: SocketId,
+    /// The message for the client. It contains addresses, so it must never be logged or stored.
+    pub(super) text: String,
+}
+
+/// A signal that has reached its recipient's node.
+pub(super) struct Arrival {
+    pub(super) signal: Signal,
+    pub(super) from_node: NodeId,
+    pub(super) trace: Option<Box<RequestTrace>>,
+}
+
+/// The signals that wait for one socket's task.
+#[derive(Default)]
+pub(super) struct Inbox(Mutex<Waiting>);
+
+#[derive(Default)]
+struct Waiting {
+    arrivals: Vec<Arrival>,
+    bytes: usize,
+    waker: Option<Waker>,
+}
+
+impl Inbox {
+    /// Takes all signals, and wakes the task at the next one.
+    pub(super) fn take(&self, cx: &Context<'_>) -> Vec<Arrival> {
+        let mut waiting = self.0.lock();
+        waiting.waker = Some(cx.waker().clone());
+        waiting.bytes = 0;
+        std::mem::take(&mut waiting.arrivals)
+    }
+}
+
+type Counters = [[AtomicU64; Fate::ALL.len()]; SignalKind::ALL.len()];
+
+/// Bytes by node, without zeros.
+type Unconfirmed = Mutex<HashMap<NodeId, usize>>;
+
+pub(super) struct Relay {
+    me: NodeId,
+    router: Router,
+    traces: Traces,
+    inboxes: RwLock<HashMap<SocketId, Arc<Inbox>, foldhash::fast::RandomState>>,
+    next_socket: AtomicU64,
+    unconfirmed: Arc<Unconfirmed>,
+    counters: Arc<Counters>,
+}
+
+impl Relay {
+    /// `first_socket` must be random, so that no signal for an earlier incarnation finds a socket.
+    pub(super) fn new(me: NodeId, router: Router, traces: Traces, first_socket: u64) -> Self {
+        let next_socket = AtomicU64::new(first_socket);
+        Self {
+            me,
+            router,
+            traces,
+            inboxes: RwLock::default(),
+            next_socket,
+            unconfirmed: Arc::default(),
+            counters: Arc::default(),
+        }
+    }
+
+    pub(super) fn open(&self) -> (SocketId, Arc<Inbox>) {
+        let socket = SocketId(self.next_socket.fetch_add(1, Relaxed));
+        let inbox = Arc::<Inbox>::default();
+        self.inboxes.write().insert(socket, inbox.clone());
+        (socket, inbox)
+    }
+
+    pub(super) fn close(&self, socket: SocketId) {
+        let Some(inbox) = self.inboxes.write().remove(&socket) else { return };
+        for arrival in inbox.take(&Context::from_waker(Waker::noop())) {
+            self.record(arrival.signal.kind, Fate::Gone, arrival.trace);
+        }
+    }
+
+    pub(super) fn sockets(&self) -> usize {
+        self.inboxes.read().len()
+    }
+
+    pub(super) fn count(&self, kind: SignalKind, fate: Fate) -> u64 {
+        self.counters[kind as usize][fate as usize].load(Relaxed)
+    }
+
+    /// Counts a signal that has ended on this node, and ends its span.
+    pub(super) fn record(&self, kind: SignalKind, fate: Fate, trace: Option<Box<RequestTrace>>) {
+        self.counters[kind as usize][fate as usize].fetch_add(1, Relaxed);
+        if let Some(mut trace) = trace {
+            if fate != Fate::Delivered {
+                trace.fail(ErrorType::Other(fate.label()));
+            }
+            trace.finish();
+        }
+    }
+
+    /// Sends signals of one kind to their nodes, with one RPC for each node. Their spans become children of `parent`.
+    pub(super) fn send(&self, signals: impl IntoIterator<Item = (NodeId, Signal)>, parent: Option<TraceContext>) {
+        let mut by_node: BTreeMap<NodeId, Vec<Signal>> = BTreeMap::new();
+        for (node, signal) in signals {
+            if node == self.me {
+                self.deliver(node, signal, parent);
+            } else {
+                by_node.entry(node).or_default().push(signal);
+            }
+        }
+        for (node, signals) in by_node {
+            self.forward(node, signals, parent);
+        }
+    }
+
+    /// Passes a signal to the task of a socket on this node.
+    pub(super) fn deliver(&self, from_node: NodeId, signal: Signal, parent: Option<TraceContext>) {
+        let name = match signal.kind {
+            SignalKind::Offer => span::DELIVER_OFFER,
+            SignalKind::Answer => span::DELIVER_ANSWER,
+        };
+        let trace = parent.and_then(|parent| self.traces.start_child(name, parent));
+        let inboxes = self.inboxes.read();
+        let Some(inbox) = inboxes.get(&signal.to_socket) else { return self.record(signal.kind, Fate::Gone, trace) };
+        let mut waiting = inbox.0.lock();
+        if waiting.bytes >= MAX_INBOX_BYTES {
+            return self.record(signal.kind, Fate::QueueFull, trace);
+        }
+        waiting.bytes += signal.text.len();
+        waiting.arrivals.push(Arrival { signal, from_node, trace });
+        if let Some(waker) = waiting.waker.take() {
+            waker.wake();
+        }
+    }
+
+    fn forward(&self, node: NodeId, signals: Vec<Signal>, parent: Option<TraceContext>) {
+        let Some(kind) = signals.first().map(|signal| signal.kind) else { return };
+        let mut trace = parent.and_then(|parent| self.traces.start_child(span::RELAY, parent));
+        if let Some(trace) = &mut trace {
+            trace.root().set(key::SERVER, node.to_string());
+        }
+        let context = trace.as_ref().map(|trace| (0, trace.context()));
+        let bytes = signals.iter().map(|signal| signal.text.len()).sum();
+        let reservation = Reservation::new(&self.unconfirmed, &node, bytes);
+        let has_room = reservation.is_some();
+        let counters = self.counters.clone();
+        let forwarded = Box::new(Forwarded { kind, count: signals.len(), counters, trace, _reservation: reservation });
+        if !has_room {
+            return forwarded.failed(LinkError::Overloaded);
+        }
+        let link = self.router.routes().and_then(|routes| {
+            let node = routes.table.index_of(&node).filter(|node| !routes.table.crosses_residency_boundary(*node))?;
+            Some(routes.remote(node)?.link.clone())
+        });
+        let Some(link) = link.filter(|link| link.is_routable()) else {
+            return forwarded.failed(LinkError::NotConnected);
+        };
+        // Signals are a hundred times the size of a forwarded announce, and must not delay or displace those.
+        let request = WebTorrentRequest::Relay(signals);
+        link.send_traced(Class::Bulk, &request, context.as_slice(), link.timeout(TIMEOUT), forwarded);
+    }
+}
+
+/// Signals that another node has yet to confirm. From then on, that node counts them.
+struct Forwarded {
+    kind: SignalKind,
+    count: usize,
+    counters: Arc<Counters>,
+    trace: Option<Box<RequestTrace>>,
+    _reservation: Option<Reservation>,
+}
+
+impl Completion for Forwarded {
+    type Reply = Verdict;
+
+    fn reply(&mut self, _: Verdict, _last: bool) {
+        if let Some(trace) = self.trace.take() {
+            trace.finish();
+        }
+    }
+
+    fn failed(self: Box<Self>, error: LinkError) {
+        self.counters[self.kind as usize][Fate::Unreachable as usize].fetch_add(self.count as u64, Relaxed);
+        if let Some(mut trace) = self.trace {
+            trace.fail(ErrorType::Other(error.kind()));
+            trace.finish();
+        }
+    }
+}
+
+/// A share of a node's [`MAX_UNCONFIRMED_BYTES`], released on drop.
+struct Reservation {
+    unconfirmed: Arc<Unconfirmed>,
+    node: NodeId,
+    bytes: usize,
+}
+
+impl Reservation {
+    fn new(unconfirmed: &Arc<Unconfirmed>, node: &NodeId, bytes: usize) -> Option<Self> {
+        let mut by_node = unconfirmed.lock();
+        let total = by_node.entry(node.clone()).or_default();
+        if *total >= MAX_UNCONFIRMED_BYTES {
+            return None;
+        }
+        *total += bytes;
+        Some(Self { unconfirmed: unconfirmed.clone(), node: node.clone(), bytes })
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let mut by_node = self.unconfirmed.lock();
+        match by_node.get_mut(&self.node) {
+            Some(total) if *total > self.bytes => *total -= self.bytes,
+            _ => _ = by_node.remove(&self.node),
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! WebTorrent on one node, with default settings unless a test names others.
+
+use std::time::Duration;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tidings_testkit::binary::command;
+use tidings_testkit::http;
+use tidings_testkit::tracker::TrackerProcess;
+use tidings_testkit::wait::wait_until;
+use tidings_testkit::websocket_client::{Client, SDP, announce, answer, id};
+use tokio_tungstenite::tungstenite::Message;
+
+/// Time for a message that must not arrive to show itself.
+const QUIET: Duration = Duration::from_millis(300);
+
+fn start(settings: &[&str]) -> TrackerProcess {
+    let settings = ["announce.webtorrent=true"].iter().chain(settings);
+    TrackerProcess::start(&settings.map(ToString::to_string).collect::<Vec<_>>())
+}
+
+/// Connects, and announces a peer of the torrent `t` without offers.
+fn join(tracker: &TrackerProcess, peer: &str, left: u64) -> Client {
+    let mut client = Client::connect(tracker.http[0]);
+    assert_eq!(client.request(&announce("t", peer, left, 0)).get("failure reason"), None);
+    client
+}
+
+fn with(mut message: Value, key: &str, value: Value) -> Value {
+    message[key] = value;
+    message
+}
+
+fn requests(tracker: &TrackerProcess, reason: &str) -> f64 {
+    tracker.metrics().sum("tidings_requests_total", &["websocket", &format!("reason=\"{reason}\"")])
+}
+
+/// libtorrent never announces again after a refusal that lacks any of these fields.
+#[track_caller]
+fn assert_refused(reply: &Value, torrent: &str, reason: &str) {
+    assert_eq!((&reply["action"], &reply["info_hash"]), (&json!("announce"), &json!(id(torrent))), "{reply}");
+    assert!(reply["interval"].is_u64() && reply["failure reason"].as_str().unwrap().contains(reason), "{reply}");
+}
+
+#[test]
+fn peers_exchange_an_offer_and_its_answer() {
+    let tracker = start(&[]);
+    let mut seeder = join(&tracker, "seeder", 0);
+    // WebRTC finds its own way between address families.
+    let mut leecher = Client::connect(tracker.http[1]);
+    let reply = leecher.request(&with(announce("t", "leecher", 1, 5), "left", Value::Null));
+    assert_eq!((&reply["complete"], &reply["incomplete"]), (&json!(1), &json!(1)));
+    assert!((270..=330).contains(&reply["interval"].as_u64().unwrap()), "{reply}");
+
+    let relayed = |kind: &str, peer| {
+        let description = json!({"type": kind, "sdp": SDP});
+        json!({"action": "announce", "info_hash": id("t"), "peer_id": id(peer), "offer_id": id("0"), kind: description})
+    };
+    let offer = seeder.receive();
+    assert_eq!(offer, relayed("offer", "leecher"));
+    seeder.0.send(Message::binary(answer(&offer, "seeder").to_string())).unwrap();
+    assert_eq!(leecher.receive(), relayed("answer", "seeder"));
+    assert_eq!(seeder.receive_within(QUIET), None, "a reply to an answer would postpone the next announce");
+    assert_eq!(tracker.metrics().sum("tidings_webtorrent_signals_total", &["delivered"]), 2.0);
+}
+
+#[test]
+fn session_descriptions_are_not_logged_at_any_level() {
+    for level in ["trace", "trace,tungstenite::protocol=trace"] {
+        let tracker = TrackerProcess::start_with(None, &["announce.webtorrent=true".into()], &[("TIDINGS_LOG", level)]);
+        let mut seeder = join(&tracker, "seeder", 0);
+        Client::connect(tracker.http[0]).request(&announce("t", "leecher", 1, 1));
+        assert_eq!(seeder.receive()["offer"]["sdp"], SDP);
+        let log = tracker.log();
+        assert!(log.contains("DEBUG") && !log.contains("203.0.113.77") && !log.contains("tungstenite"), "{log}");
+    }
+}
+
+#[test]
+fn webrtc_and_tcp_peers_never_meet() {
+    let tracker = start(&[]);
+    let hash = "a".repeat(20);
+    let mut client = Client::connect(tracker.http[0]);
+    client.request(&announce(&hash, "seeder", 0, 0));
+    let reply = http::announce(tracker.http[0], &[b'a'; 20], 6881, "left=1");
+    assert_eq!(http::compact_peers(&reply), []);
+    assert_eq!(http::scrape(tracker.http[0], &[[b'a'; 20]])[0].iter().sum::<u32>(), 1);
+    assert_eq!(client.scrape(&hash), [1, 0]);
+    let lookup = http::get(tracker.admin, &format!("/api/v1/lookup?subject={}", "61".repeat(20))).text();
+    assert!(lookup.contains("WebTorrent swarm, with 1 seeding and 0 leeching"), "{lookup}");
+}
+
+#[test]
+fn peer_leaves_when_it_stops_or_its_socket_closes() {
+    let tracker = start(&[]);
+    let mut stopping = join(&tracker, "stopping", 0);
+    let closing = join(&tracker, "closing", 1);
+    let stop = json!({"action": "announce", "info_hash": id("t"), "peer_id": id("stopping"), "event": "stopped"});
+    let reply = stopping.request(&stop);
+    assert_eq!((&reply["complete"], &reply["incomplete"]), (&json!(0), &json!(1)));
+    drop(closing);
+    wait_until("the swarm is empty", || stopping.scrape("t") == [0, 0]);
+    let metrics = tracker.metrics();
+    assert_eq!(["tidings_webtorrent_sockets", "tidings_webtorrent_peers"].map(|it| metrics.sum(it, &[])), [1.0, 0.0]);
+}
+
+#[test]
+fn nobody_acts_as_another_peer() {
+    let tracker = start(&[]);
+    let mut seeder = join(&tracker, "seeder", 0);
+    let mut impostor = Client::connect(tracker.http[0]);
+    assert_refused(&impostor.request(&announce("t", "seeder", 1, 1)), "t", "peer id");
+    impostor.request(&with(announce("t", "seeder", 0, 0), "event", json!("stopped")));
+    assert_eq!(impostor.scrape("t"), [1, 0]);
+
+    let mut leecher = Client::connect(tracker.http[0]);
+    leecher.request(&announce("t", "leecher", 1, 5));
+    let offer = seeder.receive();
+    impostor.request(&announce("t", "impostor", 0, 0));
+    impostor.send(&answer(&offer, "seeder"));
+    impostor.send(&answer(&offer, "impostor"));
+    seeder.send(&answer(&offer, "impostor"));
+    wait_until("all three are refused", || requests(&tracker, "unexpected_answer") == 3.0);
+    seeder.send(&answer(&offer, "seeder"));
+    seeder.send(&answer(&offer, "seeder"));
+    assert_eq!(leecher.receive()["peer_id"], id("seeder"));
+    assert_eq!(leecher.receive_within(QUIET), None);
+    assert_eq!(impostor.receive_within(QUIET), None);
+}
+
+#[test]
+fn invalid_message_gets_a_refusal_or_a_close() {
+    let tracker = start(&[]);
+    let mut client = Client::connect(tracker.http[0]);
+    assert_refused(&client.request(&with(announce("t", "p", 0, 0), "peer_id", json!("short"))), "t", "20 characters");
+    assert_refused(&client.request(&with(announce("t", "p", 0, 0), "offers", json!([7]))), "t", "invalid request");
+    for info_hash in [Value::Null, vec![id("t"); 101].into()] {
+        let reply = client.request(&json!({"action": "scrape", "info_hash": info_hash}));
+        assert!(reply["action"] == "scrape" && reply["failure reason"].is_string(), "{reply}");
+    }
+    assert_eq!(client.scrape("t"), [0, 0]);
+
+    let oversized = " ".repeat((64 << 10) + 1);
+    for (text, code) in [("", 1007), ("[]", 1007), ("{", 1007), (r#"{"action":"announce"}"#, 1007), (&oversized, 1009)]
+    {
+        let mut client = Client::connect(tracker.http[0]);
+        client.0.send(Message::text(text)).unwrap();
+        assert_eq!(client.close_code(), code, "{text:.30}");
+    }
+    assert_eq!(requests(&tracker, "malformed"), 8.0);
+}
+
+#[test]
+fn lists_and_limits_apply_to_the_clients_of_a_proxy() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = |name: &str, content: &str| {
+        std::fs::write(dir.path().join(name), content).unwrap();
+        format!("acl.{name}={}", dir.path().join(name).display())
+    };
+    let tracker = start(&[
+        "announce.trusted_proxies=[\"127.0.0.1\"]",
+        "limits.max_http_connections_per_host=2",
+        "limits.max_peers_per_host=2",
+        "acl.mode=deny",
+        &file("torrents_file", &"61".repeat(20)),
+        &file("blocked_networks_file", "192.0.2.9"),
+    ]);
+    let connect = |client| Client::connect_with(tracker.http[0], &[("x-forwarded-for", client)]);
+    assert_eq!(Client::connect_with(tracker.http[0], &[]).err(), Some(400));
+    assert_eq!(connect("192.0.2.9").err(), Some(403));
+    let [mut first, mut second, mut other] = ["192.0.2.1", "192.0.2.1", "192.0.2.2"].map(|it| connect(it).unwrap());
+    assert_eq!(connect("192.0.2.1").err(), Some(429));
+
+    let denied = "a".repeat(20);
+    assert_refused(&first.request(&announce(&denied, "p", 0, 0)), &denied, "does not serve this torrent");
+    first.request(&announce("1", "p", 0, 0));
+    second.request(&announce("2", "p", 0, 0));
+    assert_refused(&second.request(&announce("3", "p", 0, 0)), "3", "too many");
+    assert_eq!(other.request(&announce("3", "p", 0, 0))["complete"], 1);
+    drop(first);
+    wait_until("the host has room again", || second.request(&announce("3", "q", 0, 0))["complete"] == 2);
+}
+
+#[test]
+fn socket_has_many_torrents_but_few_peers_in_each() {
+    let tracker = start(&[]);
+    let mut client = Client::connect(tracker.http[0]);
+    for number in 0..500 {
+        client.send(&announce(&number.to_string(), &number.to_string(), 0, 10));
+    }
+    assert!((0..500).all(|_| client.receive()["complete"] == 1));
+    for number in 0..20 {
+        client.request(&announce("t", &number.to_string(), 0, 0));
+    }
+    assert_eq!(client.scrape("t"), [4, 0]);
+}
+
+#[test]
+fn slow_reader_loses_only_its_own_messages() {
+    let tracker = start(&[]);
+    let _slow = join(&tracker, "slow", 0);
+    let mut prompt = join(&tracker, "prompt", 0);
+    let mut leecher = Client::connect(tracker.http[0]);
+    let mut message = announce("t", "leecher", 1, 2);
+    for offer in message["offers"].as_array_mut().unwrap() {
+        offer["offer"]["sdp"] = "a".repeat(8000).into();
+    }
+    wait_until("the slow reader's queue is full", || {
+        for _ in 0..100 {
+            assert_eq!(leecher.request(&message)["complete"], 2);
+            while prompt.receive().get("offer").is_none() {}
+        }
+        tracker.metrics().sum("tidings_webtorrent_signals_total", &["queue_full"]) > 0.0
+    });
+}
+
+#[test]
+fn exhausted_seeder_is_asked_to_announce_early_unless_it_is_a_browser() {
+    let tracker = start(&[]);
+    let mut seeder = join(&tracker, "seeder", 0);
+    let mut browser = Client::connect_with(tracker.http[0], &[("origin", "https://example.org")]).unwrap();
+    browser.request(&announce("t", "browser", 0, 0));
+    let mut leecher = Client::connect(tracker.http[0]);
+    for _ in 0..11 {
+        leecher.request(&announce("t", "leecher", 1, 2));
+        assert!(seeder.receive()["offer"].is_object() && browser.receive()["offer"].is_object());
+    }
+    assert_eq!(seeder.receive()["interval"], 60);
+    assert_eq!(browser.receive_within(QUIET), None);
+}
+
+#[test]
+#[ignore = "slow"]
+fn silent_client_is_dropped_soon_after_an_offer() {
+    let tracker = start(&[]);
+    let _silent = join(&tracker, "silent", 0);
+    let mut leecher = Client::connect(tracker.http[0]);
+    std::thread::sleep(Duration::from_secs(6));
+    let began = std::time::Instant::now();
+    leecher.request(&announce("t", "leecher", 1, 1));
+    wait_until("the silent peer is gone", || leecher.scrape("t") == [0, 1]);
+    // Without the offer, it would have had 34 s more.
+    assert!(began.elapsed() < Duration::from_secs(25), "{:?}", began.elapsed());
+}
+
+#[test]
+fn planned_stop_brings_clients_back_early() {
+    let mut tracker = start(&[]);
+    let mut client = join(&tracker, "p", 0);
+    client.request(&announce("u", "p", 1, 0));
+    tracker.signal(Signal::TERM);
+    for torrent in ["t", "u"] {
+        let reply = client.receive();
+        assert_eq!((&reply["info_hash"], &reply["interval"]), (&json!(id(torrent)), &json!(60)));
+    }
+    assert_eq!(client.close_code(), 1012);
+    assert!(std::net::TcpStream::connect(tracker.http[0]).is_err(), "libtorrent moves on only if it is refused");
+    assert!(tracker.wait().success());
+}
+
+#[test]
+fn probe_passes_and_explains_when_it_is_off() {
+    let probe = |tracker: &TrackerProcess| {
+        let [ipv4, ipv6] = [0, 1].map(|at| format!("--target=ws://{}", tracker.http[at]));
+        let output = command(None).args(["probe", &ipv4, &ipv6, "--slow=5s", "--timeout=5s"]).output().unwrap();
+        (output.status.success(), String::from_utf8(output.stdout).unwrap())
+    };
+    let (passed, text) = probe(&start(&[]));
+    assert!(passed && ["offer", "answer", "scrape", "replication"].iter().all(|it| text.contains(it)), "{text}");
+
+    let off = TrackerProcess::start(&[]);
+    let (passed, text) = probe(&off);
+    assert!(!passed && text.contains("announce.webtorrent"), "{text}");
+    assert!(
+        !off.metrics().samples().any(|(name, _)| name.contains("websocket") || name.contains("tidings_webtorrent"))
+    );
+}
+
+#[test]
+fn private_mode_excludes_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = format!("--set=node.data_dir={}", dir.path().display());
+    let arguments = ["serve", "--set=private.enabled=true", "--set=announce.webtorrent=true", &data_dir];
+    let output = command(None).args(arguments).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("announce.webtorrent"), "{error}");
+}

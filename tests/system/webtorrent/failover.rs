@@ -1,0 +1,72 @@
+//! Owners fail and partitions move, while the sockets at other nodes stay open.
+
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tidings_testkit::cluster::Cluster;
+use tidings_testkit::delay_line::Wan;
+use tidings_testkit::figures::Figures;
+use tidings_testkit::network::Network;
+use tidings_testkit::wait::wait_until;
+use tidings_testkit::websocket_client::announce;
+
+use super::{ENABLED, connect, meet, seed, torrents, wait_for_seeders};
+
+const BOUND: Duration = Duration::from_secs(5);
+
+#[test]
+#[ignore = "needs root"]
+fn newcomer_meets_a_seeder_that_has_not_announced_again() {
+    let mut cluster = Cluster::new(Network::wan(&[("eu", "us", Wan::round_trip_millis(160))]), &[ENABLED]);
+    for node in ["eu-1", "eu-2", "us-1", "us-2"] {
+        cluster.start_node(node);
+    }
+    cluster.wait_ready();
+    let mut seeder = seed(&cluster, "eu-1");
+    wait_for_seeders(&cluster, "us-1");
+    let mut figures = Figures::default();
+    // Each newcomer announces once, at the moment of the fault, which is the worst time.
+    let mut check = |cluster: &Cluster, name: &str, fault: &str| {
+        let began = Instant::now();
+        meet(connect(cluster, "us-1"), name, &mut seeder);
+        figures.within(&format!("all torrents connected after {fault}"), began.elapsed(), BOUND);
+    };
+    check(&cluster, "a", "no fault");
+    cluster.signal("eu-2", Signal::KILL);
+    check(&cluster, "b", "a kill");
+    cluster.signal("us-2", Signal::STOP);
+    check(&cluster, "c", "a pause");
+    cluster.signal("us-2", Signal::CONT);
+    check(&cluster, "d", "its end");
+    cluster.start_node("eu-3");
+    let has_joined = |cluster: &Cluster| cluster.try_status("eu-3").is_some_and(|it| it["held"].as_u64() > Some(0));
+    wait_until("the new node holds partitions", || has_joined(&cluster));
+    // The nodes learn of it at different times.
+    for name in ["e", "f", "g"] {
+        check(&cluster, name, "a join");
+    }
+    figures.assert_passed();
+}
+
+#[test]
+#[ignore = "slow"]
+fn peers_go_with_their_node_and_keep_their_ids_until_then() {
+    let mut cluster = Cluster::start(&["eu-1", "eu-2", "us-1"], &[ENABLED]);
+    let _seeder = seed(&cluster, "eu-2");
+    wait_for_seeders(&cluster, "us-1");
+    let mut other = connect(&cluster, "us-1");
+    for torrent in torrents() {
+        let reply = other.request(&announce(&torrent, "seeder", 1, 1));
+        assert!(reply["failure reason"].as_str().is_some_and(|reason| reason.contains("peer id")), "{reply}");
+    }
+
+    let mut figures = Figures::default();
+    let mut is_empty = || torrents().iter().all(|torrent| other.scrape(torrent) == [0, 0]);
+    cluster.signal("eu-2", Signal::STOP);
+    let began = Instant::now();
+    wait_until("the peers of the paused node are gone", &mut is_empty);
+    figures.within("peers of a paused node are gone after", began.elapsed(), BOUND);
+    cluster.signal("eu-2", Signal::CONT);
+    wait_for_seeders(&cluster, "us-1");
+    figures.assert_passed();
+}
