@@ -17,6 +17,7 @@ use tidings_telemetry::trace::{TraceExport, TraceOptions};
 use tidings_telemetry::watchdog::feed_watchdog;
 use tidings_tools::failure::Failure;
 use tidings_tools::output::print;
+use tidings_tracker::frontend::http::HttpContext;
 use tokio::runtime::Builder;
 use tokio::signal::unix::SignalKind;
 use tokio::signal::{self};
@@ -97,7 +98,7 @@ fn serve(mut settings: Settings, traces: Option<TraceExport>) -> Result<(), Fail
         }
         // A broken standard output must not stop the tracker.
         let http = &node.context().http;
-        if let Err(error) = print(&banner(node.addrs(), http.tls.is_some(), http.private.is_some())) {
+        if let Err(error) = print(&banner(node.addrs(), http.tls.is_some(), Offering::of(http))) {
             tracing::warn!("{error}");
         }
         tracing::debug!(event = "node_started", "node started");
@@ -249,15 +250,40 @@ impl Signals {
     }
 }
 
+/// What a node serves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Offering {
+    Public,
+    PublicWithWebTorrent,
+    Private,
+}
+
+impl Offering {
+    fn of(http: &HttpContext) -> Self {
+        match (&http.private, &http.webtorrent) {
+            (Some(_), _) => Self::Private,
+            (None, Some(_)) => Self::PublicWithWebTorrent,
+            (None, None) => Self::Public,
+        }
+    }
+}
+
 /// The startup banner, listing announce URLs and listen addresses.
-fn banner(addrs: &Addrs, tls: bool, is_private: bool) -> String {
-    let schemes = [("udp", &addrs.udp, true), ("https", &addrs.http, tls), ("http", &addrs.http, true)];
+fn banner(addrs: &Addrs, tls: bool, offering: Offering) -> String {
+    let webtorrent = offering == Offering::PublicWithWebTorrent;
+    let schemes = [
+        ("udp", &addrs.udp, true),
+        ("https", &addrs.http, tls),
+        ("http", &addrs.http, true),
+        ("wss", &addrs.http, tls && webtorrent),
+        ("ws", &addrs.http, webtorrent),
+    ];
     let served = schemes.into_iter().filter(|(.., served)| *served);
     let mut urls: Vec<_> =
         served.flat_map(|(scheme, addrs, _)| addrs.iter().map(move |addr| url(scheme, addr))).collect();
     // IPv4 and IPv6 wildcard addresses on the same port yield the same URL.
     urls.dedup();
-    if is_private {
+    if offering == Offering::Private {
         urls.iter_mut().for_each(|url| *url += "/<passkey>");
         urls.extend(addrs.mtls.iter().map(|addr| url("https", addr) + " (with a client certificate)"));
     }
@@ -308,7 +334,7 @@ mod tests {
             ..Addrs::default()
         };
         assert_eq!(
-            banner(&addrs, false, false),
+            banner(&addrs, false, Offering::Public),
             "Tidings is running. Announce URLs:\n  \
              udp://<host>:6969/announce\n  \
              http://<host>:6969/announce\n\
@@ -319,7 +345,7 @@ mod tests {
         );
         let addrs = Addrs { http: vec!["[2001:db8::1]:443".parse().unwrap()], ..Addrs::default() };
         assert_eq!(
-            banner(&addrs, true, false),
+            banner(&addrs, true, Offering::Public),
             "Tidings is running. Announce URLs:\n  \
              https://[2001:db8::1]:443/announce\n  \
              http://[2001:db8::1]:443/announce\n\

@@ -139,6 +139,8 @@ fn invalid_message_gets_a_refusal_or_a_close() {
         assert!(reply["action"] == "scrape" && reply["failure reason"].is_string(), "{reply}");
     }
     assert_eq!(client.scrape("t"), [0, 0]);
+    let lookup = http::get(tracker.admin, &format!("/api/v1/lookup?subject=74{}", "ff".repeat(19))).text();
+    assert!(lookup.contains("\"malformed\""), "{lookup}");
 
     let oversized = " ".repeat((64 << 10) + 1);
     for (text, code) in [("", 1007), ("[]", 1007), ("{", 1007), (r#"{"action":"announce"}"#, 1007), (&oversized, 1009)]

@@ -80,6 +80,13 @@ impl OwnerClient {
         routes.remote(node).map_or(Owner::Here, |remote| Owner::Remote(remote.link.clone(), source))
     }
 
+    /// Whether an owner that was chosen earlier can still be called.
+    pub(super) fn is_usable(&self, owner: &Owner) -> bool {
+        let (Some(node), Some(routes)) = (owner.node(), self.router.routes()) else { return true };
+        let is_same = |at: &NodeIndex| routes.table.node(*at).incarnation == node.incarnation;
+        routes.table.index_of(&node.id).filter(is_same).is_some_and(|at| self.can_call(&routes, at))
+    }
+
     fn can_call(&self, routes: &Routes, node: NodeIndex) -> bool {
         let Some(link) = routes.remote(node).map(|remote| &remote.link) else { return false };
         let RemoteNode { id, incarnation, .. } = link.target();

@@ -27,9 +27,12 @@ use crate::router::{OWNER_TIMEOUT, Router};
 
 /// Interval between renewals, and the shortest life of a lease with an unchanged owner.
 pub(super) const RENEW_INTERVAL: Duration = Duration::from_millis(500);
-/// Time for all nodes to notice a new owner and register their peers. An announce waits for it, because its offers
-/// would otherwise find nobody, and the client sends no more for a whole interval.
+/// Time for all nodes to notice a failed owner and register their peers with the next. An announce waits for it, because
+/// its offers would otherwise find nobody, and the client sends no more for a whole interval.
 const SETTLE_TIME: Duration = Duration::from_millis(2500);
+/// Time for which a former owner that still works is used beside the new one. Nodes learn of such a move by gossip,
+/// which is slower than noticing a failure.
+const OVERLAP: Duration = Duration::from_secs(20);
 /// Attempts of one announce: at the failed owner, its successor, and one more.
 const MAX_ATTEMPTS: usize = 3;
 /// Registrations per command. They fit into a request frame.
@@ -59,10 +62,24 @@ pub(super) struct Registry {
 struct LocalPartition {
     partition: Partition,
     peers: HashMap<PeerKey, Registration>,
+    current: Tenancy,
+    /// With the former owner, during the [`OVERLAP`].
+    former: Option<Tenancy>,
+    /// Uptime at which the owner last changed; `None` until this node has chosen one.
+    changed_at: Option<Duration>,
+}
+
+/// This node's relation with one owner of a partition.
+struct Tenancy {
     owner: Owner,
-    /// Uptime from which the owner should know the peers of all nodes. `None` until a clustered node has chosen one.
-    settled_at: Option<Duration>,
+    /// `None` while there are no peers.
     lease: Option<Lease>,
+}
+
+#[derive(Clone, Copy)]
+enum Which {
+    Current,
+    Former,
 }
 
 struct Lease {
@@ -78,14 +95,53 @@ impl Lease {
     }
 }
 
+impl LocalPartition {
+    fn tenancies(&self) -> impl Iterator<Item = &Tenancy> {
+        std::iter::once(&self.current).chain(&self.former)
+    }
+
+    /// Returns how long it may take until an owner knows the peers of all nodes.
+    fn time_to_settle(&self, now: Duration) -> Duration {
+        match (&self.former, self.changed_at) {
+            (Some(_), _) => Duration::ZERO,
+            (None, Some(changed_at)) => (changed_at + SETTLE_TIME).saturating_sub(now),
+            (None, None) => SETTLE_TIME,
+        }
+    }
+
+    fn change_owner(&mut self, owner: Owner, now: Duration) {
+        let was_settled = self.time_to_settle(now).is_zero();
+        // Of two earlier owners, the first is the one with which the slowest nodes are still registered.
+        let earliest = self.former.take().filter(|former| former.owner.node() != owner.node());
+        let replaced = std::mem::replace(&mut self.current, Tenancy { owner, lease: None });
+        self.former = earliest.or(was_settled.then_some(replaced));
+        self.changed_at = Some(now);
+    }
+}
+
+impl Selection {
+    /// Adds what another owner of the same swarm has selected, up to `wanted` recipients in all.
+    fn merge(&mut self, other: Self, wanted: usize) {
+        let size = |counts: &Counts| counts.seeders + counts.leechers;
+        if size(&other.counts) > size(&self.counts) {
+            self.counts = other.counts;
+        }
+        for recipient in other.recipients {
+            if self.recipients.len() < wanted && self.recipients.iter().all(|it| it.peer_id != recipient.peer_id) {
+                self.recipients.push(recipient);
+            }
+        }
+    }
+}
+
 impl Registry {
     pub(super) fn new(me: NodeId, router: Router, outcomes: Arc<Outcomes>, random: fn() -> u64) -> Self {
         let empty = |partition| LocalPartition {
             partition,
             peers: HashMap::new(),
-            owner: Owner::Here,
-            settled_at: router.cluster().is_none().then_some(Duration::ZERO),
-            lease: None,
+            current: Tenancy { owner: Owner::Here, lease: None },
+            former: None,
+            changed_at: None,
         };
         let partitions = router.owners().partitions().iter().map(empty).map(Mutex::new).collect();
         Self { owners: OwnerClient::new(me, router), outcomes, partitions, random }
@@ -126,10 +182,15 @@ impl Registry {
         keys.sort_unstable_by_key(|(partition, _)| partition.0);
         for batch in keys.chunk_by(|one, other| one.0 == other.0).flat_map(|group| group.chunks(MAX_BATCH)) {
             let mut local = self.lock(batch[0].0);
-            let peers = batch.iter().filter_map(|(_, key)| local.peers.remove(key)).collect();
-            if let Some(lease) = &local.lease {
-                let command = Command::Remove { lease: lease.id, peers };
-                self.owners.send(&local.owner, local.partition, command, lease.call());
+            let peers: Vec<_> = batch.iter().filter_map(|(_, key)| local.peers.remove(key)).collect();
+            self.send_under_leases(&local, |lease| Command::Remove { lease, peers: peers.clone() });
+        }
+    }
+
+    fn send_under_leases(&self, local: &LocalPartition, command: impl Fn(u64) -> Command) {
+        for tenancy in local.tenancies() {
+            if let Some(lease) = &tenancy.lease {
+                self.owners.send(&tenancy.owner, local.partition, command(lease.id), lease.call());
             }
         }
     }
@@ -144,7 +205,7 @@ impl Registry {
         trace: &mut TraceSlot,
     ) -> Result<Selection, Reason> {
         let partition = self.partition_of(key.info_hash);
-        let command = |local: &LocalPartition| match (&local.lease, local.peers.get(&key)) {
+        let command = |local: &LocalPartition, tenancy: &Tenancy| match (&tenancy.lease, local.peers.get(&key)) {
             (Some(lease), Some(peer)) if peer.socket == socket => {
                 (Command::Announce { lease: lease.id, peer: *peer, offers }, lease.call())
             }
@@ -159,7 +220,7 @@ impl Registry {
             if offers > 0 {
                 pause(self.time_to_settle(partition), trace).await;
             }
-            result = self.call(partition, command, trace).await;
+            result = self.call_owners(partition, command, offers.into(), trace).await;
             if matches!(result, Ok(_) | Err(Reason::PeerIdInUse)) {
                 break;
             }
@@ -170,10 +231,10 @@ impl Registry {
     /// Fetches the counts of a swarm.
     pub(super) async fn count(&self, info_hash: Id, trace: &mut TraceSlot) -> Result<Selection, Reason> {
         let partition = self.partition_of(info_hash);
-        let command = |_: &LocalPartition| (Command::Count { info_hash }, Call::default());
-        match self.call(partition, command, trace).await {
+        let command = |_: &LocalPartition, _: &Tenancy| (Command::Count { info_hash }, Call::default());
+        match self.call_owners(partition, command, 0, trace).await {
             // The failure has ruled that owner out.
-            Err(_) => self.call(partition, command, trace).await,
+            Err(_) => self.call_owners(partition, command, 0, trace).await,
             selection => selection,
         }
     }
@@ -185,65 +246,104 @@ impl Registry {
             for partition in partitions {
                 let mut local = partition.lock();
                 if local.peers.is_empty() {
-                    // It ends at the owner too, along with any peer whose removal was lost.
-                    local.lease = None;
                     local.peers.shrink_to_fit();
                 }
                 self.refresh(&mut local);
-                if let Some(lease) = &local.lease {
-                    self.owners.send(&local.owner, local.partition, Command::Renew { lease: lease.id }, lease.call());
-                }
+                self.send_under_leases(&local, |lease| Command::Renew { lease });
             }
             yield_now().await;
         }
     }
 
     fn time_to_settle(&self, partition: Partition) -> Duration {
+        if self.router().cluster().is_none() {
+            return Duration::ZERO;
+        }
         let mut local = self.lock(partition);
         self.refresh(&mut local);
-        local.settled_at.unwrap_or_default().saturating_sub(self.outcomes.now())
+        local.time_to_settle(self.outcomes.now())
     }
 
-    /// Chooses the owner anew, and takes a lease from it if the partition's peers need one.
+    /// Chooses the owner anew, and takes the leases that the partition's peers need.
     fn refresh(&self, local: &mut LocalPartition) {
         let now = self.outcomes.now();
         let owner = self.owners.choose(local.partition);
-        if owner.node() != local.owner.node() || local.settled_at.is_none() {
-            local.settled_at = Some(now + SETTLE_TIME);
-            local.lease = None;
+        if owner.node() != local.current.owner.node() || local.changed_at.is_none() {
+            local.change_owner(owner, now);
+        } else {
+            // The link may be a new one.
+            local.current.owner = owner;
         }
-        local.owner = owner;
-        // The wait keeps the failures of an overloaded owner from multiplying its load.
-        local.lease.take_if(|lease| lease.is_broken.load(Relaxed) && now >= lease.began + RENEW_INTERVAL);
-        if local.lease.is_some() || local.peers.is_empty() {
-            return;
+        let is_over = local.changed_at.is_some_and(|changed_at| now >= changed_at + OVERLAP);
+        local.former.take_if(|former| is_over || !self.owners.is_usable(&former.owner));
+
+        for tenancy in std::iter::once(&mut local.current).chain(&mut local.former) {
+            // The wait keeps the failures of an overloaded owner from multiplying its load.
+            let is_spent = |lease: &Lease| lease.is_broken.load(Relaxed) && now >= lease.began + RENEW_INTERVAL;
+            if local.peers.is_empty() {
+                // It ends at the owner too, along with any peer whose removal was lost.
+                tenancy.lease = None;
+            } else if tenancy.lease.as_ref().is_none_or(is_spent) {
+                let lease = Lease { id: (self.random)(), began: now, is_broken: IsBroken::default() };
+                let peers: Vec<Registration> = local.peers.values().copied().collect();
+                for batch in peers.chunks(MAX_BATCH) {
+                    let command = Command::Register { lease: lease.id, peers: batch.to_vec() };
+                    self.owners.send(&tenancy.owner, local.partition, command, lease.call());
+                }
+                tenancy.lease = Some(lease);
+            }
         }
-        let lease = Lease { id: (self.random)(), began: now, is_broken: IsBroken::default() };
-        let peers: Vec<Registration> = local.peers.values().copied().collect();
-        for batch in peers.chunks(MAX_BATCH) {
-            let command = Command::Register { lease: lease.id, peers: batch.to_vec() };
-            self.owners.send(&local.owner, local.partition, command, lease.call());
-        }
-        local.lease = Some(lease);
     }
 
+    /// Sends a command to the owner, and during an overlap also to the former one.
+    async fn call_owners(
+        &self,
+        partition: Partition,
+        command: impl Fn(&LocalPartition, &Tenancy) -> (Command, Call) + Copy,
+        wanted: usize,
+        trace: &mut TraceSlot,
+    ) -> Result<Selection, Reason> {
+        let mut selection = self.call(partition, Which::Current, command, trace).await?.ok_or(Reason::Lost)?;
+        match self.call(partition, Which::Former, command, trace).await {
+            Ok(Some(other)) => selection.merge(other, wanted),
+            Ok(None) => {}
+            Err(reason) => {
+                if reason != Reason::PeerIdInUse {
+                    // The next attempt relies on the new owner alone.
+                    self.lock(partition).former = None;
+                }
+                return Err(reason);
+            }
+        }
+        Ok(selection)
+    }
+
+    /// Returns `None` if there is no such owner.
     async fn call(
         &self,
         partition: Partition,
-        command: impl Fn(&LocalPartition) -> (Command, Call),
+        which: Which,
+        command: impl Fn(&LocalPartition, &Tenancy) -> (Command, Call),
         trace: &mut TraceSlot,
-    ) -> Result<Selection, Reason> {
-        let (waiter, verdict) = oneshot::channel();
-        let owner = {
+    ) -> Result<Option<Selection>, Reason> {
+        let (owner, verdict) = {
             let mut local = self.lock(partition);
-            self.refresh(&mut local);
-            let (command, mut call) = command(&local);
+            let tenancy = match which {
+                Which::Current => {
+                    self.refresh(&mut local);
+                    Some(&local.current)
+                }
+                Which::Former => local.former.as_ref(),
+            };
+            let Some(tenancy) = tenancy else { return Ok(None) };
+            let (command, mut call) = command(&local, tenancy);
+            let (waiter, verdict) = oneshot::channel();
             call.waiter = Some(waiter);
-            if let (Some(trace), Some(node)) = (trace.get(), local.owner.node()) {
+            if let (Some(trace), Some(node)) = (trace.get(), tenancy.owner.node()) {
                 call.trace = Some(trace.begin_call(span::CALL_WEBTORRENT, node.id.to_string()));
             }
-            self.owners.send(&local.owner, partition, command, call);
-            local.owner.clone()
+            self.owners.send(&tenancy.owner, partition, command, call);
+            (tenancy.owner.clone(), verdict)
         };
         // A link reports its own timeouts, with a better error.
         let verdict = match timeout(self.owners.timeout(&owner) + OWNER_TIMEOUT, verdict).await {
@@ -260,7 +360,7 @@ impl Registry {
         match verdict {
             Ok(Verdict::Swarm { counts, recipients }) => {
                 let from = if owner.node().is_some() { ReplySource::Remote } else { ReplySource::Local };
-                Ok(Selection { counts: counts.into(), recipients, source: owner.source(), from })
+                Ok(Some(Selection { counts: counts.into(), recipients, source: owner.source(), from }))
             }
             Ok(Verdict::PeerIdInUse) => Err(Reason::PeerIdInUse),
             Ok(Verdict::Done | Verdict::UnknownLease) => Err(Reason::Lost),

@@ -211,7 +211,17 @@ impl Session {
             self.count_malformed();
             return Err(Unintelligible);
         };
-        self.begin(Request::other(Action::Announce, self.client.caller, now), false).abandon(Reason::Malformed);
+        // With its torrent, so that a lookup finds it.
+        let peer = PeerAddr::new(self.client.caller.ip, 0);
+        let summary = tidings_protocol::Announce {
+            info_hash: info_hash.into(),
+            peer,
+            event: Event::None,
+            seeder: false,
+            num_want: 0,
+        };
+        self.begin(Request::announce(self.client.caller, summary, BatchTimes::at(now)), false)
+            .abandon(Reason::Malformed);
         let cause: String = error.to_string().chars().take(MAX_CAUSE).collect();
         self.outbox.push(webtorrent::announce_failure(info_hash, &cause, self.interval(now)));
         Ok(())

@@ -163,7 +163,12 @@ pub(in crate::admin) async fn find(
     match subject {
         Subject::Torrent(info_hash) => {
             add_swarm(&mut report, context, &InfoHash(info_hash), &answers);
-            report.notes.extend(webrtc_note(context, InfoHash(info_hash)).await);
+            if let Some(webrtc) = webrtc_note(context, InfoHash(info_hash)).await {
+                for note in &mut report.notes {
+                    note.insert_str(0, "over UDP and HTTP, ");
+                }
+                report.notes.push(webrtc);
+            }
         }
         Subject::Client(ip) if is_private(ip) => {
             report.notes.push("this address is private, so only clients that have one too are given it".into());

@@ -205,7 +205,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
             }
             End::TimedOut => return Ok(()),
         };
-        stream.close(Some(CloseFrame { code, reason: Default::default() })).await?;
+        let reason = match code {
+            CloseCode::Invalid => "expected a JSON announce or scrape, with an info_hash of 20 characters",
+            _ => "",
+        };
+        stream.close(Some(CloseFrame { code, reason: reason.into() })).await?;
         // Closing with unread input would reset the connection, and discard what the client has not read.
         while let Some(Ok(_)) = stream.next().await {}
         Ok(())
