@@ -1,6 +1,6 @@
 //! WebTorrent: introduces WebRTC peers to each other, whichever nodes have their sockets.
 //!
-//! The node that has a socket owns its [`Session`]. The `registry` keeps that node's peers registered with the owners of
+//! The node that has a socket owns its `Session`. The `registry` keeps that node's peers registered with the owners of
 //! their swarms, which select the recipients of offers. Offers and answers then go straight from node to node, through
 //! the `relay`. See `docs/design/webtorrent.md`.
 
