@@ -84,6 +84,8 @@ impl Database {
             &self.socket(),
             &self.temporary_dir(),
         ]);
+        // For `sequence`; the default is 1,000.
+        command.args(mysqld.is_some().then_some("--cte-max-recursion-depth=1000000"));
         let log = File::create(self.dir.path().join("log")).unwrap();
         self.server = Some(command.arg(format!("--bind-address={}", self.addr.ip())).stderr(log).spawn().unwrap());
         wait_for_ok("the database starts", || {

@@ -37,6 +37,7 @@ struct Server {
 struct Work {
     responses: f64,
     offers: f64,
+    errors: f64,
     cpu_seconds: f64,
 }
 
@@ -121,8 +122,12 @@ impl Workspace {
             cpu_seconds()
         });
         let total = |label| (0..addrs.len()).map(|number| rates(number, label)[1] * REPORT_SECONDS).sum::<f64>();
-        assert_eq!(total("Error responses:"), 0.0);
-        Work { responses: total("Responses in:"), offers: total("Offer responses:"), cpu_seconds: after - before }
+        Work {
+            responses: total("Responses in:"),
+            offers: total("Offer responses:"),
+            errors: total("Error responses:"),
+            cpu_seconds: after - before,
+        }
     }
 }
 
@@ -158,6 +163,8 @@ fn responses_cost_less_than_with_aquatic() {
         figures.note("responses of Tidings", describe(tidings));
     }
     figures.note("responses of three nodes", describe(&clustered));
+    figures.zero("errors of single servers", rounds.iter().flatten().map(|work| work.errors as u64).sum());
+    figures.zero("errors of three nodes", clustered.errors as u64);
     let mut compare = |name: &str, count: fn(&Work) -> f64| {
         let rate = |work: &Work| count(work) / work.cpu_seconds;
         let ratio = median(rounds.iter().map(|[aquatic, tidings]| rate(tidings) / rate(aquatic)).collect());
