@@ -256,7 +256,9 @@ fn planned_stop_brings_clients_back_early() {
         assert_eq!((&reply["info_hash"], &reply["interval"]), (&json!(id(torrent)), &json!(60)));
     }
     assert_eq!(client.close_code(), 1012);
-    assert!(std::net::TcpStream::connect(tracker.http[0]).is_err(), "libtorrent moves on only if it is refused");
+    // Each thread closes its own listener. Meanwhile, the node waits for this client's close frame.
+    wait_until("connections are refused", || std::net::TcpStream::connect(tracker.http[0]).is_err());
+    assert!(tracker.is_alive(), "a draining node must refuse connections, or libtorrent does not move on");
     assert!(tracker.wait().success());
 }
 
