@@ -295,7 +295,9 @@ fn read_objectives(context: &Context) -> ObjectiveCounts {
     let late = |sources: &[Source], threshold: std::time::Duration| {
         let bound = BOUNDS_MICROS.partition_point(|bound| u128::from(*bound) < threshold.as_micros());
         let mut snapshot = HistogramSnapshot::default();
-        sources.iter().for_each(|source| snapshot += served(context, &[Transport::Udp, Transport::Http], *source));
+        for source in sources {
+            snapshot += served(context, &[Transport::Udp, Transport::Http], *source);
+        }
         [snapshot.count - snapshot.up_to.get(bound).copied().unwrap_or(snapshot.count), snapshot.count]
     };
     [

@@ -38,7 +38,7 @@ struct Unanswered {
     expires: Duration,
 }
 
-/// All times are uptimes.
+/// The unanswered offers of one socket. All times are uptimes.
 #[derive(Default)]
 pub(super) struct PendingOffers {
     by_pair: HashMap<Pair, Unanswered>,

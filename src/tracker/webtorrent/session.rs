@@ -74,7 +74,7 @@ pub(crate) struct Session {
     in_flight: FuturesUnordered<BoxFuture<'static, (Exchange, Response)>>,
 }
 
-/// Times are uptimes.
+/// A peer of this socket. Times are uptimes.
 struct Peer {
     /// From the last reply, for replies that the client has not asked for.
     counts: Counts,
