@@ -214,8 +214,8 @@ fn restarts_add_no_idle_traffic() {
     }
     assert_totals(&[&eu, &us], restarts * MB);
     let mut figures = Figures::default();
-    // Gossip keeps contacting the previous process for 20 seconds.
-    let used = idle_traffic(&us, choose(20, 30));
+    // Gossip takes up to about 10 seconds to declare the previous process dead, and then contacts it for 20 more.
+    let used = idle_traffic(&us, 35);
     let value = format!("{:.2} × ({used} B/s against {new} B/s)", used as f64 / new as f64);
     figures.check(&format!("idle traffic after {restarts} restarts"), value, "≤ 1.2 ×", used * 10 <= new * 12);
     figures.assert_passed();
