@@ -62,14 +62,19 @@ pub fn webtorrent(message: &[u8]) {
         assert_eq!(relayed[kind]["sdp"], sdp.0);
         assert_eq!(relayed["peer_id"].as_str().map(|id| id.chars().count()), Some(20));
     };
+    let Ok(message) = str::from_utf8(message) else { return };
     match webtorrent::parse_request(message) {
         Ok(webtorrent::Request::Announce(announce)) => {
             assert!(announce.offers.len() <= webtorrent::MAX_OFFERS);
+            let relayed = webtorrent::Relayed::new(announce.info_hash, announce.peer_id);
             for offer in &announce.offers {
-                check(webtorrent::relayed_offer(announce.info_hash, announce.peer_id, offer), "offer", &offer.sdp);
+                check(relayed.offer(offer), "offer", &offer.sdp);
             }
         }
-        Ok(webtorrent::Request::Answer(answer)) => check(webtorrent::relayed_answer(&answer), "answer", &answer.sdp),
+        Ok(webtorrent::Request::Answer(answer)) => {
+            let relayed = webtorrent::Relayed::new(answer.info_hash, answer.peer_id);
+            check(relayed.answer(answer.offer_id, &answer.sdp), "answer", &answer.sdp);
+        }
         Ok(webtorrent::Request::Scrape(_)) | Err(_) => {}
     }
 }

@@ -13,7 +13,7 @@ mod tests;
 
 pub use id::Id;
 pub use request::{Announce, Answer, Offer, ParseError, Request, Sdp, parse_request};
-pub use response::{announce_failure, announce_reply, relayed_answer, relayed_offer, scrape_failure, scrape_reply};
+pub use response::{Relayed, announce_failure, announce_reply, scrape_failure, scrape_reply};
 
 /// Maximum size of a client's message, in bytes. An announce of libtorrent has about 10 kB.
 pub const MAX_MESSAGE_BYTES: usize = 64 << 10;

@@ -84,11 +84,26 @@ impl Logs {
         // Spans made for export would otherwise prefix every line. tungstenite logs whole WebSocket messages, whose
         // offers contain addresses, so no directive may enable it.
         let is_loggable = |target: &str| target != TARGET && !target.contains("tungstenite");
+        let most_verbose = self.most_verbose();
         let filter = self.filter.and(FilterFn::new(move |metadata| is_loggable(metadata.target())));
         let subscriber =
             registry().with(lines.with_filter(filter)).with(traces.map(|traces| traces.layer())).with(events::layer());
         // The only error is that a subscriber is already installed.
         let _ = subscriber.try_init();
+        // Otherwise every `log::trace!` of a dependency would be dispatched to all layers, only to be filtered out.
+        log::set_max_level(most_verbose);
+    }
+
+    fn most_verbose(&self) -> log::LevelFilter {
+        let levels = self.filter.iter().map(|(_, level)| level).chain(self.filter.default_level());
+        match levels.max().unwrap_or(LevelFilter::OFF) {
+            LevelFilter::OFF => log::LevelFilter::Off,
+            LevelFilter::ERROR => log::LevelFilter::Error,
+            LevelFilter::WARN => log::LevelFilter::Warn,
+            LevelFilter::INFO => log::LevelFilter::Info,
+            LevelFilter::DEBUG => log::LevelFilter::Debug,
+            LevelFilter::TRACE => log::LevelFilter::Trace,
+        }
     }
 }
 
@@ -127,6 +142,14 @@ mod tests {
             assert!(enabled("tidings=debug", target) && enabled("debug", target) && !enabled("", target), "{target}");
         }
         assert!(!enabled("tidings=debug", "hyper") && !enabled("tidings_node=debug", "tidings_cluster::link"));
+    }
+
+    #[test]
+    fn dependencies_log_no_more_than_a_directive_enables() {
+        use log::LevelFilter::{Debug, Info, Trace, Warn};
+        for (level, expected) in [("", Info), ("warn", Warn), ("trace", Trace), ("error,rustls=debug", Debug)] {
+            assert_eq!(Logs::new(level, "").unwrap().most_verbose(), expected, "{level:?}");
+        }
     }
 
     #[test]

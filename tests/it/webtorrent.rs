@@ -149,7 +149,27 @@ fn invalid_message_gets_a_refusal_or_a_close() {
         client.0.send(Message::text(text)).unwrap();
         assert_eq!(client.close_code(), code, "{text:.30}");
     }
-    assert_eq!(requests(&tracker, "malformed"), 8.0);
+    client.0.send(Message::binary(b"\xff".as_slice())).unwrap();
+    assert_eq!(client.close_code(), 1007);
+    assert_eq!(requests(&tracker, "malformed"), 9.0);
+}
+
+#[test]
+fn banned_peer_leaves_at_its_next_announce() {
+    let dir = tempfile::tempdir().unwrap();
+    let token_file = dir.path().join("token").display().to_string();
+    let tracker = start(&[&format!("admin.token_file={token_file}")]);
+    let mut banned = join(&tracker, "banned", 0);
+    let mut other = Client::connect(tracker.http[1]);
+    let mut ban = command(None);
+    ban.args(["acl", "add", "blocked-networks", "127.0.0.1", "--reason=a test", "--token-file", &token_file]);
+    let output = ban.arg(format!("--admin={}", tracker.admin)).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    assert_eq!(other.scrape("t"), [1, 0]);
+    wait_until("the ban applies", || banned.request(&announce("t", "banned", 0, 0))["failure reason"].is_string());
+    assert_eq!(other.request(&announce("t", "other", 1, 1))["complete"], 0);
+    assert_eq!(banned.receive_within(QUIET), None);
 }
 
 #[test]

@@ -79,10 +79,10 @@ pub struct ParseError {
 ///
 /// # Errors
 /// If it is not JSON, has an unknown action, or lacks a valid field that its action needs.
-pub fn parse_request(message: &[u8]) -> Result<Request, ParseError> {
-    let request = serde_json::from_slice::<Fields>(message).and_then(Fields::into_request);
+pub fn parse_request(message: &str) -> Result<Request, ParseError> {
+    let request = serde_json::from_str::<Fields>(message).and_then(Fields::into_request);
     request.map_err(|cause| {
-        let head = serde_json::from_slice::<Head>(message).ok().filter(|head| head.action == Action::Announce);
+        let head = serde_json::from_str::<Head>(message).ok().filter(|head| head.action == Action::Announce);
         ParseError { info_hash: head.map(|head| head.info_hash), cause }
     })
 }

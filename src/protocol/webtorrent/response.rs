@@ -8,11 +8,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::id::Id;
-use super::request::{Answer, Offer};
+use super::request::{Offer, Sdp};
 use crate::Counts;
-
-/// Room for a message without its session description, in bytes.
-const ENVELOPE_BYTES: usize = 320;
 
 #[derive(Serialize)]
 #[serde(tag = "action", rename = "announce")]
@@ -30,24 +27,6 @@ struct Failure<'a> {
     interval: u32,
     #[serde(rename = "failure reason")]
     reason: &'a str,
-}
-
-#[derive(Serialize)]
-#[serde(tag = "action", rename = "announce")]
-struct Relayed<'a> {
-    info_hash: Id,
-    peer_id: Id,
-    offer_id: Id,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    offer: Option<Description<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    answer: Option<Description<'a>>,
-}
-
-#[derive(Serialize)]
-struct Description<'a> {
-    r#type: &'static str,
-    sdp: &'a str,
 }
 
 #[derive(Serialize)]
@@ -72,42 +51,54 @@ struct ScrapeFailure<'a> {
 
 /// Returns the reply to an announce. Clients also accept it unasked, and then announce `interval` seconds later.
 pub fn announce_reply(info_hash: Id, counts: &Counts, interval: u32) -> String {
-    to_json(&Reply { info_hash, interval, complete: counts.seeders, incomplete: counts.leechers }, 0)
+    to_json(&Reply { info_hash, interval, complete: counts.seeders, incomplete: counts.leechers })
 }
 
 /// Returns the refusal of an announce. Without the `interval`, in seconds, libtorrent 2.1.1 would never announce again.
 pub fn announce_failure(info_hash: Id, reason: &str, interval: u32) -> String {
-    to_json(&Failure { info_hash, interval, reason }, reason.len())
+    to_json(&Failure { info_hash, interval, reason })
 }
 
-/// Returns the message that passes on an offer of the peer `peer_id`.
-pub fn relayed_offer(info_hash: Id, peer_id: Id, offer: &Offer) -> String {
-    let description = Description { r#type: "offer", sdp: &offer.sdp.0 };
-    let message = Relayed { info_hash, peer_id, offer_id: offer.offer_id, offer: Some(description), answer: None };
-    to_json(&message, offer.sdp.0.len())
+/// Writes the messages that pass on the offers or the answer of one peer. Their common start is encoded only once.
+pub struct Relayed {
+    start: String,
 }
 
-/// Returns the message that passes on an answer.
-pub fn relayed_answer(answer: &Answer) -> String {
-    let Answer { info_hash, peer_id, offer_id, ref sdp, .. } = *answer;
-    let description = Description { r#type: "answer", sdp: &sdp.0 };
-    to_json(&Relayed { info_hash, peer_id, offer_id, offer: None, answer: Some(description) }, sdp.0.len())
+impl Relayed {
+    /// `peer_id` is that of the sender.
+    pub fn new(info_hash: Id, peer_id: Id) -> Self {
+        let info_hash = to_json(&info_hash);
+        let peer_id = to_json(&peer_id);
+        Self { start: format!(r#"{{"action":"announce","info_hash":{info_hash},"peer_id":{peer_id},"offer_id":"#) }
+    }
+
+    /// Returns the message that passes on an offer.
+    pub fn offer(&self, offer: &Offer) -> String {
+        self.message(offer.offer_id, r#","offer":{"type":"offer","sdp":"#, &offer.sdp)
+    }
+
+    /// Returns the message that passes on the answer to the offer `offer_id`.
+    pub fn answer(&self, offer_id: Id, sdp: &Sdp) -> String {
+        self.message(offer_id, r#","answer":{"type":"answer","sdp":"#, sdp)
+    }
+
+    fn message(&self, offer_id: Id, middle: &str, sdp: &Sdp) -> String {
+        [&self.start, &to_json(&offer_id), middle, &to_json(&sdp.0), "}}"].concat()
+    }
 }
 
 /// Returns the reply to a scrape.
 pub fn scrape_reply(swarms: impl IntoIterator<Item = (Id, Counts)>) -> String {
     let file = |it: Counts| File { complete: it.seeders, incomplete: it.leechers, downloaded: it.completed };
-    to_json(&Scrape { files: swarms.into_iter().map(|(info_hash, counts)| (info_hash, file(counts))).collect() }, 0)
+    to_json(&Scrape { files: swarms.into_iter().map(|(info_hash, counts)| (info_hash, file(counts))).collect() })
 }
 
 /// Returns the refusal of a scrape.
 pub fn scrape_failure(reason: &str) -> String {
-    to_json(&ScrapeFailure { reason }, reason.len())
+    to_json(&ScrapeFailure { reason })
 }
 
-fn to_json(message: &impl Serialize, text_bytes: usize) -> String {
-    let mut out = Vec::with_capacity(ENVELOPE_BYTES + text_bytes);
-    // Neither step can fail: all keys are strings, the buffer grows, and JSON is UTF-8.
-    let _ = serde_json::to_writer(&mut out, message);
-    String::from_utf8(out).unwrap_or_default()
+fn to_json(value: &impl Serialize) -> String {
+    // This cannot fail, because all keys are strings.
+    serde_json::to_string(value).unwrap_or_default()
 }

@@ -15,7 +15,7 @@ fn hash() -> Id {
 fn parse(fields: Value) -> Result<Request, ParseError> {
     let mut message = json!({"action": "announce", "info_hash": HASH, "peer_id": PEER});
     message.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
-    parse_request(message.to_string().as_bytes())
+    parse_request(&message.to_string())
 }
 
 fn announce(fields: Value) -> Announce {
@@ -101,8 +101,9 @@ fn replies_have_an_interval_and_relayed_messages_have_none() {
         json!({"action": "announce", "info_hash": HASH, "peer_id": PEER, "offer_id": PEER, kind: description})
     };
     let offered = announce(json!({"offers": offers(1, json!("v=0\r\n"))}));
-    assert_eq!(value(&relayed_offer(hash(), offered.peer_id, &offered.offers[0])), relayed("offer"));
+    assert_eq!(value(&Relayed::new(hash(), offered.peer_id).offer(&offered.offers[0])), relayed("offer"));
     let answered = parse(json!({"answer": {"sdp": "v=0\r\n"}, "offer_id": PEER, "to_peer_id": HASH}));
     let Ok(Request::Answer(answer)) = answered else { panic!("{answered:?}") };
-    assert_eq!(value(&relayed_answer(&answer)), relayed("answer"));
+    let text = Relayed::new(answer.info_hash, answer.peer_id).answer(answer.offer_id, &answer.sdp);
+    assert_eq!(value(&text), relayed("answer"));
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tidings_protocol::webtorrent::{self, Announce, Id};
+use tidings_protocol::webtorrent::{Announce, Id, Relayed};
 use tidings_protocol::{Counts, Family, Source};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
@@ -48,6 +48,7 @@ impl Exchange {
         if let Some(trace) = self.trace.get() {
             trace.answered(selection.recipients.len(), selection.from);
         }
+        let relayed = Relayed::new(info_hash, peer_id);
         let signals = selection.recipients.into_iter().zip(&offers).map(|(recipient, offer)| {
             let Recipient { peer_id: to_peer_id, node, socket: to_socket } = recipient;
             let signal = Signal {
@@ -56,7 +57,7 @@ impl Exchange {
                 to_socket,
                 from_peer_id: peer_id,
                 from_socket: socket,
-                text: webtorrent::relayed_offer(info_hash, peer_id, offer),
+                text: relayed.offer(offer),
             };
             (node, signal)
         });

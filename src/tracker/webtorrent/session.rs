@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use ipnet::IpNet;
-use tidings_protocol::webtorrent::{self, Announce, Answer, Id, ParseError};
+use tidings_protocol::webtorrent::{self, Announce, Answer, Id, ParseError, Relayed};
 use tidings_protocol::{Counts, Event, Family, PeerAddr, Source, health_check};
 use tidings_swarm::{Limit, SAMPLED};
 use tidings_telemetry::outcome::{Action, Reason};
@@ -127,7 +127,7 @@ impl Session {
     }
 
     /// Handles a message from the client.
-    pub(crate) fn receive(&mut self, message: &[u8]) -> Result<(), Unintelligible> {
+    pub(crate) fn receive(&mut self, message: &str) -> Result<(), Unintelligible> {
         let now = self.tracker.outcomes.now();
         match webtorrent::parse_request(message) {
             Ok(webtorrent::Request::Announce(announce)) => self.announce(announce, now),
@@ -331,7 +331,7 @@ impl Session {
             to_socket: origin.socket,
             from_peer_id: peer_id,
             from_socket: self.socket,
-            text: webtorrent::relayed_answer(answer),
+            text: Relayed::new(info_hash, peer_id).answer(answer.offer_id, &answer.sdp),
         };
         self.tracker.relay.send([(origin.node, signal)], origin.trace);
         let family = Family::of(self.client.caller.ip);

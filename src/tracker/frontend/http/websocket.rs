@@ -150,8 +150,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
             };
             self.activity.touch();
             self.ping = Ping::Unneeded;
-            if (message.is_text() || message.is_binary()) && self.session.receive(&message.into_data()).is_err() {
-                return Err(End::Violation(CloseCode::Invalid));
+            if message.is_text() || message.is_binary() {
+                let text = message.into_text().map_err(|error| self.classify(&error))?;
+                self.session.receive(&text).map_err(|_| End::Violation(CloseCode::Invalid))?;
             }
         }
         Ok(true)
