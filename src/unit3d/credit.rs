@@ -3,6 +3,7 @@
 
 mod handover;
 mod rows;
+mod sql;
 mod statements;
 mod sums;
 #[cfg(test)]
@@ -49,7 +50,7 @@ pub(crate) async fn write(
             None => orphaned += 1,
         }
     }
-    for statement in statements::all(&updates) {
+    for statement in statements::all(&updates, &rows) {
         connection.execute(statement).await?;
     }
     Ok(Outcome { written: updates.len() as u64, orphaned })

@@ -1,6 +1,6 @@
 //! A connection with timeouts, and helpers for building statements.
 //!
-//! Statements are plain text, because their number of rows varies. They contain only numbers and hexadecimal literals.
+//! Statements are plain text, because their number of rows varies. Their values are only numbers and hexadecimal digits.
 
 use std::fmt::Display;
 use std::net::IpAddr;

@@ -42,7 +42,7 @@ const SCHEMA: &str = "
 const LEASE_END: &str = "NOW(3) + INTERVAL 10 SECOND";
 /// Interval between attempts to connect or to take the lease, and between renewals during a scan.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-const MAX_TRANSACTION_ACCOUNTS: usize = 500;
+const MAX_TRANSACTION_ACCOUNTS: usize = 1000;
 /// Number of torrent IDs whose peers are recounted at each flush, which removes expired peers from the counts.
 const RECOUNT_LEN: u64 = 1000;
 

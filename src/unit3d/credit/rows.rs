@@ -1,14 +1,16 @@
 //! What the site's database has of a set of accounts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hash::Hasher;
+use std::net::SocketAddr;
 
 use siphasher::sip::SipHasher13;
 use tidings_accounting::{AccountId, Stamp};
 use tidings_config::Unit3d;
 
+use super::sql::{Rows, values};
 use super::sums::Sums;
-use crate::database::{Connection, Result, Row, list};
+use crate::database::{Connection, Result, Row};
 use crate::model::donor_benefits;
 
 /// The rows of one account.
@@ -20,6 +22,15 @@ pub(super) struct AccountRows {
     pub peers: Vec<PeerRow>,
     /// The time of the latest announce at any tracker, from `history`, in seconds since the Unix epoch.
     pub announced: u64,
+    pub history: Option<HistoryRow>,
+}
+
+/// The columns of `history` that seldom change.
+#[derive(Clone, Debug)]
+pub(super) struct HistoryRow {
+    pub agent: String,
+    pub is_seeder: bool,
+    pub is_immune: bool,
 }
 
 /// A row of `tidings_accounts`: what the site has been given.
@@ -40,6 +51,9 @@ pub(super) struct Given {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PeerRow {
     pub peer_id: [u8; 20],
+    /// `None` if the stored address is invalid.
+    pub addr: Option<SocketAddr>,
+    pub agent: String,
     /// The time of the latest announce, in seconds since the Unix epoch.
     pub updated_at: u64,
     pub uploaded: u64,
@@ -47,6 +61,13 @@ pub(super) struct PeerRow {
     pub is_seeder: bool,
     pub is_active: bool,
     pub is_visible: bool,
+}
+
+impl Given {
+    /// Whether the row exists.
+    pub(super) fn is_stored(&self) -> bool {
+        self.latest > Stamp(0)
+    }
 }
 
 impl PeerRow {
@@ -70,107 +91,91 @@ impl AccountRows {
     }
 }
 
-/// Omits the accounts whose user or torrent does not exist. `ids` must not be empty.
+/// Omits the accounts whose user or torrent does not exist.
 pub(super) async fn read(
     connection: &mut Connection,
     settings: &Unit3d,
     ids: &[AccountId],
 ) -> Result<BTreeMap<AccountId, AccountRows>> {
-    let immunity = select_immunity(connection, settings, ids).await?;
-    let sql = format!("SELECT id FROM torrents WHERE id IN ({})", list(ids.iter().map(|id| id.torrent)));
-    let torrents: BTreeSet<u64> = connection.select(sql, |row| row.get::<u64>("id")).await?;
-
     let mut accounts = BTreeMap::new();
-    for id in ids.iter().filter(|id| torrents.contains(&id.torrent)) {
-        if let Some(&is_immune) = immunity.get(&id.user) {
-            accounts.insert(*id, AccountRows { is_immune, ..AccountRows::default() });
-        }
-    }
-    let keys = list(ids.iter().map(|id| format!("({},{})", id.user, id.torrent)));
-    for (id, given) in select_given(connection, &keys).await? {
-        if let Some(rows) = accounts.get_mut(&id) {
-            rows.given = given;
-        }
-    }
-    for (id, peer) in select_peers(connection, &keys).await? {
-        if let Some(rows) = accounts.get_mut(&id) {
-            rows.peers.push(peer);
-        }
-    }
+    let Some(keys) = Rows::collect(ids.iter().map(|id| values! { "user_id": id.user, "torrent_id": id.torrent }))
+    else {
+        return Ok(accounts);
+    };
+    // A row for each peer, or one if the account has none.
     let sql = format!(
-        "SELECT user_id, torrent_id, UNIX_TIMESTAMP(updated_at) AS time FROM history WHERE (user_id, torrent_id) IN ({keys})"
+        "SELECT STRAIGHT_JOIN new.user_id, new.torrent_id, is_immune, users.is_donor, users.is_lifetime, \
+             latest, announced, volume, given.uploaded, given.downloaded, raw_uploaded, raw_downloaded, \
+             given.seedtime, given.completed, own_peers, \
+             history.user_id IS NOT NULL AS has_history, UNIX_TIMESTAMP(history.updated_at) AS history_time, \
+             history.agent AS history_agent, history.seeder AS history_seeder, history.immune, \
+             peers.peer_id, peers.ip, peers.port, peers.agent, UNIX_TIMESTAMP(peers.updated_at) AS peer_time, \
+             peers.uploaded AS peer_uploaded, peers.downloaded AS peer_downloaded, peers.seeder, peers.active, \
+             peers.visible \
+         FROM {} \
+         JOIN users ON users.id = new.user_id \
+         JOIN torrents ON torrents.id = new.torrent_id \
+         LEFT JOIN `groups` ON `groups`.id = users.group_id \
+         LEFT JOIN tidings_accounts AS given ON given.user_id = new.user_id AND given.torrent_id = new.torrent_id \
+         LEFT JOIN history ON history.user_id = new.user_id AND history.torrent_id = new.torrent_id \
+         LEFT JOIN peers ON peers.user_id = new.user_id AND peers.torrent_id = new.torrent_id",
+        keys.table()
     );
-    let times: Vec<_> = connection.select(sql, |row| Some((account_id(row)?, row.count("time")))).await?;
-    for (id, time) in times {
-        if let Some(rows) = accounts.get_mut(&id) {
-            rows.announced = time;
-        }
+    let convert = |row: &Row| {
+        let id = AccountId { user: row.get("user_id")?, torrent: row.get("torrent_id")? };
+        Some((id, account_rows(row, settings), peer_row(row)))
+    };
+    let joined: Vec<_> = connection.select(sql, convert).await?;
+    for (id, rows, peer) in joined {
+        accounts.entry(id).or_insert(rows).peers.extend(peer);
     }
     Ok(accounts)
 }
 
-async fn select_immunity(
-    connection: &mut Connection,
-    settings: &Unit3d,
-    ids: &[AccountId],
-) -> Result<BTreeMap<u32, bool>> {
-    let sql = format!(
-        "SELECT users.id, is_immune, users.is_donor, users.is_lifetime FROM users \
-         LEFT JOIN `groups` ON `groups`.id = group_id WHERE users.id IN ({})",
-        list(ids.iter().map(|id| id.user))
-    );
-    let convert = |row: &Row| {
-        let (_, is_immune_as_donor) = donor_benefits(settings, row.flag("is_donor"), row.flag("is_lifetime"));
-        Some((row.get("id")?, row.flag("is_immune") || is_immune_as_donor))
-    };
-    connection.select(sql, convert).await
+/// Leaves the peers empty.
+fn account_rows(row: &Row, settings: &Unit3d) -> AccountRows {
+    let (_, is_immune_as_donor) = donor_benefits(settings, row.flag("is_donor"), row.flag("is_lifetime"));
+    let history = row.flag("has_history").then(|| HistoryRow {
+        agent: row.get("history_agent").unwrap_or_default(),
+        is_seeder: row.flag("history_seeder"),
+        is_immune: row.flag("immune"),
+    });
+    AccountRows {
+        is_immune: row.flag("is_immune") || is_immune_as_donor,
+        given: given(row).unwrap_or_default(),
+        peers: Vec::new(),
+        announced: row.count("history_time"),
+        history,
+    }
 }
 
-async fn select_given(connection: &mut Connection, keys: &str) -> Result<Vec<(AccountId, Given)>> {
-    let sql = format!(
-        "SELECT user_id, torrent_id, latest, announced, volume, uploaded, downloaded, raw_uploaded, raw_downloaded, \
-         seedtime, completed, own_peers FROM tidings_accounts WHERE (user_id, torrent_id) IN ({keys})"
-    );
-    let convert = |row: &Row| {
-        let given = Given {
-            latest: Stamp(row.get("latest")?),
-            announced: row.get("announced")?,
-            volume: row.get("volume")?,
-            sums: Sums {
-                uploaded: row.get("uploaded")?,
-                downloaded: row.get("downloaded")?,
-                raw_uploaded: row.get("raw_uploaded")?,
-                raw_downloaded: row.get("raw_downloaded")?,
-                seed_seconds: row.get("seedtime")?,
-                completed: row.get("completed")?,
-            },
-            own_peers: row.bytes("own_peers").as_chunks().0.to_vec(),
-        };
-        Some((account_id(row)?, given))
-    };
-    connection.select(sql, convert).await
+fn given(row: &Row) -> Option<Given> {
+    Some(Given {
+        latest: Stamp(row.get("latest")?),
+        announced: row.get("announced")?,
+        volume: row.get("volume")?,
+        sums: Sums {
+            uploaded: row.get("uploaded")?,
+            downloaded: row.get("downloaded")?,
+            raw_uploaded: row.get("raw_uploaded")?,
+            raw_downloaded: row.get("raw_downloaded")?,
+            seed_seconds: row.get("seedtime")?,
+            completed: row.get("completed")?,
+        },
+        own_peers: row.bytes("own_peers").as_chunks().0.to_vec(),
+    })
 }
 
-async fn select_peers(connection: &mut Connection, keys: &str) -> Result<Vec<(AccountId, PeerRow)>> {
-    let sql = format!(
-        "SELECT user_id, torrent_id, peer_id, UNIX_TIMESTAMP(updated_at) AS time, uploaded, downloaded, seeder, active, \
-         visible FROM peers WHERE (user_id, torrent_id) IN ({keys})"
-    );
-    let convert = |row: &Row| {
-        let peer = PeerRow {
-            peer_id: row.bytes("peer_id").try_into().ok()?,
-            updated_at: row.count("time"),
-            uploaded: row.count("uploaded"),
-            downloaded: row.count("downloaded"),
-            is_seeder: row.flag("seeder"),
-            is_active: row.flag("active"),
-            is_visible: row.flag("visible"),
-        };
-        Some((account_id(row)?, peer))
-    };
-    connection.select(sql, convert).await
-}
-
-fn account_id(row: &Row) -> Option<AccountId> {
-    Some(AccountId { user: row.get("user_id")?, torrent: row.get("torrent_id")? })
+fn peer_row(row: &Row) -> Option<PeerRow> {
+    Some(PeerRow {
+        peer_id: row.bytes("peer_id").try_into().ok()?,
+        addr: row.ip("ip").zip(row.get::<u16>("port")).map(SocketAddr::from),
+        agent: row.get("agent").unwrap_or_default(),
+        updated_at: row.count("peer_time"),
+        uploaded: row.count("peer_uploaded"),
+        downloaded: row.count("peer_downloaded"),
+        is_seeder: row.flag("seeder"),
+        is_active: row.flag("active"),
+        is_visible: row.flag("visible"),
+    })
 }

@@ -1,43 +1,67 @@
-//! The statements that apply a set of updates. Each changes many rows, because round trips dominate the cost.
+//! The statements that apply a set of updates. Each changes many rows, and only the columns that need it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use tidings_accounting::AccountId;
 
 use super::IS_LISTED;
+use super::rows::{AccountRows, Given, HistoryRow, PeerRow};
+use super::sql::{Column, Rows, Table, Value, Values, values};
 use super::sums::Sums;
 use super::update::{Peer, Update};
-use crate::database::{binary, list};
+use crate::database::list;
 
 const BIGINT_MAX: i64 = i64::MAX;
-/// The columns of `history` that are added to.
-const HISTORY_SUMS: [&str; 5] = ["uploaded", "downloaded", "actual_uploaded", "actual_downloaded", "seedtime"];
 
-/// Columns and their values in SQL. All rows of a statement have the same columns.
-type Values = Vec<(&'static str, String)>;
+const GIVEN: Table =
+    Table { name: "tidings_accounts", key: &["user_id", "torrent_id"], merge: |column| Some(column.new.clone()) };
+const PEERS: Table = Table {
+    name: "peers",
+    key: &["user_id", "torrent_id", "peer_id"],
+    merge: |column| match column.name {
+        "connectable" | "created_at" => None,
+        _ => Some(column.new.clone()),
+    },
+};
+const HISTORY: Table = Table {
+    name: "history",
+    key: &["user_id", "torrent_id"],
+    merge: |column @ Column { name, old, new }| match *name {
+        "uploaded" | "downloaded" | "actual_uploaded" | "actual_downloaded" | "seedtime" => Some(add(column, 0)),
+        "immune" => Some(format!("{old} AND {new}")),
+        "completed_at" => Some(format!("COALESCE({old}, {new})")),
+        "updated_at" => Some(format!("GREATEST(COALESCE({old}, {new}), {new})")),
+        "created_at" => None,
+        _ => Some(column.new.clone()),
+    },
+};
+const USERS: Table = Table { name: "users", key: &["id"], merge: |column| Some(add(column, 0)) };
+const TORRENTS: Table = Table {
+    name: "torrents",
+    key: &["id"],
+    merge: |column| match column.name {
+        "balance" => Some(add(column, -BIGINT_MAX)),
+        _ => Some(add(column, 0)),
+    },
+};
 
-macro_rules! values {
-    ($($column:literal: $value:expr),* $(,)?) => {
-        vec![$(($column, $value.to_string())),*]
-    };
-}
+type Stored = BTreeMap<AccountId, AccountRows>;
 
-/// Returns the statements in the order in which they must run.
-pub(super) fn all(updates: &[Update<'_>]) -> Vec<String> {
+/// Returns the statements in the order in which they must run. `stored` must have the rows of each update.
+pub(super) fn all(updates: &[Update<'_>], stored: &Stored) -> Vec<String> {
+    let mut statements = write_given(updates, stored);
+    statements.extend(deactivate_peers(updates));
+    statements.extend(reuse_peers(updates));
+    statements.extend(write_peers(updates, stored));
+    statements.extend(write_history(updates, stored));
+    statements.extend(credit_users(updates));
+    statements.extend(credit_torrents(updates));
     let recounted: BTreeSet<_> = updates.iter().filter(|it| it.needs_recount).map(|it| it.id.torrent).collect();
-    let statements = [
-        write_given(updates),
-        deactivate_peers(updates),
-        reuse_peers(updates),
-        write_peers(updates),
-        write_history(updates),
-        refund_history(updates),
-        credit_users(updates),
-        credit_torrents(updates),
-        (!recounted.is_empty()).then(|| recount(&format!("IN ({})", list(recounted)))),
-    ];
-    statements.into_iter().flatten().collect()
+    if !recounted.is_empty() {
+        statements.push(recount(&format!("IN ({})", list(recounted))));
+    }
+    statements
 }
 
 /// Returns a statement that recounts the seeders and leechers of the torrents whose IDs meet `condition`. The site's search
@@ -53,37 +77,43 @@ pub(crate) fn recount(condition: &str) -> String {
     )
 }
 
-fn write_given(updates: &[Update<'_>]) -> Option<String> {
-    let row = |Update { id, given, .. }: &Update<'_>| {
-        values! {
-            "user_id": id.user,
-            "torrent_id": id.torrent,
-            "latest": given.latest.0,
-            "announced": given.announced,
-            "volume": given.volume,
-            "uploaded": given.sums.uploaded,
-            "downloaded": given.sums.downloaded,
-            "raw_uploaded": given.sums.raw_uploaded,
-            "raw_downloaded": given.sums.raw_downloaded,
-            "seedtime": given.sums.seed_seconds,
-            "completed": given.sums.completed,
-            "own_peers": binary(given.own_peers.as_flattened()),
-        }
-    };
-    upsert("tidings_accounts", updates.iter().map(row), |column| match column {
-        "user_id" | "torrent_id" => None,
-        _ => Some(new_value(column)),
-    })
-}
-
-fn deactivate_peers(updates: &[Update<'_>]) -> Option<String> {
-    let mut rows = Vec::new();
-    for Update { id, replaced, .. } in updates {
-        for peer_id in replaced {
-            rows.push(values! { "user_id": id.user, "torrent_id": id.torrent, "peer_id": binary(peer_id) });
+fn write_given(updates: &[Update<'_>], stored: &Stored) -> Vec<String> {
+    let mut writes = GIVEN.writes();
+    for Update { id, given, .. } in updates {
+        let row = [account_key(*id), given_values(given)].concat();
+        match &stored[id].given {
+            before if before.is_stored() => writes.update(without(row, &given_values(before))),
+            _ => writes.upsert(row),
         }
     }
-    update("peers", &["user_id", "torrent_id", "peer_id"], rows, "peers.active = FALSE")
+    writes.statements()
+}
+
+fn given_values(given: &Given) -> Values {
+    // Each sum is an account's total, so it fits.
+    let total = |sum: i128| u64::try_from(sum).unwrap_or(u64::MAX);
+    values! {
+        "latest": given.latest.0,
+        "announced": given.announced,
+        "volume": given.volume,
+        "uploaded": total(given.sums.uploaded),
+        "downloaded": total(given.sums.downloaded),
+        "raw_uploaded": total(given.sums.raw_uploaded),
+        "raw_downloaded": total(given.sums.raw_downloaded),
+        "seedtime": total(given.sums.seed_seconds),
+        "completed": total(given.sums.completed),
+        "own_peers": Value::bytes(given.own_peers.as_flattened()),
+    }
+}
+
+fn deactivate_peers(updates: &[Update<'_>]) -> Vec<String> {
+    let mut writes = PEERS.writes();
+    for Update { id, replaced, .. } in updates {
+        for peer_id in replaced {
+            writes.update([account_key(*id), values! { "peer_id": Value::bytes(peer_id), "active": false }].concat());
+        }
+    }
+    writes.statements()
 }
 
 fn reuse_peers(updates: &[Update<'_>]) -> Option<String> {
@@ -91,122 +121,129 @@ fn reuse_peers(updates: &[Update<'_>]) -> Option<String> {
         Some(values! {
             "user_id": id.user,
             "torrent_id": id.torrent,
-            "peer_id": binary(peer.reuses?),
-            "successor": binary(peer.client.peer_id),
-            "created_at": time(peer.latest.time),
+            "peer_id": Value::bytes(peer.reuses?),
+            "successor": Value::bytes(peer.client.peer_id),
+            "created_at": Value::time(peer.latest.time),
         })
     };
-    let assignments = "peers.peer_id = new.successor, peers.created_at = new.created_at";
-    update("peers", &["user_id", "torrent_id", "peer_id"], peers(updates).filter_map(row), assignments)
+    let rows = Rows::collect(peers(updates).filter_map(row))?;
+    Some(PEERS.update(&rows, "peers.peer_id = UNHEX(new.successor), peers.created_at = FROM_UNIXTIME(new.created_at)"))
 }
 
-fn write_peers(updates: &[Update<'_>]) -> Option<String> {
-    let row = |(id, peer): (AccountId, &Peer<'_>)| {
-        let row = peer.row();
-        let ip = match peer.client.addr.ip() {
-            IpAddr::V4(ip) => binary(ip.octets()),
-            IpAddr::V6(ip) => binary(ip.octets()),
-        };
-        values! {
+fn write_peers(updates: &[Update<'_>], stored: &Stored) -> Vec<String> {
+    let mut writes = PEERS.writes();
+    for (id, peer) in peers(updates) {
+        let new = peer.row();
+        let mut row = values! {
             "user_id": id.user,
             "torrent_id": id.torrent,
-            "peer_id": binary(row.peer_id),
-            "ip": ip,
-            "port": peer.client.addr.port(),
-            "agent": binary(&peer.client.agent),
-            "uploaded": row.uploaded,
-            "downloaded": row.downloaded,
+            "peer_id": Value::bytes(new.peer_id),
+            "uploaded": new.uploaded,
+            "downloaded": new.downloaded,
             "`left`": peer.latest.left,
-            "seeder": row.is_seeder,
-            "active": row.is_active,
-            "visible": row.is_visible,
-            "connectable": false,
-            "created_at": time(peer.latest.time),
-            "updated_at": time(peer.latest.time),
+            "active": new.is_active,
+            "updated_at": Value::time(peer.latest.time),
+        };
+        row.extend(peer_details(&new));
+        // The site may delete an inactive row at any time.
+        if let Some(before) = stored[&id].peer(&new.peer_id).filter(|before| before.is_active) {
+            writes.update(without(row, &peer_details(before)));
+        } else {
+            row.extend(values! { "connectable": false, "created_at": Value::time(peer.latest.time) });
+            writes.upsert(row);
         }
-    };
-    upsert("peers", peers(updates).map(row), |column| match column {
-        "user_id" | "torrent_id" | "peer_id" | "connectable" | "created_at" => None,
-        _ => Some(new_value(column)),
-    })
+    }
+    writes.statements()
 }
 
-fn write_history(updates: &[Update<'_>]) -> Option<String> {
-    let row = |update: &Update<'_>| {
+/// Returns the columns of `peers` that seldom change.
+fn peer_details(row: &PeerRow) -> Values {
+    let mut details = values! { "agent": Value::bytes(&row.agent), "seeder": row.is_seeder, "visible": row.is_visible };
+    details.extend(row.addr.into_iter().flat_map(address));
+    details
+}
+
+fn address(addr: SocketAddr) -> Values {
+    let ip = match addr.ip() {
+        IpAddr::V4(ip) => Value::bytes(ip.octets()),
+        IpAddr::V6(ip) => Value::bytes(ip.octets()),
+    };
+    values! { "ip": ip, "port": addr.port() }
+}
+
+fn write_history(updates: &[Update<'_>], stored: &Stored) -> Vec<String> {
+    let mut writes = HISTORY.writes();
+    for update in updates {
         let latest = update.newest.latest();
-        let increase = |credit: i128| credit.clamp(0, BIGINT_MAX.into());
-        values! {
+        let mut row = values! {
             "user_id": update.id.user,
             "torrent_id": update.id.torrent,
-            "uploaded": increase(update.credit.uploaded),
-            "downloaded": increase(update.credit.downloaded),
-            "actual_uploaded": increase(update.credit.raw_uploaded),
-            "actual_downloaded": increase(update.credit.raw_downloaded),
-            "seedtime": increase(update.credit.seed_seconds),
             "client_uploaded": latest.counters.uploaded,
             "client_downloaded": latest.counters.downloaded(),
-            "agent": binary(update.newest.client.as_ref().map_or("", |client| &client.agent)),
+            "agent": Value::bytes(update.newest.client.as_ref().map_or("", |client| &client.agent)),
             "seeder": latest.left == 0,
             "active": update.is_active,
             "immune": update.is_immune,
-            "completed_at": update.completed_at.map_or("NULL".into(), time),
-            "created_at": time(update.newest.baseline.time),
-            "updated_at": time(latest.time),
+            "completed_at": Value::Time(update.completed_at),
+            "updated_at": Value::time(latest.time),
+        };
+        if let Some(before) = &stored[&update.id].history {
+            row.extend(history_sums(update.credit));
+            writes.update(without(row, &unchanged_history(before)));
+        } else {
+            // A new row has nothing to refund.
+            row.extend(history_sums(update.credit.max(Sums::default())));
+            row.push(("created_at", Value::time(update.newest.baseline.time)));
+            writes.upsert(row);
         }
-    };
-    upsert("history", updates.iter().map(row), |column| match column {
-        "client_uploaded" | "client_downloaded" | "agent" | "seeder" | "active" => Some(new_value(column)),
-        _ if HISTORY_SUMS.contains(&column) => {
-            Some(format!("LEAST(COALESCE({column}, 0) + 0.0 + VALUES({column}), {BIGINT_MAX})"))
-        }
-        "immune" => Some("immune AND VALUES(immune)".into()),
-        "completed_at" => Some("COALESCE(completed_at, VALUES(completed_at))".into()),
-        "updated_at" => Some("GREATEST(COALESCE(updated_at, VALUES(updated_at)), VALUES(updated_at))".into()),
-        _ => None,
-    })
+    }
+    writes.statements()
 }
 
-/// Applies the rare negative credit, which [`write_history`] cannot pass through the unsigned columns.
-fn refund_history(updates: &[Update<'_>]) -> Option<String> {
-    let row = |Update { id, credit, .. }: &Update<'_>| {
-        let refund = credit.min(Sums::default());
-        if refund == Sums::default() {
-            return None;
-        }
-        Some(values! {
-            "user_id": id.user,
-            "torrent_id": id.torrent,
-            "uploaded": refund.uploaded,
-            "downloaded": refund.downloaded,
-            "actual_uploaded": refund.raw_uploaded,
-            "actual_downloaded": refund.raw_downloaded,
-            "seedtime": refund.seed_seconds,
+fn history_sums(credit: Sums) -> Values {
+    values! {
+        "uploaded": difference(credit.uploaded),
+        "downloaded": difference(credit.downloaded),
+        "actual_uploaded": difference(credit.raw_uploaded),
+        "actual_downloaded": difference(credit.raw_downloaded),
+        "seedtime": difference(credit.seed_seconds),
+    }
+}
+
+/// Returns the values that would leave their columns as they are.
+fn unchanged_history(row: &HistoryRow) -> Values {
+    let details = values! {
+        "agent": Value::bytes(&row.agent),
+        "seeder": row.is_seeder,
+        "immune": row.is_immune,
+        "completed_at": Value::Time(None),
+    };
+    [details, history_sums(Sums::default())].concat()
+}
+
+/// One statement, so that it locks the rows in the order of their IDs.
+fn credit_users(updates: &[Update<'_>]) -> Option<String> {
+    let row = |(id, credit): (u64, Sums)| {
+        let is_changed = credit.uploaded != 0 || credit.downloaded != 0;
+        is_changed.then(|| {
+            values! { "id": id, "uploaded": difference(credit.uploaded), "downloaded": difference(credit.downloaded) }
         })
     };
-    let assignments = list(HISTORY_SUMS.map(|column| add("history", column, 0)));
-    update("history", &["user_id", "torrent_id"], updates.iter().filter_map(row), &assignments)
+    let rows = Rows::collect(sum_by(updates, |id| id.user.into()).filter_map(row))?;
+    Some(USERS.update(&rows, &USERS.assignments(&rows)))
 }
 
-fn credit_users(updates: &[Update<'_>]) -> Option<String> {
-    let users =
-        sum_by(updates, |id| id.user.into()).filter(|(_, credit)| credit.uploaded != 0 || credit.downloaded != 0);
-    let rows =
-        users.map(|(id, credit)| values! { "id": id, "uploaded": credit.uploaded, "downloaded": credit.downloaded });
-    update("users", &["id"], rows, &list([add("users", "uploaded", 0), add("users", "downloaded", 0)]))
-}
-
+/// Likewise.
 fn credit_torrents(updates: &[Update<'_>]) -> Option<String> {
     let row = |(id, credit): (u64, Sums)| {
         let balance = credit.raw_uploaded - credit.raw_downloaded;
         let is_changed = balance != 0 || credit.completed != 0;
-        is_changed.then(|| values! { "id": id, "times_completed": credit.completed, "balance": balance })
+        is_changed.then(
+            || values! { "id": id, "times_completed": difference(credit.completed), "balance": difference(balance) },
+        )
     };
-    let assignments = [
-        add("torrents", "times_completed", 0),
-        add("torrents", "balance", -BIGINT_MAX),
-        "torrents.updated_at = NOW()".into(),
-    ];
-    update("torrents", &["id"], sum_by(updates, |id| id.torrent).filter_map(row), &list(assignments))
+    let rows = Rows::collect(sum_by(updates, |id| id.torrent).filter_map(row))?;
+    Some(TORRENTS.update(&rows, &format!("{}, torrents.updated_at = NOW()", TORRENTS.assignments(&rows))))
 }
 
 fn peers<'a, 'b>(updates: &'a [Update<'b>]) -> impl Iterator<Item = (AccountId, &'a Peer<'b>)> {
@@ -222,41 +259,23 @@ fn sum_by(updates: &[Update<'_>], key: fn(AccountId) -> u64) -> impl Iterator<It
     sums.into_iter()
 }
 
-fn time(unix_seconds: u32) -> String {
-    format!("FROM_UNIXTIME({unix_seconds})")
+fn account_key(id: AccountId) -> Values {
+    values! { "user_id": id.user, "torrent_id": id.torrent }
 }
 
-fn new_value(column: &str) -> String {
-    format!("VALUES({column})")
+/// Removes the columns that have the same value in `unchanged`.
+fn without(mut row: Values, unchanged: &Values) -> Values {
+    row.retain(|column| !unchanged.contains(column));
+    row
 }
 
-/// Returns an assignment for [`update`] that adds a signed difference. The site changes these columns too, so they cannot
-/// be overwritten. Decimal arithmetic and clamping rule out an overflow, which would fail the statement.
-fn add(table: &str, column: &str, min: i64) -> String {
-    format!(
-        "{table}.{column} = GREATEST(LEAST(COALESCE({table}.{column}, 0) + 0.0 + new.{column}, {BIGINT_MAX}), {min})"
-    )
+/// Returns an operand for [`add`].
+fn difference(credit: i128) -> Value {
+    Value::Signed(credit.clamp((-BIGINT_MAX).into(), BIGINT_MAX.into()) as i64)
 }
 
-/// Inserts rows. In those that exist, each column gets the value of `existing`, or keeps its own if that is `None`.
-fn upsert(table: &str, rows: impl Iterator<Item = Values>, existing: fn(&str) -> Option<String>) -> Option<String> {
-    let rows: Vec<_> = rows.collect();
-    let columns = rows.first()?.iter().map(|(column, _)| *column);
-    let updates = list(columns.clone().filter_map(|column| Some(format!("{column} = {}", existing(column)?))));
-    let values = list(rows.iter().map(|row| format!("({})", list(row.iter().map(|(_, value)| value)))));
-    Some(format!("INSERT INTO {table} ({}) VALUES {values} ON DUPLICATE KEY UPDATE {updates}", list(columns)))
-}
-
-/// Updates the rows whose `key` columns equal those of one of `rows`, which `assignments` can read as `new`.
-fn update(table: &str, key: &[&str], rows: impl IntoIterator<Item = Values>, assignments: &str) -> Option<String> {
-    let select =
-        |row: Values| format!("SELECT {}", list(row.iter().map(|(column, value)| format!("{value} {column}"))));
-    let rows: Vec<_> = rows.into_iter().map(select).collect();
-    if rows.is_empty() {
-        return None;
-    }
-    let rows = rows.join(" UNION ALL ");
-    let condition: Vec<_> = key.iter().map(|column| format!("{table}.{column} = new.{column}")).collect();
-    let condition = condition.join(" AND ");
-    Some(format!("UPDATE ({rows}) AS new STRAIGHT_JOIN {table} ON {condition} SET {assignments}"))
+/// Adds a signed difference. The site changes these columns too, so they cannot be overwritten. Decimal arithmetic and
+/// clamping rule out an overflow, which would fail the statement.
+fn add(Column { old, new, .. }: &Column, min: i64) -> String {
+    format!("GREATEST(LEAST(COALESCE({old}, 0) + 0.0 + {new}, {BIGINT_MAX}), {min})")
 }

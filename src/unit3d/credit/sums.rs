@@ -23,11 +23,6 @@ impl Sums {
         self.zip(other, i128::max)
     }
 
-    /// Returns the lesser of each quantity.
-    pub(super) fn min(self, other: Self) -> Self {
-        self.zip(other, i128::min)
-    }
-
     fn zip(self, other: Self, combine: fn(i128, i128) -> i128) -> Self {
         Self {
             uploaded: combine(self.uploaded, other.uploaded),

@@ -78,6 +78,8 @@ fn write(announces: &[Announce], rows: &mut AccountRows) -> Option<Sums> {
 fn foreign(announce: Announce) -> PeerRow {
     PeerRow {
         peer_id: [announce.client; 20],
+        addr: None,
+        agent: String::new(),
         updated_at: FIRST + announce.at,
         uploaded: announce.uploaded,
         downloaded: announce.downloaded,

@@ -46,6 +46,8 @@ impl Peer<'_> {
     pub(super) fn row(&self) -> PeerRow {
         PeerRow {
             peer_id: self.client.peer_id,
+            addr: Some(self.client.addr),
+            agent: self.client.agent.clone(),
             updated_at: self.latest.time.into(),
             uploaded: self.latest.counters.uploaded,
             downloaded: self.latest.counters.downloaded(),

@@ -133,6 +133,36 @@ fn history_rises_and_falls_from_what_the_site_has() {
 
 #[test]
 #[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
+fn next_announce_corrects_whichever_column_differs() {
+    let it = Fixture::start("SELECT 1", &[]);
+    let rows = "SELECT HEX(ip), port, peers.agent, `left`, peers.seeder, peers.active, visible, history.agent, \
+                history.seeder, history.active FROM peers JOIN history USING (user_id, torrent_id)";
+    let announce = |uploaded: u64| {
+        assert_eq!(it.announce(1, 1, &format!("&uploaded={uploaded}&left={}", i64::MAX)), "");
+        it.db.wait_for("SELECT uploaded FROM peers", &uploaded.to_string());
+    };
+    announce(0);
+    let expected = it.db.sql(rows);
+    assert!(expected.ends_with(&format!("Deluge {} 0 1 1 Deluge 0 1", i64::MAX)), "{expected}");
+    let changes = [
+        "UPDATE peers SET ip = ''",
+        "UPDATE peers SET ip = 'abcd', port = 1",
+        "UPDATE peers SET agent = 'deluge', `left` = 0",
+        "UPDATE peers SET seeder = 1, visible = 0",
+        "UPDATE peers SET active = 0",
+        "DELETE FROM peers",
+        "UPDATE history SET agent = '', seeder = 1, active = 0",
+    ];
+    for (uploaded, change) in (1..).zip(changes) {
+        it.db.sql(change);
+        announce(uploaded);
+        assert_eq!(it.db.sql(rows), expected, "{change}");
+    }
+    assert_eq!(it.db.sql("SELECT uploaded FROM history"), changes.len().to_string());
+}
+
+#[test]
+#[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
 fn torrent_is_updated_whenever_its_counts_change() {
     let it = Fixture::start("SELECT 1", &[]);
     let updated = "SELECT id, seeders, leechers FROM torrents WHERE updated_at IS NOT NULL";
