@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hasher;
 use std::ops::{ControlFlow, RangeInclusive};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::RwLock;
-use redb::{ReadOnlyTable, ReadableDatabase, ReadableTable, Table, TableDefinition};
+use redb::{ReadOnlyTable, ReadableDatabase, ReadableTable, ReadableTableMetadata, Table, TableDefinition};
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 use tidings_common::database::Database;
@@ -61,6 +63,8 @@ pub(crate) struct Checkpoint {
     pub database: Database,
     /// A copy of [`COMPLETIONS`], because replies must not wait for the disk.
     completions: RwLock<HashMap<u64, u32>>,
+    /// Number of rows in [`ACCOUNTS`].
+    len: AtomicUsize,
 }
 
 /// A consistent view of a checkpoint.
@@ -104,12 +108,13 @@ impl Checkpoint {
             transaction.open_table(COMPLETIONS)?;
             Ok(transaction.open_table(MANIFEST).map(drop)?)
         });
-        Self { database, completions: RwLock::default() }
+        Self { database, completions: RwLock::default(), len: AtomicUsize::new(0) }
     }
 
-    /// Reads the counts that [`Self::completions`] returns.
-    pub(crate) fn load_completions(&self) -> Result<()> {
+    /// Reads the counts that [`Self::len`] and [`Self::completions`] return.
+    pub(crate) fn load_counts(&self) -> Result<()> {
         self.database.with(|database| {
+            self.len.store(database.begin_read()?.open_table(ACCOUNTS)?.len()? as usize, Relaxed);
             let mut completions = self.completions.write();
             for row in database.begin_read()?.open_table(COMPLETIONS)?.iter()? {
                 let (torrent, users) = row?;
@@ -117,6 +122,11 @@ impl Checkpoint {
             }
             Ok(())
         })
+    }
+
+    /// Returns the number of accounts.
+    pub(crate) fn len(&self) -> usize {
+        self.len.load(Relaxed)
     }
 
     pub(crate) fn completions(&self, torrent: u64) -> u32 {
@@ -157,12 +167,14 @@ impl Checkpoint {
             }
             drop(digests);
             let manifest = editor.manifest;
+            let len = editor.accounts.len()?;
             let new_completions = std::mem::take(&mut editor.new_completions);
             drop(editor);
             manifests.insert((), &encode(&manifest)[..])?;
             drop(manifests);
             transaction.commit()?;
             self.completions.write().extend(new_completions);
+            self.len.store(len as usize, Relaxed);
             Ok::<_, StorageError>(manifest)
         })
     }

@@ -163,7 +163,7 @@ impl Accounting {
     /// If a database is locked, unreadable or corrupt.
     pub fn open(storage: Storage, clock: Arc<dyn Clock>, options: Options) -> Result<Self, StorageError> {
         let manifest = storage.checkpoint.manifest().map_err(storage.opening(ACCOUNTS_FILE))?;
-        storage.checkpoint.load_completions().map_err(storage.opening(ACCOUNTS_FILE))?;
+        storage.checkpoint.load_counts().map_err(storage.opening(ACCOUNTS_FILE))?;
         let ledger = Ledger::new(storage.checkpoint.clone());
         let mut log = Log::default();
         let replayed = storage.journal.replay(|position, bytes| {

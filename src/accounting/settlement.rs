@@ -34,13 +34,17 @@ const RESERVE_BYTES: u64 = 16 << 20;
 const FREE_BYTES_PER_ENTRY: u64 = 512;
 /// Fewer entries do not start a checkpoint for lack of space, until the journal fails.
 const MIN_ENTRIES_FOR_SPACE: usize = 1000;
+/// Fewer entries do not start a checkpoint to save memory. They take about 5 MB.
+const MIN_ENTRIES_FOR_MEMORY: usize = 20_000;
+/// Nor does a checkpoint follow another sooner for that reason.
+const MIN_INTERVAL_FOR_MEMORY: Duration = Duration::from_secs(20);
 
 /// The instructions for a checkpoint. Of two cuts, the greater one counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(crate) struct Cut {
     /// The entries up to this whole second are settled.
     pub(crate) through: Stamp,
-    /// Absent from a cut that only serves to repair a difference.
+    /// Absent from a cut that only serves to repair a difference or to save memory.
     sweep: Option<Sweep>,
 }
 
@@ -82,6 +86,8 @@ impl Accounting {
                 let stable = self.watermark().minus(STABILITY_MARGIN);
                 let from = self.progress.lock().manifest.sweep_from;
                 self.propose(Some(Sweep { from, stable, now: self.clock.now().wall_seconds() }));
+            } else if self.is_memory_worth_a_checkpoint() {
+                self.propose(None);
             }
             let Some(cut) = self.next_cut() else { continue };
             // From here on, no entry of this node can precede the cut.
@@ -128,6 +134,14 @@ impl Accounting {
         let volume = self.storage.volume.clone();
         let available = self.storage.volume.run(move || volume.available()).await;
         available < len as u64 * FREE_BYTES_PER_ENTRY || self.log.lock().is_failing
+    }
+
+    /// A checkpoint rewrites at most all accounts. With as many entries, that costs little for each, and the memory of a
+    /// site follows its size instead of its request rate.
+    fn is_memory_worth_a_checkpoint(&self) -> bool {
+        let last_cut = self.progress.lock().manifest.cut.through;
+        self.unsettled_len() >= MIN_ENTRIES_FOR_MEMORY.max(self.storage.checkpoint.len())
+            && self.now().since(last_cut) >= MIN_INTERVAL_FOR_MEMORY
     }
 
     fn next_cut(&self) -> Option<Cut> {

@@ -14,10 +14,11 @@ use crate::journal::Journal;
 pub const JOURNAL_FILE: &str = "journal.redb";
 /// Name of the file with the accounts as of the last checkpoint.
 pub const ACCOUNTS_FILE: &str = "accounts.redb";
-const JOURNAL_CACHE_BYTES: usize = 4 << 20;
+/// The journal is read only at startup.
+const JOURNAL_CACHE_BYTES: usize = 256 << 10;
 /// Small, because the allocator may keep this much for each blocking thread. Most access is in key order, and the kernel
 /// caches the file too.
-const CHECKPOINT_CACHE_BYTES: usize = 8 << 20;
+const CHECKPOINT_CACHE_BYTES: usize = 2 << 20;
 
 /// A failed read or write of the accounting files.
 #[derive(Debug, thiserror::Error)]

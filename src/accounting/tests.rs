@@ -333,6 +333,29 @@ async fn frequent_announces_share_longer_batches() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn checkpoint_begins_once_announces_outnumber_the_accounts() {
+    let options = Options { checkpoint_interval: Duration::from_hours(1), max_unsettled: 1_000_000 };
+    let clock = Arc::new(RuntimeClock(tokio::time::Instant::now()));
+    let accounting = Arc::new(Accounting::open(Storage::in_memory(), clock, options).unwrap());
+    tokio::spawn(accounting.clone().run_batcher());
+    tokio::spawn(accounting.clone().run_journal());
+    tokio::spawn(accounting.clone().run_checkpoints());
+    // The users who announce within one second, and the entries that are still in memory after a minute.
+    for (users, expected) in [(0..19_000, 19_000), (19_000..24_000, 0), (0..22_000, 22_000), (0..2000, 0)] {
+        for chunk in Vec::from_iter(users.clone()).chunks(5000) {
+            let mut announces = tokio::task::JoinSet::new();
+            for &user in chunk {
+                let accounting = accounting.clone();
+                announces.spawn(async move { accounting.record(AccountId { user, torrent: 1 }, plain(0)).await });
+            }
+            assert!(announces.join_all().await.iter().all(Result::is_ok));
+        }
+        tokio::time::sleep(Duration::from_mins(1)).await;
+        assert_eq!(accounting.unsettled_len(), expected, "after users {users:?}");
+    }
+}
+
 /// One announce of a client that echoes the previous reply, and the node that receives it.
 #[derive(Clone, Debug)]
 struct Step {

@@ -2,7 +2,8 @@
 //!
 //! Store access is random, so with 4 KiB pages nearly every announce misses the TLB several times, and in a virtual
 //! machine each miss costs two page walks. Most systems provide huge pages only on request and the allocator does not
-//! request them, so this worker calls `madvise` on heap mappings as they appear.
+//! request them, so this worker calls `madvise` on heap mappings as they appear. Private mode does without: its
+//! announces cost far more than those misses, and huge pages would keep the gaps between short-lived entries resident.
 //!
 //! A backlog and the connections that carry it take tens of megabytes. glibc keeps them once they are freed, because
 //! long-lived allocations lie in between. The worker trims the heap, and withdraws huge pages from mappings that this
@@ -31,8 +32,8 @@ const MIN_MAPPING_BYTES: u64 = 4 << 20;
 const MIN_BACKLOG_BYTES: usize = 2 << 20;
 /// Time from the end of a backlog to the trim. Extra connections stay open for a minute.
 const TRIM_DELAY: Duration = Duration::from_secs(80);
-/// Settled announces from which a checkpoint is worth a trim. They take about 10 MB.
-const MIN_CHECKPOINT_LEN: usize = 50_000;
+/// Settled announces from which a checkpoint is worth a trim. They take about 4 MB.
+const MIN_CHECKPOINT_LEN: usize = 15_000;
 /// Interval at which sparse mappings are checked for having filled up.
 const SPARSE_CHECK_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -62,6 +63,7 @@ pub(crate) async fn run(routes: Option<SharedRoutes>, accounting: Option<Arc<Acc
     let (mut advised, mut sparse) = (Vec::new(), Vec::new());
     let (mut trim_at, mut check_at) = (None, None);
     let mut checkpoints = Checkpoints::default();
+    let wants_huge_pages = accounting.is_none();
     loop {
         let now = ticks.tick().await;
         if routes.as_ref().is_some_and(|routes| routes.load().queued_bytes() >= MIN_BACKLOG_BYTES) {
@@ -76,12 +78,14 @@ pub(crate) async fn run(routes: Option<SharedRoutes>, accounting: Option<Arc<Acc
                     trim_heap();
                     tracing::debug!(event = "heap_trimmed", took = ?began.elapsed(), "released free memory");
                 }
-                advise_by_density()
+                if wants_huge_pages { advise_by_density() } else { Ok(Vec::new()) }
             });
             sparse = task.await.ok().and_then(Result::ok).unwrap_or_default();
             check_at = (!sparse.is_empty()).then_some(now + SPARSE_CHECK_INTERVAL);
         }
-        advised = advise_new(&advised, &sparse).unwrap_or_default();
+        if wants_huge_pages {
+            advised = advise_new(&advised, &sparse).unwrap_or_default();
+        }
     }
 }
 

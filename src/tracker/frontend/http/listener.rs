@@ -17,7 +17,9 @@ use super::stream::LazyStream;
 use crate::net::{Acceptor, defer_accept};
 
 /// Longest time for which connections gather in the accept queue.
-const MAX_PAUSE: Duration = Duration::from_millis(7);
+pub(super) const MAX_PAUSE: Duration = Duration::from_millis(7);
+/// The same in private mode, whose announces wait longer than that for a disk anyway.
+pub(super) const MAX_PRIVATE_PAUSE: Duration = Duration::from_millis(20);
 /// Connections beyond which a longer pause saves little.
 const MAX_GATHERED: u32 = 16;
 
@@ -45,7 +47,7 @@ pub(super) struct DeferredListener {
 }
 
 impl DeferredListener {
-    pub(super) fn new(listener: TcpListener) -> io::Result<Self> {
+    pub(super) fn new(listener: TcpListener, max_pause: Duration) -> io::Result<Self> {
         let socket = Socket::from(listener);
         socket.set_nonblocking(true)?;
         // Both are optimisations, which Linux emulations may lack. Connections inherit the second: their reply then
@@ -54,7 +56,7 @@ impl DeferredListener {
         let _ = socket.set_tcp_quickack(false);
         Ok(Self {
             acceptor: Acceptor::new(socket)?,
-            coalescing: Coalescing::new(MAX_PAUSE, MAX_GATHERED),
+            coalescing: Coalescing::new(max_pause, MAX_GATHERED),
             created: Instant::now(),
             accepted: 0,
             pause: None,
@@ -144,7 +146,7 @@ mod tests {
     impl Fixture {
         fn new() -> Self {
             let socket = TcpListener::bind("127.0.0.1:0").unwrap();
-            Self { addr: socket.local_addr().unwrap(), listener: DeferredListener::new(socket).unwrap() }
+            Self { addr: socket.local_addr().unwrap(), listener: DeferredListener::new(socket, MAX_PAUSE).unwrap() }
         }
 
         /// Connects once per `interval`, and returns at how many different times the connections were accepted.

@@ -85,7 +85,8 @@ pub async fn serve(
     let protocols = Protocols::new(context.clone(), pauses, matches!(listener, HttpListener::Mutual(_)));
     match listener {
         HttpListener::Tcp(listener) | HttpListener::Mutual(listener) => {
-            accept_loop(DeferredListener::new(listener)?, context, protocols, shutdown).await;
+            let max_pause = if context.private.is_some() { listener::MAX_PRIVATE_PAUSE } else { listener::MAX_PAUSE };
+            accept_loop(DeferredListener::new(listener, max_pause)?, context, protocols, shutdown).await;
         }
         HttpListener::Unix(listener) => {
             listener.set_nonblocking(true)?;
