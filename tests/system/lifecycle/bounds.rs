@@ -205,7 +205,8 @@ fn restarts_add_no_idle_traffic() {
         sleep(Duration::from_secs(seconds));
         (sent() - before) / seconds
     };
-    let new = idle_traffic(&us, choose(5, 30));
+    // The comparisons that follow a join would inflate the baseline.
+    let new = idle_traffic(&us, choose(20, 30));
     let restarts = choose(8, 300);
     for _ in 0..restarts {
         us.restart();
@@ -214,8 +215,9 @@ fn restarts_add_no_idle_traffic() {
     }
     assert_totals(&[&eu, &us], restarts * MB);
     let mut figures = Figures::default();
-    // Gossip takes up to about 10 seconds to declare the previous process dead, and then contacts it for 20 more.
-    let used = idle_traffic(&us, 35);
+    // Gossip contacts the previous process for up to 30 seconds. A node that was ahead of it may postpone its request to
+    // compare all partitions by 45 seconds.
+    let used = idle_traffic(&us, 75);
     let value = format!("{:.2} × ({used} B/s against {new} B/s)", used as f64 / new as f64);
     figures.check(&format!("idle traffic after {restarts} restarts"), value, "≤ 1.2 ×", used * 10 <= new * 12);
     figures.assert_passed();
