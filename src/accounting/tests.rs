@@ -341,8 +341,15 @@ async fn checkpoint_begins_once_announces_outnumber_the_accounts() {
     tokio::spawn(accounting.clone().run_batcher());
     tokio::spawn(accounting.clone().run_journal());
     tokio::spawn(accounting.clone().run_checkpoints());
-    // The users who announce within one second, and the entries that are still in memory after a minute.
-    for (users, expected) in [(0..19_000, 19_000), (19_000..24_000, 0), (0..22_000, 22_000), (0..2000, 0)] {
+    // The users who announce, and the entries in memory a minute later. A cut leaves those of its own second.
+    for (users, expected) in [
+        (0..19_000, 19_000),
+        (19_000..38_000, 19_000),
+        (38_000..40_000, 2000),
+        // The checkpoint now has 38,000 accounts.
+        (0..30_000, 32_000),
+        (0..7000, 7000),
+    ] {
         for chunk in Vec::from_iter(users.clone()).chunks(5000) {
             let mut announces = tokio::task::JoinSet::new();
             for &user in chunk {

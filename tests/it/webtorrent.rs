@@ -158,11 +158,13 @@ fn invalid_message_gets_a_refusal_or_a_close() {
 fn banned_peer_leaves_at_its_next_announce() {
     let dir = tempfile::tempdir().unwrap();
     let token_file = dir.path().join("token").display().to_string();
-    let tracker = start(&[&format!("admin.token_file={token_file}")]);
-    let mut banned = join(&tracker, "banned", 0);
+    let tracker = start(&[&format!("admin.token_file={token_file}"), "announce.trusted_proxies=[\"127.0.0.1\"]"]);
+    // Loopback itself cannot be blocked.
+    let mut banned = Client::connect_with(tracker.http[0], &[("x-forwarded-for", "192.0.2.9")]).unwrap();
+    banned.request(&announce("t", "banned", 0, 0));
     let mut other = Client::connect(tracker.http[1]);
     let mut ban = command(None);
-    ban.args(["acl", "add", "blocked-networks", "127.0.0.1", "--reason=a test", "--token-file", &token_file]);
+    ban.args(["acl", "add", "blocked-networks", "192.0.2.9", "--reason=a test", "--token-file", &token_file]);
     let output = ban.arg(format!("--admin={}", tracker.admin)).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 
