@@ -34,9 +34,9 @@ const RESERVE_BYTES: u64 = 16 << 20;
 const FREE_BYTES_PER_ENTRY: u64 = 512;
 /// Fewer entries do not start a checkpoint for lack of space, until the journal fails.
 const MIN_ENTRIES_FOR_SPACE: usize = 1000;
-/// Fewer entries do not start a checkpoint to save memory. They take about 5 MB.
+/// Minimum number of entries for a checkpoint that only saves memory. They take about 5 MB.
 const MIN_ENTRIES_FOR_MEMORY: usize = 20_000;
-/// Nor does a checkpoint follow another sooner for that reason.
+/// Minimum time from the last cut to a checkpoint that only saves memory.
 const MIN_INTERVAL_FOR_MEMORY: Duration = Duration::from_secs(20);
 
 /// The instructions for a checkpoint. Of two cuts, the greater one counts.

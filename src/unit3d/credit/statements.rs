@@ -233,7 +233,7 @@ fn credit_users(updates: &[Update<'_>]) -> Option<String> {
     Some(USERS.update(&rows, &USERS.assignments(&rows)))
 }
 
-/// Likewise.
+/// One statement, so that it locks the rows in the order of their IDs.
 fn credit_torrents(updates: &[Update<'_>]) -> Option<String> {
     let row = |(id, credit): (u64, Sums)| {
         let balance = credit.raw_uploaded - credit.raw_downloaded;

@@ -18,7 +18,7 @@ use crate::net::{Acceptor, defer_accept};
 
 /// Longest time for which connections gather in the accept queue.
 pub(super) const MAX_PAUSE: Duration = Duration::from_millis(7);
-/// The same in private mode, whose announces wait longer than that for a disk anyway.
+/// [`MAX_PAUSE`] in private mode, whose announces wait up to 30 ms for a disk sync anyway.
 pub(super) const MAX_PRIVATE_PAUSE: Duration = Duration::from_millis(20);
 /// Connections beyond which a longer pause saves little.
 const MAX_GATHERED: u32 = 16;
