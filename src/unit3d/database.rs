@@ -27,12 +27,17 @@ const SESSION: &str = "SET SESSION wait_timeout = 12, innodb_lock_wait_timeout =
 
 /// MySQL 8.4 gives these errors of a row a general SQLSTATE: truncated data, an incorrect value, and a violated check.
 const UNCLASSIFIED_ROW_ERRORS: [u16; 3] = [1265, 1366, 3819];
+/// An ambiguous column is a fault of the statement, although its SQLSTATE is that of a violated constraint.
+const AMBIGUOUS_COLUMN: u16 = 1052;
+const DEADLOCK: u16 = 1213;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     /// The server's message is omitted, because it may quote a row.
     #[error("the database refused a row (error {0})")]
     Row(u16),
+    #[error("the database rolled the transaction back to resolve a deadlock")]
+    Deadlock,
     #[error(transparent)]
     Database(sqlx::Error),
     #[error("the database did not respond in time")]
@@ -57,16 +62,19 @@ pub(crate) type Result<T> = std::result::Result<T, Error>;
 impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Self {
         let server = error.as_database_error().and_then(|it| it.try_downcast_ref::<MySqlDatabaseError>());
+        let Some(server) = server else { return Self::Database(error) };
         // SQLSTATE classes: data exception, integrity constraint violation, and an error raised by a trigger.
-        let is_row = |it: &&MySqlDatabaseError| {
-            it.code().is_some_and(|code| ["22", "23", "45"].iter().any(|class| code.starts_with(class)))
-                || UNCLASSIFIED_ROW_ERRORS.contains(&it.number())
-        };
-        server.filter(is_row).map(MySqlDatabaseError::number).map_or(Self::Database(error), Self::Row)
+        let is_row_class = server.code().is_some_and(|code| ["22", "23", "45"].iter().any(|it| code.starts_with(it)));
+        match server.number() {
+            DEADLOCK => Self::Deadlock,
+            AMBIGUOUS_COLUMN => Self::Database(error),
+            number if is_row_class || UNCLASSIFIED_ROW_ERRORS.contains(&number) => Self::Row(number),
+            _ => Self::Database(error),
+        }
     }
 }
 
-/// After any error but [`Error::Row`], drop the connection. That rolls back its transaction.
+/// After any error but [`Error::Row`] and [`Error::Deadlock`], drop the connection. That rolls back its transaction.
 pub(crate) struct Connection(MySqlConnection);
 
 pub(crate) struct Row(MySqlRow);

@@ -18,7 +18,8 @@ const BATCH_LEN: usize = 4096;
 /// Each is stamped with the time of its row, so this is safe to repeat, and loses to any later announce.
 pub(crate) async fn load(adapter: &Adapter) -> Result<()> {
     let sql = format!(
-        "SELECT info_hash, peers.user_id, peer_id, ip, port, seeder, UNIX_TIMESTAMP(peers.updated_at) AS time \
+        "SELECT torrents.info_hash, peers.user_id, peers.peer_id, peers.ip, peers.port, peers.seeder, \
+             UNIX_TIMESTAMP(peers.updated_at) AS time \
          FROM peers JOIN torrents ON torrents.id = peers.torrent_id \
          LEFT JOIN tidings_accounts AS given ON given.user_id = peers.user_id AND given.torrent_id = peers.torrent_id \
          WHERE {IS_LISTED} AND UNIX_TIMESTAMP(peers.updated_at) > COALESCE(given.announced, 0)"

@@ -43,6 +43,8 @@ const LEASE_END: &str = "NOW(3) + INTERVAL 10 SECOND";
 /// Interval between attempts to connect or to take the lease, and between renewals during a scan.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_TRANSACTION_ACCOUNTS: usize = 1000;
+/// The site's jobs lock rows in an order of their own. A retry is cheaper than a new connection and a scan of the ledger.
+const MAX_DEADLOCK_RETRIES: usize = 3;
 /// Number of torrent IDs whose peers are recounted at each flush, which removes expired peers from the counts.
 const RECOUNT_LEN: u64 = 1000;
 
@@ -156,6 +158,7 @@ impl Writer<'_> {
     /// Writes accounts and advances the cursor. An account that the database refuses is skipped until its next change.
     async fn write(&mut self, accounts: &[(AccountId, Account)], watermark: Stamp) -> Result<()> {
         let mut parts = vec![accounts];
+        let mut deadlocks = 0;
         while let Some(part) = parts.pop() {
             match self.transaction(part, if parts.is_empty() { watermark } else { Stamp(0) }).await {
                 Err(error @ Error::Row(_)) if !part.is_empty() => {
@@ -166,6 +169,11 @@ impl Writer<'_> {
                     } else {
                         parts.extend(part.chunks(part.len().div_ceil(2)));
                     }
+                }
+                Err(Error::Deadlock) if deadlocks < MAX_DEADLOCK_RETRIES => {
+                    self.connection.execute("ROLLBACK").await?;
+                    deadlocks += 1;
+                    parts.push(part);
                 }
                 result => {
                     let Outcome { written, orphaned } = result?;

@@ -104,9 +104,9 @@ pub(super) async fn read(
     };
     // A row for each peer, or one if the account has none.
     let sql = format!(
-        "SELECT STRAIGHT_JOIN new.user_id, new.torrent_id, is_immune, users.is_donor, users.is_lifetime, \
-             latest, announced, volume, given.uploaded, given.downloaded, raw_uploaded, raw_downloaded, \
-             given.seedtime, given.completed, own_peers, \
+        "SELECT STRAIGHT_JOIN new.user_id, new.torrent_id, `groups`.is_immune, users.is_donor, users.is_lifetime, \
+             given.latest, given.announced, given.volume, given.uploaded, given.downloaded, given.raw_uploaded, \
+             given.raw_downloaded, given.seedtime, given.completed, given.own_peers, \
              history.user_id IS NOT NULL AS has_history, UNIX_TIMESTAMP(history.updated_at) AS history_time, \
              history.agent AS history_agent, history.seeder AS history_seeder, history.immune, \
              peers.peer_id, peers.ip, peers.port, peers.agent, UNIX_TIMESTAMP(peers.updated_at) AS peer_time, \

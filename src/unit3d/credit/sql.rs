@@ -44,7 +44,7 @@ impl Value {
         match self {
             Self::Unsigned(_) | Self::Signed(_) => format!("new.{column}"),
             Self::Bytes(_) => format!("UNHEX(new.{column})"),
-            Self::Time(_) => format!("FROM_UNIXTIME(new.{column})"),
+            Self::Time(_) => format!("FROM_UNIXTIME(NULLIF(new.{column}, 0))"),
         }
     }
 }
@@ -57,7 +57,8 @@ impl Display for Value {
             Self::Signed(number) => number.fmt(f),
             Self::Bytes(bytes) => write!(f, "\"{}\"", hex::encode(bytes)),
             Self::Time(Some(seconds)) => seconds.fmt(f),
-            Self::Time(None) => f.write_str("null"),
+            // Before 8.0.21, MySQL takes a JSON null for an error.
+            Self::Time(None) => f.write_str("0"),
         }
     }
 }

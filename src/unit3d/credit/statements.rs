@@ -71,9 +71,11 @@ pub(crate) fn recount(condition: &str) -> String {
         "UPDATE torrents LEFT JOIN ( \
              SELECT torrent_id, SUM(seeder) AS seeding, SUM(NOT seeder) AS leeching FROM peers \
              WHERE torrent_id {condition} AND {IS_LISTED} GROUP BY torrent_id \
-         ) AS counted ON torrent_id = torrents.id \
-         SET seeders = COALESCE(seeding, 0), leechers = COALESCE(leeching, 0), torrents.updated_at = NOW() \
-         WHERE torrents.id {condition} AND (seeders <> COALESCE(seeding, 0) OR leechers <> COALESCE(leeching, 0))"
+         ) AS counted ON counted.torrent_id = torrents.id \
+         SET seeders = COALESCE(counted.seeding, 0), leechers = COALESCE(counted.leeching, 0), \
+             torrents.updated_at = NOW() \
+         WHERE torrents.id {condition} \
+             AND (seeders <> COALESCE(counted.seeding, 0) OR leechers <> COALESCE(counted.leeching, 0))"
     )
 }
 
@@ -91,7 +93,7 @@ fn write_given(updates: &[Update<'_>], stored: &Stored) -> Vec<String> {
 
 fn given_values(given: &Given) -> Values {
     // Each sum is an account's total, so it fits.
-    let total = |sum: i128| u64::try_from(sum).unwrap_or(u64::MAX);
+    let total = |sum: i128| sum.clamp(0, u64::MAX.into()) as u64;
     values! {
         "latest": given.latest.0,
         "announced": given.announced,

@@ -133,6 +133,34 @@ fn history_rises_and_falls_from_what_the_site_has() {
 
 #[test]
 #[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
+fn additional_columns_of_a_site_do_not_disturb_credit() {
+    let names = ["volume", "latest", "announced", "raw_uploaded", "own_peers", "is_immune", "seeding", "torrent_id"];
+    let columns = names.map(|name| format!("ADD {name} INT NULL")).join(", ");
+    let it = Fixture::start(&format!("ALTER TABLE torrents {columns}"), &[]);
+    assert_eq!(it.announce(1, 1, "&uploaded=0&left=0"), "");
+    assert_eq!(it.announce(1, 1, "&uploaded=700&left=0"), "");
+    it.db.wait_for(
+        "SELECT actual_uploaded, seeders FROM history JOIN torrents ON torrents.id = history.torrent_id",
+        "700 1",
+    );
+}
+
+#[test]
+#[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
+fn transaction_is_repeated_after_a_deadlock() {
+    // The first attempt of each connection fails.
+    let trigger = "\nDELIMITER //\n\
+                   CREATE TRIGGER deadlock BEFORE INSERT ON history FOR EACH ROW IF @has_failed IS NULL THEN \
+                       SET @has_failed = 1; SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213; \
+                   END IF//";
+    let it = Fixture::start(trigger, &[]);
+    assert_eq!(it.announce(1, 1, "&uploaded=0&left=0"), "");
+    assert_eq!(it.announce(1, 1, "&uploaded=700&left=0"), "");
+    it.db.wait_for("SELECT actual_uploaded FROM history", "700");
+}
+
+#[test]
+#[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
 fn next_announce_corrects_whichever_column_differs() {
     let it = Fixture::start("SELECT 1", &[]);
     let rows = "SELECT HEX(ip), port, peers.agent, `left`, peers.seeder, peers.active, visible, history.agent, \
