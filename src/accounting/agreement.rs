@@ -210,6 +210,12 @@ impl Accounting {
         self.now().since(self.watermark()) > TOLERATED_DIFFERENCE
     }
 
+    pub(crate) fn is_anyone_at_another_cut(&self) -> bool {
+        let uptime = self.clock.uptime();
+        let differs = |remote: &Remote| remote.is_responsive(uptime) && remote.comparison == Comparison::DifferentCuts;
+        self.remotes.lock().nodes.values().any(differs)
+    }
+
     /// Returns the other nodes that are sending their status.
     pub fn replicas(&self) -> Vec<Replica> {
         let uptime = self.clock.uptime();

@@ -142,6 +142,10 @@ impl Accounting {
         let last_cut = self.progress.lock().manifest.cut.through;
         self.unsettled_len() >= MIN_ENTRIES_FOR_MEMORY.max(self.storage.checkpoint.len())
             && self.now().since(last_cut) >= MIN_INTERVAL_FOR_MEMORY
+            // A node that is catching up takes the site for smaller than it is.
+            && !self.is_catching_up()
+            // Nodes can agree only between cuts, so the slowest one sets the pace.
+            && !self.is_anyone_at_another_cut()
     }
 
     fn next_cut(&self) -> Option<Cut> {

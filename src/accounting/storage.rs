@@ -14,7 +14,7 @@ use crate::journal::Journal;
 pub const JOURNAL_FILE: &str = "journal.redb";
 /// Name of the file with the accounts as of the last checkpoint.
 pub const ACCOUNTS_FILE: &str = "accounts.redb";
-/// The journal is read only at startup.
+/// The journal is read only in order, at startup and to trim it.
 const JOURNAL_CACHE_BYTES: usize = 256 << 10;
 /// Small, because the allocator may keep this much for each blocking thread. Most access is in key order, and the kernel
 /// caches the file too.

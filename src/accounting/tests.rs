@@ -1,3 +1,4 @@
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -333,15 +334,36 @@ async fn frequent_announces_share_longer_batches() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn checkpoint_begins_once_announces_outnumber_the_accounts() {
+/// Starts a ledger that writes checkpoints only to save memory.
+fn start_with_rare_checkpoints() -> Arc<Accounting> {
     let options = Options { checkpoint_interval: Duration::from_hours(1), max_unsettled: 1_000_000 };
     let clock = Arc::new(RuntimeClock(tokio::time::Instant::now()));
     let accounting = Arc::new(Accounting::open(Storage::in_memory(), clock, options).unwrap());
     tokio::spawn(accounting.clone().run_batcher());
     tokio::spawn(accounting.clone().run_journal());
     tokio::spawn(accounting.clone().run_checkpoints());
-    // The users who announce, and the entries in memory a minute later. A cut leaves those of its own second.
+    accounting
+}
+
+/// Records an announce of each user, and returns the entries in memory a minute later.
+async fn unsettled_after(accounting: &Arc<Accounting>, users: Range<u32>) -> usize {
+    for chunk in Vec::from_iter(users).chunks(5000) {
+        let mut announces = tokio::task::JoinSet::new();
+        for &user in chunk {
+            let accounting = accounting.clone();
+            announces.spawn(async move { accounting.record(AccountId { user, torrent: 1 }, plain(0)).await });
+        }
+        assert!(announces.join_all().await.iter().all(Result::is_ok));
+    }
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    accounting.unsettled_len()
+}
+
+#[tokio::test(start_paused = true)]
+async fn checkpoint_begins_once_announces_outnumber_the_accounts() {
+    let accounting = start_with_rare_checkpoints();
+    accounting.initialize(7).await.unwrap();
+    // A cut leaves the entries of its own second.
     for (users, expected) in [
         (0..19_000, 19_000),
         (19_000..38_000, 19_000),
@@ -350,17 +372,15 @@ async fn checkpoint_begins_once_announces_outnumber_the_accounts() {
         (0..30_000, 32_000),
         (0..7000, 7000),
     ] {
-        for chunk in Vec::from_iter(users.clone()).chunks(5000) {
-            let mut announces = tokio::task::JoinSet::new();
-            for &user in chunk {
-                let accounting = accounting.clone();
-                announces.spawn(async move { accounting.record(AccountId { user, torrent: 1 }, plain(0)).await });
-            }
-            assert!(announces.join_all().await.iter().all(Result::is_ok));
-        }
-        tokio::time::sleep(Duration::from_mins(1)).await;
-        assert_eq!(accounting.unsettled_len(), expected, "after users {users:?}");
+        assert_eq!(unsettled_after(&accounting, users.clone()).await, expected, "after users {users:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_is_catching_up_proposes_no_checkpoint_for_memory() {
+    let accounting = start_with_rare_checkpoints();
+    assert_eq!(unsettled_after(&accounting, 0..19_000).await, 19_000);
+    assert_eq!(unsettled_after(&accounting, 19_000..38_000).await, 38_000);
 }
 
 /// One announce of a client that echoes the previous reply, and the node that receives it.

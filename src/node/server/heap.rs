@@ -64,6 +64,10 @@ pub(crate) async fn run(routes: Option<SharedRoutes>, accounting: Option<Arc<Acc
     let (mut trim_at, mut check_at) = (None, None);
     let mut checkpoints = Checkpoints::default();
     let wants_huge_pages = accounting.is_none();
+    if !wants_huge_pages {
+        // Some systems provide them without a request. A kernel that refuses this has none.
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
     loop {
         let now = ticks.tick().await;
         if routes.as_ref().is_some_and(|routes| routes.load().queued_bytes() >= MIN_BACKLOG_BYTES) {
