@@ -271,20 +271,22 @@ impl Offering {
 /// The startup banner, listing announce URLs and listen addresses.
 fn banner(addrs: &Addrs, tls: bool, offering: Offering) -> String {
     let webtorrent = offering == Offering::PublicWithWebTorrent;
-    let schemes = [
-        ("udp", &addrs.udp, true),
-        ("https", &addrs.http, tls),
-        ("http", &addrs.http, true),
-        ("wss", &addrs.http, tls && webtorrent),
-        ("ws", &addrs.http, webtorrent),
-    ];
-    let served = schemes.into_iter().filter(|(.., served)| *served);
-    let mut urls: Vec<_> =
-        served.flat_map(|(scheme, addrs, _)| addrs.iter().map(move |addr| url(scheme, addr))).collect();
+    let http_schemes: &[&str] = match (tls, webtorrent) {
+        (false, false) => &["http"],
+        (false, true) => &["http", "ws"],
+        (true, false) => &["https", "http"],
+        (true, true) => &["https", "http", "wss", "ws"],
+    };
+    let mut urls: Vec<_> = addrs.udp.iter().map(|addr| url("udp", addr)).collect();
+    for scheme in http_schemes {
+        urls.extend(addrs.http.iter().map(|addr| url(scheme, addr)));
+    }
     // IPv4 and IPv6 wildcard addresses on the same port yield the same URL.
     urls.dedup();
     if offering == Offering::Private {
-        urls.iter_mut().for_each(|url| *url += "/<passkey>");
+        for url in &mut urls {
+            *url += "/<passkey>";
+        }
         urls.extend(addrs.mtls.iter().map(|addr| url("https", addr) + " (with a client certificate)"));
     }
     let mut text = format!("Tidings is running. Announce URLs:\n  {}\n", urls.join("\n  "));

@@ -89,9 +89,10 @@ impl Logs {
         let subscriber =
             registry().with(lines.with_filter(filter)).with(traces.map(|traces| traces.layer())).with(events::layer());
         // The only error is that a subscriber is already installed.
-        let _ = subscriber.try_init();
-        // Otherwise every `log::trace!` of a dependency would be dispatched to all layers, only to be filtered out.
-        log::set_max_level(most_verbose);
+        if subscriber.try_init().is_ok() {
+            // Otherwise every `log::trace!` of a dependency would be dispatched to all layers, only to be filtered out.
+            log::set_max_level(most_verbose);
+        }
     }
 
     fn most_verbose(&self) -> log::LevelFilter {
