@@ -1,6 +1,6 @@
 //! WebTorrent on one node, with default settings unless a test names others.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -260,11 +260,46 @@ fn silent_client_is_dropped_soon_after_an_offer() {
     let _silent = join(&tracker, "silent", 0);
     let mut leecher = Client::connect(tracker.http[0]);
     std::thread::sleep(Duration::from_secs(6));
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     leecher.request(&announce("t", "leecher", 1, 1));
     wait_until("the silent peer is gone", || leecher.scrape("t") == [0, 1]);
     // Without the offer, it would have had 34 s more.
     assert!(began.elapsed() < Duration::from_secs(25), "{:?}", began.elapsed());
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn peer_that_stops_announcing_expires_on_a_busy_socket() {
+    // The shortest interval, so that a peer expires after three minutes.
+    let tracker = start(&["announce.interval=5m", "announce.min_interval=1m"]);
+    let mut client = join(&tracker, "p", 0);
+    let began = Instant::now();
+    while client.scrape("t") == [1, 0] {
+        assert!(began.elapsed() < Duration::from_secs(200), "the peer has not expired");
+        assert_eq!(client.request(&announce("u", "p", 0, 0))["complete"], 1);
+        std::thread::sleep(Duration::from_secs(2));
+    }
+    assert!(began.elapsed() > Duration::from_secs(175), "{:?}", began.elapsed());
+    assert_eq!(client.scrape("u"), [1, 0]);
+}
+
+#[test]
+fn large_scrapes_do_not_crowd_out_announces() {
+    let tracker = start(&["announce.threads=1"]);
+    let info_hashes: Vec<_> = (0..100).map(|number| id(&number.to_string())).collect();
+    let scrape = json!({"action": "scrape", "info_hash": info_hashes});
+    let mut scrapers = [(); 4].map(|()| Client::connect(tracker.http[0]));
+    for _ in 0..32 {
+        for scraper in &mut scrapers {
+            scraper.send(&scrape);
+        }
+    }
+    join(&tracker, "p", 0);
+    for scraper in &mut scrapers {
+        for _ in 0..32 {
+            assert_eq!(scraper.receive().get("failure reason"), None);
+        }
+    }
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod relay;
 mod requests;
 mod service;
 mod session;
+mod succession;
 
 use std::sync::Arc;
 

@@ -12,12 +12,17 @@ use tidings_cluster::rpc::RejectReason;
 use tidings_cluster::{NodeId, NodeIndex};
 use tidings_protocol::Source;
 use tidings_swarm::Partition;
+use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::{ErrorType, TraceContext};
 use tokio::sync::oneshot;
 
 use super::service::WebTorrentRequest;
 use crate::partition::{Command, Routes, Verdict, WebRtcRequest};
-use crate::router::{OWNER_TIMEOUT, Router};
+use crate::router::Router;
+
+/// Shortest timeout of a call. WebSocket clients wait for their replies, so a busy owner's queue is long. A timeout would
+/// open the link's breaker for all other requests too, and pings find a dead node without it.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The owner of a partition's WebRTC swarms, as this node sees it.
 #[derive(Clone)]
@@ -40,6 +45,13 @@ impl Owner {
             Self::Here => Source::Owner,
             Self::Remote(_, source) => *source,
         }
+    }
+}
+
+impl PartialEq for Owner {
+    /// Compares the nodes and their incarnations, but not the links.
+    fn eq(&self, other: &Self) -> bool {
+        self.node() == other.node()
     }
 }
 
@@ -105,8 +117,8 @@ impl OwnerClient {
     /// Returns how long to wait for a verdict.
     pub(super) fn timeout(&self, owner: &Owner) -> Duration {
         match (owner, self.router.cluster()) {
-            (Owner::Remote(link, _), Some(cluster)) => link.timeout(cluster.request_timeout),
-            _ => OWNER_TIMEOUT,
+            (Owner::Remote(link, _), Some(cluster)) => link.timeout(cluster.request_timeout.max(CALL_TIMEOUT)),
+            _ => CALL_TIMEOUT,
         }
     }
 
@@ -178,8 +190,14 @@ impl Completion for RemoteCall {
             let node = self.link.target();
             self.abstainers.write().insert(node.id.clone(), node.incarnation);
         }
+        let error = match error {
+            LinkError::Overloaded | LinkError::Rejected(RejectReason::Overloaded) => {
+                ErrorType::Request(Reason::Overloaded)
+            }
+            other => ErrorType::Other(other.kind()),
+        };
         if let Some(call) = self.call {
-            call.finish(Err(ErrorType::Other(error.kind())));
+            call.finish(Err(error));
         }
     }
 }

@@ -21,18 +21,13 @@ use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 use super::owner::{Call, IsBroken, Owner, OwnerClient};
+use super::succession::{Succession, Tenancy};
 use crate::outcomes::{Outcomes, TraceSlot};
 use crate::partition::{Command, PeerKey, Recipient, Registration, SocketId, Verdict};
 use crate::router::{OWNER_TIMEOUT, Router};
 
 /// Interval between renewals, and the shortest life of a lease with an unchanged owner.
 pub(super) const RENEW_INTERVAL: Duration = Duration::from_millis(500);
-/// Time for all nodes to notice a failed owner and register their peers with the next. An announce waits for it, because
-/// its offers would otherwise find nobody, and the client sends no more for a whole interval.
-const SETTLE_TIME: Duration = Duration::from_millis(2500);
-/// Time for which a former owner that still works is used beside the new one. Nodes learn of such a move by gossip,
-/// which is slower than noticing a failure.
-const OVERLAP: Duration = Duration::from_secs(20);
 /// Attempts of one announce: at the failed owner, its successor, and one more.
 const MAX_ATTEMPTS: usize = 3;
 /// Registrations per command. They fit into a request frame.
@@ -61,25 +56,29 @@ pub(super) struct Registry {
 
 struct LocalPartition {
     partition: Partition,
-    peers: HashMap<PeerKey, Registration>,
-    current: Tenancy,
-    /// With the former owner, during the [`OVERLAP`].
-    former: Option<Tenancy>,
-    /// Uptime at which the owner last changed; `None` until this node has chosen one.
-    changed_at: Option<Duration>,
+    peers: HashMap<PeerKey, LocalPeer>,
+    owners: Succession<Owner, Lease>,
 }
 
-/// This node's relation with one owner of a partition.
-struct Tenancy {
+struct LocalPeer {
+    registration: Registration,
+    /// Whether an owner has accepted one of its announces.
+    is_accepted: bool,
+}
+
+impl LocalPeer {
+    /// Returns the registration for a new lease. Of two rivals, the owner keeps the older, so a peer that no owner has
+    /// accepted claims no age: on a node whose clock is behind, it could displace the peer whose id it has copied.
+    fn claim(&self) -> Registration {
+        let since = if self.is_accepted { self.registration.since } else { u64::MAX };
+        Registration { since, ..self.registration }
+    }
+}
+
+/// A command that has been sent to an owner.
+struct Sent {
     owner: Owner,
-    /// `None` while there are no peers.
-    lease: Option<Lease>,
-}
-
-#[derive(Clone, Copy)]
-enum Which {
-    Current,
-    Former,
+    verdict: oneshot::Receiver<Result<Verdict, ErrorType>>,
 }
 
 struct Lease {
@@ -92,30 +91,6 @@ struct Lease {
 impl Lease {
     fn call(&self) -> Call {
         Call { is_broken: Some(self.is_broken.clone()), waiter: None, trace: None }
-    }
-}
-
-impl LocalPartition {
-    fn tenancies(&self) -> impl Iterator<Item = &Tenancy> {
-        std::iter::once(&self.current).chain(&self.former)
-    }
-
-    /// Returns how long it may take until an owner knows the peers of all nodes.
-    fn time_to_settle(&self, now: Duration) -> Duration {
-        match (&self.former, self.changed_at) {
-            (Some(_), _) => Duration::ZERO,
-            (None, Some(changed_at)) => (changed_at + SETTLE_TIME).saturating_sub(now),
-            (None, None) => SETTLE_TIME,
-        }
-    }
-
-    fn change_owner(&mut self, owner: Owner, now: Duration) {
-        let was_settled = self.time_to_settle(now).is_zero();
-        // Of two earlier owners, the first is the one with which the slowest nodes are still registered.
-        let earliest = self.former.take().filter(|former| former.owner.node() != owner.node());
-        let replaced = std::mem::replace(&mut self.current, Tenancy { owner, lease: None });
-        self.former = earliest.or(was_settled.then_some(replaced));
-        self.changed_at = Some(now);
     }
 }
 
@@ -136,13 +111,8 @@ impl Selection {
 
 impl Registry {
     pub(super) fn new(me: NodeId, router: Router, outcomes: Arc<Outcomes>, random: fn() -> u64) -> Self {
-        let empty = |partition| LocalPartition {
-            partition,
-            peers: HashMap::new(),
-            current: Tenancy { owner: Owner::Here, lease: None },
-            former: None,
-            changed_at: None,
-        };
+        let empty =
+            |partition| LocalPartition { partition, peers: HashMap::new(), owners: Succession::new(Owner::Here) };
         let partitions = router.owners().partitions().iter().map(empty).map(Mutex::new).collect();
         Self { owners: OwnerClient::new(me, router), outcomes, partitions, random }
     }
@@ -168,7 +138,8 @@ impl Registry {
     /// Adds or updates a peer. [`Self::announce`] must follow.
     pub(super) fn insert(&self, peer: Registration) -> Result<(), PeerIdInUse> {
         let mut local = self.lock(self.partition_of(peer.key.info_hash));
-        let known = local.peers.entry(peer.key).or_insert(peer);
+        let known = local.peers.entry(peer.key).or_insert(LocalPeer { registration: peer, is_accepted: false });
+        let known = &mut known.registration;
         if known.socket != peer.socket {
             return Err(PeerIdInUse);
         }
@@ -182,13 +153,14 @@ impl Registry {
         keys.sort_unstable_by_key(|(partition, _)| partition.0);
         for batch in keys.chunk_by(|one, other| one.0 == other.0).flat_map(|group| group.chunks(MAX_BATCH)) {
             let mut local = self.lock(batch[0].0);
-            let peers: Vec<_> = batch.iter().filter_map(|(_, key)| local.peers.remove(key)).collect();
+            let peers: Vec<_> =
+                batch.iter().filter_map(|(_, key)| local.peers.remove(key)).map(|peer| peer.registration).collect();
             self.send_under_leases(&local, |lease| Command::Remove { lease, peers: peers.clone() });
         }
     }
 
     fn send_under_leases(&self, local: &LocalPartition, command: impl Fn(u64) -> Command) {
-        for tenancy in local.tenancies() {
+        for tenancy in local.owners.tenancies() {
             if let Some(lease) = &tenancy.lease {
                 self.owners.send(&tenancy.owner, local.partition, command(lease.id), lease.call());
             }
@@ -205,9 +177,9 @@ impl Registry {
         trace: &mut TraceSlot,
     ) -> Result<Selection, Reason> {
         let partition = self.partition_of(key.info_hash);
-        let command = |local: &LocalPartition, tenancy: &Tenancy| match (&tenancy.lease, local.peers.get(&key)) {
-            (Some(lease), Some(peer)) if peer.socket == socket => {
-                (Command::Announce { lease: lease.id, peer: *peer, offers }, lease.call())
+        let command = |local: &LocalPartition, lease: Option<&Lease>| match (lease, local.peers.get(&key)) {
+            (Some(lease), Some(peer)) if peer.registration.socket == socket => {
+                (Command::Announce { lease: lease.id, peer: peer.registration, offers }, lease.call())
             }
             _ => (Command::Count { info_hash: key.info_hash }, Call::default()),
         };
@@ -225,13 +197,19 @@ impl Registry {
                 break;
             }
         }
+        if result.is_ok()
+            && let Some(peer) = self.lock(partition).peers.get_mut(&key)
+            && peer.registration.socket == socket
+        {
+            peer.is_accepted = true;
+        }
         result
     }
 
     /// Fetches the counts of a swarm.
     pub(super) async fn count(&self, info_hash: Id, trace: &mut TraceSlot) -> Result<Selection, Reason> {
         let partition = self.partition_of(info_hash);
-        let command = |_: &LocalPartition, _: &Tenancy| (Command::Count { info_hash }, Call::default());
+        let command = |_: &LocalPartition, _: Option<&Lease>| (Command::Count { info_hash }, Call::default());
         match self.call_owners(partition, command, 0, trace).await {
             // The failure has ruled that owner out.
             Err(_) => self.call_owners(partition, command, 0, trace).await,
@@ -261,23 +239,16 @@ impl Registry {
         }
         let mut local = self.lock(partition);
         self.refresh(&mut local);
-        local.time_to_settle(self.outcomes.now())
+        local.owners.time_to_settle(self.outcomes.now())
     }
 
     /// Chooses the owner anew, and takes the leases that the partition's peers need.
     fn refresh(&self, local: &mut LocalPartition) {
         let now = self.outcomes.now();
         let owner = self.owners.choose(local.partition);
-        if owner.node() != local.current.owner.node() || local.changed_at.is_none() {
-            local.change_owner(owner, now);
-        } else {
-            // The link may be a new one.
-            local.current.owner = owner;
-        }
-        let is_over = local.changed_at.is_some_and(|changed_at| now >= changed_at + OVERLAP);
-        local.former.take_if(|former| is_over || !self.owners.is_usable(&former.owner));
+        local.owners.update(owner, |owner| self.owners.is_usable(owner), now);
 
-        for tenancy in std::iter::once(&mut local.current).chain(&mut local.former) {
+        for tenancy in local.owners.tenancies_mut() {
             // The wait keeps the failures of an overloaded owner from multiplying its load.
             let is_spent = |lease: &Lease| lease.is_broken.load(Relaxed) && now >= lease.began + RENEW_INTERVAL;
             if local.peers.is_empty() {
@@ -285,7 +256,7 @@ impl Registry {
                 tenancy.lease = None;
             } else if tenancy.lease.as_ref().is_none_or(is_spent) {
                 let lease = Lease { id: (self.random)(), began: now, is_broken: IsBroken::default() };
-                let peers: Vec<Registration> = local.peers.values().copied().collect();
+                let peers: Vec<Registration> = local.peers.values().map(LocalPeer::claim).collect();
                 for batch in peers.chunks(MAX_BATCH) {
                     let command = Command::Register { lease: lease.id, peers: batch.to_vec() };
                     self.owners.send(&tenancy.owner, local.partition, command, lease.call());
@@ -299,52 +270,55 @@ impl Registry {
     async fn call_owners(
         &self,
         partition: Partition,
-        command: impl Fn(&LocalPartition, &Tenancy) -> (Command, Call) + Copy,
+        command: impl Fn(&LocalPartition, Option<&Lease>) -> (Command, Call),
         wanted: usize,
         trace: &mut TraceSlot,
     ) -> Result<Selection, Reason> {
-        let mut selection = self.call(partition, Which::Current, command, trace).await?.ok_or(Reason::Lost)?;
-        match self.call(partition, Which::Former, command, trace).await {
-            Ok(Some(other)) => selection.merge(other, wanted),
-            Ok(None) => {}
-            Err(reason) => {
-                if reason != Reason::PeerIdInUse {
-                    // The next attempt relies on the new owner alone.
-                    self.lock(partition).former = None;
-                }
-                return Err(reason);
-            }
+        let send = |local: &LocalPartition, tenancy: &Tenancy<Owner, Lease>, trace: &mut TraceSlot| {
+            let (command, call) = command(local, tenancy.lease.as_ref());
+            self.send(&tenancy.owner, partition, command, call, trace)
+        };
+        let to_current = {
+            let mut local = self.lock(partition);
+            self.refresh(&mut local);
+            send(&local, local.owners.current(), trace)
+        };
+        let mut selection = self.receive(to_current, trace).await?;
+
+        let to_former = {
+            let local = self.lock(partition);
+            let Some(former) = local.owners.former() else { return Ok(selection) };
+            send(&local, former, trace)
+        };
+        match self.receive(to_former, trace).await {
+            Ok(other) => selection.merge(other, wanted),
+            Err(Reason::PeerIdInUse) => return Err(Reason::PeerIdInUse),
+            // The former owner may be the only one that knows other peers.
+            Err(reason) if wanted > 0 && selection.recipients.is_empty() => return Err(reason),
+            Err(_) => {}
         }
         Ok(selection)
     }
 
-    /// Returns `None` if there is no such owner.
-    async fn call(
+    fn send(
         &self,
+        owner: &Owner,
         partition: Partition,
-        which: Which,
-        command: impl Fn(&LocalPartition, &Tenancy) -> (Command, Call),
+        command: Command,
+        mut call: Call,
         trace: &mut TraceSlot,
-    ) -> Result<Option<Selection>, Reason> {
-        let (owner, verdict) = {
-            let mut local = self.lock(partition);
-            let tenancy = match which {
-                Which::Current => {
-                    self.refresh(&mut local);
-                    Some(&local.current)
-                }
-                Which::Former => local.former.as_ref(),
-            };
-            let Some(tenancy) = tenancy else { return Ok(None) };
-            let (command, mut call) = command(&local, tenancy);
-            let (waiter, verdict) = oneshot::channel();
-            call.waiter = Some(waiter);
-            if let (Some(trace), Some(node)) = (trace.get(), tenancy.owner.node()) {
-                call.trace = Some(trace.begin_call(span::CALL_WEBTORRENT, node.id.to_string()));
-            }
-            self.owners.send(&tenancy.owner, partition, command, call);
-            (tenancy.owner.clone(), verdict)
-        };
+    ) -> Sent {
+        let (waiter, verdict) = oneshot::channel();
+        call.waiter = Some(waiter);
+        if let (Some(trace), Some(node)) = (trace.get(), owner.node()) {
+            call.trace = Some(trace.begin_call(span::CALL_WEBTORRENT, node.id.to_string()));
+        }
+        self.owners.send(owner, partition, command, call);
+        Sent { owner: owner.clone(), verdict }
+    }
+
+    async fn receive(&self, sent: Sent, trace: &mut TraceSlot) -> Result<Selection, Reason> {
+        let Sent { owner, verdict } = sent;
         // A link reports its own timeouts, with a better error.
         let verdict = match timeout(self.owners.timeout(&owner) + OWNER_TIMEOUT, verdict).await {
             Ok(Ok(verdict)) => verdict,
@@ -360,7 +334,7 @@ impl Registry {
         match verdict {
             Ok(Verdict::Swarm { counts, recipients }) => {
                 let from = if owner.node().is_some() { ReplySource::Remote } else { ReplySource::Local };
-                Ok(Some(Selection { counts: counts.into(), recipients, source: owner.source(), from }))
+                Ok(Selection { counts: counts.into(), recipients, source: owner.source(), from })
             }
             Ok(Verdict::PeerIdInUse) => Err(Reason::PeerIdInUse),
             Ok(Verdict::Done | Verdict::UnknownLease) => Err(Reason::Lost),

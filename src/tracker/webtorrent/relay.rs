@@ -293,3 +293,21 @@ impl Drop for Reservation {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn congested_node_takes_no_room_from_others_and_gets_its_own_back() {
+        let unconfirmed = Arc::default();
+        let reserve = |node: &str| Reservation::new(&unconfirmed, &node.into(), MAX_UNCONFIRMED_BYTES / 4);
+        let mut held: Vec<_> = std::iter::from_fn(|| reserve("congested")).take(10).collect();
+        assert_eq!(held.len(), 4);
+        assert!(reserve("other").is_some());
+        held.pop();
+        assert!(reserve("congested").is_some());
+        held.clear();
+        assert!(unconfirmed.lock().is_empty());
+    }
+}

@@ -256,7 +256,8 @@ impl Session {
         let interval = self.interval(now);
         if let Err(rejection) = admitted {
             self.outbox.push(webtorrent::announce_failure(info_hash, rejection.message(), interval));
-            return exchange.abandon(rejection.reason());
+            exchange.abandon(rejection.reason());
+            return;
         }
         let stored = if event == Event::Stopped { Ok(()) } else { self.store(key, seeder, interval, now) };
         match stored {
@@ -323,7 +324,8 @@ impl Session {
         let pair = Pair { own: PeerKey { info_hash, peer_id }, offerer: to_peer_id };
         let Some(origin) = self.offers.take(&pair, now).filter(|_| self.peers.contains_key(&pair.own)) else {
             let mut exchange = self.begin(Request::other(Action::Other, self.client.caller, now), false);
-            return exchange.abandon(Reason::UnexpectedAnswer);
+            exchange.abandon(Reason::UnexpectedAnswer);
+            return;
         };
         let signal = Signal {
             kind: SignalKind::Answer,
@@ -348,7 +350,8 @@ impl Session {
             Ok(_) if info_hashes.len() > self.tracker.max_scrape_hashes => (Reason::Malformed, "too many info hashes"),
             Ok(_) => {
                 info_hashes.retain(|info_hash| admission.lists().permits(&(*info_hash).into()));
-                return self.in_flight.push(Box::pin(exchange.scrape(info_hashes)));
+                self.in_flight.push(Box::pin(exchange.scrape(info_hashes)));
+                return;
             }
         };
         self.outbox.push(webtorrent::scrape_failure(text));

@@ -14,15 +14,18 @@ use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::under_attack::connect;
 
-/// The environment of a process whose wall clock is 120 s ahead. The dynamic linker expands `$LIB`.
-const CLOCK_AHEAD_ENV: [(&str, &str); 3] = [
-    ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
-    ("FAKETIME", "+120"),
-    ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
-];
+/// Returns the environment of a process whose wall clock is off by a signed number of seconds. The dynamic linker expands
+/// `$LIB`.
+pub(crate) const fn clock_offset(seconds: &'static str) -> [(&'static str, &'static str); 3] {
+    [
+        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
+        ("FAKETIME", seconds),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+    ]
+}
 
 /// Removes the shared memory that libfaketime leaves behind for a process id.
-struct FaketimeFiles(u32);
+pub(crate) struct FaketimeFiles(pub(crate) u32);
 
 impl Drop for FaketimeFiles {
     fn drop(&mut self) {
@@ -43,7 +46,7 @@ fn sees_up(cluster: &Cluster, node: &str, other: &str) -> bool {
 #[ignore = "needs libfaketime"]
 fn rejects_node_with_clock_ahead() {
     let mut cluster = Cluster::start(&["eu-1", "eu-2"], &[]);
-    cluster.environment = CLOCK_AHEAD_ENV.into();
+    cluster.environment = clock_offset("+120").into();
     cluster.start_node("eu-3");
     let _files = FaketimeFiles(cluster.pid("eu-3"));
     wait_until("both sides report the clock", || {

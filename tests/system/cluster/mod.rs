@@ -4,7 +4,7 @@
 //! same tests at full scale against the release binary, with tighter latency bounds.
 
 mod acl;
-mod admission;
+pub(crate) mod admission;
 mod backlog;
 mod certificate_renewal;
 mod chaos;

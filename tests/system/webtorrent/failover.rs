@@ -1,5 +1,6 @@
 //! Owners fail and partitions move, while the sockets at other nodes stay open.
 
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -11,6 +12,7 @@ use tidings_testkit::wait::wait_until;
 use tidings_testkit::websocket_client::announce;
 
 use super::{ENABLED, connect, meet, seed, torrents, wait_for_seeders};
+use crate::cluster::admission::{FaketimeFiles, clock_offset};
 
 const BOUND: Duration = Duration::from_secs(5);
 
@@ -26,25 +28,26 @@ fn newcomer_meets_a_seeder_that_has_not_announced_again() {
     wait_for_seeders(&cluster, "us-1");
     let mut figures = Figures::default();
     // Each newcomer announces once, at the moment of the fault, which is the worst time.
-    let mut check = |cluster: &Cluster, name: &str, fault: &str| {
+    let mut check = |cluster: &Cluster, node: &str, name: &str, fault: &str| {
         let began = Instant::now();
-        meet(connect(cluster, "us-1"), name, &mut seeder);
+        meet(connect(cluster, node), name, &mut seeder);
         figures.within(&format!("all torrents connected after {fault}"), began.elapsed(), BOUND);
     };
-    check(&cluster, "a", "no fault");
+    check(&cluster, "us-1", "a", "no fault");
     cluster.signal("eu-2", Signal::KILL);
-    check(&cluster, "b", "a kill");
+    check(&cluster, "us-1", "b", "a kill");
     cluster.signal("us-2", Signal::STOP);
-    check(&cluster, "c", "a pause");
+    check(&cluster, "us-1", "c", "a pause");
     cluster.signal("us-2", Signal::CONT);
-    check(&cluster, "d", "its end");
+    check(&cluster, "us-1", "d", "its end");
     cluster.start_node("eu-3");
     let has_joined = |cluster: &Cluster| cluster.try_status("eu-3").is_some_and(|it| it["held"].as_u64() > Some(0));
     wait_until("the new node holds partitions", || has_joined(&cluster));
     // The nodes learn of it at different times.
     for name in ["e", "f", "g"] {
-        check(&cluster, name, "a join");
+        check(&cluster, "us-1", name, "a join");
     }
+    check(&cluster, "eu-3", "h", "a join, at the new node");
     figures.assert_passed();
 }
 
@@ -69,4 +72,37 @@ fn peers_go_with_their_node_and_keep_their_ids_until_then() {
     cluster.signal("eu-2", Signal::CONT);
     wait_for_seeders(&cluster, "us-1");
     figures.assert_passed();
+}
+
+#[test]
+#[ignore = "slow"]
+fn newcomer_at_a_resumed_owner_waits_for_the_peers_of_other_nodes() {
+    let mut cluster = Cluster::start(&["eu-1", "eu-2"], &[ENABLED]);
+    let mut seeder = seed(&cluster, "eu-1");
+    wait_for_seeders(&cluster, "eu-2");
+    // Past any overlap from the start of the cluster.
+    sleep(Duration::from_secs(21));
+    let newcomer = connect(&cluster, "eu-2");
+    cluster.signal("eu-2", Signal::STOP);
+    // Longer than a lease lasts.
+    sleep(Duration::from_secs(5));
+    cluster.signal("eu-2", Signal::CONT);
+    meet(newcomer, "newcomer", &mut seeder);
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn node_whose_clock_is_behind_takes_no_peer_id_over() {
+    let mut cluster = Cluster::start(&["eu-1"], &[ENABLED]);
+    cluster.environment = clock_offset("-20").into();
+    cluster.start_node("eu-2");
+    let _files = FaketimeFiles(cluster.pid("eu-2"));
+    cluster.wait_ready();
+    let _seeder = seed(&cluster, "eu-1");
+    wait_for_seeders(&cluster, "eu-2");
+    let mut impostor = connect(&cluster, "eu-2");
+    for torrent in torrents() {
+        let reply = impostor.request(&announce(&torrent, "seeder", 1, 0));
+        assert!(reply["failure reason"].as_str().is_some_and(|reason| reason.contains("peer id")), "{reply}");
+    }
 }
