@@ -1,6 +1,7 @@
 //! A node that uses only as many threads as it needs must have the others in time. `BEFORE_OUTCOMES_BINARY` is a build
 //! that always uses all of them.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread::sleep;
@@ -15,6 +16,44 @@ use tidings_testkit::network::Network;
 
 /// Longer than a node takes to return to one active thread.
 const IDLE: Duration = Duration::from_millis(1500);
+
+/// The CPU controller of cgroup v1, which can limit single threads.
+const CPU_CGROUPS: &str = "/sys/fs/cgroup/cpu";
+
+/// Limits each serving thread of a node to a fifth of a core, so that a small host has time for several and their load.
+struct Quotas(Vec<PathBuf>);
+
+impl Quotas {
+    fn new(node: &Cluster) -> Self {
+        let mut quotas = Self(Vec::new());
+        for task in fs::read_dir(format!("/proc/{}/task", node.pid("eu-1"))).unwrap() {
+            let task = task.unwrap();
+            if !fs::read_to_string(task.path().join("comm")).is_ok_and(|name| name.starts_with("serve-")) {
+                continue;
+            }
+            let thread = task.file_name().into_string().unwrap();
+            let cgroup = Path::new(CPU_CGROUPS).join(format!("tidings-{thread}"));
+            fs::create_dir(&cgroup).expect("this needs root and cgroup v1");
+            quotas.0.push(cgroup.clone());
+            for (file, value) in [("cpu.cfs_period_us", "20000"), ("cpu.cfs_quota_us", "4000"), ("tasks", &thread)] {
+                fs::write(cgroup.join(file), value).unwrap();
+            }
+        }
+        quotas
+    }
+}
+
+impl Drop for Quotas {
+    fn drop(&mut self) {
+        for cgroup in &self.0 {
+            // Only an empty cgroup can be removed.
+            for thread in fs::read_to_string(cgroup.join("tasks")).unwrap_or_default().lines() {
+                let _ = fs::write(Path::new(CPU_CGROUPS).join("tasks"), thread);
+            }
+            let _ = fs::remove_dir(cgroup);
+        }
+    }
+}
 
 /// Starts a node with `threads` on the given list of cores.
 fn start(binary: &Path, threads: usize, cores: &str) -> Cluster {
@@ -54,5 +93,21 @@ fn step_to_saturation_loses_no_more_than_with_all_threads() {
         let name = format!("requests lost with {threads} threads on one core");
         figures.timing(&name, format!("{now:.2} %"), format!("≤ {before:.2} %"), now <= before);
     }
+    figures.assert_passed();
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn two_threads_serve_more_than_one() {
+    let nodes = [1, 2].map(|threads| start(&binary(), threads, "0"));
+    let quotas = nodes.each_ref().map(Quotas::new);
+    assert_eq!(quotas.each_ref().map(|it| it.0.len()), [1, 2]);
+    let round = |_| {
+        let [one, two] = nodes.each_ref().map(|node| step(node, "--window=32").responses());
+        two as f64 / one as f64
+    };
+    let ratio = median((0..env_number("COST_ROUNDS", 5)).map(round).collect());
+    let mut figures = Figures::default();
+    figures.timing("responses of two threads", format!("{ratio:.2} × one"), "≥ 1.3 ×", ratio >= 1.3);
     figures.assert_passed();
 }
