@@ -288,7 +288,8 @@ fn large_scrapes_do_not_crowd_out_announces() {
     let tracker = start(&["announce.threads=1"]);
     let info_hashes: Vec<_> = (0..100).map(|number| id(&number.to_string())).collect();
     let scrape = json!({"action": "scrape", "info_hash": info_hashes});
-    let mut scrapers = [(); 4].map(|()| Client::connect(tracker.http[0]));
+    // Together, they ask for more swarms than `limits.max_in_flight` allows.
+    let mut scrapers = [(); 16].map(|()| Client::connect(tracker.http[0]));
     for _ in 0..32 {
         for scraper in &mut scrapers {
             scraper.send(&scrape);

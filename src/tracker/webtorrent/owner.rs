@@ -94,9 +94,12 @@ impl OwnerClient {
 
     /// Whether an owner that was chosen earlier can still be called.
     pub(super) fn is_usable(&self, owner: &Owner) -> bool {
-        let (Some(node), Some(routes)) = (owner.node(), self.router.routes()) else { return true };
+        let (Owner::Remote(link, _), Some(routes)) = (owner, self.router.routes()) else { return true };
+        let node = link.target();
         let is_same = |at: &NodeIndex| routes.table.node(*at).incarnation == node.incarnation;
-        routes.table.index_of(&node.id).filter(is_same).is_some_and(|at| self.can_call(&routes, at))
+        // The routes have another link if the node has changed its address.
+        link.is_routable()
+            && routes.table.index_of(&node.id).filter(is_same).is_some_and(|at| self.can_call(&routes, at))
     }
 
     fn can_call(&self, routes: &Routes, node: NodeIndex) -> bool {

@@ -189,7 +189,8 @@ impl Registry {
                 // The same owner again, once the lease can be replaced.
                 pause(RENEW_INTERVAL, trace).await;
             }
-            if offers > 0 {
+            // Until the owner has settled, offers find too few peers, and a peer id that is in use may look free.
+            if offers > 0 || self.is_unaccepted(key) {
                 pause(self.time_to_settle(partition), trace).await;
             }
             result = self.call_owners(partition, command, offers.into(), trace).await;
@@ -231,6 +232,10 @@ impl Registry {
             }
             yield_now().await;
         }
+    }
+
+    fn is_unaccepted(&self, key: PeerKey) -> bool {
+        self.lock(self.partition_of(key.info_hash)).peers.get(&key).is_some_and(|peer| !peer.is_accepted)
     }
 
     fn time_to_settle(&self, partition: Partition) -> Duration {

@@ -25,7 +25,7 @@ pub(super) struct Tenancy<O, L> {
     pub(super) owner: O,
     /// `None` while there are no peers.
     pub(super) lease: Option<L>,
-    /// From when the owner knows the peers of all nodes; `None` if it was replaced before that.
+    /// From when the owner knows the peers of all nodes; `None` if it was replaced before that, or only stood in.
     settled_at: Option<Duration>,
 }
 
@@ -101,18 +101,24 @@ impl<O: PartialEq, L> Succession<O, L> {
 
     fn change_owner(&mut self, owner: O, is_usable: impl Fn(&O) -> bool, now: Duration) {
         let mut next = Tenancy { owner, lease: None, settled_at: Some(now + SETTLE_TIME) };
-        // If only this node has lost the owner for a moment, the peers of the others are still there.
+        // If only this node has lost the owner, the peers of the others are still there, and never came to the stand-in.
         if let Some(returned) = self.former.take_if(|former| former.tenancy.owner == next.owner) {
             next.lease = returned.tenancy.lease;
             next.settled_at = returned.tenancy.settled_at.or(next.settled_at);
+            if !returned.is_usable {
+                self.current.settled_at = None;
+            }
         }
         let mut replaced = std::mem::replace(&mut self.current, next);
         if replaced.settled_at.is_some_and(|settled_at| settled_at > now) {
             replaced.settled_at = None;
         }
-        // Of two earlier owners, the first is the one with which the slowest nodes are still registered.
-        let is_worth_keeping =
-            |earlier: &Former<O, L>| earlier.tenancy.settled_at.is_some() && is_usable(&earlier.tenancy.owner);
+        // Early in an overlap, the slowest nodes are still registered with the first of two earlier owners.
+        let is_worth_keeping = |earlier: &Former<O, L>| {
+            now < earlier.replaced_at + OVERLAP / 2
+                && earlier.tenancy.settled_at.is_some()
+                && is_usable(&earlier.tenancy.owner)
+        };
         if !self.former.as_ref().is_some_and(is_worth_keeping) {
             self.former = Some(Former { tenancy: replaced, replaced_at: now, is_usable: true });
         }
@@ -170,6 +176,13 @@ mod tests {
     }
 
     #[test]
+    fn second_move_late_in_an_overlap_gets_one_of_its_own() {
+        let mut node = Node::settled_with('A');
+        node.choose('B', "", 38);
+        assert_eq!(node.choose('C', "", 40), ("CB".into(), 0));
+    }
+
+    #[test]
     fn announces_wait_if_the_former_owner_fails_early_in_a_move() {
         let mut node = Node::settled_with('A');
         node.choose('B', "", 1);
@@ -178,11 +191,13 @@ mod tests {
 
     #[test]
     fn owner_that_was_lost_for_a_moment_needs_no_wait() {
-        let mut node = Node::settled_with('A');
-        node.choose('B', "A", 1);
-        assert_eq!(node.choose('A', "", 10), ("AB".into(), 0));
-        // The other nodes have never used B.
-        assert_eq!(node.choose('B', "A", 1), ("B".into(), 2500));
+        for steps in [1, 4, 6, 30] {
+            let mut node = Node::settled_with('A');
+            node.choose('B', "A", steps);
+            assert_eq!(node.choose('A', "", 10), ("AB".into(), 0));
+            // The other nodes may never have used B.
+            assert_eq!(node.choose('B', "A", 1), ("B".into(), 2500), "after {steps} steps");
+        }
     }
 
     #[test]

@@ -93,7 +93,7 @@ fn newcomer_at_a_resumed_owner_waits_for_the_peers_of_other_nodes() {
 #[test]
 #[ignore = "needs libfaketime"]
 fn node_whose_clock_is_behind_takes_no_peer_id_over() {
-    let mut cluster = Cluster::start(&["eu-1"], &[ENABLED]);
+    let mut cluster = Cluster::start(&["eu-1", "us-1"], &[ENABLED]);
     cluster.environment = clock_offset("-20").into();
     cluster.start_node("eu-2");
     let _files = FaketimeFiles(cluster.pid("eu-2"));
@@ -101,8 +101,17 @@ fn node_whose_clock_is_behind_takes_no_peer_id_over() {
     let _seeder = seed(&cluster, "eu-1");
     wait_for_seeders(&cluster, "eu-2");
     let mut impostor = connect(&cluster, "eu-2");
-    for torrent in torrents() {
-        let reply = impostor.request(&announce(&torrent, "seeder", 1, 0));
-        assert!(reply["failure reason"].as_str().is_some_and(|reason| reason.contains("peer id")), "{reply}");
-    }
+    let mut assert_refused = || {
+        for torrent in torrents() {
+            impostor.send(&announce(&torrent, "seeder", 1, 0));
+        }
+        for _ in torrents() {
+            let reply = impostor.receive();
+            assert!(reply["failure reason"].as_str().is_some_and(|reason| reason.contains("peer id")), "{reply}");
+        }
+    };
+    assert_refused();
+    // The impostor reaches the new owners before the seeder's node does.
+    cluster.signal("us-1", Signal::KILL);
+    assert_refused();
 }
