@@ -383,6 +383,26 @@ async fn node_that_is_catching_up_proposes_no_checkpoint_for_memory() {
     assert_eq!(unsettled_after(&accounting, 19_000..38_000).await, 38_000);
 }
 
+#[tokio::test(start_paused = true)]
+async fn checkpoints_for_memory_wait_for_the_slowest_node() {
+    let accounting = start_with_rare_checkpoints();
+    accounting.initialize(7).await.unwrap();
+    // It goes on sending its status, but never writes a checkpoint.
+    let status = start_with_rare_checkpoints().status();
+    let receiver = accounting.clone();
+    let slow_node = tokio::spawn(async move {
+        loop {
+            receiver.receive_status(&"slow".into(), status.clone());
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    });
+    assert_eq!(unsettled_after(&accounting, 0..19_000).await, 19_000);
+    assert_eq!(unsettled_after(&accounting, 19_000..38_000).await, 19_000);
+    assert_eq!(unsettled_after(&accounting, 0..19_000).await, 38_000);
+    slow_node.abort();
+    assert_eq!(unsettled_after(&accounting, 0..0).await, 0);
+}
+
 /// One announce of a client that echoes the previous reply, and the node that receives it.
 #[derive(Clone, Debug)]
 struct Step {
