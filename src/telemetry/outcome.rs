@@ -123,6 +123,7 @@ reasons! {
     UnexpectedAnswer, "unexpected_answer", Invalid, "the WebTorrent answer matches no offer that its socket was sent in the last 15 s";
     Cancelled, "cancelled", Invalid, "the client went away before the reply";
     Overloaded, "overloaded", Failed, "a queue on the node was full, or an owner was too busy to answer a scrape";
+    TooManyHandshakes, "too_many_handshakes", Failed, "its TLS handshake could not begin within 2 s, because the thread was busy with others";
     EmergencyRateLimit, "emergency_rate_limit", Failed, "the node is over emergency.max_requests_per_second";
     Late, "late", Failed, "it waited too long on a node that was paused or starved, and the client may since have announced elsewhere";
     Timeout, "timeout", Failed, "the owner did not reply in time";

@@ -41,7 +41,7 @@ impl Tail {
     /// Returns why a request that ends for `reason` is worth a trace.
     pub fn of(reason: Reason) -> Self {
         match reason {
-            Reason::Overloaded | Reason::EmergencyRateLimit => Self::Noted(reason),
+            Reason::Overloaded | Reason::TooManyHandshakes | Reason::EmergencyRateLimit => Self::Noted(reason),
             _ if reason == Reason::Stale || reason.outcome() == Outcome::Failed => Self::Failed,
             _ => Self::Noted(reason),
         }
@@ -50,7 +50,9 @@ impl Tail {
     const fn label(self) -> &'static str {
         match self {
             Self::Slow => "slow",
-            Self::Failed | Self::Noted(Reason::Overloaded | Reason::EmergencyRateLimit) => "failed",
+            Self::Failed | Self::Noted(Reason::Overloaded | Reason::TooManyHandshakes | Reason::EmergencyRateLimit) => {
+                "failed"
+            }
             Self::Noted(reason) if reason.is_warning() => "warning",
             Self::Noted(_) => "refused",
         }

@@ -96,7 +96,11 @@ impl Recent {
         let is_unlimited = reason.outcome() == Outcome::Invalid
             || matches!(
                 reason,
-                Reason::BlockedNetwork | Reason::ClientRateLimit | Reason::EmergencyRateLimit | Reason::Overloaded
+                Reason::BlockedNetwork
+                    | Reason::ClientRateLimit
+                    | Reason::EmergencyRateLimit
+                    | Reason::Overloaded
+                    | Reason::TooManyHandshakes
             );
         let half = SLOTS / 2;
         (key, &self.slots[usize::from(is_unlimited) * half + key as usize % half])

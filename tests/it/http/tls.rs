@@ -104,6 +104,19 @@ fn first_key_share_of_common_clients_is_accepted() {
 }
 
 #[test]
+fn client_without_a_common_group_gets_an_alert() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = certificate(directory.path());
+    let tracker = tracker(directory.path());
+    let provider =
+        CryptoProvider { kx_groups: vec![SECP384R1], ..Arc::unwrap_or_clone(tidings_common::tls::client_provider()) };
+    let config = Arc::new(client_config_with(&root, Arc::new(provider)));
+    let mut connection = ClientConnection::new(config, ServerName::try_from("localhost").unwrap()).unwrap();
+    let error = connection.complete_io(&mut tracker.connect().stream).unwrap_err();
+    assert!(error.to_string().contains("HandshakeFailure"), "{error}");
+}
+
+#[test]
 fn http_2_can_be_turned_off() {
     let directory = tempfile::tempdir().unwrap();
     let root = certificate(directory.path());

@@ -153,7 +153,7 @@ impl Protocols {
         session.is_tls.store(true, Relaxed);
         let stream = match timeout_at(deadline, self.handshakes.run(tls.accept(stream))).await {
             Ok(Ok(Ok(stream))) => stream,
-            Ok(Err(Shed)) => return session.turn_down(Action::Other, session.remote, Reason::Overloaded),
+            Ok(Err(Shed)) => return session.turn_down(Action::Other, session.remote, Reason::TooManyHandshakes),
             Ok(Ok(Err(_))) | Err(_) => {
                 self.context.metrics.tls_handshake_failures.fetch_add(1, Relaxed);
                 return;

@@ -73,6 +73,13 @@ impl AsyncWrite for LazyStream {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        // A stream that has just been registered is not yet writable, and TLS tries only once to send an alert.
+        if !std::mem::replace(&mut self.has_written, true)
+            && let Some(socket) = &self.socket
+            && let Some(sent) = unless_blocked(socket.send_vectored_with_flags(slices, libc::MSG_NOSIGNAL))
+        {
+            return Poll::Ready(sent);
+        }
         self.register()?.poll_write_vectored(cx, slices)
     }
 

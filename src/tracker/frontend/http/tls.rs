@@ -31,7 +31,7 @@ pub enum TlsError {
         error: pem::Error,
     },
     /// The key does not match the certificate, or has an unsupported type.
-    #[error("cannot serve TLS with {} and {}: {error}", cert.display(), key.display())]
+    #[error("cannot serve TLS with {} and {}: {}", cert.display(), key.display(), explain(error))]
     Pair { cert: PathBuf, key: PathBuf, error: rustls::Error },
     /// The cluster-wide certificate or its key is malformed, mismatched or unsupported.
     #[error("the certificate and its key cannot be used: {0}")]
@@ -39,6 +39,17 @@ pub enum TlsError {
     /// The file with the CAs for client certificates is unusable.
     #[error("cannot use the CAs in {}: {error}; check private.client_ca_file", path.display())]
     ClientCa { path: PathBuf, error: Box<dyn std::error::Error + Send + Sync> },
+}
+
+/// Says why rustls has refused a certificate and its key.
+fn explain(error: &rustls::Error) -> String {
+    match error {
+        rustls::Error::InconsistentKeys(_) => "the key does not belong to the first certificate".into(),
+        rustls::Error::General(cause) => {
+            format!("{cause}; the supported keys are P-256, P-384, Ed25519, and RSA with 2,048 to 4,096 bits")
+        }
+        other => other.to_string(),
+    }
 }
 
 /// A TLS configuration with a replaceable certificate. Open connections are not affected by a replacement.
@@ -249,7 +260,8 @@ pub(crate) fn parse_pair(chain: &str, key: &str) -> Result<CertifiedKey, TlsErro
     let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>();
     let chain = chain.map_err(|error| shared(&error))?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| shared(&error))?;
-    CertifiedKey::from_der(chain, key, &tidings_common::tls::server_provider()).map_err(|error| shared(&error))
+    CertifiedKey::from_der(chain, key, &tidings_common::tls::server_provider())
+        .map_err(|error| shared(&explain(&error)))
 }
 
 fn read(cert: &Path, key: &Path) -> Result<CertifiedKey, TlsError> {
@@ -304,6 +316,19 @@ mod tests {
         assert!(error.contains("cert.pem") && error.contains("tls.cert_file"), "{error}");
         assert_eq!(served(&tls), second);
         assert!(!tls.reload_if_changed().unwrap(), "a broken file is read once, not every ten seconds");
+    }
+
+    #[test]
+    fn unusable_key_names_its_cause() {
+        let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (cert, _) = write_pair(directories[0].path());
+        let (_, key) = write_pair(directories[1].path());
+        let error = Tls::load(&cert, &key).unwrap_err().to_string();
+        assert!(error.contains("does not belong"), "{error}");
+
+        std::fs::write(&key, std::fs::read_to_string(&cert).unwrap().replace("CERTIFICATE", "PRIVATE KEY")).unwrap();
+        let error = Tls::load(&cert, &key).unwrap_err().to_string();
+        assert!(error.contains("the supported keys are"), "{error}");
     }
 
     #[test]
