@@ -9,7 +9,7 @@ use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::Figures;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
-use tidings_testkit::websocket_client::announce;
+use tidings_testkit::websocket_client::{Client, announce};
 
 use super::{ENABLED, connect, meet, seed, torrents, wait_for_seeders};
 use crate::cluster::admission::{FaketimeFiles, clock_offset};
@@ -101,17 +101,27 @@ fn node_whose_clock_is_behind_takes_no_peer_id_over() {
     let _seeder = seed(&cluster, "eu-1");
     wait_for_seeders(&cluster, "eu-2");
     let mut impostor = connect(&cluster, "eu-2");
-    let mut assert_refused = || {
+    let copy_ids = |impostor: &mut Client| {
         for torrent in torrents() {
             impostor.send(&announce(&torrent, "seeder", 1, 0));
         }
+    };
+    let assert_refused = |impostor: &mut Client| {
         for _ in torrents() {
             let reply = impostor.receive();
             assert!(reply["failure reason"].as_str().is_some_and(|reason| reason.contains("peer id")), "{reply}");
         }
     };
-    assert_refused();
+    copy_ids(&mut impostor);
+    assert_refused(&mut impostor);
+
+    // Past any overlap from the start of the cluster, in which a former owner knows the seeder.
+    sleep(Duration::from_secs(21));
     // The impostor reaches the new owners before the seeder's node does.
+    cluster.signal("eu-1", Signal::STOP);
     cluster.signal("us-1", Signal::KILL);
-    assert_refused();
+    copy_ids(&mut impostor);
+    sleep(Duration::from_millis(700));
+    cluster.signal("eu-1", Signal::CONT);
+    assert_refused(&mut impostor);
 }
