@@ -115,6 +115,8 @@ fn requests(out: &mut Exposition, context: &Context) {
 /// dashboards start at zero.
 fn is_always_exposed(transport: Transport, action: Action, reason: Reason) -> bool {
     match action {
+        // A connection is shed before its request is known.
+        Action::Announce if reason == Reason::TooManyHandshakes => false,
         Action::Announce => {
             reason.outcome() == Outcome::Failed || matches!(reason, Reason::Served | Reason::Stale | Reason::BadProxy)
         }
