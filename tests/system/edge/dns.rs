@@ -15,7 +15,7 @@ use tidings_testkit::binary::command;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::wait::wait_until;
 
-use super::name_servers::{A, AAAA, SECRET, Server, settings};
+use super::name_servers::{A, AAAA, Lookup, SECRET, Server, settings};
 
 pub fn dns(settings: &Path, arguments: &[&str]) -> Output {
     let mut command = command(None);
@@ -51,10 +51,20 @@ fn updates_never_leave_name_without_address() {
     let (stop, empty, queried) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     let watch = |server: &Server| {
         while !stop.load(Relaxed) {
-            // A server that is down is skipped, as a resolver would skip it.
-            for count in [A, AAAA].into_iter().filter_map(|kind| server.count(kind)) {
+            for kind in [A, AAAA] {
+                match server.lookup(kind) {
+                    Lookup::Unavailable => continue,
+                    Lookup::Records(1..) => {}
+                    Lookup::Records(0) => {
+                        println!("{} has no record of type {kind}", server.addr);
+                        empty.fetch_add(1, Relaxed);
+                    }
+                    Lookup::Error { rcode } => {
+                        println!("{} returned RCODE {rcode} for type {kind}", server.addr);
+                        empty.fetch_add(1, Relaxed);
+                    }
+                }
                 queried.fetch_add(1, Relaxed);
-                empty.fetch_add(u64::from(count == 0), Relaxed);
             }
             sleep(Duration::from_millis(5));
         }
@@ -84,7 +94,6 @@ fn updates_never_leave_name_without_address() {
             let (code, text) = change.join().unwrap();
             println!("{} was killed: {code:?} {text}", server.addr);
             server.start();
-            // A server accepts connections before it has loaded its zone.
             wait_until("the restarted server is updated", || {
                 let (code, text) = summarize(&dns(other, &["apply"]));
                 print!("{text}");

@@ -1,9 +1,11 @@
 //! Knot, BIND and PowerDNS fixtures.
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -27,9 +29,27 @@ enum Implementation {
 /// The AA bit in the third byte of a response.
 const AUTHORITATIVE: u8 = 4;
 
+/// Response codes (RFC 1035, section 4.1.1).
+const NOERROR: u8 = 0;
+const SERVFAIL: u8 = 2;
+
+/// The source of queries. On the server's own address, a query could get the port of a dead server and read itself.
+const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+
 /// Record type codes (RFC 1035, RFC 3596).
 pub const A: u8 = 1;
 pub const AAAA: u8 = 28;
+
+/// What a query for the tracker's name returned.
+#[derive(Debug)]
+pub enum Lookup {
+    /// The server is down, or has yet to load its zone. A resolver would ask the next one.
+    Unavailable,
+    /// The number of records, which may be zero.
+    Records(u16),
+    /// An error, such as an unknown name.
+    Error { rcode: u8 },
+}
 
 /// A name server with a writable test zone.
 pub struct Server {
@@ -41,6 +61,8 @@ pub struct Server {
     /// Whether to use the HTTP API instead of RFC 2136.
     by_api: bool,
     process: Mutex<Option<Process>>,
+    /// Set from the launch of the process until its first authoritative response.
+    is_starting: AtomicBool,
 }
 
 impl Server {
@@ -65,13 +87,22 @@ impl Server {
             Implementation::Bind => bind_conf(&dir, addr),
             Implementation::PowerDns => make_powerdns(&dir, addr, api),
         }
-        let server = Self { dir, addr, api, implementation, by_api: number == 3, process: Mutex::default() };
+        let server = Self {
+            dir,
+            addr,
+            api,
+            implementation,
+            by_api: number == 3,
+            process: Mutex::default(),
+            is_starting: AtomicBool::default(),
+        };
         server.start();
-        wait_until("the zone is loaded", || server.query(A).is_some_and(|response| response[2] & AUTHORITATIVE != 0));
         server
     }
 
+    /// Starts the server, and waits until it has loaded its zone.
     pub fn start(&self) {
+        self.is_starting.store(true, SeqCst);
         let _ = fs::remove_file(self.dir.join("knot.pid"));
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]);
@@ -87,6 +118,8 @@ impl Server {
         let listens = |addr: SocketAddr| TcpStream::connect(addr).is_ok();
         let has_api = matches!(self.implementation, Implementation::PowerDns);
         wait_until(&format!("{} listens", self.addr), || listens(self.addr) && (!has_api || listens(self.api)));
+        wait_until("the zone is loaded", || self.query(A).is_some_and(|response| response[2] & AUTHORITATIVE != 0));
+        self.is_starting.store(false, SeqCst);
     }
 
     pub fn kill(&self) {
@@ -100,15 +133,28 @@ impl Server {
 
     /// Counts the records of one type, or returns `None` if the server does not respond.
     pub fn count(&self, kind: u8) -> Option<u16> {
-        let response = self.query(kind)?;
-        // An error, such as an unknown name, counts as no address.
-        let is_good = response[3] & 15 == 0;
-        Some(if is_good { u16::from_be_bytes([response[6], response[7]]) } else { 0 })
+        match self.lookup(kind) {
+            Lookup::Unavailable => None,
+            Lookup::Records(count) => Some(count),
+            Lookup::Error { .. } => Some(0),
+        }
+    }
+
+    /// Queries the tracker's name for records of one type.
+    pub fn lookup(&self, kind: u8) -> Lookup {
+        let was_starting = self.is_starting.load(SeqCst);
+        let Some(response) = self.query(kind) else { return Lookup::Unavailable };
+        match response[3] & 15 {
+            NOERROR => Lookup::Records(u16::from_be_bytes([response[6], response[7]])),
+            // BIND 9.18 opens its port before it loads its zones.
+            SERVFAIL if was_starting || self.is_starting.load(SeqCst) => Lookup::Unavailable,
+            rcode => Lookup::Error { rcode },
+        }
     }
 
     /// Queries the tracker's name and returns the raw response.
     pub fn query(&self, kind: u8) -> Option<Vec<u8>> {
-        let socket = UdpSocket::bind((self.addr.ip(), 0)).unwrap();
+        let socket = UdpSocket::bind((RESOLVER, 0)).unwrap();
         // A connected socket fails immediately if the server is down.
         socket.connect(self.addr).unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
