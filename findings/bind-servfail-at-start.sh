@@ -3,7 +3,7 @@
 #
 # Behaviour: named opens its port before it has loaded its zones. A query that arrives in between is answered with
 # SERVFAIL and without the AA bit, instead of being queued or dropped. A monitor that polls a restarting server can
-# therefore see an error although the zone was never wrong. Knot 3.2.6 and PowerDNS 4.7.3 did not do this in 12 starts.
+# therefore see an error although the zone was never wrong.
 #
 # Output seen (the count depends on a race):
 #   SERVFAIL before the first answer: 28 of 40 starts
