@@ -1,8 +1,8 @@
 //! WebTorrent: introduces WebRTC peers to each other, whichever nodes have their sockets.
 //!
-//! The node that has a socket owns its `Session`. The `registry` keeps that node's peers registered with the owners of
-//! their swarms, which select the recipients of offers. Offers and answers then go straight from node to node, through
-//! the `relay`. See `docs/design/webtorrent.md`.
+//! The node that has a socket owns its `WebTorrentSession`. The `registry` keeps that node's peers registered with the
+//! owners of their swarms, which select the recipients of offers. Offers and answers then go straight from node to
+//! node, through the `relay`. See `docs/design/webtorrent.md`.
 
 mod outbox;
 mod owner;
@@ -19,23 +19,23 @@ use std::sync::Arc;
 
 pub use relay::{Fate, SignalKind};
 pub use service::{WebTorrentRequest, WebTorrentService};
-pub(crate) use session::{Client, Session};
+pub(crate) use session::{Client, WebTorrentSession};
 use tidings_cluster::NodeId;
 use tidings_config::Limits;
 use tidings_protocol::{Counts, InfoHash};
 use tokio::time::sleep;
 
-use self::quota::Quota;
-use self::registry::{RENEW_INTERVAL, Registry};
+use self::quota::WebTorrentQuota;
+use self::registry::{RENEW_INTERVAL, WebTorrentRegistry};
 use self::relay::Relay;
 use crate::outcomes::{Outcomes, TraceSlot};
 use crate::router::Router;
 
 /// The WebTorrent state of a node.
 pub struct WebTorrent {
-    registry: Registry,
+    registry: WebTorrentRegistry,
     relay: Relay,
-    quota: Quota,
+    quota: WebTorrentQuota,
     outcomes: Arc<Outcomes>,
     max_scrape_hashes: usize,
     random: fn() -> u64,
@@ -53,8 +53,8 @@ impl WebTorrent {
     pub fn new(me: NodeId, router: Router, outcomes: Arc<Outcomes>, limits: &Limits, random: fn() -> u64) -> Self {
         Self {
             relay: Relay::new(me.clone(), router.clone(), outcomes.traces().clone(), random()),
-            registry: Registry::new(me, router, outcomes.clone(), random),
-            quota: Quota::new(limits),
+            registry: WebTorrentRegistry::new(me, router, outcomes.clone(), random),
+            quota: WebTorrentQuota::new(limits),
             outcomes,
             max_scrape_hashes: limits.max_scrape_hashes,
             random,

@@ -10,12 +10,12 @@ const MAX_BACKLOG: usize = 256 << 10;
 const IDLE_CAPACITY: usize = 32;
 
 #[derive(Default)]
-pub(super) struct Outbox {
+pub(super) struct WebTorrentOutbox {
     messages: VecDeque<String>,
     bytes: usize,
 }
 
-impl Outbox {
+impl WebTorrentOutbox {
     pub(super) fn has_room_for_signal(&self) -> bool {
         self.bytes < MAX_SIGNAL_BACKLOG
     }

@@ -26,12 +26,12 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The owner of a partition's WebRTC swarms, as this node sees it.
 #[derive(Clone)]
-pub(super) enum Owner {
+pub(super) enum WebTorrentOwner {
     Here,
     Remote(Arc<Link>, Source),
 }
 
-impl Owner {
+impl WebTorrentOwner {
     /// Returns the node; `None` for this one.
     pub(super) fn node(&self) -> Option<&RemoteNode> {
         match self {
@@ -48,7 +48,7 @@ impl Owner {
     }
 }
 
-impl PartialEq for Owner {
+impl PartialEq for WebTorrentOwner {
     /// Compares the nodes and their incarnations, but not the links.
     fn eq(&self, other: &Self) -> bool {
         self.node() == other.node()
@@ -75,8 +75,8 @@ impl OwnerClient {
 
     /// Returns the first reachable holder of the partition, with the regions in an order that all nodes agree on. This
     /// node stands in if there is none.
-    pub(super) fn choose(&self, partition: Partition) -> Owner {
-        let Some(routes) = self.router.routes() else { return Owner::Here };
+    pub(super) fn choose(&self, partition: Partition) -> WebTorrentOwner {
+        let Some(routes) = self.router.routes() else { return WebTorrentOwner::Here };
         let table = &routes.table;
         let hasher = self.router.owners().hasher();
         // Rendezvous hashing, so that the loss of a region moves only its own partitions.
@@ -86,15 +86,15 @@ impl OwnerClient {
         };
         let usable = |node: &NodeIndex| *node == table.me() || self.can_call(&routes, *node);
         let Some(node) = table.candidates(partition).iter().copied().filter(usable).min_by_key(rank) else {
-            return Owner::Here;
+            return WebTorrentOwner::Here;
         };
         let source = if table.is_in_own_region(node) { Source::Owner } else { Source::RemoteRegion };
-        routes.remote(node).map_or(Owner::Here, |remote| Owner::Remote(remote.link.clone(), source))
+        routes.remote(node).map_or(WebTorrentOwner::Here, |remote| WebTorrentOwner::Remote(remote.link.clone(), source))
     }
 
     /// Whether an owner that was chosen earlier can still be called.
-    pub(super) fn is_usable(&self, owner: &Owner) -> bool {
-        let (Owner::Remote(link, _), Some(routes)) = (owner, self.router.routes()) else { return true };
+    pub(super) fn is_usable(&self, owner: &WebTorrentOwner) -> bool {
+        let (WebTorrentOwner::Remote(link, _), Some(routes)) = (owner, self.router.routes()) else { return true };
         let node = link.target();
         let is_same = |at: &NodeIndex| routes.table.node(*at).incarnation == node.incarnation;
         // The routes have another link if the node has changed its address.
@@ -118,21 +118,23 @@ impl OwnerClient {
     }
 
     /// Returns how long to wait for a verdict.
-    pub(super) fn timeout(&self, owner: &Owner) -> Duration {
+    pub(super) fn timeout(&self, owner: &WebTorrentOwner) -> Duration {
         match (owner, self.router.cluster()) {
-            (Owner::Remote(link, _), Some(cluster)) => link.timeout(cluster.request_timeout.max(CALL_TIMEOUT)),
+            (WebTorrentOwner::Remote(link, _), Some(cluster)) => {
+                link.timeout(cluster.request_timeout.max(CALL_TIMEOUT))
+            }
             _ => CALL_TIMEOUT,
         }
     }
 
     /// Sends a command without blocking. An owner applies commands in the order in which they were sent.
-    pub(super) fn send(&self, owner: &Owner, partition: Partition, command: Command, call: Call) {
+    pub(super) fn send(&self, owner: &WebTorrentOwner, partition: Partition, command: Command, call: Call) {
         match owner {
-            Owner::Here => {
+            WebTorrentOwner::Here => {
                 let reply = Box::new(move |verdict| call.finish(Ok(verdict)));
                 self.router.send_webrtc(WebRtcRequest { from: self.me.clone(), partition, command, reply });
             }
-            Owner::Remote(link, _) => {
+            WebTorrentOwner::Remote(link, _) => {
                 let request = WebTorrentRequest::Owner { partition: partition.0, command };
                 let trace = call.trace.map(|context| (0, context));
                 let call = RemoteCall { call: Some(call), link: link.clone(), abstainers: self.abstainers.clone() };

@@ -19,7 +19,7 @@ const HOST_SHARE: usize = 10;
 #[derive(Debug)]
 pub(crate) struct TooManySockets;
 
-pub(super) struct Quota {
+pub(super) struct WebTorrentQuota {
     max_sockets_per_host: usize,
     max_peers: usize,
     max_peers_per_host: usize,
@@ -36,7 +36,7 @@ struct Usage {
     peers_by_swarm_and_host: Counter<(Id, IpNet)>,
 }
 
-impl Quota {
+impl WebTorrentQuota {
     pub(super) fn new(limits: &Limits) -> Self {
         let max_peers = limits.max_peers.div_ceil(PEER_WEIGHT);
         Self {

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
-use super::owner::{Call, IsBroken, Owner, OwnerClient};
+use super::owner::{Call, IsBroken, OwnerClient, WebTorrentOwner};
 use super::succession::{Succession, Tenancy};
 use crate::outcomes::{Outcomes, TraceSlot};
 use crate::partition::{Command, PeerKey, Recipient, Registration, SocketId, Verdict};
@@ -46,7 +46,7 @@ pub(super) struct Selection {
 /// Another socket has this peer id in this swarm.
 pub(super) struct PeerIdInUse;
 
-pub(super) struct Registry {
+pub(super) struct WebTorrentRegistry {
     owners: OwnerClient,
     outcomes: Arc<Outcomes>,
     /// Commands are sent under these locks, so that they reach the owner in the order of the changes.
@@ -57,7 +57,7 @@ pub(super) struct Registry {
 struct LocalPartition {
     partition: Partition,
     peers: HashMap<PeerKey, LocalPeer>,
-    owners: Succession<Owner, Lease>,
+    owners: Succession<WebTorrentOwner, Lease>,
 }
 
 struct LocalPeer {
@@ -77,7 +77,7 @@ impl LocalPeer {
 
 /// A command that has been sent to an owner.
 struct Sent {
-    owner: Owner,
+    owner: WebTorrentOwner,
     verdict: oneshot::Receiver<Result<Verdict, ErrorType>>,
 }
 
@@ -109,10 +109,13 @@ impl Selection {
     }
 }
 
-impl Registry {
+impl WebTorrentRegistry {
     pub(super) fn new(me: NodeId, router: Router, outcomes: Arc<Outcomes>, random: fn() -> u64) -> Self {
-        let empty =
-            |partition| LocalPartition { partition, peers: HashMap::new(), owners: Succession::new(Owner::Here) };
+        let empty = |partition| LocalPartition {
+            partition,
+            peers: HashMap::new(),
+            owners: Succession::new(WebTorrentOwner::Here),
+        };
         let partitions = router.owners().partitions().iter().map(empty).map(Mutex::new).collect();
         Self { owners: OwnerClient::new(me, router), outcomes, partitions, random }
     }
@@ -279,7 +282,7 @@ impl Registry {
         wanted: usize,
         trace: &mut TraceSlot,
     ) -> Result<Selection, Reason> {
-        let send = |local: &LocalPartition, tenancy: &Tenancy<Owner, Lease>, trace: &mut TraceSlot| {
+        let send = |local: &LocalPartition, tenancy: &Tenancy<WebTorrentOwner, Lease>, trace: &mut TraceSlot| {
             let (command, call) = command(local, tenancy.lease.as_ref());
             self.send(&tenancy.owner, partition, command, call, trace)
         };
@@ -307,7 +310,7 @@ impl Registry {
 
     fn send(
         &self,
-        owner: &Owner,
+        owner: &WebTorrentOwner,
         partition: Partition,
         command: Command,
         mut call: Call,
@@ -332,8 +335,8 @@ impl Registry {
         };
         if let Some(trace) = trace.get() {
             match owner {
-                Owner::Here => _ = trace.steps().step(span::PARTITION),
-                Owner::Remote(..) => trace.end_call(verdict.as_ref().err().copied()),
+                WebTorrentOwner::Here => _ = trace.steps().step(span::PARTITION),
+                WebTorrentOwner::Remote(..) => trace.end_call(verdict.as_ref().err().copied()),
             }
         }
         match verdict {

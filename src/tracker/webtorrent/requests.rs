@@ -18,7 +18,7 @@ use crate::partition::{PeerKey, Recipient, SocketId};
 const MAX_COUNTS_IN_FLIGHT: usize = 4;
 
 /// A request from a socket. Its outcome is recorded exactly once: as cancelled if it is dropped before.
-pub(super) struct Exchange {
+pub(super) struct WebTorrentExchange {
     tracker: Arc<WebTorrent>,
     request: Request,
     family: Family,
@@ -26,13 +26,13 @@ pub(super) struct Exchange {
     is_ended: bool,
 }
 
-/// What an [`Exchange`] has to tell the client.
+/// What a [`WebTorrentExchange`] has to tell the client.
 pub(super) enum Response {
     Announce { key: PeerKey, result: Result<(Counts, Source), Reason> },
     Scrape(Result<Vec<(Id, Counts)>, Reason>),
 }
 
-impl Exchange {
+impl WebTorrentExchange {
     pub(super) fn new(tracker: Arc<WebTorrent>, request: Request, family: Family, trace: TraceSlot) -> Self {
         Self { tracker, request, family, trace, is_ended: false }
     }
@@ -113,7 +113,7 @@ impl Exchange {
     }
 }
 
-impl Drop for Exchange {
+impl Drop for WebTorrentExchange {
     fn drop(&mut self) {
         if !self.is_ended {
             self.abandon(Reason::Cancelled);

@@ -16,12 +16,12 @@ use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{BatchTimes, Caller, Parent, Transport};
 
 use super::WebTorrent;
-use super::outbox::Outbox;
+use super::outbox::WebTorrentOutbox;
 use super::pending_offers::{Origin, Pair, PendingOffers};
 use super::quota::TooManySockets;
 use super::registry::PeerIdInUse;
 use super::relay::{Arrival, Fate, Inbox, Signal, SignalKind};
-use super::requests::{Exchange, Response};
+use super::requests::{Response, WebTorrentExchange};
 use crate::access::{Access, Admission, ClientRequest, Freshness, Operation, RawAnnounce, Rejection};
 use crate::outcomes::{Request, TraceSlot};
 use crate::partition::{ANSWERS_PER_ANNOUNCE, PeerKey, Registration, SocketId};
@@ -60,18 +60,18 @@ pub(crate) struct Client {
 pub(crate) struct Unintelligible;
 
 /// The peers of one socket, which leave their swarms when this is dropped.
-pub(crate) struct Session {
+pub(crate) struct WebTorrentSession {
     tracker: Arc<WebTorrent>,
     access: Arc<Access>,
     client: Client,
     socket: SocketId,
     inbox: Arc<Inbox>,
-    outbox: Outbox,
+    outbox: WebTorrentOutbox,
     peers: BTreeMap<PeerKey, Peer>,
     offers: PendingOffers,
     /// An uptime.
     next_expiry: Duration,
-    in_flight: FuturesUnordered<BoxFuture<'static, (Exchange, Response)>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, (WebTorrentExchange, Response)>>,
 }
 
 /// A peer of this socket. Times are uptimes.
@@ -103,7 +103,7 @@ enum Exclusion {
     PeerIdInUse,
 }
 
-impl Session {
+impl WebTorrentSession {
     pub(crate) fn open(tracker: Arc<WebTorrent>, access: Arc<Access>, client: Client) -> Result<Self, TooManySockets> {
         tracker.quota.add_socket(client.host)?;
         let (socket, inbox) = tracker.relay.open();
@@ -113,7 +113,7 @@ impl Session {
             client,
             socket,
             inbox,
-            outbox: Outbox::default(),
+            outbox: WebTorrentOutbox::default(),
             peers: BTreeMap::new(),
             offers: PendingOffers::default(),
             next_expiry: Duration::ZERO,
@@ -188,7 +188,7 @@ impl Session {
     }
 
     /// `may_sample` is whether head sampling applies to the request.
-    fn begin(&self, request: Request, may_sample: bool) -> Exchange {
+    fn begin(&self, request: Request, may_sample: bool) -> WebTorrentExchange {
         let outcomes = &self.tracker.outcomes;
         let chosen = may_sample && outcomes.traces().sample();
         let trace = if chosen || self.client.parent.is_some() || outcomes.watches.any(request.times.received) {
@@ -196,7 +196,7 @@ impl Session {
         } else {
             TraceSlot::Unsampled
         };
-        Exchange::new(self.tracker.clone(), request, Family::of(self.client.caller.ip), trace)
+        WebTorrentExchange::new(self.tracker.clone(), request, Family::of(self.client.caller.ip), trace)
     }
 
     /// Returns the announce interval in seconds.
@@ -358,7 +358,7 @@ impl Session {
         exchange.abandon(reason);
     }
 
-    fn respond(&mut self, mut exchange: Exchange, response: Response) {
+    fn respond(&mut self, mut exchange: WebTorrentExchange, response: Response) {
         let (message, result) = match response {
             Response::Announce { key, result: Ok((counts, source)) } => {
                 let interval = match self.peers.get_mut(&key) {
@@ -414,7 +414,7 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for WebTorrentSession {
     fn drop(&mut self) {
         self.tracker.relay.close(self.socket);
         self.remove(self.peers.keys().copied().collect());

@@ -38,7 +38,7 @@ use crate::frontend::exchange::Exchange;
 use crate::outcomes::{self, TraceSlot};
 use crate::private::{Channel, ClientCertificate, Credential, Permit, Private, PrivateAnnounce, Refusal};
 use crate::router;
-use crate::webtorrent::{self, WebTorrent};
+use crate::webtorrent::{self, WebTorrent, WebTorrentSession};
 
 /// Body of `GET /`.
 const WELCOME: &str = "This is a BitTorrent tracker. Its announce URL is /announce on this host.\n";
@@ -68,7 +68,7 @@ pub(super) struct Session {
     /// Set by the handshake on the listener that requires one.
     pub(super) certificate: OnceLock<ClientCertificate>,
     /// Set by the response that turns the connection into a WebSocket.
-    pub(super) upgraded: Mutex<Option<Box<webtorrent::Session>>>,
+    pub(super) upgraded: Mutex<Option<Box<WebTorrentSession>>>,
     pauses: Arc<Pauses>,
 }
 
@@ -237,7 +237,7 @@ impl Session {
             is_browser: headers.contains_key(ORIGIN),
             parent: parent.and_then(|parent| Parent::parse(parent.to_str().ok()?)),
         };
-        let Ok(session) = webtorrent::Session::open(tracker.clone(), access.clone(), client) else {
+        let Ok(session) = WebTorrentSession::open(tracker.clone(), access.clone(), client) else {
             let text = "too many connections from your address";
             return refuse(Reason::TooManySockets, StatusCode::TOO_MANY_REQUESTS, text);
         };

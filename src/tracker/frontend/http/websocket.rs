@@ -19,7 +19,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::sync::CancellationToken;
 
 use super::activity::Activity;
-use crate::webtorrent::Session;
+use crate::webtorrent::WebTorrentSession;
 
 /// tungstenite's default of 128 KiB would be most of the memory of an idle socket.
 const READ_BUFFER_BYTES: usize = 4 << 10;
@@ -71,7 +71,7 @@ enum Ping {
 
 struct Socket<'a, S> {
     stream: WebSocketStream<S>,
-    session: Session,
+    session: WebTorrentSession,
     activity: &'a Activity,
     ping: Ping,
     /// Fires at the end of a ping's timeout, or else at least once in [`PING_AFTER`].
@@ -82,7 +82,7 @@ struct Socket<'a, S> {
 pub(super) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     read: Vec<u8>,
-    session: Session,
+    session: WebTorrentSession,
     activity: &Activity,
     shutdown: CancellationToken,
 ) -> End {
