@@ -17,7 +17,7 @@ mod succession;
 
 use std::sync::Arc;
 
-pub use relay::{Fate, SignalKind};
+pub use relay::{Delivery, SignalKind};
 pub use service::{WebTorrentRequest, WebTorrentService};
 pub(crate) use session::{Client, WebTorrentSession};
 use tidings_cluster::NodeId;
@@ -86,7 +86,7 @@ impl WebTorrent {
     }
 
     /// Returns how many offers or answers have ended on this node in the given way.
-    pub fn signals(&self, kind: SignalKind, fate: Fate) -> u64 {
-        self.relay.count(kind, fate)
+    pub fn signals(&self, kind: SignalKind, delivery: Delivery) -> u64 {
+        self.relay.count(kind, delivery)
     }
 }

@@ -47,7 +47,7 @@ impl SignalKind {
 
 /// What became of an offer or an answer that had a recipient.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum Delivery {
     /// It was queued on the recipient's socket.
     Delivered,
     /// The recipient had closed its socket or left the swarm.
@@ -58,7 +58,7 @@ pub enum Fate {
     Unreachable,
 }
 
-impl Fate {
+impl Delivery {
     pub const ALL: [Self; 4] = [Self::Delivered, Self::Gone, Self::QueueFull, Self::Unreachable];
 
     /// Returns the value of the metric label `outcome`.
@@ -112,7 +112,7 @@ impl Inbox {
     }
 }
 
-type Counters = [[AtomicU64; Fate::ALL.len()]; SignalKind::ALL.len()];
+type Counters = [[AtomicU64; Delivery::ALL.len()]; SignalKind::ALL.len()];
 
 /// Bytes by node, without zeros.
 type Unconfirmed = Mutex<HashMap<NodeId, usize>>;
@@ -152,7 +152,7 @@ impl Relay {
     pub(super) fn close(&self, socket: SocketId) {
         let Some(inbox) = self.inboxes.write().remove(&socket) else { return };
         for arrival in inbox.take(&Context::from_waker(Waker::noop())) {
-            self.record(arrival.signal.kind, Fate::Gone, arrival.trace);
+            self.record(arrival.signal.kind, Delivery::Gone, arrival.trace);
         }
     }
 
@@ -160,16 +160,16 @@ impl Relay {
         self.inboxes.read().len()
     }
 
-    pub(super) fn count(&self, kind: SignalKind, fate: Fate) -> u64 {
-        self.counters[kind as usize][fate as usize].load(Relaxed)
+    pub(super) fn count(&self, kind: SignalKind, delivery: Delivery) -> u64 {
+        self.counters[kind as usize][delivery as usize].load(Relaxed)
     }
 
     /// Counts a signal that has ended on this node, and ends its span.
-    pub(super) fn record(&self, kind: SignalKind, fate: Fate, trace: Option<Box<RequestTrace>>) {
-        self.counters[kind as usize][fate as usize].fetch_add(1, Relaxed);
+    pub(super) fn record(&self, kind: SignalKind, delivery: Delivery, trace: Option<Box<RequestTrace>>) {
+        self.counters[kind as usize][delivery as usize].fetch_add(1, Relaxed);
         if let Some(mut trace) = trace {
-            if fate != Fate::Delivered {
-                trace.fail(ErrorType::Other(fate.label()));
+            if delivery != Delivery::Delivered {
+                trace.fail(ErrorType::Other(delivery.label()));
             }
             trace.finish();
         }
@@ -198,10 +198,12 @@ impl Relay {
         };
         let trace = parent.and_then(|parent| self.traces.start_child(name, parent));
         let inboxes = self.inboxes.read();
-        let Some(inbox) = inboxes.get(&signal.to_socket) else { return self.record(signal.kind, Fate::Gone, trace) };
+        let Some(inbox) = inboxes.get(&signal.to_socket) else {
+            return self.record(signal.kind, Delivery::Gone, trace);
+        };
         let mut waiting = inbox.0.lock();
         if waiting.bytes >= MAX_INBOX_BYTES {
-            return self.record(signal.kind, Fate::QueueFull, trace);
+            return self.record(signal.kind, Delivery::QueueFull, trace);
         }
         waiting.bytes += signal.text.len();
         waiting.arrivals.push(Arrival { signal, from_node, trace });
@@ -257,7 +259,7 @@ impl Completion for Forwarded {
     }
 
     fn failed(self: Box<Self>, error: LinkError) {
-        self.counters[self.kind as usize][Fate::Unreachable as usize].fetch_add(self.count as u64, Relaxed);
+        self.counters[self.kind as usize][Delivery::Unreachable as usize].fetch_add(self.count as u64, Relaxed);
         if let Some(mut trace) = self.trace {
             trace.fail(ErrorType::Other(error.kind()));
             trace.finish();

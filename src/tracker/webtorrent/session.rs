@@ -20,7 +20,7 @@ use super::outbox::WebTorrentOutbox;
 use super::pending_offers::{Origin, Pair, PendingOffers};
 use super::quota::TooManySockets;
 use super::registry::PeerIdInUse;
-use super::relay::{Arrival, Fate, Inbox, Signal, SignalKind};
+use super::relay::{Arrival, Delivery, Inbox, Signal, SignalKind};
 use super::requests::{Response, WebTorrentExchange};
 use crate::access::{Access, Admission, ClientRequest, Freshness, Operation, RawAnnounce, Rejection};
 use crate::outcomes::{Request, TraceSlot};
@@ -153,8 +153,8 @@ impl WebTorrentSession {
             let kind = signal.kind;
             let origin =
                 Origin { node: from_node, socket: signal.from_socket, trace: trace.as_ref().map(|it| it.context()) };
-            let fate = self.pass_on(signal, origin, now);
-            self.tracker.relay.record(kind, fate, trace);
+            let delivery = self.pass_on(signal, origin, now);
+            self.tracker.relay.record(kind, delivery, trace);
             has_offer |= kind == SignalKind::Offer;
         }
         has_offer
@@ -391,17 +391,17 @@ impl WebTorrentSession {
     }
 
     /// Queues a signal for the client.
-    fn pass_on(&mut self, signal: Signal, origin: Origin, now: Duration) -> Fate {
-        let Some(peer) = self.peers.get_mut(&signal.to) else { return Fate::Gone };
+    fn pass_on(&mut self, signal: Signal, origin: Origin, now: Duration) -> Delivery {
+        let Some(peer) = self.peers.get_mut(&signal.to) else { return Delivery::Gone };
         if !self.outbox.has_room_for_signal() {
-            return Fate::QueueFull;
+            return Delivery::QueueFull;
         }
         if signal.kind == SignalKind::Answer {
             self.outbox.push(signal.text);
-            return Fate::Delivered;
+            return Delivery::Delivered;
         }
         if !self.offers.add(Pair { own: signal.to, offerer: signal.from_peer_id }, origin, now) {
-            return Fate::QueueFull;
+            return Delivery::QueueFull;
         }
         self.outbox.push(signal.text);
         peer.offers = peer.offers.saturating_add(1);
@@ -410,7 +410,7 @@ impl WebTorrentSession {
         if is_exhausted && peer.next_announce() > now + Duration::from_secs(SHORT_INTERVAL.into()) {
             self.outbox.push(webtorrent::announce_reply(signal.to.info_hash, &peer.counts, SHORT_INTERVAL));
         }
-        Fate::Delivered
+        Delivery::Delivered
     }
 }
 

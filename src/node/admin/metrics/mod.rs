@@ -20,7 +20,7 @@ use tidings_tracker::net::kernel_queue;
 use tidings_tracker::net::outbox::Outbox;
 use tidings_tracker::partition::OwnerHandle;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
-use tidings_tracker::webtorrent::{Fate, SignalKind, WebTorrent};
+use tidings_tracker::webtorrent::{Delivery, SignalKind, WebTorrent};
 
 use crate::admin::context::Context;
 use crate::admin::health;
@@ -169,8 +169,9 @@ fn http_connections(out: &mut Exposition, counts: &HttpMetrics, limit: usize) {
 fn webtorrent(out: &mut Exposition, tracker: &WebTorrent) {
     out.single(&metric::WEBTORRENT_SOCKETS, tracker.sockets() as f64);
     out.single(&metric::WEBTORRENT_PEERS, tracker.peers() as f64);
-    let of_kind =
-        |kind: SignalKind| Fate::ALL.map(|fate| ([kind.label(), fate.label()], tracker.signals(kind, fate) as f64));
+    let of_kind = |kind: SignalKind| {
+        Delivery::ALL.map(|delivery| ([kind.label(), delivery.label()], tracker.signals(kind, delivery) as f64))
+    };
     out.by_label(&metric::WEBTORRENT_SIGNALS, SignalKind::ALL.into_iter().flat_map(of_kind));
 }
 

@@ -60,7 +60,7 @@ pub struct OwnerContext {
 pub(super) struct Owner(pub OwnerThread);
 
 /// Where an [`Owner`] actor stands in a hand-over.
-pub(super) enum Tenure {
+pub(super) enum OwnerPhase {
     /// Its predecessor is still handling earlier messages.
     Waiting(oneshot::Receiver<Box<OwnerState>>),
     Serving(Box<OwnerState>),
@@ -90,18 +90,18 @@ pub struct OwnerState {
 
 impl Actor for Owner {
     type Msg = OwnerMessage;
-    type State = Tenure;
-    type Arguments = Tenure;
+    type State = OwnerPhase;
+    type Arguments = OwnerPhase;
 
-    async fn pre_start(&self, _: ActorRef<OwnerMessage>, tenure: Tenure) -> Result<Tenure, ActorProcessingErr> {
-        Ok(tenure)
+    async fn pre_start(&self, _: ActorRef<OwnerMessage>, phase: OwnerPhase) -> Result<OwnerPhase, ActorProcessingErr> {
+        Ok(phase)
     }
 
     /// Messages wait in the mailbox meanwhile, which keeps them in order across a hand-over.
-    async fn post_start(&self, _: ActorRef<OwnerMessage>, tenure: &mut Tenure) -> Result<(), ActorProcessingErr> {
-        if let Tenure::Waiting(state) = tenure {
+    async fn post_start(&self, _: ActorRef<OwnerMessage>, phase: &mut OwnerPhase) -> Result<(), ActorProcessingErr> {
+        if let OwnerPhase::Waiting(state) = phase {
             let state = state.await.map_err(|_| "it failed before it could move to another thread")?;
-            *tenure = Tenure::Serving(state);
+            *phase = OwnerPhase::Serving(state);
             // Changes may be waiting for a tick.
             self.0.event_loop.mark_busy();
         }
@@ -112,9 +112,9 @@ impl Actor for Owner {
         &self,
         myself: ActorRef<OwnerMessage>,
         message: OwnerMessage,
-        tenure: &mut Tenure,
+        phase: &mut OwnerPhase,
     ) -> Result<(), ActorProcessingErr> {
-        let Tenure::Serving(state) = tenure else { return Ok(()) };
+        let OwnerPhase::Serving(state) = phase else { return Ok(()) };
         let OwnerThread { outbox, event_loop, .. } = &self.0;
         let weight = message.weight();
         let now = state.common.clock.now();
@@ -149,7 +149,7 @@ impl Actor for Owner {
                 }
             }
             OwnerMessage::HandOver(successor) => {
-                if let Tenure::Serving(state) = std::mem::replace(tenure, Tenure::HandedOver) {
+                if let OwnerPhase::Serving(state) = std::mem::replace(phase, OwnerPhase::HandedOver) {
                     // The successor is gone only if the node is stopping.
                     let _ = successor.send(state);
                 }

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::actor::{Owner, OwnerContext, OwnerState, Tenure};
+use super::actor::{Owner, OwnerContext, OwnerPhase, OwnerState};
 use super::handle::{OwnerHandle, OwnerIndex, OwnerStatus, Owners};
 use super::message::OwnerMessage;
 use crate::net::outbox::Outbox;
@@ -151,7 +151,7 @@ impl SupervisorState {
         let state = OwnerState::new(common.clone(), status.clone(), *seed);
         let thread = self.thread_for(owner);
         status.thread.store(thread, Relaxed);
-        let actor = self.spawn(thread, Tenure::Serving(state), myself).await?;
+        let actor = self.spawn(thread, OwnerPhase::Serving(state), myself).await?;
         self.actors[owner.0] = Some(actor.get_id());
         self.arguments.owners.set(owner, &OwnerHandle::new(actor, status, self.arguments.in_flight));
         Ok(())
@@ -166,7 +166,8 @@ impl SupervisorState {
                 continue;
             }
             let (sender, receiver) = oneshot::channel();
-            let Ok(Ok(successor)) = timeout(MOVE_TIMEOUT, self.spawn(thread, Tenure::Waiting(receiver), myself)).await
+            let Ok(Ok(successor)) =
+                timeout(MOVE_TIMEOUT, self.spawn(thread, OwnerPhase::Waiting(receiver), myself)).await
             else {
                 // The owner keeps serving where it is. A successor that starts late ends for want of the state.
                 tracing::debug!(event = "owner_move_failed", owner = at, thread, "cannot move owner");
@@ -185,11 +186,11 @@ impl SupervisorState {
     async fn spawn(
         &self,
         thread: usize,
-        tenure: Tenure,
+        phase: OwnerPhase,
         myself: &ActorRef<SupervisorMessage>,
     ) -> Result<ActorRef<OwnerMessage>, SpawnErr> {
         let thread = &self.arguments.threads[thread];
-        let started = Owner::spawn_linked(None, Owner(thread.clone()), tenure, myself.get_cell());
+        let started = Owner::spawn_linked(None, Owner(thread.clone()), phase, myself.get_cell());
         // ractor handles an actor's messages on the runtime that starts it.
         let (actor, _) =
             thread.runtime.spawn(started).await.map_err(|error| SpawnErr::StartupFailed(error.into()))??;

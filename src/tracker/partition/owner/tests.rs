@@ -13,7 +13,7 @@ use tidings_swarm::{AddressFamily, KeyedHash, PartitionCount, Quota, V4};
 use tidings_telemetry::trace::{BatchTimes, Caller, Traces};
 use tokio::sync::oneshot;
 
-use super::actor::{Owner, OwnerState, Tenure};
+use super::actor::{Owner, OwnerPhase, OwnerState};
 use super::*;
 use crate::access::Emergency;
 use crate::outcomes::{Outcomes, TraceSlot};
@@ -69,8 +69,8 @@ impl TestOwner {
         let clock = Arc::new(TestClock::default());
         let common = context(clock.clone());
         let status = Arc::new(OwnerStatus::default());
-        let tenure = Tenure::Serving(OwnerState::new(common.clone(), status.clone(), 1));
-        let (actor, _) = Owner::spawn(None, Owner(OwnerThread::current()), tenure).await.unwrap();
+        let phase = OwnerPhase::Serving(OwnerState::new(common.clone(), status.clone(), 1));
+        let (actor, _) = Owner::spawn(None, Owner(OwnerThread::current()), phase).await.unwrap();
         let handle = OwnerHandle::new(actor.clone(), status.clone(), limit);
         Self { actor, handle, status, hash: common.hash, clock, outcomes: common.outcomes.clone() }
     }
