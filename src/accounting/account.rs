@@ -11,7 +11,7 @@ use tidings_common::faults;
 use tidings_protocol::Event;
 
 use crate::allowance::Allowance;
-use crate::entry::{Client, Counters, Factors, Report, Stamp, event_code};
+use crate::entry::{Client, Counters, Factors, LedgerTime, Report, event_code};
 
 /// How far a run's download may fall below its highest value, when pieces turn out to be corrupt.
 pub(crate) const MAX_REFUND: u64 = 64 << 20;
@@ -152,7 +152,7 @@ pub struct Baseline {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Observation {
     /// The announce's position in the order of all announces.
-    pub stamp: Stamp,
+    pub stamp: LedgerTime,
     /// When the announce arrived, in seconds since the Unix epoch.
     pub time: u32,
     /// The `event` parameter.
@@ -165,7 +165,7 @@ pub struct Observation {
     /// The factors in effect.
     pub factors: Factors,
     url: u16,
-    echo: Option<Stamp>,
+    echo: Option<LedgerTime>,
     run: u32,
 }
 
@@ -176,9 +176,9 @@ pub(crate) struct Step {
     /// Whether it has begun a stream or a run, completed the download, or been flagged.
     pub is_milestone: bool,
     /// The announce without which it might belong to another run.
-    pub depends_on: Option<Stamp>,
+    pub depends_on: Option<LedgerTime>,
     /// The previous announce, if the client has been seeding since then.
-    pub seeded_from: Option<Stamp>,
+    pub seeded_from: Option<LedgerTime>,
     /// Whether it echoes a missing announce, which decides whether the time since then was spent seeding.
     pub is_seed_time_open: bool,
 }
@@ -186,7 +186,7 @@ pub(crate) struct Step {
 impl Account {
     /// Adds an announce, apart from its seed time. Announces must be applied once each, in the order of their stamps.
     /// Returns `None` if the announce is implausible or outdated.
-    pub(crate) fn apply(&mut self, stamp: Stamp, time: u32, report: &Report) -> Option<Step> {
+    pub(crate) fn apply(&mut self, stamp: LedgerTime, time: u32, report: &Report) -> Option<Step> {
         let Report { event, counters, left, factors, url, echo, .. } = *report;
         if counters.largest() > MAX_COUNTER {
             return self.flag();
@@ -271,7 +271,7 @@ impl Stream {
     }
 
     /// Whether the announce with this stamp could still be the parent of a later one.
-    pub(crate) fn remembers(&self, stamp: Stamp) -> bool {
+    pub(crate) fn remembers(&self, stamp: LedgerTime) -> bool {
         self.history.iter().any(|it| it.stamp == stamp)
     }
 
@@ -296,7 +296,7 @@ impl Stream {
     }
 
     /// Returns the run to which `new` belongs, and its parent: the announce that it echoes, or else `previous`.
-    fn run_of(&self, new: &Observation, previous: &Observation) -> (u32, Stamp) {
+    fn run_of(&self, new: &Observation, previous: &Observation) -> (u32, LedgerTime) {
         // After a change of URL, the echo may be several runs old.
         let is_same_url = previous.url == new.url;
         // The reply to `previous` was lost and the client has started over, so `previous` is still the better parent.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tidings_cluster::NodeId;
 
 use crate::completeness::LedgerIds;
-use crate::entry::{Factors, Stamp};
+use crate::entry::{Factors, LedgerTime};
 use crate::service::Accounting;
 use crate::settlement::Cut;
 
@@ -35,14 +35,14 @@ const RESTART_MARGIN: Duration = Duration::from_secs(10);
 pub struct Status {
     /// New on every start.
     process: u64,
-    now: Stamp,
+    now: LedgerTime,
     /// The stamp of its latest entry.
-    latest: Stamp,
+    latest: LedgerTime,
     proposed: Cut,
     cut: Cut,
     digest: u64,
     /// The checksum covers the entries in the journal up to this stamp.
-    through: Stamp,
+    through: LedgerTime,
     checksum: u64,
     /// Empty unless the node is complete.
     ledgers: LedgerIds,
@@ -73,7 +73,7 @@ pub struct Replica {
     /// Whether it has had all accounts at some time.
     pub is_complete: bool,
     /// Its latest status shows that it has the same entries as this node, up to this stamp.
-    pub agrees_through: Option<Stamp>,
+    pub agrees_through: Option<LedgerTime>,
     /// For how long the two have not agreed, if that is longer than a repair should take.
     pub diverged_for: Option<Duration>,
 }
@@ -84,7 +84,7 @@ pub(crate) struct Remotes {
     /// The other nodes that may have entries; `None` until they are known.
     expected: Option<BTreeSet<NodeId>>,
     /// This node probably had all entries up to this stamp when it last stopped.
-    restarted_from: Stamp,
+    restarted_from: LedgerTime,
     pub process: u64,
     pub profile: Profile,
     pub is_pulling: bool,
@@ -97,7 +97,7 @@ pub(crate) struct Remote {
     /// The uptime at which `status` arrived.
     pub heard_at: Duration,
     /// The two nodes have had the same entries up to this stamp.
-    pub agreed_through: Option<Stamp>,
+    pub agreed_through: Option<LedgerTime>,
     /// The uptime of the last agreement, or of the end of the last silence.
     pub unverified_since: Duration,
     /// The uptime of the first difference since the last agreement.
@@ -107,7 +107,7 @@ pub(crate) struct Remote {
     /// The uptime at which the last pull ended.
     pub pulled_at: Duration,
     /// Entries up to this stamp may have been pushed before the last silence had ended.
-    met_at: Stamp,
+    met_at: LedgerTime,
     pub knowledge: Knowledge,
     /// Whether it is the other node that has to catch up: it was incomplete, or has restarted while this one ran.
     is_behind: bool,
@@ -135,7 +135,7 @@ pub(crate) enum Comparison {
 
 impl Remotes {
     /// `latest` is the stamp of this node's latest entry.
-    pub(crate) fn new(latest: Stamp) -> Self {
+    pub(crate) fn new(latest: LedgerTime) -> Self {
         Self {
             nodes: BTreeMap::new(),
             expected: None,
@@ -147,7 +147,7 @@ impl Remotes {
     }
 
     /// Returns the stamp after which this node's entries probably differ from those of `remote`.
-    pub(crate) fn differs_after(&self, remote: &Remote) -> Stamp {
+    pub(crate) fn differs_after(&self, remote: &Remote) -> LedgerTime {
         remote.agreed_through.unwrap_or(self.restarted_from)
     }
 }
@@ -198,12 +198,12 @@ impl Accounting {
     }
 
     /// Returns a stamp up to which this node has the entries of all expected nodes.
-    pub fn watermark(&self) -> Stamp {
-        let own = if self.is_complete() { self.now().minus(COMPARISON_DELAY) } else { Stamp(0) };
+    pub fn watermark(&self) -> LedgerTime {
+        let own = if self.is_complete() { self.now().minus(COMPARISON_DELAY) } else { LedgerTime::ZERO };
         let remotes = self.remotes.lock();
-        let Some(expected) = &remotes.expected else { return Stamp(0) };
+        let Some(expected) = &remotes.expected else { return LedgerTime::ZERO };
         let agreed = |id| remotes.nodes.get(id).and_then(|remote| remote.agreed_through).unwrap_or_default();
-        expected.iter().chain(remotes.nodes.keys()).map(agreed).fold(own, Stamp::min)
+        expected.iter().chain(remotes.nodes.keys()).map(agreed).fold(own, LedgerTime::min)
     }
 
     pub(crate) fn is_anyone_missing(&self) -> bool {
@@ -247,7 +247,8 @@ impl Accounting {
     pub(crate) fn status(&self) -> Status {
         let now = self.now();
         let ledgers = self.completeness.lock().ids();
-        let has_own_entries = self.metrics.local.load(Relaxed) > 0 || self.remotes.lock().restarted_from > Stamp(0);
+        let has_own_entries =
+            self.metrics.local.load(Relaxed) > 0 || self.remotes.lock().restarted_from > LedgerTime::ZERO;
         let is_copying = self.is_new() && !has_own_entries;
         let latest = self.latest();
         let Remotes { process, profile, is_pulling, .. } = *self.remotes.lock();

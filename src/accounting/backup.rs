@@ -7,7 +7,7 @@ use serde_bytes::ByteBuf;
 
 use crate::batch::encode;
 use crate::completeness::LedgerIds;
-use crate::entry::{AccountId, Stamp};
+use crate::entry::{AccountId, LedgerTime};
 use crate::history::History;
 use crate::service::Accounting;
 use crate::storage::{Result, Storage, StorageError, decode};
@@ -37,7 +37,7 @@ impl Accounting {
     pub async fn backup_page(self: &Arc<Self>, from: AccountId) -> Result<BackupPage> {
         let ledgers = self.completeness.lock().ids();
         self.query(move |ledger| {
-            let page = ledger.page(from..=AccountId::MAX, Stamp(0))?;
+            let page = ledger.page(from..=AccountId::MAX, LedgerTime::ZERO)?;
             let accounts = page.accounts.iter().map(|(id, history)| (*id, encode(history).into())).collect();
             Ok(BackupPage { ledgers, accounts, next: page.next })
         })
@@ -61,7 +61,7 @@ impl Storage {
     /// # Errors
     /// If the page is malformed or a file cannot be written.
     pub fn restore(&self, page: &BackupPage) -> Result<()> {
-        self.checkpoint.update(Stamp(0), |editor| {
+        self.checkpoint.update(LedgerTime::ZERO, |editor| {
             for (id, bytes) in &page.accounts {
                 let saved = History::decode(bytes).ok_or_else(StorageError::corrupted)?;
                 editor.change(*id, |history| _ = history.merge(saved))?;

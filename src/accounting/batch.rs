@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::entry::{Entry, Stamp};
+use crate::entry::{Entry, LedgerTime};
 
 /// Consecutive entries of one node: the unit of the journal and of pushes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -25,12 +25,12 @@ impl Batch {
     }
 
     /// Returns the entries up to `through`, and the later ones.
-    pub(crate) fn split_at(&self, through: Stamp) -> (&[Entry], &[Entry]) {
+    pub(crate) fn split_at(&self, through: LedgerTime) -> (&[Entry], &[Entry]) {
         self.entries.split_at(self.entries.partition_point(|entry| entry.stamp <= through))
     }
 
-    pub(crate) fn last(&self) -> Stamp {
-        self.entries.last().map_or(Stamp(0), |entry| entry.stamp)
+    pub(crate) fn last(&self) -> LedgerTime {
+        self.entries.last().map_or(LedgerTime::ZERO, |entry| entry.stamp)
     }
 }
 

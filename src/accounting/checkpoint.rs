@@ -13,7 +13,7 @@ use siphasher::sip::SipHasher13;
 use tidings_common::database::Database;
 
 use crate::batch::encode;
-use crate::entry::{AccountId, Stamp};
+use crate::entry::{AccountId, LedgerTime};
 use crate::history::History;
 use crate::settlement::Cut;
 use crate::storage::{Result, StorageError, decode};
@@ -38,7 +38,7 @@ pub(crate) struct Manifest {
     /// XOR of the hashes of all accounts.
     pub digest: u64,
     /// The stamp of the latest announce in any account.
-    pub latest: Stamp,
+    pub latest: LedgerTime,
     /// The next account to compact.
     pub sweep_from: AccountId,
 }
@@ -47,9 +47,9 @@ pub(crate) struct Manifest {
 pub(crate) struct Row<'a> {
     pub id: AccountId,
     /// When this node last changed it.
-    pub modified: Stamp,
+    pub modified: LedgerTime,
     /// The stamp of its latest announce.
-    pub latest: Stamp,
+    pub latest: LedgerTime,
     pub history: &'a [u8],
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct Editor<'a> {
     completions: Table<'a, u64, u32>,
     /// The rows of `completions` that this transaction has written.
     new_completions: Vec<(u64, u32)>,
-    now: Stamp,
+    now: LedgerTime,
 }
 
 const fn key(id: AccountId) -> Key {
@@ -145,7 +145,7 @@ impl Checkpoint {
     }
 
     /// Runs `edit` in one durable transaction, and returns the new manifest.
-    pub(crate) fn update(&self, now: Stamp, edit: impl FnOnce(&mut Editor<'_>) -> Result<()>) -> Result<Manifest> {
+    pub(crate) fn update(&self, now: LedgerTime, edit: impl FnOnce(&mut Editor<'_>) -> Result<()>) -> Result<Manifest> {
         self.database.with(|database| {
             let mut transaction = database.begin_write()?;
             // Otherwise, the first start after a crash would read the whole file.
@@ -199,7 +199,7 @@ impl Snapshot {
             let (user, torrent) = key.value();
             let (modified, latest, history) = value.value();
             let id = AccountId { user, torrent };
-            if visit(Row { id, modified: Stamp(modified), latest: Stamp(latest), history })?.is_break() {
+            if visit(Row { id, modified: LedgerTime(modified), latest: LedgerTime(latest), history })?.is_break() {
                 return Ok(Some(id));
             }
         }

@@ -10,9 +10,12 @@ use tidings_protocol::Event;
 /// A reading of the ledger's clock, in microseconds. It increases with each entry of a node, and advances at the rate of
 /// real time. It is ahead of Unix time if any node has ever started with a clock that was.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-pub struct Stamp(pub u64);
+pub struct LedgerTime(pub u64);
 
-impl Stamp {
+impl LedgerTime {
+    /// The time before every entry.
+    pub const ZERO: Self = Self(0);
+
     /// Converts milliseconds since the Unix epoch.
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis.saturating_mul(1000))
@@ -28,12 +31,12 @@ impl Stamp {
         Self(self.0.saturating_add(999_999)).floor()
     }
 
-    /// Returns a later stamp, saturating at the maximum.
+    /// Returns a later time, saturating at the maximum.
     pub const fn plus(self, time: Duration) -> Self {
         Self(self.0.saturating_add(time.as_micros() as u64))
     }
 
-    /// Returns an earlier stamp, saturating at zero.
+    /// Returns an earlier time, saturating at zero.
     pub const fn minus(self, time: Duration) -> Self {
         Self(self.0.saturating_sub(time.as_micros() as u64))
     }
@@ -159,7 +162,7 @@ pub struct Report {
     /// The factors in effect at the time of the announce.
     pub factors: Factors,
     /// The stamp of the earlier announce whose `tracker id` the client sent back.
-    pub echo: Option<Stamp>,
+    pub echo: Option<LedgerTime>,
     /// Present only if the site lists its peers.
     pub client: Option<Box<Client>>,
 }
@@ -178,7 +181,7 @@ pub struct Entry {
     /// The account to which the report belongs.
     pub account: AccountId,
     /// Assigned once, by the node that received the announce.
-    pub stamp: Stamp,
+    pub stamp: LedgerTime,
     /// That node's wall-clock time, in seconds since the Unix epoch. It is shown, but never decides the order.
     pub time: u32,
     /// The client's report.

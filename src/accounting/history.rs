@@ -18,7 +18,7 @@ use tidings_protocol::Event;
 use crate::account::{Account, Step};
 use crate::allowance;
 use crate::batch::encode;
-use crate::entry::{Entry, Report, Stamp, event_code};
+use crate::entry::{Entry, LedgerTime, Report, event_code};
 
 /// Number of announces beyond which the older half is archived, even if other nodes may have more.
 const MAX_ANNOUNCES: usize = 512;
@@ -45,16 +45,16 @@ pub struct History {
 /// The result of all announces up to a stamp.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 struct Archive {
-    through: Stamp,
+    through: LedgerTime,
     account: Account,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 struct Announce {
-    stamp: Stamp,
+    stamp: LedgerTime,
     time: u32,
     /// Since when the client had been seeding, if the announces that show it were thinned out.
-    seeded_from: Option<Stamp>,
+    seeded_from: Option<LedgerTime>,
     report: Report,
 }
 
@@ -138,7 +138,7 @@ impl History {
     /// Archives old announces and forgets idle clients. Returns whether there were any.
     ///
     /// All nodes must have had the same announces up to `stable`. `now` is in seconds since the Unix epoch.
-    pub fn compact(&mut self, stable: Stamp, now: u32) -> bool {
+    pub fn compact(&mut self, stable: LedgerTime, now: u32) -> bool {
         let old = self.announces.partition_point(|it| it.stamp <= stable.minus(ARCHIVE_DELAY));
         let surplus = self.announces.len().saturating_sub(RECENT_ANNOUNCES);
         let safe = self.announces.partition_point(|it| it.stamp <= stable);
@@ -152,7 +152,7 @@ impl History {
     }
 
     /// Erases the details of idle clients. Their counters go too, once no other node can have a later announce.
-    fn forget_clients(&mut self, stable: Stamp, now: u32) -> bool {
+    fn forget_clients(&mut self, stable: LedgerTime, now: u32) -> bool {
         // A time far in the future comes from a wrong clock, and must not keep an address forever.
         let is_expired = |time: u32| time.abs_diff(now) >= STREAM_TTL_SECONDS;
         let mut is_changed = false;
@@ -193,12 +193,12 @@ impl History {
     }
 
     /// Returns the stamp of the latest announce.
-    pub(crate) fn latest(&self) -> Stamp {
+    pub(crate) fn latest(&self) -> LedgerTime {
         self.announces.last().map_or(self.archived_through(), |last| last.stamp)
     }
 
-    fn archived_through(&self) -> Stamp {
-        self.archive.as_ref().map_or(Stamp(0), |archive| archive.through)
+    fn archived_through(&self) -> LedgerTime {
+        self.archive.as_ref().map_or(LedgerTime::ZERO, |archive| archive.through)
     }
 
     /// Brings the announces into the form that depends only on their set. Returns whether they have overflowed.
@@ -233,14 +233,14 @@ impl History {
     fn fold(&self) -> Fold {
         let mut account = self.archive.as_ref().map(|archive| archive.account.clone()).unwrap_or_default();
         let steps: Vec<_> = self.announces.iter().map(|it| account.apply(it.stamp, it.time, &it.report)).collect();
-        let seeded = self.seed_time(&steps, Stamp(u64::MAX));
+        let seeded = self.seed_time(&steps, LedgerTime(u64::MAX));
         account.totals.seed_millis = account.totals.seed_millis.saturating_add(seeded);
         Fold { account, steps }
     }
 
     /// Returns the milliseconds between the archive and `until` during which any client was seeding.
-    fn seed_time(&self, steps: &[Option<Step>], until: Stamp) -> u64 {
-        let millis = |stamp: Stamp| stamp.0 / 1000;
+    fn seed_time(&self, steps: &[Option<Step>], until: LedgerTime) -> u64 {
+        let millis = |stamp: LedgerTime| stamp.0 / 1000;
         let archived = self.archived_through();
         let mut seeded = 0;
         // Newest first, so that the uncounted part of each period is before this.
@@ -276,7 +276,7 @@ impl History {
     /// Returns `None` if no announce is redundant.
     fn without_redundant(&self, fold: &Fold) -> Option<Vec<Announce>> {
         let plausible = fold.steps.iter().enumerate().filter_map(|(at, step)| Some((at, (*step)?)));
-        let parents: BTreeSet<Stamp> = plausible.clone().filter_map(|(_, step)| step.depends_on).collect();
+        let parents: BTreeSet<LedgerTime> = plausible.clone().filter_map(|(_, step)| step.depends_on).collect();
         let mut redundant = BTreeSet::new();
         let mut seeded_from = BTreeMap::new();
         for stream in &fold.account.streams {
@@ -320,7 +320,7 @@ impl History {
         Some(remaining.map(updated).collect())
     }
 
-    fn archive_through(&mut self, through: Stamp) {
+    fn archive_through(&mut self, through: LedgerTime) {
         let seeded = self.seed_time(&self.fold().steps, through);
         let archive = self.archive.get_or_insert_default();
         let account = &mut archive.account;
@@ -341,7 +341,7 @@ impl History {
     }
 }
 
-fn earliest(one: Option<Stamp>, other: Option<Stamp>) -> Option<Stamp> {
+fn earliest(one: Option<LedgerTime>, other: Option<LedgerTime>) -> Option<LedgerTime> {
     one.into_iter().chain(other).min()
 }
 
@@ -384,7 +384,7 @@ impl Announce {
         true
     }
 
-    fn seeded_since(&self, step: &Step) -> Option<Stamp> {
+    fn seeded_since(&self, step: &Step) -> Option<LedgerTime> {
         earliest(self.seeded_from, step.seeded_from)
     }
 

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::account::Account;
 use crate::batch::Batch;
 use crate::checkpoint::Checkpoint;
-use crate::entry::{AccountId, Entry, Stamp};
+use crate::entry::{AccountId, Entry, LedgerTime};
 use crate::history::History;
 use crate::storage::Result;
 use crate::unsettled::Unsettled;
@@ -126,7 +126,7 @@ impl Ledger {
     }
 
     /// Drops the entries up to `through` from the result of [`Self::batches`], once the checkpoint includes them.
-    pub(crate) fn evict(&self, batches: &[Arc<Batch>], through: Stamp) {
+    pub(crate) fn evict(&self, batches: &[Arc<Batch>], through: LedgerTime) {
         let evicted = self.unsettled.lock().evict(batches.len(), through);
         self.len.fetch_sub(evicted, Relaxed);
     }
@@ -150,7 +150,7 @@ impl Ledger {
     }
 
     /// Reads the next accounts in `ids`, omitting those that have not changed after `since`.
-    pub(crate) fn page(&self, ids: RangeInclusive<AccountId>, since: Stamp) -> Result<Page<History>> {
+    pub(crate) fn page(&self, ids: RangeInclusive<AccountId>, since: LedgerTime) -> Result<Page<History>> {
         let unsettled = self.unsettled_page(ids.clone());
         let is_unsettled = |id| unsettled.accounts.binary_search_by_key(&id, |(id, _)| *id).is_ok();
         let mut histories = BTreeMap::new();

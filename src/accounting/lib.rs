@@ -37,7 +37,7 @@ pub use account::{Account, Baseline, Observation, Stream, Totals};
 pub use agreement::{Profile, Replica};
 pub use backup::BackupPage;
 pub use batch::Batch;
-pub use entry::{AccountId, Client, Counters, Entry, Factors, Report, Stamp};
+pub use entry::{AccountId, Client, Counters, Entry, Factors, LedgerTime, Report};
 pub use history::{History, Losses};
 pub use ledger::{Changes, Page};
 pub use replication::{AccountingRequest, AccountingService};

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::batch::Batch;
-use crate::entry::Stamp;
+use crate::entry::LedgerTime;
 use crate::journal::Record;
 
 /// For each second, identified by its end, the sum of the hashes of its entries.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Checksums(BTreeMap<Stamp, u64>);
+pub(crate) struct Checksums(BTreeMap<LedgerTime, u64>);
 
 impl Checksums {
     fn of(batch: &Batch) -> Self {
@@ -21,7 +21,7 @@ impl Checksums {
         checksums
     }
 
-    fn add(&mut self, second: Stamp, hash: u64) {
+    fn add(&mut self, second: LedgerTime, hash: u64) {
         let sum = self.0.entry(second).or_default();
         *sum = sum.wrapping_add(hash);
         if *sum == 0 {
@@ -36,14 +36,14 @@ impl Checksums {
     }
 
     /// Removes the entries of `other` up to `through`.
-    fn subtract(&mut self, other: &Self, through: Stamp) {
+    fn subtract(&mut self, other: &Self, through: LedgerTime) {
         for (second, hash) in other.0.range(..=through) {
             self.add(*second, hash.wrapping_neg());
         }
     }
 
     /// Returns the checksum of the entries up to a whole second.
-    pub(crate) fn through(&self, through: Stamp) -> u64 {
+    pub(crate) fn through(&self, through: LedgerTime) -> u64 {
         self.0.range(..=through).fold(0, |sum, (_, hash)| sum.wrapping_add(*hash))
     }
 }
@@ -58,7 +58,7 @@ pub(crate) struct Unwritten {
 pub(crate) struct Mark {
     /// The checkpoint includes all batches up to this position.
     pub position: u64,
-    through: Stamp,
+    through: LedgerTime,
     checksums: Checksums,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Log {
     /// The position of the latest batch.
     pub end: u64,
     /// The greatest stamp in any batch since startup, or in the journal at startup.
-    pub latest: Stamp,
+    pub latest: LedgerTime,
     /// The batches up to this position are on disk.
     pub stored: u64,
     /// Covers the entries that are in the journal but not in the checkpoint.
@@ -77,7 +77,7 @@ pub(crate) struct Log {
     pub is_failing: bool,
     unwritten: Vec<Unwritten>,
     /// The position and the last stamp of each batch.
-    batches: VecDeque<(u64, Stamp)>,
+    batches: VecDeque<(u64, LedgerTime)>,
 }
 
 impl Log {
@@ -124,7 +124,7 @@ impl Log {
     }
 
     /// Notes what a checkpoint of the entries up to `through` will include.
-    pub(crate) fn mark(&self, through: Stamp) -> Mark {
+    pub(crate) fn mark(&self, through: LedgerTime) -> Mark {
         let included = self.batches.iter().take_while(|(_, last)| *last <= through);
         let position = included.last().map_or(0, |(position, _)| *position);
         Mark { position, through, checksums: self.checksums.clone() }

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use crate::agreement::{Comparison, Knowledge, Remote};
 use crate::checkpoint::Snapshot;
 use crate::completeness::limited;
-use crate::entry::{AccountId, Stamp};
+use crate::entry::{AccountId, LedgerTime};
 use crate::history::History;
 use crate::replication::{AccountingReply, AccountingRequest};
 use crate::service::Accounting;
@@ -49,7 +49,7 @@ pub struct Pull {
     /// The sender's digest of each user in that range.
     digests: BTreeMap<u32, u64>,
     /// Accounts without a later announce are omitted.
-    since: Stamp,
+    since: LedgerTime,
 }
 
 /// The reply to a [`Pull`].
@@ -163,7 +163,7 @@ impl Accounting {
     }
 
     /// Returns the node to pull from, and the stamp after which accounts are wanted.
-    fn next_pull(&self, links: &Links) -> Option<(Arc<Link>, Stamp)> {
+    fn next_pull(&self, links: &Links) -> Option<(Arc<Link>, LedgerTime)> {
         let uptime = self.clock.uptime();
         let is_complete = self.is_complete();
         let remotes = self.remotes.lock();
@@ -173,10 +173,10 @@ impl Accounting {
         let (link, remote) = reachable.min_by_key(|(link, remote)| (remote.pulled_at, link.round_trip()))?;
         let is_stuck = remote.comparison == Comparison::DifferentCuts && remote.agreed_through.is_none();
         let is_incremental = remote.pulls < INCREMENTAL_PULLS && (is_complete || remote.pulls > 0) && !is_stuck;
-        Some((link, if is_incremental { remotes.differs_after(remote) } else { Stamp(0) }))
+        Some((link, if is_incremental { remotes.differs_after(remote) } else { LedgerTime::ZERO }))
     }
 
-    fn finish_pull(&self, node: &NodeId, since: Stamp, is_done: bool) {
+    fn finish_pull(&self, node: &NodeId, since: LedgerTime, is_done: bool) {
         let mut remotes = self.remotes.lock();
         remotes.is_pulling = false;
         if let Some(remote) = remotes.nodes.get_mut(node) {
@@ -189,7 +189,7 @@ impl Accounting {
     }
 
     /// An interrupted pull keeps what it has merged, and the next one skips the users that are equal by then.
-    async fn pull(self: &Arc<Self>, link: &Link, since: Stamp) -> Result<(), RepairError> {
+    async fn pull(self: &Arc<Self>, link: &Link, since: LedgerTime) -> Result<(), RepairError> {
         let mut next = Some(AccountId::default());
         while let Some(from) = next {
             let checkpoint = self.storage.checkpoint.clone();

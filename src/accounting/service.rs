@@ -20,7 +20,7 @@ use crate::agreement::Remotes;
 use crate::batch::{Batch, encode};
 use crate::clock::LedgerClock;
 use crate::completeness::Completeness;
-use crate::entry::{AccountId, Entry, Report, Stamp};
+use crate::entry::{AccountId, Entry, LedgerTime, Report};
 use crate::history::{History, Losses};
 use crate::ledger::{Changes, Ledger, Page};
 use crate::log::Log;
@@ -81,7 +81,7 @@ pub struct Unrecorded;
 /// The result of [`Accounting::record_timed`].
 pub struct Recorded {
     /// The stamp of the stored announce.
-    pub result: Result<Stamp, Unrecorded>,
+    pub result: Result<LedgerTime, Unrecorded>,
     outcome: Option<Arc<Outcome>>,
 }
 
@@ -206,7 +206,7 @@ impl Accounting {
     ///
     /// # Errors
     /// If no node has stored it in time, or the queues are full.
-    pub async fn record(&self, account: AccountId, report: Report) -> Result<Stamp, Unrecorded> {
+    pub async fn record(&self, account: AccountId, report: Report) -> Result<LedgerTime, Unrecorded> {
         self.record_timed(account, report).await.result
     }
 
@@ -322,7 +322,7 @@ impl Accounting {
     }
 
     /// Orders later local entries after a stamp of another node.
-    pub(crate) fn observe(&self, stamp: Stamp) {
+    pub(crate) fn observe(&self, stamp: LedgerTime) {
         self.open.lock().clock.observe(stamp, self.clock.uptime());
     }
 
@@ -384,12 +384,12 @@ impl Accounting {
     }
 
     /// Reads the clock that orders announces. All entries so far have this stamp or a lower one.
-    pub fn now(&self) -> Stamp {
+    pub fn now(&self) -> LedgerTime {
         self.open.lock().clock.read(self.clock.uptime())
     }
 
     /// Returns the stamp of the latest entry that this node has, apart from the open batch.
-    pub fn latest(&self) -> Stamp {
+    pub fn latest(&self) -> LedgerTime {
         let settled = self.progress.lock().manifest.latest;
         settled.max(self.log.lock().latest)
     }
@@ -453,7 +453,11 @@ impl Accounting {
     ///
     /// # Errors
     /// If the checkpoint is unreadable.
-    pub async fn page(self: &Arc<Self>, ids: RangeInclusive<AccountId>, since: Stamp) -> Result<Page, StorageError> {
+    pub async fn page(
+        self: &Arc<Self>,
+        ids: RangeInclusive<AccountId>,
+        since: LedgerTime,
+    ) -> Result<Page, StorageError> {
         self.query(move |ledger| {
             let page = ledger.page(ids, since)?;
             Ok(Page { accounts: accounts(page.accounts), next: page.next })
@@ -473,7 +477,7 @@ impl Accounting {
         let end = AccountId { user: *users.end(), torrent: u64::MAX };
         let mut next = Some(AccountId { user: *users.start(), torrent: 0 }).filter(|start| *start <= end);
         while let Some(from) = next {
-            let page = self.page(from..=end, Stamp(0)).await?;
+            let page = self.page(from..=end, LedgerTime::ZERO).await?;
             for (id, account) in &page.accounts {
                 totals.entry(id.user).or_default().add(&account.totals);
             }

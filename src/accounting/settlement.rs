@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::checkpoint::Manifest;
-use crate::entry::{AccountId, Stamp};
+use crate::entry::{AccountId, LedgerTime};
 use crate::service::Accounting;
 use crate::storage::Result;
 
@@ -43,7 +43,7 @@ const MIN_INTERVAL_FOR_MEMORY: Duration = Duration::from_secs(20);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(crate) struct Cut {
     /// The entries up to this whole second are settled.
-    pub(crate) through: Stamp,
+    pub(crate) through: LedgerTime,
     /// Absent from a cut that only serves to repair a difference or to save memory.
     sweep: Option<Sweep>,
 }
@@ -53,7 +53,7 @@ pub(crate) struct Cut {
 struct Sweep {
     from: AccountId,
     /// All nodes have had the same entries up to this stamp.
-    stable: Stamp,
+    stable: LedgerTime,
     /// The proposer's time in seconds since the Unix epoch.
     now: u32,
 }
@@ -167,7 +167,7 @@ impl Accounting {
         let watermark = self.watermark();
         let sweep = cut.sweep.map(|sweep| match sweep.stable <= watermark {
             true => sweep,
-            false => Sweep { stable: Stamp(0), ..sweep },
+            false => Sweep { stable: LedgerTime::ZERO, ..sweep },
         });
         let mark = self.log.lock().mark(cut.through);
 
@@ -193,7 +193,7 @@ impl Accounting {
 
     /// Writes the entries up to `through`, in the order of their accounts, so that many share each page. After a crash,
     /// the journal repeats some of them, which changes nothing.
-    fn settle(&self, through: Stamp, sweep: Option<Sweep>, transaction_len: usize) -> Result<()> {
+    fn settle(&self, through: LedgerTime, sweep: Option<Sweep>, transaction_len: usize) -> Result<()> {
         let is_anyone_missing = self.is_anyone_missing();
         let batches = self.ledger.batches();
         let settled = batches.iter().flat_map(|batch| batch.split_at(through).0);

@@ -14,13 +14,13 @@ const DAY: u64 = 86_400;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
-pub(crate) fn report(event: Event, uploaded: u64, echo: Option<Stamp>) -> Report {
+pub(crate) fn report(event: Event, uploaded: u64, echo: Option<LedgerTime>) -> Report {
     let counters = Counters::new(uploaded, 0, 0);
     Report { stream: 1, url: 0, event, counters, left: 0, factors: Factors::default(), echo, client: None }
 }
 
 fn entry(second: u64, report: Report) -> Entry {
-    Entry { account: AccountId::default(), stamp: Stamp((second + 1) * SECOND), time: second as u32, report }
+    Entry { account: AccountId::default(), stamp: LedgerTime((second + 1) * SECOND), time: second as u32, report }
 }
 
 /// Adds reports at the given seconds, one at a time.
@@ -127,7 +127,7 @@ fn increases_are_bounded_by_elapsed_time() {
     ];
     for (name, reports, uploaded) in cases {
         let within_a_second =
-            (1..).zip(reports).map(|(at, report)| Entry { stamp: Stamp(at * 1000), ..entry(0, report) });
+            (1..).zip(reports).map(|(at, report)| Entry { stamp: LedgerTime(at * 1000), ..entry(0, report) });
         let mut history = History::default();
         let losses = history.add(&within_a_second.collect::<Vec<_>>());
         let totals = history.account().totals;
@@ -196,7 +196,7 @@ fn seed_time_after_a_missing_announce_survives_thinning() {
 
 #[test]
 fn outdated_announce_does_not_join_a_later_run() {
-    let echo = |second: u64| Some(Stamp((second + 1) * SECOND));
+    let echo = |second: u64| Some(LedgerTime((second + 1) * SECOND));
     for (event, uploaded) in [(Event::None, 900), (Stopped, 900), (Started, 0), (Event::None, 5), (Event::Paused, 900)]
     {
         let account = fold([
@@ -213,7 +213,7 @@ fn outdated_announce_does_not_join_a_later_run() {
 
 #[test]
 fn outdated_announce_does_not_hide_a_restart() {
-    let echo = |second: u64| Some(Stamp((second + 1) * SECOND));
+    let echo = |second: u64| Some(LedgerTime((second + 1) * SECOND));
     let account = fold([
         (0, report(Started, 0, None)),
         (1, report(Stopped, 1, echo(0))),
@@ -234,7 +234,7 @@ fn one_wrong_clock_forgets_no_client() {
     {
         let mut history = History::default();
         history.add([&Entry { time, ..entry(0, plain(0)) }]);
-        history.compact(Stamp(days * DAY * SECOND), now);
+        history.compact(LedgerTime(days * DAY * SECOND), now);
         history.add([&entry(days * DAY, plain(100))]);
         assert_eq!(history.account().totals.uploaded, 100, "{time} {now} {days}");
     }
@@ -263,14 +263,14 @@ fn expired_clients_are_deleted_and_their_totals_stay() {
     let clients = |history: &History| history.account().streams.iter().filter(|it| it.client.is_some()).count();
 
     let mut while_absent = history.clone();
-    while_absent.compact(Stamp(0), 22 * DAY as u32);
+    while_absent.compact(LedgerTime::ZERO, 22 * DAY as u32);
     assert_eq!(clients(&while_absent), 0, "addresses are erased even while a node is missing");
     assert_eq!(while_absent.account().streams.len(), 16);
 
-    history.compact(Stamp(20 * DAY * SECOND), 20 * DAY as u32);
+    history.compact(LedgerTime(20 * DAY * SECOND), 20 * DAY as u32);
     assert_eq!(clients(&history), 16);
     let stale = history.clone();
-    assert!(history.compact(Stamp(22 * DAY * SECOND), 22 * DAY as u32));
+    assert!(history.compact(LedgerTime(22 * DAY * SECOND), 22 * DAY as u32));
     history.merge(stale);
     assert_eq!(history.account().totals, totals);
     assert!(history.account().streams.is_empty() && size(&history) < 60, "{} bytes", size(&history));
@@ -281,7 +281,7 @@ fn overflow_on_a_node_without_the_past_does_not_erase_it() {
     let run =
         |number: u64, bytes| [(number * 2, report(Started, 0, None)), (number * 2 + 1, report(Stopped, bytes, None))];
     let mut past = history(run(0, 32 * GIB));
-    past.compact(Stamp(30 * DAY * SECOND), 0);
+    past.compact(LedgerTime(30 * DAY * SECOND), 0);
     let mut recent = history((1..400).flat_map(|number| run(number, 1)));
     recent.merge(past);
     assert!(recent.account().totals.uploaded > 32 * GIB);
@@ -296,9 +296,9 @@ async fn forged_echo_cannot_exhaust_the_clock() {
     let record =
         async |echo| accounting.record(AccountId::default(), report(Event::None, 0, Some(echo))).await.unwrap();
     let start = accounting.now();
-    let after_days = |days| Stamp(start.0 + days * DAY * SECOND);
+    let after_days = |days| LedgerTime(start.0 + days * DAY * SECOND);
     assert!(record(after_days(30)).await > after_days(30), "another node may have started with a wrong clock");
-    for echo in [Stamp(u64::MAX), Stamp(u64::MAX / 2), after_days(300), after_days(600), after_days(900)] {
+    for echo in [LedgerTime(u64::MAX), LedgerTime(u64::MAX / 2), after_days(300), after_days(600), after_days(900)] {
         assert!(record(echo).await < after_days(366), "{echo:?}");
     }
 }
@@ -466,10 +466,10 @@ proptest! {
         let events = [Event::None, Event::None, Started, Stopped, Event::Paused];
         let mut copies: [History; 3] = Default::default();
         for (slot, stream, uploaded, event, echo, node) in steps {
-            let echo = (echo < slot).then_some(Stamp((echo * 400 + 1) * SECOND));
+            let echo = (echo < slot).then_some(LedgerTime((echo * 400 + 1) * SECOND));
             copies[node].add([&entry(slot * 400, Report { stream, ..report(events[event], uploaded, echo) })]);
         }
-        copies[0].compact(Stamp((7 * DAY + compacted * 400) * SECOND), 0);
+        copies[0].compact(LedgerTime((7 * DAY + compacted * 400) * SECOND), 0);
         let [mut one, mut other] = [copies[0].clone(), copies[1].clone()];
         one.merge(copies[1].clone());
         other.merge(copies[0].clone());

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::batch::Batch;
-use crate::entry::{AccountId, Entry, Stamp};
+use crate::entry::{AccountId, Entry, LedgerTime};
 
 #[derive(Default)]
 pub(crate) struct Unsettled {
@@ -51,7 +51,7 @@ impl Unsettled {
     }
 
     /// Removes the entries up to `through` from the first `len` batches. Returns their number.
-    pub(crate) fn evict(&mut self, len: usize, through: Stamp) -> usize {
+    pub(crate) fn evict(&mut self, len: usize, through: LedgerTime) -> usize {
         let later = self.batches.split_off(len);
         let mut evicted = 0;
         for batch in std::mem::take(self).batches {

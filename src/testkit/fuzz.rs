@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use futures_util::FutureExt;
-use tidings_accounting::{AccountId, AccountingRequest, Batch, History, Stamp};
+use tidings_accounting::{AccountId, AccountingRequest, Batch, History, LedgerTime};
 use tidings_api::{
     AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, ReconcileRequest, Revocation, SiteReport,
     TokenRequest, TorrentsRequest, UsersRequest,
@@ -89,7 +89,7 @@ pub fn journal(input: &[u8]) {
     let mut history = decoded.clone();
     history.add(Batch::decode(input).iter().flat_map(Batch::entries));
     history.merge(decoded);
-    history.compact(Stamp(u64::MAX), 0);
+    history.compact(LedgerTime(u64::MAX), 0);
     history.account();
     tidings_node::backup::fuzz(input);
     let _ = (Change::<Users>::decode(input), Change::<Torrents>::decode(input), decode::<AccountingRequest>(input));

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
-use tidings_accounting::{Metrics, Stamp};
+use tidings_accounting::{LedgerTime, Metrics};
 use tokio::time::sleep;
 
 use crate::Adapter;
@@ -22,24 +22,24 @@ const MAX_UNREGISTERED_ROWS: usize = 1000;
 
 /// The requests and the answered announces of this node.
 pub(crate) struct Rates {
-    created: Stamp,
+    created: LedgerTime,
     series: [Series; 2],
 }
 
 #[derive(Default)]
 struct Series {
     total: u64,
-    last: Stamp,
+    last: LedgerTime,
     /// Exponentially weighted moving averages, per second, one for each window.
     rates: [f64; WINDOW_SECONDS.len()],
 }
 
 impl Rates {
-    pub(crate) fn new(created: Stamp) -> Self {
+    pub(crate) fn new(created: LedgerTime) -> Self {
         Self { created, series: Default::default() }
     }
 
-    fn sample(&mut self, totals: [u64; 2], now: Stamp) {
+    fn sample(&mut self, totals: [u64; 2], now: LedgerTime) {
         for (series, total) in self.series.iter_mut().zip(totals) {
             let new = total - std::mem::replace(&mut series.total, total);
             series.last = if new > 0 { now } else { series.last };
@@ -51,7 +51,7 @@ impl Rates {
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        let seconds = |stamp: Stamp| json!(stamp.since(Stamp(0)).as_secs_f64());
+        let seconds = |stamp: LedgerTime| json!(stamp.since(LedgerTime::ZERO).as_secs_f64());
         let mut fields = Map::from_iter([("created_at".into(), seconds(self.created))]);
         for (name, series) in ["request", "announce_response"].into_iter().zip(&self.series) {
             fields.insert(format!("last_{name}_at"), seconds(series.last));
@@ -174,9 +174,9 @@ mod tests {
 
     #[test]
     fn statistics_are_rates_per_second() {
-        let mut rates = Rates::new(Stamp(0));
+        let mut rates = Rates::new(LedgerTime::ZERO);
         for second in 1..=30 {
-            rates.sample([10 * second; 2], Stamp::from_millis(1000 * second));
+            rates.sample([10 * second; 2], LedgerTime::from_millis(1000 * second));
         }
         let statistics = rates.to_json();
         for (name, expected) in [("requests_per_1s", 10.0), ("requests_per_10s", 9.5), ("requests_per_60s", 3.9)] {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings_accounting::{Account, AccountId, Stamp};
+use tidings_accounting::{Account, AccountId, LedgerTime};
 use tokio::time::{Instant, sleep};
 
 use crate::Adapter;
@@ -54,7 +54,7 @@ struct Writer<'a> {
     /// Random, so that a restarted node waits for its own old lease like any other.
     id: u64,
     /// The stored watermark. Any other value means that the database was restored.
-    cursor: Stamp,
+    cursor: LedgerTime,
     renewed: Instant,
 }
 
@@ -66,7 +66,7 @@ pub(crate) async fn run(adapter: Arc<Adapter>) {
                 adapter: &adapter,
                 connection: adapter.connect().await?,
                 id,
-                cursor: Stamp(0),
+                cursor: LedgerTime::ZERO,
                 renewed: Instant::now(),
             }
             .run()
@@ -129,7 +129,7 @@ impl Writer<'_> {
     }
 
     /// Returns the cursor.
-    async fn acquire_lease(&mut self) -> Result<Stamp> {
+    async fn acquire_lease(&mut self) -> Result<LedgerTime> {
         let (accounting, id) = (&self.adapter.private.accounting, self.id);
         // Reading first keeps a standby from waiting for the writer's locks.
         let read = format!("SELECT ledger, watermark, writer = {id} OR lease_until < NOW(3) FROM tidings_cursor");
@@ -138,7 +138,7 @@ impl Writer<'_> {
         );
         self.connection.execute(SCHEMA).await?;
         loop {
-            let cursor = |row: &Row| row.flag(2).then(|| (row.get(0), Stamp(row.count(1))));
+            let cursor = |row: &Row| row.flag(2).then(|| (row.get(0), LedgerTime(row.count(1))));
             if let Some((ledger, watermark)) = self.connection.select_one(&*read, cursor).await?
                 && !accounting.is_catching_up()
                 && !self.is_excluded()
@@ -156,11 +156,11 @@ impl Writer<'_> {
     }
 
     /// Writes accounts and advances the cursor. An account that the database refuses is skipped until its next change.
-    async fn write(&mut self, accounts: &[(AccountId, Account)], watermark: Stamp) -> Result<()> {
+    async fn write(&mut self, accounts: &[(AccountId, Account)], watermark: LedgerTime) -> Result<()> {
         let mut parts = vec![accounts];
         let mut deadlocks = 0;
         while let Some(part) = parts.pop() {
-            match self.transaction(part, if parts.is_empty() { watermark } else { Stamp(0) }).await {
+            match self.transaction(part, if parts.is_empty() { watermark } else { LedgerTime::ZERO }).await {
                 Err(error @ Error::Row(_)) if !part.is_empty() => {
                     self.connection.execute("ROLLBACK").await?;
                     if let [(AccountId { user, torrent }, _)] = part {
@@ -185,7 +185,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    async fn transaction(&mut self, accounts: &[(AccountId, Account)], watermark: Stamp) -> Result<Outcome> {
+    async fn transaction(&mut self, accounts: &[(AccountId, Account)], watermark: LedgerTime) -> Result<Outcome> {
         let ledger = self.adapter.private.accounting.ledger_id().map_or("NULL".into(), |id| id.to_string());
         let watermark = watermark.max(self.cursor);
         // The lock on this row keeps any other node from taking the lease until the commit.

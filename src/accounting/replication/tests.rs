@@ -12,7 +12,7 @@ use tidings_protocol::Event;
 use tokio::task::JoinSet;
 
 use crate::tests::{plain, report};
-use crate::{AccountId, Accounting, AccountingService, Options, Stamp, Storage};
+use crate::{AccountId, Accounting, AccountingService, LedgerTime, Options, Storage};
 
 const USERS: u32 = 20;
 const OPTIONS: Options = Options { checkpoint_interval: Duration::ZERO, max_unsettled: 1000 };
@@ -147,9 +147,9 @@ async fn absent_node_holds_back_the_watermark_but_no_checkpoint() {
     node.announce(1, Event::None, 2).await;
     node.wait_until_trimmed().await;
     assert_eq!(node.uploaded().await, 2 * u64::from(USERS));
-    assert_eq!(node.accounting.watermark(), Stamp(0));
+    assert_eq!(node.accounting.watermark(), LedgerTime::ZERO);
     node.accounting.expect_nodes(BTreeSet::new());
-    assert!(node.accounting.watermark() > Stamp(0));
+    assert!(node.accounting.watermark() > LedgerTime::ZERO);
 }
 
 #[test]
@@ -186,7 +186,7 @@ async fn pages_cover_each_account_once() {
     node.wait_until_trimmed().await;
     let since = node.accounting.now();
     announce((1500..6000).step_by(2).collect(), 1).await;
-    for (since, expected) in [(Stamp(0), 4500), (since, 2250)] {
+    for (since, expected) in [(LedgerTime::ZERO, 4500), (since, 2250)] {
         let (mut ids, mut next) = (Vec::new(), Some(AccountId::default()));
         while let Some(from) = next {
             let page = node.accounting.page(from..=AccountId::MAX, since).await.unwrap();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use tidings_accounting::{AccountId, Accounting, Counters, Factors, Options, Report, Stamp, Storage};
+use tidings_accounting::{AccountId, Accounting, Counters, Factors, LedgerTime, Options, Report, Storage};
 use tidings_node::server::{Cluster, Core, spawn_accounting};
 use tidings_protocol::Event;
 use tidings_tracker::workers::Workers;
@@ -36,7 +36,7 @@ pub struct Ledgers {
 struct Client {
     user: u32,
     transfers: Transfers,
-    echo: Option<Stamp>,
+    echo: Option<LedgerTime>,
 }
 
 /// Returns a client to the queue, even if its node crashes.

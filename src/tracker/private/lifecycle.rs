@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings_accounting::{Factors, Replica, Stamp, StorageError};
+use tidings_accounting::{Factors, LedgerTime, Replica, StorageError};
 use tidings_cluster::NodeId;
 use tidings_common::faults;
 use tokio::time::{sleep, timeout};
@@ -249,7 +249,7 @@ impl Private {
         self.wait_for_successor(self.accounting.latest(), patience).await.map_err(|_| HandoverError::Pending)
     }
 
-    async fn wait_for_successor(&self, through: Stamp, patience: Duration) -> Result<(), HandoverError> {
+    async fn wait_for_successor(&self, through: LedgerTime, patience: Duration) -> Result<(), HandoverError> {
         if faults::LEAVE_AT_ONCE.is_on() {
             return Ok(());
         }

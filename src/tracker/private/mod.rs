@@ -23,7 +23,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use siphasher::sip::SipHasher24;
-use tidings_accounting::{Accounting, Entry, Factors, Profile, Stamp};
+use tidings_accounting::{Accounting, Entry, Factors, LedgerTime, Profile};
 use tidings_common::clock::Clock;
 use tidings_config as config;
 use tidings_protocol::InfoHash;
@@ -157,8 +157,8 @@ impl Private {
     }
 
     /// Returns the wall-clock time. Unlike the stamps of announces, it is never ahead of this node's clock.
-    pub fn wall_time(&self) -> Stamp {
-        Stamp::from_millis(self.clock.now().wall_millis)
+    pub fn wall_time(&self) -> LedgerTime {
+        LedgerTime::from_millis(self.clock.now().wall_millis)
     }
 
     /// Returns the wall-clock time in seconds since the Unix epoch.

@@ -111,7 +111,7 @@ fn vacate(downloads: &mut Vec<Download>, torrent: u64, client: Downloader) {
 
 #[cfg(test)]
 mod tests {
-    use tidings_accounting::{Client, Counters, Factors, Report, Stamp};
+    use tidings_accounting::{Client, Counters, Factors, LedgerTime, Report};
 
     use super::*;
 
@@ -142,7 +142,7 @@ mod tests {
             echo: None,
             client: Some(Box::new(client)),
         };
-        Entry { account: account(torrent), stamp: Stamp(0), time, report }
+        Entry { account: account(torrent), stamp: LedgerTime::ZERO, time, report }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::hash::Hasher;
 use std::net::SocketAddr;
 
 use siphasher::sip::SipHasher13;
-use tidings_accounting::{AccountId, Stamp};
+use tidings_accounting::{AccountId, LedgerTime};
 use tidings_config::Unit3d;
 
 use super::sql::{Rows, values};
@@ -37,7 +37,7 @@ pub(super) struct HistoryRow {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Given {
     /// The stamp of the latest announce that the sums include.
-    pub latest: Stamp,
+    pub latest: LedgerTime,
     /// The time of that announce, in seconds since the Unix epoch.
     pub announced: u64,
     /// The account's volume, which only more announces raise.
@@ -66,7 +66,7 @@ pub(super) struct PeerRow {
 impl Given {
     /// Whether the row exists.
     pub(super) fn is_stored(&self) -> bool {
-        self.latest > Stamp(0)
+        self.latest > LedgerTime::ZERO
     }
 }
 
@@ -151,7 +151,7 @@ fn account_rows(row: &Row, settings: &Unit3d) -> AccountRows {
 
 fn given(row: &Row) -> Option<Given> {
     Some(Given {
-        latest: Stamp(row.get("latest")?),
+        latest: LedgerTime(row.get("latest")?),
         announced: row.get("announced")?,
         volume: row.get("volume")?,
         sums: Sums {

@@ -1,6 +1,6 @@
 //! The credit and the rows of an [`Update`], as tables of cases.
 
-use tidings_accounting::{Client, Counters, Entry, Factors, History, Report, Stamp};
+use tidings_accounting::{Client, Counters, Entry, Factors, History, LedgerTime, Report};
 use tidings_protocol::Event::{self, Started, Stopped};
 use tidings_swarm::MAX_USER_PEERS;
 
@@ -54,7 +54,7 @@ fn account(announces: &[Announce]) -> Account {
             })),
         };
         let time = FIRST + at;
-        history.add([&Entry { account: ID, stamp: Stamp(time * 1_000_000), time: time as u32, report }]);
+        history.add([&Entry { account: ID, stamp: LedgerTime(time * 1_000_000), time: time as u32, report }]);
     }
     history.account()
 }
@@ -99,7 +99,7 @@ fn site_gets_the_difference_from_what_it_was_given() {
         [Announce { left: 900, ..seeding(0, 0) }, Announce { downloaded: 400, left: 500, ..seeding(INTERVAL, 100) }];
     let all = Sums { uploaded: 200, downloaded: 200, raw_uploaded: 100, raw_downloaded: 400, ..NOTHING };
     let given = |announces: u64, uploaded| Given {
-        latest: Stamp((FIRST + (announces - 1) * INTERVAL) * 1_000_000),
+        latest: LedgerTime((FIRST + (announces - 1) * INTERVAL) * 1_000_000),
         volume: 500,
         sums: Sums { uploaded, ..all },
         ..Given::default()

@@ -10,7 +10,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
-use tidings_accounting::{AccountId, Factors, Stamp};
+use tidings_accounting::{AccountId, Factors, LedgerTime};
 use tidings_api::{
     AccountInfo, AccountPage, FactorsRequest, IssuedToken, MAX_PRIVATE_BATCH, Problem, Revocation, RotationRequest,
     SavedUser, SiteFactors, TokenKey, TokenRequest, TorrentInfo, TorrentPage, TorrentsRequest, Totals, UserInfo,
@@ -221,7 +221,7 @@ pub(super) async fn list_accounts(Enabled(private): Enabled, user: PathResult, q
         let ((user, _), (after, limit)) = (private.find_user(&segment(user))?, page::<u64>(query)?);
         wait_until_caught_up(&private).await?;
         let from = AccountId { user, torrent: after.map_or(0, |after| after.saturating_add(1)) };
-        let page = private.accounting.page(from..=AccountId { user, torrent: u64::MAX }, Stamp(0)).await?;
+        let page = private.accounting.page(from..=AccountId { user, torrent: u64::MAX }, LedgerTime::ZERO).await?;
         let has_more = page.accounts.len() > limit || page.next.is_some();
         let torrents = page.accounts.iter().take(limit).map(|(id, _)| id.torrent).collect();
         let mut info_hashes = run_blocking(move || private.info_hashes_of(&torrents)).await;

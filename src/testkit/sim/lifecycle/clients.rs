@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::FutureExt;
 use rand::RngExt;
-use tidings_accounting::{AccountId, Counters, Factors, Recorded, Report, Stamp};
+use tidings_accounting::{AccountId, Counters, Factors, LedgerTime, Recorded, Report};
 use tidings_api::{TorrentSpec, UserAccess, UserSpec};
 use tidings_protocol::{Event, InfoHash};
 use tidings_tracker::metadata::MetadataError;
@@ -26,7 +26,7 @@ pub(super) struct Client {
     transfers: Transfers,
     /// UDP has no `tracker id`.
     echoes: bool,
-    echo: Option<Stamp>,
+    echo: Option<LedgerTime>,
     /// Whether it starts a new account at a restart. The others have long histories.
     moves_on: bool,
     request: Option<Request>,

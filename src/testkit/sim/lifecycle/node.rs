@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tidings_accounting::{
-    ACCOUNTS_FILE, AccountId, Accounting, AccountingService, BackupPage, JOURNAL_FILE, Options, Stamp, Storage,
+    ACCOUNTS_FILE, AccountId, Accounting, AccountingService, BackupPage, JOURNAL_FILE, LedgerTime, Options, Storage,
     StorageError, Totals,
 };
 use tidings_cluster::NodeId;
@@ -238,7 +238,8 @@ impl Process {
         let mut totals = BTreeMap::new();
         let mut next = Some(AccountId::default());
         while let Some(from) = next {
-            let page = at_once(self.private.accounting.page(from..=AccountId::MAX, Stamp(0))).expect("the disk works");
+            let page =
+                at_once(self.private.accounting.page(from..=AccountId::MAX, LedgerTime::ZERO)).expect("the disk works");
             totals.extend(page.accounts.into_iter().map(|(id, account)| (id, account.totals)));
             next = page.next;
         }
