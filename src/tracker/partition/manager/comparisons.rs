@@ -21,7 +21,7 @@ use crate::partition::anti_entropy::pull::{PullError, PullKind, PullReport};
 use crate::partition::replication::Routes;
 
 /// Interval at which each partition is compared with one other copy. Partners rotate over the holders in this region
-/// and, if this node is the region's leader, the leaders of other regions.
+/// and, if this node is the owner in its region, the owners of other regions.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(45);
 /// Maximum concurrent comparisons.
 const MAX_RUNNING: usize = 32;
@@ -116,8 +116,8 @@ impl Comparisons {
         schedule.last = schedule.last.max(at);
     }
 
-    /// Schedules a comparison with `node` of a partition whose leader in some region has died.
-    pub(crate) fn leader_died(&mut self, partition: Partition, node: NodeId, now: Duration) {
+    /// Schedules a comparison with `node` of a partition whose owner in some region has died.
+    pub(crate) fn owner_died(&mut self, partition: Partition, node: NodeId, now: Duration) {
         self.postponed.insert((partition, node), now + FAILOVER_DELAY);
     }
 
@@ -271,8 +271,8 @@ impl RoundRobin {
 /// Returns the partners for regular comparisons of a partition.
 fn regular_partners(table: &RoutingTable, partition: Partition) -> Vec<NodeIndex> {
     let in_region = table.in_region(partition);
-    let leads = in_region.first() == Some(&table.me());
-    let cross_region = if leads { table.first_in_other_regions(partition) } else { &[] };
+    let is_owner = in_region.first() == Some(&table.me());
+    let cross_region = if is_owner { table.first_in_other_regions(partition) } else { &[] };
     in_region.iter().filter(|node| **node != table.me()).chain(cross_region).copied().collect()
 }
 
@@ -282,12 +282,12 @@ fn other_holder(table: &RoutingTable, partition: Partition) -> Option<NodeIndex>
 }
 
 /// Returns whether to compare a partition with a reconnected node: either it is a holder in this region, or it is a
-/// holder elsewhere and this node is the region's leader.
+/// holder elsewhere and this node is the owner in its region.
 fn is_shared(table: &RoutingTable, partition: Partition, node: &NodeId) -> bool {
     let Some(node) = table.index_of(node) else { return false };
     let in_region = table.in_region(partition);
-    let leads = in_region.first() == Some(&table.me());
-    in_region.contains(&node) || leads && table.candidates(partition).contains(&node)
+    let is_owner = in_region.first() == Some(&table.me());
+    in_region.contains(&node) || is_owner && table.candidates(partition).contains(&node)
 }
 
 #[cfg(test)]
@@ -307,7 +307,7 @@ mod tests {
         let mut view = View::new(["eu-1", "eu-2"].map(member)).await;
         view.refresh(Duration::ZERO);
         let mut comparisons = Comparisons::default();
-        comparisons.leader_died(Partition(1), "eu-2".into(), Duration::ZERO);
+        comparisons.owner_died(Partition(1), "eu-2".into(), Duration::ZERO);
         assert!(start(&mut comparisons, &view, 3).is_empty());
         view.connect().await;
         assert_eq!(start(&mut comparisons, &view, 4), [Partition(1)]);
@@ -319,7 +319,7 @@ mod tests {
         view.refresh(Duration::ZERO);
         view.connect().await;
         let mut comparisons = Comparisons::default();
-        comparisons.leader_died(Partition(1), "eu-2".into(), Duration::ZERO);
+        comparisons.owner_died(Partition(1), "eu-2".into(), Duration::ZERO);
         assert!(start(&mut comparisons, &view, 3).is_empty());
         assert_eq!(comparisons.waiting(), 0);
     }

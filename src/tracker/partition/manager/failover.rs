@@ -3,7 +3,7 @@
 //! A dead node may have had deltas from other regions that it had not relayed within its region, and deltas of its own
 //! region that it had not sent to the others.
 //!
-//! Invariant: when a partition's leader in a region (its first candidate there) dies, the new leader and the leaders of
+//! Invariant: when a partition's owner in a region (its first candidate there) dies, the new owner and the owners of
 //! the other regions compare their copies. No other node needs to act.
 
 use std::collections::BTreeMap;
@@ -19,18 +19,18 @@ pub(crate) fn comparisons(
     partitions: PartitionCount,
 ) -> Vec<(Partition, NodeId)> {
     let mut found = Vec::new();
-    // A node that is not a member leads nothing.
+    // A node that is not a member owns nothing.
     let Some(own_region) = after.own_region() else { return found };
     let me = after.node(after.me());
     for partition in partitions.iter() {
-        let (old, new) = (leaders(before, partition), leaders(after, partition));
-        if new.get(own_region).is_none_or(|leader| leader.id != me.id) {
+        let (old, new) = (owners(before, partition), owners(after, partition));
+        if new.get(own_region).is_none_or(|owner| owner.id != me.id) {
             continue;
         }
-        let replaced = |region: &Region| old.get(region).is_some_and(|leader| is_gone(after, leader));
-        for (region, leader) in new.iter().filter(|(region, _)| **region != own_region) {
+        let replaced = |region: &Region| old.get(region).is_some_and(|owner| is_gone(after, owner));
+        for (region, owner) in new.iter().filter(|(region, _)| **region != own_region) {
             if replaced(region) || replaced(own_region) {
-                found.push((partition, leader.id.clone()));
+                found.push((partition, owner.id.clone()));
             }
         }
     }
@@ -43,9 +43,9 @@ pub(crate) fn log_failovers(before: &RoutingTable, after: &RoutingTable, partiti
     for partition in partitions.iter() {
         let Some(&owner) = before.in_region(partition).first() else { continue };
         let owner = before.node(owner);
-        let leads = after.in_region(partition).first() == Some(&after.me());
-        // If the owner was this node, it is not gone: a leader is alive.
-        if leads && is_gone(after, owner) {
+        let is_owner = after.in_region(partition).first() == Some(&after.me());
+        // If the owner was this node, it is not gone, since it is running.
+        if is_owner && is_gone(after, owner) {
             *failed_over.entry(&owner.id).or_default() += 1;
         }
     }
@@ -67,13 +67,13 @@ fn is_gone(table: &RoutingTable, node: &TableNode) -> bool {
     now.is_none_or(|now| !now.alive || now.incarnation != node.incarnation)
 }
 
-/// The first candidate of each region.
-fn leaders(table: &RoutingTable, partition: Partition) -> BTreeMap<&Region, &TableNode> {
-    let mut leaders = BTreeMap::new();
+/// The owner in each region, which is its first candidate.
+fn owners(table: &RoutingTable, partition: Partition) -> BTreeMap<&Region, &TableNode> {
+    let mut owners = BTreeMap::new();
     for node in table.candidates(partition).iter().map(|at| table.node(*at)) {
-        leaders.entry(&node.region).or_insert(node);
+        owners.entry(&node.region).or_insert(node);
     }
-    leaders
+    owners
 }
 
 #[cfg(test)]
@@ -94,12 +94,12 @@ mod tests {
     }
 
     #[test]
-    fn region_leaders_compare_after_failover() {
-        let led_by = |table: &RoutingTable, at: Partition, id: &str| {
-            leaders(table, at).values().any(|leader| leader.id.as_str() == id)
+    fn region_owners_compare_after_failover() {
+        let owned_by = |table: &RoutingTable, at: Partition, id: &str| {
+            owners(table, at).values().any(|owner| owner.id.as_str() == id)
         };
         let before = table("eu-2", None);
-        let lost: Vec<Partition> = PARTITIONS.iter().filter(|at| led_by(&before, *at, "eu-1")).collect();
+        let lost: Vec<Partition> = PARTITIONS.iter().filter(|at| owned_by(&before, *at, "eu-1")).collect();
         assert!(!lost.is_empty());
 
         // Gossip may miss a quick restart.
@@ -109,10 +109,10 @@ mod tests {
             assert_eq!(
                 found.iter().map(|(at, _)| *at).collect::<Vec<_>>(),
                 lost,
-                "the new leader must compare all failed-over partitions"
+                "the new owner must compare all failed-over partitions"
             );
-            let leads = |(at, node): &(Partition, NodeId)| led_by(&before, *at, node.as_str());
-            assert!(found.iter().all(|it| leads(it) && it.1.as_str().starts_with("ap")));
+            let is_owner = |(at, node): &(Partition, NodeId)| owned_by(&before, *at, node.as_str());
+            assert!(found.iter().all(|it| is_owner(it) && it.1.as_str().starts_with("ap")));
 
             let mut elsewhere: Vec<Partition> = Vec::new();
             for me in ["ap-1", "ap-2"] {
