@@ -4,18 +4,15 @@
 
 mod acl;
 mod admin;
-mod backup;
 mod cluster;
 mod config;
 mod demo;
 mod doctor;
 #[cfg_attr(not(feature = "edge"), path = "edge_disabled.rs")]
 mod edge;
-mod emergency;
 mod events;
 mod generate;
 mod help;
-mod keys;
 mod load;
 mod lookup;
 mod private;
@@ -60,9 +57,9 @@ enum Command {
     /// Hand off a node's partitions and shut it down
     Leave(status::LeaveArgs),
     /// Back up a running node
-    Backup(backup::BackupArgs),
+    Backup(cluster::backup::BackupArgs),
     /// Restore a stopped node from a backup
-    Restore(backup::RestoreArgs),
+    Restore(cluster::backup::RestoreArgs),
     /// Manage cluster keys with an offline CA, and rotate shared keys
     ///
     /// Keep DIR on a secure machine that is not a node. It holds the cluster's certificate authority (ca.pem, ca.key)
@@ -80,7 +77,7 @@ enum Command {
     /// In a cluster from `tidings cluster init`, DIR is the issuer's cluster.authority_dir, and nodes fetch changed
     /// files within a minute.
     #[command(verbatim_doc_comment)]
-    Keys(keys::Args),
+    Keys(cluster::keys::Args),
     /// Show and edit the cluster-wide access lists
     ///
     ///   denied-torrents    info hashes to reject
@@ -102,12 +99,12 @@ enum Command {
     /// Read the stream of announce events
     Events(events::Args),
     /// Restore peers by replaying announce events into a cluster
-    Reconcile(events::reconcile::Args),
+    Reconcile(events::replay::Args),
     /// Temporarily shed load on all nodes
     ///
     /// Emergency mode raises the announce interval, tightens rate limits and disables full scrapes, as configured in
     /// the `[emergency]` section. It expires automatically.
-    Emergency(emergency::Args),
+    Emergency(cluster::emergency::Args),
     /// Send test announces to a tracker and validate the responses
     Probe(probe::Args),
     /// Load test a tracker and measure throughput, latency and lost peers

@@ -1,5 +1,8 @@
 //! `tidings cluster`: sets up the nodes of a cluster, and manages join tokens.
 
+pub(crate) mod backup;
+pub(crate) mod emergency;
+pub(crate) mod keys;
 mod node;
 mod token;
 

@@ -1,7 +1,7 @@
 //! The commands that read announce events: `tidings events` and `tidings reconcile`.
 
 mod checkpoint;
-pub(crate) mod reconcile;
+pub(crate) mod replay;
 mod tail;
 
 use std::io::{self, Write};

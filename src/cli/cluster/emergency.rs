@@ -7,7 +7,7 @@ use tidings_api::{EmergencyReport, EmergencyRequest};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{print, print_json};
 
-use super::admin::AdminArgs;
+use crate::admin::AdminArgs;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
