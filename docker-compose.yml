@@ -117,7 +117,7 @@ services:
         RUST_IMAGE: ${RUST_IMAGE:-rust:1.95-bookworm}
         DEBIAN_IMAGE: ${DEBIAN_IMAGE:-debian:bookworm-slim}
     container_name: ${CLUSTER_NAME:-tidings}-keys
-    command: [keys, init, --if-missing, /all-keys, --node, eu-1, eu-2, eu-3, us-1, us-2, ap-1, ap-2]
+    command: [cluster, keys, init, --if-missing, /all-keys, --node, eu-1, eu-2, eu-3, us-1, us-2, ap-1, ap-2]
     network_mode: none
     healthcheck: {disable: true}
     read_only: true

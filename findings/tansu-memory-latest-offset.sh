@@ -3,7 +3,7 @@
 #
 # Behaviour: ListOffsets answers "latest" with the base offset of the last batch plus one, instead of the offset after
 # its last record. The SQLite engine is right. A reader that stops at that watermark silently misses the rest of the
-# batch, so `tidings reconcile` waits for the end-of-partition event instead.
+# batch, so `tidings events replay` waits for the end-of-partition event instead.
 #
 # Output seen, after one batch of 100 records:
 #   memory: watermarks (0, 1), 100 records read

@@ -32,7 +32,7 @@ jobs:
           deploy/debian/build
           mkdir dist
           cp target/debian/*.deb dist/
-          tar -czf "dist/tidings-$GITHUB_REF_NAME-linux-$ARCH.tar.gz" LICENSE-* -C target/image tidings
+          tar -czf "dist/tidings-$GITHUB_REF_NAME-linux-$ARCH.tar.gz" LICENSE-* -C target/image tidings tidings-edge
       - uses: actions/upload-artifact@v4
         with:
           name: dist-${{ matrix.arch }}

@@ -47,10 +47,10 @@ struct Node {
 impl Bench {
     fn make_keys(&self) -> Result<()> {
         let mut command = Command::new(&self.binary);
-        command.args(["keys", "init"]).arg(self.dir.join("keys")).args(["--node", "n1", "--node", "n2"]);
-        let output = command.output().context("cannot run tidings keys")?;
+        command.args(["cluster", "keys", "init"]).arg(self.dir.join("keys")).args(["--node", "n1", "--node", "n2"]);
+        let output = command.output().context("cannot run tidings cluster keys")?;
         if !output.status.success() {
-            bail!("tidings keys: {}", String::from_utf8_lossy(&output.stderr));
+            bail!("tidings cluster keys: {}", String::from_utf8_lossy(&output.stderr));
         }
         Ok(())
     }

@@ -88,8 +88,8 @@ impl Server {
         // Left by an earlier round.
         let _ = std::fs::remove_dir_all(&keys_dir);
         let mut init = Command::new(&tools.tidings);
-        init.args(["keys", "init"]).arg(&keys_dir).args(NODES.map(|id| format!("--node={id}")));
-        ensure!(init.output()?.status.success(), "tidings keys init failed");
+        init.args(["cluster", "keys", "init"]).arg(&keys_dir).args(NODES.map(|id| format!("--node={id}")));
+        ensure!(init.output()?.status.success(), "tidings cluster keys init failed");
 
         let mut nodes = Vec::new();
         let mut seeds = Vec::new();

@@ -1,4 +1,4 @@
-# Example Alertmanager configuration for the rules from `tidings slo rules`. Replace the two webhook URLs.
+# Example Alertmanager configuration for the rules from `tidings generate rules`. Replace the two webhook URLs.
 route:
   receiver: tickets
   group_by: [alertname]

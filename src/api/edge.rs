@@ -65,7 +65,7 @@ pub struct PlanRequest {
     pub reason: String,
 }
 
-/// State of a site, as reported by its edge agent (`tidings edge run`).
+/// State of a site, as reported by its edge agent (`tidings-edge run`).
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SiteReport {

@@ -21,7 +21,7 @@ const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-All commands require the API token (admin.token_file); see `tidings leave --help`.
+All commands require the API token (admin.token_file); see `tidings cluster leave --help`.
 
 Examples:
   tidings acl show

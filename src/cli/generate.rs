@@ -1,54 +1,77 @@
-//! `tidings generate`: shell completions and man pages.
+//! `tidings generate`: files for other programs.
 
 use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Subcommand;
-use clap_complete::Shell;
+use tidings_telemetry::slo;
 use tidings_tools::failure::Failure;
 use tidings_tools::output::print;
+use tidings_tools::slo::{DASHBOARDS, rules};
+
+use crate::manual::Manual;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The Debian package installs both.
-
 Examples:
-  tidings generate completions bash > ~/.local/share/bash-completion/completions/tidings
-  tidings generate man ~/.local/share/man/man1")]
+  Generate and validate rules for the default objectives
+    tidings generate rules > tidings.rules.yml && promtool check rules tidings.rules.yml
+
+  Use the objectives in a configuration file and link alerts to your own runbook
+    tidings generate rules --config tidings.toml --runbook https://wiki.example.org/tidings
+
+  Write dashboards for Grafana's file provider
+    tidings generate dashboards /var/lib/grafana/dashboards/tidings
+
+  Install completions and man pages, as the Debian package does
+    tidings generate completions bash > ~/.local/share/bash-completion/completions/tidings
+    tidings generate man ~/.local/share/man/man1
+
+Regenerate the rules and dashboards after an upgrade, because metrics can change between versions.")]
 pub(crate) struct Args {
     #[command(subcommand)]
-    output: Output,
+    action: Action,
 }
 
 #[derive(Debug, Subcommand)]
-enum Output {
-    /// Print a completion script
-    Completions {
-        /// Shell to generate the script for
-        shell: Shell,
+enum Action {
+    /// Print Prometheus recording and alerting rules
+    Rules {
+        /// Configuration file to read the objectives from
+        #[arg(long, value_name = "FILE")]
+        config: Option<PathBuf>,
+        /// Runbook URL; each alert appends its lower-case name as the fragment
+        #[arg(long, value_name = "URL", default_value = slo::RUNBOOK)]
+        runbook: String,
     },
-    /// Write a man page for each command
-    Man {
+    /// Write Grafana dashboards as JSON files
+    Dashboards {
         /// Output directory, created if missing
         dir: PathBuf,
     },
+    #[command(flatten)]
+    Manual(Manual),
 }
 
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let mut command = crate::command().disable_help_subcommand(true);
-        // Expands the deferred subcommands.
-        command.build();
-        match self.output {
-            Output::Completions { shell } => {
-                let mut script = Vec::new();
-                clap_complete::generate(shell, &mut command, "tidings", &mut script);
-                print(&String::from_utf8_lossy(&script)).map(drop)
+        match self.action {
+            Action::Rules { config, runbook } => {
+                let settings = tidings_config::load_node(config.as_deref(), &[])?;
+                print(&rules(&settings, &runbook))?;
             }
-            Output::Man { dir } => {
-                let written = std::fs::create_dir_all(&dir).and_then(|()| clap_mangen::generate_to(command, &dir));
-                Ok(written.with_context(|| format!("cannot write to {}", dir.display()))?)
+            Action::Dashboards { dir } => {
+                std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+                for dashboard in DASHBOARDS {
+                    let path = dir.join(dashboard.file_name);
+                    // Default permissions, because Grafana runs as another user.
+                    std::fs::write(&path, dashboard.json)
+                        .with_context(|| format!("cannot write {}", path.display()))?;
+                    print(&format!("{}\n", path.display()))?;
+                }
             }
+            Action::Manual(manual) => manual.generate(crate::command())?,
         }
+        Ok(())
     }
 }

@@ -5,13 +5,11 @@ use std::fmt::Write;
 use clap::Command;
 
 /// Headings and their subcommands.
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 5] = [
     ("Run", &["demo", "serve", "config"]),
-    ("Manage a cluster", &["cluster", "leave", "backup", "restore", "keys", "acl", "emergency", "edge"]),
-    ("Observe and debug", &["status", "top", "lookup", "trace", "doctor", "slo"]),
+    ("Manage", &["cluster", "acl", "private", "events"]),
+    ("Observe and debug", &["status", "top", "lookup", "trace", "doctor"]),
     ("Test a tracker", &["probe", "load"]),
-    ("Private trackers", &["user", "torrent", "token", "factors"]),
-    ("Announce events", &["events", "reconcile"]),
     ("Other", &["generate", "help"]),
 ];
 

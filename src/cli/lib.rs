@@ -1,4 +1,4 @@
-//! The `tidings` command line. Each subcommand has a module with its `Args` and their `run` method.
+//! The command lines of `tidings` and `tidings-edge`. Each subcommand has a module with its `Args` and their `run` method.
 
 #![warn(unreachable_pub)]
 
@@ -8,17 +8,17 @@ mod cluster;
 mod config;
 mod demo;
 mod doctor;
-#[cfg_attr(not(feature = "edge"), path = "edge_disabled.rs")]
-mod edge;
+#[cfg(feature = "edge")]
+pub mod edge;
 mod events;
 mod generate;
 mod help;
 mod load;
 mod lookup;
+mod manual;
 mod private;
 mod probe;
 mod serve;
-mod slo;
 mod status;
 mod top;
 mod trace;
@@ -28,6 +28,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use tidings_tools::failure::Failure;
 
 /// A clustered BitTorrent tracker
 ///
@@ -50,34 +51,10 @@ enum Command {
     Serve(serve::Args),
     /// Print the default settings or check a settings file
     Config(config::Args),
-    /// Create or join a cluster, and manage join tokens
+    /// Set up, change and back up a cluster
     Cluster(cluster::Args),
     /// Show the members and the health of the cluster
     Status(status::Args),
-    /// Hand off a node's partitions and shut it down
-    Leave(status::LeaveArgs),
-    /// Back up a running node
-    Backup(cluster::backup::BackupArgs),
-    /// Restore a stopped node from a backup
-    Restore(cluster::backup::RestoreArgs),
-    /// Manage cluster keys with an offline CA, and rotate shared keys
-    ///
-    /// Keep DIR on a secure machine that is not a node. It holds the cluster's certificate authority (ca.pem, ca.key)
-    /// and one directory to copy to each node:
-    ///
-    ///   ca.pem               CA certificate
-    ///   node.pem, node.key   node certificate and private key
-    ///   gossip.keys          gossip encryption keys, the same on all nodes
-    ///   secret               placement and connection ID keys, the same on all nodes
-    ///   read-token           grants read access to the admin API, the same on all nodes
-    ///   crl.pem              certificate revocation list, if any
-    ///
-    /// Anyone with ca.key can issue node certificates, so never copy it out of DIR.
-    ///
-    /// In a cluster from `tidings cluster init`, DIR is the issuer's cluster.authority_dir, and nodes fetch changed
-    /// files within a minute.
-    #[command(verbatim_doc_comment)]
-    Keys(cluster::keys::Args),
     /// Show and edit the cluster-wide access lists
     ///
     ///   denied-torrents    info hashes to reject
@@ -88,23 +65,10 @@ enum Command {
     /// Changes reach all nodes within a second. Nodes that are down catch up when they return.
     #[command(verbatim_doc_comment)]
     Acl(acl::Args),
-    /// Manage the users of a private tracker, and show their totals
-    User(private::user::Args),
-    /// Register the torrents of a private tracker
-    Torrent(private::torrent::Args),
-    /// Sign and revoke the announce tokens of a private tracker
-    Token(private::token::Args),
-    /// Start or end freeleech or double upload for a whole private tracker
-    Factors(private::factors::Args),
-    /// Read the stream of announce events
+    /// Manage the users, torrents and tokens of a private tracker
+    Private(private::Args),
+    /// Read and replay the stream of announce events
     Events(events::Args),
-    /// Restore peers by replaying announce events into a cluster
-    Reconcile(events::replay::Args),
-    /// Temporarily shed load on all nodes
-    ///
-    /// Emergency mode raises the announce interval, tightens rate limits and disables full scrapes, as configured in
-    /// the `[emergency]` section. It expires automatically.
-    Emergency(cluster::emergency::Args),
     /// Send test announces to a tracker and validate the responses
     Probe(probe::Args),
     /// Load test a tracker and measure throughput, latency and lost peers
@@ -112,8 +76,6 @@ enum Command {
     /// A peer is identified by its source address and announced port. For IPv4 loopback targets, each source has its
     /// own address (127.x.y.1). For other targets, all peers share one address and differ only by port.
     Load(load::Args),
-    /// Generate Prometheus rules and Grafana dashboards
-    Slo(slo::Args),
     /// Show a live view of the nodes and their load
     Top(top::Args),
     /// Run a local cluster with simulated clients and inject failures
@@ -124,12 +86,7 @@ enum Command {
     Trace(trace::Args),
     /// Check this host and its cluster for configuration problems
     Doctor(doctor::Args),
-    /// Run the anycast, DNS failover and ACME agents
-    ///
-    /// The anycast agent runs next to the tracker and probes it through the anycast address. While the tracker is
-    /// healthy, BIRD advertises the site's preferred routes. The fallback route is never withdrawn.
-    Edge(edge::Args),
-    /// Generate shell completions and man pages
+    /// Generate alert rules, dashboards, shell completions and man pages
     Generate(generate::Args),
 }
 
@@ -147,7 +104,7 @@ Examples:
   tidings probe --target udp://HOST:6969                 test a tracker
   tidings doctor                                         report configuration problems
   tidings acl add denied-torrents HASH --reason TEXT     block a torrent on all nodes
-  tidings emergency start --for 1h --reason TEXT         shed load for an hour
+  tidings cluster backup FILE                            back up a running node
   tidings lookup HASH                                    find out why a torrent gets no peers
   tidings trace --slow                                   list slow announces
 
@@ -176,28 +133,22 @@ pub fn main() -> ExitCode {
         Some(Command::Cluster(args)) => args.run(),
         Some(Command::Generate(args)) => args.run(),
         Some(Command::Status(args)) => args.run(),
-        Some(Command::Leave(args)) => args.run(),
-        Some(Command::Backup(args)) => args.run(),
-        Some(Command::Restore(args)) => args.run(),
-        Some(Command::Keys(args)) => args.run(),
         Some(Command::Acl(args)) => args.run(),
-        Some(Command::User(args)) => args.run(),
-        Some(Command::Torrent(args)) => args.run(),
-        Some(Command::Token(args)) => args.run(),
-        Some(Command::Factors(args)) => args.run(),
+        Some(Command::Private(args)) => args.run(),
         Some(Command::Events(args)) => args.run(),
-        Some(Command::Reconcile(args)) => args.run(),
-        Some(Command::Emergency(args)) => args.run(),
         Some(Command::Probe(args)) => args.run(),
         Some(Command::Load(args)) => args.run(),
-        Some(Command::Slo(args)) => args.run(),
         Some(Command::Top(args)) => args.run(),
         Some(Command::Demo(args)) => args.run(),
         Some(Command::Lookup(args)) => args.run(),
         Some(Command::Trace(args)) => args.run(),
         Some(Command::Doctor(args)) => args.run(),
-        Some(Command::Edge(args)) => args.run(),
     };
+    exit_code(done)
+}
+
+/// Prints the error of a failed command.
+fn exit_code(done: Result<(), Failure>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

@@ -1,23 +1,17 @@
-//! `tidings status` and `tidings leave`.
+//! `tidings status`.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
-use std::time::Duration;
 
 use anyhow::anyhow;
-use tidings_api::{
-    ApiClient, BusyClient, ClientError, ClockStatus, ClusterStatus, ManagerStatus, MemberStatus, Severity, Transfer,
-};
+use tidings_api::{BusyClient, ClockStatus, ClusterStatus, ManagerStatus, MemberStatus, Severity, Transfer};
 use tidings_config::Replicate;
 use tidings_tools::failure::Failure;
 use tidings_tools::health;
 use tidings_tools::output::{columns, counted, print, print_json};
-use tokio::time::sleep;
 
 use super::admin::AdminArgs;
 
 const BAR_WIDTH: usize = 24;
-const LEAVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Minimum requests per second at which the busiest client is shown.
 const BUSY_CLIENT_RATE: f64 = 10.0;
 
@@ -39,50 +33,6 @@ pub(crate) struct Args {
     /// Print the status as JSON
     #[arg(long)]
     json: bool,
-}
-
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-In public mode, this equals SIGTERM or Ctrl-C. It returns immediately; the node stops once its partitions are handed off,
-or after cluster.leave_timeout. Run `tidings status` against another node to follow the progress.
-
-In private mode, the command first waits until another node has all users and totals, and fails if none is reachable.
-Keep the disk until `tidings status` on another node lists this one as left. After SIGTERM, it is expected back instead.
-
-Requires the API token, which the node writes to admin.token_file on its first start. The default is the file
-admin-token in node.data_dir or, if that is unset, in cluster.keys_dir. Without --token-file, the path comes from the
-settings file or the environment.
-
-Examples:
-  tidings leave --config cluster-configs/eu-1.toml
-  tidings leave --admin 10.0.0.1:7070 --token-file eu-1/admin-token")]
-pub(crate) struct LeaveArgs {
-    #[command(flatten)]
-    node: AdminArgs,
-}
-
-impl LeaveArgs {
-    pub(crate) fn run(self) -> Result<(), Failure> {
-        self.node.call(leave)?;
-        print("The node will hand off its partitions and then stop.\n")?;
-        Ok(())
-    }
-}
-
-/// Asks until the node leaves. Until then, it keeps serving, so interrupting this changes nothing.
-async fn leave(client: &ApiClient) -> Result<(), ClientError> {
-    let mut has_waited = false;
-    loop {
-        match client.leave().await {
-            Err(ClientError::Rejected { status, detail }) if status.as_u16() == 503 => {
-                if !std::mem::replace(&mut has_waited, true) {
-                    let _ = writeln!(io::stderr(), "Waiting, because {detail}. `tidings status` shows why.");
-                }
-                sleep(LEAVE_RETRY_DELAY).await;
-            }
-            result => return result,
-        }
-    }
 }
 
 impl Args {

@@ -9,7 +9,7 @@
 //! | `secret` | cluster-wide secret for placement and connection ids |
 //! | `read-token` | cluster-wide token for read access to the admin API; optional |
 //!
-//! `tidings cluster` or `tidings keys` creates the directory. Private files must not be world-readable.
+//! `tidings cluster` or `tidings cluster keys` creates the directory. Private files must not be world-readable.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -160,8 +160,8 @@ fn read_hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => "make the user that runs the node the owner of the key directory",
         _ => {
-            "copy the whole directory that tidings keys made for this node or, after the loss of a disk, run `tidings \
-             cluster join` or `tidings restore`"
+            "copy the whole directory that tidings cluster keys made for this node or, after the loss of a disk, run `tidings \
+             cluster join` or `tidings cluster restore`"
         }
     }
 }

@@ -14,7 +14,7 @@ use super::{off, size};
 pub struct Events {
     /// Write an event for each announce. Requires `dir` or `node.data_dir`.
     pub enabled: bool,
-    /// `"analytics"` identifies clients by pseudonym. `"recovery"` adds their addresses, which `tidings reconcile` needs.
+    /// `"analytics"` identifies clients by pseudonym. `"recovery"` adds their addresses, which `tidings events replay` needs.
     pub form: EventForm,
     /// Directory of the event files, which are also the spool for Kafka. If unset, `events` in `node.data_dir`.
     ///

@@ -252,7 +252,7 @@ pub struct Tls {
     /// Example: `"/etc/tidings/key.pem"`
     #[serde(with = "off")]
     pub key_file: Option<PathBuf>,
-    /// Serve the cluster-wide certificate obtained by `tidings edge certificate` instead of local files. HTTPS
+    /// Serve the cluster-wide certificate obtained by `tidings-edge certificate` instead of local files. HTTPS
     /// connections fail until it has been issued.
     pub shared: bool,
     /// Offer HTTP/2, over which rtorrent shares connections between torrents. Transmission 3.00 loses some announces
@@ -460,7 +460,7 @@ pub enum AccessMode {
     Deny,
 }
 
-/// Load shedding in emergency mode, which `tidings emergency start` enables cluster-wide for a limited time. Full
+/// Load shedding in emergency mode, which `tidings cluster emergency start` enables cluster-wide for a limited time. Full
 /// scrapes are disabled while it is active.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
@@ -533,7 +533,7 @@ pub struct Cluster {
     ///
     /// Example: `["tidings-1.example.org:7071"]`
     pub seeds: Vec<String>,
-    /// Directory with the node certificate and cluster keys, as created by `tidings cluster` or `tidings keys`.
+    /// Directory with the node certificate and cluster keys, as created by `tidings cluster` or `tidings cluster keys`.
     ///
     /// Example: `"/etc/tidings/keys"`
     #[serde(with = "off")]
@@ -706,7 +706,7 @@ impl Default for Telemetry {
 /// Valid SLO latency thresholds in milliseconds. Each is a bucket bound of the announce latency histogram.
 pub const LATENCY_BOUNDS: [u32; 10] = [1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500];
 
-/// Service-level objectives over 30 days, from which `tidings slo rules` generates Prometheus rules. They do not
+/// Service-level objectives over 30 days, from which `tidings generate rules` generates Prometheus rules. They do not
 /// affect request handling. Each target is a fraction from 0.94 to 0.999999.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]

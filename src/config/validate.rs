@@ -266,7 +266,7 @@ impl Settings {
             cluster.gossip_listen.is_none() || cluster.keys_dir.is_some() || cluster.secret_file.is_some(),
             ["cluster.keys_dir", "cluster.secret_file"],
             "a cluster needs a shared secret to map torrents to partitions: set cluster.keys_dir to a directory from \
-             `tidings keys init`, or cluster.secret_file to the same file on all nodes"
+             `tidings cluster keys init`, or cluster.secret_file to the same file on all nodes"
         );
         ensure!(
             cluster.seeds.is_empty() || cluster.gossip_listen.is_some(),
@@ -323,7 +323,7 @@ impl Settings {
         ensure!(
             cluster.keys_dir.is_some() || cluster.insecure || address.ip().is_loopback(),
             ["cluster.keys_dir"],
-            "{key} ({address}) is open to other hosts but has no keys: create them with `tidings keys init` and set \
+            "{key} ({address}) is open to other hosts but has no keys: create them with `tidings cluster keys init` and set \
              cluster.keys_dir, or set cluster.insecure = true on a network that you trust"
         );
         Ok(())

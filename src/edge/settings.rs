@@ -1,4 +1,4 @@
-//! The settings file of `tidings edge`.
+//! The settings file of `tidings-edge`.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -18,11 +18,11 @@ pub enum PkiError {
     /// A node would fail to load the generated directory.
     #[error(transparent)]
     Unusable(#[from] KeyDirError),
-    #[error("{0} not found; see `tidings keys --help`")]
+    #[error("{0} not found; see `tidings cluster keys --help`")]
     NotFound(PathBuf),
-    #[error("{0} is not a directory; create it with `tidings keys init`")]
+    #[error("{0} is not a directory; create it with `tidings cluster keys init`")]
     NotADirectory(PathBuf),
-    #[error("{0} already exists; use `tidings keys add` to add nodes, or choose a new directory")]
+    #[error("{0} already exists; use `tidings cluster keys add` to add nodes, or choose a new directory")]
     AuthorityExists(PathBuf),
     #[error("{0} already exists; move it away first")]
     NodeExists(PathBuf),
@@ -32,9 +32,9 @@ pub enum PkiError {
     DuplicateNodeId(String),
     #[error("{dir} has no certificate for node {id}")]
     UnknownNode { dir: PathBuf, id: String },
-    #[error("{0} has no {CERT}; create the node with `tidings keys add`")]
+    #[error("{0} has no {CERT}; create the node with `tidings cluster keys add`")]
     NoCertificate(PathBuf),
-    #[error("{0} has no node directories; create them with `tidings keys init`")]
+    #[error("{0} has no node directories; create them with `tidings cluster keys init`")]
     NoNodes(PathBuf),
     #[error("{0} and {1} differ: an earlier run was interrupted; copy one over the other")]
     SharedFileMismatch(PathBuf, PathBuf),

@@ -1,4 +1,4 @@
-//! The metric catalogue of the edge agent (`tidings edge run`).
+//! The metric catalogue of the edge agent (`tidings-edge run`).
 
 use super::metrics::{Metric, catalogue, counter, gauge};
 

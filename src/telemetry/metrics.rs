@@ -428,7 +428,7 @@ pub const EVENTS_SIZE: Metric = gauge("tidings_announce_events_size_bytes", &[],
 pub const RECONCILED_RECORDS: Metric = counter(
     "tidings_reconciled_records_total",
     &["result"],
-    "Records that `tidings reconcile` has sent to this node: changed, unchanged, expired, confined, rejected or invalid.",
+    "Records that `tidings events replay` has sent to this node: changed, unchanged, expired, confined, rejected or invalid.",
 );
 
 pub const PROCESS_RESIDENT_MEMORY: Metric =

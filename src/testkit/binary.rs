@@ -1,5 +1,6 @@
 //! The binary under test.
 
+use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -11,14 +12,28 @@ pub fn binary() -> PathBuf {
 
 /// Returns a command for the binary with a clean environment, optionally pinned to a core.
 pub fn command(core: Option<u64>) -> Command {
-    let mut command = match core {
+    match core {
         Some(core) => {
-            let mut taskset = Command::new("taskset");
+            let mut taskset = isolated("taskset");
             taskset.args(["-c", &core.to_string()]).arg(binary());
             taskset
         }
-        None => Command::new(binary()),
-    };
+        None => isolated(binary()),
+    }
+}
+
+/// Returns the `tidings-edge` beside [`binary`].
+pub fn edge_binary() -> PathBuf {
+    binary().with_file_name("tidings-edge")
+}
+
+/// Returns a command for [`edge_binary`] with a clean environment.
+pub fn edge_command() -> Command {
+    isolated(edge_binary())
+}
+
+fn isolated(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     // Ignores the settings of a node that is installed on this host.
     command.env("TIDINGS_CONFIG", "").stdin(std::process::Stdio::null());

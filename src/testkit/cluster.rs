@@ -58,10 +58,15 @@ impl Cluster {
         cluster
     }
 
-    /// Runs `tidings keys init` for all nodes that tests start.
+    /// Runs `tidings cluster keys init` for all nodes that tests start.
     pub fn init_keys(&self, dir: &Path) {
         let mut command = self.network.command("eu", &binary());
-        command.arg("keys").arg("init").arg(dir).arg("--node").args(SIX_NODES).args(["eu-3", "us-3", "ap-3", "eu-9"]);
+        command
+            .args(["cluster", "keys", "init"])
+            .arg(dir)
+            .arg("--node")
+            .args(SIX_NODES)
+            .args(["eu-3", "us-3", "ap-3", "eu-9"]);
         let output = command.output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
@@ -235,11 +240,11 @@ impl Cluster {
         std::thread::sleep(std::time::Duration::from_millis(1500));
     }
 
-    /// Runs `tidings leave` and waits for the node to exit successfully.
+    /// Runs `tidings cluster leave` and waits for the node to exit successfully.
     pub fn leave(&mut self, node: &str) {
         let region = node.split_once('-').unwrap().0;
         let mut command = self.network.command(region, &binary());
-        let output = command.args(["leave", "--config"]).arg(self.config(node)).output().unwrap();
+        let output = command.args(["cluster", "leave", "--config"]).arg(self.config(node)).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let status = self.wait_for_exit(node);
         assert!(status.success(), "{node} exited with {status}: {}", self.log(node));

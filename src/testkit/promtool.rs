@@ -55,7 +55,8 @@ pub fn fired_alerts(scrapes: &[(Duration, &Metrics)], prefixes: &[&str]) -> BTre
         "tests": [{ "interval": "1s", "input_series": Vec::from_iter(input), "promql_expr_test": [query] }],
     });
     let dir = TempDir::new().unwrap();
-    fs::write(dir.path().join("rules.yml"), command(None).args(["slo", "rules"]).output().unwrap().stdout).unwrap();
+    fs::write(dir.path().join("rules.yml"), command(None).args(["generate", "rules"]).output().unwrap().stdout)
+        .unwrap();
     fs::write(dir.path().join("test.yml"), test.to_string()).unwrap();
     let output = Command::new("promtool").args(["test", "rules", "test.yml"]).current_dir(&dir).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);

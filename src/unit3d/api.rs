@@ -25,7 +25,7 @@ enum ApiError {
     Malformed,
     #[error("not found")]
     NotFound,
-    #[error("this tracker has no .env to reload; change the factors of all nodes with `tidings factors`")]
+    #[error("this tracker has no .env to reload; change the factors of all nodes with `tidings private factors`")]
     NoReload,
     #[error(transparent)]
     Database(#[from] database::Error),

@@ -47,10 +47,10 @@ json() {
     python3 -c "import json, sys; it = json.load(sys.stdin); print($1)"
 }
 
-# Copies the binary out of the image to $WORK/tidings.
+# Copies the binaries out of the image to $WORK.
 extract_binary() {
     docker create --name "$PREFIX-image" "$CLUSTER_IMAGE" >/dev/null
-    docker cp "$PREFIX-image:/usr/bin/tidings" "$WORK/tidings"
+    docker cp "$PREFIX-image:/usr/bin/." "$WORK/"
 }
 
 build_package() {

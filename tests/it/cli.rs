@@ -218,8 +218,19 @@ fn ignores_kubernetes_service_links() {
 #[test]
 fn emergency_rejects_subsecond_durations() {
     for duration in ["0s", "1ms", "999ms"] {
-        let args =
-            ["emergency", "start", "--for", duration, "--reason", "test", "--by", "ann", "--admin", "127.0.0.1:1"];
+        let args = [
+            "cluster",
+            "emergency",
+            "start",
+            "--for",
+            duration,
+            "--reason",
+            "test",
+            "--by",
+            "ann",
+            "--admin",
+            "127.0.0.1:1",
+        ];
         let output = tidings_testkit::binary::command(None).args(args).output().unwrap();
         assert_eq!(output.status.code(), Some(2));
         assert_eq!(String::from_utf8_lossy(&output.stderr), "error: --for must be at least 1s\n");

@@ -63,7 +63,7 @@ fn write_files(dir: &Path, first: bool) {
     let made = tempfile::tempdir().unwrap();
     let keys = made.path().join("made");
     let mut init = Command::new(binary());
-    let output = init.args(["keys", "init"]).arg(&keys).args(["--node", NODE]).output().unwrap();
+    let output = init.args(["cluster", "keys", "init"]).arg(&keys).args(["--node", NODE]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     fs::create_dir_all(dir.join("keys")).unwrap();
     for file in fs::read_dir(keys.join(NODE)).unwrap().map(Result::unwrap) {

@@ -83,15 +83,17 @@ fn selects_node_by_flag_config_or_environment() {
     assert!(code == 0 && json.contains(r#""node": "tidings""#), "{json}");
 
     let (_wrong, wrong) = file("0123456789abcdef0123456789abcdef");
-    for arguments in [&["leave", "--admin", &admin][..], &["leave", "--admin", &admin, "--token-file", &wrong]] {
+    for arguments in
+        [&["cluster", "leave", "--admin", &admin][..], &["cluster", "leave", "--admin", &admin, "--token-file", &wrong]]
+    {
         let (code, output, errors) = run(arguments, &[]);
         assert_eq!((code, &*output), (2, ""), "{errors}");
         assert!(errors.contains("401") && errors.contains("admin.token_file"), "{errors}");
     }
-    let missing = run(&["leave", "--admin", &admin, "--token-file", "/nonexistent/token"], &[]);
+    let missing = run(&["cluster", "leave", "--admin", &admin, "--token-file", "/nonexistent/token"], &[]);
     assert!(missing.0 == 2 && missing.2.contains("--token-file"), "{missing:?}");
 
-    let (code, output, errors) = run(&["leave", "--config", &path], &[]);
+    let (code, output, errors) = run(&["cluster", "leave", "--config", &path], &[]);
     assert_eq!((code, &*output), (0, "The node will hand off its partitions and then stop.\n"), "{errors}");
     assert_eq!(tracker.child.wait().unwrap().code(), Some(0));
 }
@@ -131,7 +133,7 @@ fn https_requires_a_trusted_certificate() {
     });
     for (trusted, expected) in [(other.cert, 1), (server.cert, 0)] {
         let (_dir, ca_file) = file(&trusted.pem());
-        let (code, _, errors) = run(&["leave", "--admin", &url], &[("SSL_CERT_FILE", &ca_file)]);
+        let (code, _, errors) = run(&["cluster", "leave", "--admin", &url], &[("SSL_CERT_FILE", &ca_file)]);
         assert_eq!(code, expected, "{errors}");
     }
     assert_eq!(proxy.join().unwrap(), [None, Some("POST /eu-1/api/v1/leave HTTP/1.1".to_owned())]);
@@ -147,7 +149,7 @@ fn assert_fails(arguments: &[&str], variables: &[(&str, &str)], expected: i32, a
 #[test]
 fn unreachable_node_exits_with_1() {
     let closed = "127.0.0.1:1";
-    for command in ["status", "leave", "top --once", "trace", "acl show", "emergency show"] {
+    for command in ["status", "cluster leave", "top --once", "trace", "acl show", "cluster emergency show"] {
         let arguments: Vec<_> = command.split(' ').chain(["--admin", closed]).collect();
         assert_fails(&arguments, &[], 1, "check that the node is running and that this is its admin.listen");
     }

@@ -120,7 +120,7 @@ fn private_credit_survives_a_kill() {
     }
 
     site.signal("eu-1", Signal::KILL);
-    let uploaded = || site.json("eu-2", "user list")[0]["totals"]["uploaded"].clone();
+    let uploaded = || site.json("eu-2", "private user list")[0]["totals"]["uploaded"].clone();
     assert_eq!(uploaded(), 1000);
     assert_eq!(site.failure("eu-2", &target(&passkey(1), 1, "&uploaded=1500")), None);
     assert_eq!(uploaded(), 1500);

@@ -66,7 +66,7 @@ resource "aws_autoscaling_group" "nodes" {
     version = aws_launch_template.node[each.key].latest_version
   }
 
-  # Starts a new instance before it stops an old one. That follows a timer, so private mode uses `tidings leave` instead.
+  # Starts a new instance before it stops an old one. That follows a timer, so private mode uses `tidings cluster leave` instead.
   dynamic "instance_refresh" {
     for_each = local.private ? [] : ["Rolling"]
     content {

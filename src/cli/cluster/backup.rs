@@ -1,4 +1,4 @@
-//! `tidings backup` and `tidings restore`.
+//! `tidings cluster backup` and `tidings cluster restore`.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -14,8 +14,8 @@ use tidings_tools::failure::Failure;
 use tidings_tools::output::{counted, print};
 use tidings_tools::runtime::block_on;
 
+use super::node::make_data_dir;
 use crate::admin::AdminArgs;
-use crate::cluster::make_data_dir;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -25,8 +25,8 @@ and totals. On the issuer, it has the cluster's CA. With --admin, it has no sett
 The file is not encrypted, and only its owner can read it. An existing backup is replaced once the new one is complete.
 
 Examples:
-  tidings backup /var/backups/tidings.backup
-  tidings backup tidings.backup --admin 10.0.0.1:7070 --token-file admin-token")]
+  tidings cluster backup /var/backups/tidings.backup
+  tidings cluster backup tidings.backup --admin 10.0.0.1:7070 --token-file admin-token")]
 pub(crate) struct BackupArgs {
     /// The file to write
     file: PathBuf,
@@ -40,10 +40,10 @@ Stop the node first. The backup is merged into the data that the node still has,
 stay. Keys are restored only where they are missing, and the settings only if this host has none of its own.
 
 Examples:
-  tidings restore /var/backups/tidings.backup
-  tidings restore --accept-loss")]
+  tidings cluster restore /var/backups/tidings.backup
+  tidings cluster restore --accept-loss")]
 pub(crate) struct RestoreArgs {
-    /// A file from `tidings backup`
+    /// A file from `tidings cluster backup`
     #[arg(required_unless_present = "accept_loss")]
     file: Option<PathBuf>,
     /// Without a backup: go on with the users and totals that this node still has, because no other node has them

@@ -1,4 +1,4 @@
-//! `tidings emergency`: starts, stops and shows cluster-wide emergency mode.
+//! `tidings cluster emergency`: starts, stops and shows cluster-wide emergency mode.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use crate::admin::AdminArgs;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Starting and stopping require the API token (admin.token_file); see `tidings leave --help`.
+Starting and stopping require the API token (admin.token_file); see `tidings cluster leave --help`.
 
 Examples:
-  tidings emergency start --for 30m --reason \"flood of announces\"
-  tidings emergency show
-  tidings emergency stop --reason \"the flood is over\"")]
+  tidings cluster emergency start --for 30m --reason \"flood of announces\"
+  tidings cluster emergency show
+  tidings cluster emergency stop --reason \"the flood is over\"")]
 pub(crate) struct Args {
     #[command(flatten)]
     node: AdminArgs,

@@ -1,8 +1,9 @@
-//! `tidings cluster`: sets up the nodes of a cluster, and manages join tokens.
+//! `tidings cluster`: sets up, changes and backs up a cluster.
 
-pub(crate) mod backup;
-pub(crate) mod emergency;
-pub(crate) mod keys;
+mod backup;
+mod emergency;
+mod keys;
+mod leave;
 mod node;
 mod token;
 
@@ -22,7 +23,6 @@ use tidings_tools::failure::Failure;
 use tidings_tools::output::{columns, print, print_json};
 use tidings_tools::runtime::block_on;
 
-pub(crate) use self::node::make_data_dir;
 use self::node::{NodeArgs, assignment};
 use crate::admin::AdminArgs;
 
@@ -50,9 +50,24 @@ Nodes must reach each other on UDP 7071 and TCP 7072, and the first host on TCP 
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
+}
+
+// Not a doc comment, which clap would use as the description of every command that flattens this.
+#[derive(Debug, clap::Args)]
+struct ConfigArg {
     /// Settings file [default: /etc/tidings/tidings.toml]
     #[arg(long, value_name = "FILE", global = true)]
     config: Option<PathBuf>,
+}
+
+impl ConfigArg {
+    fn path(&self) -> PathBuf {
+        tidings_config::file(self.config.as_deref()).unwrap_or_else(|| tidings_config::DEFAULT_FILE.into())
+    }
+
+    fn load(&self) -> Result<Settings, Failure> {
+        Ok(tidings_config::load_node(self.config.as_deref(), &[])?)
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -64,6 +79,8 @@ enum Command {
     Init {
         #[command(flatten)]
         node: NodeArgs,
+        #[command(flatten)]
+        config: ConfigArg,
         /// Make a member of another cluster the issuer of a new one, keeping its data. For a cluster whose CA is lost
         #[arg(long)]
         force: bool,
@@ -74,6 +91,8 @@ enum Command {
     Join {
         #[command(flatten)]
         node: NodeArgs,
+        #[command(flatten)]
+        config: ConfigArg,
         /// Token from `tidings cluster init` or `tidings cluster token create`
         #[arg(long, required_unless_present = "token_file")]
         token: Option<String>,
@@ -91,6 +110,8 @@ enum Command {
     Bootstrap {
         #[command(flatten)]
         node: NodeArgs,
+        #[command(flatten)]
+        config: ConfigArg,
         /// File with at least 32 random characters, such as the output of `openssl rand -hex 32`
         #[arg(long, value_name = "FILE")]
         secret_file: PathBuf,
@@ -99,10 +120,16 @@ enum Command {
         seeds: Vec<String>,
     },
     /// Manage join tokens on the issuer's host
-    #[command(subcommand)]
-    Token(token::Command),
+    Token {
+        #[command(subcommand)]
+        command: token::Command,
+        #[command(flatten)]
+        config: ConfigArg,
+    },
     /// List the nodes that hold a valid certificate. Run this on the issuer's host
     Certificates {
+        #[command(flatten)]
+        config: ConfigArg,
         /// Print the list as JSON
         #[arg(long)]
         json: bool,
@@ -111,6 +138,8 @@ enum Command {
     ///
     /// Revokes all of the node's certificates, and the token that it has joined with.
     Revoke {
+        #[command(flatten)]
+        config: ConfigArg,
         /// The node's ID
         node: String,
         /// Revoke an ID that the issuer does not know, because it was restored from a backup from before the join
@@ -124,42 +153,75 @@ enum Command {
     Remove {
         /// The node's ID
         node: String,
-        /// Admin API of a running node: HOST:PORT, or an http:// or https:// URL
-        #[arg(long, value_name = "ADDRESS")]
-        admin: Option<String>,
-        /// File with that node's API token (a copy of admin.token_file)
-        #[arg(long, value_name = "FILE")]
-        token_file: Option<PathBuf>,
+        #[command(flatten)]
+        target: AdminArgs,
     },
+    /// Hand off a node's partitions and shut it down
+    Leave(leave::Args),
+    /// Back up a running node
+    Backup(backup::BackupArgs),
+    /// Restore a stopped node from a backup
+    Restore(backup::RestoreArgs),
+    /// Temporarily shed load on all nodes
+    ///
+    /// Emergency mode raises the announce interval, tightens rate limits and disables full scrapes, as configured in
+    /// the `[emergency]` section. It expires automatically.
+    Emergency(emergency::Args),
+    /// Manage cluster keys with an offline CA, and rotate shared keys
+    ///
+    /// Keep DIR on a secure machine that is not a node. It holds the cluster's certificate authority (ca.pem, ca.key)
+    /// and one directory to copy to each node:
+    ///
+    ///   ca.pem               CA certificate
+    ///   node.pem, node.key   node certificate and private key
+    ///   gossip.keys          gossip encryption keys, the same on all nodes
+    ///   secret               placement and connection ID keys, the same on all nodes
+    ///   read-token           grants read access to the admin API, the same on all nodes
+    ///   crl.pem              certificate revocation list, if any
+    ///
+    /// Anyone with ca.key can issue node certificates, so never copy it out of DIR.
+    ///
+    /// In a cluster from `tidings cluster init`, DIR is the issuer's cluster.authority_dir, and nodes fetch changed
+    /// files within a minute.
+    #[command(verbatim_doc_comment)]
+    Keys(keys::Args),
     /// Print the token that grants read access to the admin API of every node, for Prometheus
-    ReadToken,
+    ReadToken(ConfigArg),
 }
 
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let file = tidings_config::file(self.config.as_deref()).unwrap_or_else(|| tidings_config::DEFAULT_FILE.into());
-        let load = || tidings_config::load_node(self.config.as_deref(), &[]);
         let text = match self.command {
-            Command::Init { node, force } => init(&node.keep_address(&file)?, &file, force)?,
-            Command::Join { node, token, token_file, force } => {
+            Command::Init { node, config, force } => {
+                let file = config.path();
+                init(&node.keep_address(&file)?, &file, force)?
+            }
+            Command::Join { node, config, token, token_file, force } => {
+                let file = config.path();
                 let token = token_file.map_or_else(|| Ok(token.unwrap_or_default()), |file| read(&file))?;
                 let token = token.parse().map_err(|error| Failure::Settings(anyhow!("{error}")))?;
                 join(&node.keep_address(&file)?, &file, &token, force)?
             }
-            Command::Bootstrap { node, secret_file, seeds } => bootstrap(&node, &file, &read(&secret_file)?, seeds)?,
-            Command::Token(command) => return command.run(&load()?),
-            Command::Certificates { json } => return list_certificates(&load()?, json),
-            Command::Revoke { node, force } => revoke(&load()?, &node, force)?,
-            Command::Remove { node, admin, token_file } => {
+            Command::Bootstrap { node, config, secret_file, seeds } => {
+                bootstrap(&node, &config.path(), &read(&secret_file)?, seeds)?
+            }
+            Command::Revoke { config, node, force } => revoke(&config.load()?, &node, force)?,
+            Command::Remove { node, target } => {
                 pki::check_id(&node)?;
-                let target = AdminArgs { admin, config: self.config.clone(), token_file };
                 target.call(async |client| client.remove_member(&node).await)?;
                 format!("Removed {node}. The cluster no longer expects it.\n")
             }
-            Command::ReadToken => {
+            Command::ReadToken(config) => {
                 let missing = || Failure::Settings(anyhow!("this node has no {READ_TOKEN}: it is not in a cluster"));
-                read(&load()?.read_token_file().ok_or_else(missing)?)?
+                read(&config.load()?.read_token_file().ok_or_else(missing)?)?
             }
+            Command::Token { command, config } => return command.run(&config.load()?),
+            Command::Certificates { config, json } => return list_certificates(&config.load()?, json),
+            Command::Leave(args) => return args.run(),
+            Command::Backup(args) => return args.run(),
+            Command::Restore(args) => return args.run(),
+            Command::Emergency(args) => return args.run(),
+            Command::Keys(args) => return args.run(),
         };
         print(&text).map(drop)
     }
@@ -186,7 +248,7 @@ fn init(node: &NodeArgs, file: &Path, force: bool) -> Result<String, Failure> {
     let existing = node::existing(file)?.cluster;
     if existing.gossip_listen.is_some() && !force {
         return Err(Failure::Settings(anyhow!(
-            "this host is already in a cluster, according to {}; if that cluster's CA is lost, see `tidings restore`, or \
+            "this host is already in a cluster, according to {}; if that cluster's CA is lost, see `tidings cluster restore`, or \
              add --force to create a new one",
             file.display()
         )));
@@ -278,7 +340,7 @@ fn list_certificates(settings: &Settings, json: bool) -> Result<(), Failure> {
 fn revoke(settings: &Settings, node: &str, force: bool) -> Result<String, Failure> {
     Ok(format!(
         "{}If `tidings status` lists it as down, run `tidings cluster remove {node}`.\n\
-         If the host was compromised, check `tidings cluster certificates` and rotate the shared keys: tidings keys \
+         If the host was compromised, check `tidings cluster certificates` and rotate the shared keys: tidings cluster keys \
          rotate --help\n",
         revoke_keys(settings, node, force)?
     ))

@@ -146,7 +146,7 @@ impl NodeArgs {
 }
 
 /// Creates a missing data directory. For root, it gets the owner of the default one, which is the service's user.
-pub(crate) fn make_data_dir(dir: &Path) -> io::Result<()> {
+pub(super) fn make_data_dir(dir: &Path) -> io::Result<()> {
     if dir.exists() {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! `tidings edge certificate`.
+//! `tidings-edge certificate`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use super::{failed, invalid, run_agent};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  tidings edge certificate run                renew automatically until interrupted
-  tidings edge certificate run --once         obtain a certificate if needed, then exit
-  tidings edge certificate rotate --revoke    replace a compromised key and revoke its certificate
+  tidings-edge certificate run                renew automatically until interrupted
+  tidings-edge certificate run --once         obtain a certificate if needed, then exit
+  tidings-edge certificate rotate --revoke    replace a compromised key and revoke its certificate
 
-Settings come from the [certificate] section of the DNS settings file (`tidings edge dns config`).
+Settings come from the [certificate] section of the DNS settings file (`tidings-edge dns config`).
 
 Exit codes: 0 success, 1 runtime failure, 2 invalid arguments or settings, 3 rotated but not revoked.")]
 pub(crate) struct CertificateArgs {
@@ -51,7 +51,7 @@ enum Command {
     /// Replace the certificate and its private key now
     ///
     /// Run this once, at any site; agents can keep running. If a node was compromised, exclude it first with
-    /// `tidings keys revoke`, or it will receive the new key too.
+    /// `tidings cluster keys revoke`, or it will receive the new key too.
     Rotate {
         /// Also revoke the replaced certificate, with reason keyCompromise
         #[arg(long)]
@@ -92,7 +92,7 @@ async fn rotate(mut agent: CertificateAgent, names: &[String], revoke: bool) -> 
     agent.rotate(revoke).await.map_err(failure)?;
     print("Installed a new certificate and private key.\n")?;
     if revoke {
-        let hint = "revocation failed; retry with `tidings edge certificate revoke FILE`, here or at the site that \
+        let hint = "revocation failed; retry with `tidings-edge certificate revoke FILE`, here or at the site that \
                     ordered the certificate";
         agent.revoke_replaced().await.context(hint).map_err(Failure::Unfinished)?;
         print("Revoked the previous certificate.\n")?;

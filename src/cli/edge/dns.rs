@@ -1,4 +1,4 @@
-//! `tidings edge dns`.
+//! `tidings-edge dns`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use super::{failed, invalid, run_agent};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  tidings edge dns config > /etc/tidings/dns.toml    create a settings file
-  tidings edge dns plan                              preview the changes
-  tidings edge dns apply                             update all servers once
-  tidings edge dns run --interval 15s                update continuously, removing unhealthy addresses
+  tidings-edge dns config > /etc/tidings/dns.toml    create a settings file
+  tidings-edge dns plan                              preview the changes
+  tidings-edge dns apply                             update all servers once
+  tidings-edge dns run --interval 15s                update continuously, removing unhealthy addresses
 
 Exit codes: 0 success, 1 a server failed, 2 invalid arguments or settings, or an unsafe change.")]
 pub(crate) struct DnsArgs {

@@ -1,15 +1,16 @@
-//! `tidings edge`: anycast and DNS failover, change plans and ACME certificates.
+//! `tidings-edge`: anycast and DNS failover, change plans and ACME certificates.
 
 mod certificate;
 mod dns;
 mod plan;
 
 use std::path::PathBuf;
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use clap::Subcommand;
+use clap::{CommandFactory, Parser, Subcommand};
 use indicatif::ProgressBar;
 use tidings_common::clock::SystemClock;
 use tidings_edge::plans::Routes;
@@ -21,17 +22,27 @@ use tidings_tools::output::{print, print_json};
 use tidings_tools::runtime::{block_on, shutdown_token};
 use tokio_util::sync::CancellationToken;
 
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  tidings edge config > /etc/tidings/edge.toml    create a settings file
-  tidings edge run                                run the agent; stopping it leaves routes unchanged
-  tidings edge status                             show the site's health and routes
-  tidings edge drain                              move traffic to other sites before maintenance
-  tidings edge resume                             return this site to service
+use crate::manual::Manual;
 
-Exit codes: 0 success, 1 runtime failure, 2 invalid arguments or settings.")]
-pub(crate) struct Args {
+/// Anycast, DNS failover and ACME agents for Tidings
+///
+/// The anycast agent runs next to the tracker and probes it through the anycast address. While the tracker is healthy,
+/// BIRD advertises the site's preferred routes. The fallback route is never withdrawn.
+#[derive(Debug, Parser)]
+#[command(
+    name = "tidings-edge",
+    version,
+    after_help = "\
+Examples:
+  tidings-edge config > /etc/tidings/edge.toml    create a settings file
+  tidings-edge run                                run the agent; stopping it leaves routes unchanged
+  tidings-edge status                             show the site's health and routes
+  tidings-edge drain                              move traffic to other sites before maintenance
+  tidings-edge resume                             return this site to service
+
+Exit codes: 0 success, 1 runtime failure, 2 invalid arguments or settings."
+)]
+struct Cli {
     #[command(subcommand)]
     command: Command,
 }
@@ -66,6 +77,9 @@ enum Command {
     Audit(plan::AuditArgs),
     Dns(dns::DnsArgs),
     Certificate(certificate::CertificateArgs),
+    /// Generate shell completions and man pages
+    #[command(subcommand)]
+    Generate(Manual),
 }
 
 #[derive(Debug, clap::Args)]
@@ -81,8 +95,18 @@ impl ConfigArg {
     }
 }
 
-impl Args {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+/// Returns the command-line definition of `tidings-edge`, from which the documentation is generated and checked.
+pub fn command() -> clap::Command {
+    Cli::command()
+}
+
+/// Parses the process arguments of `tidings-edge` and runs the subcommand.
+pub fn main() -> ExitCode {
+    crate::exit_code(Cli::parse().run())
+}
+
+impl Cli {
+    fn run(self) -> Result<(), Failure> {
         match self.command {
             Command::Config => print(EXAMPLE).map(drop),
             Command::Run(config) => {
@@ -100,7 +124,7 @@ impl Args {
                 let drained = block_on(site::drain(&config.load()?, wait, progress));
                 spinner.finish_and_clear();
                 drained?.map_err(failed)?;
-                print("Site drained. Run `tidings edge resume` to return it to service.\n").map(drop)
+                print("Site drained. Run `tidings-edge resume` to return it to service.\n").map(drop)
             }
             Command::Status { config, json } => status(&config.load()?, json),
             Command::Resume(config) => resume(&config.load()?),
@@ -109,6 +133,7 @@ impl Args {
             Command::Audit(args) => args.run(),
             Command::Dns(args) => args.run(),
             Command::Certificate(args) => args.run(),
+            Command::Generate(manual) => manual.generate(command()),
         }
     }
 }

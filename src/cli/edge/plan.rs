@@ -1,4 +1,4 @@
-//! `tidings edge plan`, `execute` and `audit`.
+//! `tidings-edge plan`, `execute` and `audit`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -24,8 +24,8 @@ use super::{ConfigArg, failed, invalid};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  tidings edge plan --reason maintenance drain eu-1 > plan.json
-  tidings edge plan --reason \"eu outage\" promote us-1 ap-1 > plan.json
+  tidings-edge plan --reason maintenance drain eu-1 > plan.json
+  tidings-edge plan --reason \"eu outage\" promote us-1 ap-1 > plan.json
 
 Approvals: none for drain and resume, one for emergency or --break-glass, two to withdraw routes or change weights.
 Each approver runs:
@@ -114,13 +114,13 @@ impl PlanArgs {
 /// Each site verifies the signatures independently. It is safe to repeat an interrupted command.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Example: tidings edge execute plan.json ann.sig bob.sig
+Example: tidings-edge execute plan.json ann.sig bob.sig
 
 Exit codes: 0 applied at all affected sites, 1 failed or still pending, 2 plan rejected or invalid settings.")]
 pub(crate) struct ExecuteArgs {
     #[command(flatten)]
     config: ConfigArg,
-    /// Plan file written by `tidings edge plan`
+    /// Plan file written by `tidings-edge plan`
     plan: PathBuf,
     /// Signature files of the approvers
     signatures: Vec<PathBuf>,

@@ -1,4 +1,4 @@
-//! The progress of an unfinished `tidings reconcile`.
+//! The progress of an unfinished `tidings events replay`.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -1,7 +1,7 @@
-//! The commands that read announce events: `tidings events` and `tidings reconcile`.
+//! `tidings events`: reads and replays announce events.
 
 mod checkpoint;
-pub(crate) mod replay;
+mod replay;
 mod tail;
 
 use std::io::{self, Write};
@@ -26,6 +26,8 @@ pub(crate) struct Args {
 enum Action {
     /// Print recent announce events from files or from Kafka
     Tail(tail::Args),
+    /// Restore peers by replaying announce events into a cluster
+    Replay(replay::Args),
     /// Print the JSON Schema of an event
     Schema,
 }
@@ -34,6 +36,7 @@ impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         match self.action {
             Action::Tail(args) => args.run(),
+            Action::Replay(args) => args.run(),
             Action::Schema => print_json(&tidings_events::json_schema()),
         }
     }
@@ -66,8 +69,12 @@ impl SourceArgs {
         }
         let mut settings = tidings_config::load_node(config, &[])?;
         let events = &mut settings.events;
-        self.brokers.iter().for_each(|brokers| events.kafka_brokers = vec![brokers.clone()]);
-        self.topic.iter().for_each(|topic| events.kafka_topic.clone_from(topic));
+        if let Some(brokers) = &self.brokers {
+            events.kafka_brokers = vec![brokers.clone()];
+        }
+        if let Some(topic) = &self.topic {
+            events.kafka_topic.clone_from(topic);
+        }
         events.kafka_properties_file = self.properties.clone().or(events.kafka_properties_file.take());
         match KafkaOptions::from_settings(events) {
             Some(kafka) => Ok(Location::Kafka(kafka)),

@@ -1,4 +1,4 @@
-//! `tidings reconcile`: replays announce events into a cluster.
+//! `tidings events replay`: replays announce events into a cluster.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -38,10 +38,10 @@ Exit codes:
   3  interrupted, or the cluster refused some peers
 
 Examples:
-  tidings reconcile --dry-run                  count what would change
-  tidings reconcile                            restore the peers from this node's sink
-  tidings reconcile --follow                   keep a region that is cut off up to date
-  tidings reconcile backup/eu-1 backup/eu-2    replay copies of event directories")]
+  tidings events replay --dry-run                  count what would change
+  tidings events replay                            restore the peers from this node's sink
+  tidings events replay --follow                   keep a region that is cut off up to date
+  tidings events replay backup/eu-1 backup/eu-2    replay copies of event directories")]
 pub(crate) struct Args {
     #[command(flatten)]
     source: SourceArgs,
@@ -63,7 +63,7 @@ pub(crate) struct Args {
     #[arg(long)]
     allow_gaps: bool,
     /// File that records the progress until the run is complete
-    #[arg(long, value_name = "FILE", default_value = "tidings-reconcile.json")]
+    #[arg(long, value_name = "FILE", default_value = "tidings-replay.json")]
     checkpoint: PathBuf,
     /// Print the result as JSON
     #[arg(long)]

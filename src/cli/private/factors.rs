@@ -1,4 +1,4 @@
-//! `tidings factors`: freeleech and double upload for the whole site.
+//! `tidings private factors`: freeleech and double upload for the whole site.
 
 use tidings_api::{FactorsRequest, SiteFactors};
 use tidings_tools::failure::Failure;
@@ -10,9 +10,9 @@ use super::{Common, FactorArgs};
 Requires private.enabled and the API token (admin.token_file). Changes reach all nodes within a second.
 
 Examples:
-  tidings factors --download-factor 0     start freeleech
-  tidings factors --download-factor 100   end it
-  tidings factors                         show the factors")]
+  tidings private factors --download-factor 0     start freeleech
+  tidings private factors --download-factor 100   end it
+  tidings private factors                         show the factors")]
 pub(crate) struct Args {
     #[command(flatten)]
     common: Common,

@@ -1,9 +1,9 @@
-//! The commands of a private tracker: `tidings user`, `tidings torrent`, `tidings token` and `tidings factors`.
+//! `tidings private`: the users, torrents, tokens and factors of a private tracker.
 
-pub(crate) mod factors;
-pub(crate) mod token;
-pub(crate) mod torrent;
-pub(crate) mod user;
+mod factors;
+mod token;
+mod torrent;
+mod user;
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -12,6 +12,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, anyhow, bail};
+use clap::Subcommand;
 use indicatif::ProgressBar;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -22,6 +23,35 @@ use crate::admin::AdminArgs;
 
 /// Items per request. With them, a body stays below the API's 2 MiB.
 const BATCH_LEN: usize = 5000;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Manage users, and show their totals
+    User(user::Args),
+    /// Register torrents
+    Torrent(torrent::Args),
+    /// Sign and revoke announce tokens
+    Token(token::Args),
+    /// Start or end freeleech or double upload for the whole tracker
+    Factors(factors::Args),
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        match self.command {
+            Command::User(args) => args.run(),
+            Command::Torrent(args) => args.run(),
+            Command::Token(args) => args.run(),
+            Command::Factors(args) => args.run(),
+        }
+    }
+}
 
 // Not doc comments, which clap would use as the description of every command that flattens these.
 #[derive(Debug, clap::Args)]

@@ -1,4 +1,4 @@
-//! `tidings token`: signed announce tokens and their keys.
+//! `tidings private token`: signed announce tokens and their keys.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ A token takes the place of a passkey in an announce URL. Requires private.enable
 For the tokens with which nodes join a cluster, see `tidings cluster token`.
 
 Examples:
-  tidings token create ann --torrent release.torrent
-  tidings token invite --ttl 6h        keep swarms alive while the site is down
-  tidings token revoke --user ann
-  tidings token key --json             the key with which the site signs its own tokens
-  tidings token rotate --grace 0s      after a leak of that key")]
+  tidings private token create ann --torrent release.torrent
+  tidings private token invite --ttl 6h        keep swarms alive while the site is down
+  tidings private token revoke --user ann
+  tidings private token key --json             the key with which the site signs its own tokens
+  tidings private token rotate --grace 0s      after a leak of that key")]
 pub(crate) struct Args {
     #[command(flatten)]
     common: Common,

@@ -1,4 +1,4 @@
-//! `tidings torrent`: the torrents that a private tracker serves.
+//! `tidings private torrent`: the torrents that a private tracker serves.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -18,9 +18,9 @@ use super::{Common, FactorArgs, factors, read_lines};
 Requires private.enabled and the API token (admin.token_file). Changes reach all nodes within a second.
 
 Examples:
-  tidings torrent add release.torrent
-  tidings torrent add release.torrent --download-factor 0    make it freeleech
-  tidings torrent remove release.torrent")]
+  tidings private torrent add release.torrent
+  tidings private torrent add release.torrent --download-factor 0    make it freeleech
+  tidings private torrent remove release.torrent")]
 pub(crate) struct Args {
     #[command(flatten)]
     common: Common,
@@ -117,7 +117,7 @@ impl Args {
 
 fn table(torrents: &[TorrentInfo]) -> String {
     if torrents.is_empty() {
-        return "No torrents. Register one with `tidings torrent add FILE`.\n".into();
+        return "No torrents. Register one with `tidings private torrent add FILE`.\n".into();
     }
     let row =
         |it: &TorrentInfo| [it.info_hash.clone(), it.id.to_string(), factors(it.upload_factor, it.download_factor)];

@@ -1,4 +1,4 @@
-//! `tidings user`: users, their passkeys and their totals.
+//! `tidings private user`: users, their passkeys and their totals.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,12 +20,12 @@ const USERS_PER_PAGE: usize = 200;
 Requires private.enabled and the API token (admin.token_file). Changes reach all nodes within a second.
 
 Examples:
-  tidings user add ann                       prints the passkey
-  tidings user show ann                      totals by torrent
-  tidings user set ann --download-factor 0   personal freeleech
-  tidings user set ann --uploaded 20GiB      correct a total
-  tidings user rotate ann                    the old passkey works for another week
-  tidings user rotate ann --grace 0s         revoke a leaked passkey")]
+  tidings private user add ann                       prints the passkey
+  tidings private user show ann                      totals by torrent
+  tidings private user set ann --download-factor 0   personal freeleech
+  tidings private user set ann --uploaded 20GiB      correct a total
+  tidings private user rotate ann                    the old passkey works for another week
+  tidings private user rotate ann --grace 0s         revoke a leaked passkey")]
 pub(crate) struct Args {
     #[command(flatten)]
     common: Common,
@@ -221,7 +221,7 @@ fn cells(totals: &Totals) -> [String; 4] {
 
 fn user_table(users: &[UserInfo]) -> String {
     if users.is_empty() {
-        return "No users. Add one with `tidings user add NAME`.\n".into();
+        return "No users. Add one with `tidings private user add NAME`.\n".into();
     }
     let row = |user: &UserInfo| {
         let ([up, down, ratio, seed_time], flagged) = (cells(&user.totals), user.totals.flagged.to_string());

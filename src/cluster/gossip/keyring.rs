@@ -24,7 +24,7 @@ pub enum KeyRingError {
     Read { path: PathBuf, error: io::Error },
     #[error("{}:{line}: not a gossip key: a key is 64 hexadecimal digits", path.display())]
     Malformed { path: PathBuf, line: usize },
-    #[error("{} contains no gossip key: expected 64 hexadecimal digits (see tidings keys init)", path.display())]
+    #[error("{} contains no gossip key: expected 64 hexadecimal digits (see tidings cluster keys init)", path.display())]
     Empty { path: PathBuf },
     #[error("{}:{line}: more than {MAX_KEYS} gossip keys: remove old keys", path.display())]
     TooMany { path: PathBuf, line: usize },

@@ -36,7 +36,9 @@ pub(super) enum Mismatch {
     Superseded(String),
     #[error("certificate is not valid for node {0:?}; check the cluster's key files")]
     Certificate(String),
-    #[error("the certificate of {0:?} is revoked; to readmit the node, join it again or run tidings keys renew")]
+    #[error(
+        "the certificate of {0:?} is revoked; to readmit the node, join it again or run tidings cluster keys renew"
+    )]
     Revoked(String),
     #[error(
         "incompatible RPC protocol versions: {}-{} and {}-{}; upgrade the older node",

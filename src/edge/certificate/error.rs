@@ -36,7 +36,7 @@ pub enum CertificateError {
     StateDir(#[from] io::Error),
     #[error("{} is corrupt ({error}); delete it", path.display())]
     Corrupt { path: PathBuf, error: serde_json::Error },
-    #[error("no shared certificate to rotate; obtain one with `tidings edge certificate run --once`")]
+    #[error("no shared certificate to rotate; obtain one with `tidings-edge certificate run --once`")]
     NoCertificate,
     #[error("cannot read a certificate from {}: {error}", path.display())]
     ReadPem { path: PathBuf, error: pem::Error },

@@ -40,7 +40,7 @@ pub struct PlannedEmergency {
 /// Reason for rejecting a plan.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanRejection {
-    #[error("not in the canonical format written by `tidings edge plan`")]
+    #[error("not in the canonical format written by `tidings-edge plan`")]
     Malformed,
     #[error("no changes")]
     Empty,

@@ -25,11 +25,11 @@ const AGENT_GRACE_PERIOD: Duration = Duration::from_secs(3);
 pub enum DrainError {
     #[error("cannot update {}: {error}", path.display())]
     File { path: PathBuf, error: io::Error },
-    #[error("timed out waiting for the site to be depreferenced; check that `tidings edge run` and BIRD are running")]
+    #[error("timed out waiting for the site to be depreferenced; check that `tidings-edge run` and BIRD are running")]
     NotDepreferenced,
     #[error("site is depreferenced, but its announce rate is unavailable")]
     Admin(#[from] ClientError),
-    #[error("site still receives traffic; check that `tidings edge run` is running and that another site is preferred")]
+    #[error("site still receives traffic; check that `tidings-edge run` is running and that another site is preferred")]
     TrafficRemains,
 }
 

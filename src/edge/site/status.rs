@@ -34,7 +34,7 @@ pub struct SiteStatus {
 pub enum StatusError {
     #[error("the agent cannot be queried, because metrics_listen is disabled")]
     Disabled,
-    #[error("cannot reach the agent at {addr} ({error}); check that `tidings edge run` is running")]
+    #[error("cannot reach the agent at {addr} ({error}); check that `tidings-edge run` is running")]
     Unreachable { addr: SocketAddr, error: ClientError },
 }
 
@@ -61,8 +61,8 @@ impl SiteStatus {
         };
         let planned = self.planned_routes != Routes::Preferred;
         let obstacles = [
-            self.drained_locally.then(|| "drained on this host; run `tidings edge resume`".to_owned()),
-            planned.then(|| "drained by a change plan; execute a `tidings edge plan resume` plan".to_owned()),
+            self.drained_locally.then(|| "drained on this host; run `tidings-edge resume`".to_owned()),
+            planned.then(|| "drained by a change plan; execute a `tidings-edge plan resume` plan".to_owned()),
             unhealthy,
             (self.hold_down_seconds > 0).then(|| format!("held down for {hold_down} after repeated failures")),
             self.bird_error.as_ref().map(|error| format!("cannot update BIRD: {error}")),

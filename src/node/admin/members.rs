@@ -15,7 +15,7 @@ pub(super) fn list(context: &Context) -> Vec<MemberStatus> {
             (Some(member), Expectation::Removed) if member.state == MemberState::Down => {
                 member.state = MemberState::Left
             }
-            // It has stopped without `tidings leave`, or without handing over its data.
+            // It has stopped without `tidings cluster leave`, or without handing over its data.
             (Some(member), Expectation::Running { .. })
                 if member.state == MemberState::Left && context.settings.private.enabled =>
             {

@@ -29,7 +29,7 @@ const IDENTITY_FILES: [&str; 4] = ["admin-token", "secret", "seeds", LISTS_FILE]
 pub enum BackupError {
     #[error("cannot {action} {}: {error}", path.display())]
     Io { action: &'static str, path: PathBuf, error: io::Error },
-    #[error("{} is damaged, incomplete, or not from `tidings backup`", .0.display())]
+    #[error("{} is damaged, incomplete, or not from `tidings cluster backup`", .0.display())]
     Malformed(PathBuf),
     #[error("the node's reply is not a part of a backup; is this command as new as the node?")]
     UnexpectedReply,

@@ -49,7 +49,7 @@ impl Files {
 }
 
 /// Only warns, because container runtimes mount secrets world-readable. Exposed files in `cluster.keys_dir` are an
-/// error, since `tidings keys` creates them private.
+/// error, since `tidings cluster keys` creates them private.
 fn warn_about_exposed_secrets(settings: &Settings) {
     let own = settings.node.data_dir.as_ref().map(|dir| dir.join(SECRET));
     for path in settings

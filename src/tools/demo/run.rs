@@ -78,7 +78,7 @@ async fn run_async(options: &Options, workdir: &WorkDir) -> Result<(), Failure> 
     let mut members = Vec::new();
     if options.private {
         let config = demo.nodes.borrow().file(&demo.topology.borrow().nodes[0].id, "toml");
-        text += &format!("Totals: tidings user list --config {}\n", config.display());
+        text += &format!("Totals: tidings private user list --config {}\n", config.display());
         let admin = demo.nodes.borrow().admin_client(&demo.topology.borrow().nodes[0])?;
         members = members::register(&admin, regions.len()).await?;
     }

@@ -117,7 +117,8 @@ impl FileFacts {
                 Check::Keys,
                 problem.clone(),
                 "The node cannot start or reload with this file.",
-                "check the configured path and the file's permissions; see tidings keys --help for new keys".into(),
+                "check the configured path and the file's permissions; see tidings cluster keys --help for new keys"
+                    .into(),
             );
         }
         match &self.data_dir {
@@ -161,11 +162,13 @@ impl Certificate {
         let (effect, action) = match kind {
             CertificateKind::Node => (
                 "After expiry, other nodes close their links to this node.",
-                format!("on the CA host: tidings keys renew DIR --node {id}; then copy the files here and send SIGHUP"),
+                format!(
+                    "on the CA host: tidings cluster keys renew DIR --node {id}; then copy the files here and send SIGHUP"
+                ),
             ),
             CertificateKind::Authority => (
                 "After expiry, all links between nodes fail.",
-                "tidings keys rotate DIR authority (see --help for the steps)".to_owned(),
+                "tidings cluster keys rotate DIR authority (see --help for the steps)".to_owned(),
             ),
             CertificateKind::Https => (
                 "After expiry, HTTPS announces fail.",

@@ -15,7 +15,7 @@ macro_rules! dashboard {
     };
 }
 
-/// The dashboards that `tidings slo dashboards` writes.
+/// The dashboards that `tidings generate dashboards` writes.
 pub const DASHBOARDS: [Dashboard; 6] = [
     dashboard!("tidings-overview.json"),
     dashboard!("tidings-regions.json"),

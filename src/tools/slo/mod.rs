@@ -1,4 +1,4 @@
-//! `tidings slo`: generates Prometheus rules and Grafana dashboards.
+//! `tidings generate`: generates Prometheus rules and Grafana dashboards.
 
 mod alert;
 mod alerts;

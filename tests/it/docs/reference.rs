@@ -71,10 +71,13 @@ fn event_schema_is_up_to_date() {
 
 #[test]
 fn cli_page_is_up_to_date() {
-    let mut command = without_env_values(tidings::command());
-    command.build();
     let mut page = "# Command line\n".to_owned();
-    append_help(&mut page, "tidings", &mut command);
+    for command in [tidings::command(), tidings::edge::command()] {
+        let name = command.get_name().to_owned();
+        let mut command = without_env_values(command);
+        command.build();
+        append_help(&mut page, &name, &mut command);
+    }
     assert_page("cli", &page);
 }
 

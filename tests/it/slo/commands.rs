@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tidings_testkit::binary::binary;
+use tidings_testkit::binary::{binary, edge_binary};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::network::{Namespaces, Network, REGIONS};
 use tidings_testkit::wait::wait_until;
@@ -14,7 +14,7 @@ use crate::slo::runbook::{sections, spans};
 use crate::slo::{read, write_certificate};
 
 /// Programs that are safe to run. Others (`dig`, `sysctl`, `chronyc`, `perf`) contact other hosts or modify this one.
-const PROGRAMS: [&str; 8] = ["curl", "df", "du", "ls", "nstat", "openssl", "ss", "tidings"];
+const PROGRAMS: [&str; 9] = ["curl", "df", "du", "ls", "nstat", "openssl", "ss", "tidings", "tidings-edge"];
 /// Host names used in the runbook.
 const HOSTS: [(&str, &str); 2] = [("10.77.1.1", "eu.example.org"), ("10.77.2.1", "us.example.org")];
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
@@ -26,11 +26,11 @@ fn runbook_commands_work() {
     let runbook = read("docs/guide/runbook.md");
     let mut commands = commands(&runbook);
     // `leave` runs last because it stops the node.
-    commands.sort_by_key(|command| command.starts_with("tidings leave"));
+    commands.sort_by_key(|command| command.starts_with("tidings cluster leave"));
     assert!(commands.len() > 20, "{commands:#?}");
     // `cluster remove` needs a node that is down.
     let changes_members =
-        |command: &str| command.starts_with("tidings leave") || command.starts_with("tidings cluster remove");
+        |command: &str| command.starts_with("tidings cluster leave") || command.starts_with("tidings cluster remove");
     for command in commands.iter().filter(|command| !changes_members(command)) {
         let (code, text) = fixture.run("eu", command);
         assert_eq!(code, Some(0), "{command}: {text}");
@@ -39,7 +39,7 @@ fn runbook_commands_work() {
 
     let leave = commands.last().unwrap();
     let (code, text) = fixture.run("eu", leave);
-    assert!(code == Some(0) && leave.starts_with("tidings leave"), "{leave}: {text}");
+    assert!(code == Some(0) && leave.starts_with("tidings cluster leave"), "{leave}: {text}");
     assert!(fixture.cluster.wait_for_exit("eu-1").success());
 }
 
@@ -61,6 +61,7 @@ fn commands(text: &str) -> Vec<String> {
         // `tidings probe` and the like name a command; `curl -u …` shows an option.
         let is_whole = match program {
             "tidings" => words.count() > 1,
+            "tidings-edge" => words.count() > 0,
             "curl" => command.contains("http://"),
             _ => true,
         };
@@ -84,6 +85,7 @@ impl Fixture {
         let mut cluster = Cluster::new(Network::Namespaces(network), &[]);
         let home = TempDir::new().unwrap();
         std::os::unix::fs::symlink(binary(), home.path().join("tidings")).unwrap();
+        std::os::unix::fs::symlink(edge_binary(), home.path().join("tidings-edge")).unwrap();
         write_certificate(home.path(), HOSTS[0].1, 2100);
         let file = |key: &str, name: &str| format!("{key}=\"{}\"", home.path().join(name).display());
         let settings = [
@@ -102,7 +104,7 @@ impl Fixture {
         NODES[1..].iter().for_each(|node| cluster.start_node(node));
         cluster.wait_ready();
         let fixture = Self { cluster, home };
-        let (code, text) = fixture.run("eu", "tidings keys init ~/tracker-keys --node eu-1 eu-2 us-1");
+        let (code, text) = fixture.run("eu", "tidings cluster keys init ~/tracker-keys --node eu-1 eu-2 us-1");
         assert_eq!(code, Some(0), "{text}");
         fixture
     }
@@ -113,14 +115,14 @@ impl Fixture {
         let prober = "tidings probe --listen 127.0.0.1:7080 --target udp://eu.example.org:6969 --interval 1s \
                       >/dev/null & \
                       until curl -so /dev/null http://127.0.0.1:7080/healthz; do sleep 0.02; done; ";
-        let agent = "tidings edge run --config ~/tidings-edge.toml >/dev/null & \
+        let agent = "tidings-edge run --config ~/tidings-edge.toml >/dev/null & \
                      until curl -so /dev/null http://127.0.0.1:7081/healthz; do sleep 0.02; done; ";
         let prober = match command {
             command if command.contains("127.0.0.1:7080") => prober,
             command if command.contains("127.0.0.1:7081") => agent,
             _ => "",
         };
-        let command = command.replace("tidings edge resume", "tidings edge resume --config ~/tidings-edge.toml");
+        let command = command.replace("tidings-edge resume", "tidings-edge resume --config ~/tidings-edge.toml");
         let command = command.replace("PID", &self.cluster.pid("eu-1").to_string());
         let mut shell = self.cluster.network.command(region, Path::new("bash"));
         shell.args(["-c", &format!("set -o pipefail; trap 'kill $(jobs -p) 2>/dev/null' EXIT; {prober}{command}")]);

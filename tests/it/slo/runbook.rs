@@ -52,7 +52,9 @@ fn documented_commands_parse() {
         assert!(commands.len() >= min, "{page}: too few commands: {commands:#?}");
         total += if min == 0 { commands.len() } else { 0 };
         for command in commands {
-            if let Err(error) = tidings::command().try_get_matches_from(words(&command))
+            let is_edge = command.starts_with("tidings-edge ");
+            let definition = if is_edge { tidings::edge::command() } else { tidings::command() };
+            if let Err(error) = definition.try_get_matches_from(words(&command))
                 && error.exit_code() != 0
             {
                 panic!("{page}: {command}: {error}");
@@ -70,7 +72,7 @@ fn commands_in(text: &str, with_spans: bool) -> Vec<String> {
     blocks.chain(spans).flat_map(|line| own_commands(&line)).collect()
 }
 
-/// Extracts the `tidings` invocations from a shell line, including loops, `docker exec` and `cargo run`.
+/// Extracts the invocations of both binaries from a shell line, including loops, `docker exec` and `cargo run`.
 fn own_commands(line: &str) -> Vec<String> {
     let own = |command: &str| {
         let command = command.split(" | ").next()?.split(" > ").next()?.trim();
@@ -80,7 +82,7 @@ fn own_commands(line: &str) -> Vec<String> {
             None => command,
         };
         let command = command.replace("cargo run -- ", "tidings ");
-        command.starts_with("tidings ").then_some(command)
+        (command.starts_with("tidings ") || command.starts_with("tidings-edge ")).then_some(command)
     };
     let line = line.split(" #").next().unwrap_or_default().replace(" && ", "; ").replace(" & ", "; ");
     line.split("; ").filter_map(own).collect()

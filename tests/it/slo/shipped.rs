@@ -23,7 +23,7 @@ fn rules_and_dashboards_are_up_to_date() {
 #[test]
 fn cli_generates_rules_and_dashboards() {
     let run = |arguments: &[&str]| {
-        let output = command(None).arg("slo").args(arguments).output().unwrap();
+        let output = command(None).arg("generate").args(arguments).output().unwrap();
         (output.status.code(), String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap())
     };
     assert_eq!(run(&["rules"]), (Some(0), rules(), String::new()));

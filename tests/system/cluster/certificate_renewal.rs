@@ -20,7 +20,7 @@ fn cluster_outlives_its_initial_certificates() {
     let keys = cluster.dir.path().join("keys");
     let validity_secs = choose(20.0, 120.0);
     let mut renew = cluster.network.command("eu", &binary());
-    renew.arg("keys").arg("renew").arg(&keys).args(["--days", &(validity_secs / 86_400.0).to_string()]);
+    renew.args(["cluster", "keys", "renew"]).arg(&keys).args(["--days", &(validity_secs / 86_400.0).to_string()]);
     assert!(renew.output().unwrap().status.success());
     let mut watch = renew.arg("--watch").stdout(Stdio::null()).spawn().unwrap();
     nodes.iter().for_each(|node| cluster.start_node(node));

@@ -122,7 +122,7 @@ fn check_replies_and_views(wan: Wan) {
     figures.within("ACL propagation", acl::wait_until_denied(cluster, &[HOLDER], &denied), Duration::from_secs(5));
     figures.assert_passed();
 
-    // The two steps of `tidings edge execute` that cross the link.
+    // The two steps of `tidings-edge execute` that cross the link.
     call(cluster, GATEWAY, "POST /api/v1/plans", r#"{"text": "drain", "author": "ann", "reason": "a test"}"#);
     wait_until("the plan arrives", || call(cluster, HOLDER, "GET /api/v1/plans", "")["plans"][0]["text"] == "drain");
     let digest = "ab".repeat(32);

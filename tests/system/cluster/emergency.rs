@@ -8,10 +8,10 @@ use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
 use tidings_testkit::wait::wait_until;
 
-/// Runs `tidings emergency` against us-1.
+/// Runs `tidings cluster emergency` against us-1.
 fn emergency(cluster: &Cluster, arguments: &[&str]) {
     let mut command = cluster.network.command("us", &binary());
-    command.arg("emergency").args(arguments).args(["--reason", "an exercise", "--admin"]);
+    command.args(["cluster", "emergency"]).args(arguments).args(["--reason", "an exercise", "--admin"]);
     command.arg(format!("{}:7070", cluster.network.ip("us-1")));
     command.arg("--token-file").arg(cluster.dir.path().join("keys/us-1/admin-token"));
     let output = command.output().unwrap();

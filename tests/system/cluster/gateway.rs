@@ -137,7 +137,7 @@ fn many_gateways_join_quickly() {
     let names: Vec<String> =
         (0..count).map(|number| format!("{}-{}", ["eu", "us"][number % 2], number / 2 + 10)).collect();
     let mut add = command(None);
-    add.args(["keys", "add"]).arg(cluster.dir.path().join("keys")).arg("--node").args(&names);
+    add.args(["cluster", "keys", "add"]).arg(cluster.dir.path().join("keys")).arg("--node").args(&names);
     let output = add.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     ["eu-1", "us-1"].into_iter().for_each(|node| cluster.start_node(node));

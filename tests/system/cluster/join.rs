@@ -120,7 +120,7 @@ fn certificates_renew_keys_rotate_and_revocation_excludes() {
     let authority = eu.path("data/authority");
     for kind in ["gossip", "authority"] {
         for _ in 0..3 {
-            eu.succeed(&format!("keys rotate {} {kind} --days 0.0004", authority.display()));
+            eu.succeed(&format!("cluster keys rotate {} {kind} --days 0.0004", authority.display()));
             let is_synced =
                 |name| us.read(&format!("data/keys/{name}")) == eu.read(&format!("data/authority/eu-1/{name}"));
             wait_until("the files are fetched", || ["gossip.keys", "ca.pem"].into_iter().all(is_synced));
@@ -168,7 +168,7 @@ fn root_writes_keys_as_the_data_directory_owner() {
         std::os::unix::fs::chown(path, Some(4321), Some(4321)).unwrap();
     }
     host.succeed(&host.setup("init"));
-    host.succeed(&format!("keys rotate {} gossip", host.path("data/authority").display()));
+    host.succeed(&format!("cluster keys rotate {} gossip", host.path("data/authority").display()));
     for name in ["", "ca.key", "tokens.json", "eu-1/node.key", "eu-1/gossip.keys"] {
         assert_eq!(fs::metadata(host.path("data/authority").join(name)).unwrap().uid(), 4321, "{name}");
     }

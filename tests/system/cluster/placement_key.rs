@@ -33,7 +33,7 @@ fn peers_survive_placement_key_rotation() {
     }
 
     let keys = cluster.dir.path().join("keys");
-    let rotated = command(None).args(["keys", "rotate"]).arg(keys).arg("placement").output().unwrap();
+    let rotated = command(None).args(["cluster", "keys", "rotate"]).arg(keys).arg("placement").output().unwrap();
     assert!(rotated.status.success(), "{}", String::from_utf8_lossy(&rotated.stderr));
     let (_, log) = cluster.run_until_exit("eu-3", &[]);
     assert!(log.contains("cluster.secret_file"), "the new key must conflict with the old key: {log}");

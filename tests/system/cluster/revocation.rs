@@ -32,7 +32,8 @@ fn revoked_node_is_evicted_permanently() {
     // Only eu-1 is signalled to reload the revocation list.
     let keys = cluster.dir.path().join("keys");
     let mut command = cluster.network.command("eu", &binary());
-    let output = command.args(["keys", "revoke", keys.to_str().unwrap(), "--node", "eu-3"]).output().unwrap();
+    let output =
+        command.args(["cluster", "keys", "revoke", keys.to_str().unwrap(), "--node", "eu-3"]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let start = Instant::now();
     cluster.signal("eu-1", Signal::HUP);

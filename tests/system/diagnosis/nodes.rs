@@ -158,7 +158,7 @@ fn routine_maintenance_raises_nothing() {
         site.launch(node, &[]);
         site.wait_ready();
     }
-    assert_eq!(run(&site, "eu-3", "leave").0, 0);
+    assert_eq!(run(&site, "eu-3", "cluster leave").0, 0);
     assert!(site.wait_for_exit("eu-3").success());
     wait_until_healthy(&site, "eu-1");
     loop {

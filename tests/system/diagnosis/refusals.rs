@@ -57,7 +57,7 @@ fn wrong_passkey_and_disabled_user() {
     assert_line(&trace, &["wrong_credential: the passkey or token is unknown"]);
     assert_line(&trace, &["authorize", "eu-2"]);
 
-    assert_eq!(run(&site, "eu-2", "user set user2 --access disabled").0, 0);
+    assert_eq!(run(&site, "eu-2", "private user set user2 --access disabled").0, 0);
     assert_eq!(observer::with_passkey(&mut fault, &site, "eu-2", &passkey(2), 2), [Seen::Refused; 2]);
     let lookup = wait_for_line(&site, "eu-1", "lookup user2", &["Verdict on eu-1, eu-2", "disabled_user"]);
     assert_line(&lookup, &["eu-2  2 ", "disabled_user"]);

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tidings_edge::EXAMPLE;
-use tidings_testkit::binary::command;
+use tidings_testkit::binary::edge_command;
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
@@ -42,13 +42,13 @@ impl Site {
         }
         let settings = dir.path().join("edge.toml");
         fs::write(&settings, text).unwrap();
-        let mut agent = command(None);
-        agent.args(["edge", "run", "--config"]).arg(&settings);
+        let mut agent = edge_command();
+        agent.args(["run", "--config"]).arg(&settings);
         Self { tracker, settings, _agent: Process::spawn(agent, &dir.path().join("log")), _dir: dir }
     }
 
     fn edge(&self, arguments: &[&str]) -> (Option<i32>, String) {
-        summarize(&command(None).arg("edge").args(arguments).arg("--config").arg(&self.settings).output().unwrap())
+        summarize(&edge_command().args(arguments).arg("--config").arg(&self.settings).output().unwrap())
     }
 
     fn wait_for_status(&self, text: &str) {
@@ -77,7 +77,7 @@ fn quiet_site_drains() {
     let (code, text) = site.edge(&["drain", "--wait", "20s"]);
     assert!(code == Some(0) && text.contains("Site drained"), "{text}");
     let (code, text) = site.edge(&["status"]);
-    assert!(code == Some(1) && text.contains("depreferenced") && text.contains("tidings edge resume"), "{text}");
+    assert!(code == Some(1) && text.contains("depreferenced") && text.contains("tidings-edge resume"), "{text}");
 }
 
 #[test]

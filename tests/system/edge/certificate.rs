@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
-use tidings_testkit::binary::command;
+use tidings_testkit::binary::edge_command;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose, is_full_scale};
 use tidings_testkit::network::Network;
@@ -163,8 +163,8 @@ fn accounts(dir: &Path, node: &str) -> PathBuf {
 }
 
 fn start_agent(settings: &Path, log: &Path) -> Process {
-    let mut command = command(None);
-    command.args(["edge", "certificate", "run", "--interval", "1s", "--config"]).arg(settings);
+    let mut command = edge_command();
+    command.args(["certificate", "run", "--interval", "1s", "--config"]).arg(settings);
     command.env("TIDINGS_LOG", "debug");
     Process::spawn(command, log)
 }
@@ -267,8 +267,8 @@ fn rotation_replaces_key_and_optionally_revokes() {
     };
     let settings = [0, 1].map(|at| agent_settings(&cluster, nodes[at], &servers, &authorities[at], 60));
     let run = |at: usize, arguments: &[&str]| {
-        let mut command = command(None);
-        command.args(["edge", "certificate", "--config"]).arg(&settings[at]).args(arguments);
+        let mut command = edge_command();
+        command.args(["certificate", "--config"]).arg(&settings[at]).args(arguments);
         let output = command.output().unwrap();
         println!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         output.status.code().unwrap()

@@ -11,15 +11,15 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tidings_edge::dns::{ChangeSet, DnsError, DnsServer, DnsSettings};
 use tidings_edge::plans::{DesiredState, Plan, SavedState, SiteChange};
-use tidings_testkit::binary::command;
+use tidings_testkit::binary::edge_command;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::wait::wait_until;
 
 use super::name_servers::{A, AAAA, Lookup, SECRET, Server, settings};
 
 pub fn dns(settings: &Path, arguments: &[&str]) -> Output {
-    let mut command = command(None);
-    command.args(["edge", "dns"]).args(arguments).arg("--config").arg(settings).stdin(Stdio::null());
+    let mut command = edge_command();
+    command.arg("dns").args(arguments).arg("--config").arg(settings).stdin(Stdio::null());
     command.output().unwrap()
 }
 

@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use tidings_testkit::binary::{binary, command};
+use tidings_testkit::binary::{binary, command, edge_command};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::load_report::{MAX_LOAD_SECS, Report, end_after_scenario};
 use tidings_testkit::namespace;
@@ -57,8 +57,8 @@ fn run_scenario(sites: &mut Sites) {
     let servers = [0, 1, 3].map(|number| Server::new(&dir, number));
     let approvers = Approvers::new(&dir);
     wait_until("the nodes are one cluster", || sites.sites.iter().all(|site| site.is_cluster_healthy()));
-    let mut agent = command(None);
-    agent.args(["edge", "dns", "run", "--interval", "1s", "--config"]).arg(dns_settings(&dir, &servers));
+    let mut agent = edge_command();
+    agent.args(["dns", "run", "--interval", "1s", "--config"]).arg(dns_settings(&dir, &servers));
     let mut agent = Process::spawn(agent, &dir.join("dns.agent.log"));
     let have = |count: u16| servers.iter().all(|server| server.addresses() == Some(count));
     wait_until("the name servers have the addresses", || have(3));

@@ -63,7 +63,7 @@ impl Approvers {
         assert_eq!(code, Some(0), "{change:?}: {text}{error}");
     }
 
-    /// Builds a `tidings edge execute` command.
+    /// Builds a `tidings-edge execute` command.
     fn execute(&self, site: &Site, plan: &str, signatures: &[String]) -> Command {
         let write = |name: String, text: &str| {
             fs::write(self.0.join(&name), text).unwrap();

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
 use tempfile::TempDir;
-use tidings_testkit::binary::command;
+use tidings_testkit::binary::edge_command;
 use tidings_testkit::wait::wait_until;
 
 use super::dns::{set_weights, summarize, two_regions};
@@ -57,8 +57,8 @@ fn route53_applies_weighted_records() {
     fs::write(dir.join("key"), "id secret").unwrap();
     let settings = two_regions(dir, &format!("route53 = {zone:?}"));
     let apply = || {
-        let mut command = command(None);
-        command.args(["edge", "dns", "apply", "--config"]).arg(&settings).env("AWS_ENDPOINT_URL", &url);
+        let mut command = edge_command();
+        command.args(["dns", "apply", "--config"]).arg(&settings).env("AWS_ENDPOINT_URL", &url);
         let (code, text) = summarize(&command.output().unwrap());
         assert_eq!(code, Some(0), "{text}");
         text
@@ -73,11 +73,8 @@ fn route53_applies_weighted_records() {
     python(REPLACE, &[&zone]);
     // New weights, because moto reports a conflict if the same change comes twice.
     set_weights(dir, [80, 20]);
-    let mut adopt = command(None);
-    adopt
-        .args(["edge", "dns", "apply", "--max-remove", "100", "--config"])
-        .arg(&settings)
-        .env("AWS_ENDPOINT_URL", &url);
+    let mut adopt = edge_command();
+    adopt.args(["dns", "apply", "--max-remove", "100", "--config"]).arg(&settings).env("AWS_ENDPOINT_URL", &url);
     let (code, text) = summarize(&adopt.output().unwrap());
     assert!(code == Some(0) && text.contains("- 192.0.2.9 (weight 7)"), "{text}");
     assert_eq!(python(SHOW, &[&zone]), "['192.0.2.1'] 80\n['192.0.2.2'] 20");

@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tidings_edge::EXAMPLE;
-use tidings_testkit::binary::binary;
+use tidings_testkit::binary::{binary, edge_binary};
 use tidings_testkit::http;
 use tidings_testkit::namespace::Namespace;
 use tidings_testkit::wait::wait_until;
@@ -77,7 +77,7 @@ impl Sites {
     pub fn start_cluster() -> Self {
         let dir = TempDir::new().unwrap();
         let mut command = Command::new(binary());
-        command.args(["keys", "init"]).arg(dir.path().join("keys")).arg("--node");
+        command.args(["cluster", "keys", "init"]).arg(dir.path().join("keys")).arg("--node");
         let output = command.args((1..=SITES).map(|number| format!("site-{number}"))).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Self::start_in(dir)
@@ -253,16 +253,16 @@ impl Site {
         self.agent = start_agent(self.number, &self.namespace, &self.dir);
     }
 
-    /// Runs a `tidings edge` subcommand with the site's settings and asserts success.
+    /// Runs a `tidings-edge` subcommand with the site's settings and asserts success.
     pub fn edge(&self, action: &str) {
         let output = self.edge_command(&[action]).output().unwrap();
         assert!(output.status.success(), "{action}: {}", String::from_utf8_lossy(&output.stderr));
     }
 
     pub fn edge_command(&self, arguments: &[&str]) -> Command {
-        let mut command = self.namespace.command(&binary());
+        let mut command = self.namespace.command(&edge_binary());
         let settings = self.dir.join(format!("site{}.toml", self.number));
-        command.args(["edge", arguments[0], "--config"]).arg(settings).args(&arguments[1..]);
+        command.args([arguments[0], "--config"]).arg(settings).args(&arguments[1..]);
         command.stdin(Stdio::null());
         command
     }
@@ -298,7 +298,7 @@ fn start_tracker(number: usize, namespace: &Namespace, dir: &Path) -> Process {
 }
 
 fn start_agent(number: usize, namespace: &Namespace, dir: &Path) -> Process {
-    let mut command = namespace.command(&binary());
-    command.args(["edge", "run", "--config"]).arg(dir.join(format!("site{number}.toml")));
+    let mut command = namespace.command(&edge_binary());
+    command.args(["run", "--config"]).arg(dir.join(format!("site{number}.toml")));
     Process::spawn(command, &dir.join(format!("site{number}.agent.log")))
 }

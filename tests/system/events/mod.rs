@@ -80,10 +80,17 @@ fn wait_for_export(cluster: &Cluster, nodes: &[&str], events: u64) {
     }
 }
 
-/// Returns `tidings reconcile --json` for a node, with the cluster's directory as its working directory.
+/// Returns `tidings events replay --json` for a node, with the cluster's directory as its working directory.
 fn reconcile(cluster: &Cluster, node: &str, arguments: &str) -> Command {
     let mut command = cluster.network.command(&node[..2], &binary());
-    command.args(["reconcile", "--json", "--admin", &format!("{}:7070", cluster.network.ip(node)), "--token-file"]);
+    command.args([
+        "events",
+        "replay",
+        "--json",
+        "--admin",
+        &format!("{}:7070", cluster.network.ip(node)),
+        "--token-file",
+    ]);
     command.arg(cluster.dir.path().join(node).join("admin-token")).args(arguments.split_whitespace());
     command.current_dir(cluster.dir.path());
     command

@@ -1,4 +1,4 @@
-//! Restoring peers with `tidings reconcile`.
+//! Restoring peers with `tidings events replay`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -86,7 +86,7 @@ fn lost_cluster_is_restored_from_the_topic() {
 
     let slow = format!("{source} --rate {}", peers / 10);
     let mut killed = reconcile(&new, "eu-1", &slow).stdout(Stdio::null()).spawn().unwrap();
-    let checkpoint = new.dir.path().join("tidings-reconcile.json");
+    let checkpoint = new.dir.path().join("tidings-replay.json");
     wait_until("a quarter is restored", || checkpoint.exists() && new.metrics("us-1").records() > peers as f64 / 4.0);
     killed.kill().unwrap();
     assert!(!killed.wait().unwrap().success(), "the run ended before it was killed");
@@ -262,7 +262,7 @@ fn bad_old_and_reordered_events_do_no_harm() {
     let peers = |first: u32| (first..first + 100).map(|it| shifted(&events[4], it, 0) + "\n").collect::<String>();
     fs::write(cluster.dir.path().join("peers"), peers(100)).unwrap();
     let mut slow = reconcile(&cluster, "eu-1", "peers --rate 5").spawn().unwrap();
-    wait_until("it has a checkpoint", || cluster.dir.path().join("tidings-reconcile.json").exists());
+    wait_until("it has a checkpoint", || cluster.dir.path().join("tidings-replay.json").exists());
     let _ = (slow.kill(), slow.wait());
     fs::write(cluster.dir.path().join("peers"), peers(200)).unwrap();
     assert_eq!(summary(&run(&cluster, "peers"))["changed"], 100);
@@ -320,7 +320,7 @@ fn standalone_node_remembers_a_stop_that_precedes_the_replay() {
     let client = Client::from_address(node.udp[0], peer.ip());
     client.announce(&Announce { info_hash: hash(3), event: STOPPED, ..leecher(6881) });
     fs::write(dir.path().join("dump"), events.join("\n")).unwrap();
-    let arguments = format!("reconcile dump --json --token-file admin-token --admin {}", node.admin);
+    let arguments = format!("events replay dump --json --token-file admin-token --admin {}", node.admin);
     summary(&command(None).args(arguments.split(' ')).current_dir(&dir).output().unwrap());
     assert_eq!(client.scrape(&[hash(1), hash(3)]), [[1, 1, 0], [0; 3]]);
 }

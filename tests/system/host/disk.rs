@@ -58,8 +58,8 @@ fn metadata_recovers_from_full_disk() {
 fn key_commands_recover_from_full_disk() {
     let dir = TempDir::new().unwrap();
     let path = dir.path().to_str().unwrap();
-    let init = ["keys", "init", "--if-missing", path, "--node", "a", "b"];
-    let rotate = ["keys", "rotate", path, "gossip"];
+    let init = ["cluster", "keys", "init", "--if-missing", path, "--node", "a", "b"];
+    let rotate = ["cluster", "keys", "rotate", path, "gossip"];
 
     let (code, errors) = code_and_stderr(&shell_command(FULL_DISK).args(init).output().unwrap());
     assert!(code == Some(1) && errors.starts_with("error: cannot write"), "{code:?}: {errors}");

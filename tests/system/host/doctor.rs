@@ -109,7 +109,7 @@ fn finds_exactly_the_injected_faults() {
 
     // A node certificate that expires soon.
     let short = cluster.dir.path().join("short");
-    let init = ["keys", "init", short.to_str().unwrap(), "--node", "eu-1", "--days", "3"];
+    let init = ["cluster", "keys", "init", short.to_str().unwrap(), "--node", "eu-1", "--days", "3"];
     assert!(command(None).args(init).output().unwrap().status.success());
     let (code, report) = doctor(&replaced("short.toml", &short.join("eu-1")), &[]);
     assert_eq!((code, found(&report)), (Some(1), vec!["certificates"]), "{report:#}");
@@ -171,7 +171,7 @@ fn single(dir: &Path, more: &str) -> PathBuf {
 fn expiry_warning_does_not_mask_missing_key() {
     let dir = tempfile::tempdir().unwrap();
     let keys = dir.path().join("keys");
-    let init = ["keys", "init", keys.to_str().unwrap(), "--node", "eu-1", "--days", "25"];
+    let init = ["cluster", "keys", "init", keys.to_str().unwrap(), "--node", "eu-1", "--days", "25"];
     assert!(command(None).args(init).output().unwrap().status.success());
     let keys = keys.join("eu-1");
     let tls = format!("[tls]\ncert_file = {:?}\nkey_file = {:?}\n", keys.join("node.pem"), keys.join("missing.key"));

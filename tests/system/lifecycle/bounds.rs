@@ -152,7 +152,7 @@ fn run_with_absent_node(population: &Population, disk_bytes: u64) {
     }
     wait_for_cluster(&[&eu, &us, &ap]);
     eu.import(population.users, population.torrents_per_user);
-    wait_until("the users have arrived", || ap.run(&format!("user show {}", population.users)).0 == 0);
+    wait_until("the users have arrived", || ap.run(&format!("private user show {}", population.users)).0 == 0);
     ap.kill();
 
     let mut figures = Figures::default();

@@ -49,15 +49,15 @@ fn write_under_a_wrong_clock_stops_no_revocation() {
         us.clock = Some(clock);
         us.restart();
         us.wait_until_ready();
-        us.succeed(&format!("user set {edited} --upload-factor 150"));
+        us.succeed(&format!("private user set {edited} --upload-factor 150"));
         us.clock = None;
         us.restart();
         eu.start();
         wait_until("the nodes have met", || us.members_up() == 2 && us.is_ready() && eu.is_ready());
 
-        us.succeed(&format!("user set {banned} --access disabled"));
-        us.succeed(&format!("user rotate {rotated} --grace 0s"));
-        eu.succeed(&format!("user set {edited} --access disabled"));
+        us.succeed(&format!("private user set {banned} --access disabled"));
+        us.succeed(&format!("private user rotate {rotated} --grace 0s"));
+        eu.succeed(&format!("private user set {edited} --access disabled"));
         for host in [&eu, &us] {
             for (user, refusal) in [(edited, "disabled"), (banned, "disabled"), (rotated, "unknown passkey")] {
                 let what = format!("{} refuses user {user} as {refusal}", host.id);
@@ -98,30 +98,35 @@ fn withdrawals_outlive_edits_on_the_other_side() {
     let [mut eu, mut us] = cluster(&network, ["eu-1", "us-1"]);
     let torrent = hex::encode(info_hash(2));
     us.kill();
-    for command in ["user remove 1", "user set 2 --access disabled", "user rotate 3 --grace 0s", "user add ann"] {
+    for command in [
+        "private user remove 1",
+        "private user set 2 --access disabled",
+        "private user rotate 3 --grace 0s",
+        "private user add ann",
+    ] {
         eu.succeed(command);
     }
-    eu.succeed(&format!("torrent remove {torrent}"));
+    eu.succeed(&format!("private torrent remove {torrent}"));
     eu.kill();
     us.start();
     us.wait_until_ready();
     for user in 1..=3 {
-        us.succeed(&format!("user set {user} --upload-factor 150"));
+        us.succeed(&format!("private user set {user} --upload-factor 150"));
     }
-    us.succeed(&format!("torrent add {torrent} --download-factor 0"));
-    us.succeed("user add ann");
+    us.succeed(&format!("private torrent add {torrent} --download-factor 0"));
+    us.succeed("private user add ann");
     eu.start();
     wait_for_cluster(&[&eu, &us]);
 
     for host in [&eu, &us] {
-        wait_until("the edit has arrived", || host.run("user show 2").1.contains("150"));
+        wait_until("the edit has arrived", || host.run("private user show 2").1.contains("150"));
         assert_converges("the removal", Some("unregistered torrent".into()), || host.announce(4, 2, ""));
         for (user, refusal) in [(1, "unknown passkey"), (2, "disabled"), (3, "unknown passkey")] {
             let reason = host.announce(user, 1, "");
             assert!(reason.as_ref().is_some_and(|it| it.contains(refusal)), "user {user} at {}: {reason:?}", host.id);
         }
         host.wait_for_condition("duplicate_name");
-        assert!(host.run("user set ann --access disabled").1.contains("several users are named ann"));
+        assert!(host.run("private user set ann --access disabled").1.contains("several users are named ann"));
     }
 }
 

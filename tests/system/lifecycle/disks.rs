@@ -41,7 +41,7 @@ fn replacing_one_node_after_the_other_keeps_the_totals() {
     network.namespaces().set_wan("eu", "us", slow);
 
     for host in &mut hosts {
-        host.succeed("leave");
+        host.succeed("cluster leave");
         host.wait_for_exit();
         host.lose_disk();
         bootstrap(host);
@@ -59,13 +59,13 @@ fn last_copy_does_not_leave() {
     us.kill();
     eu.upload(1..=USERS, MB);
     wait_until("us-1 is down", || eu.members_up() == 1);
-    let (code, text) = eu.run("leave");
+    let (code, text) = eu.run("cluster leave");
     assert!(code == 2 && text.contains("last copy"), "{code} {text}");
     assert!(eu.is_ready());
 
     us.start();
     wait_until("us-1 is up", || eu.members_up() == 2);
-    wait_until("the node leaves", || eu.run("leave").0 == 0);
+    wait_until("the node leaves", || eu.run("cluster leave").0 == 0);
     eu.wait_for_exit();
     eu.lose_disk();
     assert_totals(&[&us], TOTAL);
@@ -99,7 +99,7 @@ fn node_is_missed_until_it_has_handed_over() {
     filter_rpc("-D");
     us.start();
     wait_for_cluster(&[&eu, &us]);
-    us.succeed("leave");
+    us.succeed("cluster leave");
     us.wait_for_exit();
     wait_until("us-1 has left", || state().as_deref() == Some("left"));
     assert_eq!(eu.uploaded(), Ok(2 * MB));
@@ -132,26 +132,28 @@ fn slips_with_backups_change_nothing() {
     let network = Network::loopback();
     let [mut eu] = cluster(&network, ["eu-1"]);
     let [us] = cluster(&network, ["us-1"]);
-    us.succeed("user add stranger");
+    us.succeed("private user add stranger");
     let key = eu.read("data/authority/ca.key");
-    assert!(eu.run(&format!("backup {}", eu.path("data/authority/ca.key").display())).1.contains("is not a backup"));
+    assert!(
+        eu.run(&format!("cluster backup {}", eu.path("data/authority/ca.key").display())).1.contains("is not a backup")
+    );
     assert_eq!(eu.read("data/authority/ca.key"), key);
 
     eu.kill();
     let backup = us.path("tidings.backup");
     let without_keys = format!("--admin {} --token-file {}", us.addr(7070), us.path("data/admin-token").display());
     for flags in [&*without_keys, ""] {
-        us.succeed(&format!("backup {} {flags}", backup.display()));
-        assert!(eu.run(&format!("restore {}", backup.display())).1.contains("of another cluster"), "{flags}");
+        us.succeed(&format!("cluster backup {} {flags}", backup.display()));
+        assert!(eu.run(&format!("cluster restore {}", backup.display())).1.contains("of another cluster"), "{flags}");
     }
     eu.start();
     eu.wait_until_ready();
-    assert!(!eu.succeed("user list").contains("stranger"));
+    assert!(!eu.succeed("private user list").contains("stranger"));
 
     eu.kill();
-    eu.succeed(&format!("restore {} --force", backup.display()));
+    eu.succeed(&format!("cluster restore {} --force", backup.display()));
     eu.start();
-    wait_until("the users are merged", || eu.run("user show stranger").0 == 0);
+    wait_until("the users are merged", || eu.run("private user show stranger").0 == 0);
 }
 
 #[test]
@@ -169,8 +171,8 @@ fn empty_node_is_not_ready_and_passes_no_verdict() {
     assert!(!us.is_ready());
     assert!(us.run("status").1.contains("has no users and totals yet"));
     assert!(us.uploaded().unwrap_err().contains("503"));
-    assert!(us.run("user add ann").1.contains("503"));
-    assert!(us.run(&format!("backup {}", us.path("backup").display())).1.contains("503"));
+    assert!(us.run("private user add ann").1.contains("503"));
+    assert!(us.run(&format!("cluster backup {}", us.path("backup").display())).1.contains("503"));
     for user in 1..=100 {
         assert!(us.announce(user, 1, "").unwrap().contains("the tracker is starting"));
     }
@@ -213,9 +215,9 @@ fn lost_file_is_not_an_empty_ledger() {
     fs::remove_file(eu.path("data/journal.redb")).unwrap();
     eu.start();
     eu.wait_for_condition("only part of the users and totals");
-    assert!(eu.run("restore --accept-loss").1.contains("in use"));
+    assert!(eu.run("cluster restore --accept-loss").1.contains("in use"));
     eu.kill();
-    eu.succeed("restore --accept-loss");
+    eu.succeed("cluster restore --accept-loss");
     eu.start();
     eu.wait_until_ready();
 }
@@ -255,11 +257,11 @@ fn backup_of_a_running_issuer_restores_it_and_the_cluster() {
     eu.upload(1..=USERS, MB);
     let shelf = tempfile::tempdir().unwrap();
     let backup = shelf.path().join("tidings.backup");
-    let restore = format!("restore {}", backup.display());
-    assert!(eu.succeed(&format!("backup {}", backup.display())).contains("the CA"));
+    let restore = format!("cluster restore {}", backup.display());
+    assert!(eu.succeed(&format!("cluster backup {}", backup.display())).contains("the CA"));
     assert!(eu.run(&restore).1.contains("in use"));
     us.upload(1..=USERS, MB);
-    us.succeed("user rotate 1 --grace 0s");
+    us.succeed("private user rotate 1 --grace 0s");
     wait_until("the passkey is revoked", || eu.announce(1, 2, "").is_some());
 
     // The host is gone, with its settings.
@@ -267,7 +269,7 @@ fn backup_of_a_running_issuer_restores_it_and_the_cluster() {
     fs::remove_dir_all(eu.path("etc")).unwrap();
     let whole = fs::read(&backup).unwrap();
     fs::write(shelf.path().join("short"), &whole[..whole.len() - 1]).unwrap();
-    assert!(eu.run(&format!("restore {}/short", shelf.path().display())).1.contains("damaged"));
+    assert!(eu.run(&format!("cluster restore {}/short", shelf.path().display())).1.contains("damaged"));
     assert!(!eu.path("etc").exists());
     eu.succeed(&restore);
     eu.succeed(&restore);

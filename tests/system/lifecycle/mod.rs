@@ -33,7 +33,7 @@ fn cluster<'a, const N: usize>(network: &'a Network, ids: [&'static str; N]) -> 
     wait_for_cluster(&hosts.each_ref());
     hosts[0].import(USERS, TORRENTS);
     for host in &hosts {
-        wait_until("the users have arrived", || host.run(&format!("user show {USERS}")).0 == 0);
+        wait_until("the users have arrived", || host.run(&format!("private user show {USERS}")).0 == 0);
     }
     hosts
 }
@@ -49,9 +49,9 @@ impl Host<'_> {
         let user = |id| format!("{{\"id\":{id},\"name\":\"user{id}\",\"passkey\":\"{}\"}}\n", passkey(id));
         let file = self.path("import.jsonl");
         fs::write(&file, (1..=torrents).map(torrent).collect::<String>()).unwrap();
-        self.succeed(&format!("torrent import {}", file.display()));
+        self.succeed(&format!("private torrent import {}", file.display()));
         fs::write(&file, (1..=users).map(user).collect::<String>()).unwrap();
-        self.succeed(&format!("user import {}", file.display()));
+        self.succeed(&format!("private user import {}", file.display()));
     }
 
     /// Returns the failure reason, if there is one.
@@ -71,9 +71,9 @@ impl Host<'_> {
         }
     }
 
-    /// Returns the sum of all users' uploads, or the error of `tidings user list`.
+    /// Returns the sum of all users' uploads, or the error of `tidings private user list`.
     fn uploaded(&self) -> Result<u64, String> {
-        let (code, text) = self.run("user list --json");
+        let (code, text) = self.run("private user list --json");
         if code != 0 {
             return Err(text);
         }

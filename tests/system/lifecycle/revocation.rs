@@ -33,7 +33,7 @@ fn revoked_node_cannot_rejoin_and_never_serves_again() {
     us.restart();
     assert!(us.announce(1, 1, "").unwrap().contains("out of service"), "a client that waits during the start");
     sleep(Duration::from_secs(8));
-    assert!(us.run("user add eve").1.contains("this node is revoked"));
+    assert!(us.run("private user add eve").1.contains("this node is revoked"));
     assert!(!us.is_ready());
     assert!(us.announce(1, 1, "").unwrap().contains("out of service"));
 }
@@ -88,13 +88,13 @@ fn restored_issuer_recovers_later_revocations() {
     let network = Network::loopback();
     let [mut eu, mut us, mut ap] = cluster(&network, ["eu-1", "us-1", "ap-1"]);
     let backup = eu.path("tidings.backup");
-    eu.succeed(&format!("backup {}", backup.display()));
+    eu.succeed(&format!("cluster backup {}", backup.display()));
     ap.kill();
     eu.succeed("cluster revoke ap-1");
     wait_until("us-1 has the list", || us.read("log").contains("certificates_revoked"));
 
     eu.lose_disk();
-    eu.succeed(&format!("restore {}", backup.display()));
+    eu.succeed(&format!("cluster restore {}", backup.display()));
     eu.start();
     wait_until("the issuer knows", || !eu.succeed("cluster certificates").contains("ap-1"));
     // The issuer's own lists must carry the revocation from now on.
@@ -126,7 +126,7 @@ fn rotation_changes_the_pseudonyms() {
     pseudonyms(&eu, 1);
     assert_eq!(pseudonyms(&eu, 2), 1);
     for _ in 0..3 {
-        eu.succeed(&format!("keys rotate {} connection-ids", eu.path("data/authority").display()));
+        eu.succeed(&format!("cluster keys rotate {} connection-ids", eu.path("data/authority").display()));
     }
     eu.restart();
     eu.wait_until_ready();

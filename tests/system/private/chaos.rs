@@ -150,7 +150,7 @@ fn inject_faults(site: &mut Site, db: &mut Database, trap: &CommitTrap) {
         // Its answered announces must survive on the other nodes.
         std::fs::remove_dir_all(site.dir.path().join(node)).unwrap();
         restart(site, node, seconds(1, 5));
-        wait_until("the node has caught up", || site.try_run(node, "user show 1", "").is_ok());
+        wait_until("the node has caught up", || site.try_run(node, "private user show 1", "").is_ok());
     }
     site.network.namespaces().isolate("us");
     sleep(seconds(6, 60));
@@ -238,7 +238,7 @@ fn count_wrong_totals(site: &Site, db: &Database, accounts: &BTreeMap<(u32, u32)
         let line = |it: &serde_json::Value| {
             format!("{} {} {}\n", it["id"], it["totals"]["uploaded"], it["totals"]["downloaded"])
         };
-        differing(site.json(node, "user list").as_array().unwrap().iter().map(line).collect(), by_user())
+        differing(site.json(node, "private user list").as_array().unwrap().iter().map(line).collect(), by_user())
     };
     [in_database, NODES.iter().map(on_node).sum()]
 }

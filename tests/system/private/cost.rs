@@ -89,7 +89,9 @@ impl Subject {
         self.site.launch(node, &[]);
         self.site.wait_ready();
         wait_until("the accounts are copied", || {
-            self.nodes.is_empty() || self.spec.site.is_none() || self.site.try_run(node, "user show 1", "").is_ok()
+            self.nodes.is_empty()
+                || self.spec.site.is_none()
+                || self.site.try_run(node, "private user show 1", "").is_ok()
         });
         self.nodes.push(node);
         if let Some(core) = cores()[0] {
@@ -129,7 +131,7 @@ impl Subject {
     /// Checks that a private node has done the work of recording the announces.
     fn assert_credited(&self) {
         let Some(&acknowledged) = self.population.uploaded().first() else { return };
-        let credited = self.site.json("eu-1", "user show 1")["totals"]["uploaded"].as_u64().unwrap();
+        let credited = self.site.json("eu-1", "private user show 1")["totals"]["uploaded"].as_u64().unwrap();
         assert!(credited >= acknowledged, "{credited} of {acknowledged}");
     }
 

@@ -87,7 +87,7 @@ fn every_url_form_works_and_nothing_is_public() {
     for (uploaded, url) in [(0, format!("/announce/{key}")), (40, format!("/announce?passkey={key}"))] {
         assert_eq!(udp.announce_bytes(&udp_announce(&udp, &url, uploaded)).seeders, 1);
     }
-    assert_eq!(site.json("eu-1", "user show user1")["totals"]["uploaded"], 43);
+    assert_eq!(site.json("eu-1", "private user show user1")["totals"]["uploaded"], 43);
     assert!(site.get("eu-1", "/console/users").unwrap().contains("43 B"));
     for scheme in ["udp", "http"] {
         let probe = ["probe", "--health", "--target", &format!("{scheme}://{}", site.announce("eu-2"))];
@@ -139,17 +139,19 @@ fn public_node_cannot_join() {
 fn known_user_can_always_stop() {
     let site = single(&[]);
     let run = |arguments: &str| site.try_run("eu-1", arguments, "").unwrap();
-    let token = string(&site.json("eu-1", "token create user3")["token"]);
+    let token = string(&site.json("eu-1", "private token create user3")["token"]);
     let credentials = [passkey(1), passkey(2), token];
     for (credential, port) in credentials.iter().zip(2001..) {
         assert_eq!(site.failure("eu-1", &target(credential, 1, &format!("&port={port}"))), None);
     }
-    assert!(site.try_run("eu-1", "user set user1", "").is_err_and(|error| error.contains("required arguments")));
-    run("user set user1 --access seed-only");
+    assert!(
+        site.try_run("eu-1", "private user set user1", "").is_err_and(|error| error.contains("required arguments"))
+    );
+    run("private user set user1 --access seed-only");
     assert_refused(&site, &target(&passkey(1), 1, "&left=1"), "may seed, but not download");
-    run("user set user1 --access disabled");
-    run("user rotate user2 --grace 1s");
-    run("token revoke --user user3");
+    run("private user set user1 --access disabled");
+    run("private user rotate user2 --grace 1s");
+    run("private token revoke --user user3");
     sleep(Duration::from_millis(1100));
     for ((credential, port), reason) in
         credentials.iter().zip(2001..).zip(["is disabled", "has expired", "was revoked"])
@@ -161,13 +163,13 @@ fn known_user_can_always_stop() {
             assert!(reply.contains(b"d8:completei0e"), "{reason}: {}", reply.text());
         }
     }
-    let users = site.json("eu-1", "user list");
+    let users = site.json("eu-1", "private user list");
     assert_eq!(
         [0, 1, 2].map(|at| users[at]["totals"]["uploaded"].as_u64().unwrap()),
         [9, 9, 0],
         "a thief cannot report"
     );
-    let fresh = string(&site.json("eu-1", "token create user3")["token"]);
+    let fresh = string(&site.json("eu-1", "private token create user3")["token"]);
     assert!(site.request("eu-1", &target(&fresh, 1, "")).contains(b"8:completei1e"), "the stopped peers have left");
 }
 
@@ -175,7 +177,7 @@ fn known_user_can_always_stop() {
 #[ignore = "slow"]
 fn tokens_are_checked() {
     let site = single(&[]);
-    let (key, now) = (site.json("eu-1", "token key"), now());
+    let (key, now) = (site.json("eu-1", "private token key"), now());
     let token = |changes: Value| {
         let mut claims = json!({ "sub": "1", "iat": now, "exp": now + 600 });
         claims.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
@@ -185,7 +187,7 @@ fn tokens_are_checked() {
     for changes in [json!({}), json!({ "sub": 1 }), json!({ "exp": now as f64 + 600.5, "aud": "x" }), scoped.clone()] {
         assert_eq!(site.failure("eu-1", &target(&token(changes.clone()), 1, "")), None, "{changes}");
     }
-    site.json("eu-1", "token revoke lost");
+    site.json("eu-1", "private token revoke lost");
     let other_key = json!({ "alg": "HS256", "kid": key["kid"], "key": "another key" });
     for (token, reason) in [
         (token(json!({ "exp": now })), "has expired"),
@@ -206,15 +208,18 @@ fn tokens_are_checked() {
     let scrape = format!("/scrape/{}?info_hash={}", token(scoped), escaped(&info_hash(2)));
     assert_eq!(site.request("eu-1", &scrape).text(), "d5:filesdee");
 
-    let invite = site.json("eu-1", "token invite --ttl 1h");
+    let invite = site.json("eu-1", "private token invite --ttl 1h");
     let as_guest = target(&string(&invite["token"]), 1, "&left=1&port=2000");
     let reply = site.request("eu-1", &as_guest);
     assert!(http::compact_peers(&reply).len() == 1 && !reply.contains(b"tracker id"), "{}", reply.text());
-    site.json("eu-1", &format!("token revoke {}", string(&invite["id"])));
+    site.json("eu-1", &format!("private token revoke {}", string(&invite["id"])));
     assert_refused(&site, &as_guest, "was revoked");
-    site.json("eu-1", "token rotate --grace 0s");
+    site.json("eu-1", "private token rotate --grace 0s");
     assert_refused(&site, &target(&token(json!({})), 1, ""), "was revoked");
-    assert_eq!(site.failure("eu-1", &target(&string(&site.json("eu-1", "token create 1")["token"]), 1, "")), None);
+    assert_eq!(
+        site.failure("eu-1", &target(&string(&site.json("eu-1", "private token create 1")["token"]), 1, "")),
+        None
+    );
 }
 
 #[test]
@@ -267,7 +272,7 @@ fn only_a_node_in_contact_with_all_calls_a_torrent_unregistered() {
         |site: &Site| site.failure("us-1", &target(&passkey(1), 1, "")).is_some_and(|it| it == "unregistered torrent");
     assert!(is_told_to_retry(&site, 1, 2), "the torrent may be about to be registered");
     assert!(is_told_to_retry(&site, 2, 1), "the user may be about to be added");
-    site.json("eu-1", &format!("torrent remove {}", hex::encode(info_hash(1))));
+    site.json("eu-1", &format!("private torrent remove {}", hex::encode(info_hash(1))));
     wait_until("the removal is final", || is_final(&site));
 
     site.signal("eu-1", Signal::KILL);
@@ -319,14 +324,14 @@ fn client_certificates_identify_users() {
         curl("https", Some(certificate), &format!("/announce?{}", query(1, &format!("&uploaded={bytes}"))))
     };
     assert!(announce("ann", 0).contains("tracker id") && announce("ann", 5).contains("tracker id"));
-    assert_eq!(site.json("eu-1", "user show 1")["totals"]["uploaded"], 5);
+    assert_eq!(site.json("eu-1", "private user show 1")["totals"]["uploaded"], 5);
     assert!(announce("nobody", 0).contains("does not know your account"));
     let with_passkey = target(&passkey(1), 1, "");
     assert_eq!(
         [announce("foreign", 0), curl("https", None, &with_passkey), curl("http", None, &with_passkey)],
         ["", "", ""]
     );
-    site.json("eu-1", "token revoke --user 1");
+    site.json("eu-1", "private token revoke --user 1");
     assert!(announce("ann", 6).contains("was revoked"));
 }
 
@@ -335,7 +340,8 @@ fn client_certificates_identify_users() {
 fn rotation_causes_no_error_and_revocation_is_prompt() {
     let site = Site::start(Network::loopback(), &NODES, &["private.token_key_rotation=2s"]);
     site.populate("eu-1", 2, 1);
-    let token = || mint(&site.json("eu-1", "token key"), &json!({ "sub": "2", "iat": now(), "exp": now() + 600 }));
+    let token =
+        || mint(&site.json("eu-1", "private token key"), &json!({ "sub": "2", "iat": now(), "exp": now() + 600 }));
     let (credentials, is_done) = (Mutex::new(vec![passkey(1), token()]), AtomicBool::new(false));
     NODES.iter().for_each(|node| site.wait_for_access(node, &credentials.lock()[1], 1));
     let mut figures = Figures::default();
@@ -357,8 +363,8 @@ fn rotation_causes_no_error_and_revocation_is_prompt() {
         let clients = NODES.map(|node| scope.spawn(move || load(node)));
         for round in 0..24 {
             if round % 8 == 1 {
-                site.json("eu-1", "token rotate");
-                site.json("us-1", "user rotate 1");
+                site.json("eu-1", "private token rotate");
+                site.json("us-1", "private user rotate 1");
             }
             let token = token();
             credentials.lock().push(token);
@@ -376,7 +382,7 @@ fn rotation_causes_no_error_and_revocation_is_prompt() {
     });
 
     let began = Instant::now();
-    site.json("eu-2", "user rotate 1 --grace 0s");
+    site.json("eu-2", "private user rotate 1 --grace 0s");
     wait_until("all nodes refuse it", || {
         NODES.iter().all(|node| site.failure(node, &target(&passkey(1), 1, "")).is_some())
     });
@@ -396,11 +402,11 @@ fn credentials_appear_in_no_output() {
     site.populate("eu-1", 0, 1);
     site.try_run(
         "eu-1",
-        "user import -",
+        "private user import -",
         &format!(r#"{{"id":1,"name":"ann","passkey":"{CANARY}","rotate_passkey":true}}"#),
     )
     .unwrap();
-    let token = string(&site.json("eu-1", "token create ann")["token"]);
+    let token = string(&site.json("eu-1", "private token create ann")["token"]);
     site.wait_for_access("eu-2", &token, 1);
     let mut output = Vec::new();
     for node in ["eu-1", "eu-2"] {
@@ -412,7 +418,7 @@ fn credentials_appear_in_no_output() {
             output.extend(udp.request(&udp_announce(&udp, &format!("/announce/{credential}"), 0)).unwrap());
         }
     }
-    let taken = site.try_run("eu-1", "user import -", &format!(r#"{{"name":"bob","passkey":"{CANARY}"}}"#));
+    let taken = site.try_run("eu-1", "private user import -", &format!(r#"{{"name":"bob","passkey":"{CANARY}"}}"#));
     output.extend(taken.unwrap_err().bytes());
     for node in ["eu-1", "eu-2"] {
         wait_until("the announces are settled", || {
@@ -432,7 +438,7 @@ fn credentials_appear_in_no_output() {
             .into_iter()
             .chain(traces.iter().map(String::as_str))
             .for_each(|path| output.extend(site.get(node, path).unwrap().bytes()));
-        output.extend([site.log(node), site.json(node, "user show ann").to_string()].concat().bytes());
+        output.extend([site.log(node), site.json(node, "private user show ann").to_string()].concat().bytes());
         for file in fs::read_dir(site.dir.path().join(node)).unwrap() {
             output.extend(fs::read(file.unwrap().path()).unwrap_or_default());
         }
@@ -451,11 +457,14 @@ fn credentials_appear_in_no_output() {
 #[ignore = "slow"]
 fn reused_id_does_not_restore_tokens() {
     let site = single(&[]);
-    let token = string(&site.json("eu-1", "token create 1")["token"]);
-    site.json("eu-1", "user remove 1");
-    site.json("eu-1", "user add newcomer --id 1");
+    let token = string(&site.json("eu-1", "private token create 1")["token"]);
+    site.json("eu-1", "private user remove 1");
+    site.json("eu-1", "private user add newcomer --id 1");
     assert_refused(&site, &target(&token, 1, ""), "was revoked");
-    assert_eq!(site.failure("eu-1", &target(&string(&site.json("eu-1", "token create 1")["token"]), 1, "")), None);
+    assert_eq!(
+        site.failure("eu-1", &target(&string(&site.json("eu-1", "private token create 1")["token"]), 1, "")),
+        None
+    );
 }
 
 #[test]
@@ -463,7 +472,7 @@ fn reused_id_does_not_restore_tokens() {
 fn import_names_the_bad_record_and_restores_no_passkey() {
     let site = single(&[]);
     site.populate("eu-1", 1, 1);
-    site.json("eu-1", "user rotate 1 --grace 0s");
+    site.json("eu-1", "private user rotate 1 --grace 0s");
     let hash = hex::encode(info_hash(7));
     let torrents = format!("{{\"info_hash\":\"{hash}\"}}\n{{\"info_hash\":\"{}\"}}", hash.to_uppercase());
     for (kind, input, error) in [
@@ -474,7 +483,7 @@ fn import_names_the_bad_record_and_restores_no_passkey() {
         ("torrent", &torrents, "lines 1 and 2 both have the info hash"),
         ("torrent", r#"{"info_hash":"abc"}"#, r#"invalid info hash "abc""#),
     ] {
-        let result = site.try_run("eu-1", &format!("{kind} import -"), input);
+        let result = site.try_run("eu-1", &format!("private {kind} import -"), input);
         assert!(result.as_ref().is_err_and(|text| text.contains(error)), "{error}: {result:?}");
     }
     assert_refused(&site, &target(&passkey(1), 1, ""), "unknown passkey");

@@ -60,7 +60,7 @@ impl Site {
     }
 
     fn total(&self, user: u32, name: &str) -> u64 {
-        self.json("eu-1", &format!("user show {user}"))["totals"][name].as_u64().unwrap()
+        self.json("eu-1", &format!("private user show {user}"))["totals"][name].as_u64().unwrap()
     }
 }
 
@@ -72,7 +72,7 @@ fn peer_id(number: u32) -> String {
 #[ignore = "slow"]
 fn peer_belongs_to_its_user_on_every_node() {
     let mut site = start(&NODES, 4, 4, &[]);
-    site.try_run("eu-1", "user set 4 --access disabled", "").unwrap();
+    site.try_run("eu-1", "private user set 4 --access disabled", "").unwrap();
     site.announce_as(2, SHARED, 1, "&port=5000&event=started");
     for (neighbour, rest) in
         [(3, "&event=stopped"), (4, "&event=stopped"), (3, "&left=9"), (3, "&left=9&event=stopped")]
@@ -135,15 +135,15 @@ fn administrator_corrects_totals_and_starts_freeleech() {
     transfer(0);
     transfer(50);
     for (correction, expected) in [("--uploaded 2GiB", [2, 50]), ("--uploaded 3GiB --downloaded 60GiB", [3, 60])] {
-        site.try_run("eu-1", &format!("user set 2 {correction}"), "").unwrap();
+        site.try_run("eu-1", &format!("private user set 2 {correction}"), "").unwrap();
         assert_eq!(totals(), expected);
     }
     transfer(51);
     assert_eq!(totals(), [4, 61]);
-    let shown = site.try_run("eu-1", "user show 2", "").unwrap();
+    let shown = site.try_run("eu-1", "private user show 2", "").unwrap();
     assert!(shown.contains("-47.0 GiB / +10.0 GiB") && shown.contains(&hex::encode(info_hash(1))), "{shown}");
 
-    site.try_run("eu-2", "factors --download-factor 0 --upload-factor 200", "").unwrap();
+    site.try_run("eu-2", "private factors --download-factor 0 --upload-factor 200", "").unwrap();
     wait_until("the other node has the factors", || site.json("eu-1", "factors")["download_factor"] == 0);
     transfer(52);
     assert_eq!(totals(), [6, 61]);
@@ -240,7 +240,7 @@ fn hostile_members_harm_nobody_and_stay_within_their_allowance() {
         };
         let mut honest: Vec<_> = (first..).zip([SHARED, SHARED, SHARED, "203.0.113.2"]).map(honest).collect();
         let hostile: Vec<_> = (first + HONEST..first + HONEST + HOSTILE).collect();
-        site.try_run("eu-1", &format!("user set {} --access disabled", hostile[2]), "").unwrap();
+        site.try_run("eu-1", &format!("private user set {} --access disabled", hostile[2]), "").unwrap();
 
         for step in 0..60 {
             honest[random.random_range(0..HONEST as usize)].step(&site, torrent, &mut random);

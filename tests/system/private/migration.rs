@@ -221,6 +221,6 @@ fn rules_of_the_site_hold_across_nodes() {
     );
 
     let reload = post(&site, "config/reload");
-    assert!(reload.status == 501 && reload.contains(b"tidings factors"), "{}", reload.text());
-    site.try_run("eu-2", "factors --download-factor 0", "").unwrap();
+    assert!(reload.status == 501 && reload.contains(b"tidings private factors"), "{}", reload.text());
+    site.try_run("eu-2", "private factors --download-factor 0", "").unwrap();
 }

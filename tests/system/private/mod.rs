@@ -113,8 +113,8 @@ impl Site {
     pub fn populate(&self, node: &str, users: u32, torrents: u32) {
         let user = |id| format!("{{\"id\":{id},\"name\":\"user{id}\",\"passkey\":\"{}\"}}\n", passkey(id));
         let torrent = |id| format!("{{\"id\":{id},\"info_hash\":\"{}\"}}\n", hex::encode(info_hash(id)));
-        self.try_run(node, "torrent import -", &(1..=torrents).map(torrent).collect::<String>()).unwrap();
-        self.try_run(node, "user import -", &(1..=users).map(user).collect::<String>()).unwrap();
+        self.try_run(node, "private torrent import -", &(1..=torrents).map(torrent).collect::<String>()).unwrap();
+        self.try_run(node, "private user import -", &(1..=users).map(user).collect::<String>()).unwrap();
     }
 
     pub fn request(&self, node: &str, target: &str) -> Reply {

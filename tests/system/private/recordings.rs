@@ -51,7 +51,8 @@ fn totals_equal_what_the_clients_reported() {
 
     let site = Site::start(Network::loopback(), &NODES, &["private.checkpoint_interval=1s"]);
     let [v1, v2] = [1, 2].map(|number| hex::encode(info_hash(number)));
-    site.try_run("eu-1", "torrent import -", &format!(r#"{{"info_hash":"{v1}","hybrid_info_hash":"{v2}"}}"#)).unwrap();
+    site.try_run("eu-1", "private torrent import -", &format!(r#"{{"info_hash":"{v1}","hybrid_info_hash":"{v2}"}}"#))
+        .unwrap();
     site.populate("eu-1", users, 0);
     NODES.iter().for_each(|node| site.wait_for_access(node, &passkey(users), 2));
     let nodes = NODES.map(|node| site.announce(node));
@@ -64,7 +65,7 @@ fn totals_equal_what_the_clients_reported() {
         for node in NODES {
             let is_settled = || site.metric(node, "tidings_accounting_unsettled_announces", &[]) == 0.0;
             wait_until("the announces are settled", || stage == "before" || is_settled());
-            let found = site.json(node, "user list");
+            let found = site.json(node, "private user list");
             let is_wrong = |(at, head): &(usize, &Value)| {
                 let (totals, reported) = (&found[at]["totals"], &head["reported"]);
                 (&totals["uploaded"], &totals["downloaded"]) != (&reported["up"], &reported["down"])

@@ -48,5 +48,5 @@ fn full_disk_is_reported_and_drops_no_credit() {
     site.signal("eu-1", Signal::KILL);
     site.launch("eu-1", &[]);
     site.wait_ready();
-    assert_eq!(site.json("eu-1", "user show 1")["totals"]["uploaded"], 1_000_007);
+    assert_eq!(site.json("eu-1", "private user show 1")["totals"]["uploaded"], 1_000_007);
 }

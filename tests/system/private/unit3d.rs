@@ -364,7 +364,7 @@ fn api_has_the_routes_and_types_that_the_site_expects() {
     ] {
         assert_eq!(it.api(method, path, &body).0, status, "{method} {path} {body}");
     }
-    assert!(it.site.try_run("eu-1", "user add ann", "").unwrap_err().contains("make the change on the site"));
+    assert!(it.site.try_run("eu-1", "private user add ann", "").unwrap_err().contains("make the change on the site"));
     assert!([API_KEY, PASSWORD].iter().all(|secret| !it.site.log("eu-1").contains(secret)));
 }
 

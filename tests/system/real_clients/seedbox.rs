@@ -95,7 +95,17 @@ fn start_and_stop(python: &str, scheme: &str, emergency: bool) {
 
 fn start_emergency_mode(tracker: &TrackerProcess, token: &Path) {
     let mut command = Command::new(binary());
-    command.args(["emergency", "start", "--for", "10m", "--reason", "a test", "--admin", &tracker.admin.to_string()]);
+    command.args([
+        "cluster",
+        "emergency",
+        "start",
+        "--for",
+        "10m",
+        "--reason",
+        "a test",
+        "--admin",
+        &tracker.admin.to_string(),
+    ]);
     assert!(command.arg("--token-file").arg(token).output().unwrap().status.success());
     assert_eq!(tracker.metrics().sum("tidings_emergency_mode", &[]), 1.0);
 }

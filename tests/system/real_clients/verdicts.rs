@@ -91,7 +91,7 @@ fn transmission_4_keeps_seeding_while_a_verdict_is_in_doubt() {
     db.sql("SET foreign_key_checks = 0; CREATE TABLE saved SELECT * FROM torrents; DELETE FROM torrents");
     wait_until("the reread is held", || site.get("eu-1", "/api/v1/cluster").unwrap().contains("reread_held"));
     let seed_seconds =
-        |user| site.json("eu-1", &format!("user show {user}"))["totals"]["seed_seconds"].as_u64().unwrap();
+        |user| site.json("eu-1", &format!("private user show {user}"))["totals"]["seed_seconds"].as_u64().unwrap();
     for user in [2, 3] {
         let before = seed_seconds(user);
         wait_until("the client keeps announcing", || seed_seconds(user) >= before + 15);

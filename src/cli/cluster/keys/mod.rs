@@ -1,4 +1,4 @@
-//! `tidings keys`: creates, renews, revokes and rotates cluster keys.
+//! `tidings cluster keys`: creates, renews, revokes and rotates cluster keys.
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -17,11 +17,11 @@ const MAX_WATCH_INTERVAL: Duration = Duration::from_secs(3600);
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  tidings keys init ~/tracker-keys --node eu-1 eu-2 us-1
-  tidings keys add ~/tracker-keys --node us-2
-  tidings keys rotate ~/tracker-keys gossip
-  tidings keys renew ~/tracker-keys
-  tidings keys revoke ~/tracker-keys --node us-2
+  tidings cluster keys init ~/tracker-keys --node eu-1 eu-2 us-1
+  tidings cluster keys add ~/tracker-keys --node us-2
+  tidings cluster keys rotate ~/tracker-keys gossip
+  tidings cluster keys renew ~/tracker-keys
+  tidings cluster keys revoke ~/tracker-keys --node us-2
 
 Copy each node's directory, such as ~/tracker-keys/eu-1, to that node and point cluster.keys_dir at it.")]
 pub(crate) struct Args {
@@ -251,7 +251,9 @@ impl Rotate {
         wait: &str,
     ) -> String {
         let next = match step {
-            Step::Add | Step::Use => format!("Then {wait}run: tidings keys rotate {} {name}", self.dir.display()),
+            Step::Add | Step::Use => {
+                format!("Then {wait}run: tidings cluster keys rotate {} {name}", self.dir.display())
+            }
             Step::Drop => "That completes the rotation.".to_owned(),
         };
         format!(
@@ -284,8 +286,8 @@ fn revoked_message(dir: &Path, nodes: &[String], revoked: usize) -> String {
         "Revoked {revoked} of {nodes}, and updated {CRL} in every node directory.\n\
          Copy {dir}/{CRL} to the key directory of any running node and send it SIGHUP.\n\
          Gossip distributes the list, and all nodes close their links to {nodes} within seconds.\n\
-         Then rotate the exposed gossip key: tidings keys rotate {dir} gossip\n\
-         To readmit a node: tidings keys renew {dir} --node ID\n"
+         Then rotate the exposed gossip key: tidings cluster keys rotate {dir} gossip\n\
+         To readmit a node: tidings cluster keys renew {dir} --node ID\n"
     )
 }
 

@@ -21,7 +21,7 @@ struct Line {
     args: Args,
 }
 
-/// Runs `tidings keys` and returns its output, or its exit code and error message.
+/// Runs `tidings cluster keys` and returns its output, or its exit code and error message.
 fn run(line: &[&str]) -> Result<String, (u8, String)> {
     let args = Line::try_parse_from([&["keys"], line].concat()).map_err(|error| (2, error.to_string()))?.args;
     args.action.run().map_err(|failure| match failure {
@@ -216,7 +216,7 @@ fn gossip_keys_rotate_in_three_steps() {
     let old = keys();
     let rotate = |more: &[&str]| run(&[&["rotate", &dir, "gossip"], more].concat());
     assert_eq!(rotate(&["--step", "use"]).unwrap_err().1, "--step use is out of order: the next step is add");
-    assert!(rotate(&[]).unwrap().contains("SIGHUP.\nThen run: tidings keys rotate"));
+    assert!(rotate(&[]).unwrap().contains("SIGHUP.\nThen run: tidings cluster keys rotate"));
     let added = keys();
     assert_eq!((added.len(), added[0]), (2, old[0]));
     assert!(

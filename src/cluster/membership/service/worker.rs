@@ -119,7 +119,7 @@ impl Worker {
                 tracing::error!(
                     event = "own_state_forged",
                     "this node's gossip state was modified by another node; restarting gossip. If this recurs, rotate \
-                     the gossip key (tidings keys rotate DIR gossip)"
+                     the gossip key (tidings cluster keys rotate DIR gossip)"
                 );
                 return true;
             }

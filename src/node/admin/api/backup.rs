@@ -47,7 +47,7 @@ pub(super) struct BackupQuery {
     cursor: Option<String>,
 }
 
-/// Read a part of a backup. The format is internal to `tidings backup`.
+/// Read a part of a backup. The format is internal to `tidings cluster backup`.
 #[utoipa::path(
     get,
     path = "/api/v1/backup",

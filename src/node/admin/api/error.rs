@@ -57,7 +57,7 @@ pub(crate) enum ApiError {
     Handover(#[from] HandoverError),
     #[error("the cluster has no such node")]
     UnknownMember,
-    #[error("{0} is running; to take it out of the cluster, run `tidings leave` on it")]
+    #[error("{0} is running; to take it out of the cluster, run `tidings cluster leave` on it")]
     MemberRunning(String),
     #[error(transparent)]
     Manage(#[from] ManageError),

@@ -42,7 +42,7 @@ pub(super) async fn content(private: &Private, query: &UserQuery) -> Markup {
         }
         @match page {
             Err(error) => p.note role="status" { (error) }
-            Ok(page) if page.users.is_empty() => p { "No users. Add one with " code { "tidings user add NAME" } "." }
+            Ok(page) if page.users.is_empty() => p { "No users. Add one with " code { "tidings private user add NAME" } "." }
             Ok(page) => {
                 table.cards {
                     caption.skip { "Totals by user" }

@@ -16,8 +16,11 @@ pub(super) fn check(private: &Private, is_clustered: bool, raised: &mut Raised<'
                 raised.own(Kind::Loading, cause).unready = true;
             }
             Shortfall::Partial => {
-                let remedy =
-                    if is_clustered { "it must copy the rest from another node" } else { "see `tidings restore`" };
+                let remedy = if is_clustered {
+                    "it must copy the rest from another node"
+                } else {
+                    "see `tidings cluster restore`"
+                };
                 let cause = format!("{me} has only part of the users and totals: {remedy}");
                 raised.own(Kind::Loading, cause).unready = true;
             }

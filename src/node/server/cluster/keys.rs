@@ -244,7 +244,7 @@ async fn warn_before_expiry(expires: Arc<AtomicU64>, clock: Arc<dyn Clock>) {
             tracing::warn!(
                 event = "certificate_expiring",
                 days,
-                "node certificate expires soon, which will close all links; check the issuer, or run `tidings keys renew`"
+                "node certificate expires soon, which will close all links; check the issuer, or run `tidings cluster keys renew`"
             );
         }
     }

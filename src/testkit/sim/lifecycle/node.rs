@@ -164,7 +164,7 @@ impl Host {
         self.process = None;
     }
 
-    /// Does what `tidings restore` does, with a backup or with `--accept-loss`.
+    /// Does what `tidings cluster restore` does, with a backup or with `--accept-loss`.
     pub(super) fn restore(&mut self, backup: Option<&Backup>) {
         self.disk.set_condition(Condition::Working);
         let Opened { volume, tables, accounting, .. } = self.open();

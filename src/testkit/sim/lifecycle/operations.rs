@@ -30,7 +30,7 @@ pub enum Operation {
     ReplaceDisk,
     LoseFile,
     TruncateFile,
-    /// `tidings leave`, after which the disk is discarded.
+    /// `tidings cluster leave`, after which the disk is discarded.
     Leave,
     /// `tidings cluster remove` for a dead node, whose disk is discarded.
     Remove,
@@ -188,7 +188,7 @@ impl Simulation {
         self.hosts[node].start(&self.network);
     }
 
-    /// Takes a leaving node through the steps of `tidings leave`.
+    /// Takes a leaving node through the steps of `tidings cluster leave`.
     pub(super) fn continue_leave(&mut self) {
         let Some(leave) = &mut self.leaving else { return };
         let Some(result) = (&mut leave.task).now_or_never() else { return };

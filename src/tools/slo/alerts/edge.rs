@@ -1,4 +1,4 @@
-//! Alerts for anycast sites managed by `tidings edge`.
+//! Alerts for anycast sites managed by `tidings-edge`.
 
 use crate::slo::alert::Alert;
 

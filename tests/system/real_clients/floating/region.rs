@@ -47,7 +47,7 @@ impl Region {
         let (lan, directory) = (Lan::new(), TempDir::new().unwrap());
         issue_certificate(directory.path());
         let mut keys = binary::command(None);
-        keys.args(["keys", "init", "keys", "--node"]).args(NODES.map(|(id, _)| id)).current_dir(&directory);
+        keys.args(["cluster", "keys", "init", "keys", "--node"]).args(NODES.map(|(id, _)| id)).current_dir(&directory);
         assert!(keys.output().unwrap().status.success());
         let hosts = NODES.map(|(_, host)| lan.add_host(host));
         let start_keepalived = |(host, (id, _)): (&Namespace, (&str, u8))| {

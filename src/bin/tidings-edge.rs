@@ -1,0 +1,7 @@
+//! The `tidings-edge` binary.
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    tidings::edge::main()
+}
