@@ -11,7 +11,7 @@ use tidings_common::database::run_blocking;
 use tidings_protocol::InfoHash;
 use tidings_tracker::metadata::{Audit, Index, MetadataError, Mutation};
 use tidings_tracker::private::SiteRequest;
-use tidings_tracker::tables::directory::TorrentKey;
+use tidings_tracker::tables::directory::{Grant, TorrentKey};
 use tokio::runtime::Handle;
 
 use crate::model::{SiteGroup, SiteTorrent, SiteUser, precedence};
@@ -72,8 +72,7 @@ fn parse(resource: &str, is_put: bool, body: &[u8]) -> Result<Change, ApiError> 
     // Zero is a wildcard in the freeleech table.
     let required = |id: Option<u32>| id.filter(|id| *id > 0).ok_or(ApiError::Malformed);
     let hash = || keys.info_hash.as_ref().and_then(|it| it.parse::<InfoHash>().ok()).ok_or(ApiError::Malformed);
-    let freeleech =
-        |user, torrent: u32| Change::Freeleech { id: AccountId { user, torrent: torrent.into() }, is_granted: is_put };
+    let freeleech = |grant: Grant| Change::Freeleech { id: grant.key(), is_granted: is_put };
     Ok(match resource {
         "torrents" if is_put && !keys.is_deleted => {
             required(keys.id)?;
@@ -87,9 +86,12 @@ fn parse(resource: &str, is_put: bool, body: &[u8]) -> Result<Change, ApiError> 
         "users" => Change::DeleteUser(required(keys.id)?),
         "groups" if is_put => Change::PutGroup(json(body)?),
         "groups" => Change::DeleteGroup(required(keys.id)?),
-        "freeleech-tokens" => freeleech(required(keys.user_id)?, required(keys.torrent_id)?),
-        "personal-freeleech" => freeleech(required(keys.user_id)?, 0),
-        "featured-torrents" => freeleech(0, required(keys.torrent_id)?),
+        "freeleech-tokens" => {
+            let account = AccountId { user: required(keys.user_id)?, torrent: required(keys.torrent_id)?.into() };
+            freeleech(Grant::Token(account))
+        }
+        "personal-freeleech" => freeleech(Grant::Personal(required(keys.user_id)?)),
+        "featured-torrents" => freeleech(Grant::Featured(required(keys.torrent_id)?.into())),
         "blacklisted-agents" => Change::BannedClients,
         _ => return Err(ApiError::NotFound),
     })

@@ -223,6 +223,7 @@ async fn select_groups(connection: &mut Connection) -> Result<BTreeMap<u32, Grou
 }
 
 async fn select_freeleech(connection: &mut Connection) -> Result<BTreeMap<AccountId, ()>> {
+    // The two columns are those of `Grant::key`.
     let sql = "SELECT user_id, torrent_id FROM freeleech_tokens UNION SELECT user_id, 0 FROM personal_freeleeches \
                UNION SELECT 0, torrent_id FROM featured_torrents";
     connection.select(sql, |row| Some((AccountId { user: row.get(0)?, torrent: row.get(1)? }, ()))).await

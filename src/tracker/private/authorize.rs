@@ -16,7 +16,7 @@ use super::slots::Downloader;
 use super::{Credential, Denial, Permit, Private};
 use crate::access::{Admission, ClientRequest, Operation, RawAnnounce, Rejection};
 use crate::metadata::Index;
-use crate::tables::directory::{Torrent, TorrentStatus};
+use crate::tables::directory::{Grant, Torrent, TorrentStatus};
 
 const MAX_AGENT_BYTES: usize = 64;
 const FEATURED: Factors = Factors { upload: 200, download: 0 };
@@ -304,10 +304,10 @@ impl Private {
     /// Applies a site's featured torrents, freeleech tokens and personal freeleech.
     fn with_freeleech(&self, account: AccountId, factors: Factors) -> Factors {
         let grants = self.directory.freeleech.snapshot();
-        let is_granted = |id| grants.index().get(&id).is_some();
-        if is_granted(AccountId { user: 0, ..account }) {
+        let is_granted = |grant: Grant| grants.index().get(&grant.key()).is_some();
+        if is_granted(Grant::Featured(account.torrent)) {
             factors.best(FEATURED)
-        } else if is_granted(account) || is_granted(AccountId { torrent: 0, ..account }) {
+        } else if is_granted(Grant::Token(account)) || is_granted(Grant::Personal(account.user)) {
             Factors { download: 0, ..factors }
         } else {
             factors

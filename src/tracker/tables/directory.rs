@@ -134,6 +134,28 @@ macro_rules! schemas {
     )*};
 }
 
+/// A reason for free downloads, which is a row of the [`Freeleech`] table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Grant {
+    /// The torrent with this ID is free for all users, who also get double upload.
+    Featured(u64),
+    /// All torrents are free for the user with this ID.
+    Personal(u32),
+    /// One torrent is free for one user.
+    Token(AccountId),
+}
+
+impl Grant {
+    /// Returns the key of the row. IDs are never zero, so zero stands for all users or all torrents.
+    pub const fn key(self) -> AccountId {
+        match self {
+            Self::Featured(torrent) => AccountId { user: 0, torrent },
+            Self::Personal(user) => AccountId { user, torrent: 0 },
+            Self::Token(account) => account,
+        }
+    }
+}
+
 schemas! {
     /// Users by ID.
     Users("users", 2_000_000): u32 => User, UserIndex, User::merge;
@@ -141,7 +163,7 @@ schemas! {
     Torrents("torrents", 20_000_000): TorrentKey => Torrent, RowMap<TorrentKey, Torrent>, Torrent::merge;
     /// Groups by ID.
     Groups("groups", 10_000): u32 => Group, RowMap<u32, Group>;
-    /// Free downloads. Torrent 0 stands for all torrents, and user 0 for all users, who also get double upload.
+    /// Free downloads by [`Grant::key`].
     Freeleech("freeleech", 20_000_000): AccountId => (), RowMap<AccountId, ()>;
     /// The factors for all users and torrents, in at most one row.
     SiteFactors("site-factors", 1): () => Factors, RowMap<(), Factors>;
