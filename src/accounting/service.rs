@@ -257,7 +257,7 @@ impl Accounting {
         drop(open);
         entries.shrink_to_fit();
         let len = entries.len() as u64;
-        if self.is_filled_to(&log, 4) {
+        if self.is_full(&log) {
             self.metrics.unrecorded.fetch_add(len, Relaxed);
             return;
         }
@@ -292,16 +292,21 @@ impl Accounting {
         Write { node: None, during: began..self.clock.uptime(), error }
     }
 
-    /// Whether either queue has reached this many quarters of its bound.
-    fn is_filled_to(&self, log: &Log, quarters: usize) -> bool {
-        log.unwritten_bytes >= MAX_UNWRITTEN_BYTES / 4 * quarters
-            || self.ledger.unsettled_len() >= self.options.max_unsettled / 4 * quarters
+    /// Whether either queue has reached its bound.
+    fn is_full(&self, log: &Log) -> bool {
+        log.unwritten_bytes >= MAX_UNWRITTEN_BYTES || self.ledger.unsettled_len() >= self.options.max_unsettled
+    }
+
+    /// Whether either queue has reached three quarters of its bound.
+    fn is_nearly_full(&self, log: &Log) -> bool {
+        log.unwritten_bytes >= MAX_UNWRITTEN_BYTES / 4 * 3
+            || self.ledger.unsettled_len() >= self.options.max_unsettled / 4 * 3
     }
 
     /// Returns whether storage is so far behind that this node takes no entries from others. Those can be fetched
     /// later, so the remaining room is kept for its own.
     pub fn is_backlogged(&self) -> bool {
-        self.is_filled_to(&self.log.lock(), 3)
+        self.is_nearly_full(&self.log.lock())
     }
 
     fn append(&self, log: &mut Log, batch: Batch, bytes: Vec<u8>) -> u64 {
@@ -318,7 +323,7 @@ impl Accounting {
             observer(batch.entries());
         }
         let mut log = self.log.lock();
-        (!self.is_filled_to(&log, 3)).then(|| self.append(&mut log, batch, bytes))
+        (!self.is_nearly_full(&log)).then(|| self.append(&mut log, batch, bytes))
     }
 
     /// Orders later local entries after a stamp of another node.

@@ -53,7 +53,7 @@ impl<'a> PrivateAnnounce<'a> {
             RawAnnounce::Udp { datagram } => Transfer::from_datagram(datagram),
             RawAnnounce::Http { query, .. } => Transfer::from_query(query),
             // Private mode has no WebSockets.
-            RawAnnounce::WebSocket { .. } => Transfer::from_query(b""),
+            RawAnnounce::WebSocket { .. } => Err(MissingParameter("peer_id")),
         }
     }
 

@@ -52,6 +52,9 @@ pub(super) struct Protocols {
     is_mutual: bool,
 }
 
+/// The connection has closed, or must be closed.
+struct Closed;
+
 /// Creates a large future on the heap, without enlarging the caller's stack frame.
 #[inline(never)]
 fn boxed<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
@@ -103,8 +106,8 @@ impl Protocols {
         if proxies.proxy_protocol && remote.is_none_or(|remote| proxies.is_proxy(remote)) {
             proxied_client = tokio::select! {
                 read = timeout(self.context.options.idle_timeout, read_client(&mut stream)) => match self.check_proxy_header(read) {
-                    Some(client) => client,
-                    None => return,
+                    Ok(client) => client,
+                    Err(Closed) => return,
                 },
                 () = shutdown.cancelled() => return,
             };
@@ -186,11 +189,11 @@ impl Protocols {
         admitted.is_ok()
     }
 
-    /// Counts malformed PROXY headers and timeouts. The outer `None` means that the connection must be closed.
-    fn check_proxy_header(&self, read: Result<io::Result<Option<IpAddr>>, Elapsed>) -> Option<Option<IpAddr>> {
+    /// Counts malformed PROXY headers and timeouts. Returns the client's address, if the header has one.
+    fn check_proxy_header(&self, read: Result<io::Result<Option<IpAddr>>, Elapsed>) -> Result<Option<IpAddr>, Closed> {
         let metrics = &self.context.metrics;
         match read {
-            Ok(Ok(client)) => return Some(client),
+            Ok(Ok(client)) => return Ok(client),
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
                 metrics.connections_malformed.fetch_add(1, Relaxed);
             }
@@ -198,7 +201,7 @@ impl Protocols {
             Ok(Err(_)) => {}
             Err(_) => _ = metrics.connections_timed_out.fetch_add(1, Relaxed),
         }
-        None
+        Err(Closed)
     }
 
     async fn http1<S>(&self, stream: S, session: Arc<Session>, shutdown: CancellationToken)
