@@ -90,7 +90,9 @@ fn assign(table: &mut Table, assignment: &Assignment) -> Result<Settings, Proble
     table[*section][*key] = value.clone();
     let settings =
         Settings::deserialize(table.clone()).map_err(|error| invalid(&error.message().replace('\n', ", ")))?;
-    range.map_or(Ok(()), |range| range.check(&settings))?;
+    if let Some(range) = range {
+        range.check(&settings)?;
+    }
     Ok(settings)
 }
 

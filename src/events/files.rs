@@ -89,7 +89,9 @@ impl Source for FileSource {
             while count < max_events {
                 let read = reader.read(*next, self.follow).map_err(|error| io_error(path, error))?;
                 let Some((offset, bytes)) = read else { break };
-                Gap::before(name, *next, offset, bytes, self.since).into_iter().for_each(|gap| each(Item::Gap(gap)));
+                if let Some(gap) = Gap::before(name, *next, offset, bytes, self.since) {
+                    each(Item::Gap(gap));
+                }
                 if !bytes.trim_ascii().is_empty() {
                     each(Item::Event { partition: name, offset, bytes });
                 }
@@ -100,7 +102,9 @@ impl Source for FileSource {
             if count < max_events && tail.is_replaced() {
                 (*tail, *next, is_rewound) = (Tail::new(path, 0), 0, true);
             } else if tail.next > *next {
-                Gap::before(name, *next, tail.next, &[], self.since).into_iter().for_each(|gap| each(Item::Gap(gap)));
+                if let Some(gap) = Gap::before(name, *next, tail.next, &[], self.since) {
+                    each(Item::Gap(gap));
+                }
                 *next = tail.next;
             }
         }

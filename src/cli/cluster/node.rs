@@ -150,7 +150,9 @@ pub(super) fn make_data_dir(dir: &Path) -> io::Result<()> {
     if dir.exists() {
         return Ok(());
     }
-    dir.parent().map_or(Ok(()), fs::create_dir_all)?;
+    if let Some(parent) = dir.parent() {
+        fs::create_dir_all(parent)?;
+    }
     files::make_dir(dir)?;
     match fs::metadata(DEFAULT_DATA_DIR) {
         Ok(default) if geteuid().is_root() => chown(dir, Some(default.uid()), Some(default.gid())),
@@ -190,7 +192,9 @@ impl Setup {
         let Self { file, data_dir, text, .. } = self;
         let mut staged = Staged::default();
         let mut stage = || {
-            file.parent().map_or(Ok(()), fs::create_dir_all)?;
+            if let Some(parent) = file.parent() {
+                fs::create_dir_all(parent)?;
+            }
             staged.file(file, text.as_bytes())?;
             // The node runs as another user, and the file has no secrets.
             fs::set_permissions(file.with_added_extension(TEMPORARY), Permissions::from_mode(0o644))

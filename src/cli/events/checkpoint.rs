@@ -68,7 +68,11 @@ impl<'a> Checkpoint<'a> {
     }
 
     pub(super) fn remove(self) {
-        self.path.filter(|_| self.is_saved).into_iter().for_each(|path| _ = fs::remove_file(path));
+        if self.is_saved
+            && let Some(path) = &self.path
+        {
+            let _ = fs::remove_file(path);
+        }
     }
 }
 

@@ -60,7 +60,10 @@ impl<'a> Lease<'a> {
             return Ok(Some(lease));
         }
         lease.release(now).await;
-        failure.filter(|_| !is_taken).map_or(Ok(None), Err)
+        match failure {
+            Some(error) if !is_taken => Err(error),
+            _ => Ok(None),
+        }
     }
 
     /// Replaces the TXT records of each name, conditional on still holding the lease. An empty set deletes them.

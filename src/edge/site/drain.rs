@@ -38,8 +38,11 @@ pub enum DrainError {
 /// `progress` receives the remaining announces per second. The drain stays in effect if either wait times out.
 pub async fn drain(settings: &EdgeSettings, wait: Duration, progress: impl FnMut(f64)) -> Result<(), DrainError> {
     let path = &settings.drain_file;
-    let created = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(path, ""));
-    created.map_err(|error| DrainError::File { path: path.clone(), error })?;
+    let file_error = |error| DrainError::File { path: path.clone(), error };
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent).map_err(file_error)?;
+    }
+    fs::write(path, "").map_err(file_error)?;
     timeout(wait, wait_depreferenced(settings)).await.map_err(|_| DrainError::NotDepreferenced)?;
     timeout(wait, wait_idle(settings, progress)).await.map_err(|_| DrainError::TrafficRemains)?
 }

@@ -192,9 +192,11 @@ impl KafkaSource {
 impl Partition {
     /// `event` is the first one after the deleted offsets, or empty if there is none.
     fn report_gap(&mut self, event: &[u8], since: u64, each: &mut dyn FnMut(Item<'_>)) {
-        let gap = |first| Gap::before(&self.name, first as u64, self.next as u64, event, since);
-        self.deleted_from.and_then(gap).into_iter().for_each(|gap| each(Item::Gap(gap)));
-        self.deleted_from = None;
+        if let Some(first) = self.deleted_from.take()
+            && let Some(gap) = Gap::before(&self.name, first as u64, self.next as u64, event, since)
+        {
+            each(Item::Gap(gap));
+        }
     }
 }
 

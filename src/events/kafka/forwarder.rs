@@ -101,7 +101,9 @@ impl ProducerContext for Reports {
             return;
         }
         let at = state.steps.partition_point(|step| step.end <= offset as u64);
-        state.steps.get_mut(at).into_iter().for_each(|step| step.acknowledged += 1);
+        if let Some(step) = state.steps.get_mut(at) {
+            step.acknowledged += 1;
+        }
     }
 }
 

@@ -83,14 +83,18 @@ impl FileFacts {
                 it.broken.push(error.to_string());
             }
         }
-        settings.cluster.secret_file.iter().for_each(|path| it.private(path.clone(), false));
-        settings.tls.key_file.iter().for_each(|path| it.private(path.clone(), false));
-        settings
-            .admin_token_file()
-            .iter()
-            .filter(|path| path.exists())
-            .for_each(|path| it.private(path.clone(), false));
-        settings.tls.cert_file.iter().for_each(|path| it.certificate(path.clone(), CertificateKind::Https, now));
+        if let Some(path) = &settings.cluster.secret_file {
+            it.private(path.clone(), false);
+        }
+        if let Some(path) = &settings.tls.key_file {
+            it.private(path.clone(), false);
+        }
+        if let Some(path) = settings.admin_token_file().filter(|path| path.exists()) {
+            it.private(path, false);
+        }
+        if let Some(path) = &settings.tls.cert_file {
+            it.certificate(path.clone(), CertificateKind::Https, now);
+        }
         it.data_dir = settings.node.data_dir.as_deref().map(DataDirFacts::gather);
         it
     }

@@ -84,13 +84,15 @@ impl RoutedBatch {
         }
         let Some(routes) = &snapshot.routes else { return };
         for (node, list) in routes.table.indexes().zip(&mut self.by_node).filter(|(_, list)| !list.is_empty()) {
-            let forwarding = Forwarding::new(router, take(list), Some(outbox.clone()), times);
-            forwarding.into_iter().for_each(|forwarding| forwarding.send(routes, node));
+            if let Some(forwarding) = Forwarding::new(router, take(list), Some(outbox.clone()), times) {
+                forwarding.send(routes, node);
+            }
         }
         if !self.no_holder.is_empty() {
             let requests = std::mem::take(&mut self.no_holder);
-            let forwarding = Forwarding::new(router, requests, Some(outbox.clone()), times);
-            forwarding.into_iter().for_each(Forwarding::answer_stale);
+            if let Some(forwarding) = Forwarding::new(router, requests, Some(outbox.clone()), times) {
+                forwarding.answer_stale();
+            }
         }
     }
 }

@@ -210,7 +210,9 @@ impl Service for ReplicationService {
                 serving::merge_deltas(&owners, forward, waited, &records, steps.as_deref(), move |done| match done {
                     Ok(()) => {
                         // The span must end before the caller's does.
-                        trace.into_iter().for_each(|trace| trace.finish());
+                        if let Some(trace) = trace {
+                            trace.finish();
+                        }
                         reply.send(&ReplicationReply::Done, true);
                     }
                     Err(reason) => {

@@ -222,7 +222,10 @@ impl Cluster {
             let _ = timeout(LINK_TIMEOUT, poll_until(|| !is_isolated(&self.status.now.load()))).await;
         }
         tracing::debug!(event = "join_waited", members = members(), reached, "waited to join the cluster");
-        self.blocking_conflict().map_or(Ok(()), |conflict| Err(ClusterError::Refused(conflict)))
+        match self.blocking_conflict() {
+            Some(conflict) => Err(ClusterError::Refused(conflict)),
+            None => Ok(()),
+        }
     }
 
     /// Returns the conflict that prevents this node from serving, if any.

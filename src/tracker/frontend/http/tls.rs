@@ -194,7 +194,9 @@ impl Tls {
     /// # Errors
     /// Fails, keeping the current certificate, if a file is unreadable or the pair is invalid.
     pub fn reload(&self) -> Result<(), TlsError> {
-        self.load_again()?.into_iter().for_each(|loaded| self.install(loaded));
+        if let Some(loaded) = self.load_again()? {
+            self.install(loaded);
+        }
         Ok(())
     }
 

@@ -188,7 +188,9 @@ impl SnapshotWriter {
         let mut slot = Slot::new(context, owner, handles[owner].clone(), &mut restored);
         slot.failed_restores = if restored.owner_failed { failures + 1 } else { 0 };
         // The new actor has been serving without a change log.
-        slot.file.iter_mut().for_each(|file| file.is_outdated = true);
+        if let Some(file) = &mut slot.file {
+            file.is_outdated = true;
+        }
         self.slots[owner] = slot;
     }
 
@@ -200,7 +202,9 @@ impl SnapshotWriter {
         if Duration::from_millis(now.wall_millis).abs_diff(expected) > MAX_CLOCK_STEP {
             // The times in the files no longer give the ages of their records.
             self.abort_compaction();
-            self.slots.iter_mut().flat_map(|slot| &mut slot.file).for_each(|file| file.is_outdated = true);
+            for file in self.slots.iter_mut().filter_map(|slot| slot.file.as_mut()) {
+                file.is_outdated = true;
+            }
         }
         for owner in 0..self.slots.len() {
             // Without an open file, the changes are discarded and nothing can be lost.
@@ -217,9 +221,15 @@ impl SnapshotWriter {
         let taken = visit_blocking(&slot.handle, |partitions, now| (partitions.log.take(), partitions.totals(), now));
         let (log, totals, now) = taken.ok_or(WriteError::Owner)?;
         slot.totals = totals;
-        let new = self.compaction.as_mut().filter(|it| it.owner == owner).map(|it| &mut it.file);
-        slot.file.as_mut().map_or(Ok(()), |file| file.append_log(&log, now))?;
-        new.map_or(Ok(()), |file| file.append_log(&log, now)).map_err(WriteError::Compaction)
+        if let Some(file) = &mut slot.file {
+            file.append_log(&log, now)?;
+        }
+        if let Some(compaction) = &mut self.compaction
+            && compaction.owner == owner
+        {
+            compaction.file.append_log(&log, now).map_err(WriteError::Compaction)?;
+        }
+        Ok(())
     }
 
     /// Makes the files durable, enforces retention and publishes the status.
