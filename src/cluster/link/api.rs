@@ -7,9 +7,8 @@ use serde::de::DeserializeOwned;
 use crate::NodeId;
 use crate::rpc::{self, FrameError, RejectReason};
 
-/// Lowest and highest RPC protocol version that this build supports. Version 3 adds history reports, and
-/// version 4 lookups, watches and trace filters.
-pub const VERSIONS: [u16; 2] = [2, 4];
+/// Lowest and highest RPC protocol version that this build supports.
+pub const VERSIONS: [u16; 2] = [4, 4];
 
 /// Identity and address of the node at the other end of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Packed encoding of forwarded announces and their replies (protocol version 1).
+//! Packed encoding of forwarded announces and their replies.
 //!
 //! ```text
 //! request  = incarnation (u64) · sent (u64) · age (u16) · announce…

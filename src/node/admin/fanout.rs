@@ -50,17 +50,6 @@ pub enum ReportRequest {
     Watch { id: u64, subject: Subject, duration_seconds: u32 },
 }
 
-impl ReportRequest {
-    /// The RPC protocol version that introduced the request.
-    const fn min_version(&self) -> u16 {
-        match self {
-            Self::Node | Self::Events | Self::Spans(_) | Self::Swarms => 0,
-            Self::History => 3,
-            Self::FindTraces(_) | Self::Lookup(_) | Self::Watch { .. } => 4,
-        }
-    }
-}
-
 impl Request for ReportRequest {
     const SERVICE: ServiceId = ServiceId(4);
     type Reply = ByteBuf;
@@ -117,9 +106,6 @@ pub(super) fn max_timeout(context: &Context) -> Duration {
 
 /// Uses the bulk connection, which has no circuit breaker, so that a slow report cannot divert announces.
 async fn query<T: DeserializeOwned>(link: &Link, request: &ReportRequest) -> Result<T, ReportError> {
-    if link.is_proven() && link.version() < request.min_version() {
-        return Err(ReportError::UnexpectedReply);
-    }
     match link.call(Class::Bulk, request, timeout(link)).await {
         Ok(report) if report.len() <= MAX_REPORT_BYTES => {
             rpc::decode(&report).map_err(|_| ReportError::UnexpectedReply)

@@ -58,7 +58,7 @@ impl PartialEq for WebTorrentOwner {
 /// Whether the owner may lack changes that were made under a lease.
 pub(super) type IsBroken = Arc<AtomicBool>;
 
-/// The incarnations of the nodes that have `announce.webtorrent` turned off, or predate it.
+/// The incarnations of the nodes that have `announce.webtorrent` turned off.
 type Abstainers = Arc<RwLock<HashMap<NodeId, u64>>>;
 
 /// Chooses and calls owners.

@@ -1,4 +1,4 @@
-//! A rolling upgrade from a build with the previous RPC protocol version, which `PREVIOUS_BINARY` names.
+//! A rolling upgrade from the earlier build that `PREVIOUS_BINARY` names. That binary is run only as `tidings serve`.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tidings_testkit::wait::wait_until;
 use super::load::Load;
 use super::rebalancing::population;
 
-/// Returns the number of nodes whose history eu-1 lacks. Protocol version 2 cannot request it.
+/// Returns the number of nodes whose history eu-1 lacks.
 fn nodes_without_history(cluster: &Cluster) -> usize {
     let report: Value = serde_json::from_str(&cluster.get("eu-1", "/api/v1/history").unwrap()).unwrap();
     report["missing"].as_array().unwrap().len()
@@ -37,12 +37,12 @@ fn rolling_upgrade_loses_no_peers() {
     sleep(Duration::from_secs(5));
 
     cluster.binary = binary();
-    for (upgraded, node) in (1..).zip(SIX_NODES) {
+    for node in SIX_NODES {
         cluster.signal(node, Signal::TERM);
         assert!(cluster.wait_for_exit(node).success(), "{}", cluster.log(node));
         start(&mut cluster, node);
         cluster.wait_ready();
-        wait_until("each link has negotiated its version", || nodes_without_history(&cluster) == 6 - upgraded);
+        wait_until("old and new nodes answer requests from eu-1", || nodes_without_history(&cluster) == 0);
     }
     let mut figures = Figures::default();
     load.end().check(&mut figures, 0);
