@@ -224,20 +224,27 @@ impl NodeState {
 
 /// The clock of one node incarnation.
 pub struct SimClock {
-    world: Arc<World>,
+    /// Returns the true time since the start of the simulation.
+    time: Box<dyn Fn() -> Duration + Send + Sync>,
     started: Duration,
     offset: Arc<AtomicI64>,
 }
 
 impl SimClock {
     pub fn new(world: &Arc<World>, offset: Arc<AtomicI64>) -> Self {
-        Self { world: world.clone(), started: world.now(), offset }
+        let world = world.clone();
+        Self::with_time(move || world.now(), offset)
+    }
+
+    fn with_time(time: impl Fn() -> Duration + Send + Sync + 'static, offset: Arc<AtomicI64>) -> Self {
+        let started = time();
+        Self { time: Box::new(time), started, offset }
     }
 }
 
 impl Clock for SimClock {
     fn now(&self) -> Now {
-        let now = self.world.now();
+        let now = (self.time)();
         let wall = EPOCH + now.as_millis() as u64;
         Now {
             uptime: now.saturating_sub(self.started),

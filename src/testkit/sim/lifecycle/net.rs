@@ -1,4 +1,7 @@
 //! Connections between the runtimes of simulated nodes. A cut resets them, and refuses new ones.
+//!
+//! The cluster simulation's transport needs turmoil, which owns the runtimes of its hosts. Here the driver owns them,
+//! so that it can call into a node between steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -15,7 +15,7 @@ use tidings_accounting::{
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, RemoteNode, Security, Services, VERSIONS};
 use tidings_cluster::rpc::Hello;
-use tidings_common::clock::{Clock, Now};
+use tidings_common::clock::Clock;
 use tidings_common::volume::Volume;
 use tidings_config::Settings;
 use tidings_node::server::spawn_accounting;
@@ -32,7 +32,7 @@ use tokio::time::sleep;
 
 use super::net::{self, Network};
 use super::{NODES, STEP};
-use crate::sim::EPOCH;
+use crate::sim::SimClock;
 use crate::sim::disk::{Condition, Disk};
 
 pub(super) const FILES: [&str; 3] = [METADATA_FILE, ACCOUNTS_FILE, JOURNAL_FILE];
@@ -69,20 +69,6 @@ pub(super) struct Backup {
     accounts: Vec<BackupPage>,
 }
 
-struct HostClock {
-    time: Arc<AtomicU64>,
-    offset: Arc<AtomicI64>,
-    started: u64,
-}
-
-impl Clock for HostClock {
-    fn now(&self) -> Now {
-        let millis = self.time.load(Relaxed);
-        let wall_millis = (EPOCH + millis).saturating_add_signed(self.offset.load(Relaxed));
-        Now { uptime: Duration::from_millis(millis - self.started), wall_millis }
-    }
-}
-
 /// The files of a node, opened.
 struct Opened {
     volume: Arc<dyn Volume>,
@@ -98,9 +84,9 @@ impl Host {
         self.starts += 1;
         let mut settings = Settings::default();
         settings.node.id = id(self.number).to_string();
-        let started = self.time.load(Relaxed);
-        let clock: Arc<dyn Clock> =
-            Arc::new(HostClock { time: self.time.clone(), offset: self.offset.clone(), started });
+        let millis = self.time.clone();
+        let time = move || Duration::from_millis(millis.load(Relaxed));
+        let clock: Arc<dyn Clock> = Arc::new(SimClock::with_time(time, self.offset.clone()));
         let access = Arc::new(Access::new(FileLists::default(), &settings, 0, Arc::new(Emergency::new(&settings))));
         loop {
             let volume = self.disk.mount();
