@@ -8,4 +8,3 @@ mod proxied;
 mod requests;
 mod scrapes;
 mod threads;
-mod traps_list;

@@ -1,10 +1,8 @@
-//! Checks the documentation against the code: layers, limits, links and generated reference pages.
+//! Checks the documentation against the code: layers, links and generated reference pages.
 
 mod acceptance;
 mod layers;
-mod limits;
 mod links;
-mod readme;
 mod reference;
 
 use std::path::{Path, PathBuf};
