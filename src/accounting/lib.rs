@@ -44,3 +44,10 @@ pub use replication::{AccountingRequest, AccountingService};
 pub use service::{Accounting, Metrics, Observer, Options, Recorded, Unrecorded};
 pub use storage::{ACCOUNTS_FILE, JOURNAL_FILE, Storage, StorageError};
 pub use timeline::{Timeline, Write};
+
+/// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
+#[cfg(test)]
+fn proptest_config() -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, FileFailurePersistence};
+    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("accounting/proptest-regressions"))
+}

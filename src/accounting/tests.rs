@@ -419,6 +419,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
+    #![proptest_config(crate::proptest_config())]
+
     #[test]
     fn copies_converge_on_the_exact_totals(steps in steps(), echoes: bool) {
         let mut copies: [History; 3] = Default::default();

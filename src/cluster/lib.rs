@@ -21,3 +21,10 @@ pub use membership::{
 pub use node_verifier::NodeVerifier;
 pub use placement::{NodeIndex, Placement, RoutingTable, StableMember, StableMembers, StableMembership, TableNode};
 pub use version_vector::VersionVector;
+
+/// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
+#[cfg(test)]
+fn proptest_config() -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, FileFailurePersistence};
+    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("cluster/proptest-regressions"))
+}

@@ -29,3 +29,10 @@ pub use settings::{
     AccessMode, Ack, Acl, Admin, Announce, Cluster, Emergency, LATENCY_BOUNDS, Limits, Node, RateLimit, Replicate,
     Settings, Slo, Telemetry, Tls,
 };
+
+/// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
+#[cfg(test)]
+fn proptest_config() -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, FileFailurePersistence};
+    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("config/proptest-regressions"))
+}

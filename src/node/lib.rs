@@ -66,3 +66,10 @@ pub mod backup;
 pub mod enrollment;
 pub mod server;
 mod stats;
+
+/// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
+#[cfg(test)]
+fn proptest_config() -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, FileFailurePersistence};
+    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("node/proptest-regressions"))
+}

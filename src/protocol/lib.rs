@@ -53,3 +53,10 @@ pub use announce::{Announce, AnnounceReply, Counts, Event, PeerList, Source};
 pub use info_hash::{InfoHash, InfoHashError};
 pub use peer_addr::{Family, PeerAddr};
 pub use private_addr::{is_private, is_private_peer, retain_reachable};
+
+/// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
+#[cfg(test)]
+fn proptest_config() -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, FileFailurePersistence};
+    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("protocol/proptest-regressions"))
+}

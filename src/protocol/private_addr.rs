@@ -38,6 +38,8 @@ mod tests {
     use super::*;
 
     proptest::proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn compact_form_agrees_with_the_address(ipv4: [u8; 4], ipv6: [u8; 16]) {
             assert_eq!(is_private_peer(&[&ipv4[..], &[0, 80]].concat()), is_private(ipv4.into()));

@@ -125,6 +125,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn arbitrary_input_never_panics(start in 0usize..3, bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let _ = read(&[[&b""[..], b"PROXY TCP4 ", b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0"][start], &bytes].concat());

@@ -61,6 +61,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn no_datagram_panics(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
             let _ = split(&bytes);

@@ -172,6 +172,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn matches_map_model(
             first in prop_oneof![Just(0usize), Just(900), Just(5_000)],

@@ -29,3 +29,10 @@ pub use record::{AddressFamily, Layout, Record, Second, V4, V6};
 pub use stamp::{ClockAhead, Hlc, HlcTime, MAX_SKEW, Role, Stamp};
 pub use store::{AppliedAnnounce, Limit, MAX_USER_PEERS, MAX_USER_RECORDS, Merged, Store};
 pub use user_keys::{UserV4, UserV6};
+
+/// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
+#[cfg(test)]
+fn proptest_config() -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, FileFailurePersistence};
+    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("swarm/proptest-regressions"))
+}

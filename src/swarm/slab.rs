@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig { cases: 32, ..crate::proptest_config() })]
 
         #[test]
         fn matches_vec_model(

@@ -166,6 +166,8 @@ mod tests {
     use super::*;
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn clock_is_strictly_increasing(walls in prop::collection::vec(0u64..1 << 44, 1..200)) {
             let mut clock = Hlc::default();

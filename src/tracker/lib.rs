@@ -16,3 +16,10 @@ pub mod router;
 pub mod tables;
 pub mod webtorrent;
 pub mod workers;
+
+/// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
+#[cfg(test)]
+fn proptest_config() -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, FileFailurePersistence};
+    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("tracker/proptest-regressions"))
+}

@@ -122,6 +122,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn push_never_panics(tails in prop::collection::vec(prop::collection::vec(0u8..4, 0..6), 0..50)) {
             let mut reassembler = Reassembler::default();

@@ -141,6 +141,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn parse_never_panics(text in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = KeyRing::parse(&text, Path::new("gossip.keys"));

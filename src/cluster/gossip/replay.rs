@@ -118,6 +118,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn window_matches_set_model(steps in prop::collection::vec((0u64..3000, 0u64..1100), 1..300)) {
             let (mut window, mut seen, mut highest) = (ReplayWindow::default(), HashSet::new(), 0u64);

@@ -208,6 +208,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn state_round_trips(
             partitions in prop::sample::select(vec![1u16, 4, 256, 32_768]),

@@ -212,6 +212,8 @@ mod tests {
     use super::*;
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn partition_set_round_trips(partitions in prop::collection::btree_set(0u16..300, 0..200), gone in 0u16..300) {
             let mut set: PartitionSet = partitions.iter().copied().map(Partition).collect();

@@ -203,6 +203,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn announces_round_trip(
             list in prop::collection::vec((some_announce(), any::<Option<([u8; 8], Option<[u64; 3]>)>>()), 0..40),

@@ -328,6 +328,8 @@ fn nearly_settings() -> impl Strategy<Value = String> {
 }
 
 proptest! {
+    #![proptest_config(crate::proptest_config())]
+
     #[test]
     fn file_errors_have_a_line_number(text in nearly_settings()) {
         match layers::parse_file(Path::new("f"), &text).and_then(|assignments| apply(&assignments)) {

@@ -293,6 +293,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn accepted_changes_leave_an_address(from in (0u8..20, 0u8..20), to in (0u8..20, 0u8..20)) {
             let (current, desired) = (records(from.0, from.1, "us"), records(to.0, to.1, "us"));

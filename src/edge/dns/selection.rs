@@ -66,6 +66,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn failures_respect_removal_limit(
             count in 1u8..40, published in any::<u64>(), failing in any::<u64>(), drained in any::<u64>(),

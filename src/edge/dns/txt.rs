@@ -61,6 +61,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn round_trips(strings in vec(vec(prop_oneof![any::<u8>(), Just(b'"'), Just(b' '), Just(b'\\')], 0..256), 1..4)) {
             let data: Vec<u8> = strings.iter().flat_map(|string| [&[string.len() as u8], &string[..]].concat()).collect();

@@ -188,6 +188,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn detects_any_modification(kind in 0..4, at in 0usize..6, byte in 0usize..1000) {
             let dir = tempfile::tempdir().unwrap();

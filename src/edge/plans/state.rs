@@ -388,6 +388,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn some_site_keeps_route_and_weight(
             plans in prop::collection::vec(

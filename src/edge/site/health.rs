@@ -163,6 +163,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn damping_bounds_route_changes(
             lengths in prop::collection::vec(1u64..40_000, 1..400),

@@ -59,6 +59,8 @@ mod tests {
     use super::*;
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn round_trips_and_detects_truncation(address in "[a-z0-9.:]{1,40}", pin: Pin, secret: TokenSecret, cut in 1usize..60) {
             let token = JoinToken { address, pin, secret };

@@ -231,6 +231,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn no_input_panics(input: Vec<u8>, words in "[ilde0-9:-]{0,40}") {
             let _ = parse(&input);

@@ -295,6 +295,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn trap_35_scrape_is_sorted_and_deduplicated(
             swarms in prop::collection::vec((prop::array::uniform20(0u8..2), counts()), 0..20),

@@ -180,6 +180,8 @@ fn raw_value() -> impl Strategy<Value = [u8; 20]> {
 }
 
 proptest! {
+    #![proptest_config(crate::proptest_config())]
+
     #[test]
     fn any_info_hash_in_any_encoding(
         hash in raw_value(), peer_id in raw_value(), style: [u8; 20], separator in "[&;?]",
@@ -208,6 +210,8 @@ proptest! {
 }
 
 proptest! {
+    #![proptest_config(crate::proptest_config())]
+
     #[test]
     fn decoding_matches_percent_encoding_crate(text in "(%[0-9a-fA-F]{2}|%[0-9a-gG%]?|[ -~\\x80]){14,24}") {
         let expected = <[u8; 20]>::try_from(percent_decode(text.replace('+', " ").as_bytes()).collect::<Vec<u8>>()).ok();

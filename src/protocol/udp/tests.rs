@@ -266,6 +266,8 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
+    #![proptest_config(crate::proptest_config())]
+
     #[test]
     fn announces_round_trip(
         ids: (u64, u32), hash: [u8; 20], event in event(), left: i64, key: u32, num_want: i32, port in 1u16..,

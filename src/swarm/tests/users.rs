@@ -89,7 +89,7 @@ fn user_completes_once_with_any_number_of_clients_and_restarts() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
+    #![proptest_config(ProptestConfig { cases: 32, ..crate::proptest_config() })]
 
     #[test]
     fn announce_changes_only_the_records_of_its_user(

@@ -215,6 +215,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         /// Few distinct bytes, so that prefixes, tails and filter bits are shared.
         #[test]
         fn matches_hash_set_model(

@@ -137,6 +137,8 @@ mod tests {
     use super::*;
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn behaves_like_a_btree_set(
             steps in prop::collection::vec((any::<bool>(), prop::collection::vec(0u8..60, 0..12)), 0..40),

@@ -302,6 +302,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn merging_preserves_membership(ranges in prop::collection::vec((0u32..60, 0u32..9), 0..12)) {
             let near_the_end = |number: u32| u32::MAX - 64 + number;

@@ -206,6 +206,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         /// Requests are allowed exactly when an equivalent token bucket has a token.
         #[test]
         fn matches_token_bucket_model(

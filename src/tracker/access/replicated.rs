@@ -113,6 +113,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn lookup_matches_linear_search(steps in prop::collection::vec((any::<bool>(), 0u8..32, 0u8..6), 0..60)) {
             let (mut index, mut model) = (NetworkIndex::default(), BTreeSet::new());

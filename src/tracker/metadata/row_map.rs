@@ -113,6 +113,8 @@ mod tests {
     use super::*;
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn behaves_like_a_btree_map(steps in prop::collection::vec((0u8..60, any::<Option<u8>>()), 0..200)) {
             let (mut map, mut model) = (RowMap::default(), BTreeMap::new());

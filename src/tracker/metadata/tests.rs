@@ -533,7 +533,7 @@ fn run(steps: Vec<(usize, Step)>, millis_per_step: u64) -> RunResult {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig { cases: 48, ..crate::proptest_config() })]
 
     #[test]
     fn converges_to_the_last_writer(steps in steps()) {
@@ -550,6 +550,8 @@ proptest! {
 }
 
 proptest! {
+    #![proptest_config(crate::proptest_config())]
+
     #[test]
     fn corrupted_changes_do_not_panic(position: prop::sample::Index, byte: u8) {
         let mut bytes = remote_put(1, rows([1, 2])).encode().unwrap();

@@ -299,6 +299,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn decodes_or_rejects_arbitrary_bytes(
             bytes in prop::collection::vec(

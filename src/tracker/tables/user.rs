@@ -377,6 +377,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn merging_adds_nothing_twice(shared in edits(), one in edits(), other in edits()) {
             let base = edited(&shared, &ann());

@@ -182,7 +182,7 @@ impl tracing::Subscriber for Lines {
 
 proptest! {
     // Ciphers are slow without optimisation.
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig { cases: 48, ..crate::proptest_config() })]
 
     #[test]
     fn rejects_random_datagrams(mut datagram in prop::collection::vec(any::<u8>(), 0..200), versioned: bool) {

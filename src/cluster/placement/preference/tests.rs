@@ -136,6 +136,8 @@ fn handles_zero_and_oversized_weights() {
 }
 
 proptest! {
+    #![proptest_config(crate::proptest_config())]
+
     #[test]
     fn assignments_are_distinct_and_order_independent(
         ids in prop::collection::btree_map("[a-z0-9.-]{1,12}", (0..3u8, 1..4u16), 1..12),

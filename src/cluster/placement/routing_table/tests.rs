@@ -155,6 +155,8 @@ prop_compose! {
 }
 
 proptest! {
+    #![proptest_config(crate::proptest_config())]
+
     #[test]
     fn routing_invariants_hold(
         any in prop::collection::vec(any_member(), 1..12), me in any::<prop::sample::Index>(), r in 1..4u8,

@@ -207,6 +207,8 @@ where
 }
 
 proptest! {
+    #![proptest_config(crate::proptest_config())]
+
     #[test]
     fn tracker_messages_round_trip(request in tracker_request(), reply in tracker_reply(), header: (u64, u64, bool)) {
         assert_round_trip(request, reply, header);

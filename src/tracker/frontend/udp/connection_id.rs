@@ -75,6 +75,8 @@ mod tests {
     const KEYS: [[u8; 16]; 2] = [[7; 16], [8; 16]];
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn trap_01_id_expires_after_max_age(ip: IpAddr, issued: u32, age in 0u32..2_000_000) {
             let ids = ConnectionIds::new(&KEYS);

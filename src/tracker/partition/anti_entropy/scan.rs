@@ -254,6 +254,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config())]
+
         #[test]
         fn cursor_round_trips(layout in 0..Layout::ALL.len(), info_hash in info_hash(), from: u32, completed: u32) {
             let layout = Layout::ALL[layout];

@@ -156,6 +156,8 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
+    #![proptest_config(crate::proptest_config())]
+
     #[test]
     fn saved_records_are_restored_with_their_age(
         announces in prop::collection::vec(
