@@ -253,10 +253,10 @@ fn duration(span: &SpanData) -> Duration {
     span.end_time.duration_since(span.start_time).unwrap_or_default()
 }
 
-/// Returns the error type of a failed span. Spans from `tracing` have only the attribute.
-fn error(span: &SpanData) -> Option<Cow<'_, str>> {
+/// Returns the error type of a failed span. Spans from `tracing` have it only as an attribute.
+pub(super) fn error(span: &SpanData) -> Option<Cow<'_, str>> {
     match &span.status {
-        Status::Error { description } => Some(Cow::Borrowed(description)),
+        Status::Error { description } if !description.is_empty() => Some(Cow::Borrowed(description)),
         _ => text(span, key::ERROR),
     }
 }

@@ -1,4 +1,7 @@
-//! Distributed tracing of announces, replication batches and cluster operations.
+//! Distributed tracing of announces, replication batches, admin requests and cluster operations.
+//!
+//! Rare operations use ordinary `tracing` spans with the target [`names::TARGET`], which `tracing-opentelemetry`
+//! converts. Announces are too frequent for that.
 //!
 //! A head-sampled announce carries a [`RequestTrace`]. Other announces create no spans: their batch records a few
 //! timestamps ([`BatchTimes`]), from which a trace is started as soon as something goes wrong (tail sampling). From then
@@ -17,6 +20,7 @@ mod queue;
 mod report;
 mod sample;
 mod span;
+mod span_ext;
 #[cfg(test)]
 mod tests;
 mod traces;
@@ -30,4 +34,5 @@ pub use queue::SpanCounts;
 pub use report::{SpanLink, SpanRecord, SpanRole, TraceFilter, TraceParts, TraceReason, TraceSummary, parse_trace_id};
 pub use sample::{Countdown, Limiter};
 pub use span::{OpenSpan, Steps};
+pub use span_ext::SpanExt;
 pub use traces::{Tail, Traces};

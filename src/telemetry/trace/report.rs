@@ -1,12 +1,15 @@
 //! Serializable trace types for `/api/v1/traces` and `tidings trace`.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use opentelemetry::Value;
-use opentelemetry::trace::{SpanId, Status, TraceId};
+use opentelemetry::trace::{SpanId, TraceId};
 use opentelemetry_sdk::trace::SpanData;
 use serde::{Deserialize, Serialize};
+
+use super::buffer::error;
 
 /// The reason a trace was recorded. If several apply, the last one listed is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
@@ -170,10 +173,7 @@ pub(super) fn record(span: &SpanData) -> SpanRecord {
         },
         start_unix_nanos: unix_nanos(span.start_time),
         duration_nanos: nanos(span.end_time.duration_since(span.start_time).unwrap_or_default()),
-        error: match &span.status {
-            Status::Error { description } => Some(description.to_string()),
-            _ => None,
-        },
+        error: error(span).map(Cow::into_owned),
         attributes: span.attributes.iter().map(|pair| (pair.key.to_string(), json(&pair.value))).collect(),
         links: span
             .links
