@@ -174,7 +174,7 @@ impl Link {
     ///
     /// # Errors
     /// Fails if the request cannot be queued, times out or is rejected, or if the connection is lost.
-    pub(crate) async fn call_traced<R: Request>(
+    pub async fn call_traced<R: Request>(
         &self,
         class: Class,
         request: &R,

@@ -60,6 +60,8 @@ pub mod span {
     pub const HANDOFF: &str = "partition.handoff";
     /// Anti-entropy repair of a partition.
     pub const REPAIR: &str = "partition.repair";
+    /// Serving one request of a handoff or repair.
+    pub const CALL_PULL: &str = "tidings.Rpc/Pull";
     /// Partition handoff during a graceful shutdown.
     pub const LEAVE: &str = "cluster.leave";
     /// Compacting a snapshot file.
@@ -129,5 +131,5 @@ pub mod key {
     pub const CROSS_REGION: &str = "tidings.cross_region";
 }
 
-/// The value of [`key::RPC_SYSTEM`].
-pub(crate) const RPC_SYSTEM_VALUE: &str = "tidings";
+/// The value of the attribute `rpc.system.name`.
+pub const RPC_SYSTEM_VALUE: &str = "tidings";

@@ -13,8 +13,9 @@ use tidings_config::Replicate;
 use tidings_protocol::{Family, InfoHash, Source};
 use tidings_swarm::Partition;
 use tidings_telemetry::outcome::Reason;
-use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{BatchTimes, ErrorType, RequestTrace};
+use tidings_telemetry::trace::names::{self, span};
+use tidings_telemetry::trace::{BatchTimes, ErrorType, RequestTrace, SpanExt, TraceContext};
+use tracing::{Instrument, Span, field};
 
 use super::lateness::Lateness;
 use super::{ClusterRouting, Router, Unavailable};
@@ -240,15 +241,35 @@ impl Service for ReplicationService {
             ReplicationRequest::Pull(partition, request) => {
                 let copy = serving::OwnedCopy { partition, owners, clock: cluster.clock.clone(), shareable_only };
                 let backlogged = cluster.routes.load().is_backlogged(from);
+                let span = pull_span(reply.traces());
                 tokio::spawn(async move {
-                    match source::serve(&copy, request).await {
+                    match source::serve(&copy, request).instrument(span.clone()).await {
                         Ok(served) => reply.send(&ReplicationReply::Pull { reply: served, backlogged }, true),
-                        Err(reason) => reply.reject(reason),
+                        Err(reason) => {
+                            span.fail("refused");
+                            reply.reject(reason);
+                        }
                     }
                 });
             }
         }
     }
+}
+
+/// Returns the server span of a pull request, if the caller traces the pull.
+fn pull_span(traces: &[(u16, TraceContext)]) -> Span {
+    let Some(&(_, caller)) = traces.first() else { return Span::none() };
+    let server = tracing::info_span!(
+        target: names::TARGET,
+        span::CALL_PULL,
+        otel.kind = "server",
+        rpc.system.name = names::RPC_SYSTEM_VALUE,
+        rpc.method = span::CALL_PULL,
+        otel.status_code = field::Empty,
+        "error.type" = field::Empty,
+    );
+    server.set_remote_parent(caller);
+    server
 }
 
 impl Router {

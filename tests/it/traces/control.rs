@@ -1,5 +1,6 @@
 //! Changes of membership and placement are always traced.
 
+use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use rustix::process::Signal;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::network::Network;
@@ -22,6 +23,17 @@ fn cluster_operations_are_always_traced() {
     let has =
         |node: &str, name: &str| receiver.spans().into_iter().any(|seen| seen.node == node && seen.span.name == name);
     wait_for("a handoff", || (has("eu-1", "partition.handoff") || has("eu-2", "partition.handoff")).then_some(()));
+    let (handoff, served) = wait_for("both sides of a handoff", || {
+        let spans = receiver.spans();
+        spans.iter().filter(|seen| seen.span.name == "partition.handoff").find_map(|handoff| {
+            let mut remote = spans.iter().filter(|seen| seen.node != handoff.node);
+            let served = remote.find(|seen| seen.span.parent_span_id == handoff.span.span_id)?;
+            Some((handoff.clone(), served.clone()))
+        })
+    });
+    assert_eq!((served.span.name.as_str(), served.span.kind()), ("tidings.Rpc/Pull", SpanKind::Server));
+    assert_eq!(served.span.trace_id, handoff.span.trace_id);
+    assert_eq!(handoff.attribute("server.address").unwrap(), served.node);
     let log_before = cluster.log("eu-1");
     cluster.signal("eu-2", Signal::KILL);
     let failover =

@@ -10,7 +10,7 @@ use hyper::StatusCode;
 use opentelemetry::trace::TraceId;
 use serde::{Deserialize, Serialize};
 use tidings_api::{ListedTrace, NodeSpan, Problem, TraceReport, TracesReport};
-use tidings_telemetry::trace::names::key;
+use tidings_telemetry::trace::names::{key, span};
 use tidings_telemetry::trace::{TraceFilter, TraceParts, TraceReason, TraceSummary, Traces, parse_trace_id};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -311,9 +311,11 @@ pub(super) fn merge_traces(lists: impl Iterator<Item = (String, Vec<TraceSummary
 fn merge_part(merged: &mut ListedTrace, other: ListedTrace) {
     let (mut nodes, spans) = (std::mem::take(&mut merged.nodes), merged.trace.spans + other.trace.spans);
     nodes.extend(other.nodes.iter().cloned());
-    // Only the node that received the announce has its full duration.
+    // Only the node that received the announce, or started the pull, has its full duration.
     let weight = |listed: &ListedTrace| {
-        (listed.trace.reason != TraceReason::Part, listed.trace.root == "announce", listed.trace.reason)
+        let trace = &listed.trace;
+        let is_part = trace.reason == TraceReason::Part || trace.root == span::CALL_PULL;
+        (!is_part, trace.root == span::ANNOUNCE, trace.reason)
     };
     if weight(&other) > weight(merged) {
         *merged = other;
@@ -335,6 +337,25 @@ mod tests {
         for wrong in ["limit=0", "limit=1001", "limit", "slow=maybe", "slow=", "fast"] {
             assert!(TraceQuery::parse(wrong).unwrap_err().to_string().contains("invalid query parameter"), "{wrong}");
         }
+    }
+
+    #[test]
+    fn lists_a_pull_under_the_node_that_started_it() {
+        let part = |(node, root): (&str, &str)| {
+            let summary = TraceSummary {
+                id: "a".into(),
+                root: root.into(),
+                start_unix_nanos: 0,
+                duration_nanos: 0,
+                status: "ok".into(),
+                reason: TraceReason::Cluster,
+                spans: 1,
+                detail: String::new(),
+            };
+            (node.to_owned(), vec![summary])
+        };
+        let all = merge_traces([("eu-1", span::CALL_PULL), ("eu-2", span::HANDOFF)].into_iter().map(part));
+        assert_eq!((&*all[0].node, &*all[0].trace.root), ("eu-2", span::HANDOFF));
     }
 
     #[test]

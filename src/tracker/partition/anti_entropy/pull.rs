@@ -18,7 +18,7 @@ use std::time::Duration;
 use tidings_cluster::rpc::{PullReply, PullRequest, RejectReason, Selection, Window};
 use tidings_common::faults;
 use tidings_swarm::EPOCH_MILLIS;
-use tidings_telemetry::trace::names;
+use tidings_telemetry::trace::{SpanExt, names};
 use tracing::{Instrument, field};
 
 use self::compare::Comparison;
@@ -194,13 +194,14 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
         let span = tracing::info_span!(
             target: names::TARGET,
             names::span::REPAIR,
-            tidings.partition = partition.0,
+            tidings.partition = i64::from(partition.0),
             tidings.records = field::Empty,
+            otel.status_code = field::Empty,
             "error.type" = field::Empty,
         );
         let result = self.transfer(comparison, self.settled).instrument(span.clone()).await;
-        span.record("tidings.records", self.report.merged.kept);
-        result.inspect_err(|error| _ = span.record("error.type", error.kind()))?;
+        span.record("tidings.records", self.report.merged.kept as i64);
+        result.inspect_err(|error| span.fail(error.kind()))?;
         drop(span);
 
         // A difference that survives the transfer means that the remote copy is behind, or that a digest is wrong.

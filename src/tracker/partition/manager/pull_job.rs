@@ -10,7 +10,7 @@ use std::time::Duration;
 use tidings_cluster::link::{Class, Link, LinkError};
 use tidings_cluster::rpc::{PullRequest, ReplicationReply, ReplicationRequest};
 use tidings_swarm::Partition;
-use tidings_telemetry::trace::names;
+use tidings_telemetry::trace::{SpanExt, names};
 use tracing::{Instrument, Span, field};
 
 use crate::partition::SharedRoutes;
@@ -53,8 +53,8 @@ impl PullJob {
         let pulled = tokio::time::timeout(PULL_TIMEOUT, pull).await.unwrap_or(Err(PullError::TimedOut));
         match &pulled {
             Ok(PullReport { is_ahead, digest_rebuilt, merged, bytes }) => {
-                span.record("tidings.records", merged.kept);
-                span.record("tidings.bytes", bytes);
+                span.record("tidings.records", merged.kept as i64);
+                span.record("tidings.bytes", *bytes as i64);
                 self.local.owners.merged.add(merged);
                 if *digest_rebuilt {
                     tracing::warn!(event = "digest_rebuilt", %partition, "digest did not match its records; rebuilt");
@@ -63,7 +63,7 @@ impl PullJob {
                 tracing::debug!(event, %partition, %from, is_ahead, merged.changed, bytes, "pulled from another copy");
             }
             Err(error) => {
-                span.record("error.type", error.kind());
+                span.fail(error.kind());
                 let event = if handoff { "pull_failed" } else { "comparison_failed" };
                 tracing::debug!(event, %partition, %from, %error, "a pull failed");
             }
@@ -79,10 +79,11 @@ impl PullJob {
         tracing::info_span!(
             target: names::TARGET,
             names::span::HANDOFF,
-            tidings.partition = self.local.partition.0,
+            tidings.partition = i64::from(self.local.partition.0),
             "server.address" = %self.link.target().id,
             tidings.records = field::Empty,
             tidings.bytes = field::Empty,
+            otel.status_code = field::Empty,
             "error.type" = field::Empty,
         )
     }
@@ -112,7 +113,8 @@ pub(crate) fn request_comparison(link: &Link) {
 impl RemoteCopy for PullJob {
     async fn call(&self, request: PullRequest) -> Result<Response, PullError> {
         let request = ReplicationRequest::Pull(self.local.partition, request);
-        match self.link.call(Class::Bulk, &request, REQUEST_TIMEOUT).await {
+        let trace = Span::current().trace_context().map(|context| (0, context));
+        match self.link.call_traced(Class::Bulk, &request, trace.as_slice(), REQUEST_TIMEOUT).await {
             Ok(ReplicationReply::Pull { reply, backlogged }) => {
                 let backlogged = backlogged || self.routes.load().is_backlogged(&self.link.target().id);
                 Ok(Response { reply, backlogged })
