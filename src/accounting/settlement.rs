@@ -10,7 +10,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tidings_telemetry::trace::{SpanExt, names};
 use tokio::time::sleep;
+use tracing::{Instrument, Span, field};
 
 use crate::checkpoint::Manifest;
 use crate::entry::{AccountId, LedgerTime};
@@ -94,8 +96,7 @@ impl Accounting {
             self.observe(cut.through);
             self.seal();
             let settling = self.settling.lock().await;
-            let this = self.clone();
-            let result = self.storage.volume.run(move || this.checkpoint(cut)).await;
+            let result = self.traced_checkpoint(cut).await;
             drop(settling);
             let was_failing = self.checkpoint_disk.error().is_some();
             self.checkpoint_disk.set_error(result.as_ref().err().map(|error| error.cause().to_string()));
@@ -156,7 +157,34 @@ impl Accounting {
         (progress.proposed > progress.manifest.cut && is_ripe).then_some(progress.proposed)
     }
 
-    fn checkpoint(&self, cut: Cut) -> Result<()> {
+    async fn traced_checkpoint(self: &Arc<Self>, cut: Cut) -> Result<()> {
+        let span = self.checkpoint_span(cut);
+        let this = self.clone();
+        let result = self.storage.volume.run(move || this.checkpoint(cut)).instrument(span.clone()).await;
+        let settled = result.inspect_err(|_| span.fail("storage"))?;
+        span.record("tidings.announces", settled as i64);
+        span.record("tidings.accounts", self.storage.checkpoint.len() as i64);
+        Ok(())
+    }
+
+    /// An idle ledger also writes checkpoints. They are traced only after a failure.
+    fn checkpoint_span(&self, cut: Cut) -> Span {
+        let is_idle = self.ledger.batches().iter().all(|batch| batch.split_at(cut.through).0.is_empty());
+        if is_idle && self.checkpoint_disk.error().is_none() {
+            return Span::none();
+        }
+        tracing::info_span!(
+            target: names::TARGET,
+            names::span::CHECKPOINT,
+            tidings.announces = field::Empty,
+            tidings.accounts = field::Empty,
+            otel.status_code = field::Empty,
+            "error.type" = field::Empty,
+        )
+    }
+
+    /// Writes the checkpoint of a cut, and returns the number of entries that it has settled.
+    fn checkpoint(&self, cut: Cut) -> Result<usize> {
         let is_disk_full = self.log.lock().is_failing || self.checkpoint_disk.error().is_some();
         if is_disk_full {
             // On a disk that fails for another reason, the checkpoint reports the error.
@@ -171,7 +199,7 @@ impl Accounting {
         });
         let mark = self.log.lock().mark(cut.through);
 
-        self.settle(cut.through, sweep, transaction_len)?;
+        let settled = self.settle(cut.through, sweep, transaction_len)?;
         let sweep_from = sweep.map(|sweep| self.sweep(sweep, transaction_len)).transpose()?;
         let manifest = self.storage.checkpoint.update(self.now(), |editor| {
             editor.manifest.cut = cut;
@@ -188,16 +216,17 @@ impl Accounting {
         }
         self.storage.journal.trim(mark.position)?;
         self.reserve_space();
-        Ok(())
+        Ok(settled)
     }
 
     /// Writes the entries up to `through`, in the order of their accounts, so that many share each page. After a crash,
-    /// the journal repeats some of them, which changes nothing.
-    fn settle(&self, through: LedgerTime, sweep: Option<Sweep>, transaction_len: usize) -> Result<()> {
+    /// the journal repeats some of them, which changes nothing. Returns their number.
+    fn settle(&self, through: LedgerTime, sweep: Option<Sweep>, transaction_len: usize) -> Result<usize> {
         let is_anyone_missing = self.is_anyone_missing();
         let batches = self.ledger.batches();
         let settled = batches.iter().flat_map(|batch| batch.split_at(through).0);
         let mut entries: Vec<_> = settled.map(|entry| (entry.account, entry)).collect();
+        let len = entries.len();
         entries.sort_unstable_by_key(|(id, _)| *id);
         let mut accounts = entries.chunk_by_mut(|(one, _), (other, _)| one == other).peekable();
         while accounts.peek().is_some() {
@@ -217,7 +246,7 @@ impl Accounting {
             })?;
         }
         self.ledger.evict(&batches, through);
-        Ok(())
+        Ok(len)
     }
 
     /// Compacts the next accounts, and returns where to continue.

@@ -66,6 +66,8 @@ pub mod span {
     pub const LEAVE: &str = "cluster.leave";
     /// Compacting a snapshot file.
     pub const SNAPSHOT: &str = "snapshot";
+    /// Writing a checkpoint of the accounting ledger.
+    pub const CHECKPOINT: &str = "accounting.checkpoint";
 }
 
 /// Attribute keys.
