@@ -71,7 +71,7 @@ struct Kinds {
     /// List refused and invalid requests, and announces with a warning
     #[arg(long, conflicts_with = "id")]
     refused: bool,
-    /// List cluster operations, such as handoffs and snapshots
+    /// List cluster operations, such as handoffs, checkpoints and admin requests
     #[arg(long, conflicts_with = "id")]
     cluster: bool,
 }

@@ -15,6 +15,7 @@ mod metrics;
 mod probe;
 mod readiness;
 mod reports;
+mod request_span;
 mod response;
 mod server;
 mod state;

@@ -21,7 +21,7 @@ use super::auth::Tokens;
 use super::context::Context;
 use super::response::{self, json, text, uncached};
 use super::state::AdminState;
-use super::{api, console, metrics};
+use super::{api, console, metrics, request_span};
 
 /// Maximum time from accepting a connection to the end of the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -65,7 +65,7 @@ fn router(state: Arc<AdminState>) -> Router {
         .route("/healthz", get(health))
         .route("/readyz", get(ready))
         .route("/metrics", get(prometheus))
-        .merge(api::router())
+        .merge(api::router().route_layer(middleware::from_fn_with_state(state.clone(), request_span::trace)))
         .merge(console::router(state.clone()))
         .fallback(not_found)
         .method_not_allowed_fallback(method_not_allowed)

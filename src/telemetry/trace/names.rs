@@ -68,6 +68,10 @@ pub mod span {
     pub const SNAPSHOT: &str = "snapshot";
     /// Writing a checkpoint of the accounting ledger.
     pub const CHECKPOINT: &str = "accounting.checkpoint";
+    /// An admin API request. It is exported under its method and route, such as `POST /api/v1/emergency`.
+    pub const ADMIN_REQUEST: &str = "admin.request";
+    /// Reading one part of a backup.
+    pub const BACKUP: &str = "backup";
 }
 
 /// Attribute keys.

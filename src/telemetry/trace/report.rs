@@ -15,7 +15,8 @@ use super::buffer::error;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TraceReason {
-    /// A membership change, placement change, partition transfer, snapshot or replication batch.
+    /// A membership change, placement change, partition transfer, snapshot, checkpoint, admin request or replication
+    /// batch.
     Cluster,
     /// Part of a trace started by another node.
     Part,

@@ -25,6 +25,13 @@ pub struct TablePart {
     pub next: Option<TableCursor>,
 }
 
+impl TablePart {
+    /// Returns the number of changes.
+    pub fn change_count(&self) -> usize {
+        self.page.changes.len()
+    }
+}
+
 /// Merges the parts of a backup, which must be added in order.
 #[derive(Default)]
 pub struct TableRestore {

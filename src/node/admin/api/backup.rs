@@ -9,8 +9,10 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use tidings_accounting::{AccountId, BackupPage};
 use tidings_api::{MESSAGE_PACK, Problem};
+use tidings_telemetry::trace::{SpanExt, names};
 use tidings_tracker::metadata::{MetadataError, TableCursor, TablePart};
 use tidings_tracker::workers::run_blocking;
+use tracing::{Instrument, field};
 use utoipa::IntoParams;
 
 use super::error::ApiError;
@@ -68,15 +70,46 @@ pub(super) async fn get_backup(
     State(state): State<Arc<AdminState>>,
     query: Result<Query<BackupQuery>, QueryRejection>,
 ) -> Response {
+    let span = tracing::info_span!(
+        target: names::TARGET,
+        names::span::BACKUP,
+        tidings.records = field::Empty,
+        tidings.accounts = field::Empty,
+        tidings.bytes = field::Empty,
+        otel.status_code = field::Empty,
+        "error.type" = field::Empty,
+    );
     let part = async {
         let cursor = match query.map_err(|_| ApiError::Cursor)?.0.cursor {
             Some(text) => Cursor::parse(&text).ok_or(ApiError::Cursor)?,
             None => first(&state.context).await?,
         };
         let part = read(&state.context, cursor).await?;
+        match &part.contents {
+            Contents::Table(table) => span.record("tidings.records", table.change_count() as i64),
+            Contents::Accounts(page) => span.record("tidings.accounts", page.account_count() as i64),
+        };
         Ok::<_, ApiError>(rmp_serde::to_vec_named(&part).map_err(|_| MetadataError::Malformed)?)
     };
-    part.await.map_or_else(|error| error.response(), |bytes| uncached(StatusCode::OK, MESSAGE_PACK, bytes))
+    match part.instrument(span.clone()).await {
+        Ok(bytes) => {
+            span.record("tidings.bytes", bytes.len() as i64);
+            uncached(StatusCode::OK, MESSAGE_PACK, bytes)
+        }
+        Err(error) => {
+            span.fail(error_type(&error));
+            error.response()
+        }
+    }
+}
+
+/// Returns the `error.type` of a failed part.
+fn error_type(error: &ApiError) -> &'static str {
+    match error {
+        ApiError::Cursor | ApiError::Metadata(MetadataError::Malformed) => "malformed",
+        ApiError::Loading | ApiError::CatchingUp => "incomplete",
+        _ => "storage",
+    }
 }
 
 impl Cursor {
