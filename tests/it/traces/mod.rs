@@ -4,6 +4,7 @@ mod cli;
 mod cluster;
 mod collector;
 mod control;
+mod operations;
 mod overhead;
 mod probe;
 mod receiver;
