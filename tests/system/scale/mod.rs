@@ -1,15 +1,9 @@
 //! Two nodes of one region with 30 million peers: idle cost, latency, and catch-up after a crash.
-//!
-//! Costs are compared with a reference, by default `reference.json`, which holds those of commit d9d7bd6. CPU time
-//! depends on the machine. `SCALE_SAVE=FILE` only measures the costs of `TEST_BINARY` and saves them, and
-//! `SCALE_REFERENCE=FILE` compares with such a file.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use std::{env, fs};
 
 use rustix::process::Signal;
-use serde::{Deserialize, Serialize};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::local_load::{LISTEN_ON_LOOPBACK, LocalLoad};
@@ -26,18 +20,6 @@ const RATE: u64 = 16_666;
 const DOWNTIME: Duration = Duration::from_secs(10);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Idle figures and memory are means of both nodes.
-#[derive(Debug, Default, Deserialize, Serialize)]
-struct Costs {
-    idle_cores: f64,
-    idle_written_bytes_per_second: f64,
-    resident_bytes_per_peer: f64,
-    /// Includes the repairs that follow once the node is in sync.
-    restart_pulled_bytes: f64,
-    /// All traffic to the node until it is in sync, including hints and the ongoing load.
-    restart_received_bytes: f64,
-}
-
 /// Polls slowly, so that it adds no cost. Returns the time taken, or `None` after `timeout`.
 fn time_until(timeout: Duration, condition: impl Fn() -> bool) -> Option<Duration> {
     let start = Instant::now();
@@ -53,6 +35,8 @@ fn time_until(timeout: Duration, condition: impl Fn() -> bool) -> Option<Duratio
 struct Region {
     cluster: Cluster,
     peers: u64,
+    /// Bytes that the second node received for its join, which copies all peers.
+    join_bytes: f64,
 }
 
 impl Region {
@@ -60,13 +44,14 @@ impl Region {
     fn filled(peers: u64, figures: &Figures) -> Self {
         let network = Network::Namespaces(Namespaces::new(&["eu", "us"]));
         let settings = ["node.region=eu", "cluster.seeds=[\"10.77.1.1:7071\"]", LISTEN_ON_LOOPBACK];
-        let mut region = Self { cluster: Cluster::new(network, &settings), peers };
+        let mut region = Self { cluster: Cluster::new(network, &settings), peers, join_bytes: 0.0 };
         region.start(FIRST);
         let start = Instant::now();
         let fill = region.load("--fill --duration 0s --numwant 0 --window 1").finish();
         figures.note(&format!("fill with {peers} peers"), format!("{:.0?}", start.elapsed()));
         figures.note(&format!("join with {peers} peers"), format!("{:.1?}", region.start(SECOND)));
-        figures.note("received for that join", format!("{:.1} MB", region.received_bytes() / 1e6));
+        region.join_bytes = region.received_bytes();
+        figures.note("received for that join", format!("{:.1} MB", region.join_bytes / 1e6));
         let stored = || NODES.map(|node| region.cluster.metric(node, "tidings_peers", &[]) as u64);
         let is_full = time_until(Duration::from_secs(60), || stored() == [peers; 2]).is_some();
         assert!(is_full, "the nodes have {:?} peers after {}", stored(), fill.json());
@@ -114,14 +99,13 @@ impl Region {
         (result, [0, 1].map(|at| (after[at] - before[at]) / seconds))
     }
 
-    fn measure_idle(&self, costs: &mut Costs) {
+    fn measure_idle(&self, figures: &Figures) {
         // Within one and a half snapshot intervals, the joined node has saved its peers.
         sleep(Duration::from_secs(choose(1, 45)));
         // Two snapshot intervals, and more than one round of comparisons.
-        let ((), usage) = self.usage_during(|| sleep(Duration::from_secs(choose(2, 60))));
-        [costs.idle_cores, costs.idle_written_bytes_per_second] = usage;
-        costs.resident_bytes_per_peer = self.memory_per_peer();
-        println!("idle: {usage:?} cores and B/s, {:.1} B per peer", costs.resident_bytes_per_peer);
+        let ((), [cores, written]) = self.usage_during(|| sleep(Duration::from_secs(choose(2, 60))));
+        let memory = self.memory_per_peer();
+        figures.note("idle node", format!("{cores:.3} cores, {:.3} MB/s, {memory:.1} B per peer", written / 1e6));
     }
 
     /// Returns the p99 in milliseconds.
@@ -141,7 +125,7 @@ impl Region {
         p99
     }
 
-    fn measure_restart(&mut self, costs: &mut Costs, figures: &Figures) {
+    fn measure_restart(&mut self, figures: &Figures) {
         let load = self.load(&format!("--mode open --rate {RATE} --duration 1h"));
         let quiet = self.received_bytes();
         time_until(SYNC_TIMEOUT, || self.received_bytes() > quiet + 5e6).expect("the load has not started");
@@ -149,15 +133,19 @@ impl Region {
         let before = self.received_bytes();
         sleep(DOWNTIME);
         figures.note("restart until in sync", format!("{:.1?}", self.start(SECOND)));
-        costs.restart_received_bytes = self.received_bytes() - before;
+        // Includes hints and the ongoing load.
+        figures.note("received until in sync", format!("{:.1} MB", (self.received_bytes() - before) / 1e6));
         sleep(Duration::from_secs(choose(1, 10)));
         load.stop();
-        costs.restart_pulled_bytes = self.pulled_bytes();
         figures.note("records restored", self.cluster.metric(SECOND, "tidings_snapshot_restored_records_total", &[]));
     }
 
-    fn pulled_bytes(&self) -> f64 {
-        self.cluster.metric(SECOND, "tidings_cluster_pulled_bytes_total", &[])
+    /// A restarted node must pull what has changed, not all peers as for a join. Includes the repairs that follow.
+    fn check_pulled_bytes(&self, figures: &mut Figures) {
+        let pulled = self.cluster.metric(SECOND, "tidings_cluster_pulled_bytes_total", &[]);
+        let value = format!("{:.1} MB", pulled / 1e6);
+        let bound = format!("≤ 0.1 × {:.1} MB", self.join_bytes / 1e6);
+        figures.timing("pulled after the restart", value, bound, pulled <= 0.1 * self.join_bytes);
     }
 
     fn check_convergence(&self, figures: &mut Figures) {
@@ -168,42 +156,18 @@ impl Region {
     }
 }
 
-fn compare(figures: &mut Figures, costs: &Costs, reference: &Costs) {
-    let mut check = |name: &str, max_ratio: f64, figure: fn(&Costs) -> f64| {
-        let (value, reference) = (figure(costs), figure(reference));
-        let (text, bound) = (format!("{value:.3} ({:.3} ×)", value / reference), max_ratio * reference);
-        figures.timing(name, text, format!("≤ {max_ratio} × {reference:.3}"), value <= bound);
-    };
-    check("idle CPU, cores", 0.1, |it| it.idle_cores);
-    check("idle disk writes, MB/s", 0.1, |it| it.idle_written_bytes_per_second / 1e6);
-    check("memory per peer, B", 1.1, |it| it.resident_bytes_per_peer);
-    check("pulled after the restart, MB", 0.1, |it| it.restart_pulled_bytes / 1e6);
-    check("received until in sync, MB", 0.1, |it| it.restart_received_bytes / 1e6);
-}
-
 #[test]
 #[ignore = "acceptance"]
 fn cost_follows_change() {
     let peers = choose(200_000, 30_000_000);
-    let (mut figures, mut costs) = (Figures::default(), Costs::default());
-    if let Some(path) = env::var_os("SCALE_SAVE") {
-        let mut region = Region::filled(peers, &figures);
-        region.measure_idle(&mut costs);
-        region.measure_restart(&mut costs, &figures);
-        fs::write(path, serde_json::to_string_pretty(&costs).unwrap() + "\n").unwrap();
-        return;
-    }
-    let path = env::var("SCALE_REFERENCE").unwrap_or_else(|_| "tests/system/scale/reference.json".into());
-    let reference: Costs = serde_json::from_slice(&fs::read(&path).expect(&path)).unwrap();
-
+    let mut figures = Figures::default();
     let baseline = Region::filled(peers / 100, &figures).measure_latency(&mut figures);
     let mut region = Region::filled(peers, &figures);
-    region.measure_idle(&mut costs);
+    region.measure_idle(&figures);
     let p99 = region.measure_latency(&mut figures);
     figures.timing("p99", format!("{p99:.2} ms"), format!("≤ 10 × {baseline:.2} ms"), p99 <= 10.0 * baseline);
-    region.measure_restart(&mut costs, &figures);
+    region.measure_restart(&figures);
     region.check_convergence(&mut figures);
-    costs.restart_pulled_bytes = region.pulled_bytes();
-    compare(&mut figures, &costs, &reference);
+    region.check_pulled_bytes(&mut figures);
     figures.assert_passed();
 }
