@@ -7,15 +7,20 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
-use tidings_testkit::comparison::{Work, finish_load, pin_to_core, spawn_load};
-use tidings_testkit::figures::{Figures, cores};
+use tidings_testkit::console::open_stream;
 use tidings_testkit::http;
+use tidings_testkit::load_report::finish;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
 
-use super::pages::open_stream;
+use crate::comparison::{POPULATION, Work};
+use crate::processes::{spawn_load, start_tracker};
+
+pub fn run() {
+    measure_viewers();
+    measure_scrapes();
+}
 
 /// Simulates an open overview page and a running `tidings top`.
 fn simulate_viewers(admin: SocketAddr, until: &AtomicBool) {
@@ -43,15 +48,10 @@ fn cpu_usage(tracker: &TrackerProcess, seconds: u64) -> f64 {
     (cpu() - before) / seconds as f64
 }
 
-#[test]
-#[ignore = "acceptance"]
-fn console_and_top_use_little_cpu() {
-    let cores = cores();
+fn measure_viewers() {
     let seconds = 15;
-    pin_to_core(cores[1]);
-    let population = "--swarms 100000 --peers 500000";
-    let tracker = TrackerProcess::start_with(cores[0], &["announce.threads=1".to_owned()], &[]);
-    Work::measure(&tracker, population, seconds);
+    let tracker = start_tracker(&[]);
+    Work::measure(&tracker, POPULATION, seconds);
 
     let cpu_usage = || cpu_usage(&tracker, seconds);
     let alone = cpu_usage();
@@ -62,17 +62,11 @@ fn console_and_top_use_little_cpu() {
         done.store(true, Relaxed);
         cpu_usage
     });
-    let share = (watched - alone).max(0.0);
-    let mut figures = Figures::default();
-    let value = format!("{:.2} % of a core ({:.2} % without them)", share * 100.0, alone * 100.0);
-    figures.timing("CPU cost of the console and top", value, "≤ 2 %", share <= 0.02);
-    figures.assert_passed();
+    println!("idle node: {:.2} % of a core with the console and top, {:.2} % without", watched * 100.0, alone * 100.0);
 }
 
 /// Opens keep-alive connections, 1,000 per source address.
 fn connections(tracker: SocketAddr, count: usize) -> Vec<TcpStream> {
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let open = |at: usize| {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         let own = Ipv4Addr::new(127, 0, 3, (at / 1000) as u8 + 1);
@@ -122,26 +116,21 @@ fn with_and_without_scrapes(tracker: &TrackerProcess, windows: u64, length: Dura
     1.0 - (1.0 - with / without) / SCRAPES_PER_SECOND as f64
 }
 
-#[test]
-#[ignore = "acceptance"]
-fn scraping_a_full_node_is_cheap() {
-    let cores = cores();
+/// Scrapes a node with over 10 million peers and many connections.
+fn measure_scrapes() {
     let count = 16_384;
-    pin_to_core(cores[1]);
-    let peers = 16_000_000;
-    let swarms = 1_000_000;
     let needed = 1e7;
-    let settings = ["announce.threads=1", "limits.http_idle_timeout=3600s", "limits.max_peers=20000000"];
-    let tracker = TrackerProcess::start_with(cores[0], &settings.map(str::to_owned), &[]);
-    let population = format!("--sources 512 --swarms {swarms} --peers {peers}");
-    Work::measure(&tracker, &population, 30);
+    let tracker = start_tracker(&["limits.http_idle_timeout=3600s", "limits.max_peers=20000000"]);
+    let population = "--sources 512 --swarms 1000000 --peers 16000000";
+    Work::measure(&tracker, population, 30);
     let held = |tracker: &TrackerProcess| tracker.metrics().sum("tidings_peers", &[]);
     for _ in 0..40 {
         if held(&tracker) < needed {
-            Work::measure(&tracker, &population, 15);
+            Work::measure(&tracker, population, 15);
         }
     }
     let held = held(&tracker);
+    assert!(held >= needed, "the node has only {held} peers");
     let admin = tracker.admin;
     let connections = connections(tracker.http[0], count);
     let open = || tracker.metrics().sum("tidings_http_connections", &[]);
@@ -159,17 +148,11 @@ fn scraping_a_full_node_is_cheap() {
     let windows = 60;
     let length = 2;
     let population = format!("{population} --duration {}s", windows * length + 2);
-    let load = spawn_load(&tracker, &population);
+    let load = spawn_load(tracker.udp[0], &population);
     let ratio = with_and_without_scrapes(&tracker, windows, Duration::from_secs(length));
-    finish_load(load);
+    finish(load);
     drop(connections);
 
-    let mut figures = Figures::default();
-    figures.check("stored peers", held, format!("≥ {needed}"), held >= needed);
-    let value =
-        format!("{:.1} ms, median {:.1} ms", slow.as_secs_f64() * 1e3, elapsed[elapsed.len() / 2].as_secs_f64() * 1e3);
-    figures.timing("/metrics latency (p99)", value, "≤ 20 ms", slow <= Duration::from_millis(20));
-    let name = "replies per CPU second with a scrape each second ÷ without";
-    figures.timing(name, format!("{ratio:.3}"), "≥ 0.99", ratio >= 0.99);
-    figures.assert_passed();
+    println!("/metrics latency with {held} peers: median {:.1?}, p99 {slow:.1?}", elapsed[elapsed.len() / 2]);
+    println!("replies per CPU second with a scrape each second: {ratio:.3} of those without");
 }

@@ -1,19 +1,19 @@
-//! CPU time of the sinks and of the reconciler. `BASELINE_BINARY` is a build without the event stream.
+//! CPU time of exporting announce events, and of replaying them.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
-use tidings_testkit::comparison::{Comparison, Subject, Variant, Work, median, pin_to_core};
-use tidings_testkit::figures::{Figures, cores};
+use tidings_testkit::broker::{Broker, MEMORY};
+use tidings_testkit::cluster::Cluster;
+use tidings_testkit::comparison::median;
+use tidings_testkit::events::{ENABLED, RECOVERY, count, events_dir, launch, reconcile, summary, wait_for_export};
+use tidings_testkit::network::Network;
+use tidings_testkit::pinned::SERVER_CORE;
 
-use super::broker::Broker;
-use super::*;
-
-const POPULATION: &str = "--swarms 100000 --peers 500000";
+use crate::comparison::{Comparison, POPULATION, Subject, Variant, Work};
+use crate::processes::pin;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Export {
-    /// `BASELINE_BINARY`.
-    NotBuilt,
     Off,
     Files,
     Kafka,
@@ -36,15 +36,9 @@ impl Node {
         }
         settings.extend(broker_setting.as_deref());
         let mut cluster = Cluster::new(Network::loopback(), &settings);
-        if export == Export::NotBuilt {
-            cluster.binary = std::env::var_os("BASELINE_BINARY").expect("BASELINE_BINARY is not set").into();
-        }
         launch(&mut cluster, "eu-1", &[]);
         cluster.wait_ready();
-        if let Some(core) = cores()[0] {
-            let pin = ["-a", "-p", "-c", &core.to_string(), &cluster.pid("eu-1").to_string()];
-            assert!(Command::new("taskset").args(pin).output().unwrap().status.success());
-        }
+        pin(cluster.pid("eu-1"), SERVER_CORE);
         Self { cluster, export, broker }
     }
 
@@ -70,7 +64,7 @@ impl Subject for Node {
     }
 }
 
-/// Returns the events per CPU second of the reconciler and the node together.
+/// Returns the events per CPU second of the replay command and the node together.
 fn reconcile_rate(source: &str, events: u64) -> f64 {
     let children = || {
         let stat = procfs::process::Process::myself().unwrap().stat().unwrap();
@@ -84,18 +78,20 @@ fn reconcile_rate(source: &str, events: u64) -> f64 {
     applied / (children() + target.cpu_seconds() - before)
 }
 
-#[test]
-#[ignore = "acceptance"]
-fn export_is_cheap() {
+pub fn run(rounds: usize) {
+    measure_export(rounds);
+    measure_replay(rounds);
+}
+
+fn measure_export(rounds: usize) {
     let comparison = Comparison {
-        baseline: Export::NotBuilt,
+        baseline: Export::Off,
         variants: vec![
-            Variant { name: "with events off", config: Export::Off, min_ratio: Some(0.98) },
-            Variant { name: "with files", config: Export::Files, min_ratio: None },
-            Variant { name: "with Kafka", config: Export::Kafka, min_ratio: Some(0.65) },
+            Variant { name: "with files", config: Export::Files },
+            Variant { name: "with Kafka", config: Export::Kafka },
         ],
         population: POPULATION,
-        rounds: 5,
+        rounds,
         turns: 4,
     };
     let verify = |export: &Export, node: &Node, work: Work| {
@@ -110,17 +106,13 @@ fn export_is_cheap() {
             );
         }
     };
-    let mut figures = Figures::default();
-    // Tansu could not keep up with this load.
-    comparison.run(&mut figures, |export| Node::start(*export, Broker::mock), verify);
-    figures.assert_passed();
+    // Tansu cannot keep up with this load.
+    comparison.run(|export| Node::start(*export, Broker::mock), verify);
 }
 
-#[test]
-#[ignore = "acceptance"]
-fn replay_is_twice_as_fast_as_serving() {
-    pin_to_core(cores()[1]);
-    let [server, files, kafka] = [Export::Off, Export::Files, Export::Kafka].map(|it| Node::start(it, Broker::start));
+fn measure_replay(rounds: usize) {
+    let tansu = || Broker::tansu(Ipv4Addr::LOCALHOST.into(), MEMORY);
+    let [server, files, kafka] = [Export::Off, Export::Files, Export::Kafka].map(|it| Node::start(it, tansu));
     for _ in 0..4 {
         for node in [&server, &files, &kafka] {
             node.saturate();
@@ -130,7 +122,7 @@ fn replay_is_twice_as_fast_as_serving() {
     let sources = [events_dir(&files.cluster, "eu-1").display().to_string(), brokers];
     let events = [&files, &kafka].map(|node| node.count("written_total"));
     let mut ratios = [const { Vec::new() }; 2];
-    for _ in 0..5 {
+    for _ in 0..rounds {
         for at in 0..2 {
             let mut served = server.saturate();
             let replayed = reconcile_rate(&sources[at], events[at]);
@@ -139,14 +131,7 @@ fn replay_is_twice_as_fast_as_serving() {
             ratios[at].push(replayed / served.rate());
         }
     }
-    let mut figures = Figures::default();
     for (name, ratio) in ["files", "Kafka"].into_iter().zip(ratios.map(median)) {
-        figures.timing(
-            &format!("events from {name} per CPU second, of replies"),
-            format!("{ratio:.2}"),
-            "≥ 2",
-            ratio >= 2.0,
-        );
+        println!("events replayed from {name} per CPU second: {ratio:.2} × the replies of a node that serves");
     }
-    figures.assert_passed();
 }

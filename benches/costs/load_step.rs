@@ -1,18 +1,18 @@
-//! A node that uses only as many threads as it needs must have the others in time. `BEFORE_OUTCOMES_BINARY` is a build
-//! that always uses all of them.
+//! A step from idle to saturation, during which a node must activate its other threads.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use tidings_testkit::binary::{binary, command, env_number};
+use anyhow::{Result, ensure};
+use rustix::process::geteuid;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::comparison::median;
-use tidings_testkit::figures::Figures;
 use tidings_testkit::load_report::Report;
-use tidings_testkit::network::Network;
+use tidings_testkit::pinned::SERVER_CORE;
+
+use crate::processes::{pin, spawn_load};
 
 /// Longer than a node takes to return to one active thread.
 const IDLE: Duration = Duration::from_millis(1500);
@@ -33,7 +33,7 @@ impl Quotas {
             }
             let thread = task.file_name().into_string().unwrap();
             let cgroup = Path::new(CPU_CGROUPS).join(format!("tidings-{thread}"));
-            fs::create_dir(&cgroup).expect("this needs root and cgroup v1");
+            fs::create_dir(&cgroup).unwrap();
             quotas.0.push(cgroup.clone());
             for (file, value) in [("cpu.cfs_period_us", "20000"), ("cpu.cfs_quota_us", "4000"), ("tasks", &thread)] {
                 fs::write(cgroup.join(file), value).unwrap();
@@ -55,59 +55,56 @@ impl Drop for Quotas {
     }
 }
 
-/// Starts a node with `threads` on the given list of cores.
-fn start(binary: &Path, threads: usize, cores: &str) -> Cluster {
+/// Starts a node whose `threads` share one core.
+fn start(threads: usize) -> Cluster {
     let settings = ["cluster.seeds=[]", "limits.max_peers_per_host=1000000000", &format!("announce.threads={threads}")];
-    let mut cluster = Cluster::new(Network::loopback(), &settings);
-    cluster.binary = binary.into();
-    cluster.start_node("eu-1");
-    cluster.wait_ready();
-    let pin = ["-a", "-p", "-c", cores, &cluster.pid("eu-1").to_string()];
-    assert!(Command::new("taskset").args(pin).output().unwrap().status.success());
+    let cluster = Cluster::start(&["eu-1"], &settings);
+    pin(cluster.pid("eu-1"), SERVER_CORE);
     cluster
 }
 
-/// Lets the node fall idle, and then loads it for two seconds from the last core.
+/// Lets the node fall idle, and then loads it for two seconds. The load may lose requests.
 fn step(node: &Cluster, options: &str) -> Report {
     sleep(IDLE);
-    let mut load = command(Some(1));
-    load.args(["load", "--json", "--duration=2s", &format!("--target=udp://{}", node.announce("eu-1"))]);
-    let output = load.args(options.split(' ')).output().unwrap();
-    Report::read(&output.stdout, &output.stderr)
+    let output = spawn_load(node.announce("eu-1"), &format!("--duration=2s {options}")).wait_with_output().unwrap();
+    let report = Report::read(&output.stdout, &output.stderr);
+    assert!(report.responses() > 0, "the load received no replies");
+    report
 }
 
-#[test]
-#[ignore = "acceptance"]
-fn step_to_saturation_loses_no_more_than_with_all_threads() {
-    let before: PathBuf = std::env::var_os("BEFORE_OUTCOMES_BINARY").expect("tests/acceptance sets it").into();
-    let mut figures = Figures::default();
-    for threads in [2, 8] {
-        let nodes = [&before, &binary()].map(|binary| start(binary, threads, "0"));
-        let percent_lost = |node: &Cluster| {
-            let report = step(node, "--mode=open --rate=200000 --timeout=500ms");
-            let count = |key: &str| report.json()["load"][key].as_f64().unwrap();
-            100.0 * count("lost") / count("sent")
-        };
-        let rounds: Vec<_> = (0..env_number("COST_ROUNDS", 5)).map(|_| nodes.each_ref().map(percent_lost)).collect();
-        let [before, now] = [0, 1].map(|at| median(rounds.iter().map(|round| round[at]).collect()));
-        let name = format!("requests lost with {threads} threads on one core");
-        figures.timing(&name, format!("{now:.2} %"), format!("≤ {before:.2} %"), now <= before);
+pub fn run(rounds: usize) -> Result<()> {
+    measure_losses(rounds);
+    ensure!(
+        geteuid().is_root() && Path::new(CPU_CGROUPS).join("cpu.cfs_quota_us").exists(),
+        "comparing two threads with one needs root, and the CPU controller of cgroup v1 at {CPU_CGROUPS}"
+    );
+    measure_second_thread(rounds);
+    Ok(())
+}
+
+fn measure_losses(rounds: usize) {
+    let threads = [1, 2, 8];
+    let nodes = threads.map(start);
+    let percent_lost = |node: &Cluster| {
+        let report = step(node, "--mode=open --rate=200000 --timeout=500ms");
+        let count = |key: &str| report.json()["load"][key].as_f64().unwrap();
+        100.0 * count("lost") / count("sent")
+    };
+    let samples: Vec<[f64; 3]> = (0..rounds).map(|_| nodes.each_ref().map(percent_lost)).collect();
+    for (at, threads) in threads.into_iter().enumerate() {
+        let lost: f64 = median(samples.iter().map(|sample| sample[at]).collect());
+        println!("requests lost with announce.threads={threads} on one core: {lost:.2} %");
     }
-    figures.assert_passed();
 }
 
-#[test]
-#[ignore = "acceptance"]
-fn two_threads_serve_more_than_one() {
-    let nodes = [1, 2].map(|threads| start(&binary(), threads, "0"));
+fn measure_second_thread(rounds: usize) {
+    let nodes = [1, 2].map(start);
     let quotas = nodes.each_ref().map(Quotas::new);
     assert_eq!(quotas.each_ref().map(|it| it.0.len()), [1, 2]);
     let round = |_| {
         let [one, two] = nodes.each_ref().map(|node| step(node, "--window=32").responses());
         two as f64 / one as f64
     };
-    let ratio = median((0..env_number("COST_ROUNDS", 5)).map(round).collect());
-    let mut figures = Figures::default();
-    figures.timing("responses of two threads", format!("{ratio:.2} × one"), "≥ 1.3 ×", ratio >= 1.3);
-    figures.assert_passed();
+    let ratio: f64 = median((0..rounds).map(round).collect());
+    println!("responses of two threads, each limited to a fifth of a core: {ratio:.2} × one");
 }

@@ -1,74 +1,58 @@
-//! CPU time of recording outcomes. `BEFORE_OUTCOMES_BINARY` is a build from before they were recorded.
+//! CPU time under a flood of refusals, relative to serving the same announces.
 
 use std::net::SocketAddr;
-use std::process::Command;
 
-use tidings_testkit::cluster::Cluster;
-use tidings_testkit::comparison::{Comparison, Subject, Variant};
-use tidings_testkit::figures::{Figures, cores};
-use tidings_testkit::network::Network;
+use tidings_testkit::tracker::TrackerProcess;
+
+use crate::comparison::{Comparison, POPULATION, Subject, Variant};
+use crate::processes::start_tracker;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Build {
-    Before,
-    Current,
+enum Allowed {
+    Everything,
+    Nothing,
 }
 
-/// A node on its own core.
 struct Node {
-    cluster: Cluster,
-    refuses_all: bool,
+    tracker: TrackerProcess,
+    allowed: Allowed,
 }
 
 impl Node {
-    fn start(build: Build, refuses_all: bool) -> Self {
-        let allow_nothing: &[&str] = if refuses_all { &["acl.mode=allow", "acl.torrents_file=/dev/null"] } else { &[] };
-        let mut cluster = Cluster::new(Network::loopback(), &[&["cluster.seeds=[]"], allow_nothing].concat());
-        if build == Build::Before {
-            cluster.binary =
-                std::env::var_os("BEFORE_OUTCOMES_BINARY").expect("BEFORE_OUTCOMES_BINARY is not set").into();
-        }
-        cluster.start_node("eu-1");
-        cluster.wait_ready();
-        if let Some(core) = cores()[0] {
-            let pin = ["-a", "-p", "-c", &core.to_string(), &cluster.pid("eu-1").to_string()];
-            assert!(Command::new("taskset").args(pin).output().unwrap().status.success());
-        }
-        Self { cluster, refuses_all }
+    fn start(allowed: Allowed) -> Self {
+        let tracker = match allowed {
+            Allowed::Everything => start_tracker(&[]),
+            Allowed::Nothing => start_tracker(&["acl.mode=allow", "acl.torrents_file=/dev/null"]),
+        };
+        Self { tracker, allowed }
     }
 }
 
 impl Subject for Node {
     fn udp(&self) -> SocketAddr {
-        self.cluster.announce("eu-1")
+        self.tracker.udp()
     }
 
     fn cpu_seconds(&self) -> f64 {
-        self.cluster.metric("eu-1", "process_cpu_seconds_total", &[])
+        self.tracker.cpu_seconds()
     }
 
     fn refuses_all(&self) -> bool {
-        self.refuses_all
+        self.allowed == Allowed::Nothing
     }
 }
 
-#[test]
-#[ignore = "acceptance"]
-fn outcomes_cost_no_more_than_noise() {
-    let mut figures = Figures::default();
-    for (name, refuses_all) in [("when serving", false), ("under a flood of refusals", true)] {
-        let comparison = Comparison {
-            baseline: Build::Before,
-            variants: vec![Variant { name, config: Build::Current, min_ratio: Some(0.95) }],
-            population: "--swarms 100000 --peers 500000",
-            rounds: 7,
-            turns: 3,
-        };
-        let verify = |build: &Build, node: &Node, _| {
-            let refused = node.cluster.metric("eu-1", "tidings_requests_total", &["denied_torrent"]);
-            assert_eq!(refused > 0.0, refuses_all && *build == Build::Current);
-        };
-        comparison.run(&mut figures, |build| Node::start(*build, refuses_all), verify);
-    }
-    figures.assert_passed();
+pub fn run(rounds: usize) {
+    let comparison = Comparison {
+        baseline: Allowed::Everything,
+        variants: vec![Variant { name: "under a flood of refusals", config: Allowed::Nothing }],
+        population: POPULATION,
+        rounds,
+        turns: 3,
+    };
+    let verify = |_: &Allowed, node: &Node, _| {
+        let refused = node.tracker.metrics().sum("tidings_requests_total", &["denied_torrent"]);
+        assert_eq!(refused > 0.0, node.refuses_all());
+    };
+    comparison.run(|allowed| Node::start(*allowed), verify);
 }

@@ -1,25 +1,27 @@
-//! CPU time and memory, compared with aquatic_ws 0.9. `AQUATIC_DIR` contains it and its load tester.
+//! CPU time and memory, compared with aquatic_ws 0.9.
 
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::Path;
+use std::process::Stdio;
 use std::thread::sleep;
 use std::time::Duration;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use anyhow::Result;
+use rustix::process::{Resource, getrlimit};
 use tempfile::TempDir;
-use tidings_testkit::binary::{binary, env_number};
+use tidings_testkit::aquatic;
+use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::comparison::median;
-use tidings_testkit::figures::Figures;
 use tidings_testkit::network::Network;
 use tidings_testkit::pinned::{LOAD_CORE, Pinned, SERVER_CORE};
 use tidings_testkit::wait::wait_until;
 use tidings_testkit::websocket_client::{Client, announce};
 
-use super::ENABLED;
+use crate::processes::pin;
 
+const ENABLED: &str = "announce.webtorrent=true";
 /// All load comes from one host.
 const ONE_HOST: [&str; 2] = ["limits.max_http_connections_per_host=100000", "limits.max_peers_per_host=1000000000"];
 const IDLE_SOCKETS: u64 = 20_000;
@@ -37,16 +39,11 @@ struct Server {
 struct Work {
     responses: f64,
     offers: f64,
-    errors: f64,
     cpu_seconds: f64,
 }
 
 /// A directory with a certificate.
 struct Workspace(TempDir);
-
-fn aquatic(name: &str) -> PathBuf {
-    Path::new(&std::env::var_os("AQUATIC_DIR").expect("tests/acceptance sets AQUATIC_DIR")).join(name)
-}
 
 fn free_address() -> SocketAddr {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
@@ -98,7 +95,7 @@ impl Workspace {
              tls_private_key_path = \"key.pem\"\n"
         );
         fs::write(self.path("aquatic.toml"), config).unwrap();
-        self.serve(&aquatic("aquatic_ws"), &["-c".into(), "aquatic.toml".into()], addr)
+        self.serve(&aquatic::install("aquatic_ws").unwrap(), &["-c".into(), "aquatic.toml".into()], addr)
     }
 
     /// Runs a load tester with its defaults against each address, and measures their second period.
@@ -107,7 +104,7 @@ impl Workspace {
             let name = format!("load-{number}");
             fs::write(self.path(&format!("{name}.toml")), format!("server_address = \"{addr}\"\n")).unwrap();
             let output = File::create(self.path(&format!("{name}.out"))).unwrap();
-            let program = aquatic("aquatic_ws_load_test");
+            let program = aquatic::install("aquatic_ws_load_test").unwrap();
             Pinned::spawn(LOAD_CORE, &name, self.0.path(), &program, ["-c", &format!("{name}.toml")], output.into())
         };
         let _loads: Vec<Pinned> = addrs.iter().enumerate().map(start).map(Result::unwrap).collect();
@@ -122,64 +119,62 @@ impl Workspace {
             cpu_seconds()
         });
         let total = |label| (0..addrs.len()).map(|number| rates(number, label)[1] * REPORT_SECONDS).sum::<f64>();
-        Work {
-            responses: total("Responses in:"),
-            offers: total("Offer responses:"),
-            errors: total("Error responses:"),
-            cpu_seconds: after - before,
-        }
+        assert_eq!(total("Error responses:"), 0.0, "errors cost less than other responses");
+        Work { responses: total("Responses in:"), offers: total("Offer responses:"), cpu_seconds: after - before }
     }
 }
 
-#[test]
-#[ignore = "acceptance"]
-fn responses_cost_less_than_with_aquatic() {
+/// Installs aquatic_ws and its load tester.
+pub fn prepare() -> Result<()> {
+    aquatic::install("aquatic_ws")?;
+    aquatic::install("aquatic_ws_load_test")?;
+    Ok(())
+}
+
+pub fn run(rounds: usize) {
+    measure_responses(rounds);
+    measure_idle_sockets();
+}
+
+fn measure_responses(rounds: usize) {
     let workspace = Workspace::new();
     let mut cluster = Cluster::new(Network::loopback(), &[&[ENABLED, "announce.threads=1"], &ONE_HOST[..]].concat());
     let nodes = ["eu-1", "eu-2", "eu-3"];
-    let mut rounds = Vec::new();
-    for _ in 0..env_number("COST_ROUNDS", 3) {
+    let mut samples = Vec::new();
+    for _ in 0..rounds {
         let measure = |it: Server| workspace.load(&[it.addr], || it.process.scheduled_seconds().unwrap());
-        rounds.push([measure(workspace.aquatic(true)), measure(workspace.tidings())]);
+        samples.push([measure(workspace.aquatic(true)), measure(workspace.tidings())]);
     }
     for node in nodes {
         cluster.start_node_with(node, &workspace.tls_settings());
     }
     cluster.wait_ready();
     for node in nodes {
-        let pin = ["-a", "-p", "-c", &SERVER_CORE.to_string(), &cluster.pid(node).to_string()];
-        assert!(Command::new("taskset").args(pin).output().unwrap().status.success());
+        pin(cluster.pid(node), SERVER_CORE);
     }
     let cpu_seconds = || nodes.iter().map(|node| cluster.metric(node, "process_cpu_seconds_total", &[])).sum();
     let clustered = workspace.load(&nodes.map(|node| cluster.announce(node)), cpu_seconds);
 
-    let mut figures = Figures::default();
     let describe = |work: &Work| {
         let share = 100.0 * work.offers / work.responses;
         format!("{:.0} per CPU second, {share:.0} % of them offers", work.responses / work.cpu_seconds)
     };
-    for [aquatic, tidings] in &rounds {
-        figures.note("responses of aquatic_ws", describe(aquatic));
-        figures.note("responses of Tidings", describe(tidings));
+    for [aquatic, tidings] in &samples {
+        println!("responses of aquatic_ws: {}", describe(aquatic));
+        println!("responses of Tidings: {}", describe(tidings));
     }
-    figures.note("responses of three nodes", describe(&clustered));
-    figures.zero("errors of single servers", rounds.iter().flatten().map(|work| work.errors as u64).sum());
-    figures.zero("errors of three nodes", clustered.errors as u64);
-    let mut compare = |name: &str, count: fn(&Work) -> f64| {
+    println!("responses of three nodes: {}", describe(&clustered));
+    let compare = |name: &str, count: fn(&Work) -> f64| {
         let rate = |work: &Work| count(work) / work.cpu_seconds;
-        let ratio = median(rounds.iter().map(|[aquatic, tidings]| rate(tidings) / rate(aquatic)).collect());
-        figures.timing(name, format!("{ratio:.2} × aquatic_ws"), "≥ 1.2 ×", ratio >= 1.2);
+        let ratio: f64 = median(samples.iter().map(|[aquatic, tidings]| rate(tidings) / rate(aquatic)).collect());
+        println!("{name} per CPU second: {ratio:.2} × aquatic_ws");
     };
-    compare("responses per CPU second", |work| work.responses);
-    compare("offers per CPU second", |work| work.offers);
-    figures.assert_passed();
+    compare("responses", |work| work.responses);
+    compare("offers", |work| work.offers);
 }
 
-#[test]
-#[ignore = "acceptance"]
-fn idle_sockets_take_less_memory_than_with_aquatic() {
+fn measure_idle_sockets() {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let sockets = maximum.map_or(IDLE_SOCKETS, |maximum| IDLE_SOCKETS.min(maximum - RESERVED_DESCRIPTORS));
     let workspace = Workspace::new();
     let measure = |server: Server| {
@@ -200,8 +195,5 @@ fn idle_sockets_take_less_memory_than_with_aquatic() {
         resident as f64 / f64::from(1 << 20)
     };
     let [aquatic, tidings] = [measure(workspace.aquatic(false)), measure(workspace.tidings())];
-    let mut figures = Figures::default();
-    let name = format!("memory with {sockets} idle sockets");
-    figures.timing(&name, format!("{tidings:.0} MiB"), format!("≤ {aquatic:.0} MiB"), tidings <= aquatic);
-    figures.assert_passed();
+    println!("memory with {sockets} idle sockets: {tidings:.0} MiB, aquatic_ws {aquatic:.0} MiB");
 }

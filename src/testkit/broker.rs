@@ -9,10 +9,11 @@ use rdkafka::mocking::MockCluster;
 use rdkafka::producer::DefaultProducerContext;
 use serde_json::Value;
 use tempfile::TempDir;
-use tidings_testkit::binary::directory_of;
-use tidings_testkit::figures::is_full_scale;
-use tidings_testkit::network::Network;
-use tidings_testkit::wait::wait_until;
+
+use super::binary::directory_of;
+use super::figures::is_full_scale;
+use super::network::Network;
+use super::wait::wait_until;
 
 pub const TOPIC: &str = "tidings-announces";
 const PARTITIONS: i32 = 4;

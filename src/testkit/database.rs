@@ -6,13 +6,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use tempfile::TempDir;
-use tidings_testkit::network::Network;
-use tidings_testkit::wait::wait_for_ok;
+
+use super::network::Network;
+use super::wait::wait_for_ok;
 
 pub const API_KEY: &str = "the0key0of0the0site0is0this0long";
 pub const PASSWORD: &str = "database0canary";
 
-fn mysqld() -> Option<PathBuf> {
+/// Returns the MySQL server that replaces MariaDB, if any.
+pub fn mysqld() -> Option<PathBuf> {
     std::env::var_os("TEST_MYSQLD").map(PathBuf::from)
 }
 
@@ -34,7 +36,7 @@ pub struct Database {
 }
 
 impl Database {
-    /// Creates users and torrents like [`Site::populate`](super::Site::populate).
+    /// Creates users and torrents like [`Site::populate`](crate::site::Site::populate).
     pub fn create(network: &Network, users: u32, torrents: u32) -> Self {
         let mut it = Self { addr: (network.ip("eu-3"), 3306).into(), dir: TempDir::new().unwrap(), server: None };
         let (installer, options) = match mysqld() {
@@ -51,7 +53,7 @@ impl Database {
              CREATE USER tidings IDENTIFIED BY '{PASSWORD}'; GRANT SELECT, INSERT, UPDATE, CREATE ON site.* TO tidings;
              INSERT INTO users (id, username, passkey) SELECT seq, CONCAT('user', seq), LPAD(seq, 32, 0) FROM {};
              INSERT INTO torrents (id, info_hash) SELECT seq, UNHEX(SHA1(seq)) FROM {}",
-            include_str!("site.sql"),
+            include_str!("database.sql"),
             sequence(users),
             sequence(torrents),
         ))
@@ -128,12 +130,7 @@ impl Database {
     /// Returns the settings of a node that reaches the database at `addr`.
     pub fn settings(&self, addr: SocketAddr) -> [String; 2] {
         // Without TLS, MySQL's default authentication needs RSA.
-        self.settings_with_ssl_mode(addr, "disabled")
-    }
-
-    /// Like [`Self::settings`], with the given `ssl-mode` in the URL.
-    pub fn settings_with_ssl_mode(&self, addr: SocketAddr, mode: &str) -> [String; 2] {
-        let url = format!("mysql://tidings:{PASSWORD}@{addr}/site?ssl-mode={mode}\n");
+        let url = format!("mysql://tidings:{PASSWORD}@{addr}/site?ssl-mode=disabled\n");
         [("database_url_file", &*url), ("api_key_file", API_KEY)].map(|(key, text)| {
             let path = self.dir.path().join(key);
             tidings_common::files::replace(&path, text.as_bytes()).unwrap();

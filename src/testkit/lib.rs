@@ -2,13 +2,19 @@
 //!
 //! This crate is only a dev-dependency. Its helpers panic on failure unless they return a `Result`.
 
+pub mod aquatic;
 pub mod binary;
+#[cfg(feature = "kafka")]
+pub mod broker;
 pub mod canary;
 pub mod capture;
 pub mod churn;
 pub mod cluster;
 pub mod comparison;
+pub mod console;
+pub mod database;
 pub mod delay_line;
+pub mod events;
 pub mod figures;
 pub mod fuzz;
 pub mod golden;
@@ -24,6 +30,7 @@ pub mod promtool;
 pub mod readme;
 pub mod routed_path;
 pub mod sim;
+pub mod site;
 pub mod torrent;
 pub mod torrent_clients;
 pub mod tracker;

@@ -1,11 +1,13 @@
 //! Controls `tidings load` and checks its JSON report.
 
-use std::process::Child;
+use std::net::SocketAddr;
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use super::binary::command;
 use super::figures::{Figures, choose, is_full_scale};
 use super::wait::wait_until;
 
@@ -13,6 +15,20 @@ use super::wait::wait_until;
 pub const MAX_LOAD_SECS: u64 = 600;
 /// Time that a load continues after its scenario, so that clients also exercise the final state.
 pub const COOLDOWN: Duration = Duration::from_secs(2);
+
+/// Starts `tidings load` against a UDP tracker, optionally pinned to a core.
+pub fn spawn(core: Option<u64>, target: SocketAddr, args: &str) -> Child {
+    let mut command = command(core);
+    command.args(["load", "--json", "--target", &format!("udp://{target}")]).args(args.split_whitespace());
+    command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
+
+/// Waits for a load to succeed and returns its report.
+pub fn finish(load: Child) -> Report {
+    let output = load.wait_with_output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Report::read(&output.stdout, &output.stderr)
+}
 
 /// Sends SIGINT to a load once its handler is installed. The load then verifies and reports.
 pub fn interrupt(load: &Child) {

@@ -13,7 +13,6 @@ mod events;
 mod host;
 mod hosts;
 mod lifecycle;
-mod load_step;
 mod private;
 mod real_clients;
 mod scale;

@@ -1,8 +1,8 @@
 //! Rate limits and access lists, tested against a running node.
 
 mod compaction;
-mod cost;
 mod import;
+mod memory;
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};

@@ -1,7 +1,6 @@
 //! The console and the cluster-wide API resources, on a cluster of real processes.
 
 mod browser;
-mod cost;
 mod debugger;
 mod pages;
 mod views;

@@ -1,10 +1,11 @@
 //! The console's pages and event streams, over plain HTTP.
 
-use std::io::{Read, Write};
+use std::io::Read;
 use std::net::{SocketAddr, TcpStream};
 
 use rustix::process::Signal;
 use tidings_testkit::cluster::Cluster;
+use tidings_testkit::console::open_stream;
 use tidings_testkit::http;
 use tidings_testkit::wait::wait_until;
 
@@ -102,13 +103,6 @@ fn console_shows_cluster_and_failures() {
     let regions = network.split("By node").next().unwrap();
     assert!(regions.contains("1 of 2 up") && regions.contains("RTT ") && regions.contains("1 link down"), "{regions}");
     wait_until("the charts mark the failover", || page("").contains("Failover before"));
-}
-
-pub(super) fn open_stream(admin: SocketAddr, view: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(admin).unwrap();
-    stream.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
-    write!(stream, "GET /console/live/{view} HTTP/1.1\r\nhost: {admin}\r\n\r\n").unwrap();
-    stream
 }
 
 /// Reads until `text` appears, and returns all data in lower case.

@@ -5,7 +5,6 @@ mod cluster;
 mod collector;
 mod control;
 mod operations;
-mod overhead;
 mod probe;
 mod receiver;
 mod replica;

@@ -1,17 +1,11 @@
 //! An in-process OTLP/gRPC collector.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{self, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
-use hyper::http::{self, HeaderMap};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
 use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
 use opentelemetry_proto::tonic::common::v1::KeyValue;
@@ -20,9 +14,6 @@ use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
-use tonic::body::Body;
-use tonic::codegen::Service;
-use tonic::server::NamedService;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
@@ -75,23 +66,8 @@ impl Receiver {
     /// Stores all spans.
     pub fn start() -> Self {
         let stored = Stored::default();
-        Self::serve(TraceServiceServer::new(stored.clone()), stored, || {})
-    }
-
-    /// Accepts spans without decoding them, at a lower priority than the load: decoding a span costs more than making
-    /// it, and the load needs the processor.
-    pub fn discarding() -> Self {
-        Self::serve(Discarding, Stored::default(), || rustix::process::setpriority_process(None, 5).unwrap())
-    }
-
-    fn serve<S>(service: S, stored: Stored, begin: fn()) -> Self
-    where
-        S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
-        S: NamedService + Clone + Send + Sync + 'static,
-        S::Future: Send,
-    {
-        let mut runtime = Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(1).enable_all().on_thread_start(begin).build().unwrap();
+        let service = TraceServiceServer::new(stored.clone());
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
         let addr = listener.local_addr().unwrap();
         runtime.spawn(async move {
@@ -132,36 +108,6 @@ impl Receiver {
 impl Drop for Receiver {
     fn drop(&mut self) {
         self.kill();
-    }
-}
-
-/// Acknowledges every export without decoding it.
-#[derive(Clone)]
-struct Discarding;
-
-impl NamedService for Discarding {
-    const NAME: &'static str = <TraceServiceServer<Stored> as NamedService>::NAME;
-}
-
-impl Service<http::Request<Body>> for Discarding {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut task::Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        Box::pin(async {
-            let mut body = request.into_body();
-            while let Some(Ok(_)) = body.frame().await {}
-            let status = HeaderMap::from_iter([("grpc-status".parse().unwrap(), "0".parse().unwrap())]);
-            // An empty message: a response without any field.
-            let message = Full::new(Bytes::from_static(&[0; 5])).with_trailers(async { Some(Ok(status)) });
-            let response = http::Response::builder().header("content-type", "application/grpc");
-            Ok(response.body(Body::new(message)).unwrap())
-        })
     }
 }
 

@@ -1,6 +1,5 @@
 //! Plants faults in real clusters, and checks what an operator is then told.
 
-mod cost;
 mod disks;
 mod export;
 mod nodes;

@@ -8,10 +8,10 @@ use std::thread::{scope, sleep};
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use rustix::process::Signal;
 use tidings_testkit::binary::command;
+use tidings_testkit::broker::Broker;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::udp_client::{COMPLETED, STARTED, STOPPED};
 
-use super::broker::Broker;
 use super::*;
 use crate::private::{Site, passkey, target};
 

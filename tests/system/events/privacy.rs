@@ -2,11 +2,11 @@
 
 use std::net::Ipv4Addr;
 
+use tidings_testkit::broker::Broker;
 use tidings_testkit::canary::Canary;
 use tidings_testkit::figures::Figures;
 use tidings_testkit::udp_client::STARTED;
 
-use super::broker::Broker;
 use super::*;
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 213, 77, 191);

@@ -8,16 +8,16 @@ use std::process::Stdio;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tidings_testkit::binary::command;
+use tidings_testkit::broker::{Broker, MEMORY};
 use tidings_testkit::cluster::Cluster;
-use tidings_testkit::comparison::finish_load;
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, choose, is_full_scale};
+use tidings_testkit::load_report;
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Announce, COMPLETED, Client, STARTED, STOPPED, leecher};
 use tidings_testkit::wait::{assert_converges, wait_for_ok, wait_until};
 
-use super::broker::{Broker, MEMORY};
 use super::*;
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
@@ -68,7 +68,7 @@ fn lost_cluster_is_restored_from_the_topic() {
         format!("--peers {peers} --swarms {} --mode open --rate {} --duration 5s", peers / 25, peers / 25).split(' '),
     );
     NODES.iter().for_each(|node| _ = load.args(["--target", &format!("udp://{}", old.announce(node))]));
-    finish_load(load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    load_report::finish(load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
     wait_for_export(&old, &NODES, peers);
     figures.zero("events dropped", count(&old, &NODES, "dropped_total"));
     let stored = old.metrics("us-1").store_totals();
@@ -177,7 +177,7 @@ fn distant_broker_and_owner_lose_no_event() {
         load.args(["--json", "--fill", "--duration", "0s", "--peers", &peers.to_string(), "--target"]);
         load.arg(format!("udp://{}", cluster.announce("us-1")));
         let started = Instant::now();
-        finish_load(load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+        load_report::finish(load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
         wait_for_export(&cluster, &["us-1"], peers);
         figures.note("time to export", format!("{:.1?}", started.elapsed()));
         cluster.signal("us-1", Signal::KILL);

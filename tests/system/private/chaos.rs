@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use rand::seq::IndexedMutRandom;
 use rustix::process::Signal;
 use tidings_common::faults::DOUBLE_COUNT_VAR;
+use tidings_testkit::database::Database;
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::namespace;
@@ -22,7 +23,6 @@ use tidings_testkit::transfers::Transfers;
 use tidings_testkit::wait::{wait_for, wait_until};
 use tokio::time::timeout;
 
-use super::database::Database;
 use super::{Site, block_on, passkey, target, tracker_id};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];

@@ -35,7 +35,19 @@ fn start(nodes: &[&str], users: u32, torrents: u32, settings: &[&str]) -> Site {
     site
 }
 
-impl Site {
+/// Requests of members to a site.
+trait Members {
+    fn announce_as(&self, user: u32, client: &str, torrent: u32, rest: &str) -> Reply;
+
+    /// Returns the IPv4 peers that a leecher gets, sorted.
+    fn peers(&self, node: &str, torrent: u32) -> Vec<SocketAddr>;
+
+    fn ports(&self, torrent: u32) -> Vec<u16>;
+
+    fn total(&self, user: u32, name: &str) -> u64;
+}
+
+impl Members for Site {
     #[track_caller]
     fn announce_as(&self, user: u32, client: &str, torrent: u32, rest: &str) -> Reply {
         let reply = self.request_from(client, "eu-1", &target(&passkey(user), torrent, rest));
@@ -43,7 +55,6 @@ impl Site {
         reply
     }
 
-    /// Returns the IPv4 peers that a leecher gets, sorted.
     fn peers(&self, node: &str, torrent: u32) -> Vec<SocketAddr> {
         let observe = |event| {
             let rest = format!("&left=1&numwant=200&event={event}");

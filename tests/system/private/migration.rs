@@ -6,12 +6,12 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use tidings_testkit::database::{API_KEY, Database};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http::{self, compact_peers, escaped};
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::assert_converges;
 
-use super::database::{API_KEY, Database};
 use super::{Site, info_hash, number_field, passkey, target, text_field};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];

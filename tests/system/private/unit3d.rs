@@ -4,11 +4,11 @@ use std::fs;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use tidings_testkit::database::{API_KEY, Database, PASSWORD};
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
-use super::database::{API_KEY, Database, PASSWORD};
 use super::{Site, info_hash, passkey, target, text_field};
 
 struct Fixture {

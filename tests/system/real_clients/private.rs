@@ -10,6 +10,7 @@ use std::{fs, thread};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use rustix::process::Signal;
+use tidings_testkit::database::Database;
 use tidings_testkit::figures::Figures;
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::torrent::{self, Torrent};
@@ -18,7 +19,6 @@ use tidings_testkit::{http, namespace};
 
 use super::client::Client::{self, Aria2, Libtorrent, Rtorrent, Transmission};
 use super::{has_content, process};
-use crate::private::database::Database;
 use crate::private::{Site, passkey};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];

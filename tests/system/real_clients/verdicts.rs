@@ -4,6 +4,7 @@ use std::fs;
 use std::net::IpAddr;
 use std::process::Command;
 
+use tidings_testkit::database::{API_KEY, Database};
 use tidings_testkit::figures::Figures;
 use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network};
@@ -12,7 +13,6 @@ use tidings_testkit::wait::wait_until;
 
 use super::client::Client::Transmission4;
 use super::process;
-use crate::private::database::{API_KEY, Database};
 use crate::private::{Site, passkey, target};
 
 #[test]

@@ -1,7 +1,6 @@
 //! WebTorrent across nodes and regions.
 
 mod clients;
-mod cost;
 mod failover;
 
 use std::time::Duration;
