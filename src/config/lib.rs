@@ -2,6 +2,7 @@
 
 #![warn(unreachable_pub)]
 
+mod bounds;
 mod capacity;
 mod error;
 mod events;
@@ -18,6 +19,7 @@ mod size;
 mod suggest;
 mod validate;
 
+pub use bounds::{MAX_PEERS_PER_SWARM, MAX_SCRAPE_HASHES};
 pub use error::{Error, Origin, Problem, ValidationError};
 pub use events::{EventForm, Events};
 pub use file::{DEFAULT_FILE, file, load_node};

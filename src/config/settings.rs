@@ -16,6 +16,9 @@ use super::events::Events;
 use super::private::{Private, Unit3d};
 use super::{off, size};
 
+/// Peers per reply if the client does not send `numwant`.
+const DEFAULT_NUMWANT: u16 = 50;
+
 /// The settings of a node, one field per TOML section. The defaults run a standalone tracker.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
@@ -131,8 +134,6 @@ pub struct Announce {
     /// Maximum number of peers per reply. With UDP enabled, 20 bytes plus 6 per peer must fit in
     /// `limits.max_udp_reply_size`. IPv6 peers take 18 bytes each, so IPv6 replies may hold fewer.
     pub max_numwant: u16,
-    /// Number of peers per reply if the client does not send `numwant`. Must not exceed `max_numwant`.
-    pub default_numwant: u16,
     /// Time after its last announce at which a peer expires. Must cover `interval`, its jitter and a grace period.
     /// The default also covers `min_interval`, for which some clients wait after a failed announce.
     #[serde(with = "humantime_serde")]
@@ -189,7 +190,6 @@ impl Default for Announce {
             interval: Duration::from_mins(30),
             min_interval: Duration::from_mins(15),
             max_numwant: 200,
-            default_numwant: 50,
             peer_ttl: Duration::from_mins(60),
             threads: 0,
             trusted_proxies: Vec::new(),
@@ -207,6 +207,11 @@ impl Default for Announce {
 }
 
 impl Announce {
+    /// Returns the number of peers per reply if the client does not send `numwant`: 50, or `max_numwant` if lower.
+    pub fn default_numwant(&self) -> u16 {
+        DEFAULT_NUMWANT.min(self.max_numwant)
+    }
+
     /// Returns `interval` in seconds, as sent to clients.
     pub fn interval_secs(&self) -> u32 {
         saturating_secs(self.interval)
@@ -318,17 +323,12 @@ pub struct Limits {
     /// least 1260.
     #[serde(with = "size")]
     pub max_udp_reply_size: usize,
-    /// Maximum number of info hashes per HTTP scrape. Transmission 3.00 sends up to 100. UDP scrapes are limited by
-    /// the reply size.
-    pub max_scrape_hashes: usize,
     /// Maximum number of requests in flight per partition owner. Excess requests are dropped (UDP) or rejected (HTTP).
     pub max_in_flight: usize,
     /// Maximum number of swarms on this node; 0 derives the limit from the available memory, up to 20 million.
     pub max_swarms: usize,
     /// Maximum number of peers on this node; 0 derives the limit from the available memory, up to 50 million.
     pub max_peers: usize,
-    /// Maximum number of peers per swarm.
-    pub max_peers_per_swarm: u32,
     /// Maximum number of peers per host across all swarms; 0 means 2% of `max_peers`, but at least 1000. A client
     /// counts once per torrent, and many clients may share an address.
     pub max_peers_per_host: usize,
@@ -339,8 +339,6 @@ pub struct Limits {
     /// catches up through anti-entropy.
     #[serde(with = "size")]
     pub max_hint_queue_size: usize,
-    /// Maximum number of remote swarms in the stale cache, which serves announces when no holder is reachable.
-    pub max_stale_swarms: usize,
     /// Maximum number of open HTTP connections.
     pub max_http_connections: usize,
     /// Maximum number of open HTTP connections per host; trusted proxies are exempt. At either connection limit, a new
@@ -349,28 +347,21 @@ pub struct Limits {
     /// Timeout for idle HTTP connections.
     #[serde(with = "humantime_serde")]
     pub http_idle_timeout: Duration,
-    /// Maximum size of an HTTP request line and its headers.
-    #[serde(with = "size")]
-    pub max_http_header_size: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
             max_udp_reply_size: 1232,
-            max_scrape_hashes: 100,
             max_in_flight: 16_384,
             max_swarms: 0,
             max_peers: 0,
-            max_peers_per_swarm: 1_000_000,
             max_peers_per_host: 0,
             max_swarm_peers_per_host: 256,
             max_hint_queue_size: 64 << 20,
-            max_stale_swarms: 65_536,
             max_http_connections: 16_384,
             max_http_connections_per_host: 1024,
             http_idle_timeout: Duration::from_mins(1),
-            max_http_header_size: 16 << 10,
         }
     }
 }

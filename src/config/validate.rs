@@ -7,7 +7,7 @@ use humantime::format_duration;
 
 use super::error::ValidationError;
 use super::range::RANGES;
-use super::settings::{AccessMode, Announce, LATENCY_BOUNDS, Replicate, Settings};
+use super::settings::{AccessMode, LATENCY_BOUNDS, Replicate, Settings};
 
 /// Queued replies store their socket index in one byte.
 const MAX_UDP_LISTENERS: usize = 256;
@@ -69,7 +69,7 @@ impl Settings {
     fn check_announce(&self) -> Result<(), ValidationError> {
         let (interval, peer_ttl) = (self.announce.interval_secs(), self.announce.peer_ttl_secs());
         let min_interval = self.announce.min_interval_secs();
-        let Announce { default_numwant, max_numwant, .. } = self.announce;
+        let max_numwant = self.announce.max_numwant;
         let announce = &self.announce;
         ensure!(
             !announce.udp_listen.is_empty() || !announce.http_listen.is_empty(),
@@ -87,11 +87,6 @@ impl Settings {
             ["announce.peer_ttl", "announce.interval"],
             "announce.peer_ttl ({peer_ttl}s) would expire peers between announces: announce.interval ({interval}s) \
              requires at least {min_ttl}s"
-        );
-        ensure!(
-            default_numwant <= max_numwant,
-            ["announce.default_numwant", "announce.max_numwant"],
-            "announce.default_numwant ({default_numwant}) must not exceed announce.max_numwant ({max_numwant})"
         );
 
         let reply_bytes = self.limits.max_udp_reply_size;

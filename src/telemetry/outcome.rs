@@ -91,7 +91,7 @@ reasons! {
     Served, "served", Ok, "it was served";
     Stale, "stale", Ok, "no holder of the partition was reachable, so the reply came from stale data";
     StoreFull, "store_full", Ok, "the peer was not stored: the node has reached limits.max_swarms or limits.max_peers";
-    SwarmFull, "swarm_full", Ok, "the peer was not stored: the swarm has reached limits.max_peers_per_swarm";
+    SwarmFull, "swarm_full", Ok, "the peer was not stored: the swarm has a million peers";
     HostLimit, "host_limit", Ok, "the peer was not stored: its host has reached limits.max_swarm_peers_per_host or limits.max_peers_per_host, or its user has 64 records in the swarm";
     UntrustedProxy, "untrusted_proxy", Ok, "the peer got a proxy's address: the request has a forwarding header, but its source is not in announce.trusted_proxies";
     GatewayAddress, "gateway_address", Ok, "the peer got the address of this host's gateway, as happens behind docker-proxy or source NAT";

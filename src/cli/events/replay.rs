@@ -141,7 +141,7 @@ impl Args {
                 Err(anyhow!("no event has an address: only events.form = \"recovery\" can restore peers").into())
             }
             _ if rejected > 0 => Err(Failure::Unfinished(anyhow!(
-                "some records did not fit: raise limits.max_peers, max_swarms or max_peers_per_swarm, and run it again"
+                "some records did not fit: raise limits.max_peers or limits.max_swarms, and run it again"
             ))),
             _ if invalid > 0 => Err(Failure::Unfinished(anyhow!(
                 "some records are more than a minute ahead of the node's clock: check NTP, and run it again"

@@ -248,9 +248,9 @@ fn invalid_toml_is_reported_with_its_line() {
     let error = file_error("[node]\nid = \"a\"\nid = \"b\"\n");
     assert!(error.starts_with("tidings.toml:3: invalid TOML (duplicate key"), "{error}");
     assert_eq!(
-        file_error("[limits]\nmax_peers_per_swarm = 99999999999999999999\n"),
-        "tidings.toml:2: limits.max_peers_per_swarm cannot be 99999999999999999999 (the number is too large); \
-         example: 1000000"
+        file_error("[announce]\nmax_numwant = 99999999999999999999\n"),
+        "tidings.toml:2: announce.max_numwant cannot be 99999999999999999999 (the number is too large); \
+         example: 200"
     );
 }
 

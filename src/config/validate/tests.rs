@@ -116,10 +116,14 @@ fn max_numwant_must_fit_udp_reply() {
         s.announce.max_numwant = 203;
         s.announce.udp_listen.clear();
     });
-    assert_eq!(
-        rejected(|s| s.announce.default_numwant = 201),
-        "announce.default_numwant (201) must not exceed announce.max_numwant (200)"
-    );
+}
+
+#[test]
+fn default_numwant_is_capped_by_max_numwant() {
+    let mut announce = Settings::default().announce;
+    assert_eq!(announce.default_numwant(), 50);
+    announce.max_numwant = 20;
+    assert_eq!(announce.default_numwant(), 20);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use arc_swap::ArcSwap;
 use ractor::{Actor, ActorRef, SpawnErr};
 use tidings_cluster::{Member, Members, NodeDescriptor, PartitionSet, Placement, RoutingTable, StableMembers};
 use tidings_common::clock::Clock;
-use tidings_config::Settings;
+use tidings_config::{MAX_PEERS_PER_SWARM, Settings};
 use tidings_swarm::{KeyedHash, PartitionCount, Quota};
 use tidings_telemetry::trace::Traces;
 use tidings_tracker::access::Emergency;
@@ -18,6 +18,9 @@ use tidings_tracker::partition::{
 use tidings_tracker::router::{ClusterRouting, Router, RouterMetrics, StaleCache};
 use tidings_tracker::webtorrent::WebTorrent;
 use tidings_tracker::workers::WorkerRegistry;
+
+/// Maximum number of remote swarms in the stale cache.
+const MAX_STALE_SWARMS: usize = 65_536;
 
 /// Callback for an owner that has restarted with an empty store.
 pub type OnOwnerRestart = Arc<dyn Fn(OwnerIndex) + Send + Sync>;
@@ -51,7 +54,7 @@ impl Core {
         let mut limits = settings.limits.clone();
         // Resolves automatic limits for tests and simulations. A real node has already fitted them to its memory.
         limits.fit_into(u64::MAX);
-        let quota = Quota::new(limits.max_swarms, limits.max_peers, limits.max_peers_per_swarm as usize);
+        let quota = Quota::new(limits.max_swarms, limits.max_peers, MAX_PEERS_PER_SWARM as usize);
         let (in_swarm, seed) = (limits.max_swarm_peers_per_host as usize, hash.hash(b"hosts"));
         let quota = quota.with_host_caps(in_swarm, limits.max_peers_per_host, seed);
         let common = Arc::new(OwnerContext {
@@ -114,7 +117,7 @@ fn cluster_routing(
         incarnation: me.incarnation,
         routes,
         request_timeout: settings.cluster.request_timeout,
-        stale: StaleCache::new(settings.limits.max_stale_swarms, ttl),
+        stale: StaleCache::new(MAX_STALE_SWARMS, ttl),
         emergency: common.emergency.clone(),
         clock: common.clock.clone(),
         traces: common.outcomes.traces().clone(),

@@ -54,7 +54,7 @@ fn udp_context(
         connection_ids: ArcSwap::from_pointee(ConnectionIds::new(&secret.connection_ids)),
         access,
         external: ExternalAddrs { ipv4: announce.external_ipv4, ipv6: announce.external_ipv6 },
-        default_peers: announce.default_numwant,
+        default_peers: announce.default_numwant(),
         max_peers: announce.max_numwant,
         reply_bytes: settings.limits.max_udp_reply_size,
         answered_by: AnsweredBy { node: settings.node.id.clone(), region: settings.node.region.clone() },

@@ -56,11 +56,10 @@ pub fn settings(world: &World) -> Settings {
     cluster.seeds = vec!["192.0.2.1:7071".into()];
     settings.limits.max_hint_queue_size = plan.hint_bytes;
     settings.limits.max_in_flight = MAX_IN_FLIGHT;
-    (settings.limits.max_swarms, settings.limits.max_peers, settings.limits.max_peers_per_swarm) =
-        (10_000, 100_000, 10_000);
+    settings.limits.max_swarms = 10_000;
+    settings.limits.max_peers = 100_000;
     // All IPv6 peers are in one network, which counts as one host.
     (settings.limits.max_peers_per_host, settings.limits.max_swarm_peers_per_host) = (100_000, 10_000);
-    settings.limits.max_stale_swarms = 100;
     settings.announce.peer_ttl = Duration::from_secs(TTL.into());
     settings
 }

@@ -37,7 +37,6 @@ pub struct WebTorrent {
     relay: Relay,
     quota: WebTorrentQuota,
     outcomes: Arc<Outcomes>,
-    max_scrape_hashes: usize,
     random: fn() -> u64,
 }
 
@@ -56,7 +55,6 @@ impl WebTorrent {
             registry: WebTorrentRegistry::new(me, router, outcomes.clone(), random),
             quota: WebTorrentQuota::new(limits),
             outcomes,
-            max_scrape_hashes: limits.max_scrape_hashes,
             random,
         }
     }

@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use ipnet::IpNet;
+use tidings_config::MAX_SCRAPE_HASHES;
 use tidings_protocol::webtorrent::{self, Announce, Answer, Id, ParseError, Relayed};
 use tidings_protocol::{Counts, Event, Family, PeerAddr, Source, health_check};
 use tidings_swarm::{Limit, SAMPLED};
@@ -347,7 +348,7 @@ impl WebTorrentSession {
         let (reason, text) = match admission.check(&request) {
             Err(rejection) => (rejection.reason(), rejection.message()),
             Ok(_) if info_hashes.is_empty() => (Reason::FullScrape, "full scrape is disabled"),
-            Ok(_) if info_hashes.len() > self.tracker.max_scrape_hashes => (Reason::Malformed, "too many info hashes"),
+            Ok(_) if info_hashes.len() > MAX_SCRAPE_HASHES => (Reason::Malformed, "too many info hashes"),
             Ok(_) => {
                 info_hashes.retain(|info_hash| admission.lists().permits(&(*info_hash).into()));
                 self.in_flight.push(Box::pin(exchange.scrape(info_hashes)));

@@ -9,6 +9,7 @@ use tidings_api::{
     Addresses, ByFamily, LastSnapshot, LimitsReport, MemoryReport, NodeReport, OwnerReport, PeersByRole,
     SnapshotsReport,
 };
+use tidings_config::MAX_PEERS_PER_SWARM;
 use tidings_swarm::Totals;
 use tidings_telemetry::process::ProcessStats;
 use tidings_tracker::partition::OwnerHandle;
@@ -51,7 +52,7 @@ fn report(context: &Context) -> NodeReport {
         limits: LimitsReport {
             max_swarms: settings.limits.max_swarms,
             max_peers: settings.limits.max_peers,
-            max_peers_per_swarm: settings.limits.max_peers_per_swarm,
+            max_peers_per_swarm: MAX_PEERS_PER_SWARM,
             max_peers_per_host: settings.limits.max_peers_per_host,
             max_swarm_peers_per_host: settings.limits.max_swarm_peers_per_host,
             max_in_flight_per_owner: settings.limits.max_in_flight,

@@ -38,6 +38,8 @@ const TLS_HANDSHAKE: u8 = 0x16;
 const HTTP_2_PREFACE: u8 = b'P';
 /// Maximum concurrent HTTP/2 streams. Clients assume this value until they receive SETTINGS (RFC 9113 §6.5.2).
 const MAX_STREAMS: u32 = 100;
+/// Maximum size of the request line and headers. Also the size of hyper's buffer, which must be at least 8 KiB.
+const MAX_HEADER_BYTES: usize = 16 << 10;
 
 /// HTTP and TLS configuration, built once per listener.
 pub(super) struct Protocols {
@@ -63,23 +65,24 @@ fn boxed<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
 
 impl Protocols {
     pub(super) fn new(context: Arc<HttpContext>, pauses: Arc<Pauses>, is_mutual: bool) -> Self {
-        let head = context.options.max_header_bytes;
-        // hyper requires a buffer of at least 8 KiB; `max_header_size` still enforces a smaller limit.
-        let buffer = head.max(8192);
         let mut http1 = http1::Builder::new();
         // The deadline in `drive` replaces hyper's timer, which would be reset for every request.
-        http1.header_read_timeout(None).max_header_size(head).max_buf_size(buffer).half_close(true);
+        http1
+            .header_read_timeout(None)
+            .max_header_size(MAX_HEADER_BYTES)
+            .max_buf_size(MAX_HEADER_BYTES)
+            .half_close(true);
         // Head and body are a few hundred bytes: copying them together costs less than `writev`.
         http1.writev(false);
         // Announce replies are never cached, so a date would only make them larger.
         http1.auto_date_header(false);
         let mut auto_detect = auto::Builder::new(TokioExecutor::new());
-        auto_detect.http1().header_read_timeout(None).max_buf_size(buffer).half_close(true);
+        auto_detect.http1().header_read_timeout(None).max_buf_size(MAX_HEADER_BYTES).half_close(true);
         auto_detect
             .http2()
             .timer(TokioTimer::new())
             .max_concurrent_streams(MAX_STREAMS)
-            .max_header_list_size(head.try_into().unwrap_or(u32::MAX))
+            .max_header_list_size(MAX_HEADER_BYTES as u32)
             .max_send_buf_size(64 * 1024)
             .initial_stream_window_size(16 * 1024)
             .initial_connection_window_size(64 * 1024)

@@ -40,8 +40,6 @@ pub struct HttpOptions {
     pub max_peers: u16,
     /// Peers per reply if the client does not specify a number.
     pub default_peers: u16,
-    /// Maximum info hashes per scrape.
-    pub max_scrape_hashes: usize,
     /// Maximum open connections across all listeners.
     pub max_connections: usize,
     /// Maximum open connections per IPv4 address or IPv6 /64. Trusted proxies are exempt.
@@ -50,8 +48,6 @@ pub struct HttpOptions {
     pub first_request_timeout: Duration,
     /// Timeout between complete requests.
     pub idle_timeout: Duration,
-    /// Maximum size of the request line and headers, in bytes.
-    pub max_header_bytes: usize,
     pub proxies: ProxyRules,
     pub external: ExternalAddrs,
     /// Node id and region, reported on request.
@@ -68,13 +64,11 @@ impl HttpOptions {
         Ok(Self {
             min_interval: announce.min_interval_secs(),
             max_peers: announce.max_numwant,
-            default_peers: announce.default_numwant,
-            max_scrape_hashes: limits.max_scrape_hashes,
+            default_peers: announce.default_numwant(),
             max_connections: limits.max_http_connections,
             max_connections_per_address: limits.max_http_connections_per_host,
             first_request_timeout: FIRST_REQUEST_TIMEOUT,
             idle_timeout: limits.http_idle_timeout,
-            max_header_bytes: limits.max_http_header_size,
             proxies: ProxyRules {
                 trusted: announce.trusted_proxies.clone(),
                 header: HeaderName::from_bytes(announce.proxy_header.as_bytes())?,

@@ -18,6 +18,7 @@ use hyper::header::{
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use parking_lot::Mutex;
 use tidings_common::clock::Pauses;
+use tidings_config::MAX_SCRAPE_HASHES;
 use tidings_protocol::answered_by::{NODE_HEADER, PROBE_HEADER, REGION_HEADER};
 use tidings_protocol::bencode::{self, RetryIn};
 use tidings_protocol::private::{Endpoint, split_path};
@@ -488,7 +489,7 @@ impl Session {
 
     async fn scrape(&self, uri: &Uri, headers: &HeaderMap) -> Result<ReplyBody, Failure> {
         let query = uri.query().unwrap_or_default();
-        let mut hashes = ScrapeQuery::parse(query.as_bytes(), self.context.options.max_scrape_hashes)?.info_hashes;
+        let mut hashes = ScrapeQuery::parse(query.as_bytes(), MAX_SCRAPE_HASHES)?.info_hashes;
         let client = self.client(headers)?;
         let family = Family::of(client);
         let is_full_scrape = hashes.is_empty();
