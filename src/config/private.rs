@@ -46,9 +46,6 @@ pub struct Private {
     /// Maximum interval between accounting checkpoints, which shorten the journal.
     #[serde(with = "humantime_serde")]
     pub checkpoint_interval: Duration,
-    /// Number of announces in memory, at about 200 bytes each, at which announces fail. A quarter of it starts a
-    /// checkpoint, so it is reached only if the disk fails or cannot keep up.
-    pub max_unsettled_announces: usize,
 }
 
 impl Default for Private {
@@ -63,7 +60,6 @@ impl Default for Private {
             mtls_listen: None,
             client_ca_file: None,
             checkpoint_interval: Duration::from_mins(5),
-            max_unsettled_announces: 1_000_000,
         }
     }
 }

@@ -132,7 +132,6 @@ pub(super) static RANGES: &[Range] = &[
     range!(private.token_key_rotation, WholeSeconds, 1, 365 * 86_400),
     range!(private.max_token_lifetime, WholeSeconds, 60, 3650 * 86_400),
     range!(private.checkpoint_interval, Seconds, 1, 3600),
-    range!(private.max_unsettled_announces, Count, 10_000, 1_000_000_000),
     range!(unit3d.flush_interval, Millis, 100, 5000),
     range!(unit3d.sync_interval, Seconds, 1, 86_400),
     range!(unit3d.donor_upload_factor, Count, 0, 255),
@@ -142,7 +141,6 @@ pub(super) static RANGES: &[Range] = &[
     range!(events.max_size, Bytes, 1 << 20, 1 << 40),
     range!(events.retention, Seconds, 60, 365 * 86_400),
     range!(emergency.interval, WholeSeconds, 1, 10_800),
-    range!(emergency.rate_limit_divisor, Count, 1, 1000),
     range!(emergency.region_loss_delay, Seconds, 0, 86_400),
     range!(emergency.region_loss_min_rate, Count, 0, 100_000_000),
     range!(emergency.max_requests_per_second, Count, 0, 100_000_000),
@@ -158,7 +156,6 @@ pub(super) static RANGES: &[Range] = &[
     range!(cluster.leave_timeout, Seconds, 0, 3600),
     range!(telemetry.trace_buffer_size, Bytes, 0, 1 << 30),
     range!(telemetry.slow_threshold, Millis, 1, 60_000),
-    range!(telemetry.max_slow_traces_per_second, Count, 0, 10_000),
     range!(slo.region_latency_threshold, Millis, 1, 2500),
     range!(slo.cross_region_latency_threshold, Millis, 1, 2500),
 ];

@@ -451,16 +451,14 @@ pub enum AccessMode {
     Deny,
 }
 
-/// Load shedding in emergency mode, which `tidings cluster emergency start` enables cluster-wide for a limited time. Full
-/// scrapes are disabled while it is active.
+/// Load shedding in emergency mode, which `tidings cluster emergency start` enables cluster-wide for a limited time.
+/// While it is active, the `[rate_limit]` rates are divided by four, and full scrapes are disabled.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct Emergency {
     /// Announce interval in emergency mode, if longer than `announce.interval`. The peer TTL is extended to match.
     #[serde(with = "humantime_serde")]
     pub interval: Duration,
-    /// Divisor for the `[rate_limit]` rates.
-    pub rate_limit_divisor: u32,
     /// Maximum requests per second per node; 0 disables the limit. Excess requests are dropped (UDP) or rejected
     /// (HTTP).
     pub max_requests_per_second: u32,
@@ -477,7 +475,6 @@ impl Default for Emergency {
     fn default() -> Self {
         Self {
             interval: Duration::from_hours(1),
-            rate_limit_divisor: 4,
             max_requests_per_second: 0,
             region_loss_delay: Duration::from_mins(2),
             region_loss_min_rate: 1000,
@@ -667,12 +664,9 @@ pub struct Telemetry {
     /// Fraction of announces sampled on arrival (head sampling), from 0.0 to 1.0.
     pub sample_ratio: f64,
     /// Latency at which an announce counts as slow. Slow and failed announces are traced retroactively (tail sampling),
-    /// in less detail.
+    /// in less detail and at most ten per second.
     #[serde(with = "humantime_serde")]
     pub slow_threshold: Duration,
-    /// Maximum number of slow or failed announces traced per second. Refusals have their own limit of two per second and
-    /// reason, unless this is 0.
-    pub max_slow_traces_per_second: u32,
     /// Networks whose `traceparent` is honoured, in an HTTP header or in UDP URL data (BEP 41). These hosts can force
     /// tracing of all their announces.
     ///
@@ -688,7 +682,6 @@ impl Default for Telemetry {
             trace_buffer_size: 8 << 20,
             sample_ratio: 1e-4,
             slow_threshold: Duration::from_millis(250),
-            max_slow_traces_per_second: 10,
             trusted_probes: vec![IpAddr::from(Ipv4Addr::LOCALHOST).into(), IpAddr::from(Ipv6Addr::LOCALHOST).into()],
         }
     }

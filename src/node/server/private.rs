@@ -17,6 +17,10 @@ use super::core::Core;
 use super::error::StartError;
 use crate::admin::ClusterView;
 
+/// Number of announces in memory, at about 200 bytes each, at which announces fail. A quarter of it starts a
+/// checkpoint, so it is reached only if the disk fails or cannot keep up.
+const MAX_UNSETTLED_ANNOUNCES: usize = 1_000_000;
+
 /// Opens the accounts. Returns `None` in public mode.
 pub(super) async fn open(
     settings: &Settings,
@@ -27,10 +31,8 @@ pub(super) async fn open(
     let Some(directory) = tables.directory.clone() else { return Ok(None) };
     let clock = core.common.clock.clone();
     let storage = storage(settings);
-    let options = Options {
-        checkpoint_interval: settings.private.checkpoint_interval,
-        max_unsettled: settings.private.max_unsettled_announces,
-    };
+    let options =
+        Options { checkpoint_interval: settings.private.checkpoint_interval, max_unsettled: MAX_UNSETTLED_ANNOUNCES };
     let accounting = Arc::new(run_blocking(move || Accounting::open(storage, clock, options)).await?);
     let clock = core.common.clock.clone();
     Ok(Some(Arc::new(Private::new(settings, tables, directory, accounting, clock, cluster_key))))

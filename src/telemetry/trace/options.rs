@@ -20,6 +20,8 @@ const QUEUE: (&str, usize) = ("OTEL_BSP_MAX_QUEUE_SIZE", 8192);
 const DELAY: (&str, usize) = ("OTEL_BSP_SCHEDULE_DELAY", 5000);
 /// Maximum number of spans per export.
 const BATCH: (&str, usize) = ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 512);
+/// Maximum number of slow or failed announces traced per second.
+const SLOW_PER_SECOND: u32 = 10;
 
 /// The effective tracing configuration.
 #[derive(Clone, Debug, PartialEq)]
@@ -86,7 +88,7 @@ impl TraceOptions {
             ratio: telemetry.sample_ratio,
             follow_parent: true,
             slow: telemetry.slow_threshold,
-            slow_per_second: telemetry.max_slow_traces_per_second,
+            slow_per_second: SLOW_PER_SECOND,
             probes: telemetry.trusted_probes.clone(),
             queue: size(QUEUE),
             batch: size(BATCH),

@@ -36,9 +36,10 @@ impl Clock for TickingClock {
 fn options(ratio: f64) -> TraceOptions {
     let mut settings = Settings::default();
     settings.telemetry.sample_ratio = ratio;
-    settings.telemetry.max_slow_traces_per_second = 2;
     settings.telemetry.trusted_probes = vec!["203.0.113.0/24".parse().unwrap()];
-    TraceOptions::new(&settings, |name| (name == "OTEL_EXPORTER_OTLP_ENDPOINT").then(|| "http://x".into())).unwrap()
+    let options =
+        TraceOptions::new(&settings, |name| (name == "OTEL_EXPORTER_OTLP_ENDPOINT").then(|| "http://x".into()));
+    TraceOptions { slow_per_second: 2, ..options.unwrap() }
 }
 
 fn traces_to(queue: &Arc<Queue>, ratio: f64) -> Traces {

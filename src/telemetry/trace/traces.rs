@@ -78,7 +78,7 @@ impl Traces {
         let inner = Inner {
             queue,
             limiter: Limiter::new(options.slow_per_second),
-            reason_limiters: Reason::ALL.map(|_| Limiter::new(TRACES_PER_REASON.min(options.slow_per_second))),
+            reason_limiters: Reason::ALL.map(|_| Limiter::new(TRACES_PER_REASON)),
             options,
             anchor: AtomicU64::new(0),
             anchored: AtomicU64::new(0),

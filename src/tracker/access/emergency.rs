@@ -11,6 +11,8 @@ use super::interval::AnnounceIntervals;
 
 /// Upper bound of `announce.peer_ttl`, in seconds.
 const MAX_TTL: u32 = 32_000;
+/// Divisor of the `[rate_limit]` rates in emergency mode.
+pub(super) const RATE_LIMIT_DIVISOR: u32 = 4;
 /// Burst tolerance of the node-wide rate limit.
 const BURST_TOLERANCE: Duration = Duration::from_millis(200);
 
@@ -23,7 +25,6 @@ pub struct Emergency {
     intervals: [AnnounceIntervals; 2],
     /// Normal mode, then emergency mode, in seconds.
     peer_ttls: [u16; 2],
-    rate_limit_divisor: u32,
     /// GCRA emission interval of the node-wide rate limit, in nanoseconds; 0 if unlimited.
     cost: u64,
     /// GCRA theoretical arrival time, in nanoseconds of uptime.
@@ -47,7 +48,6 @@ impl Emergency {
                 AnnounceIntervals::new(longer, announce.min_interval_secs(), peer_ttls[1]),
             ],
             peer_ttls,
-            rate_limit_divisor: emergency.rate_limit_divisor,
             cost: 1_000_000_000u64.checked_div(emergency.max_requests_per_second.into()).unwrap_or_default(),
             used: AtomicU64::new(0),
         }
@@ -86,7 +86,7 @@ impl Emergency {
 
     /// Divisor for the per-client rate limits.
     pub(super) fn rate_limit_divisor(&self, uptime: Duration) -> u32 {
-        if self.is_on(uptime) { self.rate_limit_divisor } else { 1 }
+        if self.is_on(uptime) { RATE_LIMIT_DIVISOR } else { 1 }
     }
 
     /// Charges a request to the node-wide rate limit; `false` if the limit is exceeded.

@@ -196,6 +196,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::access::emergency::RATE_LIMIT_DIVISOR;
 
     fn limits(settings: RateLimit) -> RateLimits {
         RateLimits::new(&settings, 3)
@@ -256,10 +257,10 @@ mod tests {
         assert!(limits.allow(RequestKind::Announce, host("2001:db8:0:1::1"), now, 1));
     }
 
-    /// The default emergency divisor is applied in the second case.
+    /// The emergency divisor is applied in the second case.
     #[test]
     fn seedbox_starts_and_stops_but_cannot_flood() {
-        for divisor in [1, tidings_config::Emergency::default().rate_limit_divisor] {
+        for divisor in [1, RATE_LIMIT_DIVISOR] {
             let limits = limits(RateLimit::default());
             let allowed = |kind, second, count| {
                 (0..count).filter(|_| limits.allow(kind, v4(1), Duration::from_secs(second), divisor)).count()
