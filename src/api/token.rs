@@ -18,7 +18,7 @@ pub struct Token(String);
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
     /// The file cannot be read or created.
-    #[error("cannot use the token file {}: {error}; check admin.token_file or admin.read_token_file", path.display())]
+    #[error("cannot use the token file {}: {error}; check admin.token_file or cluster.keys_dir", path.display())]
     Io {
         /// Path of the token file.
         path: PathBuf,
@@ -53,13 +53,12 @@ impl Token {
         }
     }
 
-    /// Loads the token that grants read access. Returns `None` if the default file does not exist.
+    /// Loads the token that grants read access. Returns `None` if `cluster.keys_dir` has none.
     ///
     /// # Errors
     /// Fails if the file is unusable.
     pub fn for_readers(settings: &Settings) -> Result<Option<Self>, TokenError> {
-        let is_expected = |path: &PathBuf| settings.admin.read_token_file.is_some() || path.exists();
-        settings.read_token_file().filter(is_expected).map(|path| Self::read(&path)).transpose()
+        settings.read_token_file().filter(|path| path.exists()).map(|path| Self::read(&path)).transpose()
     }
 
     /// Reads a token from a file, ignoring surrounding whitespace.

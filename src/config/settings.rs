@@ -46,9 +46,9 @@ impl Settings {
         self.admin.token_file.clone().or_else(|| dir.map(|dir| dir.join("admin-token")))
     }
 
-    /// Returns the path of the read-only token: `admin.read_token_file`, or `read-token` in the keys directory.
+    /// Returns the path of the read-only token: `read-token` in the keys directory.
     pub fn read_token_file(&self) -> Option<PathBuf> {
-        self.admin.read_token_file.clone().or_else(|| Some(self.cluster.keys_dir.as_ref()?.join("read-token")))
+        self.cluster.keys_dir.as_ref().map(|dir| dir.join("read-token"))
     }
 
     /// Returns the directory of the event files: `events.dir`, or `events` in the data directory.
@@ -295,12 +295,6 @@ pub struct Admin {
     /// Example: `"/etc/tidings/admin-token"`
     #[serde(with = "off")]
     pub token_file: Option<PathBuf>,
-    /// File with a token that grants only read access, for Prometheus. Defaults to `read-token` in `cluster.keys_dir`,
-    /// which is the same on all nodes.
-    ///
-    /// Example: `"/etc/tidings/read-token"`
-    #[serde(with = "off")]
-    pub read_token_file: Option<PathBuf>,
 }
 
 impl Default for Admin {
@@ -310,7 +304,6 @@ impl Default for Admin {
             allowed_hosts: Vec::new(),
             trusted_readers: Vec::new(),
             token_file: None,
-            read_token_file: None,
         }
     }
 }
