@@ -24,7 +24,7 @@ pub use error::{Error, Origin, Problem, ValidationError};
 pub use events::{EventForm, Events};
 pub use file::{DEFAULT_FILE, file, load_node};
 pub use load::load;
-pub use private::{Private, Unit3d};
+pub use private::{DonorBenefits, Donors, Private, Unit3d};
 pub use reference::{KeyDocs, SECTIONS, Section, default_file};
 pub use service_links::service_links;
 pub use settings::{

@@ -88,18 +88,12 @@ pub struct Unit3d {
     /// Interval at which users and torrents are reread, which repairs API calls that the site failed to make.
     #[serde(with = "humantime_serde")]
     pub sync_interval: Duration,
-    /// Upload factor of donors, in percent.
-    pub donor_upload_factor: u8,
-    /// Download factor of donors, in percent.
-    pub donor_download_factor: u8,
-    /// Exempt donors from hit-and-run warnings.
-    pub donor_immunity: bool,
-    /// Upload factor of lifetime donors, in percent.
-    pub lifetime_donor_upload_factor: u8,
-    /// Download factor of lifetime donors, in percent.
-    pub lifetime_donor_download_factor: u8,
-    /// Exempt lifetime donors from hit-and-run warnings.
-    pub lifetime_donor_immunity: bool,
+    /// Benefits of `regular` and `lifetime` donors: `upload_factor` and `download_factor` in percent (0 to 255), and
+    /// `immunity` from hit-and-run warnings. Omitted entries keep their defaults; lifetime donors do not inherit from
+    /// regular ones. A flag or variable replaces the whole table.
+    ///
+    /// Example: `{ regular = { upload_factor = 150 }, lifetime = { download_factor = 0, immunity = true } }`
+    pub donors: Donors,
 }
 
 impl Default for Unit3d {
@@ -110,13 +104,34 @@ impl Default for Unit3d {
             api_networks: private_networks(),
             flush_interval: Duration::from_secs(3),
             sync_interval: Duration::from_mins(10),
-            donor_upload_factor: 100,
-            donor_download_factor: 100,
-            donor_immunity: false,
-            lifetime_donor_upload_factor: 100,
-            lifetime_donor_download_factor: 100,
-            lifetime_donor_immunity: false,
+            donors: Donors::default(),
         }
+    }
+}
+
+/// The benefits of each kind of donor (`unit3d.donors`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Donors {
+    pub regular: DonorBenefits,
+    pub lifetime: DonorBenefits,
+}
+
+/// The benefits of one kind of donor. The default is none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct DonorBenefits {
+    /// In percent.
+    pub upload_factor: u8,
+    /// In percent; 0 is freeleech.
+    pub download_factor: u8,
+    /// Whether the donor is exempt from hit-and-run warnings.
+    pub immunity: bool,
+}
+
+impl Default for DonorBenefits {
+    fn default() -> Self {
+        Self { upload_factor: 100, download_factor: 100, immunity: false }
     }
 }
 

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use tidings_accounting::Factors;
 use tidings_api::UserAccess;
-use tidings_config::Unit3d;
+use tidings_config::{DonorBenefits, Unit3d};
 use tidings_tracker::tables::directory::{Group, Passkey, Torrent, TorrentStatus, User, passkey_digest};
 
 const PASSKEY_LEN: usize = 32;
@@ -38,18 +38,13 @@ pub(crate) struct SiteGroup {
     pub is_double_upload: bool,
 }
 
-/// Returns a donor's factors and immunity. Lifetime donors do not fall back to those of other donors.
-pub(crate) fn donor_benefits(settings: &Unit3d, is_donor: bool, is_lifetime: bool) -> (Factors, bool) {
-    let (upload, download, is_immune) = match (is_lifetime, is_donor) {
-        (true, _) => (
-            settings.lifetime_donor_upload_factor,
-            settings.lifetime_donor_download_factor,
-            settings.lifetime_donor_immunity,
-        ),
-        (false, true) => (settings.donor_upload_factor, settings.donor_download_factor, settings.donor_immunity),
-        (false, false) => (100, 100, false),
-    };
-    (Factors { upload, download }, is_immune)
+/// Returns a user's benefits as a donor. Lifetime donors do not fall back to those of other donors.
+pub(crate) fn donor_benefits(settings: &Unit3d, is_donor: bool, is_lifetime: bool) -> DonorBenefits {
+    match (is_lifetime, is_donor) {
+        (true, _) => settings.donors.lifetime,
+        (false, true) => settings.donors.regular,
+        (false, false) => DonorBenefits::default(),
+    }
 }
 
 pub(crate) const fn upload_factor(is_double: bool) -> u8 {
@@ -65,10 +60,11 @@ impl SiteUser {
     /// Returns `None` if the passkey is malformed.
     pub(crate) fn to_row(&self, name: String, settings: &Unit3d) -> Option<User> {
         let passkey = Some(self.new_passkey.as_ref().unwrap_or(&self.passkey)).filter(|it| it.len() == PASSKEY_LEN)?;
+        let benefits = donor_benefits(settings, self.is_donor, self.is_lifetime);
         Some(User {
             name,
             access: if self.can_download { UserAccess::Full } else { UserAccess::SeedOnly },
-            factors: donor_benefits(settings, self.is_donor, self.is_lifetime).0,
+            factors: Factors { upload: benefits.upload_factor, download: benefits.download_factor },
             group: Some(self.group_id),
             passkeys: vec![Passkey { digest: passkey_digest(passkey.as_bytes()), expires: None, generation: 0 }],
             ..User::default()

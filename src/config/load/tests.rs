@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::range::RANGES;
-use crate::{AccessMode, default_file, suggest};
+use crate::{AccessMode, DonorBenefits, Donors, default_file, suggest};
 
 /// Loads in-memory layers, stripping the temporary directory from errors.
 fn load_all(file: Option<&str>, environment: &[(&str, &str)], flags: &[&str]) -> Result<Settings, String> {
@@ -146,6 +146,37 @@ fn strings_need_no_quotes_outside_a_file() {
     assert!(settings.announce.full_scrape);
     assert_eq!(settings.announce.external_ipv4, Some([203, 0, 113, 7].into()));
     assert_eq!(settings.acl.torrents_file, None);
+}
+
+#[test]
+fn donors_are_one_table_in_every_layer() {
+    let expected = Donors {
+        regular: DonorBenefits { upload_factor: 150, ..DonorBenefits::default() },
+        lifetime: DonorBenefits::default(),
+    };
+    let inline = "{ regular = { upload_factor = 150 } }";
+    let overridden = Some("[unit3d.donors]\nlifetime.immunity = true\n");
+    for settings in [
+        load_all(Some("[unit3d.donors]\nregular = { upload_factor = 150 }\n"), &[], &[]),
+        load_all(Some("[unit3d.donors.regular]\nupload_factor = 150\n"), &[], &[]),
+        load_all(overridden, &[("TIDINGS_UNIT3D__DONORS", inline)], &[]),
+        load_all(overridden, &[], &[&format!("unit3d.donors={inline}")]),
+    ] {
+        assert_eq!(settings.unwrap().unit3d.donors, expected);
+    }
+}
+
+#[test]
+fn errors_in_the_donor_table_name_the_cause() {
+    for (error, cause) in [
+        (file_error("\n[unit3d.donors]\nregular.upload = 150\n"), "tidings.toml:2: unit3d.donors cannot be "),
+        (flag_error("unit3d.donors={ regular = { upload = 150 } }"), "unknown field `upload`"),
+        (flag_error("unit3d.donors={ regular = { upload_factor = 256 } }"), "invalid value: integer `256`"),
+        (flag_error("unit3d.donors=150"), "unit3d.donors takes a table, not an integer 150; example: { regular = "),
+        (flag_error("unit3d.donors.regular.immunity=true"), "did you mean unit3d.donors?"),
+    ] {
+        assert!(error.contains(cause), "{error}");
+    }
 }
 
 #[test]

@@ -134,7 +134,7 @@ pub(super) async fn read(
 
 /// Leaves the peers empty.
 fn account_rows(row: &Row, settings: &Unit3d) -> AccountRows {
-    let (_, is_immune_as_donor) = donor_benefits(settings, row.flag("is_donor"), row.flag("is_lifetime"));
+    let is_immune_as_donor = donor_benefits(settings, row.flag("is_donor"), row.flag("is_lifetime")).immunity;
     let history = row.flag("has_history").then(|| HistoryRow {
         agent: row.get("history_agent").unwrap_or_default(),
         is_seeder: row.flag("history_seeder"),

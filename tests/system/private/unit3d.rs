@@ -65,7 +65,7 @@ fn credit_follows_the_rules_of_the_site() {
          INSERT INTO freeleech_tokens VALUES (1, 4); UPDATE torrents SET status = 0 WHERE id = 5;
          UPDATE torrents SET deleted_at = NOW() WHERE id = 6; UPDATE torrents SET status = 2 WHERE id = 7;
          UPDATE torrents SET info_hash = UNHEX(SHA1(7)) WHERE id IN (8, 9); INSERT INTO blacklist_clients VALUES ('-XX'), (NULL)",
-        &["unit3d.donor_upload_factor=150", "unit3d.lifetime_donor_download_factor=50"],
+        &["unit3d.donors={ regular = { upload_factor = 150 }, lifetime = { download_factor = 50 } }"],
     );
     for (user, torrent) in [(1, 1), (1, 2), (1, 3), (1, 4), (1, 7), (2, 1), (5, 1), (6, 1), (8, 1)] {
         it.transfer(user, torrent);
