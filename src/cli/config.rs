@@ -14,11 +14,18 @@ use tokio::time::timeout;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "\
 Examples:
   tidings config > tidings.toml
-  tidings config check tidings.toml")]
+  tidings config --all | less
+  tidings config check tidings.toml"
+)]
 pub(crate) struct Args {
+    /// Print all settings instead of the most common ones
+    #[arg(long)]
+    all: bool,
     #[command(subcommand)]
     action: Option<Action>,
 }
@@ -35,7 +42,8 @@ enum Action {
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let Some(Action::Check { file }) = self.action else {
-            print(&config::default_file())?;
+            let template = if self.all { config::default_file() } else { config::common_file() };
+            print(&template)?;
             return Ok(());
         };
         let settings = config::load(Some(&file), [], &[])?;

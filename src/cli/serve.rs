@@ -27,7 +27,7 @@ use crate::unit3d;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Precedence: flags, environment (TIDINGS_SECTION__KEY), file, defaults.
-`tidings config` lists every setting. Logs go to standard error. TIDINGS_LOG sets the level (default: info), and
+`tidings config --all` lists every setting. Logs go to standard error. TIDINGS_LOG sets the level (default: info), and
 TIDINGS_LOG_FORMAT=json selects JSON output.
 
 Startup is retried for up to node.startup_timeout on transient errors: an unresolvable name, an address that is not

@@ -25,7 +25,7 @@ pub use events::{EventForm, Events};
 pub use file::{DEFAULT_FILE, file, load_node};
 pub use load::load;
 pub use private::{DonorBenefits, Donors, Private, Unit3d};
-pub use reference::{KeyDocs, SECTIONS, Section, default_file};
+pub use reference::{COMMON_SETTINGS, KeyDocs, SECTIONS, Section, common_file, default_file};
 pub use service_links::service_links;
 pub use settings::{
     AccessMode, Ack, Acl, Admin, Announce, Cluster, Emergency, LATENCY_BOUNDS, Limits, Node, RateLimit, Replicate,

@@ -74,6 +74,22 @@ pub static SECTIONS: [Section; 14] = [
     Section::of::<Slo>("slo"),
 ];
 
+/// The settings that most operators need, as `section.key`, in the order of [`Settings`].
+pub const COMMON_SETTINGS: [&str; 12] = [
+    "node.id",
+    "node.region",
+    "node.data_dir",
+    "announce.udp_listen",
+    "announce.http_listen",
+    "announce.interval",
+    "tls.cert_file",
+    "tls.key_file",
+    "admin.listen",
+    "private.enabled",
+    "cluster.ack",
+    "telemetry.otlp_endpoint",
+];
+
 /// Every key with its default value.
 pub(super) static DEFAULTS: LazyLock<Table> =
     LazyLock::new(|| Table::try_from(Settings::default()).expect("the default settings have a TOML form"));
@@ -93,18 +109,38 @@ pub(super) fn example_of(section: &str, key: &str) -> String {
         .map_or_else(|| default_of(section, key).to_string(), String::from)
 }
 
-/// Renders the defaults as a documented TOML file, with unset keys commented out.
+/// Renders the defaults of the [`COMMON_SETTINGS`] as a documented TOML file, with unset keys commented out.
+pub fn common_file() -> String {
+    let mut file = render(|name| COMMON_SETTINGS.contains(&name));
+    file.push_str(
+        "\n# These are the most common settings. `tidings config --all` prints all of them.\n\
+         # `tidings cluster init` and `tidings cluster join` write the settings that form a cluster.\n",
+    );
+    file
+}
+
+/// Renders all defaults as a documented TOML file, with unset keys commented out.
 pub fn default_file() -> String {
+    render(|_| true)
+}
+
+/// Renders the settings whose `section.key` is accepted by `includes`.
+fn render(includes: impl Fn(&str) -> bool) -> String {
     let mut file = String::from(
         "# Default Tidings configuration. Omitted keys keep their defaults.\n\
          # `--set section.key=value` and TIDINGS_SECTION__KEY variables override this file.\n\
          # Durations and sizes need a unit (\"250ms\", \"64MiB\"). \"off\" unsets an optional key.\n",
     );
     for section in &SECTIONS {
+        let keys: Vec<KeyDocs> =
+            section.documented_keys().filter(|key| includes(&format!("{}.{}", section.name, key.name))).collect();
+        if keys.is_empty() {
+            continue;
+        }
         file.push('\n');
         comment(&mut file, section.docs);
         file.push_str(&format!("[{}]\n", section.name));
-        for KeyDocs { name, docs, default, example, range } in section.documented_keys() {
+        for KeyDocs { name, docs, default, example, range } in keys {
             file.push('\n');
             comment(&mut file, docs);
             if let Some(range) = range {
@@ -131,6 +167,16 @@ fn comment(file: &mut String, docs: &str) {
 mod tests {
     use super::*;
 
+    /// Enables every key that is commented out.
+    fn uncommented(file: &str) -> String {
+        file.lines()
+            .map(|line| match line.strip_prefix('#') {
+                Some(key) if !key.starts_with(' ') => format!("{key}\n"),
+                _ => format!("{line}\n"),
+            })
+            .collect()
+    }
+
     #[test]
     fn sections_match_settings() {
         let mut listed: Vec<_> = SECTIONS.iter().flat_map(|s| s.keys.iter().map(|key| (s.name, *key))).collect();
@@ -144,7 +190,23 @@ mod tests {
 
     #[test]
     fn the_printed_file_parses_to_the_default() {
-        assert_eq!(toml::from_str::<Settings>(&default_file()).unwrap(), Settings::default());
+        for file in [common_file(), default_file()] {
+            assert_eq!(toml::from_str::<Settings>(&file).unwrap(), Settings::default());
+        }
+    }
+
+    #[test]
+    fn uncommented_common_file_is_valid_and_has_only_the_common_settings() {
+        let file = uncommented(&common_file());
+        assert_eq!(toml::from_str::<Settings>(&file).unwrap().validate(), Ok(()));
+        let mut printed = Vec::new();
+        for (section, keys) in toml::from_str::<Table>(&file).unwrap() {
+            printed.extend(keys.as_table().unwrap().keys().map(|key| format!("{section}.{key}")));
+        }
+        printed.sort_unstable();
+        let mut expected = COMMON_SETTINGS;
+        expected.sort_unstable();
+        assert_eq!(printed, expected);
     }
 
     #[test]
@@ -162,14 +224,7 @@ mod tests {
 
     #[test]
     fn uncommented_default_file_is_valid() {
-        let commented_in: String = default_file()
-            .lines()
-            .map(|line| match line.strip_prefix('#') {
-                Some(key) if !key.starts_with(' ') => format!("{key}\n"),
-                _ => format!("{line}\n"),
-            })
-            .collect();
-        let mut settings: Settings = toml::from_str(&commented_in).unwrap();
+        let mut settings: Settings = toml::from_str(&uncommented(&default_file())).unwrap();
         // A tracker is either public or private.
         let mut private = settings.clone();
         (private.private.enabled, private.announce.full_scrape_dir) = (true, None);

@@ -32,12 +32,15 @@ fn file(text: &str) -> (TempDir, String) {
 
 #[test]
 fn default_settings_file_is_valid() {
-    let (code, printed, errors) = run(&["config"], &[]);
-    assert_eq!((code, errors.as_str()), (0, ""));
-    assert!(printed.contains("[announce]\n") && printed.contains("\ninterval = \"30m\"\n"), "{printed}");
-    assert!(printed.contains("\n#data_dir = \"/var/lib/tidings\"\n"), "{printed}");
-    let (_dir, path) = file(&printed);
-    assert_eq!(run(&["config", "check", &path], &[]), (0, format!("{path} is valid\n"), String::new()));
+    for arguments in [&["config"][..], &["config", "--all"]] {
+        let (code, printed, errors) = run(arguments, &[]);
+        assert_eq!((code, errors.as_str()), (0, ""));
+        assert!(printed.contains("[announce]\n") && printed.contains("\ninterval = \"30m\"\n"), "{printed}");
+        assert!(printed.contains("\n#data_dir = \"/var/lib/tidings\"\n"), "{printed}");
+        assert_eq!(printed.contains("\n[limits]\n"), arguments.contains(&"--all"), "{printed}");
+        let (_dir, path) = file(&printed);
+        assert_eq!(run(&["config", "check", &path], &[]), (0, format!("{path} is valid\n"), String::new()));
+    }
 }
 
 #[test]

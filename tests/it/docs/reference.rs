@@ -1,7 +1,7 @@
 //! Generates the reference pages for settings, metrics and the CLI. `UPDATE_GOLDEN=1` rewrites them.
 
 use clap::Command;
-use tidings_config::SECTIONS;
+use tidings_config::{COMMON_SETTINGS, SECTIONS};
 use tidings_telemetry::{edge_metrics, metrics, probe_metrics};
 use tidings_testkit::golden::assert_golden;
 
@@ -16,10 +16,16 @@ A node reads its settings from these sources, in order of precedence:
 
 Durations (`"250ms"`, `"30s"`, `"1h 30m"`) and sizes (`"1232B"`, `"64MiB"`) require a unit. Strings need no quotes in
 flags and variables. `"off"` unsets an optional key. Unknown keys and unknown `TIDINGS_*` variables are errors, except
-for Kubernetes service links. `tidings config` prints a template, and `tidings config check FILE` validates a file.
+for Kubernetes service links. `tidings config check FILE` validates a file.
 
 Logging is configured by `TIDINGS_LOG` (a level, or directives such as `info,tidings_tracker::frontend=debug`) and
 `TIDINGS_LOG_FORMAT` (`plain` or `json`).
+
+## Common settings
+
+Most nodes need only these. `tidings config` prints a template with them, and `tidings config --all` one with every
+setting.
+
 "#;
 
 const METRICS_INTRO: &str = "# Metrics
@@ -36,6 +42,9 @@ fn assert_page(name: &str, body: &str) {
 #[test]
 fn settings_page_is_up_to_date() {
     let mut page = SETTINGS_INTRO.to_owned();
+    for name in COMMON_SETTINGS {
+        page += &format!("- [`{name}`](#{})\n", name.replace('.', ""));
+    }
     for section in &SECTIONS {
         page += &format!("\n## `[{}]`\n\n{}\n", section.name, section.docs);
         for key in section.documented_keys() {
