@@ -51,8 +51,17 @@ fn trap_37_slow_owner_queue_is_bounded() {
         |number: &u8| owners.owner_of_swarm(owners.hash(&InfoHash(swarm(*number).info_hash))) == OwnerIndex(0);
     let swarms: Vec<u8> = (0..64).filter(on_first_owner).take(4).collect();
     let (held, wait) = std::sync::mpsc::channel::<()>();
+    let (started, has_started) = std::sync::mpsc::channel();
     let visit = router.clone();
-    let busy = node.runtime.spawn(async move { visit.visit_owner(OwnerIndex(0), move |_, _| wait.recv()).await });
+    let busy = node.runtime.spawn(async move {
+        let hold = visit.visit_owner(OwnerIndex(0), move |_, _| {
+            started.send(()).unwrap();
+            wait.recv()
+        });
+        hold.await
+    });
+    // Visits and ticks ignore the limit, so neither may arrive once the queue is full.
+    has_started.recv().unwrap();
     let mut round = 0;
     wait_until("announces are shed", || {
         round += 1;

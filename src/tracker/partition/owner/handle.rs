@@ -77,8 +77,9 @@ impl OwnerHandle {
     /// If the limit is reached or the actor has stopped. The message is shed and its waiters notified.
     pub fn send(&self, message: OwnerMessage) -> Result<(), Overloaded> {
         let weight = message.weight();
-        if self.status.in_flight.fetch_add(weight, Relaxed) + weight > self.limit {
-            self.status.in_flight.fetch_sub(weight, Relaxed);
+        // One atomic step, so that a message that is being shed takes no room from one that fits.
+        let reserve = |in_flight: usize| Some(in_flight + weight).filter(|total| *total <= self.limit);
+        if self.status.in_flight.fetch_update(Relaxed, Relaxed, reserve).is_err() {
             message.shed();
             return Err(Overloaded);
         }

@@ -122,6 +122,21 @@ impl TestOwner {
 }
 
 #[tokio::test]
+async fn shed_messages_never_count_as_in_flight() {
+    let owner = TestOwner::start(0).await;
+    std::thread::scope(|scope| {
+        let sender = scope.spawn(|| {
+            for _ in 0..500_000 {
+                assert!(owner.handle.send(OwnerMessage::Tick).is_err());
+            }
+        });
+        while !sender.is_finished() {
+            assert_eq!(owner.status.in_flight.load(Relaxed), 0);
+        }
+    });
+}
+
+#[tokio::test]
 async fn overdue_announces_take_effect_in_their_original_order() {
     let owner = TestOwner::start(16).await;
     owner.announce(1, Event::Started).await;
