@@ -23,7 +23,8 @@ type ScrapeItem = (usize, SwarmKey);
 impl Router {
     /// Returns the counts of the given swarms in request order. `info_hashes` may contain duplicates.
     ///
-    /// Swarms without a reachable holder get this node's local counts.
+    /// If no holder of a swarm replies in time, its counts come from the stale cache, or else from this node's store.
+    /// There, a swarm that the node does not hold is empty.
     ///
     /// # Errors
     /// [`Unavailable`] if a local owner is overloaded or does not reply within 250 ms.
@@ -33,6 +34,7 @@ impl Router {
         let mut pending: Vec<ScrapeItem> = keys.enumerate().collect();
         if let Some(cluster) = &self.cluster {
             pending = self.scrape_remote(cluster, family, pending, &mut counts).await;
+            pending = self.scrape_stale(cluster, family, pending, &mut counts);
         }
         let keys: Vec<SwarmKey> = pending.iter().map(|(_, key)| *key).collect();
         let local = self.scrape_local(family, &keys).await?;
@@ -41,6 +43,28 @@ impl Router {
             self.add_confined_counts(cluster, family, info_hashes, &mut counts).await;
         }
         Ok(counts)
+    }
+
+    /// Fills in the cached counts of swarms that this node does not hold. Returns the swarms to scrape locally.
+    fn scrape_stale(
+        &self,
+        cluster: &ClusterRouting,
+        family: Family,
+        pending: Vec<ScrapeItem>,
+        counts: &mut [Counts],
+    ) -> Vec<ScrapeItem> {
+        let routes = cluster.routes.load();
+        let now = cluster.clock.uptime();
+        let mut here = Vec::new();
+        for (at, key) in pending {
+            let is_held = routes.table.is_alone() || routes.table.is_held_here(self.owners.partition(key.hash));
+            if !is_held && let Some(cached) = cluster.stale.counts(key.hash, family, now) {
+                counts[at] = cached;
+            } else {
+                here.push((at, key));
+            }
+        }
+        here
     }
 
     /// Adds the peers of regions that share only counts. Such a region also stores the other regions' peers, so only

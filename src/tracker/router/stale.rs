@@ -70,6 +70,13 @@ impl StaleCache {
         }
     }
 
+    /// Returns a swarm's cached counts.
+    pub(super) fn counts(&self, hash: u64, family: Family, now: Duration) -> Option<Counts> {
+        let entries = self.entries.as_ref()?.lock();
+        let entry = entries.peek(&(hash, family))?;
+        (now.saturating_sub(entry.at) <= self.ttl).then_some(entry.counts)
+    }
+
     /// Returns a swarm's cached counts, and up to `num_want` peers in compact form.
     pub fn get(&self, hash: u64, family: Family, num_want: u16, now: Duration) -> Option<(Counts, Vec<u8>)> {
         let entries = self.entries.as_ref()?.lock();

@@ -10,11 +10,12 @@ use tidings_cluster::rpc::{RejectReason, TrackerReply, TrackerRequest};
 use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMembers};
 use tidings_common::clock::SystemClock;
 use tidings_config::Settings;
-use tidings_protocol::{Announce, Event, Family, PeerAddr, Source};
+use tidings_protocol::{Announce, Counts, Event, Family, PeerAddr, Source};
 use tidings_swarm::{KeyedHash, PartitionCount};
 use tidings_telemetry::trace::BatchTimes;
 use tokio::sync::mpsc;
 
+use super::stale::SwarmReply;
 use super::*;
 use crate::net::outbox::Outbox;
 use crate::partition::{AnnounceReplyTo, AnnounceRequest, DeltaQueue, OwnerStatus, RemoteHandle};
@@ -39,6 +40,31 @@ impl Actor for Idle {
 /// Starts an owner that accepts `limit` requests and never completes any.
 pub(crate) async fn idle_owner(limit: usize) -> OwnerHandle {
     OwnerHandle::new(Idle::spawn(None, Idle, ()).await.unwrap().0, Arc::new(OwnerStatus::default()), limit)
+}
+
+/// An owner without swarms.
+struct Empty;
+
+impl Actor for Empty {
+    type Msg = OwnerMessage;
+    type State = ();
+    type Arguments = ();
+
+    async fn pre_start(&self, _: ActorRef<OwnerMessage>, (): ()) -> Result<(), ActorProcessingErr> {
+        Ok(())
+    }
+
+    async fn handle(
+        &self,
+        _: ActorRef<OwnerMessage>,
+        message: OwnerMessage,
+        (): &mut (),
+    ) -> Result<(), ActorProcessingErr> {
+        if let OwnerMessage::Scrape(_, keys, reply) = message {
+            let _ = reply.send(vec![Counts::default(); keys.len()]);
+        }
+        Ok(())
+    }
 }
 
 /// Hands each request's reply handle to the test.
@@ -81,7 +107,7 @@ fn router(routes: Routes) -> Router {
         incarnation: 1,
         routes: Arc::new(ArcSwap::from_pointee(routes)),
         request_timeout: TEST_TIMEOUT,
-        stale: StaleCache::new(0, TEST_TIMEOUT),
+        stale: StaleCache::new(1, TEST_TIMEOUT),
         emergency: Arc::new(Emergency::new(&Settings::default())),
         clock: clock.clone(),
         traces: Traces::off(),
@@ -149,6 +175,24 @@ async fn retry_tracks_tried_nodes_by_id() {
     drop(rejected);
     next(&mut of_c).await;
     scrape.abort();
+}
+
+#[tokio::test]
+async fn scrape_uses_the_stale_cache_if_no_holder_replies() {
+    let (a, _) = node("a").await;
+    let (b, mut requests) = node("b").await;
+    testing::connect(&a, &[("b", &b)]).await;
+    let router = router(routes(Some(&a), &["a", "b"], &["b"]));
+    let (owner, _) = Empty::spawn(None, Empty, ()).await.unwrap();
+    router.owners.set(OwnerIndex(0), &OwnerHandle::new(owner, Arc::default(), usize::MAX));
+    let known = Counts { seeders: 3, ..Counts::default() };
+    let hash = router.owners.hash(&InfoHash([7; 20]));
+    let reply = SwarmReply { hash, family: Family::V4, counts: known, peers: &[1; 6] };
+    router.cluster.as_ref().unwrap().stale.put(vec![reply], router.clock.uptime());
+
+    let fail_request = async { drop(next(&mut requests).await) };
+    let (counts, ()) = tokio::join!(router.scrape(Family::V4, &[InfoHash([7; 20])]), fail_request);
+    assert_eq!(counts, Ok(vec![known]));
 }
 
 #[tokio::test]
