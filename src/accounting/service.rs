@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidings_cluster::link::Links;
 use tidings_common::clock::Clock;
-use tidings_common::coalescing::Coalescing;
+use tidings_common::coalescing::{Coalescing, Queue};
 use tidings_common::disk::DiskMonitor;
 use tokio::sync::{Notify, OnceCell, SetOnce, watch};
 use tokio::time::{sleep, timeout};
@@ -31,10 +31,6 @@ use crate::timeline::{Timeline, Write};
 
 /// Minimum time between two batches. Announces wait that long so that they share a disk sync and an RPC.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
-/// The time between two batches while announces are frequent.
-const MAX_BATCH_INTERVAL: Duration = Duration::from_millis(30);
-/// Entries beyond which a longer wait saves little.
-const MAX_GATHERED: u32 = 64;
 const MAX_BATCH_ENTRIES: usize = 8192;
 /// Maximum size of the batches that wait for the disk. Beyond it, announces fail.
 const MAX_UNWRITTEN_BYTES: usize = 64 << 20;
@@ -50,6 +46,8 @@ pub struct Options {
     pub checkpoint_interval: Duration,
     /// Number of entries in memory at which announces fail. A quarter of it starts a checkpoint.
     pub max_unsettled: usize,
+    /// The setting `announce.batch_delay`, which lengthens the time between batches while announces are frequent.
+    pub batch_delay: Duration,
 }
 
 /// Counters since startup.
@@ -234,7 +232,7 @@ impl Accounting {
 
     /// Groups new entries into batches, and sends them to the journal and to all other nodes. Never returns.
     pub async fn run_batcher(self: Arc<Self>) {
-        let mut coalescing = Coalescing::new(MAX_BATCH_INTERVAL, MAX_GATHERED);
+        let mut coalescing = Coalescing::new(Queue::Journal, self.options.batch_delay);
         loop {
             self.has_entries.notified().await;
             let len = self.open.lock().entries.len();

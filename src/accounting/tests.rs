@@ -289,7 +289,11 @@ fn overflow_on_a_node_without_the_past_does_not_erase_it() {
 
 #[tokio::test]
 async fn forged_echo_cannot_exhaust_the_clock() {
-    let options = Options { checkpoint_interval: Duration::from_mins(5), max_unsettled: 1000 };
+    let options = Options {
+        checkpoint_interval: Duration::from_mins(5),
+        max_unsettled: 1000,
+        batch_delay: Duration::from_millis(3),
+    };
     let accounting = Arc::new(Accounting::open(Storage::in_memory(), Arc::new(SystemClock::start()), options).unwrap());
     tokio::spawn(accounting.clone().run_batcher());
     tokio::spawn(accounting.clone().run_journal());
@@ -315,7 +319,11 @@ impl Clock for RuntimeClock {
 
 #[tokio::test(start_paused = true)]
 async fn frequent_announces_share_longer_batches() {
-    let options = Options { checkpoint_interval: Duration::from_mins(5), max_unsettled: 100_000 };
+    let options = Options {
+        checkpoint_interval: Duration::from_mins(5),
+        max_unsettled: 100_000,
+        batch_delay: Duration::from_millis(3),
+    };
     let clock = Arc::new(RuntimeClock(tokio::time::Instant::now()));
     let accounting = Arc::new(Accounting::open(Storage::in_memory(), clock, options).unwrap());
     tokio::spawn(accounting.clone().run_batcher());
@@ -336,7 +344,11 @@ async fn frequent_announces_share_longer_batches() {
 
 /// Starts a ledger that writes checkpoints only to save memory.
 fn start_with_rare_checkpoints() -> Arc<Accounting> {
-    let options = Options { checkpoint_interval: Duration::from_hours(1), max_unsettled: 1_000_000 };
+    let options = Options {
+        checkpoint_interval: Duration::from_hours(1),
+        max_unsettled: 1_000_000,
+        batch_delay: Duration::from_millis(3),
+    };
     let clock = Arc::new(RuntimeClock(tokio::time::Instant::now()));
     let accounting = Arc::new(Accounting::open(Storage::in_memory(), clock, options).unwrap());
     tokio::spawn(accounting.clone().run_batcher());

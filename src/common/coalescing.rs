@@ -16,6 +16,43 @@ pub const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// Time without pauses after they have slowed the clients down.
 const HOLD_OFF: Duration = Duration::from_secs(1);
 
+/// A queue in which requests gather.
+#[derive(Clone, Copy, Debug)]
+pub enum Queue {
+    /// A UDP socket of a standalone node.
+    Udp,
+    /// A UDP socket in a cluster, where each batch also wakes other nodes.
+    ClusterUdp,
+    /// The accept queue of an HTTP listener.
+    Http,
+    /// The same in private mode, whose announces wait for a disk sync anyway.
+    PrivateHttp,
+    /// The announces that share a disk sync in private mode.
+    Journal,
+}
+
+impl Queue {
+    /// Returns the longest pause of this queue, which is proportional to the setting `announce.batch_delay`.
+    fn max_pause(self, batch_delay: Duration) -> Duration {
+        match self {
+            Self::Udp => batch_delay,
+            Self::ClusterUdp | Self::Http => batch_delay * 7 / 3,
+            Self::PrivateHttp => batch_delay * 20 / 3,
+            Self::Journal => batch_delay * 10,
+        }
+    }
+
+    /// Returns the number of requests beyond which a longer pause saves little.
+    fn max_gathered(self) -> u32 {
+        match self {
+            // They fit into the smallest common receive buffer, 208 KiB.
+            Self::Udp | Self::ClusterUdp => 128,
+            Self::Http | Self::PrivateHttp => 16,
+            Self::Journal => 64,
+        }
+    }
+}
+
 /// The arrival rate at one queue, and the pause that follows from it. All times are readings of one monotonic clock.
 pub struct Coalescing {
     max_pause: Duration,
@@ -38,11 +75,12 @@ enum Mode {
 }
 
 impl Coalescing {
-    /// Pauses last at most `max_pause`, and shrink so that they gather at most `max_gathered` requests on average.
-    pub fn new(max_pause: Duration, max_gathered: u32) -> Self {
+    /// `batch_delay` is the setting `announce.batch_delay`. If it is zero, the queue never pauses.
+    pub fn new(queue: Queue, batch_delay: Duration) -> Self {
+        let max_pause = queue.max_pause(batch_delay);
         Self {
             max_pause,
-            max_gathered,
+            max_gathered: queue.max_gathered(),
             window: MIN_WINDOW.max(max_pause * PAUSES_PER_WINDOW),
             mode: Mode::Immediate { until: Duration::ZERO },
             window_began: Duration::ZERO,
@@ -121,7 +159,7 @@ mod tests {
 
     impl Frontend {
         fn new() -> Self {
-            Self { coalescing: Coalescing::new(MAX_PAUSE, 128), now: SECOND }
+            Self { coalescing: Coalescing::new(Queue::Udp, MAX_PAUSE), now: SECOND }
         }
 
         /// Receives `rate` datagrams per second for `length`, and returns the number of wake-ups.
@@ -169,6 +207,21 @@ mod tests {
     }
 
     #[test]
+    fn batch_delay_scales_the_pause_of_every_queue() {
+        let queues = [Queue::Udp, Queue::ClusterUdp, Queue::Http, Queue::PrivateHttp, Queue::Journal];
+        let pauses = |batch_delay| {
+            queues.map(|queue| {
+                let mut frontend = Frontend { coalescing: Coalescing::new(queue, batch_delay), now: SECOND };
+                frontend.open_loop(750, 2 * SECOND);
+                frontend.coalescing.pause().map(|pause| pause.as_millis())
+            })
+        };
+        assert_eq!(pauses(Duration::from_millis(3))[1..], [7, 7, 20, 30].map(Some));
+        assert_eq!(pauses(Duration::from_millis(6))[..3], [6, 14, 14].map(Some));
+        assert_eq!(pauses(Duration::ZERO), [None; 5]);
+    }
+
+    #[test]
     fn frequent_requests_share_wake_ups() {
         for rate in [2_000, 10_000, 30_000] {
             let mut frontend = Frontend::new();
@@ -208,7 +261,7 @@ mod tests {
     fn long_pauses_are_not_taken_for_lulls() {
         for millis in [30, 100, 500] {
             let max_pause = Duration::from_millis(millis);
-            let mut frontend = Frontend { coalescing: Coalescing::new(max_pause, 128), now: SECOND };
+            let mut frontend = Frontend { coalescing: Coalescing::new(Queue::Udp, max_pause), now: SECOND };
             frontend.open_loop(200, 5 * SECOND);
             assert_eq!(u64::from(frontend.open_loop(200, 15 * SECOND)), 15_000 / millis);
         }

@@ -140,6 +140,11 @@ pub struct Announce {
     pub peer_ttl: Duration,
     /// Number of threads serving announces; 0 means one per CPU core. Under light load, most of them sleep.
     pub threads: usize,
+    /// Longest time for which frequent UDP requests wait, so that they share a wake-up. This saves CPU time, and adds
+    /// up to that much latency. Rare requests never wait. The waits in a cluster, for HTTP connections and in private
+    /// mode are longer, in proportion. `"0s"` turns all of them off.
+    #[serde(with = "humantime_serde")]
+    pub batch_delay: Duration,
     /// Networks of trusted reverse proxies. `proxy_header` is ignored in requests from other sources.
     ///
     /// Example: `["10.0.0.0/8", "fd00::/8"]`
@@ -192,6 +197,7 @@ impl Default for Announce {
             max_numwant: 200,
             peer_ttl: Duration::from_mins(60),
             threads: 0,
+            batch_delay: Duration::from_millis(3),
             trusted_proxies: Vec::new(),
             proxy_header: "x-forwarded-for".into(),
             proxy_protocol: false,

@@ -15,7 +15,8 @@ use crate::tests::{plain, report};
 use crate::{AccountId, Accounting, AccountingService, LedgerTime, Options, Storage};
 
 const USERS: u32 = 20;
-const OPTIONS: Options = Options { checkpoint_interval: Duration::ZERO, max_unsettled: 1000 };
+const OPTIONS: Options =
+    Options { checkpoint_interval: Duration::ZERO, max_unsettled: 1000, batch_delay: Duration::from_millis(3) };
 
 struct Node {
     accounting: Arc<Accounting>,

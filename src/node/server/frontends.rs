@@ -57,6 +57,7 @@ fn udp_context(
         default_peers: announce.default_numwant(),
         max_peers: announce.max_numwant,
         reply_bytes: settings.limits.max_udp_reply_size,
+        batch_delay: announce.batch_delay,
         answered_by: AnsweredBy { node: settings.node.id.clone(), region: settings.node.region.clone() },
         clock: core.common.clock.clone(),
         traces: core.common.outcomes.traces().clone(),

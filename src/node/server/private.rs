@@ -31,8 +31,11 @@ pub(super) async fn open(
     let Some(directory) = tables.directory.clone() else { return Ok(None) };
     let clock = core.common.clock.clone();
     let storage = storage(settings);
-    let options =
-        Options { checkpoint_interval: settings.private.checkpoint_interval, max_unsettled: MAX_UNSETTLED_ANNOUNCES };
+    let options = Options {
+        checkpoint_interval: settings.private.checkpoint_interval,
+        max_unsettled: MAX_UNSETTLED_ANNOUNCES,
+        batch_delay: settings.announce.batch_delay,
+    };
     let accounting = Arc::new(run_blocking(move || Accounting::open(storage, clock, options)).await?);
     let clock = core.common.clock.clone();
     Ok(Some(Arc::new(Private::new(settings, tables, directory, accounting, clock, cluster_key))))

@@ -21,7 +21,11 @@ use crate::transfers::Transfers;
 pub const NAME: &str = "exact totals";
 const CLIENTS: u32 = 12;
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(300);
-const OPTIONS: Options = Options { checkpoint_interval: Duration::from_secs(4), max_unsettled: 100_000 };
+const OPTIONS: Options = Options {
+    checkpoint_interval: Duration::from_secs(4),
+    max_unsettled: 100_000,
+    batch_delay: Duration::from_millis(3),
+};
 
 /// The state that outlives the processes of the nodes.
 pub struct Ledgers {

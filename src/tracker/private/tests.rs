@@ -122,7 +122,7 @@ fn private_with(settings: &config::Settings, users: Vec<User>) -> Arc<Private> {
     directory.torrents.write(Mutation::Put(rows.into()), audit()).unwrap();
 
     let hour = Duration::from_millis(HOUR_MILLIS);
-    let options = Options { checkpoint_interval: hour, max_unsettled: 1000 };
+    let options = Options { checkpoint_interval: hour, max_unsettled: 1000, batch_delay: Duration::from_millis(3) };
     let accounting = Arc::new(Accounting::open(Storage::in_memory(), clock.clone(), options).unwrap());
     Arc::new(Private::new(settings, &tables, directory, accounting, clock, &[7; 16]))
 }

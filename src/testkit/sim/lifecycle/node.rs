@@ -36,7 +36,11 @@ use crate::sim::SimClock;
 use crate::sim::disk::{Condition, Disk};
 
 pub(super) const FILES: [&str; 3] = [METADATA_FILE, ACCOUNTS_FILE, JOURNAL_FILE];
-const OPTIONS: Options = Options { checkpoint_interval: Duration::from_secs(20), max_unsettled: 100_000 };
+const OPTIONS: Options = Options {
+    checkpoint_interval: Duration::from_secs(20),
+    max_unsettled: 100_000,
+    batch_delay: Duration::from_millis(3),
+};
 
 pub(super) fn id(node: usize) -> NodeId {
     format!("n{node}").as_str().into()

@@ -48,6 +48,8 @@ pub struct HttpOptions {
     pub first_request_timeout: Duration,
     /// Timeout between complete requests.
     pub idle_timeout: Duration,
+    /// The setting `announce.batch_delay`.
+    pub batch_delay: Duration,
     pub proxies: ProxyRules,
     pub external: ExternalAddrs,
     /// Node id and region, reported on request.
@@ -69,6 +71,7 @@ impl HttpOptions {
             max_connections_per_address: limits.max_http_connections_per_host,
             first_request_timeout: FIRST_REQUEST_TIMEOUT,
             idle_timeout: limits.http_idle_timeout,
+            batch_delay: announce.batch_delay,
             proxies: ProxyRules {
                 trusted: announce.trusted_proxies.clone(),
                 header: HeaderName::from_bytes(announce.proxy_header.as_bytes())?,

@@ -4,7 +4,6 @@ use std::io;
 use std::net::{IpAddr, TcpListener};
 use std::os::fd::AsFd;
 use std::pin::Pin;
-use std::time::Duration;
 
 use socket2::{SockAddr, Socket};
 use tidings_common::coalescing::Coalescing;
@@ -15,13 +14,6 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::stream::LazyStream;
 use crate::net::{Acceptor, defer_accept};
-
-/// Longest time for which connections gather in the accept queue.
-pub(super) const MAX_PAUSE: Duration = Duration::from_millis(7);
-/// [`MAX_PAUSE`] in private mode, whose announces wait up to 30 ms for a disk sync anyway.
-pub(super) const MAX_PRIVATE_PAUSE: Duration = Duration::from_millis(20);
-/// Connections beyond which a longer pause saves little.
-const MAX_GATHERED: u32 = 16;
 
 pub(super) trait Listener: Send {
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
@@ -47,20 +39,14 @@ pub(super) struct DeferredListener {
 }
 
 impl DeferredListener {
-    pub(super) fn new(listener: TcpListener, max_pause: Duration) -> io::Result<Self> {
+    pub(super) fn new(listener: TcpListener, coalescing: Coalescing) -> io::Result<Self> {
         let socket = Socket::from(listener);
         socket.set_nonblocking(true)?;
         // Both are optimisations, which Linux emulations may lack. Connections inherit the second: their reply then
         // acknowledges the request.
         let _ = defer_accept(socket.as_fd());
         let _ = socket.set_tcp_quickack(false);
-        Ok(Self {
-            acceptor: Acceptor::new(socket)?,
-            coalescing: Coalescing::new(max_pause, MAX_GATHERED),
-            created: Instant::now(),
-            accepted: 0,
-            pause: None,
-        })
+        Ok(Self { acceptor: Acceptor::new(socket)?, coalescing, created: Instant::now(), accepted: 0, pause: None })
     }
 
     async fn next_connection(&mut self) -> io::Result<(Socket, SockAddr)> {
@@ -126,7 +112,9 @@ mod tests {
     use std::collections::BTreeSet;
     use std::io::Write;
     use std::net::{SocketAddr, TcpStream};
+    use std::time::Duration;
 
+    use tidings_common::coalescing::Queue;
     use tokio::time::timeout;
 
     use super::*;
@@ -146,7 +134,8 @@ mod tests {
     impl Fixture {
         fn new() -> Self {
             let socket = TcpListener::bind("127.0.0.1:0").unwrap();
-            Self { addr: socket.local_addr().unwrap(), listener: DeferredListener::new(socket, MAX_PAUSE).unwrap() }
+            let coalescing = Coalescing::new(Queue::Http, 3 * MILLISECOND);
+            Self { addr: socket.local_addr().unwrap(), listener: DeferredListener::new(socket, coalescing).unwrap() }
         }
 
         /// Connects once per `interval`, and returns at how many different times the connections were accepted.

@@ -35,6 +35,7 @@ use listener::{DeferredListener, Listener};
 pub use metrics::HttpMetrics;
 pub use shared_certificate::{CertificateInfo, ShareError, SharedCertificate};
 use tidings_common::clock::Pauses;
+use tidings_common::coalescing::{Coalescing, Queue};
 use tidings_telemetry::http::back_off;
 pub use tls::{LoadedCertificate, Tls, TlsError};
 use tokio::task::JoinSet;
@@ -85,8 +86,9 @@ pub async fn serve(
     let protocols = Protocols::new(context.clone(), pauses, matches!(listener, HttpListener::Mutual(_)));
     match listener {
         HttpListener::Tcp(listener) | HttpListener::Mutual(listener) => {
-            let max_pause = if context.private.is_some() { listener::MAX_PRIVATE_PAUSE } else { listener::MAX_PAUSE };
-            accept_loop(DeferredListener::new(listener, max_pause)?, context, protocols, shutdown).await;
+            let queue = if context.private.is_some() { Queue::PrivateHttp } else { Queue::Http };
+            let coalescing = Coalescing::new(queue, context.options.batch_delay);
+            accept_loop(DeferredListener::new(listener, coalescing)?, context, protocols, shutdown).await;
         }
         HttpListener::Unix(listener) => {
             listener.set_nonblocking(true)?;

@@ -1,6 +1,7 @@
 //! Shared state of the UDP frontends.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tidings_common::clock::Clock;
@@ -27,6 +28,8 @@ pub struct UdpContext {
     pub max_peers: u16,
     /// Maximum reply size, in bytes.
     pub reply_bytes: usize,
+    /// The setting `announce.batch_delay`.
+    pub batch_delay: Duration,
     /// Identity of this node, reported on request.
     pub answered_by: AnsweredBy,
     pub clock: Arc<dyn Clock>,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_common::clock::Now;
-use tidings_common::coalescing::{Coalescing, MIN_PAUSE};
+use tidings_common::coalescing::{Coalescing, MIN_PAUSE, Queue};
 use tidings_protocol::{Family, InfoHash, Source, udp};
 use tidings_swarm::Sampler;
 use tidings_telemetry::outcome::{Action, Reason};
@@ -32,12 +32,6 @@ const MAX_BATCH: usize = 64;
 const BUSY_THRESHOLD: u32 = 8;
 /// Consecutive full batches that make a backlog: four times what a pause is meant to gather.
 const BACKLOG_BATCHES: u32 = 8;
-/// Longest time for which a standalone node lets datagrams gather.
-const MAX_PAUSE: Duration = Duration::from_millis(3);
-/// The same in a cluster, where each batch also wakes other nodes.
-const MAX_CLUSTER_PAUSE: Duration = Duration::from_millis(7);
-/// Datagrams beyond which a longer pause saves little. They fit into the smallest common receive buffer, 208 KiB.
-const MAX_GATHERED: u32 = 128;
 /// Consecutive receive errors that are retried without backoff.
 const MAX_IMMEDIATE_RETRIES: u32 = 8;
 /// Delay before retrying a socket that cannot be polled or keeps failing.
@@ -88,11 +82,11 @@ impl UdpFrontend {
         let local = sockets[index].local_addr()?;
         let family = Family::of(local.ip());
         let receiver = Receiver::new(MAX_BATCH, MAX_REQUEST_BYTES, local.ip().is_unspecified());
-        let max_pause = if context.router.cluster().is_some() { MAX_CLUSTER_PAUSE } else { MAX_PAUSE };
+        let queue = if context.router.cluster().is_some() { Queue::ClusterUdp } else { Queue::Udp };
         Ok(Self {
             polled: Polled::new(&sockets[index])?,
             arrivals,
-            coalescing: Coalescing::new(max_pause, MAX_GATHERED),
+            coalescing: Coalescing::new(queue, context.batch_delay),
             on_backlog: Box::new(on_backlog),
             countdown: context.traces.countdown(),
             sampler: Sampler::default(),
