@@ -1,4 +1,4 @@
-//! The bare UDP responder: an upper bound for any tracker on one core.
+//! The bare UDP responder: what the network stack alone costs.
 //!
 //! It polls and batches with `recvmmsg` and `sendmmsg` like a tracker, but does no validation or lookups. The standard
 //! library has neither call, hence the unsafe code.
@@ -7,9 +7,11 @@
 use std::io;
 use std::net::{SocketAddrV4, UdpSocket};
 use std::os::fd::{AsRawFd, RawFd};
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use socket2::SockRef;
+use tidings_common::coalescing::{Coalescing, Queue};
 
 /// Datagrams per system call.
 const BATCH: usize = 64;
@@ -19,13 +21,17 @@ const DATAGRAM: usize = 2048;
 const RECEIVE_BUFFER: usize = 8_000_000;
 
 /// Serves until the process is killed. Every announce reply has `peers` IPv4 peers.
-pub fn run(listen: SocketAddrV4, peers: usize) -> Result<()> {
+///
+/// The responder pauses by the same rule as a node whose `announce.batch_delay` is `batch_delay`.
+pub fn run(listen: SocketAddrV4, peers: usize, batch_delay: Duration) -> Result<()> {
     anyhow::ensure!(20 + 6 * peers <= DATAGRAM, "{peers} peers do not fit into a reply of {DATAGRAM} bytes");
     let socket = UdpSocket::bind(listen)?;
     socket.set_nonblocking(true)?;
     SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER)?;
     let fd = socket.as_raw_fd();
     let mut batch = Batch::new();
+    let mut coalescing = Coalescing::new(Queue::Udp, batch_delay);
+    let started = Instant::now();
     loop {
         wait(fd, libc::POLLIN)?;
         loop {
@@ -33,8 +39,14 @@ pub fn run(listen: SocketAddrV4, peers: usize) -> Result<()> {
             if received == 0 {
                 break;
             }
+            let received_at = started.elapsed();
+            let is_drained = received < BATCH;
+            coalescing.record(received, is_drained, received_at);
             let replies = batch.answer(received, peers);
             batch.send(fd, replies)?;
+            if is_drained && let Some(pause) = coalescing.pause() {
+                std::thread::sleep((received_at + pause).saturating_sub(started.elapsed()));
+            }
         }
     }
 }
@@ -107,7 +119,8 @@ impl Batch {
 
 /// Writes the reply to a connect, announce or scrape request, and returns its length.
 fn answer(request: &[u8], peers: usize, reply: &mut [u8; DATAGRAM]) -> Option<usize> {
-    let (action, transaction) = (request.get(8..12)?, request.get(12..16)?);
+    let action = request.get(8..12)?;
+    let transaction = request.get(12..16)?;
     let length = match action {
         [0, 0, 0, 0] => 16,
         [0, 0, 0, 1] => 20 + 6 * peers,

@@ -1,50 +1,40 @@
-//! Renders the results as an SVG bar chart for light and dark themes.
+//! Renders the README's figures as an SVG bar chart for light and dark themes.
 
-use crate::report::{Report, Rows, Sample, thousands};
+use crate::docs::{self, HEADLINES};
+use crate::report::{Figure, Report};
 use crate::subject::Subject;
 
 const WIDTH: f64 = 760.0;
-const LABEL_WIDTH: f64 = 150.0;
-const VALUE_WIDTH: f64 = 90.0;
-const BAR_HEIGHT: f64 = 22.0;
-const ROW_HEIGHT: f64 = 30.0;
-const TITLE_HEIGHT: f64 = 44.0;
-
-/// A group of bars with its own scale.
-struct Group {
-    title: &'static str,
-    bars: Vec<(Subject, f64)>,
-    unit: &'static str,
-}
+const LABEL_WIDTH: f64 = 190.0;
+const VALUE_WIDTH: f64 = 70.0;
+const BAR_HEIGHT: f64 = 18.0;
+const ROW_HEIGHT: f64 = 24.0;
+const TITLE_HEIGHT: f64 = 40.0;
 
 pub fn svg(report: &Report) -> String {
-    let speed = |rows: &Rows| rows.0.iter().map(|row| (row.subject, row.median(Sample::per_cpu_second))).collect();
-    let memory = report.memory.iter().map(|row| (row.subject, row.growth() as f64 / 1e6)).collect();
-    let groups = [
-        Group { title: "UDP: replies per server CPU second (higher is better)", bars: speed(&report.udp), unit: "" },
-        Group { title: "HTTP: replies per server CPU second (higher is better)", bars: speed(&report.http), unit: "" },
-        Group { title: "Memory of 1,000,000 swarms, 2,000,000 peers (lower is better)", bars: memory, unit: " MB" },
-    ];
-
     let mut y = 0.0;
     let mut body = String::new();
-    for group in groups.iter().filter(|group| !group.bars.is_empty()) {
+    for (title, workload, metric) in HEADLINES {
         y += TITLE_HEIGHT;
-        body += &format!("<text class=\"title\" x=\"0\" y=\"{}\">{}</text>\n", y - 14.0, group.title);
-        let longest = group.bars.iter().map(|(_, value)| *value).fold(0.0, f64::max);
-        for &(subject, value) in &group.bars {
-            let length = (WIDTH - LABEL_WIDTH - VALUE_WIDTH) * value / longest;
+        body += &format!("<text class=\"title\" x=\"0\" y=\"{}\">{title} (lower is better)</text>\n", y - 12.0);
+        let figure = |subject| report.figure(workload, subject, metric);
+        let value = |subject| match figure(subject) {
+            Figure::Measured { median, .. } => median,
+            Figure::Absent | Figure::Failed => 0.0,
+        };
+        let longest = workload.subjects().iter().map(|&subject| value(subject)).fold(f64::EPSILON, f64::max);
+        for &subject in workload.subjects() {
+            let length = (WIDTH - LABEL_WIDTH - VALUE_WIDTH) * value(subject) / longest;
             let middle = y + BAR_HEIGHT / 2.0 + 5.0;
             body += &format!(
                 "<text x=\"{}\" y=\"{middle}\" text-anchor=\"end\">{subject}</text>\n\
                  <rect x=\"{LABEL_WIDTH}\" y=\"{y}\" width=\"{length:.1}\" height=\"{BAR_HEIGHT}\" rx=\"3\" \
                  fill=\"{}\"/>\n\
-                 <text x=\"{:.1}\" y=\"{middle}\">{}{}</text>\n",
+                 <text x=\"{:.1}\" y=\"{middle}\">{}</text>\n",
                 LABEL_WIDTH - 10.0,
                 colour(subject),
                 LABEL_WIDTH + length + 8.0,
-                thousands(value.round() as u32),
-                group.unit,
+                docs::median(figure(subject), metric),
             );
             y += ROW_HEIGHT;
         }
@@ -52,7 +42,7 @@ pub fn svg(report: &Report) -> String {
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {y}\" width=\"{WIDTH}\" height=\"{y}\" \
          role=\"img\">\n\
-         <title>Tidings, aquatic and a bare responder compared</title>\n\
+         <title>Tidings, aquatic, opentracker and a bare responder compared</title>\n\
          <style>text {{ font: 14px system-ui, sans-serif; fill: #24292f }} .title {{ font-weight: 600 }}\n\
          @media (prefers-color-scheme: dark) {{ text {{ fill: #e6edf3 }} }}</style>\n{body}</svg>\n"
     )
@@ -60,12 +50,8 @@ pub fn svg(report: &Report) -> String {
 
 fn colour(subject: Subject) -> &'static str {
     match subject {
-        Subject::Tidings
-        | Subject::TidingsWildcard
-        | Subject::TidingsEightThreads
-        | Subject::TidingsCluster
-        | Subject::Reference => "#0f766e",
-        Subject::Aquatic | Subject::AquaticWildcard | Subject::Opentracker => "#7c8ea3",
-        Subject::Bare | Subject::BareWildcard => "#c9a227",
+        Subject::Tidings | Subject::TidingsNoPause | Subject::TidingsCluster => "#0f766e",
+        Subject::Aquatic | Subject::Opentracker => "#7c8ea3",
+        Subject::Bare | Subject::BarePausing => "#c9a227",
     }
 }

@@ -1,56 +1,47 @@
 //! `cargo bench --bench peers`: compares Tidings with aquatic, opentracker and a bare responder on pinned cores.
 //!
-//! Each round restarts all servers on core 0 and fills them. They then take one-second turns under load from core 1,
-//! because machine speed varies within seconds. `docs/results/performance.md` explains the results.
+//! A run is a list of trials. Each starts one server on core 0, loads it from core 1 and stops it, so a failure costs
+//! only that trial. `docs/results/performance.md` describes the method.
 
 #![expect(clippy::disallowed_methods, reason = "benchmarks measure real time")]
 
 mod args;
-mod bare_http;
 mod bare_udp;
 mod chart;
-mod connections;
 mod docs;
-mod http_client;
-mod http_load;
-mod https;
-mod install;
-mod machine;
+mod environment;
+mod http;
 mod memory;
 mod paced;
 mod paced_client;
 mod report;
+mod saturated;
 mod servers;
 mod subject;
-mod udp_load;
+mod tools;
+mod workload;
 
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use tidings_testkit::pinned::LOAD_CORE;
 
-use crate::args::{Args, Bare, Part};
-use crate::http_client::Population;
-use crate::http_load::HttpLoad;
-use crate::install::Tools;
-use crate::report::{Report, Rows, Sample};
-use crate::servers::{BareReply, Server, Transport};
-use crate::udp_load::UdpLoad;
-
-/// Duration of one server's turn under load.
-const TURN_DURATION: Duration = Duration::from_secs(1);
+use crate::args::{Args, Helper};
+use crate::environment::Environment;
+use crate::report::{Outcome, Report, Trial};
+use crate::tools::Tools;
+use crate::workload::Workload;
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let outcome = match args.bare {
-        Some(Bare::BareUdp { listen, peers }) => bare_udp::run(listen, peers),
-        Some(Bare::BareHttp { listen, body }) => bare_http::run(listen, body),
+    let result = match args.helper {
+        Some(Helper::BareUdp { listen, peers, batch_delay }) => bare_udp::run(listen, peers, batch_delay),
         None => bench(&args),
     };
-    match outcome {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("peers: {error:#}");
@@ -60,109 +51,72 @@ fn main() -> ExitCode {
 }
 
 fn bench(args: &Args) -> Result<()> {
-    let cores = std::thread::available_parallelism()?.get();
-    ensure!(
-        cores >= 2,
-        "this bench needs two cores, one for the server and one for the load; this machine has {cores}"
-    );
-
-    let tools = Tools::prepare(args)?;
-    let mut report = Report::new(args);
-    // Some workloads are sent by this process. Its threads inherit the affinity.
-    let mut load_core = CpuSet::new();
-    load_core.set(LOAD_CORE);
-    sched_setaffinity(None, &load_core).context("cannot pin the load")?;
-    if args.includes(Part::Paced) {
-        report.paced = paced::Samples::measure(args, &tools)?;
+    let report = match &args.from {
+        Some(path) => Report::load(path)?,
+        None => measure(args)?,
+    };
+    for &workload in Workload::value_variants() {
+        if report.trials.iter().any(|(trial, _)| trial.workload == workload) {
+            println!("\n## {}\n\n{}", workload.name(), docs::table(&report, workload));
+        }
     }
-    if args.includes(Part::Udp) {
-        report.udp = udp_rounds(args, &tools)?;
-    }
-    if args.includes(Part::Http) {
-        report.http = http_rounds(args, &tools)?;
-    }
-    if args.includes(Part::Connections) {
-        report.connections = connections::rounds(args, &tools)?;
-    }
-    if args.includes(Part::Https) {
-        report.https = https::Samples::measure(args, &tools)?;
-    }
-    if args.includes(Part::Memory) {
-        report.memory = memory::measure(args, &tools)?;
-    }
-
-    println!("\n{}\n{}", report.markdown(), report.connections_table());
-    for (_, table) in report.other_tables() {
-        println!("{table}");
-    }
-    if let Some(path) = &args.json {
-        let json = serde_json::to_string_pretty(&report)?;
-        std::fs::write(path, json).with_context(|| format!("cannot write {}", path.display()))?;
-    }
+    println!("\n{}", docs::summary(&report));
     if args.write_docs {
         docs::write(&report)?;
     }
-    Ok(())
+    report.check_tidings()
 }
 
-fn udp_rounds(args: &Args, tools: &Tools) -> Result<Rows> {
-    let mut rows = Rows::default();
-    for round in 1..=args.rounds {
-        let mut loads = Vec::new();
-        for subject in args.subjects() {
-            // The bare responder must never do more work than a tracker.
-            let min = loads.iter().map(|load: &UdpLoad| load.peers_per_reply).reduce(f64::min);
-            let min = min.map_or(udp_load::PEERS_WANTED, |min| min.round() as usize);
-            let peers = args.bare_peers.unwrap_or(min);
-            let server = Server::start(tools, subject, Transport::Udp, BareReply::Peers(peers))?;
-            let log = server.log();
-            let load = UdpLoad::fill(tools, server);
-            loads.push(load.with_context(|| format!("UDP, {subject}, round {round} (log: {})", log.display()))?);
+/// Runs the selected trials, and saves the report after each.
+fn measure(args: &Args) -> Result<Report> {
+    ensure!(std::thread::available_parallelism()?.get() >= 2, "the server and the load need a core each");
+    let environment = Environment::detect()?;
+    if args.write_docs {
+        environment.check_clean()?;
+    }
+    let mut trials = Trial::all(args.rounds);
+    trials.retain(|trial| args.servers.is_empty() || args.servers.contains(&trial.subject));
+    trials.retain(|trial| args.workloads.is_empty() || args.workloads.contains(&trial.workload));
+    let tools = Tools::prepare(trials.iter().flat_map(|trial| trial.workload.programs(trial.subject)))?;
+
+    // This process sends some of the workloads. Its threads inherit the affinity.
+    let mut load_core = CpuSet::new();
+    load_core.set(LOAD_CORE);
+    sched_setaffinity(None, &load_core).context("cannot pin the load")?;
+
+    let samples = tools::target().join("peers/samples.json");
+    eprintln!("saving the samples to {}", samples.display());
+    let mut report = Report { environment, rounds: args.rounds, trials: Vec::new() };
+    let began = Instant::now();
+    for (index, &trial) in trials.iter().enumerate() {
+        let Trial { round, workload, subject } = trial;
+        let seconds = began.elapsed().as_secs();
+        eprint!("[{}/{}, {seconds} s] round {round}, {}, {subject}: ", index + 1, trials.len(), workload.name());
+        let outcome = run(&tools, trial, report.bare_peers(workload));
+        match &outcome {
+            Outcome::Measured(sample) => eprintln!("{sample:.2?}"),
+            Outcome::Unavailable(reason) | Outcome::Failed(reason) => eprintln!("FAILED: {reason}"),
         }
-        for _ in 0..args.seconds {
-            loads.iter_mut().try_for_each(|load| load.take_turn(TURN_DURATION))?;
-        }
-        for load in loads {
-            let subject = load.server.subject;
-            let sample = load.finish().with_context(|| format!("UDP, {subject}, round {round}"))?;
-            progress("UDP", round, args, subject, &sample);
-            rows.push(subject, sample);
+        report.trials.push((trial, outcome));
+        report.save(&samples)?;
+    }
+    Ok(report)
+}
+
+fn run(tools: &Tools, trial: Trial, bare_peers: usize) -> Outcome {
+    for program in trial.workload.programs(trial.subject) {
+        if let Err(error) = tools.path(program) {
+            return Outcome::Unavailable(reason(&error));
         }
     }
-    Ok(rows)
-}
-
-fn http_rounds(args: &Args, tools: &Tools) -> Result<Rows> {
-    let mut rows = Rows::default();
-    let load = HttpLoad::new(tools, Population::Mixed)?;
-    for round in 1..=args.rounds {
-        let mut loads: Vec<(Server, Sample)> = Vec::new();
-        for subject in args.subjects().filter(|subject| !subject.is_wildcard()) {
-            let min = loads.iter().filter_map(|(_, sample)| sample.body_bytes).reduce(f64::min);
-            let body = min.map_or(http_load::DEFAULT_BODY, |min| min.round() as usize);
-            let server = Server::start(tools, subject, Transport::Http, BareReply::Bytes(body))?;
-            let sample = load.fill(&server);
-            let sample =
-                sample.with_context(|| format!("HTTP, {subject}, round {round} (log: {})", server.log().display()))?;
-            loads.push((server, sample));
-        }
-        for _ in 0..args.seconds {
-            loads.iter_mut().try_for_each(|(server, sample)| load.take_turn(server, sample))?;
-        }
-        for (server, sample) in loads {
-            progress("HTTP", round, args, server.subject, &sample);
-            rows.push(server.subject, sample);
-        }
+    match trial.workload.measure(tools, trial.subject, bare_peers) {
+        Ok(sample) => Outcome::Measured(sample),
+        Err(error) => Outcome::Failed(reason(&error)),
     }
-    Ok(rows)
 }
 
-fn progress(transport: &str, round: usize, args: &Args, subject: subject::Subject, sample: &Sample) {
-    eprintln!(
-        "{transport} round {round}/{} {subject:<17} {:>9.0} replies/s {:>9.0} per server CPU second ({:.0} % busy)",
-        args.rounds,
-        sample.per_second(),
-        sample.per_cpu_second(),
-        100.0 * sample.cpu_seconds / sample.seconds,
-    );
+/// Formats an error for the results page: on one line, and without the paths of this machine.
+fn reason(error: &anyhow::Error) -> String {
+    let text = format!("{error:#}").replace(&tools::target().display().to_string(), "target");
+    Vec::from_iter(text.split_whitespace()).join(" ")
 }

@@ -1,17 +1,18 @@
 //! Clients as a public tracker sees them: Poisson arrivals, each from its own address, with a connect and one announce.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::IoSlice;
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use socket2::{MsgHdr, SockAddr, SockRef};
 use tidings_testkit::udp_client::{ANNOUNCE, Announce, CONNECT, CONNECT_MAGIC, be32, head, leecher};
 use tidings_tracker::net::bind;
 
-use crate::http_client::PEERS_WANTED;
+use crate::workload::PEERS_WANTED;
 
 /// A few of them are large, and most have one or two peers.
 pub const SWARMS: u32 = 50_000;
@@ -60,8 +61,9 @@ impl Clients {
         })
     }
 
-    /// Starts `rate` new clients per second for `length`, and adds their results to `seen`.
-    pub fn run(&mut self, rate: u32, length: Duration, seen: &mut Seen) -> Result<()> {
+    /// Starts `rate` new clients per second for `length`, and returns what they have seen.
+    pub fn run(&mut self, rate: u32, length: Duration) -> Result<Seen> {
+        let mut seen = Seen::default();
         let mut next_arrival = Instant::now();
         let end = next_arrival + length;
         let first_client = self.sent.len();
@@ -77,18 +79,18 @@ impl Clients {
             }
             match self.socket.recv(&mut buffer) {
                 Ok(length @ 16..) if be32(&buffer[4..]) as usize >= first_client => {
-                    self.handle_reply(&buffer[..length], seen)?;
+                    self.handle_reply(&buffer[..length], &mut seen)?;
                 }
                 // Sleeping would bunch the arrivals.
                 _ => std::thread::yield_now(),
             }
         }
-        Ok(())
+        Ok(seen)
     }
 
     fn handle_reply(&mut self, reply: &[u8], seen: &mut Seen) -> Result<()> {
         let client = be32(&reply[4..]);
-        let sent = &mut self.sent[client as usize];
+        let sent = self.sent.get_mut(client as usize).context("a reply has an unknown transaction ID")?;
         match be32(reply) {
             CONNECT => {
                 *sent = Instant::now();
@@ -127,11 +129,23 @@ fn source_address(ip: Ipv4Addr) -> Vec<u8> {
 }
 
 pub fn info_hash(swarm: u32) -> [u8; 20] {
-    StdRng::seed_from_u64(swarm.into()).random()
+    let mut hash = [0; 20];
+    for (index, part) in hash.chunks_mut(8).enumerate() {
+        let bytes = scatter((swarm, index)).to_be_bytes();
+        part.copy_from_slice(&bytes[..part.len()]);
+    }
+    hash
+}
+
+/// Maps `key` to a pseudo-random number. Seeding a generator for each client would slow the clients down.
+fn scatter(key: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    key.hash(&mut hasher);
+    hasher.finish()
 }
 
 fn announce(client: u32) -> Announce {
-    let position: f64 = StdRng::seed_from_u64(client.into()).random();
+    let position = scatter(client) as f64 / u64::MAX as f64;
     let mut announce = leecher(6881);
     announce.info_hash = info_hash((position.powi(3) * f64::from(SWARMS)) as u32);
     announce.peer_id[16..].copy_from_slice(&client.to_be_bytes());

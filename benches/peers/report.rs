@@ -1,270 +1,123 @@
-//! Samples, their medians, and the table of results.
+//! The trials of a run, and their medians.
 
-use std::fmt::Write as _;
+use std::path::Path;
 
-use serde::Serialize;
-use tidings_testkit::comparison::median;
+use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
 
-use crate::args::Args;
-use crate::http_client::PEERS_WANTED;
-use crate::https::{self, Certificate};
-use crate::machine::Machine;
-use crate::memory::{self, Memory};
-use crate::paced;
+use crate::environment::Environment;
 use crate::subject::Subject;
+use crate::workload::{Metric, PEERS_WANTED, Sample, Workload};
 
-/// One server in one round.
-#[derive(Debug, Clone, Serialize)]
-pub struct Sample {
-    /// Duration of the measurement window.
-    pub seconds: f64,
-    /// Successful replies in the window.
-    pub replies: f64,
-    /// Error replies and connection errors.
-    pub errors: f64,
-    /// User and system time of the server in the window.
-    pub cpu_seconds: f64,
-    /// Mean peers per announce reply.
-    pub peers_per_reply: f64,
-    /// Mean body size; HTTP only.
-    pub body_bytes: Option<f64>,
-    /// Resident memory of the server at the end of the window.
-    pub resident_bytes: u64,
-    /// Whether all peers were stored before the window opened.
-    pub filled: bool,
-}
-
-impl Sample {
-    /// Replies per wall-clock second.
-    pub fn per_second(&self) -> f64 {
-        self.replies / self.seconds
-    }
-
-    /// Replies per second of server CPU time.
-    pub fn per_cpu_second(&self) -> f64 {
-        self.replies / self.cpu_seconds
-    }
-}
-
-/// The samples of one server, one for each round.
-#[derive(Debug, Serialize)]
-pub struct Row {
+/// One server under one workload in one round.
+#[derive(Debug, Clone, Copy, Deserialize, Serialize)]
+pub struct Trial {
+    pub round: u32,
+    pub workload: Workload,
     pub subject: Subject,
-    /// In the order of the rounds.
-    pub samples: Vec<Sample>,
 }
 
-impl Row {
-    /// The median of a figure over the rounds.
-    pub fn median(&self, figure: impl Fn(&Sample) -> f64) -> f64 {
-        median(self.samples.iter().map(figure).collect())
-    }
-}
-
-/// Results for one transport, one row per server.
-#[derive(Debug, Default, Serialize)]
-#[serde(transparent)]
-pub struct Rows(pub Vec<Row>);
-
-impl Rows {
-    /// Adds a sample to the server's row.
-    pub fn push(&mut self, subject: Subject, sample: Sample) {
-        match self.0.iter_mut().find(|row| row.subject == subject) {
-            Some(row) => row.samples.push(sample),
-            None => self.0.push(Row { subject, samples: vec![sample] }),
+impl Trial {
+    /// Returns the trials of a complete run, in order.
+    pub fn all(rounds: u32) -> Vec<Self> {
+        let mut trials = Vec::new();
+        for round in 1..=rounds {
+            for &workload in Workload::value_variants() {
+                // Memory use varies too little to need several rounds.
+                if round == 1 || workload != Workload::Memory {
+                    trials.extend(workload.subjects().iter().map(|&subject| Self { round, workload, subject }));
+                }
+            }
         }
+        trials
     }
+}
 
-    fn get(&self, subject: Subject) -> Option<&Row> {
-        self.0.iter().find(|row| row.subject == subject)
-    }
+/// How a trial ended.
+#[derive(Debug, Deserialize, Serialize)]
+pub enum Outcome {
+    Measured(Sample),
+    /// An external program is missing, for this reason.
+    Unavailable(String),
+    /// The server or its load failed, for this reason.
+    Failed(String),
+}
 
-    /// Median of the per-round ratios of `subject` to `base`.
-    fn ratio(&self, subject: Subject, base: Subject, figure: impl Fn(&Sample) -> f64) -> Option<f64> {
-        let pairs = self.get(subject)?.samples.iter().zip(&self.get(base)?.samples);
-        Some(median(pairs.map(|(one, other)| figure(one) / figure(other)).collect()))
-    }
+/// One metric of one server over all rounds.
+#[derive(Debug, Clone, Copy)]
+pub enum Figure {
+    /// The run has no such trial.
+    Absent,
+    Failed,
+    Measured {
+        median: f64,
+        min: f64,
+        max: f64,
+    },
 }
 
 /// The results of one run.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct Report {
-    pub rounds: usize,
-    /// Length of a window in seconds.
-    pub seconds: u64,
-    pub machine: Machine,
-    pub paced: paced::Samples,
-    pub udp: Rows,
-    pub http: Rows,
-    pub connections: Rows,
-    pub https: https::Samples,
-    pub memory: Vec<Memory>,
+    pub environment: Environment,
+    pub rounds: u32,
+    pub trials: Vec<(Trial, Outcome)>,
 }
 
 impl Report {
-    pub fn new(args: &Args) -> Self {
-        Self {
-            rounds: args.rounds,
-            seconds: args.seconds,
-            machine: Machine::detect(),
-            paced: paced::Samples::default(),
-            udp: Rows::default(),
-            http: Rows::default(),
-            connections: Rows::default(),
-            https: https::Samples::default(),
-            memory: Vec::new(),
-        }
+    pub fn load(path: &Path) -> Result<Self> {
+        let json = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+        Ok(serde_json::from_slice(&json)?)
     }
 
-    /// Renders the README table, per CPU second. The peers per reply follow in parentheses, as they affect throughput.
-    pub fn summary(&self) -> String {
-        let mut text =
-            "| | Tidings | aquatic 0.9.0 | opentracker | bare responder |\n|---|---:|---:|---:|---:|\n".to_owned();
-        let mut add_row = |label: String, cell: &dyn Fn(Subject) -> Option<String>| {
-            let subjects = [Subject::Tidings, Subject::Aquatic, Subject::Opentracker, Subject::Bare];
-            let cells = subjects.map(|subject| cell(subject).unwrap_or_else(|| "–".to_owned()));
-            text += &format!("| {label} | {} |\n", cells.join(" | "));
-        };
-        let speed = |per_cpu_second: f64, peers: f64| format!("{} ({peers:.0})", thousands(per_cpu_second as u32));
-        let row_speed = |row: &Row| speed(row.median(Sample::per_cpu_second), row.median(|it| it.peers_per_reply));
-        for rate in paced::RATES {
-            add_row(format!("UDP clients, at {} per second", thousands(rate)), &|subject| {
-                let clients = self.paced.median(subject, rate, |sample| sample.clients_per_cpu_second)?;
-                Some(speed(clients, self.paced.median(subject, rate, |sample| sample.peers_per_reply)?))
-            });
-        }
-        add_row("UDP replies, saturated".into(), &|subject| self.udp.get(subject).map(row_speed));
-        add_row("HTTP announces, a connection each".into(), &|subject| self.connections.get(subject).map(row_speed));
-        add_row("HTTPS announces, a full handshake each".into(), &|subject| {
-            let announces = self.https.median(Certificate::P256, |sample| sample.announces_per_cpu_second)?;
-            (subject == Subject::Tidings).then(|| speed(announces, PEERS_WANTED as f64))
-        });
-        let label = format!("Memory for {} swarms and {} peers", thousands(memory::SWARMS), thousands(memory::PEERS));
-        add_row(label, &|subject| {
-            self.memory.iter().find(|row| row.subject == subject).map(|row| megabytes(row.growth() as f64))
-        });
-        text
+    pub fn save(&self, path: &Path) -> Result<()> {
+        let json = serde_json::to_string_pretty(self)?;
+        std::fs::write(path, json).with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Renders the results with one connection per announce; empty if there are none.
-    pub fn connections_table(&self) -> String {
-        let rows = self.connections.0.iter().map(|row| {
-            let ratio = self.connections.ratio(row.subject, Subject::Opentracker, Sample::per_cpu_second);
-            let speed = thousands(row.median(Sample::per_cpu_second) as u32);
-            format!("| {} | {speed} | {:.2} | {} |\n", row.subject, ratio.unwrap_or(f64::NAN), peers(row))
-        });
-        let head = "| Server | Announces per CPU second | of opentracker | Peers per reply |\n|---|---:|---:|---:|\n";
-        if self.connections.0.is_empty() {
-            String::new()
-        } else {
-            rows.fold(head.to_owned(), |text, row| text + &row) + &problems(&self.connections)
-        }
+    /// Fails unless the run has every trial, and its commit describes what was measured.
+    pub fn check_publishable(&self) -> Result<()> {
+        ensure!(self.trials.len() == Trial::all(self.rounds).len(), "the run is incomplete");
+        self.environment.check_clean()
     }
 
-    /// Renders the results of the paced and HTTPS workloads, if there are any, each with the name of its section.
-    pub fn other_tables(&self) -> Vec<(&'static str, String)> {
-        let paced = (!self.paced.is_empty()).then(|| ("paced", self.paced.table()));
-        let https = (!self.https.is_empty()).then(|| ("https", self.https.table()));
-        paced.into_iter().chain(https).collect()
-    }
-
-    /// Renders the other result tables as Markdown.
-    pub fn markdown(&self) -> String {
-        let mut text = format!("{}\nMedians of {} rounds, windows of {} s.\n", self.machine, self.rounds, self.seconds);
-        for (title, rows) in [("UDP", &self.udp), ("HTTP", &self.http)] {
-            if !rows.0.is_empty() {
-                write!(text, "\n### {title}\n\n{}", table(rows)).expect("writing into a string cannot fail");
+    /// Fails if a trial of Tidings has failed.
+    pub fn check_tidings(&self) -> Result<()> {
+        for (trial, outcome) in &self.trials {
+            if let Outcome::Failed(reason) = outcome {
+                ensure!(!trial.subject.is_tidings(), "{} failed ({}): {reason}", trial.subject, trial.workload.name());
             }
         }
-        if !self.memory.is_empty() {
-            text += &format!(
-                "\n### Memory, {} swarms and {} peers\n\n",
-                thousands(memory::SWARMS),
-                thousands(memory::PEERS)
-            );
-            text += "| Server | empty | full | above empty |\n| --- | ---: | ---: | ---: |\n";
-            for row in &self.memory {
-                let (empty, full, growth) = (
-                    megabytes(row.empty_bytes as f64),
-                    megabytes(row.full_bytes as f64),
-                    megabytes(row.growth() as f64),
-                );
-                text += &format!("| {} | {empty} | {full} | {growth} |\n", row.subject);
+        Ok(())
+    }
+
+    /// Summarises the rounds. Tidings must have passed all of them, and any other server most of them.
+    pub fn figure(&self, workload: Workload, subject: Subject, metric: Metric) -> Figure {
+        let mut values: Vec<f64> = Vec::new();
+        let mut failures = 0;
+        for (trial, outcome) in &self.trials {
+            if trial.workload == workload && trial.subject == subject {
+                match outcome {
+                    Outcome::Measured(sample) => values.extend(sample.get(&metric).copied()),
+                    Outcome::Unavailable(_) | Outcome::Failed(_) => failures += 1,
+                }
             }
         }
-        text
-    }
-}
-
-fn table(rows: &Rows) -> String {
-    let mut text =
-        "| Server | Replies/s | of aquatic | of bare | Replies per server CPU second | of aquatic | of bare \
-                    | Peers per reply | Resident |\n\
-                    | --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |\n"
-            .to_owned();
-    for row in &rows.0 {
-        let ratios = |figure: fn(&Sample) -> f64| {
-            [Subject::Aquatic, Subject::Bare].map(|base| match rows.ratio(row.subject, base, figure) {
-                Some(ratio) => format!("{ratio:.2}"),
-                None => "–".to_owned(),
-            })
-        };
-        let [of_aquatic, of_bare] = ratios(Sample::per_second);
-        let [cpu_of_aquatic, cpu_of_bare] = ratios(Sample::per_cpu_second);
-        text += &format!(
-            "| {} | {} | {of_aquatic} | {of_bare} | {} | {cpu_of_aquatic} | {cpu_of_bare} | {} | {} |\n",
-            row.subject,
-            thousands(row.median(Sample::per_second) as u32),
-            thousands(row.median(Sample::per_cpu_second) as u32),
-            peers(row),
-            megabytes(row.median(|sample| sample.resident_bytes as f64)),
-        );
-    }
-    if let Some(ratio) = rows.ratio(Subject::Tidings, Subject::Reference, Sample::per_cpu_second) {
-        text += &format!("\nReplies per server CPU second of {}: {ratio:.3} of the reference.\n", Subject::Tidings);
-    }
-    text + &problems(rows)
-}
-
-fn problems(rows: &Rows) -> String {
-    let mut text = String::new();
-    for row in &rows.0 {
-        let errors: f64 = row.samples.iter().map(|sample| sample.errors).sum();
-        if errors >= 1.0 && row.subject == Subject::Opentracker {
-            text += &format!(
-                "\nwrk counted {errors:.0} errors for opentracker, which closes each connection without `Connection: close`.\n"
-            );
-        } else if errors >= 1.0 {
-            text += &format!("\n{} returned {errors:.0} errors.\n", row.subject);
+        if failures > 0 && (subject.is_tidings() || failures >= values.len()) {
+            return Figure::Failed;
         }
-        let unfilled = row.samples.iter().filter(|sample| !sample.filled).count();
-        if unfilled > 0 {
-            text += &format!("\n{} was only partly filled in {unfilled} rounds.\n", row.subject);
+        values.sort_by(f64::total_cmp);
+        let (Some(&min), Some(&max)) = (values.first(), values.last()) else { return Figure::Absent };
+        let median = f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2]);
+        Figure::Measured { median, min, max }
+    }
+
+    /// Returns the reply size of the bare responders: Tidings' mean so far, if there is one.
+    pub fn bare_peers(&self, workload: Workload) -> usize {
+        match self.figure(workload, Subject::Tidings, Metric::PeersPerReply) {
+            Figure::Measured { median, .. } => median.round() as usize,
+            Figure::Absent | Figure::Failed => PEERS_WANTED,
         }
     }
-    text
-}
-
-fn peers(row: &Row) -> String {
-    match row.median(|sample| sample.peers_per_reply) {
-        mean if mean > 0.0 => format!("{mean:.1}"),
-        _ => "–".to_owned(),
-    }
-}
-
-fn megabytes(bytes: f64) -> String {
-    format!("{:.1} MB", bytes / 1e6)
-}
-
-/// `1234567` as `1,234,567`.
-pub fn thousands(number: u32) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
 }

@@ -3,99 +3,46 @@
 use std::fmt;
 
 use clap::ValueEnum;
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
-/// A server and its bind address.
-///
-/// On a wildcard socket the kernel must choose a source address for every reply, so the two bindings are measured
-/// separately.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+/// A row of the result tables.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize, Serialize)]
 pub enum Subject {
-    /// aquatic 0.9 on 127.0.0.1.
-    Aquatic,
-    /// aquatic 0.9 on 0.0.0.0.
-    AquaticWildcard,
-    /// Tidings on 127.0.0.1.
+    /// One node with the default pause.
     Tidings,
-    /// Tidings on 0.0.0.0.
-    TidingsWildcard,
-    /// The `--reference` build of Tidings on 127.0.0.1.
-    #[value(skip)]
-    Reference,
-    /// Tidings with eight threads on 127.0.0.1.
-    #[value(skip)]
-    TidingsEightThreads,
-    /// Three nodes of Tidings with two threads each, in one region.
-    #[value(skip)]
+    /// One node with `announce.batch_delay = "0s"`.
+    TidingsNoPause,
+    /// Three nodes in one region.
     TidingsCluster,
-    /// opentracker on 127.0.0.1.
-    #[value(skip)]
+    Aquatic,
     Opentracker,
-    /// The bare responder on 127.0.0.1.
+    /// Sends constant replies at once.
     Bare,
-    /// The bare responder on 0.0.0.0.
-    BareWildcard,
+    /// Sends constant replies, and pauses as Tidings does.
+    BarePausing,
 }
 
 impl Subject {
-    /// The subjects of `--only`, in measurement order.
-    pub const ALL: [Self; 7] = [
-        Self::Aquatic,
-        Self::AquaticWildcard,
-        Self::Tidings,
-        Self::TidingsWildcard,
-        Self::Reference,
-        Self::Bare,
-        Self::BareWildcard,
-    ];
-    /// Subjects measured without `--only`.
-    pub const DEFAULT: [Self; 4] = [Self::Aquatic, Self::Tidings, Self::TidingsWildcard, Self::Bare];
-    /// Subjects of the paced workload.
-    pub const PACED: [Self; 7] = [
-        Self::Aquatic,
-        Self::Opentracker,
-        Self::Tidings,
-        Self::TidingsEightThreads,
-        Self::TidingsCluster,
-        Self::Reference,
-        Self::Bare,
-    ];
-
-    /// Whether the server's socket is bound to 0.0.0.0.
-    pub fn is_wildcard(self) -> bool {
-        matches!(self, Self::AquaticWildcard | Self::TidingsWildcard | Self::BareWildcard)
+    pub fn is_tidings(self) -> bool {
+        matches!(self, Self::Tidings | Self::TidingsNoPause | Self::TidingsCluster)
     }
 
     /// Whether the server keeps no state and looks nothing up.
     pub fn is_bare(self) -> bool {
-        matches!(self, Self::Bare | Self::BareWildcard)
-    }
-
-    /// The name in tables.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Aquatic => "aquatic",
-            Self::AquaticWildcard => "aquatic wildcard",
-            Self::Tidings => "tidings",
-            Self::TidingsWildcard => "tidings wildcard",
-            Self::Reference => "reference",
-            Self::TidingsEightThreads => "tidings, 8 threads",
-            Self::TidingsCluster => "tidings, 3 nodes",
-            Self::Opentracker => "opentracker",
-            Self::Bare => "bare",
-            Self::BareWildcard => "bare wildcard",
-        }
+        matches!(self, Self::Bare | Self::BarePausing)
     }
 }
 
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
-    }
-}
-
-impl Serialize for Subject {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.name())
+        f.pad(match self {
+            Self::Tidings => "Tidings",
+            Self::TidingsNoPause => "Tidings, no pause",
+            Self::TidingsCluster => "Tidings, three nodes",
+            Self::Aquatic => "aquatic",
+            Self::Opentracker => "opentracker",
+            Self::Bare => "Bare responder",
+            Self::BarePausing => "Bare responder, pausing",
+        })
     }
 }

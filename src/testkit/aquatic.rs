@@ -5,7 +5,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-const VERSION: &str = "0.9.0";
+/// The release that is installed.
+pub const VERSION: &str = "0.9.0";
 
 /// Returns the path of an aquatic program. If it is in neither `$PEERS_DIR/bin` nor `target/peers/bin`, it is first
 /// built from crates.io.

@@ -1,0 +1,147 @@
+//! The workloads, and the figures that they yield.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+use crate::subject::Subject;
+use crate::tools::{Program, Tools};
+use crate::{http, memory, paced, saturated};
+
+/// The peers that every announce asks for. It is also the default of aquatic's load tester.
+pub const PEERS_WANTED: usize = 30;
+
+/// The figures of one server under one workload in one round.
+pub type Sample = BTreeMap<Metric, f64>;
+
+/// A table of the results page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize, Serialize)]
+pub enum Workload {
+    /// UDP clients at a high rate.
+    Paced,
+    /// UDP clients at a low rate.
+    PacedSlow,
+    /// As many UDP requests as aquatic's load tester can send.
+    Saturated,
+    /// HTTP announces from wrk, with a connection each.
+    Http,
+    /// Resident memory with a million swarms.
+    Memory,
+}
+
+impl Workload {
+    /// Returns the name on the command line and in the markers of the results page.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Paced => "paced",
+            Self::PacedSlow => "paced-slow",
+            Self::Saturated => "saturated",
+            Self::Http => "http",
+            Self::Memory => "memory",
+        }
+    }
+
+    /// Returns the servers to measure. Tidings comes first, because the bare responders copy its reply size.
+    pub fn subjects(self) -> &'static [Subject] {
+        match self {
+            Self::Paced | Self::PacedSlow => Subject::value_variants(),
+            Self::Saturated => &[Subject::Tidings, Subject::TidingsNoPause, Subject::Aquatic, Subject::Bare],
+            Self::Http => &[Subject::Tidings, Subject::TidingsNoPause, Subject::Opentracker],
+            Self::Memory => &[Subject::Tidings, Subject::Aquatic],
+        }
+    }
+
+    /// Returns the columns of the workload's table.
+    pub fn metrics(self) -> &'static [Metric] {
+        use Metric::*;
+        match self {
+            Self::Paced | Self::PacedSlow => &[CpuPerAnnounce, P50, P99, PeersPerReply, Unanswered],
+            Self::Saturated => &[CpuPerReply, RepliesPerSecond, Busy, PeersPerReply, Unanswered, Errors],
+            Self::Http => &[CpuPerAnnounce, RepliesPerSecond, Busy, PeersPerReply, Errors, Resets],
+            Self::Memory => &[EmptyMemory, MemoryGrowth],
+        }
+    }
+
+    /// Returns the external programs that measuring `subject` takes.
+    pub fn programs(self, subject: Subject) -> impl Iterator<Item = Program> {
+        let load = match self {
+            Self::Saturated => Some(Program::AquaticLoadTest),
+            Self::Http => Some(Program::Wrk),
+            Self::Paced | Self::PacedSlow | Self::Memory => None,
+        };
+        let server = match subject {
+            Subject::Aquatic => Some(Program::Aquatic),
+            Subject::Opentracker => Some(Program::Opentracker),
+            _ => None,
+        };
+        load.into_iter().chain(server)
+    }
+
+    /// Starts `subject`, measures it and stops it. A bare responder puts `bare_peers` peers into each reply.
+    pub fn measure(self, tools: &Tools, subject: Subject, bare_peers: usize) -> Result<Sample> {
+        let sample = match self {
+            Self::Paced => paced::measure(tools, subject, bare_peers, paced::HIGH_RATE),
+            Self::PacedSlow => paced::measure(tools, subject, bare_peers, paced::LOW_RATE),
+            Self::Saturated => saturated::measure(tools, subject, bare_peers),
+            Self::Http => http::measure(tools, subject),
+            Self::Memory => memory::measure(tools, subject),
+        }?;
+        ensure!(sample.values().all(|value| value.is_finite()), "nothing was measured: {sample:?}");
+        Ok(sample)
+    }
+}
+
+/// A column of a table. [`Metric::heading`] gives its unit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub enum Metric {
+    CpuPerAnnounce,
+    CpuPerReply,
+    P50,
+    P99,
+    RepliesPerSecond,
+    Busy,
+    PeersPerReply,
+    Unanswered,
+    Errors,
+    Resets,
+    EmptyMemory,
+    MemoryGrowth,
+}
+
+impl Metric {
+    pub fn heading(self) -> &'static str {
+        match self {
+            Self::CpuPerAnnounce => "CPU per announce, µs",
+            Self::CpuPerReply => "CPU per reply, µs",
+            Self::P50 => "p50, ms",
+            Self::P99 => "p99, ms",
+            Self::RepliesPerSecond => "Replies per second",
+            Self::Busy => "Core busy, %",
+            Self::PeersPerReply => "Peers per reply",
+            Self::Unanswered => "Unanswered, %",
+            Self::Errors => "Errors",
+            Self::Resets => "Resets",
+            Self::EmptyMemory => "Empty, MB",
+            Self::MemoryGrowth => "Growth, MB",
+        }
+    }
+
+    /// Rounds `value` for display.
+    pub fn format(self, value: f64) -> String {
+        match self {
+            Self::RepliesPerSecond | Self::Busy | Self::Errors | Self::Resets => thousands(value.round() as u32),
+            Self::P50 | Self::P99 | Self::Unanswered => format!("{value:.2}"),
+            _ => format!("{value:.1}"),
+        }
+    }
+}
+
+/// Formats `1234567` as `1,234,567`.
+pub fn thousands(number: u32) -> String {
+    match number {
+        0..1000 => number.to_string(),
+        _ => format!("{},{:03}", thousands(number / 1000), number % 1000),
+    }
+}
