@@ -7,6 +7,10 @@ fail() {
     exit 1
 }
 
+step() {
+    echo "== $1 (at $((SECONDS / 60)) min $((SECONDS % 60)) s)"
+}
+
 # Usage: require PROGRAM REMEDY
 require() {
     PATH=$PATH:/usr/sbin:/sbin command -v "$1" >/dev/null || fail "$1 is missing; $2"

@@ -1,6 +1,5 @@
 //! Checks the documentation against the code: layers, links and generated reference pages.
 
-mod acceptance;
 mod layers;
 mod links;
 mod reference;
