@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use opentelemetry::trace::{SpanKind, Status};
 use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
-use opentelemetry_sdk::trace::{InMemorySpanExporter, SpanData, SpanExporter};
+use opentelemetry_sdk::trace::{SpanData, SpanExporter};
 use parking_lot::Mutex;
 use tidings_common::clock::{Clock, Now};
 use tidings_config::Settings;
@@ -56,11 +56,22 @@ fn export<E: SpanExporter>(task: &mut ExportTask<E>, all: bool) {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(task.round(all));
 }
 
+/// Keeps the exported spans. The SDK's own needs a feature that would make the tests compile it a second time.
+#[derive(Clone, Debug, Default)]
+struct Recorder(Arc<Mutex<Vec<SpanData>>>);
+
+impl SpanExporter for Recorder {
+    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+        self.0.lock().extend(batch);
+        Ok(())
+    }
+}
+
 /// Flushes the queue and returns the exported spans.
 fn exported(queue: &Arc<Queue>) -> Vec<SpanData> {
-    let exporter = InMemorySpanExporter::default();
+    let exporter = Recorder::default();
     export(&mut ExportTask::new(queue, exporter.clone()), true);
-    exporter.get_finished_spans().unwrap()
+    exporter.0.lock().clone()
 }
 
 fn attribute(span: &SpanData, key: &str) -> Option<String> {
@@ -256,12 +267,12 @@ fn counts_dropped_spans() {
 #[test]
 fn exports_full_batches() {
     let (traces, queue) = traces(1.0);
-    let exporter = InMemorySpanExporter::default();
+    let exporter = Recorder::default();
     let mut task = ExportTask::new(&queue, exporter.clone());
     let mut round = |all, spans: u64, waiting| {
         export(&mut task, all);
         assert_eq!(outcomes(&traces), [spans, 0, 0, waiting]);
-        assert_eq!(exporter.get_finished_spans().unwrap().len() as u64, spans);
+        assert_eq!(exporter.0.lock().len() as u64, spans);
     };
     round(true, 0, 0);
     (0..4).for_each(|_| announce(&traces, true, None).unwrap().finish());
@@ -288,6 +299,6 @@ fn oversized_record_spans_several_batches() {
     let mut trace = announce(&traces, true, None).unwrap();
     (0..4).for_each(|_| _ = trace.steps().step(span::ROUTE));
     trace.finish();
-    export(&mut ExportTask::new(&queue, InMemorySpanExporter::default()), false);
+    export(&mut ExportTask::new(&queue, Recorder::default()), false);
     assert_eq!(outcomes(&traces), [6, 0, 0, 0]);
 }
