@@ -5,8 +5,8 @@ source tests/lib.sh
 
 # Prints "PACKAGE FEATURES" for the dependencies in a build.
 dependency_features() {
-    cargo tree --locked --prefix none --no-dedupe --format '{p}: {f}' --edges no-proc-macro "$@" | grep -v '^tidings v' |
-        sed '/^$/d' | sort -u
+    cargo tree --locked --prefix none --format '{p}: {f}' --edges no-proc-macro "$@" | sed '/^tidings v/d; /^$/d; s/ (\*)$//' |
+        sort -u
 }
 
 # Fails if tests/run would compile a dependency of `cargo run` a second time.
