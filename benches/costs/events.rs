@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use tidings_testkit::broker::{Broker, MEMORY};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::comparison::median;
-use tidings_testkit::events::{ENABLED, RECOVERY, count, events_dir, launch, reconcile, summary, wait_for_export};
+use tidings_testkit::events::{ENABLED, RECOVERY, count, events_dir, launch, replay, summary, wait_for_export};
 use tidings_testkit::network::Network;
 use tidings_testkit::pinned::SERVER_CORE;
 
@@ -65,14 +65,14 @@ impl Subject for Node {
 }
 
 /// Returns the events per CPU second of the replay command and the node together.
-fn reconcile_rate(source: &str, events: u64) -> f64 {
+fn replay_rate(source: &str, events: u64) -> f64 {
     let children = || {
         let stat = procfs::process::Process::myself().unwrap().stat().unwrap();
         (stat.cutime + stat.cstime) as f64 / procfs::ticks_per_second() as f64
     };
     let target = Node::start(Export::Off, Broker::mock);
     let before = children() + target.cpu_seconds();
-    let result = summary(&reconcile(&target.cluster, "eu-1", &format!("{source} --rate 0")).output().unwrap());
+    let result = summary(&replay(&target.cluster, "eu-1", &format!("{source} --rate 0")).output().unwrap());
     let applied = result["changed"].as_f64().unwrap() + result["unchanged"].as_f64().unwrap();
     assert!(applied == events as f64, "{events} were written: {result}");
     applied / (children() + target.cpu_seconds() - before)
@@ -125,7 +125,7 @@ fn measure_replay(rounds: usize) {
     for _ in 0..rounds {
         for at in 0..2 {
             let mut served = server.saturate();
-            let replayed = reconcile_rate(&sources[at], events[at]);
+            let replayed = replay_rate(&sources[at], events[at]);
             served += server.saturate();
             println!("per CPU second: {:.0} replies, {replayed:.0} events from {}", served.rate(), sources[at]);
             ratios[at].push(replayed / served.rate());

@@ -14,8 +14,8 @@ use tokio::time::timeout;
 use crate::{
     AclName, AclPage, AclReport, AclRequest, AclResponse, CertificateReport, CertificateRequest, ClusterStatus,
     EmergencyReport, EmergencyRequest, EventsReport, LookupReport, MESSAGE_PACK, NodeReport, NodesReport,
-    PartitionsReport, PlanRequest, PlansReport, Problem, ReconcileReport, ReconcileRequest, SiteReport, Token,
-    TraceReport, TracesReport, WatchReport, WatchRequest,
+    PartitionsReport, PlanRequest, PlansReport, Problem, ReplayReport, ReplayRequest, SiteReport, Token, TraceReport,
+    TracesReport, WatchReport, WatchRequest,
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -220,9 +220,9 @@ impl ApiClient {
     }
 
     /// Merges peer records from announce events into the cluster. Idempotent.
-    pub async fn reconcile(&self, request: &ReconcileRequest) -> Result<ReconcileReport, ClientError> {
+    pub async fn replay(&self, request: &ReplayRequest) -> Result<ReplayReport, ClientError> {
         let body = rmp_serde::to_vec(request).expect("a request always serializes");
-        let request = self.request(Method::POST, "/api/v1/reconcile").await?;
+        let request = self.request(Method::POST, "/api/v1/replay").await?;
         self.fetch(request.header(CONTENT_TYPE, MESSAGE_PACK).body(body)).await
     }
 

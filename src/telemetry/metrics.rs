@@ -425,8 +425,8 @@ pub const EVENTS_DROPPED: Metric = counter(
 pub const EVENTS_BACKLOG: Metric =
     gauge("tidings_announce_events_backlog", &[], "Announce events in the spool that Kafka has not acknowledged.");
 pub const EVENTS_SIZE: Metric = gauge("tidings_announce_events_size_bytes", &[], "Size of the event files.");
-pub const RECONCILED_RECORDS: Metric = counter(
-    "tidings_reconciled_records_total",
+pub const REPLAYED_RECORDS: Metric = counter(
+    "tidings_replayed_records_total",
     &["result"],
     "Records that `tidings events replay` has sent to this node: changed, unchanged, expired, confined, rejected or invalid.",
 );

@@ -46,7 +46,7 @@ pub fn wait_for_export(cluster: &Cluster, nodes: &[&str], events: u64) {
 }
 
 /// Returns `tidings events replay --json` for a node, with the cluster's directory as its working directory.
-pub fn reconcile(cluster: &Cluster, node: &str, arguments: &str) -> Command {
+pub fn replay(cluster: &Cluster, node: &str, arguments: &str) -> Command {
     let mut command = cluster.network.command(&node[..2], &binary());
     command.args(["events", "replay", "--json"]);
     command.args(["--admin", &format!("{}:7070", cluster.network.ip(node)), "--token-file"]);
@@ -55,7 +55,7 @@ pub fn reconcile(cluster: &Cluster, node: &str, arguments: &str) -> Command {
     command
 }
 
-/// Returns the report of a [`reconcile`] command, which must have succeeded.
+/// Returns the report of a [`replay`] command, which must have succeeded.
 #[track_caller]
 pub fn summary(output: &Output) -> Value {
     assert!(output.status.success(), "{}", errors(output));

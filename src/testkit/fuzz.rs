@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use futures_util::FutureExt;
 use tidings_accounting::{AccountId, AccountingRequest, Batch, History, LedgerTime};
 use tidings_api::{
-    AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, ReconcileRequest, Revocation, SiteReport,
+    AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, ReplayRequest, Revocation, SiteReport,
     TokenRequest, TorrentsRequest, UsersRequest,
 };
 use tidings_cluster::rpc::{
@@ -51,14 +51,14 @@ pub const TARGETS: [(&str, Target); 13] = [
     ("events", events),
 ];
 
-/// Announce events and reconcile requests round-trip or are rejected.
+/// Announce events and replay requests round-trip or are rejected.
 pub fn events(input: &[u8]) {
-    let _ = (tidings_events::time_of(input), tidings_events::decode_record(input), decode::<ReconcileRequest>(input));
+    let _ = (tidings_events::time_of(input), tidings_events::decode_record(input), decode::<ReplayRequest>(input));
     if let Ok(event) = Event::decode(input) {
         assert_eq!(Event::decode(&serde_json::to_vec(&event).unwrap()).unwrap(), event);
     }
-    if let Ok(request) = serde_json::from_slice::<ReconcileRequest>(input) {
-        let again: ReconcileRequest = serde_json::from_slice(&serde_json::to_vec(&request).unwrap()).unwrap();
+    if let Ok(request) = serde_json::from_slice::<ReplayRequest>(input) {
+        let again: ReplayRequest = serde_json::from_slice(&serde_json::to_vec(&request).unwrap()).unwrap();
         assert_eq!(again.records, request.records);
     }
 }

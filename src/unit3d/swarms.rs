@@ -28,7 +28,7 @@ pub(crate) async fn load(adapter: &Adapter) -> Result<()> {
     let mut peers = 0;
     for batch in records.chunks(BATCH_LEN) {
         // Private mode has no data residency, so the region does not matter.
-        peers += adapter.router.reconcile(batch.to_vec(), "", false).await?.changed;
+        peers += adapter.router.replay(batch.to_vec(), "", false).await?.changed;
     }
     if peers > 0 {
         tracing::info!(event = "unit3d_peers_loaded", peers, "loaded the peers of the previous tracker");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
-use tidings_api::{MAX_RECONCILE_BATCH, ReconcileCounts, ReconcileReport, ReconcileRequest};
+use tidings_api::{MAX_REPLAY_BATCH, ReplayCounts, ReplayReport, ReplayRequest};
 use tidings_common::database::run_blocking;
 use tidings_events::{Gap, Item, Location, ReadOptions, Source, VERSION, decode_record};
 use tidings_tools::failure::Failure;
@@ -75,7 +75,7 @@ pub(crate) struct Args {
 struct Summary {
     events: u64,
     #[serde(flatten)]
-    records: ReconcileCounts,
+    records: ReplayCounts,
     /// Events in the analytics form, and announces that a limit had refused.
     without_peer: u64,
     /// Malformed events and unknown versions.
@@ -110,8 +110,8 @@ impl Args {
         let (outcome, summary) = block_on(async {
             let summary = Summary::default();
             let mut replay = Replay { args: &self, location, node, stop: shutdown_token()?, bar, summary };
-            let empty = ReconcileRequest::default();
-            let Some(target) = replay.stop.run_until_cancelled(replay.node.client.reconcile(&empty)).await else {
+            let empty = ReplayRequest::default();
+            let Some(target) = replay.stop.run_until_cancelled(replay.node.client.replay(&empty)).await else {
                 return Ok((Outcome::Interrupted, replay.summary));
             };
             let mut target = target.map_err(|error| replay.node.failure(error))?;
@@ -129,7 +129,7 @@ impl Args {
         } else {
             print(&summary.table())?;
         }
-        let ReconcileCounts { rejected, invalid, .. } = summary.records;
+        let ReplayCounts { rejected, invalid, .. } = summary.records;
         match outcome {
             Outcome::Interrupted if !self.follow => {
                 Err(Failure::Unfinished(anyhow!("interrupted: run it again to resume")))
@@ -153,7 +153,7 @@ impl Args {
 
 impl Replay<'_> {
     /// Replays into one incarnation of the node. `target` is its latest response.
-    async fn run(&mut self, target: &mut ReconcileReport) -> Result<Outcome, Failure> {
+    async fn run(&mut self, target: &mut ReplayReport) -> Result<Outcome, Failure> {
         let Args { since, follow, dry_run, rate, checkpoint: path, .. } = self.args;
         let (incarnation, since_seconds) = (target.incarnation, since.map(|since| since.as_secs()));
         let source = fingerprint(&self.location).filter(|_| !dry_run);
@@ -171,9 +171,8 @@ impl Replay<'_> {
         let options = ReadOptions { since, offsets, follow: *follow };
         let Some(mut source) = self.open(&options).await? else { return Ok(Outcome::Interrupted) };
         // A tenth of a second's worth at most, so that a low rate is not a series of bursts.
-        let batch_len =
-            if *rate == 0 { MAX_RECONCILE_BATCH } else { (*rate as usize / 10).clamp(1, MAX_RECONCILE_BATCH) };
-        let (mut request, mut saved) = (ReconcileRequest { records: Vec::new(), dry_run: *dry_run }, Instant::now());
+        let batch_len = if *rate == 0 { MAX_REPLAY_BATCH } else { (*rate as usize / 10).clamp(1, MAX_REPLAY_BATCH) };
+        let (mut request, mut saved) = (ReplayRequest { records: Vec::new(), dry_run: *dry_run }, Instant::now());
         loop {
             let (started, mut gaps) = (Instant::now(), Vec::new());
             request.records.clear();
@@ -221,14 +220,7 @@ impl Replay<'_> {
         }
     }
 
-    fn collect(
-        &mut self,
-        item: Item<'_>,
-        since: u64,
-        region: &str,
-        request: &mut ReconcileRequest,
-        gaps: &mut Vec<Gap>,
-    ) {
+    fn collect(&mut self, item: Item<'_>, since: u64, region: &str, request: &mut ReplayRequest, gaps: &mut Vec<Gap>) {
         let (partition, offset, bytes) = match item {
             Item::Event { partition, offset, bytes } => (partition, offset, bytes),
             Item::Gap(gap) => return gaps.push(gap),
@@ -261,11 +253,11 @@ impl Replay<'_> {
     }
 
     /// Repeats a request until it succeeds. Returns `None` if interrupted.
-    async fn send(&self, request: &ReconcileRequest) -> Result<Option<ReconcileReport>, Failure> {
+    async fn send(&self, request: &ReplayRequest) -> Result<Option<ReplayReport>, Failure> {
         let (deadline, mut has_warned) = (Instant::now() + RETRY_TIMEOUT, false);
         let attempts = async {
             loop {
-                let error = match self.node.client.reconcile(request).await {
+                let error = match self.node.client.replay(request).await {
                     Ok(report) => return Ok(report),
                     Err(error) => error,
                 };
@@ -284,7 +276,7 @@ impl Replay<'_> {
 
 impl Summary {
     fn table(&self) -> String {
-        let ReconcileCounts { changed, unchanged, expired, confined, rejected, invalid } = self.records;
+        let ReplayCounts { changed, unchanged, expired, confined, rejected, invalid } = self.records;
         let rows = [
             (changed, if self.dry_run { "newer than the cluster's record" } else { "changed a peer" }),
             (unchanged, "already known or superseded"),

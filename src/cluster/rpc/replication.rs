@@ -25,8 +25,8 @@ pub enum ReplicationRequest {
     /// One step of anti-entropy or handoff. Yields [`ReplicationReply::Pull`].
     Pull(Partition, PullRequest),
     /// Records from the event stream, which the receiver merges and replicates like its own changes. Yields
-    /// [`ReplicationReply::Reconciled`].
-    Reconcile {
+    /// [`ReplicationReply::Replayed`].
+    Replay {
         /// Only count the changes.
         dry_run: bool,
         /// Packed records, grouped by swarm.
@@ -44,7 +44,7 @@ pub enum ReplicationReply {
         backlogged: bool,
     },
     /// Numbers of records by result.
-    Reconciled {
+    Replayed {
         kept: u64,
         changed: u64,
         expired: u64,
@@ -58,7 +58,7 @@ impl Request for ReplicationRequest {
 
     fn size_hint(&self) -> usize {
         match self {
-            Self::Deltas { records, .. } | Self::Reconcile { records, .. } => records.len(),
+            Self::Deltas { records, .. } | Self::Replay { records, .. } => records.len(),
             // Any step of a pull may have a large reply.
             _ => 100_000,
         }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tidings_api::{ReconcileCounts, SiteReport};
+use tidings_api::{ReplayCounts, SiteReport};
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::Links;
 use tidings_cluster::{Conflict, Membership, NodeId, NodeVerifier, SealedTransport};
@@ -65,8 +65,8 @@ pub struct Context {
     pub incarnation: u64,
     /// `None` unless the event stream is enabled.
     pub events: Option<Arc<tidings_events::Queue>>,
-    /// Results of the reconcile API since startup, without dry runs.
-    pub reconciled: Mutex<ReconcileCounts>,
+    /// Results of the replay API since startup, without dry runs.
+    pub replayed: Mutex<ReplayCounts>,
 }
 
 /// Bound listen addresses, with port 0 resolved to the actual port.

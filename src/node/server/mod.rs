@@ -180,7 +180,7 @@ impl Node {
             clock: core.common.clock.clone(),
             incarnation,
             events: core.common.events.clone(),
-            reconciled: parking_lot::Mutex::default(),
+            replayed: parking_lot::Mutex::default(),
         });
         background::spawn_node_workers(&background, &context);
         if context.settings.announce.public_stats {

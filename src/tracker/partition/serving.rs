@@ -71,7 +71,7 @@ pub(crate) fn merge_deltas(
 
 /// Merges records from the event stream, or only counts what they would change. On a clustered node, `replicate_with`
 /// is its hasher, and changes are replicated like those of announces.
-pub(crate) fn reconcile(
+pub(crate) fn replay(
     batch: &RecordBatch,
     dry_run: bool,
     replicate_with: Option<KeyedHash>,

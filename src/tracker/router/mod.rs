@@ -8,7 +8,7 @@ mod dispatch;
 mod forward;
 mod full_scrape;
 mod lateness;
-mod reconcile;
+mod replay;
 mod sample;
 mod scrape;
 mod service;

@@ -194,7 +194,7 @@ impl Service for ReplicationService {
         let shareable_only = crosses_residency_boundary(cluster, from);
         let owners = self.router.owners.clone();
         match request {
-            ReplicationRequest::Deltas { records, .. } | ReplicationRequest::Reconcile { records, .. }
+            ReplicationRequest::Deltas { records, .. } | ReplicationRequest::Replay { records, .. }
                 if shareable_only && serving::has_region_local(&records) =>
             {
                 cluster.metrics.residency_violations.fetch_add(1, Relaxed);
@@ -224,12 +224,12 @@ impl Service for ReplicationService {
                     }
                 });
             }
-            ReplicationRequest::Reconcile { dry_run, records } => {
+            ReplicationRequest::Replay { dry_run, records } => {
                 let router = self.router.clone();
                 tokio::spawn(async move {
-                    match router.reconcile_here(&records, dry_run).await {
+                    match router.replay_here(&records, dry_run).await {
                         Ok(MergeCounts { kept, changed, expired, rejected, .. }) => {
-                            reply.send(&ReplicationReply::Reconciled { kept, changed, expired, rejected }, true);
+                            reply.send(&ReplicationReply::Replayed { kept, changed, expired, rejected }, true);
                         }
                         Err(reason) => reply.reject(reason),
                     }

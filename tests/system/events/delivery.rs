@@ -178,7 +178,7 @@ fn tail_prints_files_and_topics() {
         let kinds: Vec<_> = tail(&[]).lines().map(|line| line.split_whitespace().nth(2).unwrap().to_owned()).collect();
         assert_eq!(kinds, ["TYPE", "started", "renewed", "completed", "stopped"]);
         assert_eq!((tail(&["--json"]), tail(&["--since", "1ms"])), (files(&cluster, "eu-1"), String::new()));
-        let output = reconcile(&cluster, "eu-1", "eu-1/events").output().unwrap();
+        let output = replay(&cluster, "eu-1", "eu-1/events").output().unwrap();
         assert!(!output.status.success() && errors(&output).contains("no event has an address"));
     }
 }

@@ -1,4 +1,4 @@
-//! The announce event stream and the reconciler.
+//! The announce event stream and its replay.
 
 mod delivery;
 mod privacy;
@@ -11,9 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::Cluster;
-use tidings_testkit::events::{
-    ENABLED, RECOVERY, count, errors, events_dir, launch, reconcile, summary, wait_for_export,
-};
+use tidings_testkit::events::{ENABLED, RECOVERY, count, errors, events_dir, launch, replay, summary, wait_for_export};
 use tidings_testkit::network::Network;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::wait_until;

@@ -71,12 +71,10 @@ fn canary_stays_in_a_region_that_keeps_its_peers() {
 
     let mut cluster = start(Network::loopback(), &[], &[ENABLED, RECOVERY]);
     form_cluster(&mut cluster);
-    let run = |node| summary(&reconcile(&cluster, node, &format!("--brokers {}", local.address)).output().unwrap());
+    let run = |node| summary(&replay(&cluster, node, &format!("--brokers {}", local.address)).output().unwrap());
     assert_eq!((&run("us-1")["confined"], &run("eu-1")["changed"]), (&1.into(), &1.into()));
-    figures.zero(
-        "records sent to the other region",
-        cluster.metric("us-1", "tidings_reconciled_records_total", &[]) as u64,
-    );
+    figures
+        .zero("records sent to the other region", cluster.metric("us-1", "tidings_replayed_records_total", &[]) as u64);
 
     // The node refuses the record too, whatever the client claims.
     let mut record =
@@ -84,8 +82,8 @@ fn canary_stays_in_a_region_that_keeps_its_peers() {
     record.region = None;
     let token = tidings_api::Token::read(&cluster.dir.path().join("us-1/admin-token")).unwrap();
     let client = tidings_api::ApiClient::new(&format!("{}:7070", cluster.network.ip("us-1")), Some(token));
-    let request = tidings_api::ReconcileRequest { records: vec![record], dry_run: false };
-    let report: Value = crate::private::block_on(client.post("/api/v1/reconcile", &request)).unwrap();
+    let request = tidings_api::ReplayRequest { records: vec![record], dry_run: false };
+    let report: Value = crate::private::block_on(client.post("/api/v1/replay", &request)).unwrap();
     assert_eq!(report["records"]["confined"], 1);
 
     std::thread::sleep(Duration::from_secs(1));

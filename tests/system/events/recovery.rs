@@ -81,16 +81,16 @@ fn lost_cluster_is_restored_from_the_topic() {
     figures.note("events, and peers that have stopped", format!("{events}, {stopped}"));
     assert!(stopped > peers / 50);
     assert_eq!(stored[1] + stored[2] + stopped, peers, "the topic agrees with the old cluster");
-    let dry = summary(&reconcile(&new, "eu-1", &format!("{source} --dry-run --rate 0")).output().unwrap());
+    let dry = summary(&replay(&new, "eu-1", &format!("{source} --dry-run --rate 0")).output().unwrap());
     assert_eq!((dry["changed"].as_u64(), new.metrics("us-1").records()), (Some(events), 0.0));
 
     let slow = format!("{source} --rate {}", peers / 10);
-    let mut killed = reconcile(&new, "eu-1", &slow).stdout(Stdio::null()).spawn().unwrap();
+    let mut killed = replay(&new, "eu-1", &slow).stdout(Stdio::null()).spawn().unwrap();
     let checkpoint = new.dir.path().join("tidings-replay.json");
     wait_until("a quarter is restored", || checkpoint.exists() && new.metrics("us-1").records() > peers as f64 / 4.0);
     killed.kill().unwrap();
     assert!(!killed.wait().unwrap().success(), "the run ended before it was killed");
-    let resumed = summary(&reconcile(&new, "eu-1", &source).output().unwrap());
+    let resumed = summary(&replay(&new, "eu-1", &source).output().unwrap());
     let read = resumed["events"].as_u64().unwrap();
     figures.check(
         "events read after the kill",
@@ -98,7 +98,7 @@ fn lost_cluster_is_restored_from_the_topic() {
         format!("< {events}"),
         resumed["resumed"] == true && read < events,
     );
-    let again = summary(&reconcile(&new, "eu-1", &source).output().unwrap());
+    let again = summary(&replay(&new, "eu-1", &source).output().unwrap());
     assert_eq!((again["events"].as_u64(), checkpoint.exists()), (Some(events), false));
     figures.zero("changes by a second run", again["changed"].as_u64().unwrap());
 
@@ -107,7 +107,7 @@ fn lost_cluster_is_restored_from_the_topic() {
             Some(new.metrics(node).store_totals()).filter(|it| it[1..3] == stored[1..3]).ok_or("different totals")
         });
     }
-    let last = summary(&reconcile(&new, "us-1", &source).output().unwrap());
+    let last = summary(&replay(&new, "us-1", &source).output().unwrap());
     figures.zero("changes by a run in the other region", last["changed"].as_u64().unwrap());
     for node in ["eu-2", "us-1"] {
         let [missing, extra] = compare(&new, node, &expected);
@@ -146,8 +146,7 @@ fn isolated_region_is_backfilled() {
         assert_eq!([0, 1].map(|torrent| leechers(&cluster, "us-1", torrent)), [1, 0], "the regions are cut off");
 
         let source = broker.as_ref().map_or("eu-1/events".into(), |it| format!("--brokers {}", it.address));
-        let follower =
-            reconcile(&cluster, "us-1", &format!("{source} --follow")).stdout(Stdio::piped()).spawn().unwrap();
+        let follower = replay(&cluster, "us-1", &format!("{source} --follow")).stdout(Stdio::piped()).spawn().unwrap();
         let is_known = |torrent| leechers(&cluster, "us-2", torrent) == 1;
         wait_until("the backlog is merged", || (1..=torrents).all(is_known) && !is_known(0));
         let (started, mut figures) = (Instant::now(), Figures::default());
@@ -189,7 +188,7 @@ fn distant_broker_and_owner_lose_no_event() {
         let report = || serde_json::from_str::<Value>(&cluster.get("us-2", "/readyz")?).ok();
         wait_until("the gateway is ready", || report().is_some_and(|it| it["ready"] == true));
         let started = Instant::now();
-        let result = summary(&reconcile(&cluster, "us-2", &format!("--brokers {}", broker.address)).output().unwrap());
+        let result = summary(&replay(&cluster, "us-2", &format!("--brokers {}", broker.address)).output().unwrap());
         figures.note("time to replay", format!("{:.1?}", started.elapsed()));
         assert_eq!((&result["events"], &result["without_peer"]), (&peers.into(), &0.into()), "{result}");
         figures.check("peers restored", &result["changed"], peers, result["changed"] == peers);
@@ -234,7 +233,7 @@ fn bad_old_and_reordered_events_do_no_harm() {
         shifted(&first, 6, 3_000_000),
     ]);
     fs::write(cluster.dir.path().join("dump"), events.join("\n")).unwrap();
-    let run = |cluster: &Cluster, arguments: &str| reconcile(cluster, "eu-1", arguments).output().unwrap();
+    let run = |cluster: &Cluster, arguments: &str| replay(cluster, "eu-1", arguments).output().unwrap();
     let state = |cluster: &Cluster| Client::new(cluster.announce("eu-1")).scrape(&[1, 2, 3, 4, 5, 6].map(hash));
 
     let output = run(&cluster, "dump --since 10m");
@@ -256,19 +255,19 @@ fn bad_old_and_reordered_events_do_no_harm() {
     assert!(errors(&run(&cluster, "junk")).contains("error: no event is readable"));
     assert!(errors(&run(&cluster, "dump --checkpoint dump")).contains("is not a checkpoint"));
     let admin = SocketAddr::new(cluster.network.ip("eu-1").into(), 7070);
-    assert_eq!(tidings_testkit::http::send(admin, "POST /api/v1/reconcile", "").unwrap().status, 401);
+    assert_eq!(tidings_testkit::http::send(admin, "POST /api/v1/replay", "").unwrap().status, 401);
 
     // A checkpoint does not apply to another file of the same name.
     let peers = |first: u32| (first..first + 100).map(|it| shifted(&events[4], it, 0) + "\n").collect::<String>();
     fs::write(cluster.dir.path().join("peers"), peers(100)).unwrap();
-    let mut slow = reconcile(&cluster, "eu-1", "peers --rate 5").spawn().unwrap();
+    let mut slow = replay(&cluster, "eu-1", "peers --rate 5").spawn().unwrap();
     wait_until("it has a checkpoint", || cluster.dir.path().join("tidings-replay.json").exists());
     let _ = (slow.kill(), slow.wait());
     fs::write(cluster.dir.path().join("peers"), peers(200)).unwrap();
     assert_eq!(summary(&run(&cluster, "peers"))["changed"], 100);
 
     // A follower notices that the node has lost its peers.
-    let mut follower = reconcile(&cluster, "eu-1", "peers --follow --checkpoint follower").spawn().unwrap();
+    let mut follower = replay(&cluster, "eu-1", "peers --follow --checkpoint follower").spawn().unwrap();
     wait_until("it has caught up", || cluster.dir.path().join("follower").exists());
     cluster.signal("eu-1", Signal::KILL);
     let token = format!("admin.token_file={}", cluster.dir.path().join("eu-1/admin-token").display());
@@ -283,14 +282,13 @@ fn bad_old_and_reordered_events_do_no_harm() {
 fn offsets_lost_to_retention_are_an_error() {
     let (broker, event) = (Broker::mock(), sample_events().remove(2));
     let cluster = start(Network::loopback(), &["eu-1"], &[]);
-    let run =
-        |more: &str| reconcile(&cluster, "eu-1", &format!("--brokers {} {more}", broker.address)).output().unwrap();
+    let run = |more: &str| replay(&cluster, "eu-1", &format!("--brokers {} {more}", broker.address)).output().unwrap();
     broker.produce(&format!("junk\n{event}\n"));
     let output = run("");
     assert!(errors(&output).contains("tidings-announces/0 offset 0: malformed event"), "{}", errors(&output));
     assert_eq!(summary(&output)["changed"], 1);
 
-    let follower = reconcile(&cluster, "eu-1", &format!("--brokers {} --follow", broker.address))
+    let follower = replay(&cluster, "eu-1", &format!("--brokers {} --follow", broker.address))
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();

@@ -16,7 +16,7 @@ mod openapi;
 pub(super) mod partitions;
 mod plans;
 pub(super) mod private;
-mod reconcile;
+mod replay;
 mod site;
 pub(super) mod summary;
 mod swarm;
@@ -79,7 +79,7 @@ openapi::routes!(
     private::rotate_token_key,
     private::issue_token,
     private::revoke,
-    reconcile::reconcile,
+    replay::replay,
     site::report_site,
     swarm::get_swarm,
     swarms::list_swarms,

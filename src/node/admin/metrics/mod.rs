@@ -229,7 +229,7 @@ fn snapshots(out: &mut Exposition, status: &SnapshotStatus) {
 
 fn events(out: &mut Exposition, context: &Context) {
     let sample = |(label, count): (&'static str, u64)| ([label], count as f64);
-    out.by_label(&metric::RECONCILED_RECORDS, context.reconciled.lock().by_result().map(sample));
+    out.by_label(&metric::REPLAYED_RECORDS, context.replayed.lock().by_result().map(sample));
     let Some(metrics) = context.events.as_ref().map(|queue| &queue.metrics) else { return };
     out.single(&metric::EVENTS_WRITTEN, metrics.written.load(Relaxed) as f64);
     out.single(&metric::EVENTS_DELIVERED, metrics.delivered.load(Relaxed) as f64);

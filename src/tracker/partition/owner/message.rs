@@ -33,7 +33,7 @@ pub enum OwnerMessage {
     WebRtc(Box<WebRtcRequest>),
     /// Flushes deltas and expires peers.
     Tick,
-    /// Runs a closure. Used by the scans and queries of anti-entropy, the reconciler, snapshots and the admin API.
+    /// Runs a closure. Used by the scans and queries of anti-entropy, event replay, snapshots and the admin API.
     Visit(Visit),
     /// Gives the owner's state to the actor that replaces this one on another thread. No message follows it.
     HandOver(oneshot::Sender<Box<OwnerState>>),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidings_api::{PeerRecord, ReconcileCounts};
+use tidings_api::{PeerRecord, ReplayCounts};
 use tidings_cluster::NodeId;
 use tidings_cluster::link::Class;
 use tidings_cluster::rpc::{RejectReason, ReplicationReply, ReplicationRequest};
@@ -56,13 +56,13 @@ impl Router {
     ///
     /// # Errors
     /// [`Unavailable`] if a partition has no responsive holder. Other records may have been merged.
-    pub async fn reconcile(
+    pub async fn replay(
         &self,
         records: Vec<PeerRecord>,
         region: &str,
         dry_run: bool,
-    ) -> Result<ReconcileCounts, Unavailable> {
-        let (now, mut counts) = (self.clock.now().wall_millis, ReconcileCounts::default());
+    ) -> Result<ReplayCounts, Unavailable> {
+        let (now, mut counts) = (self.clock.now().wall_millis, ReplayCounts::default());
         let mut pending = Vec::with_capacity(records.len());
         for record in records {
             let stamp = Stamp::from_bits(u64::from_be_bytes(record.stamp.0));
@@ -82,7 +82,7 @@ impl Router {
         let (mut merged, mut tried) = (MergeCounts::default(), Vec::new());
         while !pending.is_empty() {
             let groups = self.group_by_holder(std::mem::take(&mut pending), &tried)?;
-            let attempts = groups.iter().map(|(node, records)| self.reconcile_at(node.as_ref(), records, dry_run));
+            let attempts = groups.iter().map(|(node, records)| self.replay_at(node.as_ref(), records, dry_run));
             let results = join_all(attempts).await;
             for ((node, records), result) in groups.into_iter().zip(results) {
                 match result {
@@ -95,7 +95,7 @@ impl Router {
             }
         }
         let MergeCounts { kept, changed, expired, rejected, .. } = merged;
-        Ok(ReconcileCounts { changed, unchanged: kept.saturating_sub(changed), expired, rejected, ..counts })
+        Ok(ReplayCounts { changed, unchanged: kept.saturating_sub(changed), expired, rejected, ..counts })
     }
 
     /// Groups records by their next holder.
@@ -117,13 +117,13 @@ impl Router {
             .collect())
     }
 
-    async fn reconcile_at(&self, node: Option<&NodeId>, records: &[Restored], dry_run: bool) -> Option<MergeCounts> {
+    async fn replay_at(&self, node: Option<&NodeId>, records: &[Restored], dry_run: bool) -> Option<MergeCounts> {
         let records = encode(records);
-        let Some(node) = node else { return self.reconcile_here(&records, dry_run).await.ok() };
+        let Some(node) = node else { return self.replay_here(&records, dry_run).await.ok() };
         let link = self.routes().and_then(|routes| Some(routes.remote(routes.table.index_of(node)?)?.link.clone()))?;
-        let request = ReplicationRequest::Reconcile { dry_run, records: records.into() };
+        let request = ReplicationRequest::Replay { dry_run, records: records.into() };
         match link.call(Class::Bulk, &request, link.timeout(RPC_TIMEOUT)).await {
-            Ok(ReplicationReply::Reconciled { kept, changed, expired, rejected }) => {
+            Ok(ReplicationReply::Replayed { kept, changed, expired, rejected }) => {
                 Some(MergeCounts { kept, changed, expired, rejected, ahead: 0 })
             }
             _ => None,
@@ -131,7 +131,7 @@ impl Router {
     }
 
     /// Merges packed records on this node's owners. Nothing is merged unless it holds all their partitions.
-    pub(super) async fn reconcile_here(&self, records: &[u8], dry_run: bool) -> Result<MergeCounts, RejectReason> {
+    pub(super) async fn replay_here(&self, records: &[u8], dry_run: bool) -> Result<MergeCounts, RejectReason> {
         let (owners, mut counts) = (&self.owners, MergeCounts::default());
         let mut visits = BTreeMap::<_, Vec<(_, RecordBatch)>>::new();
         {
@@ -152,7 +152,7 @@ impl Router {
         let replicate_with = self.cluster.is_some().then(|| owners.hasher());
         for (partition, batch) in visits.into_values().flatten() {
             let merged = owners.visit(partition, move |partitions, now| {
-                serving::reconcile(&batch, dry_run, replicate_with, partitions, now)
+                serving::replay(&batch, dry_run, replicate_with, partitions, now)
             });
             counts += merged.await.ok_or(RejectReason::Overloaded)?;
         }

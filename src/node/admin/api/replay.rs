@@ -1,4 +1,4 @@
-//! `/api/v1/reconcile`: restores peers from announce events.
+//! `/api/v1/replay`: restores peers from announce events.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, HeaderMap};
 use axum::response::Response;
-use tidings_api::{MAX_RECONCILE_BATCH, MESSAGE_PACK, Problem, ReconcileReport, ReconcileRequest};
+use tidings_api::{MAX_REPLAY_BATCH, MESSAGE_PACK, Problem, ReplayReport, ReplayRequest};
 use tidings_tracker::workers::run_blocking;
 
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody};
@@ -18,18 +18,18 @@ use crate::admin::state::AdminState;
 /// The greater stamp wins, so records may be repeated and sent in any order.
 #[utoipa::path(
     post,
-    path = "/api/v1/reconcile",
+    path = "/api/v1/replay",
     params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
-    request_body = ReconcileRequest,
+    request_body = ReplayRequest,
     responses(
-        (status = OK, body = ReconcileReport),
+        (status = OK, body = ReplayReport),
         AuthResponses,
         BodyResponses,
         (status = SERVICE_UNAVAILABLE, description = "A partition has no responsive holder; repeat the request",
             body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn reconcile(
+pub(super) async fn replay(
     _: Authorized,
     State(state): State<Arc<AdminState>>,
     headers: HeaderMap,
@@ -37,26 +37,26 @@ pub(super) async fn reconcile(
 ) -> Response {
     let invalid = |detail: String| problem(StatusCode::BAD_REQUEST, &detail);
     let is_packed = headers.get(CONTENT_TYPE).is_some_and(|kind| kind == MESSAGE_PACK);
-    let ReconcileRequest { records, dry_run } = match run_blocking(move || parse(&body, is_packed)).await {
+    let ReplayRequest { records, dry_run } = match run_blocking(move || parse(&body, is_packed)).await {
         Ok(request) => request,
-        Err(place) => return invalid(format!("invalid request body {place}: expected a ReconcileRequest")),
+        Err(place) => return invalid(format!("invalid request body {place}: expected a ReplayRequest")),
     };
-    if records.len() > MAX_RECONCILE_BATCH {
-        return invalid(format!("at most {MAX_RECONCILE_BATCH} records are allowed in one request"));
+    if records.len() > MAX_REPLAY_BATCH {
+        return invalid(format!("at most {MAX_REPLAY_BATCH} records are allowed in one request"));
     }
     let (context, region) = (&state.context, state.context.settings.node.region.clone());
-    let Ok(records) = context.router.reconcile(records, &region, dry_run).await else {
+    let Ok(records) = context.router.replay(records, &region, dry_run).await else {
         return problem(StatusCode::SERVICE_UNAVAILABLE, "a partition has no responsive holder; see `tidings status`");
     };
     if !dry_run {
-        *context.reconciled.lock() += records;
+        *context.replayed.lock() += records;
     }
     let peer_ttl_seconds = context.http.access.emergency().peer_ttl(context.clock.uptime());
-    ok(&ReconcileReport { records, region, peer_ttl_seconds, incarnation: context.incarnation })
+    ok(&ReplayReport { records, region, peer_ttl_seconds, incarnation: context.incarnation })
 }
 
 /// The error only locates the problem, because serde's messages quote values, which may be addresses.
-fn parse(body: &[u8], is_packed: bool) -> Result<ReconcileRequest, String> {
+fn parse(body: &[u8], is_packed: bool) -> Result<ReplayRequest, String> {
     if is_packed {
         tidings_cluster::rpc::decode(body).map_err(|_| "in MessagePack".into())
     } else {

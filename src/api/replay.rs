@@ -8,16 +8,16 @@ use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use utoipa::ToSchema;
 
-/// Maximum number of records in a [`ReconcileRequest`].
-pub const MAX_RECONCILE_BATCH: usize = 8000;
+/// Maximum number of records in a [`ReplayRequest`].
+pub const MAX_REPLAY_BATCH: usize = 8000;
 
-/// Content type of a [`ReconcileRequest`] as rmp-serde encodes it, which costs a fraction of the CPU time of JSON.
+/// Content type of a [`ReplayRequest`] as rmp-serde encodes it, which costs a fraction of the CPU time of JSON.
 pub const MESSAGE_PACK: &str = "application/vnd.msgpack";
 
-/// Body of `POST /api/v1/reconcile`.
+/// Body of `POST /api/v1/replay`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ReconcileRequest {
+pub struct ReplayRequest {
     /// At most 8,000 records, in any order. May be empty.
     #[schema(max_items = 8000)]
     pub records: Vec<PeerRecord>,
@@ -50,11 +50,11 @@ pub struct PeerRecord {
     pub user_client: Option<Hex<8>>,
 }
 
-/// Result of a [`ReconcileRequest`].
+/// Result of a [`ReplayRequest`].
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-pub struct ReconcileReport {
+pub struct ReplayReport {
     /// What happened to the records.
-    pub records: ReconcileCounts,
+    pub records: ReplayCounts,
     /// The node's region.
     pub region: String,
     /// Current lifetime of a peer. Older events have no effect.
@@ -65,7 +65,7 @@ pub struct ReconcileReport {
 
 /// Numbers of records by result. Each record is in exactly one of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
-pub struct ReconcileCounts {
+pub struct ReplayCounts {
     /// Records that added, updated or removed a peer.
     pub changed: u64,
     /// Records that the cluster already had, or had a newer version of.
@@ -80,7 +80,7 @@ pub struct ReconcileCounts {
     pub invalid: u64,
 }
 
-impl ReconcileCounts {
+impl ReplayCounts {
     /// Returns each count with the name of its field.
     pub fn by_result(&self) -> [(&'static str, u64); 6] {
         [
@@ -94,7 +94,7 @@ impl ReconcileCounts {
     }
 }
 
-impl AddAssign for ReconcileCounts {
+impl AddAssign for ReplayCounts {
     fn add_assign(&mut self, other: Self) {
         self.changed += other.changed;
         self.unchanged += other.unchanged;
