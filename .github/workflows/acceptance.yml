@@ -1,8 +1,6 @@
 name: Acceptance
 
 on:
-  schedule:
-    - cron: "17 2 * * *"
   workflow_dispatch:
 
 permissions:
@@ -24,7 +22,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # Some scenarios build earlier commits.
+          # deploy-upgrade builds the previous version.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
       - run: apt-get update && apt-get install -y docker.io docker-compose && service docker start
