@@ -155,10 +155,11 @@ mod tests {
     use axum::Extension;
     use axum::routing::get;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::time::advance;
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn accept_backs_off_after_errors() {
         let mut results = [Err(io::Error::other("first")), Err(io::Error::other("second")), Ok(7)].into_iter();
         let start = Instant::now();
@@ -166,8 +167,19 @@ mod tests {
         assert!(start.elapsed() >= 2 * ACCEPT_BACKOFF);
     }
 
-    #[tokio::test]
-    async fn idle_connections_give_way_to_a_request() {
+    async fn assert_served(addr: SocketAddr) {
+        let mut client = TcpStream::connect(addr).await.unwrap();
+        client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with(&format!("{} {addr}", client.local_addr().unwrap())), "{response}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_connections_give_way_to_a_request_or_expire() {
+        // While a blocking task runs, the paused clock moves only by `advance`, and not during waits for sockets.
+        let (release, hold) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || hold.recv_timeout(Duration::from_secs(60)));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let echo = async |Extension(addrs): Extension<ConnectionAddrs>| format!("{} {}", addrs.remote, addrs.local);
@@ -176,15 +188,28 @@ mod tests {
         let server = tokio::spawn(serve(listener, router, Duration::from_secs(60), shutdown.clone()));
 
         let mut idle = Vec::new();
-        for _ in 0..MAX_CONNECTIONS + 40 {
+        for _ in 0..MAX_CONNECTIONS - 1 {
             idle.push(TcpStream::connect(addr).await.unwrap());
         }
-        let mut client = TcpStream::connect(addr).await.unwrap();
-        client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-        let mut response = String::new();
-        timeout(HEADER_READ_TIMEOUT / 2, client.read_to_string(&mut response)).await.unwrap().unwrap();
-        assert!(response.ends_with(&format!("{} {addr}", client.local_addr().unwrap())), "{response}");
+        // Connections are accepted in order, so this shows that all are open.
+        assert_served(addr).await;
+        advance(2 * EVICTION_DELAY).await;
 
+        let start = Instant::now();
+        for _ in 0..40 {
+            idle.push(TcpStream::connect(addr).await.unwrap());
+        }
+        assert_served(addr).await;
+        assert_eq!(idle[0].read(&mut [0]).await.unwrap(), 0);
+        assert_eq!(start.elapsed(), Duration::ZERO, "the oldest connection was not evicted");
+
+        advance(2 * HEADER_READ_TIMEOUT).await;
+        for stream in &mut idle {
+            assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
+        }
+        assert_eq!(start.elapsed(), 2 * HEADER_READ_TIMEOUT, "idle connections did not expire");
+
+        drop(release);
         shutdown.cancel();
         server.await.unwrap();
     }

@@ -91,6 +91,16 @@ mod tests {
     }
 
     #[test]
+    fn watch_expires_unless_it_is_renewed() {
+        let watches = Watches::default();
+        let lease = Duration::from_secs(10);
+        let matching_at = |second| watches.matching(&by_user(1, Duration::from_secs(second)));
+        watches.start(7, Subject::User(1), lease, Duration::ZERO).unwrap();
+        watches.start(7, Subject::User(1), lease, Duration::from_secs(5)).unwrap();
+        assert_eq!([14, 15].map(matching_at), [Some(7), None]);
+    }
+
+    #[test]
     fn watches_are_bounded_in_number_rate_and_time() {
         let watches = Watches::default();
         let start = |id, now| watches.start(id, Subject::User(id as u32), Duration::MAX, now);

@@ -216,6 +216,14 @@ mod tests {
     }
 
     #[test]
+    fn pause_of_this_node_ends_an_overlap() {
+        let mut node = Node::settled_with('A');
+        assert_eq!(node.choose('B', "", 1), ("BA".into(), 0));
+        node.now += Duration::from_secs(5);
+        assert_eq!(node.choose('B', "", 1), ("B".into(), 2500));
+    }
+
+    #[test]
     fn lease_survives_a_return_only_if_its_owner_has_missed_nothing() {
         for (unreachable, lease) in [("", Some(())), ("A", None)] {
             let mut node = Node::settled_with('A');

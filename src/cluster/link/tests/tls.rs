@@ -1,5 +1,8 @@
 //! Mutual TLS.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -90,6 +93,27 @@ async fn connects_with_common_ca() {
         let reply = link.call(class, &announces(&long), TEST_TIMEOUT).await;
         assert_eq!(reply, Ok(TrackerReply::Announces(ByteBuf::from(long.clone()))));
     }
+}
+
+#[tokio::test]
+async fn revocation_applies_before_the_periodic_check() {
+    let [mut a, b] = pair();
+    let is_listed = Arc::new(AtomicBool::new(false));
+    let list = is_listed.clone();
+    let by_list: Verify =
+        Arc::new(move |_, _| if list.load(Relaxed) { IdentityProof::Revoked } else { IdentityProof::Proven });
+    let Security::Tls { verify, .. } = &mut a.security else { panic!("the link is not secured") };
+    *verify = by_list;
+    let a = Node::start(a).await;
+    let b = Node::start(b).await;
+    let link = up(&a.links, b.target("b")).await;
+    assert!(!link.is_revoked());
+
+    tokio::time::pause();
+    is_listed.store(true, Relaxed);
+    a.links.reverify();
+    tokio::time::sleep(SECOND / 100).await;
+    assert!(link.is_revoked());
 }
 
 /// Waits until both nodes have seen the handshake fail, and returns the reason.

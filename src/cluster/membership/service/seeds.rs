@@ -111,7 +111,23 @@ async fn resolve(index: usize, config: MembershipConfig, shared: Arc<SharedMembe
             }
         }
         let is_alone = shared.status.lock().live <= 1;
-        delay = if is_alone { MIN_LOOKUP_INTERVAL } else { MAX_LOOKUP_INTERVAL.min(delay * 2) };
+        delay = next_lookup_delay(delay, is_alone);
         sleep(delay).await;
+    }
+}
+
+fn next_lookup_delay(previous: Duration, is_alone: bool) -> Duration {
+    if is_alone { MIN_LOOKUP_INTERVAL } else { MAX_LOOKUP_INTERVAL.min(previous * 2) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lookups_back_off_only_in_a_cluster() {
+        let next = |seconds, is_alone| next_lookup_delay(Duration::from_secs(seconds), is_alone).as_secs();
+        assert_eq!([next(1, true), next(30, true)], [1, 1]);
+        assert_eq!([next(1, false), next(16, false)], [2, 30]);
     }
 }

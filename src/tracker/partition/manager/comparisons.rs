@@ -314,6 +314,24 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn reconnected_node_is_compared_twice_before_its_regular_turn() {
+        let mut view = View::new(["eu-1", "eu-2"].map(member)).await;
+        view.refresh(Duration::ZERO);
+        view.connect().await;
+        let mut comparisons = Comparisons::default();
+        comparisons.regular.due = COMPARISON_INTERVAL;
+        comparisons.node_reconnected("eu-2".into(), Duration::ZERO);
+        let mut compared_at = Vec::new();
+        for second in 0..30 {
+            for partition in start(&mut comparisons, &view, second) {
+                comparisons.finished(partition, Ok(&PullReport::default()), Duration::from_secs(second));
+                compared_at.push(second);
+            }
+        }
+        assert_eq!(compared_at, [1, 4]);
+    }
+
+    #[tokio::test]
     async fn skips_comparison_with_former_holder() {
         let mut view = View::new([member("eu-1"), newcomer("eu-2")]).await;
         view.refresh(Duration::ZERO);
