@@ -14,7 +14,7 @@ use super::binary::binary;
 use super::http;
 use super::metrics::Metrics;
 use super::network::Network;
-use super::wait::{wait_for, wait_for_ok};
+use super::wait::{wait_for, wait_for_ok, wait_until};
 
 /// The nodes that have a file in `cluster-configs/`.
 pub const SIX_NODES: [&str; 6] = ["eu-1", "eu-2", "us-1", "us-2", "ap-1", "ap-2"];
@@ -174,6 +174,18 @@ impl Cluster {
     /// Returns the number of replies sent without a replica's acknowledgement. Their peers may be lost with the node.
     pub fn unreplicated(&self, node: &str) -> u64 {
         self.metric(node, "tidings_unreplicated_replies_total", &[]) as u64
+    }
+
+    /// Returns the number of records that `nodes` have received by anti-entropy rather than by replication.
+    pub fn repaired_records(&self, nodes: &[&str]) -> u64 {
+        let repaired = |node: &&str| self.metric(node, "tidings_cluster_pulled_records_total", &["purpose=\"repair\""]);
+        nodes.iter().map(repaired).sum::<f64>() as u64
+    }
+
+    /// Waits until a node stores at least `count` peers.
+    #[track_caller]
+    pub fn wait_for_peers(&self, node: &str, count: u64) {
+        wait_until(&format!("{node} stores {count} peers"), || self.metric(node, "tidings_peers", &[]) as u64 >= count);
     }
 
     /// Returns the address of a node's UDP and HTTP frontends.

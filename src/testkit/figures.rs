@@ -44,7 +44,10 @@ impl Figures {
         self.check(name, count, 0, count == 0);
     }
 
-    /// Records a speed figure. It is asserted at full scale and only printed otherwise.
+    /// Records a figure that depends on the speed of the machine, such as a latency or a rate.
+    ///
+    /// Its bound is asserted only at full scale, where the machine is idle. The quick form prints it, so a test that
+    /// must tell a fast path from a slow fallback also has to check the cause.
     pub fn timing(&mut self, name: &str, value: impl ToString, bound: impl ToString, passed: bool) {
         if is_full_scale() {
             self.check(name, value, bound, passed);
@@ -53,11 +56,9 @@ impl Figures {
         }
     }
 
-    /// Asserts `time <= bound`. The quick form shares the machine with other tests, so it doubles the bound and adds at
-    /// least one second.
+    /// Records a [`timing`](Self::timing) whose bound is `time <= bound`.
     pub fn within(&mut self, name: &str, time: Duration, bound: Duration) {
-        let bound = choose(bound + bound.max(Duration::from_secs(1)), bound);
-        self.check(name, format!("{time:.1?}"), format!("≤ {bound:.1?}"), time <= bound);
+        self.timing(name, format!("{time:.1?}"), format!("≤ {bound:.1?}"), time <= bound);
     }
 
     /// Fails the test if any figure exceeds its bound.

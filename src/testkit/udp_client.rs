@@ -1,12 +1,11 @@
 //! A UDP client (BEP 15) that shares no code with the tracker.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::time::Duration;
+
+use super::wait::WAIT_TIMEOUT;
 
 pub const CONNECT_MAGIC: u64 = 0x417_2710_1980;
 pub const HASH: [u8; 20] = *b"\x12\x34an info hash \xff\x00\x01 +";
-/// Reply timeout per attempt. On loopback, datagrams are lost only when a buffer is full.
-const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub const CONNECT: u32 = 0;
 pub const ANNOUNCE: u32 = 1;
@@ -151,7 +150,7 @@ pub fn socket(tracker: SocketAddr) -> UdpSocket {
 fn socket_at(tracker: SocketAddr, source: IpAddr) -> UdpSocket {
     let socket = UdpSocket::bind(SocketAddr::new(source, 0)).unwrap();
     socket.connect(tracker).unwrap();
-    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     socket
 }
 

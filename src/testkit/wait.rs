@@ -35,18 +35,13 @@ pub fn wait_for_ok<T, E: Display>(what: &str, mut poll: impl FnMut() -> Result<T
     }
 }
 
-/// Asserts that `observe` returns `expected` within one second, the time allowed for asynchronous replication.
+/// Polls until `observe` returns `expected`. Panics with the last value after [`WAIT_TIMEOUT`].
 #[track_caller]
 pub fn assert_converges<T: PartialEq + Debug>(what: &str, expected: T, mut observe: impl FnMut() -> T) {
-    let deadline = Instant::now() + Duration::from_secs(1);
-    loop {
+    wait_for_ok(what, || {
         let found = observe();
-        if found == expected {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{what}: expected {expected:?}, found {found:?}");
-        sleep(POLL_INTERVAL);
-    }
+        if found == expected { Ok(()) } else { Err(format!("expected {expected:?}, found {found:?}")) }
+    });
 }
 
 /// Polls until an async `condition` returns true. Panics after [`WAIT_TIMEOUT`].

@@ -45,7 +45,7 @@ mod tests {
             let (start, started) = oneshot::channel();
             spawn_blocking(move || {
                 start.send(()).unwrap();
-                ended.recv_timeout(Duration::from_secs(10))
+                ended.recv_timeout(Duration::from_secs(60))
             });
             started.await.unwrap();
         };

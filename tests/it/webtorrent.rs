@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tidings_testkit::binary::command;
+use tidings_testkit::figures::Figures;
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
-use tidings_testkit::wait::wait_until;
+use tidings_testkit::wait::{WAIT_TIMEOUT, wait_until};
 use tidings_testkit::websocket_client::{Client, SDP, announce, answer, id};
 use tokio_tungstenite::tungstenite::Message;
 
@@ -257,14 +258,19 @@ fn exhausted_seeder_is_asked_to_announce_early_unless_it_is_a_browser() {
 #[ignore = "slow"]
 fn silent_client_is_dropped_soon_after_an_offer() {
     let tracker = start(&[]);
-    let _silent = join(&tracker, "silent", 0);
+    let mut silent = join(&tracker, "silent", 0);
     let mut leecher = Client::connect(tracker.http[0]);
+    // Longer than the silence after which an offer comes with a ping.
     std::thread::sleep(Duration::from_secs(6));
     let began = Instant::now();
     leecher.request(&announce("t", "leecher", 1, 1));
+    // The client would send its pong only with the next read.
+    assert!(silent.0.read().unwrap().is_ping(), "no ping precedes the offer");
     wait_until("the silent peer is gone", || leecher.scrape("t") == [0, 1]);
+    let mut figures = Figures::default();
     // Without the offer, it would have had 34 s more.
-    assert!(began.elapsed() < Duration::from_secs(25), "{:?}", began.elapsed());
+    figures.within("time to drop a silent client", began.elapsed(), Duration::from_secs(25));
+    figures.assert_passed();
 }
 
 #[test]
@@ -275,12 +281,15 @@ fn peer_that_stops_announcing_expires_on_a_busy_socket() {
     let mut client = join(&tracker, "p", 0);
     let began = Instant::now();
     while client.scrape("t") == [1, 0] {
-        assert!(began.elapsed() < Duration::from_secs(200), "the peer has not expired");
+        assert!(began.elapsed() < Duration::from_mins(3) + WAIT_TIMEOUT, "the peer has not expired");
         assert_eq!(client.request(&announce("u", "p", 0, 0))["complete"], 1);
         std::thread::sleep(Duration::from_secs(2));
     }
     assert!(began.elapsed() > Duration::from_secs(175), "{:?}", began.elapsed());
     assert_eq!(client.scrape("u"), [1, 0]);
+    let mut figures = Figures::default();
+    figures.within("time until the peer expires", began.elapsed(), Duration::from_secs(200));
+    figures.assert_passed();
 }
 
 #[test]

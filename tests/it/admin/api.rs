@@ -1,6 +1,5 @@
 //! The node and swarm resources, routing, and the admin server's protections.
 
-use std::io::ErrorKind;
 use std::io::{Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +8,6 @@ use tidings_common::clock::SystemClock;
 use tidings_node::server::{Node, StartError};
 use tidings_protocol::{Event, InfoHash};
 use tidings_testkit::wait::eventually;
-use tokio::net::TcpStream;
 
 use super::{HASH, announce, get, get_json, node, request, settings};
 
@@ -144,23 +142,6 @@ async fn node_without_token_rejects_leave() {
     let (node, admin) = node(settings()).await;
     let (status, _, body) = request(admin, "POST /api/v1/leave").await;
     assert!(status == 403 && body.contains("admin.token_file"), "{status} {body}");
-    node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_connections_are_limited_and_expire() {
-    let (node, admin) = node(settings()).await;
-    let mut silent = Vec::new();
-    for _ in 0..80 {
-        silent.push(TcpStream::connect(admin).await.unwrap());
-    }
-    assert_eq!(get(admin, "/healthz").await.0, 200);
-    let is_open = |stream: &&TcpStream| stream.try_read(&mut [0]).is_err_and(|it| it.kind() == ErrorKind::WouldBlock);
-    let open = || silent.iter().filter(is_open).count();
-    eventually("the connections beyond the limit are closed", async || open() < 80).await;
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    assert!((1..=64).contains(&open()), "{} are open", open());
-    eventually("the others expire", async || open() == 0).await;
     node.stop().await;
 }
 

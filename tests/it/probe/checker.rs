@@ -1,7 +1,5 @@
 //! The edge agents' health checker against a real node.
 
-use std::time::Duration;
-
 use serde_json::Value;
 use tidings_common::clock::SystemClock;
 use tidings_probe::{CheckError, Checker};
@@ -9,7 +7,7 @@ use tidings_protocol::health_check;
 use tidings_testkit::binary::command;
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
-use tidings_testkit::wait::wait_until;
+use tidings_testkit::wait::{WAIT_TIMEOUT, wait_until};
 
 /// Starts a node with id `a` and returns its UDP and HTTP URLs.
 fn start(max_peers: usize) -> (TrackerProcess, [String; 2]) {
@@ -21,7 +19,7 @@ fn start(max_peers: usize) -> (TrackerProcess, [String; 2]) {
 
 async fn check(node: &str, urls: &[&str]) -> Result<(), CheckError> {
     let targets = urls.iter().map(|url| url.parse().unwrap()).collect();
-    Checker::new(targets, Duration::from_secs(5), rand::make_rng()).unwrap().check(node, &SystemClock::start()).await
+    Checker::new(targets, WAIT_TIMEOUT, rand::make_rng()).unwrap().check(node, &SystemClock::start()).await
 }
 
 #[tokio::test]

@@ -1,7 +1,6 @@
 //! A failing collector must not delay announces or shutdown.
 
 use std::net::TcpListener;
-use std::time::{Duration, Instant};
 
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Client, leecher};
@@ -10,21 +9,20 @@ use tidings_testkit::wait::wait_for;
 use super::FAST_EXPORT;
 use super::receiver::Receiver;
 
-/// The OTLP exporter's default timeout.
-const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// An hour, so that an announce or a shutdown that waits for an export hangs.
+const EXPORT_TIMEOUT: (&str, &str) = ("OTEL_EXPORTER_OTLP_TIMEOUT", "3600000");
 
 fn start(endpoint: &str) -> TrackerProcess {
     let settings = ["announce.threads=1".to_owned(), "telemetry.sample_ratio=1".into(), endpoint.to_owned()];
-    let variables = [FAST_EXPORT[0], ("OTEL_BSP_MAX_QUEUE_SIZE", "256"), ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "64")];
+    let variables =
+        [FAST_EXPORT[0], EXPORT_TIMEOUT, ("OTEL_BSP_MAX_QUEUE_SIZE", "256"), ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "64")];
     TrackerProcess::start_with(None, &settings, &variables)
 }
 
-/// Announces `count` peers and asserts that none of them waited for an export to time out.
 fn announce_all(client: &Client, count: u16) {
-    let began = Instant::now();
-    (1..=count).for_each(|port| _ = client.announce(&leecher(port)));
-    let took = began.elapsed();
-    assert!(took < EXPORT_TIMEOUT, "{count} announces took {took:?}");
+    for port in 1..=count {
+        client.announce(&leecher(port));
+    }
 }
 
 fn dropped(tracker: &TrackerProcess) -> f64 {

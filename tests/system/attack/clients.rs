@@ -9,6 +9,7 @@ use tidings_protocol::udp::{
     parse_response,
 };
 use tidings_protocol::{Counts, Event, Family, InfoHash, PeerAddr, bencode};
+use tidings_testkit::wait::WAIT_TIMEOUT;
 
 /// The swarm shared by all well-behaved clients.
 pub const SWARM: InfoHash = InfoHash(*b"good clients in here");
@@ -16,7 +17,6 @@ pub const SWARM: InfoHash = InfoHash(*b"good clients in here");
 const EXPECTED_PEERS: [(u16, bool); 2] = [(50_001, true), (50_002, false)];
 /// The port that clients announce.
 const PORT: u16 = 50_000;
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connection ids are valid for two minutes; clients should fetch a new one after one minute (BEP 15).
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 
@@ -146,7 +146,7 @@ impl UdpClient {
         encode(&mut request, TransactionId(self.next_id));
         self.socket.send(&request).unwrap();
         let sent = Instant::now();
-        while let Some(left) = REQUEST_TIMEOUT.checked_sub(sent.elapsed()).filter(|left| !left.is_zero()) {
+        while let Some(left) = WAIT_TIMEOUT.checked_sub(sent.elapsed()).filter(|left| !left.is_zero()) {
             self.socket.set_read_timeout(Some(left)).unwrap();
             let mut buffer = [0; 2048];
             let len = match self.socket.recv(&mut buffer) {
@@ -215,9 +215,9 @@ impl HttpClient {
 }
 
 fn open(target: SocketAddr) -> std::io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&target, REQUEST_TIMEOUT)?;
+    let stream = TcpStream::connect_timeout(&target, WAIT_TIMEOUT)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     Ok(stream)
 }
 

@@ -62,9 +62,11 @@ fn flood() {
     figures.timing("flood rate / capacity", format!("{factor:.1}"), "≥ 10", factor >= ATTACK_FACTOR);
     let control = unprotected.availability(Duration::ZERO);
     figures.check("availability without the rules", percent(control), "< 90 %", control < 0.9);
+    let blocked = blocked_attackers();
+    figures.check("attackers blocked", blocked, "> 0", blocked > 0);
     // The last rule drops excess packets from any source, so availability is a ratio by design.
     let [overall, steady] = [Duration::ZERO, DETECTION_TIME].map(|from| protected.availability(from));
-    figures.check("availability after detection", percent(steady), "≥ 99 %", steady >= 0.99);
+    figures.timing("availability after detection", percent(steady), "≥ 99 %", steady >= 0.99);
     figures.timing("availability including detection", percent(overall), "≥ 99 %", overall >= 0.99);
     figures.assert_passed();
     assert!(overall > control, "the rules did not improve availability");
@@ -89,6 +91,13 @@ fn install_rules(target: SocketAddr, capacity: f64, sources: u32) {
     fs::write(file.path(), rules).unwrap();
     let output = Command::new("nft").arg("-f").arg(file.path()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Returns the number of [`Attacker`]s that the rules have identified.
+fn blocked_attackers() -> usize {
+    let output = Command::new("nft").args(["list", "set", "inet", "tidings", "flooders"]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).matches("127.128.").count()
 }
 
 /// Measures the node's capacity in responses per second.

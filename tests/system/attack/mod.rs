@@ -26,6 +26,7 @@ const HTTP_ATTACKERS: u64 = 4;
 const IDLE_CONNECTIONS: usize = 700;
 const SLOW_CONNECTIONS: usize = 100;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_LATENCY: Duration = Duration::from_secs(2);
 /// Maximum memory growth in bytes, mostly for the swarms and connections that the limits allow.
 const MAX_MEMORY_GROWTH: u64 = 64 << 20;
 
@@ -144,6 +145,7 @@ fn check_malformed_traffic() {
         println!("{transport} clients: {stats:?}");
         figures.check(&format!("{transport} client responses"), stats.responses, "≥ 100", stats.responses >= 100);
         figures.zero(&format!("{transport} client failures"), stats.failures);
+        figures.within(&format!("{transport} client max latency"), stats.max_latency, MAX_LATENCY);
     }
     let checked = report.udp_attackers.unverified_replies.load(Relaxed);
     figures.check("replies checked for amplification", checked, "> 0", checked > 0);
@@ -213,4 +215,7 @@ fn connection_limit_evicts_only_idle_connections() {
     // New connections are accepted too.
     http.round();
     assert_eq!((udp.stats.failures, http.stats.failures), (0, 0));
+    let mut figures = Figures::default();
+    figures.within("client max latency", udp.stats.max_latency.max(http.stats.max_latency), MAX_LATENCY);
+    figures.assert_passed();
 }

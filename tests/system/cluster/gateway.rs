@@ -76,6 +76,7 @@ fn survives_loss_of_gateway_or_holders() {
     }
     cluster.signal("eu-3", Signal::KILL);
     assert_converges("peers after the gateway was killed", all + 100, || count_leechers(&cluster, swarms, "eu-2"));
+    figures.zero("peers that arrived by repair", cluster.repaired_records(&["eu-1", "eu-2"]));
     start_gateway(&mut cluster, &["eu-1", "eu-2"]);
     for number in 0..swarms {
         announce(number, 7000);

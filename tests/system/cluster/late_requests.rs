@@ -1,7 +1,7 @@
 //! Announces queued at a paused node must not override newer announces sent to another node.
 
 use std::io::Write as _;
-use std::net::{SocketAddr, TcpStream, UdpSocket};
+use std::net::{SocketAddr, TcpStream};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -23,12 +23,7 @@ fn client_addr(cluster: &Cluster) -> SocketAddr {
 }
 
 fn client(cluster: &Cluster, node: &str) -> Client {
-    let socket = UdpSocket::bind(client_addr(cluster)).unwrap();
-    socket.connect(cluster.announce(node)).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-    let mut client = Client { socket, id: 0 };
-    client.connect();
-    client
+    Client::from_address(cluster.announce(node), client_addr(cluster).ip())
 }
 
 /// Queues an announce per peer at the paused eu-1, sends a newer one to eu-2, and checks that the newer one wins.

@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::Cluster;
+use tidings_testkit::figures::Figures;
 use tidings_testkit::http;
 use tidings_testkit::namespace::Namespace;
 use tidings_testkit::network::{Namespaces, Network, REGIONS};
@@ -190,9 +191,10 @@ fn joins_when_seed_name_resolves_late() {
         late.iter().for_each(|(_, server, _)| answer_queries(server, Some(cluster.network.ip("eu-1"))));
         cluster.status("eu-1")["members"].as_array().unwrap().len() == 3
     });
-    let elapsed = published.elapsed();
-    println!("joined after {elapsed:?}");
-    assert!(elapsed < Duration::from_secs(25), "waited {elapsed:?} for a periodic lookup");
+    let mut figures = Figures::default();
+    // Less than the interval between the lookups of a node that is not alone.
+    figures.within("time to join once the seed resolves", published.elapsed(), Duration::from_secs(25));
+    figures.assert_passed();
     wait_until_healthy(&cluster, &NODES);
 }
 

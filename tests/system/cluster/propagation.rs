@@ -26,6 +26,14 @@ fn time_until_seen(client: &Client, swarm: [u8; 20], peer: SocketAddr) -> Durati
     })
 }
 
+/// Checks that replication works. Without it, each of the `records` new records would have been repaired somewhere.
+///
+/// A few repairs are harmless: a comparison may fetch a changed record while its delta is in flight.
+fn check_replicated(figures: &mut Figures, cluster: &Cluster, records: u64) {
+    let repaired = cluster.repaired_records(&SIX_NODES);
+    figures.check("records that arrived by repair", repaired, format!("< {records}"), repaired < records);
+}
+
 #[test]
 #[ignore = "slow"]
 fn peers_propagate_to_all_nodes() {
@@ -33,6 +41,7 @@ fn peers_propagate_to_all_nodes() {
     let clients: HashMap<_, _> = SIX_NODES.map(|node| (node, Client::new(cluster.announce(node)))).into();
     let region = |node: &str| node.split_once('-').unwrap().0.to_owned();
     let (mut same_region, mut cross_region) = (Duration::ZERO, Duration::ZERO);
+    let mut peers = 0;
     for round in 0..choose(3, 20) {
         for (number, from) in SIX_NODES.into_iter().enumerate() {
             for (at, to) in SIX_NODES.into_iter().enumerate().filter(|(_, to)| *to != from) {
@@ -49,10 +58,12 @@ fn peers_propagate_to_all_nodes() {
                 let elapsed = time_until_seen(&clients[to], swarm, peer);
                 let max_latency = if region(from) == region(to) { &mut same_region } else { &mut cross_region };
                 *max_latency = elapsed.max(*max_latency);
+                peers += 1;
             }
         }
     }
     let mut figures = Figures::default();
+    check_replicated(&mut figures, &cluster, peers);
     figures.within("max propagation delay within a region", same_region, Duration::from_millis(100));
     figures.within("max propagation delay across regions", cross_region, Duration::from_millis(500));
     figures.assert_passed();
@@ -97,6 +108,7 @@ fn scrape_counts_agree_on_all_nodes() {
     }
     // Includes the time of the scrapes themselves.
     let elapsed = announced.elapsed();
+    check_replicated(&mut figures, &cluster, swarms.len() as u64);
     figures.within("convergence of the counts of 140 swarms", elapsed, Duration::from_millis(500));
     figures.assert_passed();
 }

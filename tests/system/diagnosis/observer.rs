@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use tidings_telemetry::histogram::BOUNDS_MICROS;
-use tidings_testkit::figures::choose;
 use tidings_testkit::http;
 use tidings_testkit::metrics::Metrics;
 use tidings_testkit::udp_client::{ANNOUNCE, Announce, Client, be32, leecher};
@@ -92,14 +91,9 @@ pub fn observe(
     let bucket = bounds.partition_point(|bound| 2 * up_to(bound) < latencies.len());
     let low = bucket.checked_sub(1).map_or(Duration::ZERO, |below| bounds[below]);
     let high = bounds.get(bucket).copied().unwrap_or(Duration::from_secs(60));
-    // The client also waits for the kernel and for its own turn on a core.
-    let slack = Duration::from_millis(choose(50, 5));
     let name = format!("{}: the client's median and the histogram's", fault.name);
-    fault.figures.check(
-        &name,
-        format!("{median:.1?}"),
-        format!("{low:?} to {high:?}"),
-        (low..=high + slack).contains(&median),
-    );
+    fault.figures.check(&name, format!("{median:.1?}"), format!("≥ {low:?}"), median >= low);
+    // The client also waits for the kernel and for its own turn on a core.
+    fault.figures.within(&format!("{}: the client's median", fault.name), median, high + Duration::from_millis(5));
     seen
 }

@@ -10,6 +10,7 @@ use tidings_testkit::figures::choose;
 use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::udp_client::{Announce, Client, HASH, leecher};
+use tidings_testkit::wait::wait_until;
 
 use super::observer::{self, Seen};
 use super::{Fault, assert_line, command, populate, public, run, wait_for_line, wait_until_healthy, waterfall};
@@ -76,7 +77,7 @@ fn rate_limited_client() {
     let site = public(Network::Namespaces(Namespaces::new(&["eu"])), &["eu-1", "eu-2"], settings);
     site.network.namespaces().add_address("eu", address);
     let client = site.network.enter("eu", || Client::from_address(site.announce("eu-2"), address));
-    client.socket.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
+    let counted = |outcome| site.metric("eu-2", "tidings_requests_total", &["action=\"announce", outcome]) as u32;
     // Bursts, because a client that waits for each reply might stay below the limit. A limited request gets no reply.
     let mut answered = 0;
     let mut sent = 0;
@@ -85,15 +86,19 @@ fn rate_limited_client() {
             client.socket.send(&leecher(1).bytes(client.id, 1)).unwrap();
         }
         sent += 50;
-        while answered < sent && client.socket.recv(&mut [0; 1500]).is_ok() {
+        wait_until("the burst is counted", || counted("outcome=\"ok") + counted("outcome=\"refused") >= sent);
+        let served = counted("outcome=\"ok");
+        while answered < served {
+            client.socket.recv(&mut [0; 1500]).expect("a served request got no reply");
             answered += 1;
         }
     }
     let mut fault = Fault::planted("rate-limited client");
     let lookup = format!("lookup {address}");
     fault.is_named(&site, "eu-1", &lookup, &[&format!("eu-2  {} ", sent - answered), "client_rate_limit"]);
-    let counted = |outcome| site.metric("eu-2", "tidings_requests_total", &["action=\"announce", outcome]);
-    assert_eq!(["outcome=\"ok", "outcome=\"refused"].map(counted), [answered, sent - answered].map(f64::from));
+    assert_eq!(["outcome=\"ok", "outcome=\"refused"].map(counted), [answered, sent - answered]);
+    client.socket.set_nonblocking(true).unwrap();
+    assert!(client.socket.recv(&mut [0; 1500]).is_err(), "a limited request got a reply");
     waterfall(&site, "eu-1", &lookup, &["announce", "client_rate_limit"]);
     fault.blames_only(&site, "eu-1", &[]);
 }

@@ -169,7 +169,7 @@ fn transfer_over_small_mtu(seeder: Client, leecher: Client) {
     path.client.enter(|| {
         let socket = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
         socket.connect(tracker_addr).unwrap();
-        socket.set_read_timeout(Some(std::time::Duration::from_secs(5))).unwrap();
+        socket.set_read_timeout(Some(tidings_testkit::wait::WAIT_TIMEOUT)).unwrap();
         let mut others = udp_client::Client { socket, id: 0 };
         others.connect();
         for port in 1..=OTHERS {

@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use tidings_testkit::binary::binary;
 use tidings_testkit::figures::Figures;
 use tidings_testkit::tracker::TrackerProcess;
+use tidings_testkit::wait::assert_converges;
 
 use super::client::PYTHON;
 use super::process::{Process, wait_until};
@@ -110,17 +111,9 @@ fn start_emergency_mode(tracker: &TrackerProcess, token: &Path) {
     assert_eq!(tracker.metrics().sum("tidings_emergency_mode", &[]), 1.0);
 }
 
-/// Checks that the tracker has `expected` peers within [`TIME_LIMIT`].
+/// Waits until the tracker has `expected` peers, and records how long that took.
 fn check_peers(figures: &mut Figures, tracker: &TrackerProcess, name: &str, expected: u32) {
     let start = Instant::now();
-    let peers = loop {
-        let peers = tracker.metrics().sum("tidings_peers", &[]) as u32;
-        if peers == expected || start.elapsed() >= TIME_LIMIT {
-            break peers;
-        }
-        std::thread::sleep(Duration::from_millis(200));
-    };
-    let (value, bound) =
-        (format!("{peers} after {:.1?}", start.elapsed()), format!("{expected} within {TIME_LIMIT:?}"));
-    figures.check(name, value, bound, peers == expected);
+    assert_converges(name, expected, || tracker.metrics().sum("tidings_peers", &[]) as u32);
+    figures.within(&format!("time until {expected} {name}"), start.elapsed(), TIME_LIMIT);
 }

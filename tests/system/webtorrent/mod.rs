@@ -6,7 +6,7 @@ mod failover;
 use std::time::Duration;
 
 use tidings_testkit::cluster::Cluster;
-use tidings_testkit::wait::{wait_for_ok, wait_until};
+use tidings_testkit::wait::{WAIT_TIMEOUT, wait_for_ok, wait_until};
 use tidings_testkit::websocket_client::{Client, SDP, announce, answer, id};
 
 const ENABLED: &str = "announce.webtorrent=true";
@@ -39,7 +39,7 @@ fn meet(mut newcomer: Client, name: &str, seeder: &mut Client) {
         newcomer.send(&announce(&torrent, name, 1, 5));
     }
     for _ in torrents() {
-        let offer = seeder.receive_within(Duration::from_secs(20)).expect("an offer has found no seeder");
+        let offer = seeder.receive_within(WAIT_TIMEOUT).expect("an offer has found no seeder");
         assert_eq!(offer["peer_id"], id(name), "{offer}");
         seeder.send(&answer(&offer, "seeder"));
     }
