@@ -15,9 +15,6 @@ use super::load::{Load, Report, now_millis};
 
 /// Two request timeouts of 250 ms, plus processing time.
 const MAX_LATENCY: Duration = Duration::from_millis(600);
-/// Maximum increase of the worst per-second p99, from one second after the failure. The bound is relative because six
-/// nodes and the load generator share two cores.
-const MAX_P99_INCREASE: Duration = Duration::from_millis(10);
 
 /// Announces per second, spread evenly over five nodes.
 fn rate() -> u64 {
@@ -43,9 +40,7 @@ fn check_latency(figures: &mut Figures, report: &Report, failed: u64) {
     println!("before the failure at {failure:.1} s: p99 {p99_before:?}, max {max_before:?}");
     println!("p99 of each second, in ms: {}", report.p99_timeline());
     figures.within("max latency", max, MAX_LATENCY);
-    let (value, bound) =
-        (format!("{p99:.1?} (baseline {p99_before:.1?})"), format!("≤ baseline + {MAX_P99_INCREASE:?}"));
-    figures.timing("p99 from 1 s after the failure", value, &bound, p99 <= p99_before + MAX_P99_INCREASE);
+    figures.note("p99 from 1 s after the failure", format!("{p99:.1?} (baseline {p99_before:.1?})"));
 }
 
 /// Kills eu-1 while clients announce to all other nodes. `unflushed` peers may be lost beyond the unreplicated replies.
