@@ -1,8 +1,6 @@
 //! Renewal of node certificates under load.
 
 use std::process::Stdio;
-use std::thread::sleep;
-use std::time::Duration;
 
 use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::Cluster;
@@ -28,12 +26,12 @@ fn cluster_outlives_its_initial_certificates() {
     let expiry = || cluster.metric("eu-1", "tidings_cluster_certificate_expiry_timestamp_seconds", &[]);
 
     let before = expiry();
-    let load = Load::background(&cluster, &nodes, (validity_secs * 1.3) as u64);
-    sleep(Duration::from_secs_f64(validity_secs * 1.3));
+    // The load outlasts the first certificates.
+    let report = Load::background(&cluster, &nodes, (validity_secs * 1.3) as u64).finish();
     wait_until("the node loads a renewed certificate", || expiry() > before + validity_secs / 2.0);
     assert_converges("all nodes are ready", true, || nodes.iter().all(|node| cluster.is_ready(node)));
     let mut figures = Figures::default();
-    load.finish().check(&mut figures, 0);
+    report.check(&mut figures, 0);
     // Stopped last, or the certificates could expire during verification.
     watch.kill().unwrap();
     watch.wait().unwrap();

@@ -31,6 +31,12 @@ fn population(stops: f64) -> String {
     )
 }
 
+/// Lets the load run without a fault, counting from its first peers.
+fn run_baseline(cluster: &Cluster) {
+    cluster.wait_for_peers("eu-1", 100);
+    sleep(Duration::from_secs(choose(4, 10)));
+}
+
 /// Checks the latency after a failure at the Unix time `failed`, in milliseconds.
 fn check_latency(figures: &mut Figures, report: &Report, failed: u64) {
     let failure = report.offset_secs(failed);
@@ -48,7 +54,7 @@ fn kill(mut cluster: Cluster, stops: f64, unflushed: u64) {
     let survivors = &["eu-2", "us-1", "us-2", "ap-1", "ap-2"];
     let unreplicated = cluster.unreplicated("eu-1");
     let load = Load::start(&cluster, "eu", survivors, &["eu-2", "us-1", "ap-2"], &population(stops));
-    sleep(Duration::from_secs(choose(4, 10)));
+    run_baseline(&cluster);
     let max_lost = unflushed + excused_losses(cluster.unreplicated("eu-1") - unreplicated);
     cluster.signal("eu-1", Signal::KILL);
     let failed = now_millis();
@@ -91,7 +97,7 @@ fn paused_owner_loses_no_peers() {
     let mut cluster = Cluster::start(&SIX_NODES, &["cluster.ack=replica"]);
     let others = &["eu-2", "us-1", "us-2", "ap-1", "ap-2"];
     let load = Load::start(&cluster, "eu", others, &["eu-1", "eu-2", "us-1", "ap-2"], &population(0.3));
-    sleep(Duration::from_secs(choose(4, 10)));
+    run_baseline(&cluster);
     cluster.signal("eu-1", Signal::STOP);
     let failed = now_millis();
     sleep(Duration::from_secs(choose(4, 10)));

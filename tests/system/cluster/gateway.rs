@@ -1,6 +1,5 @@
 //! Gateway nodes hold no partitions, and keep serving while the holders are down.
 
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -116,10 +115,13 @@ fn holder_catches_up_after_long_outage() {
     let mut cluster = Cluster::new(Network::loopback(), &["cluster.rebalance_delay=1s"]);
     cluster.start_node("eu-2");
     start_gateway(&mut cluster, &["eu-2"]);
+    let placements = |cluster: &Cluster| cluster.count_log_lines("eu-3", "placement_changed");
+    wait_until("the gateway node has placed the partitions", || placements(&cluster) > 0);
+    let before = placements(&cluster);
     cluster.signal("eu-2", Signal::KILL);
     wait_until("the gateway node is alone", || sees(&cluster, "eu-3", 1));
-    // After three times `cluster.rebalance_delay`, changes are no longer queued for the dead node.
-    sleep(Duration::from_secs(12));
+    // From then on, changes are no longer queued for the dead node.
+    wait_until("the holder loses its partitions", || placements(&cluster) > before);
     for number in 0..40 {
         let reply = http::announce(cluster.announce("eu-3"), &swarm(number), 7000, "");
         assert!(reply.contains(b"8:interval"), "{}", reply.text());

@@ -1,6 +1,5 @@
 //! A network partition between two regions, repaired by anti-entropy.
 
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use tidings_testkit::cluster::Cluster;
@@ -55,9 +54,9 @@ fn regions_converge_after_partition() {
         let Network::Namespaces(namespaces) = &cluster.network else { unreachable!() };
         let before = repair_bytes(&cluster);
         let loads = start_loads(&cluster, rate, seconds + 2);
-        sleep(Duration::from_secs(2));
+        // A second of both loads. The partition lasts until they end.
+        cluster.wait_for_peers("eu-1", 2 * rate);
         namespaces.isolate_all();
-        sleep(Duration::from_secs(seconds));
         let reports = loads.map(Load::finish);
         let partitioned = NODES.map(|node| totals(&cluster, node));
         namespaces.heal();

@@ -1,6 +1,5 @@
 //! Nodes join, leave and restart under load.
 
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -19,6 +18,11 @@ pub fn population(seconds: u64) -> String {
     )
 }
 
+/// Waits until a load of the [`population`] has given the nodes peers to hand off.
+pub fn wait_for_population(cluster: &Cluster) {
+    cluster.wait_for_peers("eu-1", choose(600, 15_000));
+}
+
 #[test]
 #[ignore = "slow"]
 fn node_replacement_loses_no_peers() {
@@ -26,7 +30,7 @@ fn node_replacement_loses_no_peers() {
     let staying = &["eu-2", "us-2", "ap-2"];
     let seconds = choose(MAX_LOAD_SECS, 90);
     let load = Load::start(&cluster, "eu", staying, &["eu-2", "eu-3", "us-3", "ap-2", "ap-3"], &population(seconds));
-    sleep(Duration::from_secs(3));
+    wait_for_population(&cluster);
     for node in ["eu-3", "us-3", "ap-3"] {
         cluster.start_node(node);
     }
@@ -50,7 +54,7 @@ fn rolling_restart_loses_no_peers() {
     let mut cluster = Cluster::start(&SIX_NODES, &["cluster.ack=replica"]);
     let seconds = choose(MAX_LOAD_SECS, 150);
     let load = Load::start(&cluster, "eu", &SIX_NODES, &SIX_NODES, &format!("{} --failover", population(seconds)));
-    sleep(Duration::from_secs(2));
+    wait_for_population(&cluster);
     for &node in choose(&SIX_NODES[..3], &SIX_NODES[..]) {
         let start = Instant::now();
         cluster.signal(node, Signal::TERM);

@@ -32,6 +32,7 @@ impl ClientMonitor {
     /// Starts the load and returns once it has recorded a baseline.
     pub(super) fn start(cluster: &Cluster, nodes: &[&str]) -> Self {
         let load = Load::background(cluster, nodes, choose(MAX_LOAD_SECS, 45));
+        cluster.wait_for_peers(nodes[0], 20);
         sleep(Duration::from_secs(choose(3, 15)));
         Self { load, attack_start_millis: now_millis() }
     }

@@ -1,8 +1,5 @@
 //! A rolling upgrade from the earlier build that `PREVIOUS_BINARY` names. That binary is run only as `tidings serve`.
 
-use std::thread::sleep;
-use std::time::Duration;
-
 use rustix::process::Signal;
 use serde_json::Value;
 use tidings_testkit::binary::binary;
@@ -13,7 +10,7 @@ use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
 use super::load::Load;
-use super::rebalancing::population;
+use super::rebalancing::{population, wait_for_population};
 
 /// Returns the number of nodes whose history eu-1 lacks.
 fn nodes_without_history(cluster: &Cluster) -> usize {
@@ -34,7 +31,7 @@ fn rolling_upgrade_loses_no_peers() {
     cluster.wait_ready();
     let seconds = choose(MAX_LOAD_SECS, 90);
     let load = Load::start(&cluster, "eu", &SIX_NODES, &SIX_NODES, &format!("{} --failover", population(seconds)));
-    sleep(Duration::from_secs(5));
+    wait_for_population(&cluster);
 
     cluster.binary = binary();
     for node in SIX_NODES {

@@ -191,6 +191,12 @@ impl Cluster {
         Some([metrics.sum("tidings_swarms", &[]), peers("leecher"), peers("seeder")])
     }
 
+    /// Waits until a node stores at least `count` peers.
+    pub fn wait_for_peers(&self, node: &str, count: u32) {
+        let has_enough = |[_, leechers, seeders]: [f64; 3]| leechers + seeders >= f64::from(count);
+        wait_until(&format!("{node} stores {count} peers"), || self.totals(node).is_some_and(has_enough));
+    }
+
     /// Returns the number of replies that a node has sent without a replica's acknowledgement.
     pub fn unreplicated(&self, node: &str) -> u64 {
         let metrics = self.get(node, "/metrics").expect("node is unreachable");

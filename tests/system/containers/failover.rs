@@ -6,6 +6,7 @@ use std::time::Duration;
 use tidings_common::faults;
 use tidings_testkit::figures::{Figures, choose, is_full_scale};
 use tidings_testkit::load_report::{MAX_LOAD_SECS, excused_losses};
+use tidings_testkit::wait::wait_until;
 
 use super::cluster::{Cluster, NODES};
 use super::engine::{Compose, docker};
@@ -43,11 +44,19 @@ fn kill(cluster: &Cluster) {
     let mut figures = Figures::default();
     for node in choose(&NODES[..1], &NODES[..]) {
         // The load continues until gossip has detected the failure.
-        fail(cluster, &mut figures, "kill", node, || sleep(Duration::from_secs(6)));
+        fail(cluster, &mut figures, "kill", node, || wait_until_down(cluster, node));
         docker(&["start", &cluster.container(node)]);
         cluster.wait_ready();
     }
     figures.assert_passed();
+}
+
+fn wait_until_down(cluster: &Cluster, node: &str) {
+    let observer = all_but(node)[0];
+    wait_until(&format!("{observer} sees {node} down"), || {
+        let status = cluster.status(observer).expect("the observer is unreachable");
+        status["members"].as_array().unwrap().iter().any(|member| member["id"] == node && member["state"] == "down")
+    });
 }
 
 /// Runs `docker COMMAND` on a node while clients announce to all other nodes.

@@ -29,7 +29,7 @@ fn isolated_region_serves_and_catches_up() {
         failover: false,
     };
     let mut loads = Loads::start(cluster, &spec);
-    sleep(Duration::from_secs(2));
+    cluster.wait_for_peers(ISOLATED[0], choose(1000, 10_000));
     for node in ISOLATED {
         docker(&["network", "disconnect", &cluster.network("backbone"), &cluster.keepalived(node)]);
     }

@@ -1,7 +1,6 @@
 //! A rolling restart under load. `docker stop` triggers a graceful handoff.
 
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::load_report::MAX_LOAD_SECS;
@@ -23,7 +22,7 @@ fn rolling_restart_loses_no_peers() {
     };
     let mut loads = Loads::start(cluster, &spec);
     // The first node must have peers to hand off.
-    sleep(Duration::from_secs(2));
+    cluster.wait_for_peers(NODES[0], choose(1000, 10_000));
     let mut figures = Figures::default();
     for node in choose(&NODES[..2], &NODES[..]) {
         let (container, start) = (cluster.container(node), Instant::now());

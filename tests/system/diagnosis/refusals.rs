@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use tidings_testkit::cluster::Cluster;
-use tidings_testkit::figures::choose;
+use tidings_testkit::figures::{choose, is_full_scale};
 use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::udp_client::{Announce, Client, HASH, leecher};
@@ -186,10 +186,12 @@ fn watch_streams_the_next_announces_and_expires() {
     assert_line(&output, &["tidings.Rpc/Announces", "server.address=eu-"]);
     assert!(output.contains("peers_returned=") && !output.contains("127."), "{output}");
 
-    // The command renews a lease of ten seconds.
-    std::thread::sleep(Duration::from_secs(11));
-    clients[0].announce(&leecher(1));
-    std::thread::sleep(Duration::from_secs(1));
+    // The command renews a lease of ten seconds. Unit tests cover the expiry on virtual time.
+    if is_full_scale() {
+        std::thread::sleep(Duration::from_secs(11));
+        clients[0].announce(&leecher(1));
+        std::thread::sleep(Duration::from_secs(1));
+    }
     let traces = site.json("us-1", "trace")["traces"].as_array().unwrap().clone();
     assert_eq!(traces.iter().filter(|trace| trace["reason"] == "watched").count(), 3, "{traces:#?}");
     let admin = (site.network.ip("eu-1"), 7070).into();

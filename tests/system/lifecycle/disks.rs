@@ -1,8 +1,6 @@
 //! Replaced disks, lost files, backups and a lost issuer.
 
 use std::fs;
-use std::thread::sleep;
-use std::time::Duration;
 
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::choose;
@@ -13,8 +11,6 @@ use super::{MB, USERS, assert_totals, bounds, cluster, token_in};
 use crate::hosts::{Host, wait_for_cluster};
 
 const TOTAL: u64 = USERS as u64 * MB;
-/// Longer than a node waits for others before it serves.
-const STARTUP: Duration = Duration::from_secs(12);
 
 #[test]
 #[ignore = "needs root, ip"]
@@ -166,7 +162,8 @@ fn empty_node_is_not_ready_and_passes_no_verdict() {
     us.succeed(&us.setup(&format!("join --token {}", token_in(&eu.succeed("cluster token create")))));
     eu.kill();
     us.start();
-    sleep(STARTUP);
+    // The reply comes once the node has stopped waiting for others.
+    assert!(us.announce(1, 1, "").unwrap().contains("the tracker is starting"));
 
     assert!(!us.is_ready());
     assert!(us.run("status").1.contains("has no users and totals yet"));

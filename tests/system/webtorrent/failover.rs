@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::delay_line::Wan;
-use tidings_testkit::figures::Figures;
+use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 use tidings_testkit::websocket_client::{Client, announce};
@@ -15,6 +15,8 @@ use super::{ENABLED, connect, meet, seed, torrents, wait_for_seeders};
 use crate::cluster::admission::{FaketimeFiles, clock_offset};
 
 const BOUND: Duration = Duration::from_secs(5);
+/// Longer than nodes use the former owners from the start of the cluster. They do not report when that ends.
+const STARTUP_OVERLAP: Duration = Duration::from_secs(21);
 
 #[test]
 #[ignore = "needs root"]
@@ -80,8 +82,8 @@ fn newcomer_at_a_resumed_owner_waits_for_the_peers_of_other_nodes() {
     let mut cluster = Cluster::start(&["eu-1", "eu-2"], &[ENABLED]);
     let mut seeder = seed(&cluster, "eu-1");
     wait_for_seeders(&cluster, "eu-2");
-    // Past any overlap from the start of the cluster.
-    sleep(Duration::from_secs(21));
+    // Unit tests cover a pause both during and after an overlap, on virtual time.
+    sleep(choose(Duration::ZERO, STARTUP_OVERLAP));
     let newcomer = connect(&cluster, "eu-2");
     cluster.signal("eu-2", Signal::STOP);
     // Longer than a lease lasts.
@@ -115,8 +117,8 @@ fn node_whose_clock_is_behind_takes_no_peer_id_over() {
     copy_ids(&mut impostor);
     assert_refused(&mut impostor);
 
-    // Past any overlap from the start of the cluster, in which a former owner knows the seeder.
-    sleep(Duration::from_secs(21));
+    // Until then, a former owner knows the seeder, and refuses the impostor whatever its clock.
+    sleep(STARTUP_OVERLAP);
     // The impostor reaches the new owners before the seeder's node does.
     cluster.signal("eu-1", Signal::STOP);
     cluster.signal("us-1", Signal::KILL);
