@@ -84,14 +84,14 @@ fn unreachable_owner_yields_marked_stale_replies() {
     });
     let mut stale = 0;
     for swarm in &swarms {
-        let reply = http::announce(frontend, swarm, 2222, "");
+        let reply = http::announce(frontend, swarm, 2223, "");
         assert!(!reply.contains(b"failure reason"), "{}", reply.body.escape_ascii());
         assert!(reply.contains(&peer), "the peer is gone: {}", reply.body.escape_ascii());
         let marks = [reply.head.contains("x-tidings-stale: true"), reply.contains(b"13:tracker stalei1e")];
         assert_eq!(marks[0], marks[1], "header and key: {} {}", reply.head, reply.body.escape_ascii());
         stale += usize::from(marks[0]);
         // A UDP reply cannot be marked, but it has the same peers.
-        let reply = client.announce(&Announce { info_hash: *swarm, ..leecher(2222) });
+        let reply = client.announce(&Announce { info_hash: *swarm, ..leecher(2223) });
         assert!(reply.peers.iter().any(|peer| peer.port() == 1111), "by UDP: {reply:?}");
     }
     assert!((10..50).contains(&stale), "{stale} of {} replies were stale, expected about half", swarms.len());
@@ -107,7 +107,7 @@ fn unreachable_owner_yields_marked_stale_replies() {
     for swarm in &swarms {
         assert_converges("eu-2 returns the peer announced at eu-1", true, || {
             let reply = other_client.announce(&Announce { info_hash: *swarm, ..leecher(1111) });
-            reply.peers.iter().any(|peer| peer.port() == 2222)
+            reply.peers.iter().any(|peer| peer.port() == 2223)
         });
     }
 }

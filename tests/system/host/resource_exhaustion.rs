@@ -157,6 +157,7 @@ fn readiness_stays_accurate_under_exhaustion() {
                 // The disk is full for half of each minute, or of every four seconds in the quick form.
                 let half = began.elapsed().as_millis() / choose(2_000, 30_000) % 2 == 1;
                 if half != full {
+                    wait_until("readiness is accurate in this phase", || is_ready() == serves(&addrs));
                     if half {
                         disk_fills += 1;
                         disk.fill()

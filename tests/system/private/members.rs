@@ -155,7 +155,7 @@ fn administrator_corrects_totals_and_starts_freeleech() {
     assert!(shown.contains("-47.0 GiB / +10.0 GiB") && shown.contains(&hex::encode(info_hash(1))), "{shown}");
 
     site.try_run("eu-2", "private factors --download-factor 0 --upload-factor 200", "").unwrap();
-    wait_until("the other node has the factors", || site.json("eu-1", "factors")["download_factor"] == 0);
+    wait_until("the other node has the factors", || site.json("eu-1", "private factors")["download_factor"] == 0);
     transfer(52);
     assert_eq!(totals(), [6, 61]);
 }
