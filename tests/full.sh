@@ -11,8 +11,10 @@ dependency_features() {
 
 # Fails if tests/run would compile a dependency of `cargo run` a second time.
 check_shared_build() {
-    local differing
-    differing=$(comm -23 <(dependency_features --edges normal) <(dependency_features --workspace --edges normal,dev))
+    local product tests differing
+    product=$(dependency_features --edges normal)
+    tests=$(dependency_features --workspace --edges normal,dev)
+    differing=$(comm -23 <(echo "$product") <(echo "$tests"))
     [[ -z $differing ]] || fail "the tests enable more features than these; add them to src/workspace-hack:"$'\n'"$differing"
 }
 

@@ -75,7 +75,7 @@ remove_stale_namespaces() {
     done < <(ip netns list)
 }
 
-# Usage: run_short_forms FILTERSET
+# Usage: run_short_forms FILTERSET [NEXTEST_ARGUMENT...]
 # Runs the matching tests in parallel against the test build. Those that this machine cannot run go into `left_out`.
 run_short_forms() {
     local filter="($1)" selected ignored name kind needs need missing
@@ -101,7 +101,7 @@ run_short_forms() {
         [[ -z $missing ]] || left_out+=("$name: needs$missing")
         [[ -z $missing && $kind != acceptance ]] || filter+=" - test(=$name)"
     done <<<"$ignored"
-    nextest run --no-tests pass --filterset "$filter"
+    nextest run --filterset "$filter" "${@:2}"
 }
 
 # Lists what could not run, which is an error in CI.
