@@ -16,11 +16,12 @@ const CHART: &str = "docs/results/performance.svg";
 pub const FILES: [&str; 3] = [README, PAGE, CHART];
 
 /// The columns of the README's table, and the groups of the chart.
-pub const HEADLINES: [(&str, Workload, Metric); 5] = [
+pub const HEADLINES: [(&str, Workload, Metric); 6] = [
     ("UDP announce, µs", Workload::Paced, Metric::CpuPerAnnounce),
     ("UDP p99, ms", Workload::Paced, Metric::P99),
     ("Saturated UDP reply, µs", Workload::Saturated, Metric::CpuPerReply),
     ("HTTP announce, µs", Workload::Http, Metric::CpuPerAnnounce),
+    ("HTTP p99, ms", Workload::Http, Metric::P99),
     ("Memory, MB", Workload::Memory, Metric::MemoryGrowth),
 ];
 

@@ -42,8 +42,9 @@ impl Environment {
         })
     }
 
-    /// Fails if the working tree differs from the commit.
+    /// Fails if what is measured may differ from the commit.
     pub fn check_clean(&self) -> Result<()> {
+        ensure!(!self.is_prebuilt, "--write-docs builds Tidings from the commit: unset TEST_BINARY");
         ensure!(self.changes.is_empty(), "--write-docs requires a clean working tree:\n{}", self.changes);
         Ok(())
     }
@@ -56,8 +57,7 @@ impl Environment {
     /// Continues the summary with the other facts.
     pub fn details(&self) -> String {
         let Self { cores, kernel, compiler, .. } = self;
-        let binary = if self.is_prebuilt { "given by `TEST_BINARY`" } else { "built with the `dist` profile" };
-        format!("{cores} cores; Linux {kernel}; {compiler}; aquatic {}; Tidings {binary}", aquatic::VERSION)
+        format!("{cores} cores; Linux {kernel}; {compiler}; aquatic {}; the `dist` profile", aquatic::VERSION)
     }
 }
 

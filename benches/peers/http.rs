@@ -4,7 +4,7 @@ use std::net::SocketAddrV4;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde::Deserialize;
 use tidings_testkit::pinned::{LOAD_CORE, Pinned};
 
@@ -38,8 +38,9 @@ end
 
 function done(summary, latency, requests)
     local errors = summary.errors
-    io.write(string.format('{"microseconds":%d,"replies":%d,"errors":%d,"resets":%d}\n', summary.duration,
-        summary.requests - errors.status, errors.connect + errors.status + errors.timeout, errors.read + errors.write))
+    io.write(string.format('{"microseconds":%d,"replies":%d,"errors":%d,"resets":%d,"p99_micros":%d}\n',
+        summary.duration, summary.requests - errors.status, errors.connect + errors.status + errors.timeout,
+        errors.read + errors.write, latency:percentile(99)))
 end
 "#;
 
@@ -50,6 +51,7 @@ struct Summary {
     replies: f64,
     errors: f64,
     resets: f64,
+    p99_micros: f64,
 }
 
 pub fn measure(tools: &Tools, subject: Subject) -> Result<Sample> {
@@ -74,6 +76,7 @@ pub fn measure(tools: &Tools, subject: Subject) -> Result<Sample> {
     }
     Ok(Sample::from([
         (Metric::CpuPerAnnounce, cpu_micros / summary.replies),
+        (Metric::P99, summary.p99_micros / 1e3),
         (Metric::RepliesPerSecond, 1e6 * summary.replies / summary.microseconds),
         (Metric::Busy, 100.0 * cpu_micros / summary.microseconds),
         (Metric::PeersPerReply, peers as f64 / f64::from(SWARMS)),

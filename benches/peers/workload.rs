@@ -59,7 +59,7 @@ impl Workload {
         match self {
             Self::Paced | Self::PacedSlow => &[CpuPerAnnounce, P50, P99, PeersPerReply, Unanswered],
             Self::Saturated => &[CpuPerReply, RepliesPerSecond, Busy, PeersPerReply, Unanswered, Errors],
-            Self::Http => &[CpuPerAnnounce, RepliesPerSecond, Busy, PeersPerReply, Errors, Resets],
+            Self::Http => &[CpuPerAnnounce, P99, RepliesPerSecond, Busy, PeersPerReply, Errors, Resets],
             Self::Memory => &[EmptyMemory, MemoryGrowth],
         }
     }
