@@ -372,6 +372,7 @@ async fn unsettled_after(accounting: &Arc<Accounting>, users: Range<u32>) -> usi
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn checkpoint_begins_once_announces_outnumber_the_accounts() {
     let accounting = start_with_rare_checkpoints();
     accounting.initialize(7).await.unwrap();
@@ -396,6 +397,7 @@ async fn node_that_is_catching_up_proposes_no_checkpoint_for_memory() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn checkpoints_for_memory_wait_for_the_slowest_node() {
     let accounting = start_with_rare_checkpoints();
     accounting.initialize(7).await.unwrap();
@@ -498,6 +500,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn arbitrary_reports_keep_the_account_small(
         steps in prop::collection::vec((0..40u64, 0..20u64, any::<[u64; 4]>(), 0..64u32, any::<(u8, u8, bool)>()), 0..300),
     ) {

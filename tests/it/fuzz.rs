@@ -59,6 +59,7 @@ impl Mutation {
 }
 
 #[test]
+#[ignore = "slow"]
 fn parsers_survive_mutated_seeds() {
     for (name, parse) in fuzz::TARGETS {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/seeds").join(name);

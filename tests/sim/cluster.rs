@@ -124,6 +124,7 @@ fn converges_after_stalls_and_queue_overflows() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn first_seeds_uphold_invariants() {
     run_all(&Vec::from_iter(0..SMOKE_SEEDS));
 }

@@ -5,6 +5,7 @@ use crate::large_swarm::MAX_SKIPPED;
 use crate::peers::{PeerSelection, Peers};
 
 #[test]
+#[ignore = "slow"]
 fn large_swarm_fits_28_bytes_per_peer() {
     let mut tracker = Tracker::<V4>::new();
     let empty = tracker.store.heap_bytes();

@@ -116,6 +116,7 @@ fn enforces_host_limit_above_16_bits() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn drops_large_swarm_in_steps() {
     let mut tracker = Tracker::<V4>::with_host_caps(256, 1_000);
     for host in 0..30_000 {

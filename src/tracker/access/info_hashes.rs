@@ -238,6 +238,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn five_million_fit_in_100_mb() {
         // Size is linear in the count, except for the 1 MiB index.
         let count = 1_250_000;

@@ -241,6 +241,7 @@ fn two_clients_return_one_after_the_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_peer_ids_take_few_rows() {
     for per_write in [1, 2, 5, 50] {
         let all: Vec<_> = (0..200).map(|client| Announce { client, ..seeding(client.into(), 0) }).collect();

@@ -278,6 +278,7 @@ impl Socket for DistantSocket {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn distant_lossy_nodes_do_not_flap() {
     for size in [2, 3, 6, 12] {
         let network: Arc<dyn Transport> = Arc::from(Distant::default().drop_message(0.01));

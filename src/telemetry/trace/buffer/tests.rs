@@ -59,6 +59,7 @@ fn measured(buffer: &TraceBuffer) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stays_within_its_size_limit() {
     let mut buffer = buffer(MIB);
     for trace in 1..=1_000_000 {

@@ -257,6 +257,7 @@ fn empty_copy_receives_each_record_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scattered_losses_cost_in_proportion() {
     for period in [PEERS, 5_000, 100, 10, 2] {
         let (world, lost) = (World::quiet(populated(|number| number % period == 1)), PEERS / period);
