@@ -15,8 +15,6 @@ use crate::slo::{read, write_certificate};
 
 /// Programs that are safe to run. Others (`dig`, `sysctl`, `chronyc`, `perf`) contact other hosts or modify this one.
 const PROGRAMS: [&str; 9] = ["curl", "df", "du", "ls", "nstat", "openssl", "ss", "tidings", "tidings-edge"];
-/// Commands that the runbook names without telling the reader to run them as they are.
-const NAMED_ONLY: [&str; 2] = ["tidings events replay", "tidings private user"];
 /// Host names used in the runbook.
 const HOSTS: [(&str, &str); 2] = [("10.77.1.1", "eu.example.org"), ("10.77.2.1", "us.example.org")];
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
@@ -62,7 +60,7 @@ fn commands(text: &str) -> Vec<String> {
         let program = words.next().unwrap_or_default();
         // `tidings probe` and the like name a command; `curl -u …` shows an option.
         let is_whole = match program {
-            "tidings" => words.count() > 1 && !NAMED_ONLY.contains(&command.as_str()),
+            "tidings" => words.count() > 1,
             "tidings-edge" => words.count() > 0,
             "curl" => command.contains("http://"),
             _ => true,
