@@ -18,24 +18,22 @@ check_shared_build() {
     [[ -z $differing ]] || fail "the tests enable more features than these; add them to src/workspace-hack:"$'\n'"$differing"
 }
 
-lint() {
-    local host
+# Has its own target directory and the lowest priority, so that it can use the time that the build and the tests leave.
+lint() (
     host=$(rustc --print host-tuple)
     # Checking Rust code needs no librdkafka, whose build script takes minutes.
-    local all=(--quiet --locked --workspace --features "$FEATURES,kafka" --config "target.$host.rdkafka.rustc-link-lib=[]")
-    step "lints, documentation and licences"
-    cargo clippy "${all[@]}" --all-targets --features microbenchmarks -- -D warnings
+    all=(--quiet --locked --workspace --features "$FEATURES,kafka,microbenchmarks"
+        --config "target.$host.rdkafka.rustc-link-lib=[]")
+    export CARGO_TARGET_DIR=$TARGET/lint
+    renice 19 "$BASHPID" >/dev/null
+    cargo clippy "${all[@]}" --all-targets -- -D warnings
     RUSTDOCFLAGS="-D warnings" cargo doc "${all[@]}" --no-deps
     # Only this covers the stand-ins for disabled features.
     cargo clippy --quiet --locked --bin tidings -- -D warnings
     check_shared_build
-    if has cargo-deny; then
-        # Advisories are left out, because they would make the result depend on the date.
-        cargo deny --locked --log-level error check licenses bans sources
-    else
-        left_out+=("licence check: needs cargo-deny")
-    fi
-}
+    # Advisories are left out, because they would make the result depend on the date.
+    if has cargo-deny; then cargo deny --locked --log-level error check licenses bans sources; fi
+)
 
 # Prints the filterset of the gate: everything but the ignored tests of tests/it and tests/system, of which it has those
 # that plant a bug and those of tests/gate.txt.
@@ -65,29 +63,54 @@ check_scenarios() {
     [[ -z $orphans ]] || fail "add these tests to tests/scenarios.txt:"$'\n'"$orphans"
 }
 
-# Usage: run_full [FILTERSET]
-run_full() {
-    local filter=${1:-} setup status=0
-    [[ -n $filter ]] || cargo fmt --all --check
+# Usage: build [COMMAND]
+# Builds the tests. Meanwhile, it installs their tools and then runs the command.
+build() {
+    local build
     step "setup and build"
-    tests/setup &
-    setup=$!
-    cargo_test build --profile test --tests || status=$?
-    wait "$setup"
-    ((status == 0)) || return "$status"
+    cargo_test build --profile test --tests &
+    build=$!
+    tests/setup
+    "$@"
+    wait "$build"
+}
 
-    if [[ -z $filter ]]; then
-        require_kafka_tools
-        lint
-        step "documentation tests"
-        cargo_test test --quiet --doc
-        filter=$(gate)
-        check_scenarios "$filter"
-    fi
+start_lints() {
+    require_kafka_tools
+    has cargo-deny || left_out+=("licence check: needs cargo-deny")
+    lint &>"$TARGET/lint.log" &
+    lints=$!
+}
+
+run_gate() {
+    local lints filter status=0
+    cargo fmt --all --check
+    build start_lints
+    step "documentation tests"
+    cargo_test test --quiet --doc
+    filter=$(gate)
+    check_scenarios "$filter"
     step tests
     run_short_forms "$filter" || status=$?
+    if wait "$lints"; then
+        echo "Lints, documentation and licences passed."
+    else
+        cat "$TARGET/lint.log"
+        echo "Lints, documentation or licences FAILED."
+        status=1
+    fi
     step "done"
-    echo "tests/acceptance runs the skipped tests; \`tests/acceptance --quick --changed main\` those that a change touches."
+    echo "The skipped tests are those of tests/acceptance."
+    report_left_out
+    return "$status"
+}
+
+# Usage: run_filterset FILTERSET
+run_filterset() {
+    local status=0
+    build
+    step tests
+    run_short_forms "$1" || status=$?
     report_left_out
     return "$status"
 }
