@@ -3,6 +3,9 @@
 
 source tests/lib.sh
 
+# Background jobs ignore Ctrl-C.
+trap 'kill 0' INT
+
 # Prints "PACKAGE FEATURES" for the dependencies in a build.
 dependency_features() {
     cargo tree --locked --prefix none --format '{p}: {f}' --edges no-proc-macro "$@" | sed '/^tidings v/d; /^$/d; s/ (\*)$//' |
