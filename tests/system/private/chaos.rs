@@ -201,7 +201,8 @@ fn run(users: u32, is_planted: bool, figures: &Figures) -> [u64; 2] {
         thread::spawn(move || namespace::enter(&file, || block_on(clients)));
     }
     if is_planted {
-        sleep(Duration::from_secs(3));
+        // The bug doubles bytes only in one of 64 announces that follow an update.
+        wait_until("about a thousand announces can trigger the bug", || load.answered.load(Relaxed) >= 2500);
     } else {
         inject_faults(&mut site, &mut db, &trap);
     }
