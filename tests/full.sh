@@ -21,14 +21,15 @@ check_shared_build() {
     [[ -z $differing ]] || fail "the tests enable more features than these; add them to src/workspace-hack:"$'\n'"$differing"
 }
 
-# Has its own target directory and the lowest priority, so that it can use the time that the build and the tests leave.
+# Has its own target directory and a low priority, so that it can use the time that the build and the tests leave.
 lint() (
     host=$(rustc --print host-tuple)
     # Checking Rust code needs no librdkafka, whose build script takes minutes.
     all=(--quiet --locked --workspace --features "$FEATURES,kafka,microbenchmarks"
         --config "target.$host.rdkafka.rustc-link-lib=[]")
     export CARGO_TARGET_DIR=$TARGET/lint
-    renice 19 "$BASHPID" >/dev/null
+    # Not the lowest, at which a busy machine would never finish the lints.
+    renice 5 "$BASHPID" >/dev/null
     cargo clippy "${all[@]}" --all-targets -- -D warnings
     RUSTDOCFLAGS="-D warnings" cargo doc "${all[@]}" --no-deps
     # Only this covers the stand-ins for disabled features.
