@@ -174,6 +174,13 @@ pub struct Announce {
     /// Example: `"/var/www/scrapes"`
     #[serde(with = "off")]
     pub full_scrape_dir: Option<PathBuf>,
+    /// Networks with public addresses that can reach private ones, such as a campus or a LAN's IPv6 prefix. Their
+    /// clients also get peers with private addresses, and each of their addresses counts as a host of its own in limits.
+    /// Private networks are always local. Use the same list on all nodes.
+    ///
+    /// Example: `["198.51.100.0/24", "2001:db8:1::/48"]`
+    #[serde(deserialize_with = "networks")]
+    pub local_networks: Vec<IpNet>,
     /// Public IPv4 address substituted for peers that announce from this host or its private network.
     ///
     /// Example: `"203.0.113.7"`
@@ -206,6 +213,7 @@ impl Default for Announce {
             public_stats: false,
             full_scrape: false,
             full_scrape_dir: None,
+            local_networks: Vec::new(),
             external_ipv4: None,
             external_ipv6: None,
         }

@@ -1,0 +1,110 @@
+//! The units among which a tracker shares its resources: hosts, and the prefixes that contain them.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use crate::is_private;
+
+/// How many hosts' shares one prefix may take. Many honest hosts can share a prefix, but one attacker can own all of it.
+pub const HOSTS_PER_PREFIX: u32 = 16;
+
+/// The networks that can reach private addresses: the [private](is_private) ones, and those that an operator adds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LocalNetworks(Vec<IpNet>);
+
+/// The machine or household behind an address, and its wider prefix.
+///
+/// | Address | Host | Prefix |
+/// |---|---|---|
+/// | IPv4 | The address | Its /24 |
+/// | IPv6 | Its /64, since one machine can use all of it | Its /48, the largest usual allocation to a site (RFC 6177) |
+/// | In a [local network](LocalNetworks) | The address | The address |
+///
+/// Both are opaque numbers, which reveal the address. A prefix may have the same number as one of its hosts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Host {
+    /// Identifies the prefix.
+    pub prefix: u64,
+    /// Identifies the host.
+    pub id: u64,
+}
+
+impl LocalNetworks {
+    /// Returns the private networks together with `added`.
+    pub fn new(added: impl IntoIterator<Item = IpNet>) -> Self {
+        Self(added.into_iter().collect())
+    }
+
+    /// Whether `ip` is in a local network.
+    #[inline]
+    pub fn contains(&self, ip: IpAddr) -> bool {
+        is_private(ip) || self.0.iter().any(|network| network.contains(&ip.to_canonical()))
+    }
+
+    /// Returns the host that `ip` belongs to.
+    #[inline]
+    pub fn host(&self, ip: IpAddr) -> Host {
+        if self.contains(ip) { Host::local(ip) } else { Host::remote(ip) }
+    }
+}
+
+impl Host {
+    #[inline]
+    fn remote(ip: IpAddr) -> Self {
+        match ip.to_canonical() {
+            // No IPv6 host is in ::/32, so the families cannot collide.
+            IpAddr::V4(ip) => Self { prefix: u64::from(ip.to_bits() & !0xff), id: ip.to_bits().into() },
+            IpAddr::V6(ip) => {
+                let id = (ip.to_bits() >> 64) as u64;
+                Self { prefix: id & !0xffff, id }
+            }
+        }
+    }
+
+    #[inline]
+    fn local(ip: IpAddr) -> Self {
+        // The factor is odd, so the addresses of one /64 all differ.
+        const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
+        let id = match ip.to_canonical() {
+            IpAddr::V4(ip) => 1 << 32 | u64::from(ip.to_bits()),
+            IpAddr::V6(ip) => (ip.to_bits() >> 64) as u64 ^ (!ip.to_bits() as u64).wrapping_mul(SPREAD),
+        };
+        Self { prefix: id, id }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether two addresses have the same host, and whether they have the same prefix.
+    fn compare(one: &str, other: &str) -> [bool; 2] {
+        let local = LocalNetworks::new(["2001:db8:ca::/48".parse().unwrap(), "192.0.2.128/25".parse().unwrap()]);
+        let [one, other] = [one, other].map(|ip| local.host(ip.parse().unwrap()));
+        [one.id == other.id, one.prefix == other.prefix]
+    }
+
+    #[test]
+    fn groups_public_addresses() {
+        assert_eq!(compare("198.51.100.1", "::ffff:198.51.100.1"), [true, true]);
+        assert_eq!(compare("198.51.100.1", "198.51.100.2"), [false, true]);
+        assert_eq!(compare("198.51.100.1", "198.51.101.1"), [false, false]);
+        assert_eq!(compare("2001:db8::1", "2001:db8::ffff:0:0:1"), [true, true]);
+        assert_eq!(compare("2001:db8::1", "2001:db8:0:ffff::1"), [false, true]);
+        assert_eq!(compare("2001:db8::1", "2001:db8:1::1"), [false, false]);
+    }
+
+    #[test]
+    fn each_local_address_stands_alone() {
+        for [one, other] in [
+            ["10.0.0.1", "10.0.0.2"],
+            ["fd00::1", "fd00::2"],
+            ["2001:db8:ca::1", "2001:db8:ca::2"],
+            ["2001:db8:ca::", "2001:db8:ca:1::"],
+            ["192.0.2.129", "192.0.2.1"],
+        ] {
+            assert_eq!(compare(one, other), [false, false], "{one} and {other}");
+        }
+    }
+}
