@@ -32,11 +32,13 @@ use rate_limits::RateLimits;
 pub(crate) use replicated::{AGENT_PREFIX, NetworkIndex, ReplicatedLists};
 use tidings_config::Settings;
 use tidings_protocol::InfoHash;
+use tokio::sync::watch;
 pub use torrents::TorrentList;
 
 /// Access rules and rate limiter state, shared by all threads.
 pub struct Access {
     lists: ArcSwap<AccessLists>,
+    changed: watch::Sender<()>,
     /// Includes the node's listen addresses, so that neither a flood nor a blocklist that covers the data centre can
     /// fail its readiness checks.
     exempt: Networks,
@@ -161,6 +163,7 @@ impl Access {
         let lists = AccessLists { files: Arc::new(files), ..AccessLists::default() };
         Self {
             lists: ArcSwap::from_pointee(lists),
+            changed: watch::Sender::new(()),
             exempt,
             rates: RateLimits::new(rate_limit, seed),
             emergency,
@@ -183,6 +186,7 @@ impl Access {
     pub fn replace(&self, files: FileLists) {
         let files = Arc::new(files);
         self.lists.rcu(|lists| AccessLists { files: files.clone(), replicated: lists.replicated.clone() });
+        self.changed.send_replace(());
     }
 
     /// Updates the cluster-wide lists atomically. `update` is retried if another thread gets in between.
@@ -192,6 +196,12 @@ impl Access {
             update(Arc::make_mut(&mut lists.replicated));
             lists
         });
+        self.changed.send_replace(());
+    }
+
+    /// Notifies the receiver after each later change of any list.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
     }
 
     /// Whether a client skips the network blocklist and the rate limits.
