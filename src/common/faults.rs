@@ -51,10 +51,26 @@ pub static TRUST_EMPTY_DISK: Fault = Fault::new();
 /// A node leaves without waiting for another to have its data.
 pub static LEAVE_AT_ONCE: Fault = Fault::new();
 
+/// Connections run without taking fair turns on their thread.
+pub static FREE_TURNS: Fault = Fault::new();
+/// The memory of connections is not charged.
+pub static FREE_MEMORY: Fault = Fault::new();
+/// Requests and frames are not charged to the budget.
+pub static FREE_REQUESTS: Fault = Fault::new();
+/// Nothing is charged to a prefix: each host counts as its own.
+pub static FREE_PREFIX: Fault = Fault::new();
+/// Environment variable that removes one charge in a child process: `turns`, `memory`, `requests` or `prefix`.
+pub const FREE_VAR: &str = "FAULT_FREE";
+
 /// Enables the faults requested by the environment. Does nothing without the `fault-injection` feature.
 pub fn init_from_env() {
     LOSE_PEERS.set(AVAILABLE && std::env::var_os(LOSE_PEERS_VAR).is_some());
     DOUBLE_COUNT.set(AVAILABLE && std::env::var_os(DOUBLE_COUNT_VAR).is_some());
+    let free = std::env::var(FREE_VAR).unwrap_or_default();
+    FREE_TURNS.set(AVAILABLE && free == "turns");
+    FREE_MEMORY.set(AVAILABLE && free == "memory");
+    FREE_REQUESTS.set(AVAILABLE && free == "requests");
+    FREE_PREFIX.set(AVAILABLE && free == "prefix");
 }
 
 /// Threshold in bytes for [`LOSE_LARGE_BATCHES`]. Simulated owners exceed it only during bursts.
