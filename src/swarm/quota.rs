@@ -3,6 +3,8 @@
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+use tidings_protocol::LocalNetworks;
+
 use super::hosts::NodeHosts;
 use super::index::MAX_POSITIONS;
 use super::record::{AddressFamily, Record};
@@ -20,6 +22,7 @@ pub struct Quota {
     pub(super) swarms: AtomicUsize,
     pub(super) records: AtomicUsize,
     pub(super) hosts: Option<NodeHosts>,
+    local_networks: LocalNetworks,
 }
 
 impl Quota {
@@ -27,7 +30,24 @@ impl Quota {
     pub fn new(max_swarms: usize, max_records: usize, max_per_swarm: usize) -> Self {
         let max_per_swarm = max_per_swarm.min(MAX_POSITIONS - 1);
         let (swarms, records) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        Self { max_swarms, max_records, max_per_swarm, swarms, records, hosts: None }
+        Self {
+            max_swarms,
+            max_records,
+            max_per_swarm,
+            swarms,
+            records,
+            hosts: None,
+            local_networks: LocalNetworks::default(),
+        }
+    }
+
+    /// Replaces the local networks, which by default are only the private ones.
+    pub fn with_local_networks(self, local_networks: LocalNetworks) -> Self {
+        Self { local_networks, ..self }
+    }
+
+    pub fn local_networks(&self) -> &LocalNetworks {
+        &self.local_networks
     }
 
     /// Adds limits per host (IPv4 address or IPv6 /64), in one swarm and on the node. `seed` must be secret.

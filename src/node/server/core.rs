@@ -7,6 +7,7 @@ use ractor::{Actor, ActorRef, SpawnErr};
 use tidings_cluster::{Member, Members, NodeDescriptor, PartitionSet, Placement, RoutingTable, StableMembers};
 use tidings_common::clock::Clock;
 use tidings_config::{MAX_PEERS_PER_SWARM, Settings};
+use tidings_protocol::LocalNetworks;
 use tidings_swarm::{KeyedHash, PartitionCount, Quota};
 use tidings_telemetry::trace::Traces;
 use tidings_tracker::access::Emergency;
@@ -54,7 +55,8 @@ impl Core {
         let mut limits = settings.limits.clone();
         // Resolves automatic limits for tests and simulations. A real node has already fitted them to its memory.
         limits.fit_into(u64::MAX);
-        let quota = Quota::new(limits.max_swarms, limits.max_peers, MAX_PEERS_PER_SWARM as usize);
+        let quota = Quota::new(limits.max_swarms, limits.max_peers, MAX_PEERS_PER_SWARM as usize)
+            .with_local_networks(LocalNetworks::new(settings.announce.local_networks.iter().copied()));
         let (in_swarm, seed) = (limits.max_swarm_peers_per_host as usize, hash.hash(b"hosts"));
         let quota = quota.with_host_caps(in_swarm, limits.max_peers_per_host, seed);
         let common = Arc::new(OwnerContext {
