@@ -12,6 +12,7 @@ mod list_file;
 mod networks;
 mod rate_limits;
 mod replicated;
+mod share;
 mod torrents;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -30,8 +31,9 @@ pub(crate) use networks::Networks;
 pub use networks::{BlocklistEntry, parse_blocklist_line, read_networks};
 use rate_limits::RateLimits;
 pub(crate) use replicated::{AGENT_PREFIX, NetworkIndex, ReplicatedLists};
+pub(crate) use share::{Full, Share};
 use tidings_config::Settings;
-use tidings_protocol::InfoHash;
+use tidings_protocol::{Host, InfoHash, LocalNetworks};
 use tokio::sync::watch;
 pub use torrents::TorrentList;
 
@@ -42,6 +44,7 @@ pub struct Access {
     /// Includes the node's listen addresses, so that neither a flood nor a blocklist that covers the data centre can
     /// fail its readiness checks.
     exempt: Networks,
+    local: LocalNetworks,
     rates: RateLimits,
     emergency: Arc<Emergency>,
     stats: ClientStats,
@@ -165,6 +168,7 @@ impl Access {
             lists: ArcSwap::from_pointee(lists),
             changed: watch::Sender::new(()),
             exempt,
+            local: LocalNetworks::new(announce.local_networks.iter().copied()),
             rates: RateLimits::new(rate_limit, seed),
             emergency,
             stats: ClientStats::new(rand::random),
@@ -207,6 +211,12 @@ impl Access {
     /// Whether a client skips the network blocklist and the rate limits.
     pub fn is_exempt(&self, client: IpAddr) -> bool {
         self.exempt.contains(client)
+    }
+
+    /// Returns the host that pays for what a client causes.
+    #[inline]
+    pub fn host(&self, client: IpAddr) -> Host {
+        self.local.host(client)
     }
 
     pub fn stats(&self) -> &ClientStats {

@@ -1,0 +1,153 @@
+//! Fair division of a bounded resource, such as a queue, among hosts and their prefixes.
+
+use std::collections::BTreeMap;
+
+use tidings_protocol::Host;
+
+/// Accounts for who holds how much of a resource, and refuses the largest holders first.
+///
+/// The rule is a dynamic threshold (Choudhury and Hahne, 1998): a prefix may hold no more than it leaves free, and a
+/// host no more than it leaves to its prefix. So a lone prefix can use half of the capacity, a lone host a third, and
+/// room remains for newcomers without any eviction. Whoever holds nothing needs only the room.
+#[derive(Debug)]
+pub(crate) struct Share {
+    capacity: usize,
+    used: usize,
+    by_prefix: Holdings,
+    by_host: Holdings,
+}
+
+/// The host or its prefix has used up its share.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Full;
+
+impl Share {
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self { capacity, used: 0, by_prefix: Holdings::default(), by_host: Holdings::default() }
+    }
+
+    /// Charges `amount` to a host and its prefix, until it is [released](Self::release).
+    pub(crate) fn try_take(&mut self, host: Host, amount: usize) -> Result<(), Full> {
+        let free = (self.capacity - self.used).checked_sub(amount).ok_or(Full)?;
+        let of_prefix = self.by_prefix.get(host.prefix);
+        if of_prefix > 0 {
+            let left_to_prefix = free.checked_sub(of_prefix + amount).ok_or(Full)?;
+            let of_host = self.by_host.get(host.id);
+            if of_host > 0 && of_host + amount > left_to_prefix {
+                return Err(Full);
+            }
+        }
+        self.used += amount;
+        self.by_prefix.add(host.prefix, amount);
+        self.by_host.add(host.id, amount);
+        Ok(())
+    }
+
+    /// Gives back what a host has taken.
+    pub(crate) fn release(&mut self, host: Host, amount: usize) {
+        let released = self.by_host.subtract(host.id, amount);
+        debug_assert_eq!(released, amount, "the host has not taken this much");
+        self.by_prefix.subtract(host.prefix, released);
+        self.used -= released;
+    }
+
+    /// Returns what all hosts hold together.
+    pub(crate) fn used(&self) -> usize {
+        self.used
+    }
+
+    /// Returns what one host holds.
+    pub(crate) fn held_by(&self, host: Host) -> usize {
+        self.by_host.get(host.id)
+    }
+}
+
+/// Amounts by holder, without zeros. Unlike a hash table, a tree gives its memory back after a flood.
+#[derive(Debug, Default)]
+struct Holdings(BTreeMap<u64, usize>);
+
+impl Holdings {
+    fn get(&self, holder: u64) -> usize {
+        self.0.get(&holder).copied().unwrap_or(0)
+    }
+
+    fn add(&mut self, holder: u64, amount: usize) {
+        if amount > 0 {
+            *self.0.entry(holder).or_default() += amount;
+        }
+    }
+
+    /// Returns how much of `amount` the holder had.
+    fn subtract(&mut self, holder: u64, amount: usize) -> usize {
+        match self.0.get_mut(&holder) {
+            Some(held) if *held > amount => {
+                *held -= amount;
+                amount
+            }
+            _ => self.0.remove(&holder).unwrap_or(0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn host(prefix: u64, number: u64) -> Host {
+        Host { prefix, id: prefix << 32 | number }
+    }
+
+    /// Takes one unit at a time until it is refused, and returns how many it got.
+    fn fill(share: &mut Share, host: Host) -> usize {
+        std::iter::from_fn(|| share.try_take(host, 1).ok()).count()
+    }
+
+    #[test]
+    fn lone_host_gets_a_third_and_leaves_room_in_its_prefix() {
+        let mut share = Share::new(900);
+        assert_eq!(fill(&mut share, host(1, 1)), 300);
+        assert_eq!(fill(&mut share, host(1, 2)), 100);
+        assert_eq!([share.used(), share.held_by(host(1, 2))], [400, 100]);
+    }
+
+    #[test]
+    fn prefix_gets_half_however_many_hosts_it_has() {
+        let mut share = Share::new(900);
+        assert_eq!((0..1000).map(|number| fill(&mut share, host(1, number))).sum::<usize>(), 450);
+        assert_eq!(fill(&mut share, host(2, 1)), 150);
+    }
+
+    #[test]
+    fn shares_even_out_as_the_resource_turns_over() {
+        let mut share = Share::new(900);
+        let hosts = [1, 2, 3, 4].map(|prefix| host(prefix, 1));
+        for _ in 0..900 {
+            for host in hosts {
+                share.release(host, share.held_by(host).min(1));
+                fill(&mut share, host);
+            }
+        }
+        let held = hosts.map(|host| share.held_by(host));
+        assert!(held.iter().all(|held| (145..=155).contains(held)), "{held:?}");
+    }
+
+    #[test]
+    fn newcomer_needs_only_the_room() {
+        let mut share = Share::new(10);
+        assert_eq!(share.try_take(host(1, 1), 11), Err(Full));
+        assert_eq!(share.try_take(host(1, 1), 9), Ok(()));
+        assert_eq!([host(1, 2), host(2, 1), host(3, 1)].map(|host| fill(&mut share, host)), [0, 1, 0]);
+    }
+
+    #[test]
+    fn release_leaves_nothing_behind() {
+        let mut share = Share::new(100);
+        for (host, amount) in [(host(1, 1), 7), (host(1, 2), 5), (host(2, 1), 0)] {
+            share.try_take(host, amount).unwrap();
+        }
+        for (host, amount) in [(host(1, 1), 3), (host(1, 2), 5), (host(1, 1), 4)] {
+            share.release(host, amount);
+        }
+        assert!(share.used() == 0 && share.by_prefix.0.is_empty() && share.by_host.0.is_empty());
+    }
+}
