@@ -181,12 +181,13 @@ pub struct Announce {
     /// Example: `["198.51.100.0/24", "2001:db8:1::/48"]`
     #[serde(deserialize_with = "networks")]
     pub local_networks: Vec<IpNet>,
-    /// Public IPv4 address substituted for peers that announce from this host or its private network.
+    /// Public IPv4 address under which clients on the internet are given the peers that have private addresses. Local
+    /// clients get the private ones. Use the same address on all nodes, unless it serves only peers on `localhost`.
     ///
     /// Example: `"203.0.113.7"`
     #[serde(with = "off")]
     pub external_ipv4: Option<Ipv4Addr>,
-    /// Public IPv6 address substituted for peers that announce from this host or its private network.
+    /// Like `announce.external_ipv4`, for IPv6.
     ///
     /// Example: `"2001:db8::7"`
     #[serde(with = "off")]

@@ -4,14 +4,27 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::is_private;
+use crate::{ExternalAddrs, Family, is_private};
 
 /// How many hosts' shares one prefix may take. Many honest hosts can share a prefix, but one attacker can own all of it.
 pub const HOSTS_PER_PREFIX: u32 = 16;
 
-/// The networks that can reach private addresses: the [private](is_private) ones, and those that an operator adds.
+/// The networks that can reach private addresses: the [private](is_private) ones, those that an operator adds, and
+/// their external addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LocalNetworks(Vec<IpNet>);
+pub struct LocalNetworks {
+    added: Vec<IpNet>,
+    external: ExternalAddrs,
+}
+
+/// Where a client is, which decides the addresses that it is given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Audience {
+    /// In a [local network](LocalNetworks). Gets all peers, under their own addresses.
+    Local,
+    /// Anywhere else. Gets peers with private addresses only under the [external](ExternalAddrs) one.
+    Internet,
+}
 
 /// The machine or household behind an address, and its wider prefix.
 ///
@@ -33,13 +46,32 @@ pub struct Host {
 impl LocalNetworks {
     /// Returns the private networks together with `added`.
     pub fn new(added: impl IntoIterator<Item = IpNet>) -> Self {
-        Self(added.into_iter().collect())
+        Self { added: added.into_iter().collect(), external: ExternalAddrs::default() }
+    }
+
+    /// Sets the external addresses. A client that announces from one is behind the same router, and so is local.
+    pub fn with_external(mut self, external: ExternalAddrs) -> Self {
+        let addrs = [Family::V4, Family::V6].into_iter().filter_map(|family| external.get(family));
+        self.added.extend(addrs.map(IpNet::from));
+        Self { external, ..self }
+    }
+
+    /// The addresses under which the internet reaches these networks.
+    #[inline]
+    pub fn external(&self) -> &ExternalAddrs {
+        &self.external
+    }
+
+    /// Returns where the client at `ip` is.
+    #[inline]
+    pub fn audience(&self, ip: IpAddr) -> Audience {
+        if self.contains(ip) { Audience::Local } else { Audience::Internet }
     }
 
     /// Whether `ip` is in a local network.
     #[inline]
     pub fn contains(&self, ip: IpAddr) -> bool {
-        is_private(ip) || self.0.iter().any(|network| network.contains(&ip.to_canonical()))
+        is_private(ip) || self.added.iter().any(|network| network.contains(&ip.to_canonical()))
     }
 
     /// Returns the host that `ip` belongs to.
@@ -93,6 +125,18 @@ mod tests {
         assert_eq!(compare("2001:db8::1", "2001:db8::ffff:0:0:1"), [true, true]);
         assert_eq!(compare("2001:db8::1", "2001:db8:0:ffff::1"), [false, true]);
         assert_eq!(compare("2001:db8::1", "2001:db8:1::1"), [false, false]);
+    }
+
+    #[test]
+    fn private_added_and_external_addresses_are_local() {
+        let external = ExternalAddrs { ipv4: Some([203, 0, 113, 7].into()), ipv6: None };
+        let local = LocalNetworks::new(["2001:db8:ca::/48".parse().unwrap()]).with_external(external);
+        for ip in ["10.9.0.1", "2001:db8:ca::1", "203.0.113.7"] {
+            assert_eq!(local.audience(ip.parse().unwrap()), Audience::Local, "{ip}");
+        }
+        for ip in ["2001:db8:cb::1", "203.0.113.8"] {
+            assert_eq!(local.audience(ip.parse().unwrap()), Audience::Internet, "{ip}");
+        }
     }
 
     #[test]

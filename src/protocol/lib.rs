@@ -45,16 +45,18 @@ pub mod udp;
 pub mod webtorrent;
 
 mod announce;
+mod external;
 mod host;
 mod info_hash;
 mod peer_addr;
 mod private_addr;
 
 pub use announce::{Announce, AnnounceReply, Counts, Event, PeerList, Source};
-pub use host::{HOSTS_PER_PREFIX, Host, LocalNetworks};
+pub use external::ExternalAddrs;
+pub use host::{Audience, HOSTS_PER_PREFIX, Host, LocalNetworks};
 pub use info_hash::{InfoHash, InfoHashError};
 pub use peer_addr::{Family, PeerAddr};
-pub use private_addr::{is_private, is_private_peer, retain_reachable};
+pub use private_addr::{is_private, is_private_peer};
 
 /// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
 #[cfg(test)]

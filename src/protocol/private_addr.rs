@@ -2,8 +2,6 @@
 
 use std::net::IpAddr;
 
-use crate::PeerAddr;
-
 /// Whether `ip` is a loopback, private (RFC 1918), shared (RFC 6598), unique local or link-local address.
 #[inline]
 pub fn is_private(ip: IpAddr) -> bool {
@@ -26,13 +24,6 @@ pub fn is_private_peer(compact: &[u8]) -> bool {
     }
 }
 
-/// Removes the private addresses from a compact list with `stride` bytes per peer, unless `client` has one too.
-pub fn retain_reachable(client: PeerAddr, peers: &mut Vec<u8>, stride: usize) {
-    if !is_private(client.ip()) && peers.chunks(stride).any(is_private_peer) {
-        *peers = peers.chunks(stride).filter(|peer| !is_private_peer(peer)).flatten().copied().collect();
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -44,17 +35,6 @@ mod tests {
         fn compact_form_agrees_with_the_address(ipv4: [u8; 4], ipv6: [u8; 16]) {
             assert_eq!(is_private_peer(&[&ipv4[..], &[0, 80]].concat()), is_private(ipv4.into()));
             assert_eq!(is_private_peer(&[&ipv6[..], &[0, 80]].concat()), is_private(ipv6.into()));
-        }
-    }
-
-    #[test]
-    fn only_private_clients_get_private_peers() {
-        let lan = [192, 168, 0, 9, 0, 80];
-        let internet = [203, 0, 113, 9, 0, 80];
-        for (client, expected) in [([10, 0, 0, 1], [lan, internet].concat()), ([8, 8, 8, 8], internet.to_vec())] {
-            let mut peers = [lan, internet].concat();
-            retain_reachable(PeerAddr::new(client.into(), 80), &mut peers, 6);
-            assert_eq!(peers, expected);
         }
     }
 

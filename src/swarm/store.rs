@@ -2,6 +2,7 @@
 
 mod expiry;
 mod partitions;
+mod reachable;
 mod replicated;
 mod users;
 
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 pub use replicated::Merged;
-use tidings_protocol::{Announce, Counts, Event, InfoHash, is_private_peer};
+use tidings_protocol::{Announce, Audience, Counts, Event, InfoHash};
 
 use self::expiry::SweepCursor;
 pub use self::users::{MAX_USER_PEERS, MAX_USER_RECORDS};
@@ -225,30 +226,42 @@ impl<F: AddressFamily> Store<F> {
         }
     }
 
-    /// Appends up to `want` peers in compact form for the announcing peer, or none if it has stopped. A peer with a
-    /// public address gets no private ones. Removes a few expired records if they may have hidden live ones.
+    /// Appends up to `want` peers in compact form for the announcing peer, or none if it has stopped. Their addresses
+    /// suit its [`Audience`]. Removes a few expired records if they may have hidden live ones.
     pub fn select(&mut self, outcome: &AppliedAnnounce<F>, want: usize, now: Second, random: u64, out: &mut Vec<u8>) {
         if let Some(at) = outcome.at
             && outcome.role != Role::Stopped
         {
             let &AppliedAnnounce { key: requester, role, .. } = outcome;
-            let is_public = !is_private_peer(F::compact(&requester));
+            let is_public = self.quota.local_networks().audience(F::peer(requester).ip()) == Audience::Internet;
             let selection = PeerSelection { requester, role, want, now, ttl: self.ttl, random, is_public };
-            if self.swarms[at].peers.select(&selection, out) {
+            let start = out.len();
+            let may_hide_live_peers = self.swarms[at].peers.select(&selection, out);
+            self.add_external(at, &selection, out, start);
+            if may_hide_live_peers {
                 self.expire_where_selected(at, random, now);
             }
         }
     }
 
-    /// Returns up to `want` peers in compact form, for a client with `role` that is not in the swarm. Private
-    /// addresses are included.
-    pub fn sample(&self, key: &SwarmKey, role: Role, want: usize, now: Second, random: u64) -> Vec<u8> {
+    /// Returns up to `want` peers in compact form, for a client with `role` that is not in the swarm.
+    pub fn sample(
+        &self,
+        key: &SwarmKey,
+        role: Role,
+        audience: Audience,
+        want: usize,
+        now: Second,
+        random: u64,
+    ) -> Vec<u8> {
         let mut out = Vec::new();
         if let Some(at) = self.find(key.hash, &key.info_hash) {
             // No peer has port 0.
             let requester = F::Key::default();
-            let selection = PeerSelection { requester, role, want, now, ttl: self.ttl, random, is_public: false };
+            let is_public = audience == Audience::Internet;
+            let selection = PeerSelection { requester, role, want, now, ttl: self.ttl, random, is_public };
             self.swarms[at].peers.select(&selection, &mut out);
+            self.add_external(at, &selection, &mut out, 0);
         }
         out
     }

@@ -26,6 +26,9 @@ pub enum TrackerRequest {
         /// The sender understands [`TrackerReply::Swarm`].
         #[serde(default)]
         with_counts: bool,
+        /// The client is on the internet, and must not get private addresses.
+        #[serde(default)]
+        is_public: bool,
     },
     /// Lists the node's swarms, one page at a time. Yields [`TrackerReply::InfoHashes`].
     InfoHashes {

@@ -7,7 +7,7 @@ use ractor::{Actor, ActorRef, SpawnErr};
 use tidings_cluster::{Member, Members, NodeDescriptor, PartitionSet, Placement, RoutingTable, StableMembers};
 use tidings_common::clock::Clock;
 use tidings_config::{MAX_PEERS_PER_SWARM, Settings};
-use tidings_protocol::LocalNetworks;
+use tidings_protocol::{ExternalAddrs, LocalNetworks};
 use tidings_swarm::{KeyedHash, PartitionCount, Quota};
 use tidings_telemetry::trace::Traces;
 use tidings_tracker::access::Emergency;
@@ -55,8 +55,9 @@ impl Core {
         let mut limits = settings.limits.clone();
         // Resolves automatic limits for tests and simulations. A real node has already fitted them to its memory.
         limits.fit_into(u64::MAX);
+        let local_networks = local_networks(settings);
         let quota = Quota::new(limits.max_swarms, limits.max_peers, MAX_PEERS_PER_SWARM as usize)
-            .with_local_networks(LocalNetworks::new(settings.announce.local_networks.iter().copied()));
+            .with_local_networks(local_networks.clone());
         let (in_swarm, seed) = (limits.max_swarm_peers_per_host as usize, hash.hash(b"hosts"));
         let quota = quota.with_host_caps(in_swarm, limits.max_peers_per_host, seed);
         let common = Arc::new(OwnerContext {
@@ -75,7 +76,7 @@ impl Core {
 
         let owners = Arc::new(Owners::new(hash, partitions));
         let routing = me.zip(routes.clone()).map(|(me, routes)| cluster_routing(settings, me, routes, &common));
-        let router = Router::new(owners, routing, clock, common.outcomes.clone());
+        let router = Router::new(owners, routing, local_networks, clock, common.outcomes.clone());
         let webtorrent = settings.announce.webtorrent.then(|| {
             let me = settings.node.id.as_str().into();
             Arc::new(WebTorrent::new(me, router.clone(), common.outcomes.clone(), &limits, rand::random))
@@ -106,6 +107,11 @@ impl Core {
         let (supervisor, _) = Supervisor::spawn(None, Supervisor, arguments).await?;
         Ok(supervisor)
     }
+}
+
+fn local_networks(Settings { announce, .. }: &Settings) -> LocalNetworks {
+    let external = ExternalAddrs { ipv4: announce.external_ipv4, ipv6: announce.external_ipv6 };
+    LocalNetworks::new(announce.local_networks.iter().copied()).with_external(external)
 }
 
 fn cluster_routing(

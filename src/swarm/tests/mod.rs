@@ -5,6 +5,7 @@ mod digests;
 mod hosts;
 mod merging;
 mod model;
+mod reachable;
 mod replication;
 mod selection;
 mod sequences;

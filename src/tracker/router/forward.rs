@@ -10,7 +10,7 @@ use std::time::Duration;
 use tidings_cluster::link::{Class, Completion, LinkError};
 use tidings_cluster::rpc::{TrackerReply, TrackerRequest, announces};
 use tidings_cluster::{NodeId, NodeIndex};
-use tidings_protocol::{Source, retain_reachable};
+use tidings_protocol::{Audience, Source};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{BatchTimes, ErrorType, ReplySource, Tail, Wait};
@@ -135,13 +135,17 @@ impl Forwarding {
             }
 
             let AnnounceRequest { announce, hash, .. } = request;
-            let stale = self.cluster.stale.get(hash, announce.peer.family(), announce.num_want, now);
+            let family = announce.peer.family();
+            let audience = self.router.local_networks.audience(announce.peer.ip());
+            let stale = self.cluster.stale.get(hash, family, audience, announce.num_want, now);
             let Some((counts, mut peers)) = stale else {
                 here.push(request);
                 continue;
             };
-            // The cached reply may have been for a client on a private network.
-            retain_reachable(announce.peer, &mut peers, announce.peer.family().stride());
+            // The cached reply may have been for a local client.
+            if audience == Audience::Internet {
+                peers = self.router.local_networks.external().for_internet(&peers, family, announce.num_want.into());
+            }
             let interval = intervals.choose(Freshness::of(true, &announce, &peers), rand::random());
             let user = request.user.take();
             request.answer(&ReplyData { counts, peers: &peers, interval, from: ReplySource::Cache }, &mut out);
@@ -172,7 +176,14 @@ impl Forwarding {
             };
             self.end_attempt(&mut request, tail, None);
             let family = request.announce.peer.family();
-            to_cache.push(SwarmReply { hash: request.hash, family, counts: reply.counts, peers: reply.peers });
+            let audience = self.router.local_networks.audience(request.announce.peer.ip());
+            to_cache.push(SwarmReply {
+                hash: request.hash,
+                family,
+                audience,
+                counts: reply.counts,
+                peers: reply.peers,
+            });
             let interval = intervals.choose(Freshness::Fresh, rand::random());
             let from = ReplySource::Remote;
             request.answer(&ReplyData { counts: reply.counts, peers: reply.peers, interval, from }, &mut out);

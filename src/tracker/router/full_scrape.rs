@@ -271,7 +271,13 @@ mod tests {
         let owners = Arc::new(Owners::new(KeyedHash::new(&[1; 16]), PartitionCount::new(4)));
         let clock = Arc::new(SystemClock::start());
         let outcomes = Outcomes::new(clock.clone(), Traces::off(), owners.hasher(), PartitionCount::new(4));
-        let scrapes = FullScrapes::new(Router::new(owners.clone(), None, clock, Arc::new(outcomes)));
+        let scrapes = FullScrapes::new(Router::new(
+            owners.clone(),
+            None,
+            tidings_protocol::LocalNetworks::default(),
+            clock,
+            Arc::new(outcomes),
+        ));
         let _in_use = scrapes.list(Family::V4).await.ok().unwrap();
         tokio::time::advance(LIST_TTL).await;
         owners.set(OwnerIndex(0), &idle_owner(0).await);

@@ -29,7 +29,7 @@ pub use stale::StaleCache;
 use tidings_cluster::NodeIndex;
 use tidings_cluster::rpc::announces::Sent;
 use tidings_common::clock::Clock;
-use tidings_protocol::InfoHash;
+use tidings_protocol::{InfoHash, LocalNetworks};
 use tidings_telemetry::trace::Traces;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self};
@@ -94,6 +94,7 @@ pub struct RouterMetrics {
 pub struct Router {
     owners: Arc<Owners>,
     cluster: Option<Arc<ClusterRouting>>,
+    local_networks: Arc<LocalNetworks>,
     clock: Arc<dyn Clock>,
     outcomes: Arc<Outcomes>,
 }
@@ -110,10 +111,11 @@ impl Router {
     pub fn new(
         owners: Arc<Owners>,
         cluster: Option<Arc<ClusterRouting>>,
+        local_networks: LocalNetworks,
         clock: Arc<dyn Clock>,
         outcomes: Arc<Outcomes>,
     ) -> Self {
-        Self { owners, cluster, clock, outcomes }
+        Self { owners, cluster, local_networks: Arc::new(local_networks), clock, outcomes }
     }
 
     /// The owners of this node.

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use tidings_cluster::link::Class;
 use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
-use tidings_protocol::{Announce, Counts, Family, InfoHash, PeerAddr, retain_reachable};
+use tidings_protocol::{Announce, Audience, Counts, Family, InfoHash};
 use tidings_swarm::{Role, Second};
 
 use super::{Router, Unavailable};
@@ -22,15 +22,9 @@ pub(crate) struct Sample {
 impl Router {
     /// Returns up to `num_want` IPv4 peers for a client that announces over IPv6.
     ///
-    /// They only supplement the reply, so the result is empty if the first holder fails. `client` is the address
-    /// before any translation.
+    /// They only supplement the reply, so the result is empty if the first holder fails.
     pub(crate) async fn ipv4_peers(&self, announce: &Announce, client: IpAddr) -> Sample {
-        let mut sample = self.holders_ipv4_peers(announce).await;
-        retain_reachable(PeerAddr::new(client, 0), &mut sample.peers, Family::V4.stride());
-        sample
-    }
-
-    async fn holders_ipv4_peers(&self, announce: &Announce) -> Sample {
+        let audience = self.local_networks.audience(client);
         let Announce { info_hash, num_want, .. } = *announce;
         let uploader = announce.seeder || announce.event == tidings_protocol::Event::Paused;
         let remote = self.cluster.as_ref().and_then(|cluster| {
@@ -40,10 +34,16 @@ impl Router {
             }
         });
         let Some((link, timeout)) = remote else {
-            return self.local_ipv4_peers(info_hash, uploader, num_want).await.unwrap_or_default();
+            return self.local_ipv4_peers(info_hash, uploader, audience, num_want).await.unwrap_or_default();
         };
-        let request =
-            TrackerRequest::Ipv4Peers { info_hash: info_hash.0.into(), uploader, num_want, with_counts: true };
+        let is_public = audience == Audience::Internet;
+        let request = TrackerRequest::Ipv4Peers {
+            info_hash: info_hash.0.into(),
+            uploader,
+            num_want,
+            with_counts: true,
+            is_public,
+        };
         match link.call(Class::Request, &request, timeout).await {
             Ok(TrackerReply::Swarm { peers, counts }) => Sample { peers: peers.into_vec(), counts: counts.into() },
             // From an earlier version, during a rolling upgrade.
@@ -56,6 +56,7 @@ impl Router {
         &self,
         info_hash: InfoHash,
         uploader: bool,
+        audience: Audience,
         num_want: u16,
     ) -> Result<Sample, Unavailable> {
         let (key, role) = (self.owners.key(info_hash), if uploader { Role::Seeder } else { Role::Leecher });
@@ -64,8 +65,8 @@ impl Router {
             let random = tidings_swarm::mix(key.hash ^ now.uptime.as_nanos() as u64);
             let second = Second::new(now.uptime.as_secs());
             let peers = match partitions.user_v4.records(&info_hash).is_empty() {
-                true => partitions.v4.sample(&key, role, num_want.into(), second, random),
-                false => partitions.user_v4.sample(&key, role, num_want.into(), second, random),
+                true => partitions.v4.sample(&key, role, audience, num_want.into(), second, random),
+                false => partitions.user_v4.sample(&key, role, audience, num_want.into(), second, random),
             };
             Sample { peers, counts: partitions.counts(Family::V4, &key) }
         })

@@ -10,7 +10,7 @@ use tidings_cluster::rpc::{
     RejectReason, ReplicationReply, ReplicationRequest, TrackerReply, TrackerRequest, announces,
 };
 use tidings_config::Replicate;
-use tidings_protocol::{Family, InfoHash, Source};
+use tidings_protocol::{Audience, Family, InfoHash, Source};
 use tidings_swarm::Partition;
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::{self, span};
@@ -55,9 +55,11 @@ impl Service for TrackerService {
             }
             TrackerRequest::Announces(packed) => self.announces(cluster, from, &packed, reply),
             TrackerRequest::Scrape { v6, info_hashes } => self.scrape(v6, &info_hashes, reply),
-            TrackerRequest::Ipv4Peers { info_hash, uploader, num_want, with_counts } => {
+            TrackerRequest::Ipv4Peers { info_hash, uploader, num_want, with_counts, is_public } => {
+                let audience = if is_public { Audience::Internet } else { Audience::Local };
                 self.respond(reply, move |router| async move {
-                    let sample = router.local_ipv4_peers(InfoHash(info_hash.into_array()), uploader, num_want).await?;
+                    let info_hash = InfoHash(info_hash.into_array());
+                    let sample = router.local_ipv4_peers(info_hash, uploader, audience, num_want).await?;
                     Ok(match with_counts {
                         true => TrackerReply::Swarm { peers: sample.peers.into(), counts: sample.counts.into() },
                         false => TrackerReply::Peers(sample.peers.into()),

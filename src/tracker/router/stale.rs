@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use lru::LruCache;
 use parking_lot::Mutex;
-use tidings_protocol::{Counts, Family};
+use tidings_protocol::{Audience, Counts, Family};
 
 /// Minimum age before an entry is replaced. Avoids rewriting popular swarms many times per second.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A bounded cache of the last reply per swarm. Evicts the oldest entry.
+const AUDIENCES: [Audience; 2] = [Audience::Local, Audience::Internet];
+
+/// A bounded cache of the last reply per swarm and audience. Evicts the oldest entry.
 pub struct StaleCache {
     /// Ordered by insertion; reads do not promote an entry.
-    entries: Option<Mutex<LruCache<(u64, Family), Entry>>>,
+    entries: Option<Mutex<LruCache<Key, Entry>>>,
     ttl: Duration,
     /// Cache hits since node startup.
     pub served: AtomicU64,
@@ -26,10 +28,15 @@ pub struct SwarmReply<'a> {
     /// The keyed hash of the info hash.
     pub hash: u64,
     pub family: Family,
+    /// Where the client was that got the reply.
+    pub audience: Audience,
     pub counts: Counts,
     /// Peers in compact form (BEP 23, BEP 7).
     pub peers: &'a [u8],
 }
+
+/// Includes the audience, so that a reply to the internet does not replace the only one that has the peers of a LAN.
+type Key = (u64, Family, Audience);
 
 struct Entry {
     at: Duration,
@@ -55,9 +62,11 @@ impl StaleCache {
         let mut entries = entries.lock();
         let is_fresh = |entry: &Entry| now.saturating_sub(entry.at) < REFRESH_INTERVAL;
         // Look up all entries first, so that CPU cache misses overlap. Empty peer lists are not worth caching.
-        replies.retain(|it| !it.peers.is_empty() && !entries.peek(&(it.hash, it.family)).is_some_and(is_fresh));
-        for SwarmReply { hash, family, counts, peers } in replies {
-            entries.put((hash, family), Entry { at: now, counts, peers: peers.into() });
+        replies.retain(|it| {
+            !it.peers.is_empty() && !entries.peek(&(it.hash, it.family, it.audience)).is_some_and(is_fresh)
+        });
+        for SwarmReply { hash, family, audience, counts, peers } in replies {
+            entries.put((hash, family, audience), Entry { at: now, counts, peers: peers.into() });
         }
     }
 
@@ -73,14 +82,25 @@ impl StaleCache {
     /// Returns a swarm's cached counts.
     pub(super) fn counts(&self, hash: u64, family: Family, now: Duration) -> Option<Counts> {
         let entries = self.entries.as_ref()?.lock();
-        let entry = entries.peek(&(hash, family))?;
+        let cached = AUDIENCES.into_iter().filter_map(|audience| entries.peek(&(hash, family, audience)));
+        let entry = cached.max_by_key(|entry| entry.at)?;
         (now.saturating_sub(entry.at) <= self.ttl).then_some(entry.counts)
     }
 
-    /// Returns a swarm's cached counts, and up to `num_want` peers in compact form.
-    pub fn get(&self, hash: u64, family: Family, num_want: u16, now: Duration) -> Option<(Counts, Vec<u8>)> {
+    /// Returns a swarm's cached counts, and up to `num_want` peers in compact form. They come from a reply to the
+    /// other audience if there is none to this one.
+    pub fn get(
+        &self,
+        hash: u64,
+        family: Family,
+        audience: Audience,
+        num_want: u16,
+        now: Duration,
+    ) -> Option<(Counts, Vec<u8>)> {
         let entries = self.entries.as_ref()?.lock();
-        let entry = entries.peek(&(hash, family)).filter(|entry| now.saturating_sub(entry.at) <= self.ttl)?;
+        let find =
+            |audience| entries.peek(&(hash, family, audience)).filter(|entry| now.saturating_sub(entry.at) <= self.ttl);
+        let entry = find(audience).or_else(|| AUDIENCES.into_iter().find_map(find))?;
         let bytes = entry.peers.len().min(usize::from(num_want) * family.stride());
         self.served.fetch_add(1, Relaxed);
         Some((entry.counts, entry.peers[..bytes].to_vec()))
@@ -94,7 +114,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn reply(hash: u64, counts: Counts, peers: &[u8]) -> Vec<SwarmReply<'_>> {
-        vec![SwarmReply { hash, family: Family::V4, counts, peers }]
+        vec![SwarmReply { hash, family: Family::V4, audience: Audience::Local, counts, peers }]
     }
 
     #[test]
@@ -102,12 +122,12 @@ mod tests {
         let cache = StaleCache::new(2, 60 * SECOND);
         let counts = Counts { seeders: 1, ..Counts::default() };
         cache.put(reply(1, counts, &[1; 12]), SECOND);
-        assert_eq!(cache.get(1, Family::V4, 50, 61 * SECOND), Some((counts, vec![1; 12])));
-        assert_eq!(cache.get(1, Family::V4, 1, 61 * SECOND), Some((counts, vec![1; 6])));
-        assert_eq!(cache.get(1, Family::V6, 1, SECOND), None);
-        assert_eq!(cache.get(1, Family::V4, 50, 62 * SECOND), None);
+        assert_eq!(cache.get(1, Family::V4, Audience::Local, 50, 61 * SECOND), Some((counts, vec![1; 12])));
+        assert_eq!(cache.get(1, Family::V4, Audience::Local, 1, 61 * SECOND), Some((counts, vec![1; 6])));
+        assert_eq!(cache.get(1, Family::V6, Audience::Local, 1, SECOND), None);
+        assert_eq!(cache.get(1, Family::V4, Audience::Local, 50, 62 * SECOND), None);
         cache.put(reply(1, counts, &[2; 6]), 3 * SECOND);
-        assert_eq!(cache.get(1, Family::V4, 50, 3 * SECOND).unwrap().1, [2; 6]);
+        assert_eq!(cache.get(1, Family::V4, Audience::Local, 50, 3 * SECOND).unwrap().1, [2; 6]);
         assert_eq!(cache.served.load(Relaxed), 3);
         let held = || cache.entries.as_ref().unwrap().lock().len();
         cache.evict_expired(63 * SECOND);
@@ -117,13 +137,29 @@ mod tests {
     }
 
     #[test]
+    fn prefers_a_reply_to_the_same_audience() {
+        let cache = StaleCache::new(2, 60 * SECOND);
+        let peers = |audience| cache.get(1, Family::V4, audience, 50, 5 * SECOND).unwrap().1;
+        cache.put(reply(1, Counts::default(), &[10; 6]), SECOND);
+        assert_eq!(peers(Audience::Internet), [10; 6]);
+
+        let counts = Counts { seeders: 1, ..Counts::default() };
+        let later = SwarmReply { hash: 1, family: Family::V4, audience: Audience::Internet, counts, peers: &[8; 6] };
+        cache.put(vec![later], 5 * SECOND);
+        assert_eq!(peers(Audience::Local), [10; 6]);
+        assert_eq!(peers(Audience::Internet), [8; 6]);
+        assert_eq!(cache.counts(1, Family::V4, 5 * SECOND), Some(counts));
+    }
+
+    #[test]
     fn respects_capacity_including_zero() {
         let cache = StaleCache::new(2, SECOND);
         (0..3).for_each(|hash| cache.put(reply(hash, Counts::default(), &[0; 6]), SECOND));
-        let held: Vec<_> = (0..3).filter(|hash| cache.get(*hash, Family::V4, 1, SECOND).is_some()).collect();
+        let held: Vec<_> =
+            (0..3).filter(|hash| cache.get(*hash, Family::V4, Audience::Local, 1, SECOND).is_some()).collect();
         assert_eq!(held, [1, 2]);
         let off = StaleCache::new(0, SECOND);
         off.put(reply(0, Counts::default(), &[0; 6]), SECOND);
-        assert_eq!(off.get(0, Family::V4, 1, SECOND), None);
+        assert_eq!(off.get(0, Family::V4, Audience::Local, 1, SECOND), None);
     }
 }

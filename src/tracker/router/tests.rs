@@ -10,7 +10,7 @@ use tidings_cluster::rpc::{RejectReason, TrackerReply, TrackerRequest};
 use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMembers};
 use tidings_common::clock::SystemClock;
 use tidings_config::Settings;
-use tidings_protocol::{Announce, Counts, Event, Family, PeerAddr, Source};
+use tidings_protocol::{Announce, Audience, Counts, Event, Family, LocalNetworks, PeerAddr, Source};
 use tidings_swarm::{KeyedHash, PartitionCount};
 use tidings_telemetry::trace::BatchTimes;
 use tokio::sync::mpsc;
@@ -115,7 +115,7 @@ fn router(routes: Routes) -> Router {
     };
     let owners = Arc::new(Owners::new(KeyedHash::new(&[1; 16]), PARTITIONS));
     let outcomes = Arc::new(Outcomes::new(clock.clone(), Traces::off(), owners.hasher(), PARTITIONS));
-    Router::new(owners, Some(Arc::new(cluster)), clock, outcomes)
+    Router::new(owners, Some(Arc::new(cluster)), LocalNetworks::default(), clock, outcomes)
 }
 
 fn announce() -> Announce {
@@ -187,7 +187,7 @@ async fn scrape_uses_the_stale_cache_if_no_holder_replies() {
     router.owners.set(OwnerIndex(0), &OwnerHandle::new(owner, Arc::default(), usize::MAX));
     let known = Counts { seeders: 3, ..Counts::default() };
     let hash = router.owners.hash(&InfoHash([7; 20]));
-    let reply = SwarmReply { hash, family: Family::V4, counts: known, peers: &[1; 6] };
+    let reply = SwarmReply { hash, family: Family::V4, audience: Audience::Local, counts: known, peers: &[1; 6] };
     router.cluster.as_ref().unwrap().stale.put(vec![reply], router.clock.uptime());
 
     let fail_request = async { drop(next(&mut requests).await) };

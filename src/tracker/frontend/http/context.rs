@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::header::{HeaderName, HeaderValue, InvalidHeaderName};
 use tidings_config::Settings;
-use tidings_protocol::Family;
+use tidings_protocol::{ExternalAddrs, Family};
 use tidings_telemetry::trace::Traces;
 use tokio::sync::mpsc;
 
@@ -16,7 +16,6 @@ use super::connections::Connections;
 use super::metrics::HttpMetrics;
 use super::tls::Tls;
 use crate::access::Access;
-use crate::frontend::external::ExternalAddrs;
 use crate::outcomes::Outcomes;
 use crate::private::Private;
 use crate::router::{self, FullScrapeError, Router};

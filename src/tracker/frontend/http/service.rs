@@ -23,7 +23,7 @@ use tidings_protocol::answered_by::{NODE_HEADER, PROBE_HEADER, REGION_HEADER};
 use tidings_protocol::bencode::{self, RetryIn};
 use tidings_protocol::private::{Endpoint, split_path};
 use tidings_protocol::query::{AnnounceQuery, ScrapeQuery};
-use tidings_protocol::{Announce, AnnounceReply, Event, Family, PeerAddr, health_check};
+use tidings_protocol::{Announce, AnnounceReply, Event, Family, health_check};
 use tidings_swarm::SAMPLED;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{BatchTimes, Caller, Parent, TRACEPARENT, Transport};
@@ -340,10 +340,9 @@ impl Session {
         let text = uri.query().unwrap_or_default().as_bytes();
         let query = AnnounceQuery::parse(text).map_err(|error| self.reject(Action::Announce, headers, error))?;
         let client = self.client(headers).map_err(|error| self.reject(Action::Announce, headers, error))?;
-        let external_ip = options.external.translate(client);
         let announce = health_check::anonymize(Announce {
             info_hash: query.info_hash,
-            peer: PeerAddr::new(external_ip, query.port),
+            peer: options.external.peer(client, query.port),
             event: query.event,
             seeder: query.seeder,
             num_want: match query.event {
@@ -383,7 +382,7 @@ impl Session {
             interval,
             // Clients wait for the longer of the two.
             min_interval: options.min_interval.min(interval),
-            external_ip: Some(external_ip),
+            external_ip: Some(options.external.public_ip(client)),
             peers: &reply.peers,
             ipv4_peers: &ipv4.peers,
             compact: query.compact,

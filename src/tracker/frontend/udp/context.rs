@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tidings_common::clock::Clock;
+use tidings_protocol::ExternalAddrs;
 use tidings_protocol::answered_by::AnsweredBy;
 use tidings_telemetry::trace::Traces;
 
 use super::connection_id::ConnectionIds;
 use crate::access::Access;
-use crate::frontend::external::ExternalAddrs;
 use crate::outcomes::Outcomes;
 use crate::private::Private;
 use crate::router::Router;

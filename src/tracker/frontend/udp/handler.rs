@@ -10,7 +10,7 @@ use tidings_common::clock::Now;
 use tidings_protocol::answered_by::WHICH_NODE;
 use tidings_protocol::private::split_url;
 use tidings_protocol::udp::{self, ConnectionId, ParseError, Request, TransactionId};
-use tidings_protocol::{Announce, AnnounceReply, Counts, Family, InfoHash, PeerAddr, health_check};
+use tidings_protocol::{Announce, AnnounceReply, Counts, Family, InfoHash, health_check};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{BatchTimes, Caller, Countdown, Parent, Transport};
 
@@ -233,7 +233,7 @@ impl<'a> Handler<'a> {
     #[inline]
     fn normalize(&self, request: &udp::Announce<'_>, ip: IpAddr) -> Announce {
         let context = self.context;
-        let peer = PeerAddr::new(context.external.translate(ip), request.port);
+        let peer = context.external.peer(ip, request.port);
         let max_peers = udp::max_peers(peer.family(), self.max_reply_bytes).min(context.max_peers.into()) as u16;
         let num_want = match request.num_want {
             // BEP 15 specifies -1 for the default, but many clients send 0.
