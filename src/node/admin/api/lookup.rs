@@ -29,6 +29,9 @@ use crate::admin::state::AdminState;
 
 const MAX_TRACES: usize = 10;
 
+/// The clients that can reach private addresses.
+const LOCAL_CLIENTS: &str = "clients in private networks or in announce.local_networks";
+
 #[derive(Default, Deserialize)]
 pub(in crate::admin) struct LookupQuery {
     #[serde(default)]
@@ -171,7 +174,7 @@ pub(in crate::admin) async fn find(
             }
         }
         Subject::Client(ip) if is_private(ip) => {
-            report.notes.push("this address is private, so only clients that have one too are given it".into());
+            report.notes.push(format!("this address is private, so only {LOCAL_CLIENTS} are given it"));
         }
         Subject::Client(_) | Subject::User(_) => {}
     }
@@ -257,9 +260,7 @@ fn swarm_notes(holders: &[Holder]) -> Vec<String> {
     }
     let private = ipv4.private_addresses + ipv6.private_addresses;
     if private > 0 {
-        notes.push(format!(
-            "{private} of {peers} peers have a private address, which clients on the internet are not given"
-        ));
+        notes.push(format!("{private} of {peers} peers have a private address, which only {LOCAL_CLIENTS} are given"));
     }
     notes
 }
