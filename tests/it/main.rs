@@ -11,6 +11,7 @@ mod docs;
 mod fuzz;
 mod http;
 mod install;
+mod lan;
 mod load;
 mod probe;
 mod reload;
