@@ -14,6 +14,7 @@ use tokio_tungstenite::tungstenite::Message;
 
 /// Time for a message that must not arrive to show itself.
 const QUIET: Duration = Duration::from_millis(300);
+const BEHIND_PROXY: &str = "announce.trusted_proxies=[\"127.0.0.1\"]";
 
 fn start(settings: &[&str]) -> TrackerProcess {
     let settings = ["announce.webtorrent=true"].iter().chain(settings);
@@ -25,6 +26,44 @@ fn join(tracker: &TrackerProcess, peer: &str, left: u64) -> Client {
     let mut client = Client::connect(tracker.http[0]);
     assert_eq!(client.request(&announce("t", peer, left, 0)).get("failure reason"), None);
     client
+}
+
+/// Connects as the trusted proxy of a client at `address`.
+fn connect_from(tracker: &TrackerProcess, address: &str) -> Client {
+    Client::connect_with(tracker.http[0], &[("x-forwarded-for", address)]).unwrap()
+}
+
+/// Announces, and returns the reply. Skips offers.
+fn reply_to(client: &mut Client, message: &Value) -> Value {
+    let mut reply = client.request(message);
+    while reply["interval"].is_null() {
+        reply = client.receive();
+    }
+    reply
+}
+
+/// Gives all offers of an announce this session description.
+fn with_sdp(mut message: Value, sdp: &str) -> Value {
+    for offer in message["offers"].as_array_mut().unwrap() {
+        offer["offer"]["sdp"] = sdp.into();
+    }
+    message
+}
+
+/// Returns the senders of the offers that have reached a client's node so far.
+fn offerers(client: &mut Client) -> Vec<Value> {
+    let mut offerers = Vec::new();
+    // A reply may overtake the offers that wait, but these are written before the next request is read.
+    for _ in 0..2 {
+        let mut message = client.request(&json!({"action": "scrape", "info_hash": id("t")}));
+        while message["action"] != "scrape" {
+            if message["offer"].is_object() {
+                offerers.push(message["peer_id"].clone());
+            }
+            message = client.receive();
+        }
+    }
+    offerers
 }
 
 fn with(mut message: Value, key: &str, value: Value) -> Value {
@@ -226,10 +265,7 @@ fn slow_reader_loses_only_its_own_messages() {
     let _slow = join(&tracker, "slow", 0);
     let mut prompt = join(&tracker, "prompt", 0);
     let mut leecher = Client::connect(tracker.http[0]);
-    let mut message = announce("t", "leecher", 1, 2);
-    for offer in message["offers"].as_array_mut().unwrap() {
-        offer["offer"]["sdp"] = "a".repeat(8000).into();
-    }
+    let message = with_sdp(announce("t", "leecher", 1, 2), &"a".repeat(8000));
     wait_until("the slow reader's queue is full", || {
         for _ in 0..100 {
             assert_eq!(leecher.request(&message)["complete"], 2);
@@ -237,6 +273,78 @@ fn slow_reader_loses_only_its_own_messages() {
         }
         tracker.metrics().sum("tidings_webtorrent_signals_total", &["queue_full"]) > 0.0
     });
+}
+
+#[test]
+fn junk_offers_neither_exhaust_nor_displace_honest_seeders() {
+    let one_host: fn(usize) -> String = |_| "203.0.113.1".into();
+    let one_prefix: fn(usize) -> String = |number| format!("2001:db8:bad:{number:x}::1");
+    for (hostile_address, sdp) in [(one_host, ""), (one_prefix, SDP)] {
+        let tracker = start(&[BEHIND_PROXY]);
+        let join = |address: String, message: Value| {
+            let mut client = connect_from(&tracker, &address);
+            assert_eq!(reply_to(&mut client, &message).get("failure reason"), None);
+            client
+        };
+        // They make ten offers, like libtorrent.
+        let seeder = |number| join(format!("198.18.{number}.1"), announce("t", &format!("seeder{number}"), 0, 10));
+        let mut seeders: Vec<Client> = (0..60).map(seeder).collect();
+        let junk = |number: usize| with_sdp(announce("t", &format!("hostile{number}"), 1, 20), sdp);
+        let mut hostile: Vec<Client> = (0..12).map(|number| join(hostile_address(number), junk(number))).collect();
+        for number in (0..12).cycle().take(40) {
+            reply_to(&mut hostile[number], &junk(number));
+        }
+
+        let name = |number: usize| format!("newcomer{number}");
+        let newcomer = |number: usize| join(format!("198.19.{number}.1"), announce("t", &name(number), 1, 10));
+        for number in 0..30 {
+            // Each leaves again, so that only seeders are honest recipients.
+            let stop = with(announce("t", &name(number), 1, 0), "event", json!("stopped"));
+            reply_to(&mut newcomer(number), &stop);
+        }
+        let to_seeders: Vec<Vec<Value>> = seeders.iter_mut().map(offerers).collect();
+        for offerers in &to_seeders {
+            let junk = offerers.iter().filter(|it| it.as_str().unwrap().starts_with("hostile")).count();
+            assert!(junk <= 5, "{junk} of a seeder's ten answers are used up");
+        }
+        for number in 0..30 {
+            let reached = to_seeders.iter().flatten().filter(|it| **it == id(&name(number))).count();
+            assert!(reached >= 9, "newcomer {number} has reached {reached} honest peers with ten offers");
+        }
+    }
+}
+
+#[test]
+fn one_prefix_cannot_fill_the_peers_of_a_node() {
+    // Room for 100 WebRTC peers.
+    let tracker = start(&[BEHIND_PROXY, "limits.max_peers=1600"]);
+    let mut hostile: Vec<_> =
+        (0..17).map(|host| connect_from(&tracker, &format!("2001:db8:bad:{host:x}::1"))).collect();
+    for (host, client) in hostile.iter_mut().enumerate() {
+        for torrent in 0..20 {
+            client.request(&announce(&format!("{host}-{torrent}"), "p", 0, 0));
+        }
+    }
+    assert_eq!(tracker.metrics().sum("tidings_webtorrent_peers", &[]), 50.0);
+    assert_refused(&hostile[16].request(&announce("t", "p", 0, 0)), "t", "too many");
+    let mut honest = connect_from(&tracker, "2001:db8:1::1");
+    for torrent in 0..10 {
+        assert_eq!(honest.request(&announce(&torrent.to_string(), "p", 0, 0))["complete"], 1);
+    }
+}
+
+#[test]
+fn seeder_is_asked_to_announce_early_when_a_host_has_used_its_share() {
+    let tracker = start(&[BEHIND_PROXY]);
+    let mut seeder = connect_from(&tracker, "192.0.2.1");
+    seeder.request(&announce("t", "seeder", 0, 10));
+    let mut leecher = connect_from(&tracker, "198.51.100.1");
+    for _ in 0..5 {
+        leecher.request(&announce("t", "leecher", 1, 1));
+    }
+    assert!((0..3).all(|_| seeder.receive()["offer"].is_object()));
+    assert_eq!(seeder.receive()["interval"], 60);
+    assert_eq!(seeder.receive_within(QUIET), None);
 }
 
 #[test]

@@ -139,6 +139,8 @@ impl Fields {
         };
         let mut offers = self.offers.unwrap_or_default();
         offers.truncate(if event == Event::Stopped { 0 } else { MAX_OFFERS });
+        // The announce may have to wait for its owner.
+        offers.shrink_to_fit();
         Ok(Request::Announce(Announce { info_hash, peer_id, event, seeder: self.left == Some(0.0), offers }))
     }
 }

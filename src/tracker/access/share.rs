@@ -26,16 +26,22 @@ impl Share {
         Self { capacity, used: 0, by_prefix: Holdings::default(), by_host: Holdings::default() }
     }
 
+    /// Whether [`Self::try_take`] would succeed.
+    pub(crate) fn has_room(&self, host: Host, amount: usize) -> bool {
+        let Some(free) = (self.capacity - self.used).checked_sub(amount) else { return false };
+        let of_prefix = self.by_prefix.get(host.prefix);
+        if of_prefix == 0 {
+            return true;
+        }
+        let Some(left_to_prefix) = free.checked_sub(of_prefix + amount) else { return false };
+        let of_host = self.by_host.get(host.id);
+        of_host == 0 || of_host + amount <= left_to_prefix
+    }
+
     /// Charges `amount` to a host and its prefix, until it is [released](Self::release).
     pub(crate) fn try_take(&mut self, host: Host, amount: usize) -> Result<(), Full> {
-        let free = (self.capacity - self.used).checked_sub(amount).ok_or(Full)?;
-        let of_prefix = self.by_prefix.get(host.prefix);
-        if of_prefix > 0 {
-            let left_to_prefix = free.checked_sub(of_prefix + amount).ok_or(Full)?;
-            let of_host = self.by_host.get(host.id);
-            if of_host > 0 && of_host + amount > left_to_prefix {
-                return Err(Full);
-            }
+        if !self.has_room(host, amount) {
+            return Err(Full);
         }
         self.used += amount;
         self.by_prefix.add(host.prefix, amount);

@@ -4,9 +4,11 @@
 //! owners of their swarms, which select the recipients of offers. Offers and answers then go straight from node to
 //! node, through the `relay`. See `docs/design/webtorrent.md`.
 
+mod inbox;
 mod outbox;
 mod owner;
 mod pending_offers;
+mod pool;
 mod quota;
 mod registry;
 mod relay;
@@ -25,17 +27,29 @@ use tidings_config::Limits;
 use tidings_protocol::{Counts, InfoHash};
 use tokio::time::sleep;
 
+use self::pool::Pool;
 use self::quota::WebTorrentQuota;
 use self::registry::{RENEW_INTERVAL, WebTorrentRegistry};
 use self::relay::Relay;
 use crate::outcomes::{Outcomes, TraceSlot};
 use crate::router::Router;
 
+/// Bytes in all inboxes together, for each connection that the node allows.
+const INBOX_BYTES_PER_CONNECTION: usize = 1 << 10;
+/// The same for the offers that wait for an answer.
+const PENDING_OFFERS_PER_CONNECTION: usize = 4;
+/// A lower limit on connections does not shrink those pools, since one socket can have many peers.
+const MIN_CONNECTIONS: usize = 16_384;
+/// Calls to owners that this node's sockets may have in flight. A prefix can use half: a quarter of a default mailbox.
+const MAX_CALLS: usize = 8192;
+
 /// The WebTorrent state of a node.
 pub struct WebTorrent {
     registry: WebTorrentRegistry,
     relay: Relay,
     quota: WebTorrentQuota,
+    pending_offers: Pool,
+    calls: Pool,
     outcomes: Arc<Outcomes>,
     random: fn() -> u64,
 }
@@ -50,10 +64,14 @@ pub struct SwarmStatus {
 impl WebTorrent {
     /// Creates the state of the node `me`. [`Self::run`] must follow. `random` must be uniform.
     pub fn new(me: NodeId, router: Router, outcomes: Arc<Outcomes>, limits: &Limits, random: fn() -> u64) -> Self {
+        let connections = limits.max_http_connections.max(MIN_CONNECTIONS);
+        let inbox_bytes = Pool::new(connections.saturating_mul(INBOX_BYTES_PER_CONNECTION));
         Self {
-            relay: Relay::new(me.clone(), router.clone(), outcomes.traces().clone(), random()),
+            relay: Relay::new(me.clone(), router.clone(), outcomes.traces().clone(), inbox_bytes, random()),
             registry: WebTorrentRegistry::new(me, router, outcomes.clone(), random),
             quota: WebTorrentQuota::new(limits),
+            pending_offers: Pool::new(connections.saturating_mul(PENDING_OFFERS_PER_CONNECTION)),
+            calls: Pool::new(MAX_CALLS),
             outcomes,
             random,
         }

@@ -2,9 +2,7 @@
 
 use std::collections::VecDeque;
 
-/// Backlog at which offers and answers are dropped, in bytes.
-const MAX_SIGNAL_BACKLOG: usize = 128 << 10;
-/// Backlog at which replies are dropped too. A client that lacks one may never announce again, so they get more room.
+/// Backlog at which replies are dropped, in bytes. Offers and answers wait in the inbox until there is none.
 const MAX_BACKLOG: usize = 256 << 10;
 /// Capacity that an empty queue may keep, in messages.
 const IDLE_CAPACITY: usize = 32;
@@ -16,8 +14,8 @@ pub(super) struct WebTorrentOutbox {
 }
 
 impl WebTorrentOutbox {
-    pub(super) fn has_room_for_signal(&self) -> bool {
-        self.bytes < MAX_SIGNAL_BACKLOG
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Returns whether there was room for the message.

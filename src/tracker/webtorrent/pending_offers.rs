@@ -7,14 +7,12 @@ use tidings_cluster::NodeId;
 use tidings_protocol::webtorrent::Id;
 use tidings_telemetry::trace::TraceContext;
 
-use crate::partition::{PeerKey, SocketId};
+use super::pool::{Charge, Pool};
+use crate::access::Full;
+use crate::partition::{HostHash, PeerKey, SocketId};
 
 /// libtorrent 2.1.1 no longer connects after a later answer.
 const TTL: Duration = Duration::from_secs(15);
-/// Maximum pairs of peers with unanswered offers.
-const MAX_PAIRS: usize = 4096;
-/// Shortest time between two searches for expired offers in a full table.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A peer of this socket, and another that has made it an offer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -36,31 +34,33 @@ struct Unanswered {
     origin: Origin,
     count: u16,
     expires: Duration,
+    _charge: Charge,
 }
 
 /// The unanswered offers of one socket. All times are uptimes.
-#[derive(Default)]
 pub(super) struct PendingOffers {
     by_pair: HashMap<Pair, Unanswered>,
-    expired_at: Duration,
+    /// The pairs of all sockets, charged to the offerers.
+    pool: Pool,
 }
 
 impl PendingOffers {
-    /// Permits one more answer. Returns whether there was room for it.
-    pub(super) fn add(&mut self, pair: Pair, origin: Origin, now: Duration) -> bool {
-        if self.by_pair.len() >= MAX_PAIRS && now >= self.expired_at + EXPIRY_INTERVAL {
-            self.expire(now);
-        }
-        let expires = now + TTL;
-        if let Some(known) = self.by_pair.get_mut(&pair) {
-            let earlier = if known.expires > now { known.count } else { 0 };
-            *known = Unanswered { origin, count: earlier.saturating_add(1), expires };
-        } else if self.by_pair.len() < MAX_PAIRS {
-            self.by_pair.insert(pair, Unanswered { origin, count: 1, expires });
-        } else {
-            return false;
-        }
-        true
+    pub(super) fn new(pool: Pool) -> Self {
+        Self { by_pair: HashMap::new(), pool }
+    }
+
+    /// Returns the bytes that the entries take, with the usual slack of their table.
+    pub(super) fn memory(&self) -> usize {
+        2 * self.by_pair.len() * size_of::<(Pair, Unanswered)>()
+    }
+
+    /// Permits one more answer to an offer from `host`.
+    pub(super) fn add(&mut self, pair: Pair, origin: Origin, host: HostHash, now: Duration) -> Result<(), Full> {
+        let charge = self.pool.charge(host, 1)?;
+        let earlier = self.by_pair.get(&pair).filter(|known| known.expires > now).map_or(0, |known| known.count);
+        let count = earlier.saturating_add(1);
+        self.by_pair.insert(pair, Unanswered { origin, count, expires: now + TTL, _charge: charge });
+        Ok(())
     }
 
     /// Uses up the permission for one answer, if there is one.
@@ -71,7 +71,6 @@ impl PendingOffers {
     }
 
     pub(super) fn expire(&mut self, now: Duration) {
-        self.expired_at = now;
         self.by_pair.retain(|_, known| known.expires > now);
         self.by_pair.shrink_to(2 * self.by_pair.len());
     }
@@ -80,6 +79,8 @@ impl PendingOffers {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const HONEST: HostHash = HostHash { prefix: 2, id: u64::MAX };
 
     fn pair(number: usize) -> Pair {
         let mut offerer = Id([0; 20]);
@@ -93,9 +94,9 @@ mod tests {
 
     #[test]
     fn each_offer_permits_one_timely_answer() {
-        let mut offers = PendingOffers::default();
+        let mut offers = PendingOffers::new(Pool::new(100));
         for number in [1, 1, 2] {
-            offers.add(pair(number), origin(), Duration::ZERO);
+            offers.add(pair(number), origin(), HONEST, Duration::ZERO).unwrap();
         }
         let taken = [1, 1, 1, 3].map(|number| offers.take(&pair(number), TTL / 2).is_some());
         assert_eq!(taken, [true, true, false, false]);
@@ -103,10 +104,18 @@ mod tests {
     }
 
     #[test]
-    fn full_table_keeps_earlier_offers_until_they_expire() {
-        let mut offers = PendingOffers::default();
-        assert!((0..MAX_PAIRS).all(|number| offers.add(pair(number), origin(), Duration::ZERO)));
-        assert!(!offers.add(pair(MAX_PAIRS), origin(), TTL / 2));
-        assert!(offers.add(pair(MAX_PAIRS), origin(), TTL));
+    fn prefix_gets_half_of_the_pool_until_its_offers_expire() {
+        let mut offers = PendingOffers::new(Pool::new(100));
+        let flood = |offers: &mut PendingOffers, now| {
+            let hostile = |number| HostHash { prefix: 1, id: number as u64 };
+            (0..100)
+                .map(|number| offers.add(pair(number), origin(), hostile(number), now))
+                .filter(Result::is_ok)
+                .count()
+        };
+        assert_eq!(flood(&mut offers, Duration::ZERO), 50);
+        assert_eq!(offers.add(pair(100), origin(), HONEST, Duration::ZERO), Ok(()));
+        offers.expire(TTL);
+        assert_eq!(flood(&mut offers, TTL), 50);
     }
 }

@@ -4,16 +4,16 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::Hash;
 
-use ipnet::IpNet;
 use parking_lot::Mutex;
 use tidings_config::Limits;
 use tidings_protocol::webtorrent::Id;
+use tidings_protocol::{HOSTS_PER_PREFIX, Host};
 use tidings_swarm::Limit;
+
+use crate::access::{Full, Share};
 
 /// A WebRTC peer takes as much memory as this many others.
 const PEER_WEIGHT: usize = 16;
-/// One host may use at most this fraction of a node's peers.
-const HOST_SHARE: usize = 10;
 
 /// A host has reached `limits.max_http_connections_per_host`.
 #[derive(Debug)]
@@ -27,32 +27,48 @@ pub(super) struct WebTorrentQuota {
     usage: Mutex<Usage>,
 }
 
-#[derive(Default)]
 struct Usage {
-    peers: usize,
+    peers: Share,
     /// The listener limits connections too, but cannot tell the clients of a proxy apart.
-    sockets_by_host: Counter<IpNet>,
-    peers_by_host: Counter<IpNet>,
-    peers_by_swarm_and_host: Counter<(Id, IpNet)>,
+    sockets_by_host: Counter<Host>,
+    swarms: SwarmUsage,
+}
+
+/// The peers of each host and prefix in each swarm. A host's first seeder is not counted, so nothing shuts it out.
+#[derive(Default)]
+struct SwarmUsage {
+    by_host: Counter<(Id, u64)>,
+    by_prefix: Counter<(Id, u64)>,
+    seeders_by_host: Counter<(Id, u64)>,
+}
+
+/// A peer, as far as the limits depend on it.
+#[derive(Clone, Copy)]
+pub(super) struct Member {
+    pub(super) host: Host,
+    pub(super) info_hash: Id,
+    pub(super) seeder: bool,
 }
 
 impl WebTorrentQuota {
     pub(super) fn new(limits: &Limits) -> Self {
         let max_peers = limits.max_peers.div_ceil(PEER_WEIGHT);
+        let usage =
+            Usage { peers: Share::new(max_peers), sockets_by_host: Counter::default(), swarms: SwarmUsage::default() };
         Self {
             max_sockets_per_host: limits.max_http_connections_per_host,
             max_peers,
-            max_peers_per_host: limits.max_peers_per_host.min(max_peers.div_ceil(HOST_SHARE)),
+            max_peers_per_host: limits.max_peers_per_host,
             max_swarm_peers_per_host: limits.max_swarm_peers_per_host as usize,
-            usage: Mutex::default(),
+            usage: Mutex::new(usage),
         }
     }
 
     pub(super) fn peers(&self) -> usize {
-        self.usage.lock().peers
+        self.usage.lock().peers.used()
     }
 
-    pub(super) fn add_socket(&self, host: IpNet) -> Result<(), TooManySockets> {
+    pub(super) fn add_socket(&self, host: Host) -> Result<(), TooManySockets> {
         let sockets = &mut self.usage.lock().sockets_by_host;
         if sockets.get(&host) >= self.max_sockets_per_host {
             return Err(TooManySockets);
@@ -61,31 +77,86 @@ impl WebTorrentQuota {
         Ok(())
     }
 
-    pub(super) fn remove_socket(&self, host: IpNet) {
+    pub(super) fn remove_socket(&self, host: Host) {
         self.usage.lock().sockets_by_host.remove(host);
     }
 
-    pub(super) fn add_peer(&self, host: IpNet, info_hash: Id) -> Result<(), Limit> {
+    pub(super) fn add_peer(&self, member: Member) -> Result<(), Limit> {
         let mut usage = self.usage.lock();
-        if usage.peers >= self.max_peers {
+        if usage.peers.used() >= self.max_peers {
             return Err(Limit::Node);
         }
-        if usage.peers_by_host.get(&host) >= self.max_peers_per_host
-            || usage.peers_by_swarm_and_host.get(&(info_hash, host)) >= self.max_swarm_peers_per_host
+        if usage.peers.held_by(member.host) >= self.max_peers_per_host
+            || !usage.swarms.has_room(member, self.max_swarm_peers_per_host)
         {
             return Err(Limit::Host);
         }
-        usage.peers += 1;
-        usage.peers_by_host.add(host);
-        usage.peers_by_swarm_and_host.add((info_hash, host));
+        usage.peers.try_take(member.host, 1).map_err(|Full| Limit::Host)?;
+        usage.swarms.add(member);
         Ok(())
     }
 
-    pub(super) fn remove_peer(&self, host: IpNet, info_hash: Id) {
+    /// Turns a leecher into the seeder `member`, or the reverse. On failure, it stays what it was.
+    pub(super) fn change_role(&self, member: Member) -> Result<(), Limit> {
+        let former = Member { seeder: !member.seeder, ..member };
+        let swarms = &mut self.usage.lock().swarms;
+        swarms.remove(former);
+        if !swarms.has_room(member, self.max_swarm_peers_per_host) {
+            swarms.add(former);
+            return Err(Limit::Host);
+        }
+        swarms.add(member);
+        Ok(())
+    }
+
+    pub(super) fn remove_peer(&self, member: Member) {
         let mut usage = self.usage.lock();
-        usage.peers -= 1;
-        usage.peers_by_host.remove(host);
-        usage.peers_by_swarm_and_host.remove((info_hash, host));
+        usage.peers.release(member.host, 1);
+        usage.swarms.remove(member);
+    }
+}
+
+impl SwarmUsage {
+    /// `member` must not have been added.
+    fn is_only_seeder(&self, member: Member) -> bool {
+        member.seeder && self.seeders_by_host.get(&member.host_key()) == 0
+    }
+
+    fn has_room(&self, member: Member, per_host: usize) -> bool {
+        let per_prefix = per_host.saturating_mul(HOSTS_PER_PREFIX as usize);
+        self.is_only_seeder(member)
+            || (self.by_host.get(&member.host_key()) < per_host
+                && self.by_prefix.get(&member.prefix_key()) < per_prefix)
+    }
+
+    fn add(&mut self, member: Member) {
+        if !self.is_only_seeder(member) {
+            self.by_host.add(member.host_key());
+            self.by_prefix.add(member.prefix_key());
+        }
+        if member.seeder {
+            self.seeders_by_host.add(member.host_key());
+        }
+    }
+
+    fn remove(&mut self, member: Member) {
+        if member.seeder {
+            self.seeders_by_host.remove(member.host_key());
+        }
+        if !self.is_only_seeder(member) {
+            self.by_host.remove(member.host_key());
+            self.by_prefix.remove(member.prefix_key());
+        }
+    }
+}
+
+impl Member {
+    fn host_key(self) -> (Id, u64) {
+        (self.info_hash, self.host.id)
+    }
+
+    fn prefix_key(self) -> (Id, u64) {
+        (self.info_hash, self.host.prefix)
     }
 }
 
@@ -114,5 +185,51 @@ impl<K: Hash + Eq> Counter<K> {
                 entry.remove();
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn quota(max_peers: usize, max_swarm_peers_per_host: u32) -> WebTorrentQuota {
+        let max_peers = max_peers * PEER_WEIGHT;
+        WebTorrentQuota::new(&Limits {
+            max_peers,
+            max_peers_per_host: max_peers,
+            max_swarm_peers_per_host,
+            ..Limits::default()
+        })
+    }
+
+    fn leecher(prefix: u64, host: u64) -> Member {
+        Member { host: Host { prefix, id: prefix << 32 | host }, info_hash: Id([1; 20]), seeder: false }
+    }
+
+    fn seeder(prefix: u64, host: u64) -> Member {
+        Member { seeder: true, ..leecher(prefix, host) }
+    }
+
+    /// Adds peers until one is refused, and returns how many there was room for.
+    fn fill(quota: &WebTorrentQuota, member: Member) -> usize {
+        std::iter::from_fn(|| quota.add_peer(member).ok()).count()
+    }
+
+    #[test]
+    fn prefix_gets_half_of_the_node() {
+        let quota = quota(100, 256);
+        assert_eq!((0..100).map(|host| fill(&quota, leecher(1, host))).sum::<usize>(), 50);
+        assert!(fill(&quota, leecher(2, 1)) > 10);
+    }
+
+    #[test]
+    fn full_swarm_allowance_admits_only_a_first_seeder() {
+        let quota = quota(1000, 2);
+        assert_eq!((0..100).map(|host| fill(&quota, leecher(1, host))).sum::<usize>(), 32);
+        assert_eq!([seeder(1, 0), seeder(1, 99)].map(|member| fill(&quota, member)), [1, 1]);
+        assert!(quota.change_role(leecher(1, 0)).is_err(), "that would make room for another seeder");
+        assert!(quota.change_role(seeder(1, 0)).is_ok(), "a leecher can always complete");
+        quota.remove_peer(seeder(1, 0));
+        assert_eq!(fill(&quota, leecher(1, 0)), 1);
     }
 }

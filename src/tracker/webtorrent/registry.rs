@@ -31,7 +31,7 @@ pub(super) const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 /// Attempts of one announce: at the failed owner, its successor, and one more.
 const MAX_ATTEMPTS: usize = 3;
 /// Registrations per command. They fit into a request frame.
-const MAX_BATCH: usize = 4096;
+const MAX_BATCH: usize = 2048;
 /// Partitions whose leases are renewed before other tasks get a turn.
 const PARTITIONS_PER_TURN: usize = 256;
 
@@ -147,6 +147,7 @@ impl WebTorrentRegistry {
             return Err(PeerIdInUse);
         }
         known.seeder = peer.seeder;
+        known.answering = peer.answering;
         Ok(())
     }
 

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Waker};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -15,12 +14,13 @@ use tidings_protocol::webtorrent::Id;
 use tidings_telemetry::trace::names::{key, span};
 use tidings_telemetry::trace::{ErrorType, RequestTrace, TraceContext, Traces};
 
+use super::inbox::{Arrival, Inbox};
+use super::pool::{Charge, Pool};
 use super::service::WebTorrentRequest;
-use crate::partition::{PeerKey, SocketId, Verdict};
+use crate::access::Full;
+use crate::partition::{HostHash, PeerKey, SocketId, Verdict};
 use crate::router::Router;
 
-/// Bytes of messages that may wait for a socket's task to run.
-const MAX_INBOX_BYTES: usize = 256 << 10;
 /// Bytes of messages that one other node may have yet to confirm: a quarter of the queue that they share with handoffs.
 const MAX_UNCONFIRMED_BYTES: usize = 4 << 20;
 /// Timeout for another node to accept signals, before the allowance for the link.
@@ -48,11 +48,11 @@ impl SignalKind {
 /// What became of an offer or an answer that had a recipient.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// It was queued on the recipient's socket.
+    /// It was written to the recipient's socket.
     Delivered,
     /// The recipient had closed its socket or left the swarm.
     Gone,
-    /// The recipient was not reading, or had too many offers to answer.
+    /// The recipient was not reading, or the sender had used up its share of a queue on the recipient's node.
     QueueFull,
     /// The recipient's node did not confirm it, or the link to it was congested.
     Unreachable,
@@ -80,42 +80,21 @@ pub struct Signal {
     pub(super) to_socket: SocketId,
     pub(super) from_peer_id: Id,
     pub(super) from_socket: SocketId,
+    pub(super) from_host: HostHash,
+    /// See [`Recipient`](crate::partition::Recipient).
+    pub(super) uses_up_share: bool,
     /// The message for the client. It contains addresses, so it must never be logged or stored.
     pub(super) text: String,
 }
 
-/// A signal that has reached its recipient's node.
-pub(super) struct Arrival {
-    pub(super) signal: Signal,
-    pub(super) from_node: NodeId,
-    pub(super) trace: Option<Box<RequestTrace>>,
-}
-
-/// The signals that wait for one socket's task.
-#[derive(Default)]
-pub(super) struct Inbox(Mutex<Waiting>);
-
-#[derive(Default)]
-struct Waiting {
-    arrivals: Vec<Arrival>,
-    bytes: usize,
-    waker: Option<Waker>,
-}
-
-impl Inbox {
-    /// Takes all signals, and wakes the task at the next one.
-    pub(super) fn take(&self, cx: &Context<'_>) -> Vec<Arrival> {
-        let mut waiting = self.0.lock();
-        waiting.waker = Some(cx.waker().clone());
-        waiting.bytes = 0;
-        std::mem::take(&mut waiting.arrivals)
+impl Signal {
+    /// Returns the bytes that it takes in a queue.
+    pub(super) fn size(&self) -> usize {
+        size_of::<(Arrival, Charge)>() + self.text.len()
     }
 }
 
 type Counters = [[AtomicU64; Delivery::ALL.len()]; SignalKind::ALL.len()];
-
-/// Bytes by node, without zeros.
-type Unconfirmed = Mutex<HashMap<NodeId, usize>>;
 
 pub(super) struct Relay {
     me: NodeId,
@@ -123,13 +102,14 @@ pub(super) struct Relay {
     traces: Traces,
     inboxes: RwLock<HashMap<SocketId, Arc<Inbox>, foldhash::fast::RandomState>>,
     next_socket: AtomicU64,
-    unconfirmed: Arc<Unconfirmed>,
+    inbox_bytes: Pool,
+    unconfirmed: Unconfirmed,
     counters: Arc<Counters>,
 }
 
 impl Relay {
     /// `first_socket` must be random, so that no signal for an earlier incarnation finds a socket.
-    pub(super) fn new(me: NodeId, router: Router, traces: Traces, first_socket: u64) -> Self {
+    pub(super) fn new(me: NodeId, router: Router, traces: Traces, inbox_bytes: Pool, first_socket: u64) -> Self {
         let next_socket = AtomicU64::new(first_socket);
         Self {
             me,
@@ -137,21 +117,22 @@ impl Relay {
             traces,
             inboxes: RwLock::default(),
             next_socket,
-            unconfirmed: Arc::default(),
+            inbox_bytes,
+            unconfirmed: Unconfirmed::default(),
             counters: Arc::default(),
         }
     }
 
-    pub(super) fn open(&self) -> (SocketId, Arc<Inbox>) {
+    pub(super) fn open(&self, host: HostHash) -> (SocketId, Arc<Inbox>) {
         let socket = SocketId(self.next_socket.fetch_add(1, Relaxed));
-        let inbox = Arc::<Inbox>::default();
+        let inbox = Arc::new(Inbox::new(host, self.inbox_bytes.clone()));
         self.inboxes.write().insert(socket, inbox.clone());
         (socket, inbox)
     }
 
     pub(super) fn close(&self, socket: SocketId) {
         let Some(inbox) = self.inboxes.write().remove(&socket) else { return };
-        for arrival in inbox.take(&Context::from_waker(Waker::noop())) {
+        while let Some(arrival) = inbox.pop() {
             self.record(arrival.signal.kind, Delivery::Gone, arrival.trace);
         }
     }
@@ -175,7 +156,7 @@ impl Relay {
         }
     }
 
-    /// Sends signals of one kind to their nodes, with one RPC for each node. Their spans become children of `parent`.
+    /// Sends signals of one kind and sender, with one RPC for each node. Their spans become children of `parent`.
     pub(super) fn send(&self, signals: impl IntoIterator<Item = (NodeId, Signal)>, parent: Option<TraceContext>) {
         let mut by_node: BTreeMap<NodeId, Vec<Signal>> = BTreeMap::new();
         for (node, signal) in signals {
@@ -201,29 +182,22 @@ impl Relay {
         let Some(inbox) = inboxes.get(&signal.to_socket) else {
             return self.record(signal.kind, Delivery::Gone, trace);
         };
-        let mut waiting = inbox.0.lock();
-        if waiting.bytes >= MAX_INBOX_BYTES {
-            return self.record(signal.kind, Delivery::QueueFull, trace);
-        }
-        waiting.bytes += signal.text.len();
-        waiting.arrivals.push(Arrival { signal, from_node, trace });
-        if let Some(waker) = waiting.waker.take() {
-            waker.wake();
+        if let Err(refused) = inbox.push(Arrival { signal, from_node, trace }) {
+            self.record(refused.signal.kind, Delivery::QueueFull, refused.trace);
         }
     }
 
     fn forward(&self, node: NodeId, signals: Vec<Signal>, parent: Option<TraceContext>) {
-        let Some(kind) = signals.first().map(|signal| signal.kind) else { return };
+        let Some(&Signal { kind, from_host, .. }) = signals.first() else { return };
         let mut trace = parent.and_then(|parent| self.traces.start_child(span::RELAY, parent));
         if let Some(trace) = &mut trace {
             trace.root().set(key::SERVER, node.to_string());
         }
         let context = trace.as_ref().map(|trace| (0, trace.context()));
-        let bytes = signals.iter().map(|signal| signal.text.len()).sum();
-        let reservation = Reservation::new(&self.unconfirmed, &node, bytes);
-        let has_room = reservation.is_some();
+        let charge = self.unconfirmed.charge(&node, from_host, signals.iter().map(Signal::size).sum()).ok();
+        let has_room = charge.is_some();
         let counters = self.counters.clone();
-        let forwarded = Box::new(Forwarded { kind, count: signals.len(), counters, trace, _reservation: reservation });
+        let forwarded = Box::new(Forwarded { kind, count: signals.len(), counters, trace, _charge: charge });
         if !has_room {
             return forwarded.failed(LinkError::Overloaded);
         }
@@ -246,7 +220,7 @@ struct Forwarded {
     count: usize,
     counters: Arc<Counters>,
     trace: Option<Box<RequestTrace>>,
-    _reservation: Option<Reservation>,
+    _charge: Option<Charge>,
 }
 
 impl Completion for Forwarded {
@@ -267,32 +241,18 @@ impl Completion for Forwarded {
     }
 }
 
-/// A share of a node's [`MAX_UNCONFIRMED_BYTES`], released on drop.
-struct Reservation {
-    unconfirmed: Arc<Unconfirmed>,
-    node: NodeId,
-    bytes: usize,
-}
+/// The bytes that each other node has yet to confirm.
+#[derive(Default)]
+struct Unconfirmed(Mutex<HashMap<NodeId, Pool>>);
 
-impl Reservation {
-    fn new(unconfirmed: &Arc<Unconfirmed>, node: &NodeId, bytes: usize) -> Option<Self> {
-        let mut by_node = unconfirmed.lock();
-        let total = by_node.entry(node.clone()).or_default();
-        if *total >= MAX_UNCONFIRMED_BYTES {
-            return None;
+impl Unconfirmed {
+    fn charge(&self, node: &NodeId, host: HostHash, bytes: usize) -> Result<Charge, Full> {
+        let mut by_node = self.0.lock();
+        if !by_node.contains_key(node) {
+            // Forgets the nodes that have left, among others.
+            by_node.retain(|_, pool| pool.used() > 0);
         }
-        *total += bytes;
-        Some(Self { unconfirmed: unconfirmed.clone(), node: node.clone(), bytes })
-    }
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        let mut by_node = self.unconfirmed.lock();
-        match by_node.get_mut(&self.node) {
-            Some(total) if *total > self.bytes => *total -= self.bytes,
-            _ => _ = by_node.remove(&self.node),
-        }
+        by_node.entry(node.clone()).or_insert_with(|| Pool::new(MAX_UNCONFIRMED_BYTES)).charge(host, bytes)
     }
 }
 
@@ -301,15 +261,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn congested_node_takes_no_room_from_others_and_gets_its_own_back() {
-        let unconfirmed = Arc::default();
-        let reserve = |node: &str| Reservation::new(&unconfirmed, &node.into(), MAX_UNCONFIRMED_BYTES / 4);
-        let mut held: Vec<_> = std::iter::from_fn(|| reserve("congested")).take(10).collect();
-        assert_eq!(held.len(), 4);
-        assert!(reserve("other").is_some());
+    fn congested_link_refuses_only_the_prefix_that_fills_it() {
+        let unconfirmed = Unconfirmed::default();
+        let charge = |node: &str, prefix, id| {
+            unconfirmed.charge(&node.into(), HostHash { prefix, id }, MAX_UNCONFIRMED_BYTES / 64).ok()
+        };
+        let mut held: Vec<_> = (0..100).filter_map(|id| charge("congested", 1, id)).collect();
+        assert_eq!(held.len(), 32);
+        assert!(charge("other", 1, 100).is_some());
+        assert!(charge("congested", 1, 100).is_none());
+        assert!(charge("congested", 2, 200).is_some());
         held.pop();
-        assert!(reserve("congested").is_some());
+        assert!(charge("congested", 1, 100).is_some());
         held.clear();
-        assert!(unconfirmed.lock().is_empty());
+        charge("new", 1, 100);
+        assert_eq!(unconfirmed.0.lock().len(), 1);
     }
 }

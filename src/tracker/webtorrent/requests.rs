@@ -12,10 +12,10 @@ use tidings_telemetry::trace::{Tail, Transport};
 use super::WebTorrent;
 use super::relay::{Signal, SignalKind};
 use crate::outcomes::{Request, TraceSlot};
-use crate::partition::{PeerKey, Recipient, SocketId};
+use crate::partition::{HostHash, PeerKey, Recipient, SocketId};
 
 /// Swarms of one scrape that wait for their owners at a time. More could crowd announces out of a mailbox.
-const MAX_COUNTS_IN_FLIGHT: usize = 4;
+pub(super) const MAX_COUNTS_IN_FLIGHT: usize = 4;
 
 /// A request from a socket. Its outcome is recorded exactly once: as cancelled if it is dropped before.
 pub(super) struct WebTorrentExchange {
@@ -38,7 +38,7 @@ impl WebTorrentExchange {
     }
 
     /// Takes an announce to its owner, and its offers to the peers that the owner selects.
-    pub(super) async fn announce(mut self, announce: Announce, socket: SocketId) -> (Self, Response) {
+    pub(super) async fn announce(mut self, announce: Announce, socket: SocketId, host: HostHash) -> (Self, Response) {
         let Announce { info_hash, peer_id, offers, .. } = announce;
         let key = PeerKey { info_hash, peer_id };
         let selection = match self.tracker.registry.announce(key, socket, offers.len() as u8, &mut self.trace).await {
@@ -50,13 +50,15 @@ impl WebTorrentExchange {
         }
         let relayed = Relayed::new(info_hash, peer_id);
         let signals = selection.recipients.into_iter().zip(&offers).map(|(recipient, offer)| {
-            let Recipient { peer_id: to_peer_id, node, socket: to_socket } = recipient;
+            let Recipient { peer_id: to_peer_id, node, socket: to_socket, uses_up_share } = recipient;
             let signal = Signal {
                 kind: SignalKind::Offer,
                 to: PeerKey { info_hash, peer_id: to_peer_id },
                 to_socket,
                 from_peer_id: peer_id,
                 from_socket: socket,
+                from_host: host,
+                uses_up_share,
                 text: relayed.offer(offer),
             };
             (node, signal)

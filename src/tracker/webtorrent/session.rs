@@ -5,27 +5,28 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use ipnet::IpNet;
+use futures_util::{FutureExt, StreamExt};
 use tidings_config::MAX_SCRAPE_HASHES;
 use tidings_protocol::webtorrent::{self, Announce, Answer, Id, ParseError, Relayed};
-use tidings_protocol::{Counts, Event, Family, PeerAddr, Source, health_check};
+use tidings_protocol::{Counts, Event, Family, Host, PeerAddr, Source, health_check};
 use tidings_swarm::{Limit, SAMPLED};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{BatchTimes, Caller, Parent, Transport};
 
-use super::WebTorrent;
+use super::inbox::{Arrival, Inbox};
 use super::outbox::WebTorrentOutbox;
 use super::pending_offers::{Origin, Pair, PendingOffers};
-use super::quota::TooManySockets;
+use super::pool::Charge;
+use super::quota::{Member, TooManySockets};
 use super::registry::PeerIdInUse;
-use super::relay::{Arrival, Delivery, Inbox, Signal, SignalKind};
-use super::requests::{Response, WebTorrentExchange};
+use super::relay::{Delivery, Signal, SignalKind};
+use super::requests::{MAX_COUNTS_IN_FLIGHT, Response, WebTorrentExchange};
+use super::{MAX_CALLS, WebTorrent};
 use crate::access::{Access, Admission, ClientRequest, Freshness, Operation, RawAnnounce, Rejection};
 use crate::outcomes::{Request, TraceSlot};
-use crate::partition::{ANSWERS_PER_ANNOUNCE, PeerKey, Registration, SocketId};
+use crate::partition::{ANSWERS_PER_ANNOUNCE, Answering, HostHash, PeerKey, Registration, SocketId};
 use crate::router::Unavailable;
 
 /// Maximum peers per socket.
@@ -34,6 +35,12 @@ const MAX_PEERS: usize = 10_000;
 const MAX_SWARM_PEERS: usize = 4;
 /// Maximum requests per socket that wait for owners.
 const MAX_IN_FLIGHT: usize = 32;
+/// Calls to owners that pipelined requests leave to the other sockets of their host.
+const RESERVED_CALLS: usize = MAX_CALLS / 16;
+/// Estimated memory of a peer with a swarm of its own, on this node and at the owner, in bytes.
+const PEER_BYTES: usize = 1536;
+/// Estimated memory of a request that waits for owners, without its offers, in bytes.
+const REQUEST_BYTES: usize = 4096;
 /// Ratio of `announce.interval` to the interval of WebRTC peers, which meet others only when either announces.
 const INTERVAL_DIVISOR: u32 = 6;
 /// The shortest interval that libtorrent 2.1.1 honours, in seconds.
@@ -48,8 +55,7 @@ const PEER_ID_IN_USE: &str = "another connection uses this peer id for this torr
 /// What the upgrade request has said about a client.
 pub(crate) struct Client {
     pub(crate) caller: Caller,
-    /// The network that counts as one client in limits.
-    pub(crate) host: IpNet,
+    pub(crate) host: Host,
     pub(crate) user_agent: Option<Box<[u8]>>,
     /// Only browsers send `Origin`.
     pub(crate) is_browser: bool,
@@ -66,13 +72,18 @@ pub(crate) struct WebTorrentSession {
     access: Arc<Access>,
     client: Client,
     socket: SocketId,
+    host_hash: HostHash,
     inbox: Arc<Inbox>,
+    /// Whether the socket has taken all messages since the last [`Self::advance`].
+    is_drained: bool,
     outbox: WebTorrentOutbox,
     peers: BTreeMap<PeerKey, Peer>,
     offers: PendingOffers,
     /// An uptime.
     next_expiry: Duration,
-    in_flight: FuturesUnordered<BoxFuture<'static, (WebTorrentExchange, Response)>>,
+    /// Each request also yields its part of `in_flight_bytes`.
+    in_flight: FuturesUnordered<BoxFuture<'static, ((WebTorrentExchange, Response), usize)>>,
+    in_flight_bytes: usize,
 }
 
 /// A peer of this socket. Times are uptimes.
@@ -82,6 +93,8 @@ struct Peer {
     seeder: bool,
     /// Offers since its last announce.
     offers: u8,
+    /// Whether it has been told to announce early. Each repetition would postpone that announce.
+    is_hurried: bool,
     announced: Duration,
     /// Seconds from then until its next announce.
     interval: u32,
@@ -107,24 +120,37 @@ enum Exclusion {
 impl WebTorrentSession {
     pub(crate) fn open(tracker: Arc<WebTorrent>, access: Arc<Access>, client: Client) -> Result<Self, TooManySockets> {
         tracker.quota.add_socket(client.host)?;
-        let (socket, inbox) = tracker.relay.open();
+        let host_hash = HostHash::new(client.host, &tracker.registry.router().owners().hasher());
+        let (socket, inbox) = tracker.relay.open(host_hash);
+        let offers = PendingOffers::new(tracker.pending_offers.clone());
         Ok(Self {
             tracker,
             access,
             client,
             socket,
+            host_hash,
             inbox,
+            is_drained: true,
             outbox: WebTorrentOutbox::default(),
             peers: BTreeMap::new(),
-            offers: PendingOffers::default(),
+            offers,
             next_expiry: Duration::ZERO,
             in_flight: FuturesUnordered::new(),
+            in_flight_bytes: 0,
         })
     }
 
     /// Whether to read further messages. [`Self::advance`] makes room for them.
     pub(crate) fn is_ready(&self) -> bool {
-        self.in_flight.len() < MAX_IN_FLIGHT
+        self.in_flight.is_empty()
+            || (self.in_flight.len() < MAX_IN_FLIGHT && self.tracker.calls.has_room(self.host_hash, RESERVED_CALLS))
+    }
+
+    /// Estimates the bytes that the client takes on this node and at its owners. Call it after writing, because offers
+    /// and answers count only if the socket has not taken them.
+    pub(crate) fn memory(&self) -> usize {
+        let unread = if self.is_drained { 0 } else { self.inbox.bytes() };
+        self.peers.len() * PEER_BYTES + self.in_flight_bytes + self.offers.memory() + self.outbox.bytes() + unread
     }
 
     /// Handles a message from the client.
@@ -139,37 +165,46 @@ impl WebTorrentSession {
         Ok(())
     }
 
-    /// Collects the replies of owners and the signals of other peers, and wakes the task when there are more. Returns
+    /// Collects the replies of owners, and wakes the task when there are more, or signals of other peers. Returns
     /// whether an offer has arrived. Call it at least twice a minute, so that peers expire.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_>) -> bool {
-        while let Poll::Ready(Some((exchange, response))) = self.in_flight.poll_next_unpin(cx) {
+        while let Poll::Ready(Some(((exchange, response), bytes))) = self.in_flight.poll_next_unpin(cx) {
+            self.in_flight_bytes -= bytes;
             self.respond(exchange, response);
         }
         let now = self.tracker.outcomes.now();
         if now >= self.next_expiry {
             self.expire(now);
         }
-        let mut has_offer = false;
-        for Arrival { signal, from_node, trace } in self.inbox.take(cx) {
+        self.is_drained = false;
+        self.inbox.watch(cx)
+    }
+
+    /// Returns the next message for the client. Signals stay in the inbox until now, where their senders pay for them.
+    pub(crate) fn next_message(&mut self) -> Option<String> {
+        loop {
+            if let Some(message) = self.outbox.pop() {
+                return Some(message);
+            }
+            let Some(Arrival { signal, from_node, trace }) = self.inbox.pop() else {
+                self.is_drained = true;
+                return None;
+            };
             let kind = signal.kind;
             let origin =
                 Origin { node: from_node, socket: signal.from_socket, trace: trace.as_ref().map(|it| it.context()) };
-            let delivery = self.pass_on(signal, origin, now);
+            let delivery = self.pass_on(signal, origin, self.tracker.outcomes.now());
             self.tracker.relay.record(kind, delivery, trace);
-            has_offer |= kind == SignalKind::Offer;
         }
-        has_offer
     }
 
-    /// Returns the next message for the client.
-    pub(crate) fn next_message(&mut self) -> Option<String> {
-        self.outbox.pop()
-    }
-
-    /// Removes the peers that no longer announce, and the offers that were not answered.
+    /// Removes the peers that no longer announce, unanswered offers and unread signals.
     fn expire(&mut self, now: Duration) {
         self.next_expiry = now + EXPIRY_INTERVAL;
         self.offers.expire(now);
+        for arrival in self.inbox.take_stale() {
+            self.tracker.relay.record(arrival.signal.kind, Delivery::QueueFull, arrival.trace);
+        }
         let expired = self.peers.iter().filter(|(_, peer)| peer.expires() <= now).map(|(key, _)| *key).collect();
         self.remove(expired);
     }
@@ -260,9 +295,15 @@ impl WebTorrentSession {
             exchange.abandon(rejection.reason());
             return;
         }
-        let stored = if event == Event::Stopped { Ok(()) } else { self.store(key, seeder, interval, now) };
+        let Ok(calls) = self.tracker.calls.charge(self.host_hash, 1) else {
+            return self.respond(exchange, Response::Announce { key, result: Err(Reason::Overloaded) });
+        };
+        let stored = if event == Event::Stopped { Ok(()) } else { self.store(&announce, interval, now) };
         match stored {
-            Ok(()) => self.in_flight.push(Box::pin(exchange.announce(announce, self.socket))),
+            Ok(()) => {
+                let offer_bytes = announce.offers.iter().map(|offer| size_of_val(offer) + offer.sdp.0.capacity()).sum();
+                self.start(exchange.announce(announce, self.socket, self.host_hash), calls, offer_bytes);
+            }
             Err(Exclusion::PeerIdInUse) => {
                 self.respond(exchange, Response::Announce { key, result: Err(Reason::PeerIdInUse) });
             }
@@ -278,24 +319,49 @@ impl WebTorrentSession {
         }
     }
 
-    fn store(&mut self, key: PeerKey, seeder: bool, interval: u32, now: Duration) -> Result<(), Exclusion> {
-        let counts = self.peers.get(&key).map(|known| known.counts);
-        if counts.is_none() {
-            self.make_room_in_swarm(key.info_hash);
+    /// Runs a request that waits for owners, and holds `calls` until it ends.
+    fn start(
+        &mut self,
+        request: impl Future<Output = (WebTorrentExchange, Response)> + Send + 'static,
+        calls: Charge,
+        offer_bytes: usize,
+    ) {
+        let bytes = REQUEST_BYTES + offer_bytes;
+        self.in_flight_bytes += bytes;
+        self.in_flight.push(Box::pin(request.map(move |output| {
+            drop(calls);
+            (output, bytes)
+        })));
+    }
+
+    fn store(&mut self, announce: &Announce, interval: u32, now: Duration) -> Result<(), Exclusion> {
+        let Announce { info_hash, peer_id, seeder, .. } = *announce;
+        let key = PeerKey { info_hash, peer_id };
+        let member = Member { host: self.client.host, info_hash, seeder };
+        let counts = if let Some(known) = self.peers.get(&key) {
+            if known.seeder != seeder {
+                self.tracker.quota.change_role(member).map_err(Exclusion::Limit)?;
+            }
+            known.counts
+        } else {
+            self.make_room_in_swarm(info_hash);
             if self.peers.len() >= MAX_PEERS {
                 return Err(Exclusion::Limit(Limit::Host));
             }
-            self.tracker.quota.add_peer(self.client.host, key.info_hash).map_err(Exclusion::Limit)?;
-        }
+            self.tracker.quota.add_peer(member).map_err(Exclusion::Limit)?;
+            Counts::default()
+        };
+        // libtorrent makes as many offers as it answers. Other programs make fewer.
+        let is_libtorrent = !self.client.is_browser && announce.offers.len() == usize::from(ANSWERS_PER_ANNOUNCE);
+        let answering = if is_libtorrent { Answering::PerAnnounce } else { Answering::Always };
         let since = self.tracker.outcomes.clock().now().wall_millis;
-        if let Err(PeerIdInUse) = self.tracker.registry.insert(Registration { key, socket: self.socket, seeder, since })
-        {
+        let registration = Registration { key, socket: self.socket, host: self.host_hash, seeder, answering, since };
+        if let Err(PeerIdInUse) = self.tracker.registry.insert(registration) {
             // Only a new peer can meet a rival.
-            self.tracker.quota.remove_peer(self.client.host, key.info_hash);
+            self.tracker.quota.remove_peer(member);
             return Err(Exclusion::PeerIdInUse);
         }
-        self.peers
-            .insert(key, Peer { counts: counts.unwrap_or_default(), seeder, offers: 0, announced: now, interval });
+        self.peers.insert(key, Peer { counts, seeder, offers: 0, is_hurried: false, announced: now, interval });
         Ok(())
     }
 
@@ -311,12 +377,14 @@ impl WebTorrentSession {
     }
 
     /// Ignores keys that are not this socket's.
-    fn remove(&mut self, mut keys: Vec<PeerKey>) {
-        keys.retain(|key| self.peers.remove(key).is_some());
-        for key in &keys {
-            self.tracker.quota.remove_peer(self.client.host, key.info_hash);
+    fn remove(&mut self, keys: Vec<PeerKey>) {
+        let mut removed = Vec::with_capacity(keys.len());
+        for key in keys {
+            let Some(Peer { seeder, .. }) = self.peers.remove(&key) else { continue };
+            self.tracker.quota.remove_peer(Member { host: self.client.host, info_hash: key.info_hash, seeder });
+            removed.push(key);
         }
-        self.tracker.registry.remove(keys);
+        self.tracker.registry.remove(removed);
     }
 
     /// Needs no admission: the announce that made the offer has paid for one answer.
@@ -334,6 +402,8 @@ impl WebTorrentSession {
             to_socket: origin.socket,
             from_peer_id: peer_id,
             from_socket: self.socket,
+            from_host: self.host_hash,
+            uses_up_share: false,
             text: Relayed::new(info_hash, peer_id).answer(answer.offer_id, &answer.sdp),
         };
         self.tracker.relay.send([(origin.node, signal)], origin.trace);
@@ -351,8 +421,10 @@ impl WebTorrentSession {
             Ok(_) if info_hashes.len() > MAX_SCRAPE_HASHES => (Reason::Malformed, "too many info hashes"),
             Ok(_) => {
                 info_hashes.retain(|info_hash| admission.lists().permits(&(*info_hash).into()));
-                self.in_flight.push(Box::pin(exchange.scrape(info_hashes)));
-                return;
+                let Ok(calls) = self.tracker.calls.charge(self.host_hash, MAX_COUNTS_IN_FLIGHT) else {
+                    return self.respond(exchange, Response::Scrape(Err(Reason::Overloaded)));
+                };
+                return self.start(exchange.scrape(info_hashes), calls, 0);
             }
         };
         self.outbox.push(webtorrent::scrape_failure(text));
@@ -391,24 +463,24 @@ impl WebTorrentSession {
         }
     }
 
-    /// Queues a signal for the client.
+    /// Moves a signal to the outbox, which is empty.
     fn pass_on(&mut self, signal: Signal, origin: Origin, now: Duration) -> Delivery {
         let Some(peer) = self.peers.get_mut(&signal.to) else { return Delivery::Gone };
-        if !self.outbox.has_room_for_signal() {
-            return Delivery::QueueFull;
-        }
         if signal.kind == SignalKind::Answer {
             self.outbox.push(signal.text);
             return Delivery::Delivered;
         }
-        if !self.offers.add(Pair { own: signal.to, offerer: signal.from_peer_id }, origin, now) {
+        let pair = Pair { own: signal.to, offerer: signal.from_peer_id };
+        if self.offers.add(pair, origin, signal.from_host, now).is_err() {
             return Delivery::QueueFull;
         }
         self.outbox.push(signal.text);
         peer.offers = peer.offers.saturating_add(1);
-        // A lone libtorrent seeder would ignore all further newcomers until its next announce.
-        let is_exhausted = peer.offers == ANSWERS_PER_ANNOUNCE + 1 && peer.seeder && !self.client.is_browser;
-        if is_exhausted && peer.next_announce() > now + Duration::from_secs(SHORT_INTERVAL.into()) {
+        // Until its next announce, a lone libtorrent seeder would be lost to all newcomers, or to those of this host.
+        let is_exhausted = peer.offers > ANSWERS_PER_ANNOUNCE || signal.uses_up_share;
+        let can_hurry = !peer.is_hurried && peer.next_announce() > now + Duration::from_secs(SHORT_INTERVAL.into());
+        if is_exhausted && can_hurry && peer.seeder && !self.client.is_browser {
+            peer.is_hurried = true;
             self.outbox.push(webtorrent::announce_reply(signal.to.info_hash, &peer.counts, SHORT_INTERVAL));
         }
         Delivery::Delivered

@@ -158,7 +158,7 @@ impl Drop for Slot {
 }
 
 /// The network that counts as one client.
-pub(super) fn network(client: IpAddr) -> IpNet {
+fn network(client: IpAddr) -> IpNet {
     match client.to_canonical() {
         IpAddr::V4(ip) => IpNet::from(IpAddr::V4(ip)),
         IpAddr::V6(ip) => Ipv6Net::new_assert(ip, IPV6_PREFIX_LEN).trunc().into(),

@@ -33,7 +33,7 @@ use super::body::ReplyBody;
 use super::context::HttpContext;
 use super::failure::Failure;
 use super::forwarded::ProxyHeaderError;
-use super::{connections, site, websocket};
+use super::{site, websocket};
 use crate::access::{Admission, ClientRequest, Freshness, Operation, RawAnnounce};
 use crate::frontend::exchange::Exchange;
 use crate::outcomes::{self, TraceSlot};
@@ -233,7 +233,7 @@ impl Session {
         let parent = headers.get(TRACEPARENT).filter(|_| traces.trusts(ip));
         let client = webtorrent::Client {
             caller,
-            host: connections::network(ip),
+            host: access.host(ip),
             user_agent: headers.get(USER_AGENT).map(|agent| agent.as_bytes().into()),
             is_browser: headers.contains_key(ORIGIN),
             parent: parent.and_then(|parent| Parent::parse(parent.to_str().ok()?)),

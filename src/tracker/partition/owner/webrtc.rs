@@ -3,20 +3,28 @@
 //! They are not replicated. The node that has a peer's socket registers the peer under a *lease* for its partition, and
 //! registers it again whenever the owner changes or has lost the lease. A lease that is not renewed ends with its peers.
 
-use std::collections::{BTreeMap, HashMap};
+mod candidates;
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
-use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 use tidings_cluster::NodeId;
-use tidings_protocol::Counts;
 use tidings_protocol::webtorrent::Id;
-use tidings_swarm::Partition;
+use tidings_protocol::{Counts, Host};
+use tidings_swarm::{KeyedHash, Partition};
+
+use self::candidates::Candidates;
+use crate::access::Share;
 
 /// Time without a renewal after which a lease ends.
 const LEASE_TTL: Duration = Duration::from_secs(4);
 /// libtorrent 2.1.1 answers this many offers after each announce of its own, and ignores the rest.
 pub(crate) const ANSWERS_PER_ANNOUNCE: u8 = 10;
+/// The offers that hosts share at any other peer in [`OFFER_PERIOD`]. The half that one prefix can use stays below the
+/// 500 connections of a browser, which gives each up after 25 s.
+const OFFERS_PER_PERIOD: usize = 150;
+const OFFER_PERIOD: Duration = Duration::from_secs(5);
 /// Interval between searches for ended leases.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum peers that one selection looks at.
@@ -33,12 +41,51 @@ pub struct PeerKey {
     pub peer_id: Id,
 }
 
+/// A [`Host`] under the cluster's keyed hash, so that other nodes can tell hosts apart without getting addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct HostHash {
+    pub prefix: u64,
+    pub id: u64,
+}
+
+impl HostHash {
+    pub fn new(host: Host, hasher: &KeyedHash) -> Self {
+        Self { prefix: hasher.hash(&host.prefix.to_le_bytes()), id: hasher.hash(&host.id.to_le_bytes()) }
+    }
+}
+
+impl From<HostHash> for Host {
+    fn from(HostHash { prefix, id }: HostHash) -> Self {
+        Self { prefix, id }
+    }
+}
+
+/// How many offers a peer answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Answering {
+    /// [`ANSWERS_PER_ANNOUNCE`].
+    PerAnnounce,
+    Always,
+}
+
+impl Answering {
+    /// Returns how many offers the other hosts share.
+    fn capacity(self) -> usize {
+        match self {
+            Self::PerAnnounce => ANSWERS_PER_ANNOUNCE.into(),
+            Self::Always => OFFERS_PER_PERIOD,
+        }
+    }
+}
+
 /// A peer, as its node describes it to the owner.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct Registration {
     pub key: PeerKey,
     pub socket: SocketId,
+    pub host: HostHash,
     pub seeder: bool,
+    pub answering: Answering,
     /// Time of the socket's first announce for this peer, in Unix milliseconds.
     pub since: u64,
 }
@@ -49,6 +96,8 @@ pub struct Recipient {
     pub peer_id: Id,
     pub node: NodeId,
     pub socket: SocketId,
+    /// After this offer, its host can make this peer no other until the peer announces.
+    pub uses_up_share: bool,
 }
 
 /// A request from the node that has the sockets to the owner of one partition.
@@ -112,7 +161,11 @@ pub(super) struct WebRtcSwarms {
 struct Leases {
     by_node: BTreeMap<NodeId, Lease>,
     swarms: HashMap<Id, Swarm>,
+    periods: Periods,
 }
+
+/// When the [`OFFER_PERIOD`] of each peer ends, earliest first.
+type Periods = VecDeque<(Duration, PeerKey)>;
 
 struct Lease {
     id: u64,
@@ -121,7 +174,9 @@ struct Lease {
 
 #[derive(Default)]
 struct Swarm {
-    peers: IndexMap<Id, Peer>,
+    peers: HashMap<Id, Peer>,
+    everyone: Candidates,
+    leechers: Candidates,
     seeders: u32,
     completed: u32,
 }
@@ -129,10 +184,14 @@ struct Swarm {
 struct Peer {
     node: NodeId,
     socket: SocketId,
+    host: HostHash,
     since: u64,
     seeder: bool,
+    answering: Answering,
     /// Offers for which it was selected since its last announce.
     offers: u8,
+    /// Which other hosts have made them. It begins anew when it is full, and with each announce or period.
+    offerers: Option<Box<Share>>,
 }
 
 impl WebRtcSwarms {
@@ -167,7 +226,8 @@ impl WebRtcSwarms {
                     return Verdict::PeerIdInUse;
                 }
                 swarm.insert(from, &peer);
-                let recipients = swarm.select(&peer, offers.into(), random);
+                let selected = swarm.select(&peer, offers.into(), random);
+                let recipients = swarm.charge(&peer, selected, &mut leases.periods, now);
                 Verdict::Swarm { counts: swarm.counts().into(), recipients }
             }
             Command::Remove { peers, .. } => {
@@ -179,7 +239,7 @@ impl WebRtcSwarms {
         }
     }
 
-    /// Removes the leases that have not been renewed, with their peers.
+    /// Removes the leases that have not been renewed, with their peers, and ends the periods that are over.
     pub(super) fn expire(&mut self, now: Duration) {
         if now < self.next_expiry {
             return;
@@ -191,6 +251,7 @@ impl WebRtcSwarms {
             for (node, _) in ended {
                 leases.remove_peers_of(&node);
             }
+            leases.end_periods(now);
             !leases.by_node.is_empty()
         });
     }
@@ -220,10 +281,8 @@ impl Leases {
 
     fn remove(&mut self, node: &NodeId, peer: &Registration) {
         let Some(swarm) = self.swarms.get_mut(&peer.key.info_hash) else { return };
-        if swarm.rival_of(node, peer).is_none()
-            && let Some(removed) = swarm.peers.swap_remove(&peer.key.peer_id)
-        {
-            swarm.seeders -= u32::from(removed.seeder);
+        if swarm.rival_of(node, peer).is_none() {
+            swarm.remove(peer.key.peer_id);
         }
         if swarm.peers.is_empty() {
             self.swarms.remove(&peer.key.info_hash);
@@ -232,10 +291,28 @@ impl Leases {
 
     fn remove_peers_of(&mut self, node: &NodeId) {
         self.swarms.retain(|_, swarm| {
-            swarm.peers.retain(|_, peer| peer.node != *node);
-            swarm.seeders = swarm.peers.values().filter(|peer| peer.seeder).count() as u32;
+            let peers = swarm.peers.iter().filter(|(_, peer)| peer.node == *node);
+            let mut peer_ids: Vec<Id> = peers.map(|(peer_id, _)| *peer_id).collect();
+            // The order of removals affects later selections, which must depend only on the injected randomness.
+            peer_ids.sort_unstable();
+            for peer_id in peer_ids {
+                swarm.remove(peer_id);
+            }
             !swarm.peers.is_empty()
         });
+    }
+
+    fn end_periods(&mut self, now: Duration) {
+        while let Some((_, key)) = self.periods.pop_front_if(|(end, _)| *end <= now) {
+            if let Some(peer) = self.swarms.get_mut(&key.info_hash).and_then(|swarm| swarm.peers.get_mut(&key.peer_id))
+                && peer.answering == Answering::Always
+            {
+                peer.offerers = None;
+            }
+        }
+        if self.periods.is_empty() {
+            self.periods.shrink_to_fit();
+        }
     }
 }
 
@@ -251,43 +328,95 @@ impl Swarm {
     }
 
     fn insert(&mut self, node: &NodeId, peer: &Registration) {
-        let Registration { key, socket, seeder, since } = *peer;
-        let previous = self.peers.insert(key.peer_id, Peer { node: node.clone(), socket, since, seeder, offers: 0 });
-        self.seeders += u32::from(seeder);
-        match previous {
-            Some(previous) if previous.seeder => self.seeders -= 1,
-            Some(_) if seeder => self.completed = self.completed.saturating_add(1),
-            Some(_) | None => {}
+        let Registration { key: PeerKey { peer_id, .. }, socket, host, seeder, answering, since } = *peer;
+        if let Some(known) = self.peers.get(&peer_id)
+            && (known.host, known.seeder) != (host, seeder)
+        {
+            self.completed = self.completed.saturating_add(u32::from(seeder && !known.seeder));
+            self.remove(peer_id);
+        }
+        let peer = Peer { node: node.clone(), socket, host, since, seeder, answering, offers: 0, offerers: None };
+        if self.peers.insert(peer_id, peer).is_some() {
+            return;
+        }
+        self.everyone.insert(host, peer_id);
+        if seeder {
+            self.seeders += 1;
+        } else {
+            self.leechers.insert(host, peer_id);
         }
     }
 
-    /// Selects up to `wanted` other peers, preferring those that still answer. Seeders are not given to each other.
-    fn select(&mut self, peer: &Registration, wanted: usize, random: u64) -> Vec<Recipient> {
-        let size = self.peers.len();
-        let first = (random % size as u64) as usize;
-        let mut selected = Vec::with_capacity(wanted);
-        let mut exhausted = Vec::new();
-        for at in (first..size).chain(0..first).take(MAX_EXAMINED) {
-            let Some((peer_id, other)) = self.peers.get_index(at).filter(|_| selected.len() < wanted) else { break };
-            if *peer_id == peer.key.peer_id || (peer.seeder && other.seeder) {
-                continue;
-            }
-            if other.offers < ANSWERS_PER_ANNOUNCE {
-                selected.push(at);
-            } else {
-                exhausted.push(at);
-            }
+    fn remove(&mut self, peer_id: Id) {
+        let Some(peer) = self.peers.remove(&peer_id) else { return };
+        self.everyone.remove(peer.host, peer_id);
+        if peer.seeder {
+            self.seeders -= 1;
+        } else {
+            self.leechers.remove(peer.host, peer_id);
         }
-        selected.extend(exhausted.into_iter().take(wanted - selected.len()));
+    }
 
+    /// Selects up to `wanted` other peers that accept an offer from this one. Seeders are not given to each other.
+    fn select(&self, offerer: &Registration, wanted: usize, random: u64) -> Vec<Id> {
+        let candidates = if offerer.seeder { &self.leechers } else { &self.everyone };
+        let examined = candidates.in_turns(offerer.key.peer_id, random).take(MAX_EXAMINED);
+        let peers = examined.filter_map(|peer_id| self.peers.get_key_value(&peer_id));
+        // Twice as many, so that those that no longer answer can be passed over.
+        let shortlist: Vec<_> = peers.filter(|(_, peer)| peer.accepts(offerer.host)).take(2 * wanted).collect();
+
+        let mut ranked = Vec::with_capacity(shortlist.len());
+        for (at, (peer_id, peer)) in shortlist.iter().enumerate() {
+            // Any peer can announce often enough never to be exhausted, so that must not gain its prefix a second turn.
+            let is_second_turn = shortlist[..at].iter().any(|(_, earlier)| earlier.host.prefix == peer.host.prefix);
+            ranked.push(((is_second_turn, peer.is_exhausted()), **peer_id));
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().take(wanted).map(|(_, peer_id)| peer_id).collect()
+    }
+
+    /// Charges the offerer's host for one offer to each selected peer.
+    fn charge(
+        &mut self,
+        offerer: &Registration,
+        selected: Vec<Id>,
+        periods: &mut Periods,
+        now: Duration,
+    ) -> Vec<Recipient> {
         let mut recipients = Vec::with_capacity(selected.len());
-        for at in selected {
-            if let Some((peer_id, other)) = self.peers.get_index_mut(at) {
-                other.offers = other.offers.saturating_add(1);
-                recipients.push(Recipient { peer_id: *peer_id, node: other.node.clone(), socket: other.socket });
+        for peer_id in selected {
+            let Some(peer) = self.peers.get_mut(&peer_id) else { continue };
+            peer.offers = peer.offers.saturating_add(1);
+            if peer.host != offerer.host {
+                if peer.offerers.is_none() && peer.answering == Answering::Always {
+                    periods.push_back((now + OFFER_PERIOD, PeerKey { peer_id, ..offerer.key }));
+                }
+                peer.charge(offerer.host);
             }
+            let uses_up_share = peer.answering == Answering::PerAnnounce && !peer.accepts(offerer.host);
+            recipients.push(Recipient { peer_id, node: peer.node.clone(), socket: peer.socket, uses_up_share });
         }
         recipients
+    }
+}
+
+impl Peer {
+    fn is_exhausted(&self) -> bool {
+        self.answering == Answering::PerAnnounce && self.offers >= ANSWERS_PER_ANNOUNCE
+    }
+
+    /// Whether `host` has room for an offer. The peer's own host is never charged, so a swarm on one host has no limit.
+    fn accepts(&self, host: HostHash) -> bool {
+        host == self.host || self.offerers.as_ref().is_none_or(|offerers| offerers.has_room(host.into(), 1))
+    }
+
+    fn charge(&mut self, host: HostHash) {
+        let capacity = self.answering.capacity();
+        let offerers = self.offerers.get_or_insert_with(|| Box::new(Share::new(capacity)));
+        // The peer may answer more than it is thought to, so a full share must not shut out newcomers.
+        if offerers.try_take(host.into(), 1).is_ok() && offerers.used() == capacity {
+            self.offerers = None;
+        }
     }
 }
 

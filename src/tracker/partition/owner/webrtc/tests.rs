@@ -2,6 +2,7 @@ use super::*;
 
 const HASH: Id = Id([1; 20]);
 const LEASE: u64 = 7;
+const HOSTILE: u64 = 1000;
 
 /// An owner at which the nodes `a` and `b` have leases.
 struct Fixture {
@@ -12,7 +13,14 @@ struct Fixture {
 
 fn leecher(number: u8) -> Registration {
     let key = PeerKey { info_hash: HASH, peer_id: Id([number; 20]) };
-    Registration { key, socket: SocketId(number.into()), seeder: false, since: 100 }
+    let host = HostHash { prefix: number.into(), id: number.into() };
+    let socket = SocketId(number.into());
+    Registration { key, socket, host, seeder: false, answering: Answering::PerAnnounce, since: 100 }
+}
+
+/// Moves a peer to a host within a prefix.
+fn at(prefix: u64, host: u8, peer: Registration) -> Registration {
+    Registration { host: HostHash { prefix, id: prefix << 8 | u64::from(host) }, ..peer }
 }
 
 fn seeder(number: u8) -> Registration {
@@ -28,7 +36,7 @@ impl Fixture {
     }
 
     fn apply(&mut self, node: &str, command: Command) -> Verdict {
-        self.random += 1;
+        self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
         self.swarms.apply(&node.into(), Partition(3), command, self.now, self.random)
     }
 
@@ -66,17 +74,89 @@ fn selects_other_peers_but_no_seeders_for_a_seeder() {
 #[test]
 fn prefers_peers_that_still_answer() {
     let mut it = Fixture::new();
+    // Each offer comes from another prefix.
+    let offerer = |prefix: u8| at(100 + u64::from(prefix), 1, seeder(9));
     it.announce(leecher(1), 0);
-    for _ in 0..ANSWERS_PER_ANNOUNCE {
-        it.announce(seeder(9), 1);
+    for prefix in 0..ANSWERS_PER_ANNOUNCE {
+        it.announce(offerer(prefix), 1);
     }
     it.announce(leecher(2), 0);
-    for _ in 0..ANSWERS_PER_ANNOUNCE {
-        assert_eq!(it.announce(seeder(9), 1), [(2, "a".into())]);
+    for prefix in 0..ANSWERS_PER_ANNOUNCE {
+        assert_eq!(it.announce(offerer(prefix), 1), [(2, "a".into())]);
     }
-    assert_eq!(it.announce(seeder(9), 2).len(), 2, "a browser would still answer");
+    assert_eq!(it.announce(offerer(0), 2).len(), 2, "libtorrent 2.1.0 would still answer");
     it.announce(leecher(1), 0);
-    assert_eq!(it.announce(seeder(9), 1), [(1, "a".into())]);
+    assert_eq!(it.announce(offerer(1), 1), [(1, "a".into())]);
+}
+
+#[test]
+fn host_or_prefix_has_one_turn_while_others_wait() {
+    for hosts in [1, 100] {
+        let mut it = Fixture::new();
+        let hostile: Vec<_> = (100..200).map(|number| at(HOSTILE, number % hosts, leecher(number))).collect();
+        it.register("b", LEASE, &hostile);
+        it.register("a", LEASE, &[1, 2, 3, 4].map(leecher));
+        // More than the honest peers answer, while the others keep announcing.
+        for prefix in 2000..2030 {
+            it.register("b", LEASE, &hostile);
+            let selected = it.announce(at(prefix, 1, seeder(9)), 5);
+            assert_eq!(selected.iter().filter(|(_, node)| node == "a").count(), 4, "{selected:?}");
+        }
+    }
+}
+
+#[test]
+fn hosts_of_one_prefix_come_before_further_peers_of_a_host() {
+    let mut it = Fixture::new();
+    it.register("a", LEASE, &(1..=60).map(|number| at(1, number, seeder(number))).collect::<Vec<_>>());
+    it.register("b", LEASE, &(100..112).map(|number| at(HOSTILE, 1, seeder(number))).collect::<Vec<_>>());
+    let selected = it.announce(leecher(99), 10);
+    assert_eq!(selected.iter().filter(|(_, node)| node == "a").count(), 9, "{selected:?}");
+}
+
+#[test]
+fn seeder_finds_the_only_leecher_among_many_seeders() {
+    let mut it = Fixture::new();
+    it.register("b", LEASE, &(1..=250).map(seeder).collect::<Vec<_>>());
+    it.register("b", LEASE, &[leecher(251)]);
+    for number in 252..=255 {
+        assert_eq!(it.announce(seeder(number), 1), [(251, "b".into())]);
+    }
+}
+
+#[test]
+fn prefix_uses_at_most_half_of_the_answers_until_the_peer_announces() {
+    let mut it = Fixture::new();
+    let flood = |it: &mut Fixture, hosts: u8| -> usize {
+        (0..40).map(|number| it.announce(at(HOSTILE, number % hosts, leecher(9)), 20).len()).sum()
+    };
+    it.announce(seeder(1), 0);
+    assert_eq!(flood(&mut it, 40), 5);
+    it.announce(seeder(1), 0);
+    assert_eq!(flood(&mut it, 1), 3);
+    assert!(it.announce(leecher(2), 2).contains(&(1, "a".into())));
+}
+
+#[test]
+fn share_of_a_browser_returns_after_a_period() {
+    let mut it = Fixture::new();
+    it.announce(Registration { answering: Answering::Always, ..seeder(1) }, 0);
+    for _ in 0..2 {
+        let offers: usize = (0..OFFERS_PER_PERIOD).map(|_| it.announce(leecher(2), 1).len()).sum();
+        assert_eq!(offers, OFFERS_PER_PERIOD / 3);
+        it.now += OFFER_PERIOD;
+        it.apply("a", Command::Renew { lease: LEASE });
+        it.swarms.expire(it.now);
+    }
+}
+
+#[test]
+fn swarm_on_one_host_has_no_limit() {
+    let mut it = Fixture::new();
+    it.register("a", LEASE, &(1..=10).map(|number| at(1, 1, seeder(number))).collect::<Vec<_>>());
+    for _ in 0..30 {
+        assert_eq!(it.announce(at(1, 1, leecher(99)), 10).len(), 10);
+    }
 }
 
 #[test]

@@ -1,0 +1,68 @@
+//! The order in which the peers of a swarm get offers, so that having many peers or addresses gains nothing.
+
+use std::collections::VecDeque;
+use std::iter;
+
+use indexmap::{IndexMap, IndexSet};
+use tidings_protocol::webtorrent::Id;
+
+use super::HostHash;
+
+/// Peer ids by prefix and host. No prefix or host is empty.
+#[derive(Default)]
+pub(super) struct Candidates(IndexMap<u64, IndexMap<u64, IndexSet<Id>>>);
+
+impl Candidates {
+    pub(super) fn insert(&mut self, host: HostHash, peer_id: Id) {
+        // Most swarms have one prefix, and most prefixes one peer.
+        if self.0.is_empty() {
+            self.0.reserve_exact(1);
+        }
+        let hosts = self.0.entry(host.prefix).or_insert_with(|| IndexMap::with_capacity(1));
+        hosts.entry(host.id).or_insert_with(|| IndexSet::with_capacity(1)).insert(peer_id);
+    }
+
+    pub(super) fn remove(&mut self, host: HostHash, peer_id: Id) {
+        let Some(hosts) = self.0.get_mut(&host.prefix) else { return };
+        let Some(peers) = hosts.get_mut(&host.id) else { return };
+        peers.swap_remove(&peer_id);
+        if peers.is_empty() {
+            hosts.swap_remove(&host.id);
+        }
+        if hosts.is_empty() {
+            self.0.swap_remove(&host.prefix);
+        }
+    }
+
+    /// Returns all peers but `except`. Each prefix has a turn before any has a second, and then so has each host.
+    pub(super) fn in_turns(&self, except: Id, random: u64) -> impl Iterator<Item = Id> {
+        // Each level has its own bits, or some peers would never come first.
+        let [first_prefix, first_host, first_peer] = [0, 21, 42].map(|shift| random >> shift);
+        let prefixes = rotation(self.0.len(), first_prefix).map(move |at| &self.0[at]);
+        let hosts = take_turns(prefixes.map(move |hosts| rotation(hosts.len(), first_host).map(move |at| &hosts[at])));
+        take_turns(hosts.map(move |peers| {
+            rotation(peers.len(), first_peer).map(move |at| peers[at]).filter(move |peer_id| *peer_id != except)
+        }))
+    }
+}
+
+/// Returns all indexes below `len`, beginning at a random one.
+fn rotation(len: usize, random: u64) -> impl Iterator<Item = usize> {
+    let first = random.checked_rem(len as u64).unwrap_or(0) as usize;
+    (first..len).chain(0..first)
+}
+
+/// Takes one item from each group, round-robin. It touches only the groups that it reaches.
+fn take_turns<G: Iterator>(groups: impl Iterator<Item = G>) -> impl Iterator<Item = G::Item> {
+    let mut groups = groups.fuse();
+    let mut waiting = VecDeque::new();
+    iter::from_fn(move || {
+        loop {
+            let mut group = groups.next().or_else(|| waiting.pop_front())?;
+            if let Some(item) = group.next() {
+                waiting.push_back(group);
+                return Some(item);
+            }
+        }
+    })
+}

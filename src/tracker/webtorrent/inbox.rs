@@ -1,0 +1,174 @@
+//! The offers and answers that wait until one socket can take them.
+
+use std::collections::VecDeque;
+use std::task::{Context, Waker};
+
+use parking_lot::Mutex;
+use tidings_cluster::NodeId;
+use tidings_telemetry::trace::RequestTrace;
+
+use super::pool::{Charge, Pool};
+use super::relay::{Signal, SignalKind};
+use crate::access::Share;
+use crate::partition::HostHash;
+
+/// Bytes that may wait for one socket.
+const CAPACITY: usize = 256 << 10;
+
+/// A signal that has reached its recipient's node.
+pub(super) struct Arrival {
+    pub(super) signal: Signal,
+    pub(super) from_node: NodeId,
+    pub(super) trace: Option<Box<RequestTrace>>,
+}
+
+pub(super) struct Inbox {
+    /// The host that has the socket.
+    host: HostHash,
+    /// The bytes in all inboxes of the node.
+    pool: Pool,
+    waiting: Mutex<Waiting>,
+}
+
+struct Waiting {
+    arrivals: VecDeque<(Arrival, Charge)>,
+    bytes: Share,
+    /// How many of the arrivals were there at the last call of [`Inbox::take_stale`].
+    stale: usize,
+    has_new_offer: bool,
+    waker: Option<Waker>,
+}
+
+impl Inbox {
+    pub(super) fn new(host: HostHash, pool: Pool) -> Self {
+        let bytes = Share::new(CAPACITY);
+        let waiting = Waiting { arrivals: VecDeque::new(), bytes, stale: 0, has_new_offer: false, waker: None };
+        Self { host, pool, waiting: Mutex::new(waiting) }
+    }
+
+    /// Queues a signal, or returns it if its share of this inbox or of all inboxes is used up.
+    pub(super) fn push(&self, arrival: Arrival) -> Result<(), Box<Arrival>> {
+        let Signal { kind, from_host, .. } = arrival.signal;
+        let size = arrival.signal.size();
+        let payer = match kind {
+            SignalKind::Offer => from_host,
+            // Otherwise a client could use up the share of a seeder, by making offers and not reading the answers.
+            SignalKind::Answer => self.host,
+        };
+        let Ok(charge) = self.pool.charge(payer, size) else { return Err(Box::new(arrival)) };
+        let mut waiting = self.waiting.lock();
+        if waiting.bytes.try_take(from_host.into(), size).is_err() {
+            return Err(Box::new(arrival));
+        }
+        waiting.arrivals.push_back((arrival, charge));
+        waiting.has_new_offer |= kind == SignalKind::Offer;
+        if let Some(waker) = waiting.waker.take() {
+            waker.wake();
+        }
+        Ok(())
+    }
+
+    /// Wakes the task at the next signal. Returns whether an offer has arrived since the last call.
+    pub(super) fn watch(&self, cx: &Context<'_>) -> bool {
+        let mut waiting = self.waiting.lock();
+        waiting.waker = Some(cx.waker().clone());
+        std::mem::take(&mut waiting.has_new_offer)
+    }
+
+    pub(super) fn pop(&self) -> Option<Arrival> {
+        self.waiting.lock().pop()
+    }
+
+    /// Takes the signals that have waited since before the last call.
+    pub(super) fn take_stale(&self) -> Vec<Arrival> {
+        let mut waiting = self.waiting.lock();
+        let mut stale = Vec::new();
+        for _ in 0..waiting.stale {
+            stale.extend(waiting.pop());
+        }
+        waiting.stale = waiting.arrivals.len();
+        stale
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.waiting.lock().bytes.used()
+    }
+}
+
+impl Waiting {
+    fn pop(&mut self) -> Option<Arrival> {
+        let (arrival, _charge) = self.arrivals.pop_front()?;
+        self.bytes.release(arrival.signal.from_host.into(), arrival.signal.size());
+        self.stale = self.stale.saturating_sub(1);
+        if self.arrivals.is_empty() {
+            self.arrivals.shrink_to_fit();
+        }
+        Some(arrival)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidings_protocol::webtorrent::{Id, MAX_SDP_BYTES};
+
+    use super::*;
+    use crate::partition::{PeerKey, SocketId};
+
+    const POOL: usize = 4 * CAPACITY;
+    const HOSTILE: u64 = 1;
+    const HONEST: HostHash = HostHash { prefix: 2, id: u64::MAX };
+
+    fn hostile(id: u64) -> HostHash {
+        HostHash { prefix: HOSTILE, id }
+    }
+
+    /// Returns whether there was room for a signal of the largest size.
+    fn push(inbox: &Inbox, kind: SignalKind, from_host: HostHash) -> bool {
+        let signal = Signal {
+            kind,
+            to: PeerKey { info_hash: Id([1; 20]), peer_id: Id([2; 20]) },
+            to_socket: SocketId(1),
+            from_peer_id: Id([3; 20]),
+            from_socket: SocketId(2),
+            from_host,
+            uses_up_share: false,
+            text: "a".repeat(MAX_SDP_BYTES),
+        };
+        inbox.push(Arrival { signal, from_node: "a".into(), trace: None }).is_ok()
+    }
+
+    #[test]
+    fn flood_from_a_prefix_leaves_room_in_each_inbox_and_on_the_node() {
+        let pool = Pool::new(POOL);
+        let inboxes: Vec<_> = (0..20).map(|id| Inbox::new(hostile(id), pool.clone())).collect();
+        for inbox in &inboxes {
+            for id in 0..100 {
+                push(inbox, SignalKind::Offer, hostile(id));
+            }
+            assert!(inbox.bytes() <= CAPACITY / 2);
+        }
+        assert!((POOL / 3..=POOL / 2).contains(&pool.used()), "{}", pool.used());
+        assert!(inboxes[..5].iter().all(|inbox| push(inbox, SignalKind::Offer, HONEST)));
+        drop(inboxes);
+        assert_eq!(pool.used(), 0);
+    }
+
+    #[test]
+    fn unread_answers_cost_their_sender_nothing() {
+        let pool = Pool::new(POOL);
+        let unread: Vec<_> = (0..200).map(|id| Inbox::new(hostile(id), pool.clone())).collect();
+        assert!(!unread.iter().all(|inbox| push(inbox, SignalKind::Answer, HONEST)));
+        let other = Inbox::new(HostHash { prefix: 3, id: u64::MAX - 1 }, pool);
+        assert!(push(&other, SignalKind::Answer, HONEST) && push(&other, SignalKind::Offer, HONEST));
+    }
+
+    #[test]
+    fn signal_is_stale_after_a_whole_period() {
+        let inbox = Inbox::new(hostile(1), Pool::new(POOL));
+        assert!(push(&inbox, SignalKind::Offer, HONEST) && push(&inbox, SignalKind::Offer, HONEST));
+        assert_eq!(inbox.take_stale().len(), 0);
+        assert!(inbox.pop().is_some() && push(&inbox, SignalKind::Offer, HONEST));
+        assert_eq!([(); 3].map(|()| inbox.take_stale().len()), [1, 1, 0]);
+        assert_eq!(inbox.bytes(), 0);
+    }
+}
