@@ -7,6 +7,7 @@
 
 pub mod access;
 pub mod frontend;
+mod gate;
 pub mod metadata;
 pub mod net;
 pub mod outcomes;

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use tidings_common::clock::Now;
+use tidings_common::clock::{Clock, Now};
 use tidings_swarm::{Busiest, SAMPLED};
 use tidings_telemetry::pseudonyms::Pseudonyms;
 
@@ -39,19 +39,27 @@ const OTHER: &str = "other";
 /// Counts of sampled requests. Shared by all threads.
 pub struct ClientStats {
     names: Pseudonyms,
+    random: fn() -> u64,
     busiest: Mutex<Busiest<u64>>,
     programs: [AtomicU64; PROGRAMS.len() + 1],
 }
 
 impl ClientStats {
-    /// `random` generates the daily keys that turn client addresses into pseudonyms.
+    /// `random` generates the daily keys that turn client addresses into pseudonyms, and picks the samples.
     pub fn new(random: fn() -> u64) -> Self {
-        Self { names: Pseudonyms::new(random), busiest: Mutex::default(), programs: Default::default() }
+        Self { names: Pseudonyms::new(random), random, busiest: Mutex::default(), programs: Default::default() }
     }
 
     /// Erases the pseudonym key if it has expired.
     pub fn forget(&self, now: Now) {
         self.names.forget(now);
+    }
+
+    /// Counts one in [`SAMPLED`] of the announces that it is called for.
+    pub(crate) fn sample(&self, client: IpAddr, peer_id: impl FnOnce() -> Option<[u8; 20]>, clock: &dyn Clock) {
+        if (self.random)().is_multiple_of(SAMPLED as u64) {
+            self.count(client, peer_id().as_ref(), clock.now());
+        }
     }
 
     /// Counts a sampled request, which represents [`SAMPLED`] requests. Only announces have a peer id.

@@ -1,6 +1,6 @@
 //! Access control: network blocklists, rate limits, torrent and client lists, and emergency mode.
 //!
-//! Every client request passes [`Admission::check`] on the node that receives it. Forwarded requests are not rechecked.
+//! Every client request passes [`Admission`] on the node that receives it. Forwarded requests are not rechecked.
 
 mod admission;
 mod client_stats;
@@ -11,6 +11,7 @@ mod layered_hashes;
 mod list_file;
 mod networks;
 mod rate_limits;
+mod refusal;
 mod replicated;
 mod share;
 mod torrents;
@@ -18,8 +19,8 @@ mod torrents;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+pub use admission::Admission;
 pub(crate) use admission::RawAnnounce;
-pub use admission::{Admission, ClientRequest, Operation, Rejection};
 use arc_swap::{ArcSwap, Guard};
 pub(crate) use client_stats::ClientStats;
 pub use emergency::Emergency;
@@ -30,6 +31,8 @@ pub use list_file::{ListError, first_field, read_list, without_comment};
 pub(crate) use networks::Networks;
 pub use networks::{BlocklistEntry, parse_blocklist_line, read_networks};
 use rate_limits::RateLimits;
+pub use rate_limits::RequestKind;
+pub use refusal::Refusal;
 pub(crate) use replicated::{AGENT_PREFIX, NetworkIndex, ReplicatedLists};
 pub(crate) use share::{Full, Share};
 use tidings_config::Settings;
@@ -234,18 +237,21 @@ mod tests {
 
     use tidings_common::clock::Now;
     use tidings_config::{self as config, RateLimit};
+    use tidings_protocol::Event;
 
     use super::*;
 
-    const ANNOUNCE: Operation<'_> = Operation::Announce {
-        info_hash: &InfoHash([7; 20]),
-        event: tidings_protocol::Event::None,
-        raw: RawAnnounce::Udp { datagram: &[] },
-    };
+    const ANNOUNCE: RequestKind = RequestKind::Announce;
     const NOW: Now = Now { uptime: Duration::from_secs(5), wall_millis: 5_000 };
 
-    fn check(access: &Access, operation: Operation<'_>, ip: &str) -> Result<(), Rejection> {
-        Admission::new(access, NOW.uptime).check(&ClientRequest { ip: ip.parse().unwrap(), operation }).map(|_| ())
+    fn check(access: &Access, kind: RequestKind, ip: &str) -> Result<(), Refusal> {
+        let admission = Admission::new(access, NOW.uptime);
+        let ip = ip.parse().unwrap();
+        admission.charge(ip, None, kind)?;
+        if kind != ANNOUNCE {
+            return Ok(());
+        }
+        admission.check_announce(ip, &InfoHash([7; 20]), Event::None, RawAnnounce::Udp { datagram: &[] })
     }
 
     #[test]
@@ -256,17 +262,18 @@ mod tests {
         let lists = FileLists { blocked: blocked.collect(), ..FileLists::default() };
         let access = Access::new(lists, &settings, 7, Arc::new(Emergency::new(&settings)));
         let admit = |ip| check(&access, ANNOUNCE, ip);
-        assert_eq!(admit("203.0.113.9"), Err(Rejection::BlockedNetwork));
-        assert_eq!([admit("198.51.100.1"), admit("198.51.100.1")], [Ok(()), Err(Rejection::ClientRateLimit)]);
+        assert_eq!(admit("203.0.113.9"), Err(Refusal::BlockedNetwork));
+        assert_eq!([admit("198.51.100.1"), admit("198.51.100.1")], [Ok(()), Err(Refusal::ClientRateLimit)]);
         // Published blocklists may contain all private networks, including the node's own address.
         assert_eq!([admit("127.0.0.1"), admit("127.0.0.1")], [Ok(()); 2]);
         access.replace(FileLists::default());
         assert_eq!(admit("203.0.113.9"), Ok(()));
-        let request = ClientRequest { ip: [203, 0, 113, 10].into(), operation: ANNOUNCE };
-        let admit_after = |millis| Admission::new(&access, NOW.uptime + Duration::from_millis(millis)).check(&request);
+        let ip = IpAddr::from([203, 0, 113, 10]);
+        let admit_after =
+            |millis| Admission::new(&access, NOW.uptime + Duration::from_millis(millis)).charge(ip, None, ANNOUNCE);
         access.emergency.set_end(NOW.wall_millis + 60_000, NOW);
-        let results = [0, 3_900, 4_100].map(|millis| admit_after(millis).map(|_| ()));
-        assert_eq!(results, [Ok(()), Err(Rejection::ClientRateLimit), Ok(())], "the limit is now 0.25 per second");
+        let results = [0, 3_900, 4_100].map(admit_after);
+        assert_eq!(results, [Ok(()), Err(Refusal::ClientRateLimit), Ok(())], "the limit is now 0.25 per second");
     }
 
     #[test]
@@ -286,16 +293,16 @@ mod tests {
         let admit = |operation, ip| check(&access, operation, ip);
 
         assert_eq!(admit(ANNOUNCE, neighbour), Ok(()));
-        assert_eq!([(); 50].map(|()| admit(ANNOUNCE, neighbour)), [Err(Rejection::TorrentRateLimit); 50]);
+        assert_eq!([(); 50].map(|()| admit(ANNOUNCE, neighbour)), [Err(Refusal::TorrentRateLimit); 50]);
         assert_eq!([own, loopback].map(|ip| admit(ANNOUNCE, ip)), [Ok(()); 2]);
 
         // Spoofed connects from the node's own /64.
-        assert_eq!([(); 2].map(|()| admit(Operation::Connect, neighbour)), [Ok(()), Err(Rejection::ClientRateLimit)]);
-        assert_eq!(admit(Operation::Connect, own), Ok(()));
+        assert_eq!([(); 2].map(|()| admit(RequestKind::Connect, neighbour)), [Ok(()), Err(Refusal::ClientRateLimit)]);
+        assert_eq!(admit(RequestKind::Connect, own), Ok(()));
 
         access.emergency.set_end(6_000, NOW);
-        assert_eq!(admit(Operation::Scrape, "203.0.113.1"), Ok(()), "uses up the node-wide limit");
-        assert_eq!(admit(ANNOUNCE, neighbour), Err(Rejection::EmergencyRateLimit));
+        assert_eq!(admit(RequestKind::Scrape, "203.0.113.1"), Ok(()), "uses up the node-wide limit");
+        assert_eq!(admit(ANNOUNCE, neighbour), Err(Refusal::EmergencyRateLimit));
         assert_eq!(admit(ANNOUNCE, own), Ok(()));
     }
 }

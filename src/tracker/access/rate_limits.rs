@@ -15,7 +15,7 @@ use std::time::Duration;
 use foldhash::SharedSeed;
 use foldhash::quality::SeedableRandomState;
 use tidings_config::RateLimit;
-use tidings_protocol::InfoHash;
+use tidings_protocol::{Event, InfoHash};
 use zerocopy::FromZeros;
 
 /// Maximum number of keys that a table tracks at a time.
@@ -35,7 +35,7 @@ const MAX_HANDSHAKE_BURST: Duration = Duration::from_secs(120);
 /// Request types, each with its own rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum RequestKind {
+pub enum RequestKind {
     /// A UDP connect (BEP 15), whose source address may be spoofed.
     Connect,
     Announce,
@@ -45,6 +45,12 @@ pub(crate) enum RequestKind {
     /// A `stopped` announce. Uses the announce rate but is counted separately: clients do not repeat it, so a peer whose
     /// stop is rejected stays until it expires.
     Stop,
+}
+
+impl RequestKind {
+    pub(crate) fn announce(event: Event) -> Self {
+        if event == Event::Stopped { Self::Stop } else { Self::Announce }
+    }
 }
 
 /// Lock-free rate limiter. Concurrent updates of one slot may leave a request uncounted.

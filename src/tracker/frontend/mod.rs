@@ -1,5 +1,4 @@
 //! Client-facing UDP and HTTP listeners.
 
-mod exchange;
 pub mod http;
 pub mod udp;

@@ -1,6 +1,6 @@
 //! The record of what became of each client request.
 //!
-//! Every request is counted once, by whoever writes or abandons its reply. Metrics, SLOs, tail-sampled traces, health
+//! Every request is counted once, by whoever writes its reply or refuses it. Metrics, SLOs, tail-sampled traces, health
 //! conditions and lookups all start from here.
 
 mod recent;
@@ -142,16 +142,11 @@ impl Outcomes {
         }
     }
 
-    /// Ends a request that was not served: counts it, and [notes](Self::note) why.
-    pub(crate) fn abandon(&self, request: &Request, reason: Reason, trace: TraceSlot) {
+    /// Ends a request that was not served. It is counted, and leaves an entry for lookups and, at a bounded rate, a trace.
+    pub(crate) fn refuse(&self, request: &Request, reason: Reason, mut trace: TraceSlot) {
         if let Some(caller) = request.caller {
             self.count(caller.transport, Family::of(caller.ip), request.counted_as(reason), reason, 1);
         }
-        self.note(request, reason, trace);
-    }
-
-    /// Keeps the evidence of a request that was not served: an entry for lookups and, at a bounded rate, a trace.
-    pub(crate) fn note(&self, request: &Request, reason: Reason, mut trace: TraceSlot) {
         self.recent.add(request, reason);
         self.trace(&mut trace, request, Tail::of(reason));
         if let Some(mut trace) = trace.take() {

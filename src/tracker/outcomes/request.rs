@@ -60,7 +60,7 @@ impl Request {
     }
 
     /// An allow list refuses every readiness check, which must not look like refused clients.
-    pub(crate) fn counted_as(&self, reason: Reason) -> Action {
+    pub(super) fn counted_as(&self, reason: Reason) -> Action {
         if reason.outcome() == Outcome::Refused && self.is_health_check() { Action::Other } else { self.action }
     }
 

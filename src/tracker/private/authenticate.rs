@@ -8,7 +8,8 @@ use tidings_common::clock::Now;
 use tidings_protocol::InfoHash;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{Denial, Private};
+use super::Private;
+use crate::access::Refusal;
 use crate::metadata::Index;
 use crate::tables::directory::{Revoked, User, UserIndex, passkey_digest};
 
@@ -67,7 +68,7 @@ pub(super) struct Identity {
     /// The only torrent that the credential covers, if it is limited.
     pub scope: Option<InfoHash>,
     /// Why the holder may do nothing but stop.
-    pub restriction: Option<Denial>,
+    pub restriction: Option<Refusal>,
     /// When the credential expires, in seconds since the Unix epoch.
     pub expires: Option<u64>,
     pub is_seed_only: bool,
@@ -79,42 +80,43 @@ impl Identity {
     /// Whether the holder still speaks for the user. Otherwise a thief could charge the user's account forever.
     pub(super) fn may_report(&self, now: Now) -> bool {
         let is_recent = |at: u64| now.wall_millis / 1000 < at.saturating_add(FINAL_REPORT_SECONDS);
-        !matches!(self.restriction, Some(Denial::Revoked | Denial::InvalidToken)) && self.expires.is_none_or(is_recent)
+        !matches!(self.restriction, Some(Refusal::Revoked | Refusal::InvalidToken))
+            && self.expires.is_none_or(is_recent)
     }
 }
 
 impl Private {
     /// Verifies a credential, and looks up what its holder may do.
-    pub(super) fn authenticate(&self, credential: Credential<'_>, now: Now) -> Result<Identity, Denial> {
+    pub(super) fn authenticate(&self, credential: Credential<'_>, now: Now) -> Result<Identity, Refusal> {
         if self.is_excluded.load(Relaxed) {
-            return Err(Denial::Excluded);
+            return Err(Refusal::Excluded);
         }
         let users = self.directory.users.snapshot();
         let identity = match credential {
-            Credential::None => return Err(Denial::NoCredential),
-            Credential::Secret(_, Channel::Cleartext) if self.settings.require_tls => return Err(Denial::TlsRequired),
+            Credential::None => return Err(Refusal::NoCredential),
+            Credential::Secret(_, Channel::Cleartext) if self.settings.require_tls => return Err(Refusal::TlsRequired),
             Credential::Secret(token, _) if token.contains(&b'.') => {
-                self.verify_token(token, now.wall_millis / 1000).map_err(|denial| self.unless_loading(denial))?
+                self.verify_token(token, now.wall_millis / 1000).map_err(|refusal| self.unless_loading(refusal))?
             }
             Credential::Secret(passkey, _) => return self.verify_passkey(passkey, users.index(), now),
             Credential::Certificate(ClientCertificate { user, issued }) => {
-                let restriction = self.is_revoked(user, issued).then_some(Denial::Revoked);
+                let restriction = self.is_revoked(user, issued).then_some(Refusal::Revoked);
                 Identity { user: Some(user), restriction, ..Identity::default() }
             }
         };
         let Some(id) = identity.user else { return Ok(identity) };
-        let user = users.index().find(id).ok_or_else(|| self.unless_loading(Denial::UnknownUser))?;
+        let user = users.index().find(id).ok_or_else(|| self.unless_loading(Refusal::UnknownUser))?;
         Ok(self.with_rights_of(user, identity))
     }
 
-    fn verify_passkey(&self, passkey: &[u8], users: &UserIndex, now: Now) -> Result<Identity, Denial> {
+    fn verify_passkey(&self, passkey: &[u8], users: &UserIndex, now: Now) -> Result<Identity, Refusal> {
         let Some((id, expires_millis, user)) = users.find_passkey(passkey_digest(passkey)) else {
-            return Err(self.unless_loading(Denial::UnknownPasskey));
+            return Err(self.unless_loading(Refusal::UnknownPasskey));
         };
         let is_expired = expires_millis.is_some_and(|at| at <= now.wall_millis);
         let identity = Identity {
             user: Some(id),
-            restriction: is_expired.then_some(Denial::ExpiredPasskey),
+            restriction: is_expired.then_some(Refusal::ExpiredPasskey),
             expires: expires_millis.map(|millis| millis / 1000),
             ..Identity::default()
         };
@@ -137,7 +139,7 @@ impl Private {
             }
         }
         if is_disabled && identity.restriction.is_none() {
-            identity.restriction = Some(self.unless_loading(Denial::Disabled));
+            identity.restriction = Some(self.unless_loading(Refusal::Disabled));
         }
         identity
     }

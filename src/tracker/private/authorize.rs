@@ -8,13 +8,13 @@ use siphasher::sip::SipHasher13;
 use tidings_accounting::{AccountId, Client, Counters, Factors, Report};
 use tidings_common::clock::Now;
 use tidings_protocol::private::{MissingParameter, Transfer, UserClient};
-use tidings_protocol::{Announce, Event, InfoHash, health_check};
+use tidings_protocol::{Announce, Event, InfoHash};
 
 use super::authenticate::Identity;
 use super::permit::{Effect, Warning};
 use super::slots::Downloader;
-use super::{Credential, Denial, Permit, Private};
-use crate::access::{Admission, ClientRequest, Operation, RawAnnounce, Rejection};
+use super::{Credential, Permit, Private};
+use crate::access::{Admission, RawAnnounce, Refusal, RequestKind};
 use crate::metadata::Index;
 use crate::tables::directory::{Grant, Torrent, TorrentStatus};
 
@@ -32,12 +32,11 @@ pub(crate) struct PrivateAnnounce<'a> {
     pub url: [&'a [u8]; 2],
 }
 
-/// A denied announce.
-#[derive(Debug)]
-pub(crate) struct Refusal {
-    pub denial: Denial,
+/// The answer of private mode to a request.
+pub(crate) struct Authorization<T> {
     /// Known if the credential was authentic.
     pub user: Option<u32>,
+    pub verdict: Result<T, Refusal>,
 }
 
 /// The parts of a [`Permit`] that depend on the request.
@@ -75,64 +74,62 @@ impl Private {
         self: &Arc<Self>,
         request: &PrivateAnnounce<'_>,
         admission: &Admission<'_>,
-    ) -> Result<Permit, Refusal> {
-        let Announce { info_hash, event, .. } = request.announce;
-        let operation = Operation::Announce { info_hash, event: *event, raw: request.raw };
+    ) -> Authorization<Permit> {
+        let PrivateAnnounce { announce, raw, ip, credential, .. } = *request;
         let now = self.clock.now();
-        let (identity, rejection) = self
-            .admit(request.credential, &ClientRequest { ip: request.ip, operation }, admission, now)
-            .map_err(|denial| Refusal { denial, user: None })?;
-        let user = identity.user;
-        match self.decide(request, &identity, rejection, now) {
-            Ok(Decision { client, effect, entry }) => Ok(Permit { private: self.clone(), user, client, effect, entry }),
-            Err(denial) => Err(Refusal { denial, user }),
+        let (identity, mut admitted) =
+            match self.admit(credential, ip, RequestKind::announce(announce.event), admission, now) {
+                Ok(admitted) => admitted,
+                Err(refusal) => return Authorization { user: None, verdict: Err(refusal) },
+            };
+        // A request that fails anyway costs its torrent nothing.
+        if admitted.is_ok() && identity.restriction.is_none() {
+            admitted = admission.check_announce(ip, &announce.info_hash, announce.event, raw);
         }
+        let permit = |Decision { client, effect, entry }| Permit { private: self.clone(), client, effect, entry };
+        Authorization { user: identity.user, verdict: self.decide(request, &identity, admitted.err(), now).map(permit) }
     }
 
-    /// Like [`Self::authorize`] for a scrape, from which it removes the torrents that the client may not see. The health
-    /// check swarms need no credential.
+    /// Like [`Self::authorize`] for a scrape, from which it removes the torrents that the client may not see.
     pub(crate) fn authorize_scrape(
         &self,
         credential: Credential<'_>,
         ip: IpAddr,
         admission: &Admission<'_>,
         info_hashes: &mut Vec<InfoHash>,
-    ) -> Result<(), Denial> {
-        let request = ClientRequest { ip, operation: Operation::Scrape };
-        if info_hashes.iter().all(health_check::is_reserved) {
-            return Ok(admission.check_address(&request)?);
-        }
-        let (identity, rejection) = self.admit(credential, &request, admission, self.clock.now())?;
-        if let Some(denial) = rejection.map(Denial::Rejected).or(identity.restriction) {
-            return Err(denial);
+    ) -> Authorization<()> {
+        let (identity, admitted) = match self.admit(credential, ip, RequestKind::Scrape, admission, self.clock.now()) {
+            Ok(admitted) => admitted,
+            Err(refusal) => return Authorization { user: None, verdict: Err(refusal) },
+        };
+        if let Some(refusal) = admitted.err().or(identity.restriction) {
+            return Authorization { user: identity.user, verdict: Err(refusal) };
         }
         let is_approved = |torrent: Torrent| torrent.status == TorrentStatus::Approved;
         info_hashes.retain(|hash| self.torrent_for(&identity, *hash).is_ok_and(is_approved));
-        Ok(())
+        Authorization { user: identity.user, verdict: Ok(()) }
     }
 
-    /// Returns the holder of an authentic credential, and the access rule that rejects the request, if any.
+    /// Returns the holder of an authentic credential, and the result of charging the request.
     ///
     /// Users share addresses. A credential in good standing is therefore charged to its user, and anything else to its
     /// address, so that nobody can use up the allowance of another.
     fn admit(
         &self,
         credential: Credential<'_>,
-        request: &ClientRequest<'_>,
+        ip: IpAddr,
+        kind: RequestKind,
         admission: &Admission<'_>,
         now: Now,
-    ) -> Result<(Identity, Option<Rejection>), Denial> {
+    ) -> Result<(Identity, Result<(), Refusal>), Refusal> {
         match self.authenticate(credential, now) {
             Ok(identity) => {
-                let rejection = match identity.restriction {
-                    None => admission.check_for(request, identity.user).err(),
-                    Some(_) => admission.check_address(request).err(),
-                };
-                Ok((identity, rejection))
+                let user = identity.user.filter(|_| identity.restriction.is_none());
+                Ok((identity, admission.charge(ip, user, kind)))
             }
-            Err(denial) => {
-                admission.check_address(request)?;
-                Err(denial)
+            Err(refusal) => {
+                admission.charge(ip, None, kind)?;
+                Err(refusal)
             }
         }
     }
@@ -141,19 +138,19 @@ impl Private {
         &self,
         request: &PrivateAnnounce<'_>,
         identity: &Identity,
-        rejection: Option<Rejection>,
+        refusal: Option<Refusal>,
         now: Now,
-    ) -> Result<Decision, Denial> {
+    ) -> Result<Decision, Refusal> {
         if request.announce.event == Event::Stopped {
-            return self.decide_stop(request, identity, rejection, now);
+            return self.decide_stop(request, identity, refusal, now);
         }
-        if let Some(denial) = rejection.map(Denial::Rejected).or(identity.restriction) {
-            return Err(denial);
+        if let Some(refusal) = refusal.or(identity.restriction) {
+            return Err(refusal);
         }
         let transfer = request.transfer()?;
         let info_hash = request.announce.info_hash;
         let torrent = self.torrent_for(identity, info_hash);
-        if let (Err(Denial::UnknownTorrent | Denial::DeletedTorrent), Some(user)) = (torrent, identity.user)
+        if let (Err(Refusal::UnknownTorrent | Refusal::DeletedTorrent), Some(user)) = (torrent, identity.user)
             && self.directory.has_site()
         {
             self.unregistered.note(user, info_hash);
@@ -167,14 +164,14 @@ impl Private {
             TorrentStatus::Pending => Some(Warning::Pending),
             TorrentStatus::Rejected => Some(Warning::Rejected),
             TorrentStatus::Postponed => Some(Warning::Postponed),
-            TorrentStatus::Unknown | TorrentStatus::Removed => return Err(Denial::UnknownTorrent),
+            TorrentStatus::Unknown | TorrentStatus::Removed => return Err(Refusal::UnknownTorrent),
         };
         let client = UserClient::new(identity.user.unwrap_or_default(), &transfer.peer_id);
         if let Some(warning) = moderation {
             return Ok(Decision { client, effect: Effect::Withhold(warning), entry: None });
         }
         if transfer.left > 0 && identity.is_seed_only {
-            return Err(Denial::SeedOnly);
+            return Err(Refusal::SeedOnly);
         }
         let may_join = self.update_slot(request, &transfer, identity, torrent, now);
         // Another node may have admitted the peer.
@@ -188,26 +185,26 @@ impl Private {
         &self,
         request: &PrivateAnnounce<'_>,
         identity: &Identity,
-        rejection: Option<Rejection>,
+        refusal: Option<Refusal>,
         now: Now,
-    ) -> Result<Decision, Denial> {
+    ) -> Result<Decision, Refusal> {
         let transfer = request.transfer();
         // Without a peer ID, the user's peer is still found by its address.
         let peer_id = transfer.as_ref().map(|transfer| transfer.peer_id).unwrap_or_default();
         let client = UserClient::new(identity.user.unwrap_or_default(), &peer_id);
         let ignored = Decision { client, effect: Effect::IgnoreStop, entry: None };
         // Otherwise one user could fill the journal.
-        if matches!(rejection, Some(Rejection::ClientRateLimit | Rejection::BlockedNetwork)) {
+        if matches!(refusal, Some(Refusal::ClientRateLimit | Refusal::BlockedNetwork)) {
             return Ok(ignored);
         }
         let torrent = match self.torrent_for(identity, request.announce.info_hash) {
             Ok(torrent) => torrent,
             // Some clients repeat it, and a success would end that.
-            Err(Denial::Loading) => return Err(Denial::Loading),
+            Err(Refusal::Loading) => return Err(Refusal::Loading),
             Err(_) => return Ok(ignored),
         };
         let is_approved = torrent.status == TorrentStatus::Approved;
-        let may_see_swarm = is_approved && identity.restriction.is_none() && rejection.is_none();
+        let may_see_swarm = is_approved && identity.restriction.is_none() && refusal.is_none();
         let effect = if may_see_swarm { Effect::Leave } else { Effect::LeaveUninformed };
         let entry = match transfer {
             Ok(transfer) if is_approved && identity.may_report(now) => {
@@ -219,7 +216,7 @@ impl Private {
         Ok(Decision { client, effect, entry })
     }
 
-    fn torrent_for(&self, identity: &Identity, info_hash: InfoHash) -> Result<Torrent, Denial> {
+    fn torrent_for(&self, identity: &Identity, info_hash: InfoHash) -> Result<Torrent, Refusal> {
         let torrents = self.directory.torrents.snapshot();
         let find = |hash: InfoHash| torrents.index().get(&hash.0.into()).copied();
         let row = find(info_hash);
@@ -227,14 +224,14 @@ impl Private {
             // A token covers both hashes of a hybrid torrent.
             let is_same_torrent = find(scope).zip(row).is_some_and(|(scope, row)| scope.exists() && scope.id == row.id);
             if !is_same_torrent {
-                return Err(Denial::WrongTorrent);
+                return Err(Refusal::WrongTorrent);
             }
         }
         match row {
             Some(torrent) if torrent.exists() => Ok(torrent),
-            _ if self.is_loading() => Err(Denial::Loading),
-            Some(_) if self.is_known_to_be_removed(info_hash) => Err(Denial::DeletedTorrent),
-            _ => Err(Denial::UnknownTorrent),
+            _ if self.is_loading() => Err(Refusal::Loading),
+            Some(_) if self.is_known_to_be_removed(info_hash) => Err(Refusal::DeletedTorrent),
+            _ => Err(Refusal::UnknownTorrent),
         }
     }
 

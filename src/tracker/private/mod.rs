@@ -5,7 +5,6 @@
 
 mod authenticate;
 mod authorize;
-mod denial;
 mod explain;
 mod lifecycle;
 mod manage;
@@ -30,8 +29,7 @@ use tidings_protocol::InfoHash;
 
 pub use self::authenticate::ClientCertificate;
 pub(crate) use self::authenticate::{Channel, Credential};
-pub(crate) use self::authorize::{PrivateAnnounce, Refusal};
-pub(crate) use self::denial::Denial;
+pub(crate) use self::authorize::{Authorization, PrivateAnnounce};
 pub use self::lifecycle::{CompletionError, HandoverError, Neighbours, Shortfall};
 pub use self::manage::ManageError;
 pub(crate) use self::permit::{Permit, Served};
@@ -41,6 +39,7 @@ use self::slots::Slots;
 pub use self::tokens::fuzz_token;
 pub use self::tracker_id::TrackerIds;
 pub use self::unregistered::{Announced, Unregistered};
+use crate::access::Refusal;
 use crate::metadata::{Index, Metadata, MetadataService, Schema};
 use crate::tables::Tables;
 use crate::tables::directory::{Directory, Torrents};
@@ -152,8 +151,8 @@ impl Private {
     }
 
     /// A node that is still loading must not blame the client.
-    fn unless_loading(&self, denial: Denial) -> Denial {
-        if self.is_loading() { Denial::Loading } else { denial }
+    fn unless_loading(&self, refusal: Refusal) -> Refusal {
+        if self.is_loading() { Refusal::Loading } else { refusal }
     }
 
     /// Returns the wall-clock time. Unlike the stamps of announces, it is never ahead of this node's clock.

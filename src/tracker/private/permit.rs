@@ -8,14 +8,13 @@ use tidings_protocol::private::{ByteCounters, UserAnnounce, UserClient};
 use tidings_protocol::{Announce, Event};
 use tidings_telemetry::outcome::Reason;
 
-use super::{Denial, Private};
+use super::Private;
+use crate::access::Refusal;
 use crate::router::Unavailable;
 
 /// What to do for an authorized announce.
 pub(crate) struct Permit {
     pub(super) private: Arc<Private>,
-    /// `None` for the holder of an invite token.
-    pub(crate) user: Option<u32>,
     /// Whose peer it is.
     pub(super) client: UserClient,
     pub(super) effect: Effect,
@@ -103,7 +102,7 @@ impl Permit {
         self,
         announce: Announce,
         route: impl FnOnce(Announce, Option<Box<UserAnnounce>>) -> F,
-    ) -> (Result<Served<T>, Denial>, Option<Recorded>)
+    ) -> (Result<Served<T>, Refusal>, Option<Recorded>)
     where
         F: Future<Output = Result<T, Unavailable>>,
     {

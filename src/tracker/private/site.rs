@@ -11,8 +11,8 @@ use hyper::{Method, StatusCode};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 
-use super::{Denial, Private, PrivateAnnounce};
-use crate::access::RawAnnounce;
+use super::{Private, PrivateAnnounce};
+use crate::access::{RawAnnounce, Refusal};
 use crate::tables::directory::{PasskeyDigest, passkey_digest};
 
 /// Ports of other services and file-sharing networks, which UNIT3D rejects along with all below 1024.
@@ -93,7 +93,7 @@ impl Private {
         if self.is_excluded.load(Relaxed) { Err(SiteDenial::Excluded) } else { Ok(site) }
     }
 
-    pub(super) fn check_client(&self, request: &PrivateAnnounce<'_>, peer_id: &[u8; 20]) -> Result<(), Denial> {
+    pub(super) fn check_client(&self, request: &PrivateAnnounce<'_>, peer_id: &[u8; 20]) -> Result<(), Refusal> {
         let has_banned_agent = match request.raw {
             RawAnnounce::Http { user_agent, .. } | RawAnnounce::WebSocket { user_agent, .. } => {
                 is_banned_agent(user_agent.unwrap_or_default())
@@ -102,10 +102,10 @@ impl Private {
         };
         let prefixes = self.directory.banned_clients.snapshot();
         if has_banned_agent || prefixes.index().iter().any(|(prefix, ())| peer_id.starts_with(prefix)) {
-            return Err(Denial::BannedClient);
+            return Err(Refusal::BannedClient);
         }
         let port = request.announce.peer.port();
-        if port < 1024 || BANNED_PORTS.contains(&port) { Err(Denial::BannedPort) } else { Ok(()) }
+        if port < 1024 || BANNED_PORTS.contains(&port) { Err(Refusal::BannedPort) } else { Ok(()) }
     }
 }
 

@@ -11,7 +11,7 @@ use tidings_protocol::{Announce, Event, PeerAddr};
 use super::authorize::Decision;
 use super::permit::{Effect, Warning};
 use super::*;
-use crate::access::{Access, Admission, Emergency, FileLists, RawAnnounce, Rejection};
+use crate::access::{Access, Admission, Emergency, FileLists, RawAnnounce};
 use crate::metadata::Mutation;
 use crate::metadata::tests::{START, WallClock, audit};
 use crate::tables::Tables;
@@ -39,7 +39,7 @@ struct Request {
     ip: IpAddr,
     channel: Channel,
     /// The result of admission, which [`decide`] takes as given.
-    rejection: Option<Rejection>,
+    refusal: Option<Refusal>,
 }
 
 const START_DOWNLOAD: Request = Request {
@@ -51,7 +51,7 @@ const START_DOWNLOAD: Request = Request {
     agent: "Transmission/4.1",
     ip: CLIENT,
     channel: Channel::Cleartext,
-    rejection: None,
+    refusal: None,
 };
 const STOP: Request = Request { event: Event::Stopped, ..START_DOWNLOAD };
 
@@ -139,15 +139,15 @@ fn users() -> Vec<User> {
     ]
 }
 
-fn decide(private: &Private, request: Request) -> Result<Decision, Denial> {
+fn decide(private: &Private, request: Request) -> Result<Decision, Refusal> {
     request.parsed(|announce| {
         let now = private.clock.now();
-        private.decide(announce, &private.authenticate(announce.credential, now)?, request.rejection, now)
+        private.decide(announce, &private.authenticate(announce.credential, now)?, request.refusal, now)
     })
 }
 
 #[track_caller]
-fn check(private: &Private, cases: &[(Request, Result<Outcome, Denial>)]) {
+fn check(private: &Private, cases: &[(Request, Result<Outcome, Refusal>)]) {
     for (request, expected) in cases {
         let outcome = decide(private, *request).map(|decision| match decision.entry {
             Some(_) => Outcome::Recorded(decision.effect),
@@ -159,24 +159,24 @@ fn check(private: &Private, cases: &[(Request, Result<Outcome, Denial>)]) {
 
 #[test]
 fn announce_needs_a_permitted_user_and_an_approved_torrent() {
-    let rate_limit = Rejection::ClientRateLimit;
+    let rate_limit = Refusal::ClientRateLimit;
     let cases = [
         (START_DOWNLOAD, Ok(SERVED)),
-        (Request { passkey: None, ..START_DOWNLOAD }, Err(Denial::NoCredential)),
-        (START_DOWNLOAD.by("stranger"), Err(Denial::UnknownPasskey)),
-        (START_DOWNLOAD.by("not.a.token"), Err(Denial::InvalidToken)),
+        (Request { passkey: None, ..START_DOWNLOAD }, Err(Refusal::NoCredential)),
+        (START_DOWNLOAD.by("stranger"), Err(Refusal::UnknownPasskey)),
+        (START_DOWNLOAD.by("not.a.token"), Err(Refusal::InvalidToken)),
         (START_DOWNLOAD.by("in-grace-period"), Ok(SERVED)),
-        (START_DOWNLOAD.by("just-expired"), Err(Denial::ExpiredPasskey)),
-        (START_DOWNLOAD.by("disabled"), Err(Denial::Disabled)),
-        (START_DOWNLOAD.by("seed-only"), Err(Denial::SeedOnly)),
+        (START_DOWNLOAD.by("just-expired"), Err(Refusal::ExpiredPasskey)),
+        (START_DOWNLOAD.by("disabled"), Err(Refusal::Disabled)),
+        (START_DOWNLOAD.by("seed-only"), Err(Refusal::SeedOnly)),
         (Request { left: Some(0), ..START_DOWNLOAD.by("seed-only") }, Ok(SERVED)),
         (Request { left: None, ..START_DOWNLOAD }, Err(MissingParameter("left").into())),
-        (Request { torrent: UNREGISTERED, ..START_DOWNLOAD }, Err(Denial::UnknownTorrent)),
+        (Request { torrent: UNREGISTERED, ..START_DOWNLOAD }, Err(Refusal::UnknownTorrent)),
         // A stranger must not learn which torrents are registered.
-        (Request { torrent: UNREGISTERED, ..START_DOWNLOAD.by("stranger") }, Err(Denial::UnknownPasskey)),
+        (Request { torrent: UNREGISTERED, ..START_DOWNLOAD.by("stranger") }, Err(Refusal::UnknownPasskey)),
         (Request { torrent: PENDING, ..START_DOWNLOAD }, Ok(Outcome::Unrecorded(Effect::Withhold(Warning::Pending)))),
-        (Request { torrent: DELETED, ..START_DOWNLOAD }, Err(Denial::DeletedTorrent)),
-        (Request { rejection: Some(rate_limit), ..START_DOWNLOAD }, Err(rate_limit.into())),
+        (Request { torrent: DELETED, ..START_DOWNLOAD }, Err(Refusal::DeletedTorrent)),
+        (Request { refusal: Some(rate_limit), ..START_DOWNLOAD }, Err(rate_limit)),
     ];
     check(&private(users()), &cases);
 }
@@ -185,15 +185,15 @@ fn announce_needs_a_permitted_user_and_an_approved_torrent() {
 fn known_user_can_always_stop() {
     let cases = [
         (STOP, Ok(Outcome::Recorded(Effect::Leave))),
-        (STOP.by("stranger"), Err(Denial::UnknownPasskey)),
+        (STOP.by("stranger"), Err(Refusal::UnknownPasskey)),
         (STOP.by("disabled"), Ok(Outcome::Recorded(Effect::LeaveUninformed))),
         (STOP.by("just-expired"), Ok(Outcome::Recorded(Effect::LeaveUninformed))),
         (STOP.by("long-expired"), Ok(Outcome::Unrecorded(Effect::LeaveUninformed))),
         (Request { torrent: PENDING, ..STOP }, Ok(Outcome::Unrecorded(Effect::LeaveUninformed))),
         (Request { torrent: UNREGISTERED, ..STOP }, Ok(IGNORED)),
         (Request { left: None, ..STOP }, Ok(Outcome::Unrecorded(Effect::Leave))),
-        (Request { rejection: Some(Rejection::DeniedTorrent), ..STOP }, Ok(Outcome::Recorded(Effect::LeaveUninformed))),
-        (Request { rejection: Some(Rejection::ClientRateLimit), ..STOP }, Ok(IGNORED)),
+        (Request { refusal: Some(Refusal::DeniedTorrent), ..STOP }, Ok(Outcome::Recorded(Effect::LeaveUninformed))),
+        (Request { refusal: Some(Refusal::ClientRateLimit), ..STOP }, Ok(IGNORED)),
     ];
     check(&private(users()), &cases);
 }
@@ -226,8 +226,8 @@ fn site_rules_restrict_groups_slots_and_clients() {
     private.directory.groups.write(Mutation::Put(groups), audit()).unwrap();
     let cases = [
         (START_DOWNLOAD, Ok(SERVED)),
-        (START_DOWNLOAD.by("banned"), Err(Denial::Disabled)),
-        (START_DOWNLOAD.by("orphan"), Err(Denial::Disabled)),
+        (START_DOWNLOAD.by("banned"), Err(Refusal::Disabled)),
+        (START_DOWNLOAD.by("orphan"), Err(Refusal::Disabled)),
         (Request { torrent: FREELEECH, ..START_DOWNLOAD.by("busy") }, Ok(SERVED)),
         (START_DOWNLOAD.by("busy"), Ok(Outcome::Recorded(Effect::Expel(Warning::DownloadSlots)))),
         (Request { torrent: FREELEECH, ..START_DOWNLOAD.by("busy") }, Ok(SERVED)),
@@ -236,8 +236,8 @@ fn site_rules_restrict_groups_slots_and_clients() {
         (START_DOWNLOAD.by("busy"), Ok(SERVED)),
         (STOP.by("busy"), Ok(Outcome::Recorded(Effect::Leave))),
         (Request { torrent: FREELEECH, ..START_DOWNLOAD.by("busy") }, Ok(SERVED)),
-        (Request { agent: "", ..START_DOWNLOAD }, Err(Denial::BannedClient)),
-        (Request { port: 80, ..START_DOWNLOAD }, Err(Denial::BannedPort)),
+        (Request { agent: "", ..START_DOWNLOAD }, Err(Refusal::BannedClient)),
+        (Request { port: 80, ..START_DOWNLOAD }, Err(Refusal::BannedPort)),
     ];
     check(&private, &cases);
 }
@@ -251,19 +251,18 @@ fn nobody_uses_up_the_allowance_of_another_user() {
     let mut old_and_new = user("rotated", None);
     old_and_new.passkeys.extend(user("leaked", Some(START)).passkeys);
     private.directory.users.write(Mutation::Put(vec![(99, old_and_new)]), audit()).unwrap();
-    let over_limit = Some(Denial::Rejected(Rejection::ClientRateLimit));
+    let over_limit = Some(Refusal::ClientRateLimit);
 
     for flood in [None, Some("stranger"), Some("not.a.token"), Some("disabled"), Some("leaked"), Some("member")] {
         let access = access(&settings);
         let admission = Admission::new(&access, Duration::from_secs(1));
-        let denial =
-            |request: Request| request.parsed(|it| private.authorize(it, &admission).err().map(|it| it.denial));
+        let refusal = |request: Request| request.parsed(|it| private.authorize(it, &admission).verdict.err());
         let request = Request { passkey: flood, ..START_DOWNLOAD };
-        let denials: Vec<_> = (0..100).map(|_| denial(request)).collect();
-        assert_eq!(denials.iter().filter(|it| **it == over_limit).count(), 90, "{flood:?}");
-        assert_eq!(denial(START_DOWNLOAD.by("rotated")), None, "{flood:?}");
+        let refusals: Vec<_> = (0..100).map(|_| refusal(request)).collect();
+        assert_eq!(refusals.iter().filter(|it| **it == over_limit).count(), 90, "{flood:?}");
+        assert_eq!(refusal(START_DOWNLOAD.by("rotated")), None, "{flood:?}");
         // A user's allowance does not grow with the number of addresses.
-        let elsewhere = denial(Request { ip: Ipv4Addr::new(192, 0, 2, 2).into(), ..request });
+        let elsewhere = refusal(Request { ip: Ipv4Addr::new(192, 0, 2, 2).into(), ..request });
         assert_eq!(elsewhere == over_limit, flood == Some("member"), "{flood:?}");
     }
 }
@@ -274,10 +273,10 @@ fn tls_can_be_required() {
     settings.private.require_tls = true;
     let cases = [
         (Request { channel: Channel::Tls, ..START_DOWNLOAD }, Ok(SERVED)),
-        (START_DOWNLOAD, Err(Denial::TlsRequired)),
-        (START_DOWNLOAD.by("stranger"), Err(Denial::TlsRequired)),
-        (START_DOWNLOAD.by("not.a.token"), Err(Denial::TlsRequired)),
-        (STOP, Err(Denial::TlsRequired)),
+        (START_DOWNLOAD, Err(Refusal::TlsRequired)),
+        (START_DOWNLOAD.by("stranger"), Err(Refusal::TlsRequired)),
+        (START_DOWNLOAD.by("not.a.token"), Err(Refusal::TlsRequired)),
+        (STOP, Err(Refusal::TlsRequired)),
     ];
     check(&private_with(&settings, users()), &cases);
 }
@@ -286,7 +285,7 @@ fn tls_can_be_required() {
 fn node_that_has_not_read_the_site_is_starting() {
     let mut settings = config::Settings::default();
     settings.unit3d.database_url_file = Some("database".into());
-    check(&private_with(&settings, Vec::new()), &[(START_DOWNLOAD, Err(Denial::Loading))]);
+    check(&private_with(&settings, Vec::new()), &[(START_DOWNLOAD, Err(Refusal::Loading))]);
     check(&private_with(&settings, users()), &[(START_DOWNLOAD, Ok(SERVED))]);
 }
 

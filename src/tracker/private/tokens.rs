@@ -16,7 +16,8 @@ use tidings_telemetry::outcome::Reason;
 
 use super::authenticate::Identity;
 use super::manage::{audit, parse_info_hash};
-use super::{Denial, ManageError, Private};
+use super::{ManageError, Private};
+use crate::access::Refusal;
 use crate::metadata::{Index, Mutation};
 use crate::tables::directory::{Revoked, TokenSecret};
 
@@ -106,17 +107,17 @@ fn derive_key(secret: &[u8; 32], key_id: &str) -> String {
 }
 
 /// Verifies a token's signature with the secret that `find` returns. Also returns the end of the key's period.
-fn decode(token: &[u8], find: impl FnOnce(u32) -> Option<[u8; 32]>) -> Result<(Claims<f64>, u64), Denial> {
+fn decode(token: &[u8], find: impl FnOnce(u32) -> Option<[u8; 32]>) -> Result<(Claims<f64>, u64), Refusal> {
     let header =
         Some(token).filter(|it| it.len() <= MAX_TOKEN_BYTES).and_then(|it| jsonwebtoken::decode_header(it).ok());
-    let key_id = header.and_then(|header| header.kid).ok_or(Denial::InvalidToken)?;
+    let key_id = header.and_then(|header| header.kid).ok_or(Refusal::InvalidToken)?;
     let parts =
         key_id.split_once('-').and_then(|(id, end)| Some((u32::from_str_radix(id, 16).ok()?, end.parse().ok()?)));
-    let (secret_id, period_end) = parts.ok_or(Denial::InvalidToken)?;
-    let key = derive_key(&find(secret_id).ok_or(Denial::InvalidToken)?, &key_id);
+    let (secret_id, period_end) = parts.ok_or(Refusal::InvalidToken)?;
+    let key = derive_key(&find(secret_id).ok_or(Refusal::InvalidToken)?, &key_id);
     let decoded =
         DecodingKey::from_secret(key.as_bytes()).and_then(|key| jsonwebtoken::decode(token, &key, &VALIDATION));
-    Ok((decoded.map_err(|_| Denial::InvalidToken)?.claims, period_end))
+    Ok((decoded.map_err(|_| Refusal::InvalidToken)?.claims, period_end))
 }
 
 /// Parses an arbitrary token and arbitrary claims. Not part of the API.
@@ -128,7 +129,7 @@ pub fn fuzz_token(input: &[u8]) {
 
 impl Private {
     /// `now` is in seconds since the Unix epoch.
-    pub(super) fn verify_token(&self, token: &[u8], now: u64) -> Result<Identity, Denial> {
+    pub(super) fn verify_token(&self, token: &[u8], now: u64) -> Result<Identity, Refusal> {
         let (secrets, mut is_retired) = (self.directory.token_secrets.snapshot(), false);
         let (claims, period_end) = decode(token, |id| {
             let secret = secrets.index().get(&id)?;
@@ -137,30 +138,30 @@ impl Private {
         })?;
         // The holder of a retired secret can sign any claim, so not even a `stopped` can be trusted.
         if is_retired {
-            return Err(Denial::Revoked);
+            return Err(Refusal::Revoked);
         }
         let user = match claims.sub {
             Subject::Text(text) if text == INVITE => None,
-            Subject::Text(text) => Some(text.parse().map_err(|_| Denial::UnknownUser)?),
+            Subject::Text(text) => Some(text.parse().map_err(|_| Refusal::UnknownUser)?),
             Subject::Number(id) => Some(id),
         };
-        let scope = claims.info_hash.map(|hash| hash.parse()).transpose().map_err(|_| Denial::WrongTorrent)?;
+        let scope = claims.info_hash.map(|hash| hash.parse()).transpose().map_err(|_| Refusal::WrongTorrent)?;
         let (issued, expires) = (claims.iat as u64, claims.exp as u64);
         let max = self.settings.max_token_lifetime.as_secs();
         let max = if user.is_some() { max } else { max.min(MAX_INVITE_SECONDS) };
         if expires
             > issued.min(period_end.saturating_add(self.settings.token_key_rotation.as_secs())).saturating_add(max)
         {
-            return Err(Denial::TokenLifetime);
+            return Err(Refusal::TokenLifetime);
         }
         let is_listed = |id| self.directory.revocations.snapshot().index().get(&Revoked::Token(id)).is_some();
         let restriction = if claims.jti.is_some_and(is_listed) || user.is_some_and(|user| self.is_revoked(user, issued))
         {
-            Some(Denial::Revoked)
+            Some(Refusal::Revoked)
         } else if issued > now + CLOCK_SKEW_SECONDS || claims.nbf.is_some_and(|start| start as u64 > now) {
-            Some(Denial::InvalidToken)
+            Some(Refusal::InvalidToken)
         } else {
-            (expires <= now).then_some(Denial::ExpiredToken)
+            (expires <= now).then_some(Refusal::ExpiredToken)
         };
         Ok(Identity { user, scope, restriction, expires: Some(expires), ..Identity::default() })
     }

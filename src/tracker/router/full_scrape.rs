@@ -14,6 +14,7 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 
 use super::{Router, Unavailable};
+use crate::access::Refusal;
 use crate::partition::{OwnerIndex, Partitions, Route};
 use crate::workers::run_blocking;
 
@@ -46,6 +47,15 @@ pub enum FullScrapeError {
     /// An owner is overloaded or timed out.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
+}
+
+impl From<FullScrapeError> for Refusal {
+    fn from(error: FullScrapeError) -> Self {
+        match error {
+            FullScrapeError::Busy => Self::FullScrapeBusy,
+            FullScrapeError::Unavailable(_) => Self::Unavailable,
+        }
+    }
 }
 
 /// Runs full scrapes with bounded memory.

@@ -35,7 +35,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self};
 use tokio::time::timeout;
 
-use crate::access::Emergency;
+use crate::access::{Emergency, Refusal};
 use crate::net::yield_once;
 use crate::outcomes::Outcomes;
 use crate::partition::{
@@ -54,6 +54,12 @@ const MAX_AGE_FACTOR: u32 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the tracker is overloaded, try again later")]
 pub struct Unavailable;
+
+impl From<Unavailable> for Refusal {
+    fn from(_: Unavailable) -> Self {
+        Self::Unavailable
+    }
+}
 
 /// Routing state of a clustered node.
 pub struct ClusterRouting {

@@ -10,10 +10,10 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tidings_config::MAX_SCRAPE_HASHES;
 use tidings_protocol::webtorrent::{self, Announce, Answer, Id, ParseError, Relayed};
-use tidings_protocol::{Counts, Event, Family, Host, PeerAddr, Source, health_check};
-use tidings_swarm::{Limit, SAMPLED};
+use tidings_protocol::{Counts, Event, Host, InfoHash, PeerAddr, Source, health_check};
+use tidings_swarm::Limit;
 use tidings_telemetry::outcome::{Action, Reason};
-use tidings_telemetry::trace::{BatchTimes, Caller, Parent, Transport};
+use tidings_telemetry::trace::{Caller, Parent};
 
 use super::inbox::{Arrival, Inbox};
 use super::outbox::WebTorrentOutbox;
@@ -22,10 +22,10 @@ use super::pool::Charge;
 use super::quota::{Member, TooManySockets};
 use super::registry::PeerIdInUse;
 use super::relay::{Delivery, Signal, SignalKind};
-use super::requests::{MAX_COUNTS_IN_FLIGHT, Response, WebTorrentExchange};
+use super::requests::{MAX_COUNTS_IN_FLIGHT, Response};
 use super::{MAX_CALLS, WebTorrent};
-use crate::access::{Access, Admission, ClientRequest, Freshness, Operation, RawAnnounce, Rejection};
-use crate::outcomes::{Request, TraceSlot};
+use crate::access::{Access, Freshness, RawAnnounce, Refusal};
+use crate::gate::{Exchange, Gate, Operation, Sender};
 use crate::partition::{ANSWERS_PER_ANNOUNCE, Answering, HostHash, PeerKey, Registration, SocketId};
 use crate::router::Unavailable;
 
@@ -50,6 +50,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(15);
 /// Maximum characters of a parser's error in a reply.
 const MAX_CAUSE: usize = 200;
 
+const MALFORMED: Refusal = Refusal::Malformed("invalid message");
 const PEER_ID_IN_USE: &str = "another connection uses this peer id for this torrent";
 
 /// What the upgrade request has said about a client.
@@ -82,7 +83,7 @@ pub(crate) struct WebTorrentSession {
     /// An uptime.
     next_expiry: Duration,
     /// Each request also yields its part of `in_flight_bytes`.
-    in_flight: FuturesUnordered<BoxFuture<'static, ((WebTorrentExchange, Response), usize)>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, ((Exchange, Response), usize)>>,
     in_flight_bytes: usize,
 }
 
@@ -160,7 +161,7 @@ impl WebTorrentSession {
             Ok(webtorrent::Request::Announce(announce)) => self.announce(announce, now),
             Ok(webtorrent::Request::Answer(answer)) => self.answer(&answer, now),
             Ok(webtorrent::Request::Scrape(info_hashes)) => self.scrape(info_hashes, now),
-            Err(error) => return self.reject(&error, now),
+            Err(error) => return self.refuse(&error, now),
         }
         Ok(())
     }
@@ -219,20 +220,15 @@ impl WebTorrentSession {
 
     /// Records a message that the WebSocket layer has refused.
     pub(crate) fn count_malformed(&self) {
-        self.begin(Request::other(Action::Other, self.client.caller, self.tracker.outcomes.now()), false)
-            .abandon(Reason::Malformed);
+        self.gate(self.tracker.outcomes.now()).refuse(&self.sender(), Action::Other, None, MALFORMED);
     }
 
-    /// `may_sample` is whether head sampling applies to the request.
-    fn begin(&self, request: Request, may_sample: bool) -> WebTorrentExchange {
-        let outcomes = &self.tracker.outcomes;
-        let chosen = may_sample && outcomes.traces().sample();
-        let trace = if chosen || self.client.parent.is_some() || outcomes.watches.any(request.times.received) {
-            outcomes.sample(&request, chosen, self.client.parent)
-        } else {
-            TraceSlot::Unsampled
-        };
-        WebTorrentExchange::new(self.tracker.clone(), request, Family::of(self.client.caller.ip), trace)
+    fn gate(&self, now: Duration) -> Gate<'_> {
+        Gate::new(&self.access, &self.tracker.outcomes, None, now)
+    }
+
+    fn sender(&self) -> Sender<'static> {
+        Sender { parent: self.client.parent, ..Sender::new(self.client.caller) }
     }
 
     /// Returns the announce interval in seconds.
@@ -242,7 +238,7 @@ impl WebTorrentSession {
         (interval / INTERVAL_DIVISOR).max(SHORT_INTERVAL)
     }
 
-    fn reject(&mut self, error: &ParseError, now: Duration) -> Result<(), Unintelligible> {
+    fn refuse(&mut self, error: &ParseError, now: Duration) -> Result<(), Unintelligible> {
         let Some(info_hash) = error.info_hash else {
             self.count_malformed();
             return Err(Unintelligible);
@@ -256,8 +252,7 @@ impl WebTorrentSession {
             seeder: false,
             num_want: 0,
         };
-        self.begin(Request::announce(self.client.caller, summary, BatchTimes::at(now)), false)
-            .abandon(Reason::Malformed);
+        self.gate(now).refuse(&self.sender(), Action::Announce, Some(summary), MALFORMED);
         let cause: String = error.to_string().chars().take(MAX_CAUSE).collect();
         self.outbox.push(webtorrent::announce_failure(info_hash, &cause, self.interval(now)));
         Ok(())
@@ -271,30 +266,25 @@ impl WebTorrentSession {
         if health_check::is_reserved(&info_hash.into()) {
             announce.offers.clear();
         }
-        if (self.tracker.random)().is_multiple_of(SAMPLED as u64) {
-            self.access.stats().count(ip, Some(&peer_id.0), self.tracker.outcomes.clock().now());
-        }
-        let raw = RawAnnounce::WebSocket { peer_id: &peer_id.0, user_agent: self.client.user_agent.as_deref() };
-        let operation = Operation::Announce { info_hash: &info_hash.into(), event, raw };
-        let admitted = Admission::new(&self.access, now).check(&ClientRequest { ip, operation });
-
         let num_want = announce.offers.len() as u16;
         let peer = PeerAddr::new(ip, 0);
         let summary = tidings_protocol::Announce { info_hash: info_hash.into(), peer, event, seeder, num_want };
-        let request = Request::announce(self.client.caller, summary, BatchTimes::at(now));
-        let mut exchange = self.begin(request, admitted.is_ok());
+        let raw = RawAnnounce::WebSocket { peer_id: &peer_id.0, user_agent: self.client.user_agent.as_deref() };
+        let admitted = self.gate(now).admit(&self.sender(), Operation::Announce(&summary, raw));
         // A peer that has been banned since its last announce must not go on receiving offers.
         let is_banned =
-            matches!(admitted, Err(Rejection::BlockedNetwork | Rejection::BlockedClient | Rejection::DeniedTorrent));
+            matches!(admitted, Err(Refusal::BlockedNetwork | Refusal::BlockedClient | Refusal::DeniedTorrent));
         if event == Event::Stopped || is_banned {
             self.remove(vec![key]);
         }
         let interval = self.interval(now);
-        if let Err(rejection) = admitted {
-            self.outbox.push(webtorrent::announce_failure(info_hash, rejection.message(), interval));
-            exchange.abandon(rejection.reason());
-            return;
-        }
+        let mut exchange = match admitted {
+            Ok(exchange) => exchange,
+            Err(refusal) => {
+                self.outbox.push(webtorrent::announce_failure(info_hash, &refusal.to_string(), interval));
+                return;
+            }
+        };
         let Ok(calls) = self.tracker.calls.charge(self.host_hash, 1) else {
             return self.respond(exchange, Response::Announce { key, result: Err(Reason::Overloaded) });
         };
@@ -302,7 +292,11 @@ impl WebTorrentSession {
         match stored {
             Ok(()) => {
                 let offer_bytes = announce.offers.iter().map(|offer| size_of_val(offer) + offer.sdp.0.capacity()).sum();
-                self.start(exchange.announce(announce, self.socket, self.host_hash), calls, offer_bytes);
+                self.start(
+                    self.tracker.clone().announce(exchange, announce, self.socket, self.host_hash),
+                    calls,
+                    offer_bytes,
+                );
             }
             Err(Exclusion::PeerIdInUse) => {
                 self.respond(exchange, Response::Announce { key, result: Err(Reason::PeerIdInUse) });
@@ -314,7 +308,7 @@ impl WebTorrentSession {
                 };
                 self.outbox.push(webtorrent::announce_failure(info_hash, text, interval));
                 exchange.warn(warning);
-                exchange.finish(Source::Owner);
+                exchange.finish();
             }
         }
     }
@@ -322,7 +316,7 @@ impl WebTorrentSession {
     /// Runs a request that waits for owners, and holds `calls` until it ends.
     fn start(
         &mut self,
-        request: impl Future<Output = (WebTorrentExchange, Response)> + Send + 'static,
+        request: impl Future<Output = (Exchange, Response)> + Send + 'static,
         calls: Charge,
         offer_bytes: usize,
     ) {
@@ -387,14 +381,12 @@ impl WebTorrentSession {
         self.tracker.registry.remove(removed);
     }
 
-    /// Needs no admission: the announce that made the offer has paid for one answer.
     fn answer(&mut self, answer: &Answer, now: Duration) {
+        let Ok(mut exchange) = self.gate(now).admit(&self.sender(), Operation::Other(Action::Other)) else { return };
         let Answer { info_hash, peer_id, to_peer_id, .. } = *answer;
         let pair = Pair { own: PeerKey { info_hash, peer_id }, offerer: to_peer_id };
         let Some(origin) = self.offers.take(&pair, now).filter(|_| self.peers.contains_key(&pair.own)) else {
-            let mut exchange = self.begin(Request::other(Action::Other, self.client.caller, now), false);
-            exchange.abandon(Reason::UnexpectedAnswer);
-            return;
+            return exchange.refuse(Reason::UnexpectedAnswer);
         };
         let signal = Signal {
             kind: SignalKind::Answer,
@@ -407,31 +399,40 @@ impl WebTorrentSession {
             text: Relayed::new(info_hash, peer_id).answer(answer.offer_id, &answer.sdp),
         };
         self.tracker.relay.send([(origin.node, signal)], origin.trace);
-        let family = Family::of(self.client.caller.ip);
-        self.tracker.outcomes.count(Transport::WebSocket, family, Action::Other, Reason::Served, 1);
+        exchange.finish();
     }
 
-    fn scrape(&mut self, mut info_hashes: Vec<Id>, now: Duration) {
-        let mut exchange = self.begin(Request::other(Action::Scrape, self.client.caller, now), false);
-        let admission = Admission::new(&self.access, now);
-        let request = ClientRequest { ip: self.client.caller.ip, operation: Operation::Scrape };
-        let (reason, text) = match admission.check(&request) {
-            Err(rejection) => (rejection.reason(), rejection.message()),
-            Ok(_) if info_hashes.is_empty() => (Reason::FullScrape, "full scrape is disabled"),
-            Ok(_) if info_hashes.len() > MAX_SCRAPE_HASHES => (Reason::Malformed, "too many info hashes"),
-            Ok(_) => {
-                info_hashes.retain(|info_hash| admission.lists().permits(&(*info_hash).into()));
-                let Ok(calls) = self.tracker.calls.charge(self.host_hash, MAX_COUNTS_IN_FLIGHT) else {
-                    return self.respond(exchange, Response::Scrape(Err(Reason::Overloaded)));
-                };
-                return self.start(exchange.scrape(info_hashes), calls, 0);
+    fn scrape(&mut self, info_hashes: Vec<Id>, now: Duration) {
+        let (exchange, visible) = match self.admit_scrape(info_hashes, now) {
+            Ok(admitted) => admitted,
+            Err(refusal) => {
+                self.outbox.push(webtorrent::scrape_failure(&refusal.to_string()));
+                return;
             }
         };
-        self.outbox.push(webtorrent::scrape_failure(text));
-        exchange.abandon(reason);
+        let Ok(calls) = self.tracker.calls.charge(self.host_hash, MAX_COUNTS_IN_FLIGHT) else {
+            return self.respond(exchange, Response::Scrape(Err(Reason::Overloaded)));
+        };
+        self.start(self.tracker.clone().scrape(exchange, visible), calls, 0);
     }
 
-    fn respond(&mut self, mut exchange: WebTorrentExchange, response: Response) {
+    /// Also returns the torrents that the client may see.
+    fn admit_scrape(&self, mut ids: Vec<Id>, now: Duration) -> Result<(Exchange, Vec<Id>), Refusal> {
+        let gate = self.gate(now);
+        let refuse = |refusal| Err(gate.refuse(&self.sender(), Action::Scrape, None, refusal));
+        if ids.is_empty() {
+            return refuse(Refusal::FullScrapeDisabled);
+        }
+        if ids.len() > MAX_SCRAPE_HASHES {
+            return refuse(Refusal::Malformed("too many info hashes"));
+        }
+        let mut info_hashes = ids.iter().copied().map(InfoHash::from).collect();
+        let exchange = gate.admit(&self.sender(), Operation::Scrape(&mut info_hashes))?;
+        ids.retain(|id| gate.admission().lists().permits(&(*id).into()));
+        Ok((exchange, ids))
+    }
+
+    fn respond(&mut self, mut exchange: Exchange, response: Response) {
         let (message, result) = match response {
             Response::Announce { key, result: Ok((counts, source)) } => {
                 let interval = match self.peers.get_mut(&key) {
@@ -457,9 +458,12 @@ impl WebTorrentSession {
         };
         let is_queued = self.outbox.push(message);
         match result {
-            Ok(source) if is_queued => exchange.finish(source),
-            Ok(_) => exchange.abandon(Reason::Cancelled),
-            Err(reason) => exchange.abandon(reason),
+            Ok(source) if is_queued => {
+                exchange.answered_by(source);
+                exchange.finish();
+            }
+            Ok(_) => exchange.refuse(Reason::Cancelled),
+            Err(reason) => exchange.refuse(reason),
         }
     }
 

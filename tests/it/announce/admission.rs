@@ -13,7 +13,7 @@ use tidings_testkit::http;
 use tidings_testkit::udp_client::{Client, ERROR, HASH, SCRAPE, be32, head, leecher};
 use tidings_testkit::udp_proxy::forwarder;
 use tidings_testkit::wait::wait_until;
-use tidings_tracker::access::{FileLists, Rejection, TorrentList};
+use tidings_tracker::access::{FileLists, Refusal, TorrentList};
 
 use super::node::{Node, settings};
 
@@ -21,16 +21,16 @@ const CLIENT_IP: [u8; 4] = [127, 3, 0, 1];
 const FORWARDED_FOR: &str = "x-forwarded-for: 127.3.0.1\r\n";
 
 /// Request type, rule, and the reason that is counted.
-const CASES: [(Request, Rejection, Reason); 9] = [
-    (Request::Announce, Rejection::BlockedNetwork, Reason::BlockedNetwork),
-    (Request::Announce, Rejection::ClientRateLimit, Reason::ClientRateLimit),
-    (Request::Announce, Rejection::EmergencyRateLimit, Reason::EmergencyRateLimit),
-    (Request::Announce, Rejection::TorrentRateLimit, Reason::TorrentRateLimit),
-    (Request::Announce, Rejection::BlockedClient, Reason::BlockedClient),
-    (Request::Announce, Rejection::DeniedTorrent, Reason::DeniedTorrent),
-    (Request::Scrape, Rejection::BlockedNetwork, Reason::BlockedNetwork),
-    (Request::Scrape, Rejection::ClientRateLimit, Reason::ClientRateLimit),
-    (Request::Scrape, Rejection::EmergencyRateLimit, Reason::EmergencyRateLimit),
+const CASES: [(Request, Refusal, Reason); 9] = [
+    (Request::Announce, Refusal::BlockedNetwork, Reason::BlockedNetwork),
+    (Request::Announce, Refusal::ClientRateLimit, Reason::ClientRateLimit),
+    (Request::Announce, Refusal::EmergencyRateLimit, Reason::EmergencyRateLimit),
+    (Request::Announce, Refusal::TorrentRateLimit, Reason::TorrentRateLimit),
+    (Request::Announce, Refusal::BlockedClient, Reason::BlockedClient),
+    (Request::Announce, Refusal::DeniedTorrent, Reason::DeniedTorrent),
+    (Request::Scrape, Refusal::BlockedNetwork, Reason::BlockedNetwork),
+    (Request::Scrape, Refusal::ClientRateLimit, Reason::ClientRateLimit),
+    (Request::Scrape, Refusal::EmergencyRateLimit, Reason::EmergencyRateLimit),
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +40,7 @@ enum Request {
 }
 
 /// Starts a node whose rate limit for `rule`, if it is one, has a burst of one request.
-fn start(rule: Rejection) -> Node {
+fn start(rule: Refusal) -> Node {
     let mut settings = settings();
     let Settings { announce, rate_limit, emergency, .. } = &mut settings;
     announce.udp_proxy_listen = vec!["127.0.0.1:0".parse().unwrap()];
@@ -48,11 +48,11 @@ fn start(rule: Rejection) -> Node {
     rate_limit.exempt_networks.clear();
     rate_limit.burst = Duration::from_secs(1);
     match rule {
-        Rejection::ClientRateLimit => (rate_limit.announces_per_second, rate_limit.scrapes_per_second) = (1, 1),
-        Rejection::TorrentRateLimit => rate_limit.torrent_announces_per_second = 1,
+        Refusal::ClientRateLimit => (rate_limit.announces_per_second, rate_limit.scrapes_per_second) = (1, 1),
+        Refusal::TorrentRateLimit => rate_limit.torrent_announces_per_second = 1,
         // The burst tolerance is 200 ms.
-        Rejection::EmergencyRateLimit => emergency.max_requests_per_second = 5,
-        Rejection::BlockedNetwork | Rejection::BlockedClient | Rejection::DeniedTorrent => {}
+        Refusal::EmergencyRateLimit => emergency.max_requests_per_second = 5,
+        _ => {}
     }
     let node = Node::start(settings);
     // Keeps the quotas from refilling.
@@ -61,26 +61,25 @@ fn start(rule: Rejection) -> Node {
 }
 
 /// Arranges for `rule` to reject the next request. `succeed` sends a request and asserts that it is served.
-fn arm(node: &Node, rule: Rejection, succeed: impl Fn()) {
+fn arm(node: &Node, rule: Refusal, succeed: impl Fn()) {
     succeed();
     let context = node.get().context();
     let access = &context.udp.access;
     match rule {
-        Rejection::ClientRateLimit | Rejection::TorrentRateLimit => {}
-        Rejection::EmergencyRateLimit => {
+        Refusal::EmergencyRateLimit => {
             let now = context.clock.now();
             access.emergency().set_end(now.wall_millis + 3_600_000, now);
             succeed();
         }
-        Rejection::BlockedNetwork => {
+        Refusal::BlockedNetwork => {
             let blocked = [IpNet::new_assert(CLIENT_IP.into(), 32)].into_iter().collect();
             access.replace(FileLists { blocked, ..FileLists::default() });
         }
-        Rejection::DeniedTorrent => {
+        Refusal::DeniedTorrent => {
             let torrents = TorrentList::Deny([InfoHash(HASH)].into_iter().collect());
             access.replace(FileLists { torrents, ..FileLists::default() });
         }
-        Rejection::BlockedClient => {
+        Refusal::BlockedClient => {
             let request = AclRequest {
                 action: AclAction::Add,
                 entries: vec!["-TR".into()],
@@ -91,6 +90,7 @@ fn arm(node: &Node, rule: Rejection, succeed: impl Fn()) {
             };
             context.tables.acls.get(AclName::BlockedClients).update(request).unwrap();
         }
+        _ => {}
     }
 }
 
@@ -127,7 +127,7 @@ fn check_udp(connect: fn(&Node) -> Client) {
         let before = leechers(&node);
 
         if matches!(reason, Reason::BlockedClient | Reason::DeniedTorrent) {
-            assert_eq!(client.error(&datagram(2)), rule.message(), "{case}");
+            assert_eq!(client.error(&datagram(2)), rule.to_string(), "{case}");
         } else {
             client.socket.send(&datagram(2)).unwrap();
         }
@@ -160,7 +160,7 @@ fn http_enforces_every_rule() {
         arm(&node, rule, || assert_eq!(failure(1), None, "{case}"));
         let before = leechers(&node);
 
-        assert_eq!(failure(2), Some(ReplyError::Rejected(rule.message().into())), "{case}");
+        assert_eq!(failure(2), Some(ReplyError::Rejected(rule.to_string())), "{case}");
         assert_eq!(counted(&node, Transport::Http, request, reason), 1, "{case}");
         assert_eq!(leechers(&node), before, "{case}: the rejected request changed the swarm");
     }
@@ -168,7 +168,7 @@ fn http_enforces_every_rule() {
 
 #[test]
 fn scrapes_hide_denied_torrents() {
-    let node = start(Rejection::DeniedTorrent);
+    let node = start(Refusal::DeniedTorrent);
     let (direct, proxied) = (direct_client(&node), proxied_client(&node));
     direct.announce(&leecher(1));
     let visible_leechers = || {
@@ -176,6 +176,6 @@ fn scrapes_hide_denied_torrents() {
         let files = read_scrape(&http::get_with(node.get().addrs().http[0], &target, FORWARDED_FOR).body).unwrap();
         (direct.scrape(&[HASH])[0][2], proxied.scrape(&[HASH])[0][2], files.first().map(|(_, counts)| counts.leechers))
     };
-    arm(&node, Rejection::DeniedTorrent, || assert_eq!(visible_leechers(), (1, 1, Some(1))));
+    arm(&node, Refusal::DeniedTorrent, || assert_eq!(visible_leechers(), (1, 1, Some(1))));
     assert_eq!(visible_leechers(), (0, 0, None));
 }

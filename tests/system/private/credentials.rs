@@ -116,7 +116,8 @@ fn every_url_form_works_and_nothing_is_public() {
             let udp = Client::new(site.announce(node));
             assert!(udp.error(&udp_announce(&udp, "", 0)).contains("this tracker is private"));
             assert!(udp.error(&udp_announce(&udp, &format!("/announce/{wrong}"), 0)).contains("unknown passkey"));
-            assert_eq!(udp.error(&[udp_client::head(udp.id, 2, 7), info_hash(1).into()].concat()), "private tracker");
+            let refusal = udp.error(&[udp_client::head(udp.id, 2, 7), info_hash(1).into()].concat());
+            assert!(refusal.starts_with("this tracker is private"), "{refusal}");
         }
         // The gateway is left with its stale cache.
         if nodes.len() == 2 {

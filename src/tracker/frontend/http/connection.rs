@@ -13,7 +13,7 @@ use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulConnection;
 use tidings_common::clock::Pauses;
 use tidings_protocol::proxy_protocol::read_client;
-use tidings_telemetry::outcome::{Action, Reason};
+use tidings_telemetry::outcome::Reason;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -27,7 +27,7 @@ use super::paced::Paced;
 use super::request_line::RepairedStream;
 use super::service::Session;
 use super::websocket::{self, End};
-use crate::access::{Admission, ClientRequest, Operation};
+use crate::gate::Operation;
 use crate::private::ClientCertificate;
 
 /// Size of the first read, which detects the protocol. A whole announce fits.
@@ -131,9 +131,6 @@ impl Protocols {
                 return;
             }
         };
-        if first == TLS_HANDSHAKE && self.tls.is_some() && !self.admits_handshake(&session) {
-            return;
-        }
         let stream = match self.context.webtorrent {
             Some(_) => Paced::with_unanswered_messages(stream),
             None => Paced::new(stream),
@@ -157,10 +154,16 @@ impl Protocols {
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
         session.is_tls.store(true, Relaxed);
-        let stream = match timeout_at(deadline, self.handshakes.run(tls.accept(stream))).await {
+        // A handshake costs more CPU time than any request.
+        let Ok(mut exchange) = self.context.gate().admit(&session.sender(), Operation::TlsHandshake) else { return };
+        let handshake = timeout_at(deadline, self.handshakes.run(tls.accept(stream))).await;
+        if matches!(handshake, Ok(Err(Shed))) {
+            return exchange.refuse(Reason::TooManyHandshakes);
+        }
+        exchange.pass();
+        let stream = match handshake {
             Ok(Ok(Ok(stream))) => stream,
-            Ok(Err(Shed)) => return session.turn_down(Action::Other, session.remote, Reason::TooManyHandshakes),
-            Ok(Ok(Err(_))) | Err(_) => {
+            _ => {
                 self.context.metrics.tls_handshake_failures.fetch_add(1, Relaxed);
                 return;
             }
@@ -176,20 +179,6 @@ impl Protocols {
         } else {
             self.http1(stream, session, shutdown).await;
         }
-    }
-
-    /// Runs admission before a TLS handshake, which costs more CPU time than any request, and counts rejections.
-    /// Proxies always pass, because their client is not known yet.
-    fn admits_handshake(&self, session: &Session) -> bool {
-        if session.behind_proxy {
-            return true;
-        }
-        let request = ClientRequest { ip: session.remote, operation: Operation::TlsHandshake };
-        let admitted = Admission::new(&self.context.access, self.context.outcomes.now()).check(&request);
-        if let Err(rejection) = admitted {
-            session.turn_down(Action::Other, session.remote, rejection.reason());
-        }
-        admitted.is_ok()
     }
 
     /// Counts malformed PROXY headers and timeouts. Returns the client's address, if the header has one.

@@ -16,6 +16,7 @@ use super::connections::Connections;
 use super::metrics::HttpMetrics;
 use super::tls::Tls;
 use crate::access::Access;
+use crate::gate::Gate;
 use crate::outcomes::Outcomes;
 use crate::private::Private;
 use crate::router::{self, FullScrapeError, Router};
@@ -114,4 +115,11 @@ pub struct HttpContext {
     pub outcomes: Arc<Outcomes>,
     pub connections: Arc<Connections>,
     pub metrics: Arc<HttpMetrics>,
+}
+
+impl HttpContext {
+    /// Returns the gate for a request that has just been received.
+    pub(super) fn gate(&self) -> Gate<'_> {
+        Gate::new(&self.access, &self.outcomes, self.private.as_ref(), self.outcomes.now())
+    }
 }

@@ -2,17 +2,27 @@
 
 use std::net::IpAddr;
 
+use crate::access::Refusal;
+
 /// A trusted proxy's request has no usable client address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", Refusal::from(*self))]
 pub enum ProxyHeaderError {
     /// The header is absent or empty, or an element has no `for` parameter.
-    #[error("the proxy in front of this tracker does not send the client's address")]
     Missing,
     /// The client is `unknown` or obfuscated (RFC 7239 §6).
-    #[error("the proxy in front of this tracker hides the client's address")]
     Hidden,
-    #[error("the proxy in front of this tracker sends a malformed client address")]
     Malformed,
+}
+
+impl From<ProxyHeaderError> for Refusal {
+    fn from(error: ProxyHeaderError) -> Self {
+        Self::BadProxy(match error {
+            ProxyHeaderError::Missing => "the proxy in front of this tracker does not send the client's address",
+            ProxyHeaderError::Hidden => "the proxy in front of this tracker hides the client's address",
+            ProxyHeaderError::Malformed => "the proxy in front of this tracker sends a malformed client address",
+        })
+    }
 }
 
 /// Splits a `Forwarded` line at unquoted commas. An unterminated quote makes the rest of the line one invalid element,

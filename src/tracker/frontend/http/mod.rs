@@ -1,18 +1,19 @@
 //! The HTTP frontend: BEP 3, 7, 21, 23, 24, 31 and 48 over HTTP/1.0, 1.1 and 2, plain and TLS, and WebSockets.
 
 mod activity;
+mod announce;
 mod body;
 mod client_addr;
 mod connection;
 mod connections;
 mod context;
-mod failure;
 mod forwarded;
 mod handshakes;
 mod listener;
 mod metrics;
 mod paced;
 mod request_line;
+mod scrape;
 mod service;
 mod shared_certificate;
 mod site;

@@ -18,6 +18,11 @@ pub(super) fn split(path: &str) -> Option<(&str, &str)> {
     path.strip_prefix("/announce/")?.split_once('/').filter(|(key, rest)| !key.is_empty() && !rest.is_empty())
 }
 
+/// Whether a request for a path that [`split`] accepts comes from the site.
+pub(super) fn is_authentic(private: &Private, client: Option<IpAddr>, path: &str) -> bool {
+    split(path).is_some_and(|(key, _)| private.authenticate_site(key.as_bytes(), client).is_ok())
+}
+
 /// Handles a request whose path [`split`] accepts. Returns the status and the body.
 pub(super) async fn handle(
     private: &Private,

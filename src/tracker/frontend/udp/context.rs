@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tidings_common::clock::Clock;
-use tidings_protocol::ExternalAddrs;
 use tidings_protocol::answered_by::AnsweredBy;
-use tidings_telemetry::trace::Traces;
+use tidings_protocol::{ExternalAddrs, Family};
+use tidings_telemetry::outcome::{Action, Reason};
+use tidings_telemetry::trace::{Traces, Transport};
 
 use super::connection_id::ConnectionIds;
 use crate::access::Access;
@@ -37,4 +38,11 @@ pub struct UdpContext {
     pub outcomes: Arc<Outcomes>,
     /// `None` in public mode.
     pub private: Option<Arc<Private>>,
+}
+
+impl UdpContext {
+    /// Counts datagrams that have neither an exchange nor a batch to record them.
+    pub(super) fn count(&self, family: Family, action: Action, reason: Reason, datagrams: u64) {
+        self.outcomes.count(Transport::Udp, family, action, reason, datagrams);
+    }
 }

@@ -12,17 +12,16 @@ use tidings_protocol::{Family, InfoHash, Source, udp};
 use tidings_swarm::Sampler;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{BatchTimes, Caller, Countdown};
+use tidings_telemetry::trace::{BatchTimes, Countdown};
 use tokio::io::Interest;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::arrivals::Arrivals;
 use super::context::UdpContext;
-use super::handler::{Disposition, Ending, Handler, MAX_REQUEST_BYTES, PendingAnnounce, PendingScrape, PrivatePending};
+use super::handler::{BatchedAnnounce, Disposition, Handler, MAX_REQUEST_BYTES, Pending};
 use crate::net::outbox::{Outbox, Writer};
 use crate::net::{Endpoint, Receiver, yield_once};
-use crate::outcomes::Request;
 use crate::partition::{AnnounceReplyTo, AnnounceRequest, UdpClient};
 use crate::router::{RoutedBatch, RoutingSnapshot};
 
@@ -183,7 +182,7 @@ impl UdpFrontend {
         let is_drained = count < self.receiver.capacity();
         let late = self.arrivals.batch(now.uptime, is_drained);
         self.coalescing.record(count, is_drained, now.uptime);
-        let mut endings = Endings::default();
+        let mut connects = 0;
         let context = self.context.clone();
         let snapshot = context.router.snapshot();
         let handler = Handler::new(&context, now, late, context.reply_bytes);
@@ -197,7 +196,7 @@ impl UdpFrontend {
         let mut writer = outbox.writer();
         let mut sample = self.sampler.sample(count).peekable();
         for at in 0..count {
-            let action = self.handle_datagram(at, &handler, &snapshot, &mut writer, &mut endings);
+            let action = self.handle_datagram(at, &handler, &snapshot, &mut writer, &mut connects);
             if sample.next_if_eq(&at).is_some()
                 && let (data, from) = self.receiver.datagram(at)
                 && let Some(remote) = from.remote()
@@ -205,7 +204,10 @@ impl UdpFrontend {
                 handler.count_client(data, remote.ip(), action);
             }
         }
-        endings.flush(&context, self.family);
+        // Counted at once, because all threads share the counters.
+        if connects > 0 {
+            context.count(self.family, Action::Connect, Reason::Served, connects);
+        }
         writer.promise_flush();
         drop(writer);
 
@@ -220,25 +222,26 @@ impl UdpFrontend {
         handler: &Handler<'_>,
         snapshot: &RoutingSnapshot<'_>,
         writer: &mut Writer<'_>,
-        endings: &mut Endings,
+        connects: &mut u64,
     ) -> Action {
         let (data, from) = self.receiver.datagram(at);
         let is_oversized =
             self.receiver.is_truncated(at) && !matches!(udp::parse_request(data), Ok(udp::Request::Scrape { .. }));
         let Some(remote) = from.remote().filter(|remote| remote.port() != 0 && !is_oversized) else {
-            endings.add(Ending::DISCARDED, &self.context, self.family);
+            self.context.count(self.family, Action::Other, Reason::Discarded, 1);
             return Action::Other;
         };
         let socket = self.index as u8;
-        let disposition = handler.handle(data, remote.ip(), &mut self.countdown);
+        let disposition = handler.handle(data, remote.ip(), Some(&mut self.countdown));
         let action = disposition.action();
         match disposition {
-            Disposition::Drop(ending) => endings.add(ending, &self.context, self.family),
-            Disposition::Reply(ending, reply) => {
-                writer.reply(socket, &from, |out| reply.write(out));
-                endings.add(ending, &self.context, self.family);
+            Disposition::Drop(_) => {}
+            Disposition::Connect(transaction_id, id) => {
+                writer.reply(socket, &from, |out| udp::write_connect(out, transaction_id, id));
+                *connects += 1;
             }
-            Disposition::Announce(PendingAnnounce { transaction_id, announce, mut trace }) => {
+            Disposition::Error(_, reply) => writer.reply(socket, &from, |out| reply.write(out)),
+            Disposition::Batch(BatchedAnnounce { transaction_id, announce, mut trace }) => {
                 let hash = self.context.router.owners().hash(&announce.info_hash);
                 if let Some(trace) = trace.get() {
                     trace.steps().step(span::ROUTE);
@@ -247,72 +250,29 @@ impl UdpFrontend {
                 let request = AnnounceRequest { announce, hash, source: Source::Owner, reply_to, trace, user: None };
                 self.announces.push(request, snapshot);
             }
-            Disposition::Scrape(scrape) => self.spawn_scrape(scrape, remote.ip(), handler.received(), from),
-            Disposition::Private(pending) => self.spawn_private(pending, remote.ip(), from),
+            Disposition::Task(pending) => self.spawn(pending, remote.ip(), from),
         }
         action
     }
 
-    /// The reply must wait for accounting, so a task sends it instead of the owner.
+    /// A scrape may span several owners, and a private announce waits for accounting, so a task sends the reply.
     #[inline(never)]
-    fn spawn_private(&self, pending: Box<PrivatePending>, client: IpAddr, to: Endpoint) {
-        let Ok(slot) = self.private_announces.clone().try_acquire_owned() else {
-            let PrivatePending { announce, permit, times } = *pending;
-            let request =
-                Request::announce(Caller { user: permit.user, ..Caller::udp(client) }, announce.announce, times);
-            return self.context.outcomes.abandon(&request, Reason::Overloaded, announce.trace);
+    fn spawn(&self, mut pending: Box<Pending>, client: IpAddr, to: Endpoint) {
+        let slots = if pending.action() == Action::Scrape { &self.scrapes } else { &self.private_announces };
+        let Ok(slot) = slots.clone().try_acquire_owned() else {
+            return pending.exchange.refuse(Reason::Overloaded);
         };
         let context = self.context.clone();
         let outbox = self.outbox.clone();
         let socket = self.index as u8;
         tokio::spawn(async move {
             let _slot = slot;
-            let PrivatePending { announce, permit, times } = *pending;
             let mut reply = Vec::new();
-            if let Some(exchange) = announce.serve(Some(permit), &context, client, times, &mut reply).await {
+            if let Some(exchange) = pending.serve(&context, client, &mut reply).await {
                 outbox.send(socket, &to, &reply);
                 exchange.finish();
             }
         });
-    }
-
-    /// A scrape may span several owners, so a task collects the counts and replies.
-    fn spawn_scrape(&self, scrape: PendingScrape, client: IpAddr, received: Duration, to: Endpoint) {
-        let Ok(slot) = self.scrapes.clone().try_acquire_owned() else {
-            return PendingScrape::shed(&self.context, client, received);
-        };
-        let context = self.context.clone();
-        let outbox = self.outbox.clone();
-        let socket = self.index as u8;
-        tokio::spawn(async move {
-            let _slot = slot;
-            let mut reply = Vec::new();
-            scrape.serve(&context, client, received, &mut reply).await;
-            outbox.send(socket, &to, &reply);
-        });
-    }
-}
-
-/// A run of datagrams with the same outcome. It is counted at once, because all threads share the counters.
-#[derive(Default)]
-struct Endings(Option<(Ending, u64)>);
-
-impl Endings {
-    #[inline]
-    fn add(&mut self, ending: Ending, context: &UdpContext, family: Family) {
-        match &mut self.0 {
-            Some((last, count)) if *last == ending => *count += 1,
-            _ => {
-                self.flush(context, family);
-                self.0 = Some((ending, 1));
-            }
-        }
-    }
-
-    fn flush(&mut self, context: &UdpContext, family: Family) {
-        if let Some((ending, count)) = self.0.take() {
-            ending.count(context, family, count);
-        }
     }
 }
 

@@ -1,9 +1,7 @@
 //! BEP 15 request handling without I/O, shared by direct and proxied sockets.
 
-use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use arc_swap::Guard;
 use tidings_common::clock::Now;
@@ -12,27 +10,24 @@ use tidings_protocol::private::split_url;
 use tidings_protocol::udp::{self, ConnectionId, ParseError, Request, TransactionId};
 use tidings_protocol::{Announce, AnnounceReply, Counts, Family, InfoHash, health_check};
 use tidings_telemetry::outcome::{Action, Reason};
-use tidings_telemetry::trace::{BatchTimes, Caller, Countdown, Parent, Transport};
+use tidings_telemetry::trace::{BatchTimes, Caller, Countdown, Parent};
 
 use super::connection_id::ConnectionIds;
 use super::context::UdpContext;
-use crate::access::{AccessLists, Admission, ClientRequest, Freshness, Operation, RawAnnounce};
-use crate::frontend::exchange::Exchange;
+use crate::access::{AccessLists, Freshness, RawAnnounce, Refusal, RequestKind};
+use crate::gate::{Address, Exchange, Gate, Operation, Sender};
 use crate::outcomes::{self, TraceSlot};
-use crate::private::{Channel, Credential, Denial, Permit, Private, PrivateAnnounce, Refusal};
+use crate::private::{Channel, Credential};
 
 /// Receive buffer size for one request; larger than an Ethernet frame. A longer scrape gets the counts of its
 /// first torrents.
 pub(super) const MAX_REQUEST_BYTES: usize = 2048;
 
-const BAD_CONNECTION_ID: &str = "connection id expired, connect again";
-const PRIVATE_SCRAPE: &str = "private tracker";
-
 /// Handles datagrams that were received together. Holds `ArcSwap` guards: do not keep it across an `.await`.
 pub(super) struct Handler<'a> {
     context: &'a UdpContext,
     connection_ids: Guard<Arc<ConnectionIds>>,
-    admission: Admission<'a>,
+    gate: Gate<'a>,
     now: Now,
     /// The datagrams may have been queued while this thread was paused.
     late: bool,
@@ -42,46 +37,45 @@ pub(super) struct Handler<'a> {
     has_probes: bool,
     has_watches: bool,
     gateway: Option<IpAddr>,
-    private: Option<&'a Arc<Private>>,
 }
 
 /// The frontend's next step for a datagram.
 pub(super) enum Disposition {
-    Drop(Ending),
-    Reply(Ending, ImmediateReply),
-    /// Route the announce to its owner.
-    Announce(PendingAnnounce),
-    /// Record the announce too, before replying.
-    Private(Box<PrivatePending>),
-    /// Collect the counts from the owners.
-    Scrape(PendingScrape),
+    /// None: the datagram has been recorded, and gets no reply.
+    Drop(Action),
+    /// Send a connection ID, and count the request.
+    Connect(TransactionId, ConnectionId),
+    /// Send an error. The datagram has been recorded.
+    Error(Action, ErrorReply),
+    /// Let a task collect the reply.
+    Task(Box<Pending>),
+    /// Route the announce to its owner, which replies and records it.
+    Batch(BatchedAnnounce),
 }
 
-/// How to count a datagram that needs no owner.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Ending(pub Action, pub Reason);
-
-/// A reply that needs no swarm data.
-pub(super) enum ImmediateReply {
-    Connect { transaction_id: TransactionId, connection_id: ConnectionId },
-    Error { transaction_id: TransactionId, message: Cow<'static, str>, max_bytes: usize },
+pub(super) struct ErrorReply {
+    transaction_id: TransactionId,
+    message: String,
+    max_bytes: usize,
 }
 
-pub(super) struct PendingAnnounce {
+/// An admitted announce that joins a batch.
+pub(super) struct BatchedAnnounce {
     pub(super) transaction_id: TransactionId,
     pub(super) announce: Announce,
     pub(super) trace: TraceSlot,
 }
 
-pub(super) struct PrivatePending {
-    pub(super) announce: PendingAnnounce,
-    pub(super) permit: Permit,
-    pub(super) times: BatchTimes,
+/// An admitted request that waits for more than one owner's reply, or whose reply needs a proxy header.
+pub(super) struct Pending {
+    pub(super) exchange: Exchange,
+    transaction_id: TransactionId,
+    work: Work,
 }
 
-pub(super) struct PendingScrape {
-    transaction_id: TransactionId,
-    info_hashes: Vec<InfoHash>,
+enum Work {
+    Announce(Announce),
+    Scrape(Vec<InfoHash>),
 }
 
 impl<'a> Handler<'a> {
@@ -89,143 +83,108 @@ impl<'a> Handler<'a> {
         Self {
             context,
             connection_ids: context.connection_ids.load(),
-            admission: Admission::new(&context.access, now.uptime),
+            gate: Gate::new(&context.access, &context.outcomes, context.private.as_ref(), now.uptime),
             now,
             late,
             max_reply_bytes,
             has_probes: context.traces.has_probes(),
             has_watches: context.outcomes.watches.any(now.uptime),
             gateway: context.outcomes.gateway(),
-            private: context.private.as_ref(),
         }
-    }
-
-    /// Returns the uptime at which the datagrams were received.
-    pub(super) fn received(&self) -> Duration {
-        self.now.uptime
     }
 
     pub(super) fn lists(&self) -> &AccessLists {
-        self.admission.lists()
+        self.gate.admission().lists()
     }
 
-    /// Parses, authenticates and admits a datagram from the canonical address `ip`. `countdown` samples traces.
+    /// Parses, authenticates and admits a datagram from the canonical address `ip`. With a `countdown`, which samples
+    /// traces, public announces join a batch.
     // Forced, so that the batch loop branches directly instead of passing a `Disposition` through memory.
     #[inline(always)]
-    pub(super) fn handle(&self, datagram: &[u8], ip: IpAddr, countdown: &mut Countdown) -> Disposition {
+    pub(super) fn handle(&self, datagram: &[u8], ip: IpAddr, countdown: Option<&mut Countdown>) -> Disposition {
         let is_valid = |id| self.connection_ids.check(id, ip, self.now.wall_seconds());
         match udp::parse_request(datagram) {
-            Ok(Request::Connect { transaction_id }) => self.unverified(ip, || {
-                let connection_id = self.connection_ids.issue(ip, self.now.wall_seconds());
-                let reply = ImmediateReply::Connect { transaction_id, connection_id };
-                Disposition::Reply(Ending(Action::Connect, Reason::Served), reply)
-            }),
+            Ok(Request::Connect { transaction_id }) => self.connect(transaction_id, ip),
             Ok(
                 Request::Announce(udp::Announce { connection_id, transaction_id, .. })
                 | Request::Scrape { connection_id, transaction_id, .. },
-            ) if !is_valid(connection_id) => self.unverified(ip, || {
-                error(
-                    self.turn_down(Action::Other, Reason::BadConnectionId, ip),
-                    transaction_id,
-                    BAD_CONNECTION_ID,
-                    datagram,
-                )
-            }),
+            ) if !is_valid(connection_id) => {
+                let refusal = self.gate.refuse(&unverified(ip), Action::Other, None, Refusal::BadConnectionId);
+                error(Action::Other, refusal, transaction_id, datagram.len())
+            }
             // The client may have sent a newer announce to another node, which this one must not overwrite.
             Ok(Request::Announce(request)) if self.late => {
-                Disposition::Drop(self.refuse(&self.describe(&request, ip), Reason::Late, request.options))
+                self.gate.record(&self.describe(&request, ip), &self.sender(&request, ip), Refusal::Late);
+                Disposition::Drop(Action::Announce)
             }
-            Ok(Request::Announce(request)) => self.announce(&request, datagram, ip, countdown),
-            Ok(Request::Scrape { transaction_id, info_hashes, .. }) => self.scrape(transaction_id, info_hashes, ip),
+            Ok(Request::Announce(request)) => match countdown {
+                Some(countdown) if self.context.private.is_none() => self.batch(&request, datagram, ip, countdown),
+                _ => self.announce(&request, datagram, ip),
+            },
+            Ok(Request::Scrape { transaction_id, info_hashes, .. }) => {
+                self.scrape(transaction_id, info_hashes, datagram.len(), ip)
+            }
             Err(ParseError::Sendable { connection_id, transaction_id, reason }) if is_valid(connection_id) => {
-                error(self.turn_down(Action::Other, Reason::Malformed, ip), transaction_id, reason.message(), datagram)
+                let sender = Sender::new(Caller::udp(ip));
+                let refusal = self.gate.refuse(&sender, Action::Other, None, Refusal::Malformed(reason.message()));
+                error(Action::Other, refusal, transaction_id, datagram.len())
             }
-            Err(_) => Disposition::Drop(Ending(Action::Other, Reason::Malformed)),
+            Err(_) => {
+                self.record(Action::Other, ip, Refusal::Malformed("not a request"));
+                Disposition::Drop(Action::Other)
+            }
         }
     }
 
-    /// Replies to a possibly spoofed address, subject to the connect rate limit.
     #[inline]
-    fn unverified(&self, ip: IpAddr, reply: impl FnOnce() -> Disposition) -> Disposition {
-        match self.admission.check(&ClientRequest { ip, operation: Operation::Connect }) {
-            Ok(_) => reply(),
-            Err(rejection) => Disposition::Drop(self.turn_down(Action::Connect, rejection.reason(), ip)),
+    fn connect(&self, transaction_id: TransactionId, ip: IpAddr) -> Disposition {
+        if let Err(refusal) = self.gate.admission().charge(ip, None, RequestKind::Connect) {
+            self.record(Action::Connect, ip, refusal);
+            return Disposition::Drop(Action::Connect);
         }
+        Disposition::Connect(transaction_id, self.connection_ids.issue(ip, self.now.wall_seconds()))
     }
 
+    /// Does what [`Gate::admit`] does for a public announce, but leaves the record of its outcome to its batch.
     #[inline(always)]
-    fn announce(
+    fn batch(
         &self,
         request: &udp::Announce<'_>,
         datagram: &[u8],
         ip: IpAddr,
         countdown: &mut Countdown,
     ) -> Disposition {
-        if let Some(private) = self.private.filter(|_| !health_check::is_reserved(&request.info_hash)) {
-            return self.private_announce(private, request, datagram, ip, countdown);
+        let udp::Announce { transaction_id, event, .. } = *request;
+        let admission = self.gate.admission();
+        let admitted = admission
+            .charge(ip, None, RequestKind::announce(event))
+            .and_then(|()| admission.check_announce(ip, &request.info_hash, event, RawAnnounce::Udp { datagram }));
+        if let Err(refusal) = admitted {
+            self.gate.record(&self.describe(request, ip), &self.sender(request, ip), refusal);
+            return error(Action::Announce, refusal, transaction_id, datagram.len());
         }
-        let transaction_id = request.transaction_id;
-        let raw = RawAnnounce::Udp { datagram };
-        let operation = Operation::Announce { info_hash: &request.info_hash, event: request.event, raw };
-        match self.admission.check(&ClientRequest { ip, operation }) {
-            Ok(client) => {
-                let announce = self.normalize(request, client.ip());
-                let chosen = countdown.hit();
-                let mut trace = TraceSlot::Unsampled;
-                if chosen || self.may_trace(request.options) || self.gateway == Some(ip) {
-                    trace = self.start_trace(&self.describe(request, ip), chosen, request.options);
-                }
-                Disposition::Announce(PendingAnnounce { transaction_id, announce, trace })
-            }
-            Err(rejection) => {
-                let ending = self.refuse(&self.describe(request, ip), rejection.reason(), request.options);
-                if rejection.is_flood_control() {
-                    return Disposition::Drop(ending);
-                }
-                error(ending, transaction_id, rejection.message(), datagram)
-            }
+        let chosen = countdown.hit();
+        let mut trace = TraceSlot::Unsampled;
+        if chosen || self.has_watches || self.may_have_parent(request) || self.gateway == Some(ip) {
+            trace = self.gate.start_trace(&self.describe(request, ip), &self.sender(request, ip), chosen);
         }
+        Disposition::Batch(BatchedAnnounce { transaction_id, announce: self.normalize(request, ip), trace })
     }
 
     /// Of the common clients, only libtorrent sends the URL with its credential (BEP 41).
     #[inline(never)]
-    fn private_announce(
-        &self,
-        private: &Arc<Private>,
-        request: &udp::Announce<'_>,
-        datagram: &[u8],
-        ip: IpAddr,
-        countdown: &mut Countdown,
-    ) -> Disposition {
+    fn announce(&self, request: &udp::Announce<'_>, datagram: &[u8], ip: IpAddr) -> Disposition {
         let transaction_id = request.transaction_id;
         let announce = self.normalize(request, ip);
         let url: Vec<u8> = request.options.url_data().flatten().copied().collect();
         let (path, query) = split_url(&url);
-        let to_authorize = PrivateAnnounce {
-            announce: &announce,
-            raw: RawAnnounce::Udp { datagram },
-            ip,
-            credential: Credential::in_url(path, query, Channel::Cleartext),
-            url: [&[], path],
-        };
-        let admitted = Some(self.context.traces.now());
-        let authorized = private.authorize(&to_authorize, &self.admission);
-        let times = BatchTimes { received: self.now.uptime, admitted, dispatched: self.context.traces.now() };
-        let described = |user| outcomes::Request::announce(Caller { user, ..Caller::udp(ip) }, announce, times);
-        match authorized {
-            Ok(permit) => {
-                let trace = self.start_trace(&described(permit.user), countdown.hit(), request.options);
-                let announce = PendingAnnounce { transaction_id, announce, trace };
-                Disposition::Private(Box::new(PrivatePending { announce, permit, times }))
+        let credential = Credential::in_url(path, query, Channel::Cleartext);
+        let sender = Sender { credential, url: [&[], path], ..self.sender(request, ip) };
+        match self.gate.admit(&sender, Operation::Announce(&announce, RawAnnounce::Udp { datagram })) {
+            Ok(exchange) => {
+                Disposition::Task(Box::new(Pending { exchange, transaction_id, work: Work::Announce(announce) }))
             }
-            Err(Refusal { denial, user }) => {
-                let ending = self.refuse(&described(user), denial.reason(), request.options);
-                if matches!(denial, Denial::Rejected(rejection) if rejection.is_flood_control()) {
-                    return Disposition::Drop(ending);
-                }
-                let message = denial.to_string().into();
-                Disposition::Reply(ending, ImmediateReply::Error { transaction_id, message, max_bytes: datagram.len() })
-            }
+            Err(refusal) => error(Action::Announce, refusal, transaction_id, datagram.len()),
         }
     }
 
@@ -253,64 +212,45 @@ impl<'a> Handler<'a> {
         outcomes::Request::announce(Caller::udp(ip), self.normalize(request, ip), BatchTimes::at(self.now.uptime))
     }
 
-    /// Whether a watch or a trusted probe may want a trace of an announce with these options.
     #[inline]
-    fn may_trace(&self, options: udp::Options<'_>) -> bool {
-        self.has_watches || (self.has_probes && !options.as_bytes().is_empty())
+    fn may_have_parent(&self, request: &udp::Announce<'_>) -> bool {
+        self.has_probes && !request.options.as_bytes().is_empty()
     }
 
-    /// Starts a trace of an admitted announce if it is `chosen`, asked for, or has a warning.
+    fn sender(&self, request: &udp::Announce<'_>, ip: IpAddr) -> Sender<'static> {
+        let is_trusted = self.may_have_parent(request) && self.context.traces.trusts(ip);
+        let parent = is_trusted.then(|| Parent::in_url(request.options.url_data())).flatten();
+        Sender { parent, ..Sender::new(Caller::udp(ip)) }
+    }
+
+    /// Records a datagram from an unverified address, which gets no reply.
     #[cold]
-    fn start_trace(&self, request: &outcomes::Request, chosen: bool, options: udp::Options<'_>) -> TraceSlot {
-        let mut trace = self.sample(request, chosen, options);
-        if request.caller.is_some_and(|caller| Some(caller.ip) == self.gateway) {
-            self.context.outcomes.warn(request, Reason::GatewayAddress, &mut trace);
-        }
-        trace
+    fn record(&self, action: Action, ip: IpAddr, refusal: Refusal) {
+        self.gate.record(&outcomes::Request::other(action, Caller::udp(ip), self.now.uptime), &unverified(ip), refusal);
     }
 
-    fn sample(&self, request: &outcomes::Request, chosen: bool, options: udp::Options<'_>) -> TraceSlot {
-        let is_trusted = request.caller.is_some_and(|caller| self.context.traces.trusts(caller.ip));
-        let parent = is_trusted.then(|| Parent::in_url(options.url_data())).flatten();
-        self.context.outcomes.sample(request, chosen, parent)
-    }
-
-    /// Notes why an announce is not served, and returns how to count it.
-    fn refuse(&self, request: &outcomes::Request, reason: Reason, options: udp::Options<'_>) -> Ending {
-        let trace = if self.may_trace(options) { self.sample(request, false, options) } else { TraceSlot::Unsampled };
-        self.context.outcomes.note(request, reason, trace);
-        Ending(request.counted_as(reason), reason)
-    }
-
-    /// Like [`Self::refuse`], for a request that is not a valid announce.
-    fn turn_down(&self, action: Action, reason: Reason, ip: IpAddr) -> Ending {
-        self.refuse(
-            &outcomes::Request::other(action, Caller::udp(ip), self.now.uptime),
-            reason,
-            udp::Options::default(),
-        )
-    }
-
-    fn scrape(&self, transaction_id: TransactionId, info_hashes: &[[u8; 20]], ip: IpAddr) -> Disposition {
-        if let Err(rejection) = self.admission.check(&ClientRequest { ip, operation: Operation::Scrape }) {
-            return Disposition::Drop(self.turn_down(Action::Scrape, rejection.reason(), ip));
-        }
+    #[inline(never)]
+    fn scrape(&self, transaction_id: TransactionId, info_hashes: &[[u8; 20]], bytes: usize, ip: IpAddr) -> Disposition {
+        let sender = Sender::new(Caller::udp(ip));
         if *info_hashes == [WHICH_NODE.0] {
-            let message = self.context.answered_by.to_string().into();
-            let reply = ImmediateReply::Error { transaction_id, message, max_bytes: self.max_reply_bytes };
-            return Disposition::Reply(Ending(Action::Scrape, Reason::Served), reply);
-        }
-        // A UDP scrape cannot carry a credential.
-        if self.private.is_some() && !info_hashes.iter().all(|hash| health_check::is_reserved(&InfoHash(*hash))) {
-            let (message, max_bytes) = (PRIVATE_SCRAPE.into(), self.max_reply_bytes);
-            return Disposition::Reply(
-                self.turn_down(Action::Scrape, Reason::NoCredential, ip),
-                ImmediateReply::Error { transaction_id, message, max_bytes },
+            if let Err(refusal) = self.gate.serve(&sender, Action::Scrape) {
+                return error(Action::Scrape, refusal, transaction_id, bytes);
+            }
+            let message = self.context.answered_by.to_string();
+            return Disposition::Error(
+                Action::Scrape,
+                ErrorReply { transaction_id, message, max_bytes: self.max_reply_bytes },
             );
         }
         let max_hashes = udp::max_scrape(self.max_reply_bytes);
-        let info_hashes = info_hashes.iter().take(max_hashes).copied().map(InfoHash).collect();
-        Disposition::Scrape(PendingScrape { transaction_id, info_hashes })
+        let mut info_hashes = info_hashes.iter().take(max_hashes).copied().map(InfoHash).collect();
+        // A UDP scrape cannot carry a credential, so private mode refuses it instead of removing entries.
+        match self.gate.admit(&sender, Operation::Scrape(&mut info_hashes)) {
+            Ok(exchange) => {
+                Disposition::Task(Box::new(Pending { exchange, transaction_id, work: Work::Scrape(info_hashes) }))
+            }
+            Err(refusal) => error(Action::Scrape, refusal, transaction_id, self.max_reply_bytes),
+        }
     }
 
     /// Adds a sampled datagram to the client statistics.
@@ -325,94 +265,69 @@ impl<'a> Handler<'a> {
     }
 }
 
-/// An error reply, truncated to the length of the request to prevent amplification.
-fn error(ending: Ending, transaction_id: TransactionId, message: &'static str, request: &[u8]) -> Disposition {
-    let reply = ImmediateReply::Error { transaction_id, message: message.into(), max_bytes: request.len() };
-    Disposition::Reply(ending, reply)
+const fn unverified(ip: IpAddr) -> Sender<'static> {
+    Sender { address: Address::Unverified, ..Sender::new(Caller::udp(ip)) }
+}
+
+/// Returns the reply to a refusal. `max_bytes` must not exceed the request if its address may be spoofed.
+fn error(action: Action, refusal: Refusal, transaction_id: TransactionId, max_bytes: usize) -> Disposition {
+    if refusal.is_flood_control() {
+        return Disposition::Drop(action);
+    }
+    Disposition::Error(action, ErrorReply { transaction_id, message: refusal.to_string(), max_bytes })
 }
 
 impl Disposition {
-    pub(super) const fn action(&self) -> Action {
+    pub(super) fn action(&self) -> Action {
         match self {
-            Self::Drop(Ending(action, _)) | Self::Reply(Ending(action, _), _) => *action,
-            Self::Announce(_) | Self::Private(_) => Action::Announce,
-            Self::Scrape(_) => Action::Scrape,
+            Self::Drop(action) | Self::Error(action, _) => *action,
+            Self::Connect(..) => Action::Connect,
+            Self::Task(pending) => pending.action(),
+            Self::Batch(_) => Action::Announce,
         }
     }
 }
 
-impl Ending {
-    /// A datagram to which no reply can be sent.
-    pub(super) const DISCARDED: Self = Self(Action::Other, Reason::Discarded);
-
-    /// Counts datagrams that have ended this way.
-    pub(super) fn count(self, context: &UdpContext, family: Family, datagrams: u64) {
-        context.outcomes.count(Transport::Udp, family, self.0, self.1, datagrams);
+impl ErrorReply {
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        udp::write_error(out, self.transaction_id, &self.message, self.max_bytes);
     }
 }
 
-impl ImmediateReply {
-    #[inline]
-    pub(super) fn write(self, out: &mut Vec<u8>) {
-        match self {
-            Self::Connect { transaction_id, connection_id } => udp::write_connect(out, transaction_id, connection_id),
-            Self::Error { transaction_id, message, max_bytes } => {
-                udp::write_error(out, transaction_id, &message, max_bytes);
+impl Pending {
+    pub(super) fn action(&self) -> Action {
+        match self.work {
+            Work::Announce(_) => Action::Announce,
+            Work::Scrape(_) => Action::Scrape,
+        }
+    }
+
+    /// Appends the reply, and returns the exchange to finish once that is sent. After a failure it returns `None`, and
+    /// the client retries as it does after packet loss.
+    pub(super) async fn serve(self, context: &UdpContext, client: IpAddr, out: &mut Vec<u8>) -> Option<Exchange> {
+        let Self { mut exchange, transaction_id, work } = self;
+        match work {
+            Work::Announce(announce) => {
+                let served = exchange.serve(&context.router, announce).await.ok()?;
+                let reply = served.reply.unwrap_or_else(|| AnnounceReply::empty(announce.peer.family()));
+                let freshness = Freshness::of(reply.stale || served.warning.is_some(), &announce, &reply.peers.compact);
+                let intervals = context.access.emergency().intervals(exchange.received());
+                udp::write_announce(out, transaction_id, intervals.choose(freshness, rand::random()), &reply.counts);
+                out.extend_from_slice(&reply.peers.compact);
+            }
+            Work::Scrape(info_hashes) => {
+                let Ok(counts) = context.router.scrape(Family::of(client), &info_hashes).await else {
+                    exchange.refuse(Reason::Overloaded);
+                    return None;
+                };
+                let lists = context.access.lists();
+                udp::write_scrape(out, transaction_id);
+                // Entries are positional, so denied torrents are reported as empty instead of being omitted.
+                for (info_hash, counts) in info_hashes.iter().zip(counts) {
+                    udp::write_scrape_entry(out, &if lists.permits(info_hash) { counts } else { Counts::default() });
+                }
             }
         }
-    }
-}
-
-impl PendingAnnounce {
-    /// Serves the announce outside a batch, and appends the reply. Returns the exchange to finish once that is sent, or
-    /// `None` after a failure, when the client retries as it does after packet loss.
-    pub(super) async fn serve<'a>(
-        self,
-        permit: Option<Permit>,
-        context: &'a UdpContext,
-        client: IpAddr,
-        times: BatchTimes,
-        out: &mut Vec<u8>,
-    ) -> Option<Exchange<'a>> {
-        let Self { transaction_id, announce, trace } = self;
-        let caller = Caller { user: permit.as_ref().and_then(|permit| permit.user), ..Caller::udp(client) };
-        let mut exchange = Exchange::new(&context.outcomes, caller, announce, times, trace);
-        let served = exchange.serve(&context.router, permit).await.ok()?;
-        let reply = served.reply.unwrap_or_else(|| AnnounceReply::empty(announce.peer.family()));
-        let freshness = Freshness::of(reply.stale || served.warning.is_some(), &announce, &reply.peers.compact);
-        let interval = context.access.emergency().intervals(times.received).choose(freshness, rand::random());
-        udp::write_announce(out, transaction_id, interval, &reply.counts);
-        out.extend_from_slice(&reply.peers.compact);
         Some(exchange)
-    }
-}
-
-impl PendingScrape {
-    /// Collects the counts, appends the reply and records the outcome. After a failure, the client retries as it does
-    /// after packet loss.
-    pub(super) async fn serve(self, context: &UdpContext, client: IpAddr, received: Duration, out: &mut Vec<u8>) {
-        let family = Family::of(client);
-        match context.router.scrape(family, &self.info_hashes).await {
-            Ok(counts) => {
-                self.write_reply(out, &counts, &context.access.lists());
-                Ending(Action::Scrape, Reason::Served).count(context, family, 1);
-            }
-            Err(_) => Self::shed(context, client, received),
-        }
-    }
-
-    /// Records a scrape for which there is no room.
-    pub(super) fn shed(context: &UdpContext, client: IpAddr, received: Duration) {
-        let request = outcomes::Request::other(Action::Scrape, Caller::udp(client), received);
-        context.outcomes.abandon(&request, Reason::Overloaded, TraceSlot::Unsampled);
-    }
-
-    /// Entries are positional, so denied torrents are reported as empty instead of being omitted.
-    fn write_reply(&self, out: &mut Vec<u8>, counts: &[Counts], lists: &AccessLists) {
-        udp::write_scrape(out, self.transaction_id);
-        for (info_hash, &counts) in self.info_hashes.iter().zip(counts) {
-            let visible = if lists.permits(info_hash) { counts } else { Counts::default() };
-            udp::write_scrape_entry(out, &visible);
-        }
     }
 }

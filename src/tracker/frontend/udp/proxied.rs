@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use tidings_common::clock::Pauses;
-use tidings_protocol::Family;
 use tidings_protocol::spp::{self, HEADER_LEN};
+use tidings_protocol::{Family, udp};
 use tidings_swarm::Sampler;
-use tidings_telemetry::trace::BatchTimes;
+use tidings_telemetry::outcome::{Action, Reason};
 use tokio::net::UdpSocket;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::context::UdpContext;
-use super::handler::{Disposition, Ending, Handler, MAX_REQUEST_BYTES, PrivatePending};
-use crate::frontend::exchange::Exchange;
+use super::handler::{Disposition, Handler, MAX_REQUEST_BYTES};
+use crate::gate::Exchange;
 
 /// Maximum concurrent requests per socket.
 const MAX_IN_FLIGHT: usize = 1024;
@@ -41,7 +41,7 @@ impl ProxiedFrontend {
     pub async fn run(self: Arc<Self>, socket: Arc<UdpSocket>) {
         let in_flight = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
         let mut buffer = vec![0; HEADER_LEN + MAX_REQUEST_BYTES];
-        let (mut countdown, mut sampler) = (self.context.traces.countdown(), Sampler::default());
+        let mut sampler = Sampler::default();
         loop {
             let Ok((length, proxy)) = socket.recv_from(&mut buffer).await else {
                 sleep(ERROR_BACKOFF).await;
@@ -49,7 +49,7 @@ impl ProxiedFrontend {
             };
             let is_trusted = self.proxies.iter().any(|net| net.contains(&proxy.ip().to_canonical()));
             let Some((&header, client, datagram)) = spp::split(&buffer[..length]).filter(|_| is_trusted) else {
-                Ending::DISCARDED.count(&self.context, Family::of(proxy.ip()), 1);
+                self.context.count(Family::of(proxy.ip()), Action::Other, Reason::Discarded, 1);
                 continue;
             };
             // The semaphore is never closed.
@@ -59,7 +59,7 @@ impl ProxiedFrontend {
             self.pauses.observe(now.uptime);
             let late = self.pauses.since(Duration::ZERO, now.uptime);
             let handler = Handler::new(&self.context, now, late, self.context.reply_bytes - HEADER_LEN);
-            let disposition = handler.handle(datagram, client.ip(), &mut countdown);
+            let disposition = handler.handle(datagram, client.ip(), None);
             if sampler.sample(1).next().is_some() {
                 handler.count_client(datagram, client.ip(), disposition.action());
             }
@@ -68,7 +68,7 @@ impl ProxiedFrontend {
             tokio::spawn(async move {
                 let _permit = permit;
                 let mut reply = header.to_vec();
-                let exchange = frontend.write_reply(disposition, client.ip(), now.uptime, &mut reply).await;
+                let exchange = frontend.write_reply(disposition, client.ip(), &mut reply).await;
                 if reply.len() > HEADER_LEN {
                     // To the client, a failed send is ordinary packet loss.
                     let _: io::Result<_> = socket.send_to(&reply, proxy).await;
@@ -80,29 +80,17 @@ impl ProxiedFrontend {
         }
     }
 
-    /// Appends the reply, if there is one. Returns the exchange of a served announce, to finish once that is sent.
-    async fn write_reply(
-        &self,
-        disposition: Disposition,
-        client: IpAddr,
-        received: Duration,
-        out: &mut Vec<u8>,
-    ) -> Option<Exchange<'_>> {
-        let context = &*self.context;
+    /// Appends the reply, if there is one. Returns the exchange to finish once that is sent.
+    async fn write_reply(&self, disposition: Disposition, client: IpAddr, out: &mut Vec<u8>) -> Option<Exchange> {
         match disposition {
-            Disposition::Drop(ending) => ending.count(context, Family::of(client), 1),
-            Disposition::Reply(ending, reply) => {
-                reply.write(out);
-                ending.count(context, Family::of(client), 1);
+            // Nothing joins a batch without a countdown.
+            Disposition::Drop(_) | Disposition::Batch(_) => {}
+            Disposition::Connect(transaction_id, id) => {
+                udp::write_connect(out, transaction_id, id);
+                self.context.count(Family::of(client), Action::Connect, Reason::Served, 1);
             }
-            Disposition::Scrape(scrape) => scrape.serve(context, client, received, out).await,
-            Disposition::Announce(announce) => {
-                return announce.serve(None, context, client, BatchTimes::at(received), out).await;
-            }
-            Disposition::Private(pending) => {
-                let PrivatePending { announce, permit, times } = *pending;
-                return announce.serve(Some(permit), context, client, times, out).await;
-            }
+            Disposition::Error(_, reply) => reply.write(out),
+            Disposition::Task(pending) => return pending.serve(&self.context, client, out).await,
         }
         None
     }

@@ -165,7 +165,7 @@ impl AnnounceRequest {
     pub(crate) fn shed(mut self, reason: Reason, times: BatchTimes, outcomes: &Outcomes) {
         let request = self.describe(times);
         match self.reply_to {
-            AnnounceReplyTo::Udp(_) => outcomes.abandon(&request, reason, self.trace),
+            AnnounceReplyTo::Udp(_) => outcomes.refuse(&request, reason, self.trace),
             AnnounceReplyTo::Channel(_, waiting) => {
                 // The task may have timed out, and has then recorded that.
                 let _ = waiting.send(RoutedReply { reply: Err(reason), trace: self.trace });

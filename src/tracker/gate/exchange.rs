@@ -1,54 +1,60 @@
-//! A request that a task serves from start to end: HTTP, proxied UDP, and UDP in private mode.
+//! An admitted request, from its admission to the record of its outcome.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_accounting::Recorded;
 use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, AnnounceReply, Family, Source};
-use tidings_telemetry::outcome::Reason;
+use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{BatchTimes, Caller, ErrorType, RequestTrace, Tail, Wait};
+use tidings_telemetry::trace::{Caller, ErrorType, RequestTrace, Tail, Transport, Wait};
 
+use crate::access::Refusal;
 use crate::outcomes::{Outcomes, Request, TraceSlot, served_from};
-use crate::private::{Denial, Permit, Served};
+use crate::private::{Permit, Served};
 use crate::router::{Router, Unavailable};
 
-/// An admitted announce. Its outcome is recorded exactly once: by [`serve`](Self::serve) if that fails, by
-/// [`finish`](Self::finish) after the reply is written, or on drop if the client has gone away.
-pub(super) struct Exchange<'a> {
-    outcomes: &'a Outcomes,
+/// An admitted request. Its outcome is recorded exactly once: by [`finish`](Self::finish) after the reply is written, by
+/// [`refuse`](Self::refuse), by [`serve`](Self::serve) if that fails, or on drop if the client has gone away.
+pub(crate) struct Exchange {
+    outcomes: Arc<Outcomes>,
     request: Request,
     caller: Caller,
-    announce: Announce,
-    trace: TraceSlot,
+    permit: Option<Permit>,
+    pub(crate) trace: TraceSlot,
     /// The result of routing, and when it ended.
     routed: Option<(Result<Source, Reason>, Duration)>,
     recorded: Option<Recorded>,
     is_ended: bool,
 }
 
-impl<'a> Exchange<'a> {
+impl Exchange {
     pub(super) fn new(
-        outcomes: &'a Outcomes,
+        outcomes: Arc<Outcomes>,
         caller: Caller,
-        announce: Announce,
-        times: BatchTimes,
+        request: Request,
+        permit: Option<Permit>,
         trace: TraceSlot,
     ) -> Self {
-        let request = Request::announce(caller, announce, times);
-        Self { outcomes, request, caller, announce, trace, routed: None, recorded: None, is_ended: false }
+        Self { outcomes, request, caller, permit, trace, routed: None, recorded: None, is_ended: false }
     }
 
-    /// Sends the announce to its swarm and, with a permit, to accounting.
-    pub(super) async fn serve(
+    /// Returns the uptime at which the request was received.
+    pub(crate) fn received(&self) -> Duration {
+        self.request.times.received
+    }
+
+    /// Sends the admitted announce to its swarm and, in private mode, to accounting.
+    pub(crate) async fn serve(
         &mut self,
         router: &Router,
-        permit: Option<Permit>,
-    ) -> Result<Served<AnnounceReply>, Denial> {
-        let result = match permit {
-            None => self.route(router, self.announce, None).await.map(Served::public).map_err(Denial::from),
+        announce: Announce,
+    ) -> Result<Served<AnnounceReply>, Refusal> {
+        let result = match self.permit.take() {
+            None => self.route(router, announce, None).await.map(Served::public).map_err(Refusal::from),
             Some(permit) => {
-                let serving = permit.serve(self.announce, |announce, user| self.route(router, announce, user));
+                let serving = permit.serve(announce, |announce, user| self.route(router, announce, user));
                 let (result, recorded) = Box::pin(serving).await;
                 self.recorded = recorded;
                 result
@@ -57,8 +63,8 @@ impl<'a> Exchange<'a> {
         match (&result, self.routed) {
             (Ok(Served { shortfall: Some(warning), .. }), _) => self.warn(*warning),
             (Ok(_), _) => {}
-            (Err(Denial::Unavailable(_)), Some((Err(reason), _))) => self.abandon(reason),
-            (Err(denial), _) => self.abandon(denial.reason()),
+            (Err(Refusal::Unavailable), Some((Err(reason), _))) => self.refuse(reason),
+            (Err(refusal), _) => self.refuse(refusal.reason()),
         }
         result
     }
@@ -79,9 +85,30 @@ impl<'a> Exchange<'a> {
         routed.reply.map_err(|_| Unavailable)
     }
 
+    /// Notes that an owner has replied to an announce that took another way than [`Self::serve`].
+    pub(crate) fn answered_by(&mut self, source: Source) {
+        self.routed = Some((Ok(source), self.outcomes.now()));
+    }
+
     /// Records that the reply has been written.
-    pub(super) fn finish(mut self) {
+    pub(crate) fn finish(mut self) {
         self.is_ended = true;
+        if self.request.action == Action::Announce {
+            return self.finish_announce();
+        }
+        self.outcomes.count(self.caller.transport, Family::of(self.caller.ip), self.request.action, Reason::Served, 1);
+        if let Some(mut trace) = self.trace.take() {
+            trace.conclude(Reason::Served);
+            trace.finish_with(span::REPLY);
+        }
+    }
+
+    /// Ends a request that is not counted if it succeeds, because it only leads to others.
+    pub(crate) fn pass(mut self) {
+        self.is_ended = true;
+    }
+
+    fn finish_announce(&mut self) {
         let now = match (&self.recorded, self.routed) {
             // Nothing has waited since, so a second clock reading would add nothing. IPv6 replies wait for IPv4 peers.
             (None, Some((_, ended))) if self.caller.ip.is_ipv4() => ended,
@@ -93,9 +120,11 @@ impl<'a> Exchange<'a> {
         let family = Family::of(self.caller.ip);
         self.outcomes.served(self.caller.transport, family, source, latency, 1);
 
+        // The owner of a WebRTC swarm may be in another region, which is no fault.
+        let is_distant = self.caller.transport == Transport::WebSocket && source == Source::RemoteRegion;
         if self.has_failed_write() {
             self.start_trace(Tail::Failed);
-        } else if self.outcomes.traces().is_slow(received, now) {
+        } else if !is_distant && self.outcomes.traces().is_slow(received, now) {
             self.start_trace(Tail::Slow);
         }
         if let Some(mut trace) = self.trace.take() {
@@ -106,19 +135,21 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    fn warn(&mut self, warning: Reason) {
+    /// Notes that the announce is answered, but may be of no use to its client.
+    pub(crate) fn warn(&mut self, warning: Reason) {
         self.start_trace(Tail::Noted(warning));
         self.outcomes.warn(&self.request, warning, &mut self.trace);
     }
 
-    fn abandon(&mut self, reason: Reason) {
+    /// Records that the request was not served after all.
+    pub(crate) fn refuse(&mut self, reason: Reason) {
         self.is_ended = true;
         self.start_trace(Tail::of(reason));
         let mut trace = self.trace.take();
         if let Some(trace) = &mut trace {
             self.add_accounting(trace);
         }
-        self.outcomes.abandon(&self.request, reason, trace.map_or(TraceSlot::Missed, TraceSlot::Traced));
+        self.outcomes.refuse(&self.request, reason, trace.map_or(TraceSlot::Missed, TraceSlot::Traced));
     }
 
     /// Tries to start a trace after the fact, if there is none.
@@ -157,10 +188,10 @@ impl<'a> Exchange<'a> {
 /// The error of a write that was not attempted, because the node is down or has left.
 const NOT_CONNECTED: &str = tidings_cluster::link::LinkError::NotConnected.kind();
 
-impl Drop for Exchange<'_> {
+impl Drop for Exchange {
     fn drop(&mut self) {
         if !self.is_ended {
-            self.abandon(Reason::Cancelled);
+            self.refuse(Reason::Cancelled);
         }
     }
 }

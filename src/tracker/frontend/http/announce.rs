@@ -1,0 +1,132 @@
+//! HTTP announces, from their query to the body of their reply.
+
+use std::net::IpAddr;
+use std::ops::Range;
+use std::time::Duration;
+
+use futures_util::future::join;
+use tidings_common::clock::Pauses;
+use tidings_protocol::bencode::{self, RetryIn};
+use tidings_protocol::query::AnnounceQuery;
+use tidings_protocol::{Announce, AnnounceReply, Event, Family, health_check};
+use tidings_telemetry::outcome::Action;
+
+use super::context::HttpContext;
+use crate::access::{Freshness, RawAnnounce, Refusal};
+use crate::gate::{Exchange, Operation, Sender};
+use crate::router::Sample;
+
+/// Retry delay for rate-limited requests and unavailable owners (BEP 31), in seconds. libtorrent ignores shorter ones.
+/// It is spread, or the refused torrents of a client would all return at once and be refused again.
+const RETRY_SECONDS: Range<u32> = 300..600;
+
+/// An admitted announce.
+pub(super) struct HttpAnnounce {
+    exchange: Exchange,
+    announce: Announce,
+    client: IpAddr,
+    is_compact: bool,
+}
+
+/// The bencoded reply to an announce.
+pub(super) struct Reply {
+    pub body: Vec<u8>,
+    pub is_stale: bool,
+}
+
+impl HttpAnnounce {
+    /// Parses and admits an announce. `pauses` must monitor the current thread.
+    pub(super) fn admit(
+        context: &HttpContext,
+        pauses: &Pauses,
+        sender: &Sender<'_>,
+        query: &[u8],
+        user_agent: Option<&[u8]>,
+    ) -> Result<Self, Refusal> {
+        let gate = context.gate();
+        let refuse = |refusal| gate.refuse(sender, Action::Announce, None, refusal);
+        pauses.observe(gate.received());
+        if pauses.since(Duration::ZERO, gate.received()) {
+            return Err(refuse(Refusal::Late));
+        }
+        let parsed = AnnounceQuery::parse(query).map_err(|error| refuse(error.into()))?;
+        let options = &context.options;
+        let client = sender.caller.ip;
+        let announce = health_check::anonymize(Announce {
+            info_hash: parsed.info_hash,
+            peer: options.external.peer(client, parsed.port),
+            event: parsed.event,
+            seeder: parsed.seeder,
+            num_want: match (parsed.event, parsed.num_want) {
+                (Event::Stopped, _) => 0,
+                (_, Some(number)) => number.try_into().unwrap_or(u16::MAX).min(options.max_peers),
+                (_, None) => options.default_peers,
+            },
+        });
+        let exchange = gate.admit(sender, Operation::Announce(&announce, RawAnnounce::Http { query, user_agent }))?;
+        Ok(Self { exchange, announce, client, is_compact: parsed.compact })
+    }
+
+    /// Serves the announce and records its outcome.
+    pub(super) async fn serve(self, context: &HttpContext) -> Result<Reply, Refusal> {
+        let Self { mut exchange, announce, client, is_compact } = self;
+        let HttpContext { options, router, access, random, .. } = context;
+        let serving = exchange.serve(router, announce);
+        // aria2 1.37, Transmission 3 and rtorrent 0.9 announce only over IPv6 if they can, but connect to IPv4 peers.
+        let (served, mut ipv4) = match announce.peer.family() {
+            Family::V6 if announce.num_want > 0 => join(serving, Box::pin(router.ipv4_peers(&announce, client))).await,
+            _ => (serving.await, Sample::default()),
+        };
+        let served = served?;
+        if served.reply.is_none() {
+            ipv4 = Sample::default();
+        }
+        let mut reply = served.reply.unwrap_or_else(|| AnnounceReply::empty(announce.peer.family()));
+        if !ipv4.peers.is_empty() {
+            share_num_want(announce.num_want.into(), &mut ipv4.peers, &mut reply.peers.compact);
+        }
+        reply.counts.add(&ipv4.counts);
+        reply.counts.completed = reply.counts.completed.max(served.completed);
+
+        // A warning means that the client has been kept out of the swarm, so it should ask again soon.
+        let freshness = Freshness::of(reply.stale || served.warning.is_some(), &announce, &reply.peers.compact);
+        let interval = access.emergency().intervals(exchange.received()).choose(freshness, random());
+        let fields = bencode::AnnounceReply {
+            counts: reply.counts,
+            interval,
+            // Clients wait for the longer of the two.
+            min_interval: options.min_interval.min(interval),
+            external_ip: Some(options.external.public_ip(client)),
+            peers: &reply.peers,
+            ipv4_peers: &ipv4.peers,
+            compact: is_compact,
+            tracker_id: served.tracker_id.as_deref(),
+            warning: served.warning,
+            stale: reply.stale,
+        };
+        let mut body = Vec::new();
+        bencode::write_announce(&mut body, &fields);
+        exchange.finish();
+        Ok(Reply { body, is_stale: reply.stale })
+    }
+}
+
+/// Returns the bencoded reply to a refused announce or scrape. It must be sent with status 200, because many clients
+/// hide the failure reason for any other status (trap 28).
+pub(super) fn failure(context: &HttpContext, refusal: Refusal) -> Vec<u8> {
+    let retry = refusal.is_transient().then(|| {
+        let jitter = (u64::from((context.random)()) * RETRY_SECONDS.len() as u64) >> 32;
+        RetryIn::Seconds(RETRY_SECONDS.start + jitter as u32)
+    });
+    let mut body = Vec::with_capacity(128);
+    bencode::write_failure(&mut body, &refusal.to_string(), retry);
+    body
+}
+
+/// Truncates two compact peer lists to `num_want` peers in total. Each family gets half, plus what the other leaves.
+fn share_num_want(num_want: usize, ipv4: &mut Vec<u8>, ipv6: &mut Vec<u8>) {
+    let ipv4_count = ipv4.len() / Family::V4.stride();
+    let ipv6_count = (ipv6.len() / Family::V6.stride()).min(num_want - ipv4_count.min(num_want / 2));
+    ipv6.truncate(ipv6_count * Family::V6.stride());
+    ipv4.truncate(ipv4_count.min(num_want - ipv6_count) * Family::V4.stride());
+}

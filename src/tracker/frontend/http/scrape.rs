@@ -1,0 +1,88 @@
+//! HTTP scrapes (BEP 48), of single torrents and of all.
+
+use std::sync::Arc;
+use std::task::{Poll, ready};
+
+use tidings_config::MAX_SCRAPE_HASHES;
+use tidings_protocol::query::ScrapeQuery;
+use tidings_protocol::{Family, InfoHash, bencode};
+use tidings_telemetry::outcome::Action;
+
+use super::activity::Activity;
+use super::body::ReplyBody;
+use super::context::HttpContext;
+use crate::access::Refusal;
+use crate::gate::{Operation, Sender};
+
+/// Admits and serves a scrape, and records its outcome.
+pub(super) async fn serve(
+    context: &HttpContext,
+    activity: &Arc<Activity>,
+    sender: &Sender<'_>,
+    query: &[u8],
+) -> Result<ReplyBody, Refusal> {
+    let mut info_hashes = match ScrapeQuery::parse(query, MAX_SCRAPE_HASHES) {
+        Ok(query) => query.info_hashes,
+        Err(error) => return Err(context.gate().refuse(sender, Action::Scrape, None, error.into())),
+    };
+    let is_full = info_hashes.is_empty();
+    let mut exchange = context.gate().admit(sender, Operation::Scrape(&mut info_hashes))?;
+    let family = Family::of(sender.caller.ip);
+    let body =
+        if is_full { all(context, activity.clone(), family).await } else { some(context, family, info_hashes).await };
+    match &body {
+        Ok(_) => exchange.finish(),
+        Err(refusal) => exchange.refuse(refusal.reason()),
+    }
+    body
+}
+
+async fn some(context: &HttpContext, family: Family, mut info_hashes: Vec<InfoHash>) -> Result<ReplyBody, Refusal> {
+    info_hashes.retain(|hash| context.access.lists().permits(hash));
+    let mut counts = context.router.scrape(family, &info_hashes).await?;
+    if let Some(private) = &context.private {
+        for (info_hash, counts) in info_hashes.iter().zip(&mut counts) {
+            counts.completed = counts.completed.max(private.completions(info_hash));
+        }
+    }
+    let mut swarms = info_hashes.into_iter().zip(counts).collect();
+    let mut out = Vec::new();
+    bencode::write_scrape(&mut out, &mut swarms);
+    Ok(ReplyBody::Full(out.into()))
+}
+
+async fn all(context: &HttpContext, activity: Arc<Activity>, family: Family) -> Result<ReplyBody, Refusal> {
+    let start =
+        context.full_scrape.as_ref().filter(|_| context.private.is_none()).ok_or(Refusal::FullScrapeDisabled)?;
+    if context.access.emergency().is_on(context.outcomes.now()) {
+        return Err(Refusal::FullScrapeBusy);
+    }
+    let mut batches = start(family).await?;
+    let lists = context.access.all_lists();
+    let mut head = Vec::new();
+    bencode::write_scrape_begin(&mut head);
+    let mut state = Some(head);
+    Ok(ReplyBody::Streamed(Box::new(move |cx| {
+        // A client that is still reading the response is not idle.
+        activity.touch();
+        let Some(buffer) = &mut state else { return Poll::Ready(None) };
+        let batch = ready!(batches.poll_recv(cx));
+        let mut out = std::mem::take(buffer);
+        match batch {
+            Some(Ok(batch)) => {
+                for (hash, counts) in batch.iter().filter(|(hash, _)| lists.permits(hash)) {
+                    bencode::write_scrape_entry(&mut out, hash, counts);
+                }
+            }
+            Some(Err(unavailable)) => {
+                state = None;
+                return Poll::Ready(Some(Err(unavailable)));
+            }
+            None => {
+                bencode::write_scrape_end(&mut out);
+                state = None;
+            }
+        }
+        Poll::Ready(Some(Ok(out.into())))
+    })))
+}

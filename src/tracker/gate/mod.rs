@@ -1,0 +1,225 @@
+//! The one path by which a client's request enters a node, whatever its transport.
+//!
+//! [`Gate::admit`] charges the request, applies the access rules, authorizes it in private mode and samples its trace. It
+//! records a refusal itself. Otherwise the [`Exchange`] that it returns records the outcome. Only public announces that
+//! arrive in UDP batches skip the exchange, because their owners reply and record.
+
+mod exchange;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidings_protocol::{Announce, InfoHash, health_check};
+use tidings_telemetry::outcome::{Action, Reason};
+use tidings_telemetry::trace::{BatchTimes, Caller, Parent, Transport};
+
+pub(crate) use self::exchange::Exchange;
+use crate::access::{Access, Admission, RawAnnounce, Refusal, RequestKind};
+use crate::outcomes::{Outcomes, Request, TraceSlot};
+use crate::private::{Authorization, Credential, Permit, Private, PrivateAnnounce};
+
+/// Admits requests that were received together. It holds an `ArcSwap` guard, so do not keep it across an `.await`.
+pub(crate) struct Gate<'a> {
+    access: &'a Access,
+    admission: Admission<'a>,
+    outcomes: &'a Arc<Outcomes>,
+    private: Option<&'a Arc<Private>>,
+    /// An uptime.
+    received: Duration,
+}
+
+/// What a transport knows about the sender of a request.
+#[derive(Clone, Copy)]
+pub(crate) struct Sender<'a> {
+    pub caller: Caller,
+    pub address: Address,
+    pub credential: Credential<'a>,
+    /// Host and path of the URL, as far as they are known.
+    pub url: [&'a [u8]; 2],
+    /// The trace context of a trusted probe.
+    pub parent: Option<Parent>,
+}
+
+/// Whose address a [`Sender`] has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Address {
+    /// The client's, as a connection, a connection ID or a trusted proxy proves.
+    Client,
+    /// Anyone's: the source of a datagram without a valid connection ID.
+    Unverified,
+    /// That of the operator's own machine: a trusted proxy that has named no client, or the site. It is not charged.
+    Trusted,
+    /// Probably that of a proxy which is not trusted.
+    UntrustedProxy,
+}
+
+/// What a client asks for.
+pub(crate) enum Operation<'a> {
+    Announce(&'a Announce, RawAnnounce<'a>),
+    /// In private mode, admission removes the torrents that the client may not see.
+    Scrape(&'a mut Vec<InfoHash>),
+    TlsHandshake,
+    /// A request that needs no swarm.
+    Other(Action),
+}
+
+impl Sender<'_> {
+    /// Returns a client without a credential.
+    pub(crate) const fn new(caller: Caller) -> Self {
+        Self { caller, address: Address::Client, credential: Credential::None, url: [&[], &[]], parent: None }
+    }
+}
+
+impl<'a> Gate<'a> {
+    /// Loads the current rules for requests received at the uptime `received`. `private` is `None` in public mode.
+    #[inline]
+    pub(crate) fn new(
+        access: &'a Access,
+        outcomes: &'a Arc<Outcomes>,
+        private: Option<&'a Arc<Private>>,
+        received: Duration,
+    ) -> Self {
+        Self { access, admission: Admission::new(access, received), outcomes, private, received }
+    }
+
+    /// Returns the uptime at which the requests were received.
+    pub(crate) fn received(&self) -> Duration {
+        self.received
+    }
+
+    #[inline]
+    pub(crate) fn admission(&self) -> &Admission<'a> {
+        &self.admission
+    }
+
+    /// Admits a valid request.
+    ///
+    /// # Errors
+    /// The first rule that refuses it. The refusal has been recorded.
+    pub(crate) fn admit(&self, sender: &Sender<'_>, operation: Operation<'_>) -> Result<Exchange, Refusal> {
+        let mut request = self.describe(sender, &operation);
+        let Authorization { user, verdict } = self.check(sender, operation, &mut request.times);
+        let caller = Caller { user, ..sender.caller };
+        request.caller = Some(caller);
+        match verdict {
+            Ok(permit) => {
+                let chosen = request.action == Action::Announce && self.outcomes.traces().sample();
+                let trace = self.start_trace(&request, sender, chosen);
+                Ok(Exchange::new(self.outcomes.clone(), caller, request, permit, trace))
+            }
+            Err(refusal) => Err(self.record(&request, sender, refusal)),
+        }
+    }
+
+    /// Admits a request that is served at once, and counts it.
+    ///
+    /// # Errors
+    /// As for [`Self::admit`].
+    pub(crate) fn serve(&self, sender: &Sender<'_>, action: Action) -> Result<(), Refusal> {
+        self.admit(sender, Operation::Other(action)).map(Exchange::finish)
+    }
+
+    /// Charges and records a request that cannot be served. Returns what its client is told, which is another refusal if
+    /// that is flooding. With an `announce`, a lookup of its torrent shows the refusal too.
+    pub(crate) fn refuse(
+        &self,
+        sender: &Sender<'_>,
+        action: Action,
+        announce: Option<Announce>,
+        refusal: Refusal,
+    ) -> Refusal {
+        let kind = if sender.address == Address::Unverified { RequestKind::Connect } else { RequestKind::Scrape };
+        let refusal = self.charge(sender, kind).err().unwrap_or(refusal);
+        self.record(&Request { announce, ..Request::other(action, sender.caller, self.received) }, sender, refusal)
+    }
+
+    /// Records the refusal of a request that has been charged, and returns it.
+    pub(crate) fn record(&self, request: &Request, sender: &Sender<'_>, refusal: Refusal) -> Refusal {
+        self.outcomes.refuse(request, refusal.reason(), self.sample(request, sender, false));
+        refusal
+    }
+
+    /// Returns the trace of an admitted request, if it is `chosen`, asked for, or has a warning.
+    pub(crate) fn start_trace(&self, request: &Request, sender: &Sender<'_>, chosen: bool) -> TraceSlot {
+        if matches!(request.action, Action::Connect | Action::Other) {
+            return TraceSlot::Unsampled;
+        }
+        let mut trace = self.sample(request, sender, chosen);
+        // WebRTC peers do not use their addresses.
+        if request.action == Action::Announce && sender.caller.transport != Transport::WebSocket {
+            if sender.address == Address::UntrustedProxy {
+                self.outcomes.warn(request, Reason::UntrustedProxy, &mut trace);
+            } else if self.outcomes.gateway() == Some(sender.caller.ip) {
+                self.outcomes.warn(request, Reason::GatewayAddress, &mut trace);
+            }
+        }
+        trace
+    }
+
+    fn sample(&self, request: &Request, sender: &Sender<'_>, chosen: bool) -> TraceSlot {
+        if chosen || sender.parent.is_some() || self.outcomes.watches.any(self.received) {
+            self.outcomes.sample(request, chosen, sender.parent)
+        } else {
+            TraceSlot::Unsampled
+        }
+    }
+
+    fn describe(&self, sender: &Sender<'_>, operation: &Operation<'_>) -> Request {
+        let action = match operation {
+            Operation::Announce(announce, _) => {
+                return Request::announce(sender.caller, **announce, BatchTimes::at(self.received));
+            }
+            Operation::Scrape(_) => Action::Scrape,
+            Operation::TlsHandshake => Action::Other,
+            Operation::Other(action) => *action,
+        };
+        Request::other(action, sender.caller, self.received)
+    }
+
+    fn check(
+        &self,
+        sender: &Sender<'_>,
+        operation: Operation<'_>,
+        times: &mut BatchTimes,
+    ) -> Authorization<Option<Permit>> {
+        let Sender { caller: Caller { ip, transport, .. }, credential, url, .. } = *sender;
+        // The swarms of health checks need no credential.
+        let private_for = |hashes: &[InfoHash]| self.private.filter(|_| !hashes.iter().all(health_check::is_reserved));
+        let verdict = match operation {
+            Operation::Announce(announce, raw) => {
+                // The UDP frontends sample whole batches.
+                if transport != Transport::Udp {
+                    self.access.stats().sample(ip, || raw.peer_id(), self.outcomes.clock());
+                }
+                if let Some(private) = private_for(&[announce.info_hash]) {
+                    times.admitted = Some(self.outcomes.traces().now());
+                    let request = PrivateAnnounce { announce, raw, ip, credential, url };
+                    let Authorization { user, verdict } = private.authorize(&request, &self.admission);
+                    times.dispatched = self.outcomes.traces().now();
+                    return Authorization { user, verdict: verdict.map(Some) };
+                }
+                self.charge(sender, RequestKind::announce(announce.event))
+                    .and_then(|()| self.admission.check_announce(ip, &announce.info_hash, announce.event, raw))
+            }
+            Operation::Scrape(info_hashes) => {
+                if let Some(private) = private_for(info_hashes) {
+                    let Authorization { user, verdict } =
+                        private.authorize_scrape(credential, ip, &self.admission, info_hashes);
+                    return Authorization { user, verdict: verdict.map(|()| None) };
+                }
+                self.charge(sender, RequestKind::Scrape)
+            }
+            Operation::TlsHandshake => self.charge(sender, RequestKind::Handshake),
+            Operation::Other(Action::Connect) => self.charge(sender, RequestKind::Connect),
+            Operation::Other(_) => self.charge(sender, RequestKind::Scrape),
+        };
+        Authorization { user: None, verdict: verdict.map(|()| None) }
+    }
+
+    fn charge(&self, sender: &Sender<'_>, kind: RequestKind) -> Result<(), Refusal> {
+        match sender.address {
+            Address::Trusted => Ok(()),
+            _ => self.admission.charge(sender.caller.ip, None, kind),
+        }
+    }
+}
