@@ -2,6 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "these tests run in real time")]
 
+mod abuse;
 mod attack;
 mod cluster;
 mod containers;

@@ -90,7 +90,7 @@ const INVALID_TARGETS: [&str; 14] = [
 
 /// Sends one malformed HTTP request. The tracker must respond or close the connection.
 fn send_malformed(stream: &mut TcpStream, forge: &mut Forge) {
-    let request = request(forge);
+    let request = malformed_request(forge);
     // The tracker may close the connection before reading the whole request.
     let sent = stream.write_all(&request);
     if forge.rng.random_range(0..4) == 0 {
@@ -123,7 +123,7 @@ const VALID_HEAD: &[u8] =
     b"GET /announce?info_hash=aaaaaaaaaaaaaaaaaaaa&peer_id=aaaaaaaaaaaaaaaaaaaa&port=1&left=0 HTTP/1.1\r\nhost: a\r\n";
 const HTTP_2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-fn request(forge: &mut Forge) -> Vec<u8> {
+pub fn malformed_request(forge: &mut Forge) -> Vec<u8> {
     let len = forge.rng.random_range(0..2000);
     let noise = forge.noise(len).to_vec();
     let kind = forge.rng.random_range(0..MALFORMED_REQUESTS.len() + 10);

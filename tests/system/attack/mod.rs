@@ -1,10 +1,10 @@
 //! Attacks on a standalone tracker, whose well-behaved clients must see no failures.
 
 mod clients;
-mod flood;
-mod forge;
-mod http;
-mod throttle;
+pub mod flood;
+pub mod forge;
+pub mod http;
+pub mod throttle;
 mod udp;
 
 use std::io::{ErrorKind, Read};
@@ -47,7 +47,7 @@ fn start_tracker(max_connections: usize) -> TrackerProcess {
 }
 
 /// Sets a flag on drop, so that a panic stops the other threads.
-struct SetOnDrop<'a>(&'a AtomicBool);
+pub struct SetOnDrop<'a>(pub &'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {

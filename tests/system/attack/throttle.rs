@@ -38,7 +38,7 @@ impl Throttle {
 }
 
 /// Returns a closure that reads the CPU time of the serving thread.
-fn serving_cpu_time(process: Pid) -> impl Fn() -> Duration + Send {
+pub fn serving_cpu_time(process: Pid) -> impl Fn() -> Duration + Send {
     let tasks = fs::read_dir(format!("/proc/{process}/task")).unwrap().map(|task| task.unwrap().path());
     let is_frontend = |task: &std::path::PathBuf| fs::read_to_string(task.join("comm")).unwrap().trim() == "serve-0";
     let file = File::open(tasks.into_iter().find(is_frontend).unwrap().join("schedstat")).unwrap();

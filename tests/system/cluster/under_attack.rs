@@ -208,33 +208,6 @@ fn tolerates_admin_api_abuse() {
 
 #[test]
 #[ignore = "slow"]
-fn tolerates_slow_http_clients() {
-    attack(&[], |cluster, deadline, figures| {
-        let target = cluster.announce("eu-1");
-        // Half of the connections come from distinct addresses, and half from a single one.
-        let mut slow: Vec<TcpStream> = (0..300).map(|from| connect(target, 0x4000 + from).unwrap()).collect();
-        slow.extend((0..300).map(|_| TcpStream::connect(target).unwrap()));
-        let line = b"GET /announce?info_hash=";
-        let (mut failed, mut sent) = (0, 0);
-        for byte in line.iter().chain(std::iter::repeat(&b'a')) {
-            if Instant::now() >= deadline {
-                break;
-            }
-            slow.retain_mut(|stream| stream.write_all(&[*byte]).is_ok());
-            sent += 1;
-            let query = "GET /announce?info_hash=aaaaaaaaaaaaaaaaaaaa&peer_id=bbbbbbbbbbbbbbbbbbbb&port=1&left=0";
-            let reply = http::send(target, query, "");
-            failed += u64::from(!reply.is_ok_and(|reply| reply.contains(b"8:interval")));
-            sleep(Duration::from_millis(100));
-        }
-        println!("{} slow connections are left after {sent} bytes", slow.len());
-        assert!(sent > 0, "no announce was sent");
-        figures.zero("failed HTTP announces", failed);
-    });
-}
-
-#[test]
-#[ignore = "slow"]
 fn tolerates_unread_full_scrapes() {
     let cluster = Cluster::start(&NODES, &["announce.full_scrape=true"]);
     // At full scale, a separate list of info hashes per scrape would take 600 MB.

@@ -1,14 +1,13 @@
-//! With the default per-host limits, one client cannot exhaust a node's peer capacity, connections or memory.
+//! With the default per-host limits, one client cannot exhaust a node's peer capacity or memory.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use socket2::{Domain, Socket, Type};
 use tidings_testkit::binary::command;
-use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
-use tidings_testkit::udp_client::{Announce, Client, HASH, leecher};
-use tidings_testkit::wait::{WAIT_TIMEOUT, wait_until};
+use tidings_testkit::udp_client::{Announce, Client, leecher};
+use tidings_testkit::wait::WAIT_TIMEOUT;
 
 const ATTACKER: [u8; 4] = [127, 77, 0, 1];
 
@@ -41,16 +40,6 @@ fn one_host_cannot_fill_the_store() {
     good.announce(&Announce { left: 0, ..leecher(1) });
     let seeder = SocketAddr::new(tracker.udp[0].ip(), 1);
     assert_eq!(good.announce(&leecher(2)).peers, [seeder], "another host's seeder was rejected");
-}
-
-#[test]
-#[ignore = "slow"]
-fn one_host_cannot_hold_all_connections() {
-    let tracker = start("limits.max_http_connections=32");
-    let _slow: Vec<_> = (0..32).map(|_| send(&tracker, b"GET /announce?info_hash=")).collect();
-    wait_until("all are accepted", || tracker.metrics().sum("tidings_http_connections_accepted_total", &[]) >= 32.0);
-    let reply = http::send(tracker.http[0], &format!("GET {}", http::announce_target(&HASH, 1, "")), "");
-    assert_eq!(reply.expect("another host must still be served").status, 200);
 }
 
 #[test]
