@@ -123,7 +123,7 @@ fn tidings(tools: &Tools, name: &str, setup: Setup, overrides: &[String]) -> Res
     let limit = match setup.sources {
         // Loopback clients would otherwise bypass the rate limits, which public ones do not.
         Sources::Distinct => "rate_limit.exempt_networks=[]",
-        // A host could otherwise fill only 2% of the node.
+        // A host could otherwise fill only a small part of the node.
         Sources::Few => "limits.max_peers_per_host=1000000000",
     };
     let settings = [

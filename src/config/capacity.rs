@@ -11,9 +11,11 @@ const BYTES_PER_SWARM: u64 = 256;
 /// Memory budget per peer. A peer takes 20 to 60 bytes, including its share of the swarm.
 const BYTES_PER_PEER: u64 = 128;
 /// Divisor that derives the per-host limit from the peer limit.
-const HOST_SHARE: usize = 50;
+const HOST_SHARE: usize = 32;
 /// Lower bound for the derived per-host limit.
 const MIN_PEERS_PER_HOST: usize = 1_000;
+/// Upper bound for the derived per-host limit. A prefix gets four times as much, which takes at most 55 MB.
+const MAX_PEERS_PER_HOST: usize = 125_000;
 
 impl Limits {
     /// Replaces the swarm and peer limits that are 0 (automatic) with values that fit in `memory` bytes.
@@ -26,7 +28,7 @@ impl Limits {
             self.max_peers = fitting(BYTES_PER_PEER).min(MAX_PEERS);
         }
         if self.max_peers_per_host == 0 {
-            self.max_peers_per_host = (self.max_peers / HOST_SHARE).max(MIN_PEERS_PER_HOST);
+            self.max_peers_per_host = (self.max_peers / HOST_SHARE).clamp(MIN_PEERS_PER_HOST, MAX_PEERS_PER_HOST);
         }
     }
 }
@@ -41,8 +43,9 @@ mod tests {
             limits.fit_into(memory);
             (limits.max_swarms, limits.max_peers, limits.max_peers_per_host)
         };
-        assert_eq!(fitted(u64::MAX, Limits::default()), (20_000_000, 50_000_000, 1_000_000));
-        assert_eq!(fitted(1 << 30, Limits::default()), (1 << 22, 1 << 23, (1 << 23) / 50));
+        assert_eq!(fitted(u64::MAX, Limits::default()), (20_000_000, 50_000_000, 125_000));
+        assert_eq!(fitted(512 << 20, Limits::default()), (1 << 21, 1 << 22, 125_000));
+        assert_eq!(fitted(128 << 20, Limits::default()), (1 << 19, 1 << 20, 1 << 15));
         assert_eq!(fitted(1 << 20, Limits::default()), (4_096, 8_192, 1_000));
         assert_eq!(fitted(0, Limits::default()), (1, 1, 1_000));
         let set = Limits { max_swarms: 7, max_peers: 100_000_000, max_peers_per_host: 9, ..Limits::default() };

@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::udp_client::{Announce, COMPLETED, STARTED, STOPPED, be32, leecher};
 
 /// Enough client addresses to stay below `limits.max_peers_per_host`.
-const HOSTS_PER_NODE: usize = 16;
+const HOSTS_PER_NODE: usize = 32;
 const MEAN_SWARM_SIZE: usize = 20;
 /// Share of the peers that are replaced in each interval. Seeders send `stopped`, and leechers vanish.
 const CHURN: f64 = 0.1;
