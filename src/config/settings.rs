@@ -337,11 +337,11 @@ pub struct Limits {
     pub max_swarms: usize,
     /// Maximum number of peers on this node; 0 derives the limit from the available memory, up to 50 million.
     pub max_peers: usize,
-    /// Maximum number of peers per host across all swarms; 0 means 2% of `max_peers`, but at least 1000. A client
-    /// counts once per torrent, and many clients may share an address.
+    /// Maximum number of peers per host, or per user in private mode, across all swarms; 0 means 1/32 of `max_peers`,
+    /// but 1000 to 125000. A /24 or /48 may have four times as many. A client counts once per torrent and address.
     pub max_peers_per_host: usize,
-    /// Maximum number of peers per host in one swarm. In swarms of more than 32 peers the count is approximate and may
-    /// include about 64 peers from other hosts.
+    /// Maximum number of peers per host in one swarm. A /24 or /48 may have four times as many, and the first seeders
+    /// of a host are stored beyond both limits.
     pub max_swarm_peers_per_host: u32,
     /// Maximum size of the changes queued for each unreachable node. On overflow, changes are dropped and that node
     /// catches up through anti-entropy.

@@ -3,9 +3,11 @@
 use std::hint::black_box;
 use std::ops::RangeInclusive;
 use std::slice;
+use std::sync::Arc;
 
-use tidings_protocol::Counts;
+use tidings_protocol::{Counts, LocalNetworks};
 
+use super::fair_reply::SHARES;
 use super::hash::KeyedHash;
 use super::hosts::SwarmHosts;
 use super::index::Index;
@@ -25,8 +27,10 @@ pub(crate) struct LargeSwarm<F: AddressFamily> {
     partial_seeds: u32,
     /// Key to position.
     index: Index,
-    /// Created once there are more than [`HOST_SKETCH_THRESHOLD`] records.
+    /// Created on first use, once there are more than [`HOST_SKETCH_THRESHOLD`] records.
     hosts: Option<Box<SwarmHosts>>,
+    /// A key for each address that the swarm has had, until there are more than [`SHARES`].
+    few_addresses: Option<Box<[F::Key]>>,
 }
 
 /// Up to this size, a host's records are counted by a linear scan.
@@ -55,8 +59,11 @@ impl<F: AddressFamily> LargeSwarm<F> {
             partial_seeds += u32::from(record.role() == Role::PartialSeed);
             index.insert(hash_of(at), at, hash_of);
         }
-        let mut large = Self { records, lengths, partial_seeds, index, hosts: None };
-        large.fit_hosts(hash);
+        let mut large =
+            Self { records, lengths, partial_seeds, index, hosts: None, few_addresses: Some(Box::default()) };
+        for at in 0..large.records.len() {
+            large.note_address(large.records[at].key);
+        }
         large
     }
 
@@ -69,12 +76,17 @@ impl<F: AddressFamily> LargeSwarm<F> {
         self.find(key, hash).map(|at| self.records[at])
     }
 
-    /// Counts a host's records. May overestimate.
-    pub(crate) fn host_count(&self, host: u64) -> usize {
-        match &self.hosts {
-            Some(hosts) => hosts.count(host),
-            None => self.records.iter().filter(|record| F::host(&record.key) == host).count(),
+    /// Returns the sketch of hosts and prefixes, unless a scan is cheap. `seed` must be unpredictable to clients.
+    pub(crate) fn sketch(&mut self, local: &Arc<LocalNetworks>, seed: u64) -> Option<&SwarmHosts> {
+        if self.hosts.is_none() && self.records.len() > HOST_SKETCH_THRESHOLD {
+            self.hosts = Some(Box::new(SwarmHosts::new(&self.records, local.clone(), seed)));
         }
+        self.hosts.as_deref()
+    }
+
+    /// Returns a key for each address in the swarm, and for some that have left, unless there are many.
+    pub(crate) fn few_addresses(&self) -> Option<&[F::Key]> {
+        self.few_addresses.as_deref()
     }
 
     /// Returns the records whose key hash is within `range` of the scan order.
@@ -110,7 +122,8 @@ impl<F: AddressFamily> LargeSwarm<F> {
         if let Some(hosts) = &mut self.hosts {
             hosts.add::<F>(&record.key);
         }
-        self.fit_hosts(hash);
+        self.fit_hosts();
+        self.note_address(record.key);
         self.lengths[2] += 1;
         let records = &self.records;
         self.index.insert(hash.hash(record.key.as_ref()), at, |at| hash.hash(records[at].key.as_ref()));
@@ -137,7 +150,7 @@ impl<F: AddressFamily> LargeSwarm<F> {
             }
         }
         if next == 0 {
-            self.shrink(hash);
+            self.shrink();
         }
         next
     }
@@ -227,7 +240,7 @@ impl<F: AddressFamily> LargeSwarm<F> {
     }
 
     /// Leechers and uploaders.
-    fn live(&self) -> (&[Record<F>], &[Record<F>]) {
+    pub(crate) fn live(&self) -> (&[Record<F>], &[Record<F>]) {
         let [leechers, uploaders, _] = self.lengths.map(|length| length as usize);
         self.records[..leechers + uploaders].split_at(leechers)
     }
@@ -235,7 +248,8 @@ impl<F: AddressFamily> LargeSwarm<F> {
     /// Bytes on the heap, without this struct itself.
     pub(crate) fn heap_bytes(&self) -> usize {
         let hosts = self.hosts.as_ref().map_or(0, |hosts| size_of::<SwarmHosts>() + hosts.heap_bytes());
-        self.records.capacity() * size_of::<Record<F>>() + self.index.heap_bytes() + hosts
+        let addresses = self.few_addresses().map_or(0, size_of_val);
+        self.records.capacity() * size_of::<Record<F>>() + self.index.heap_bytes() + hosts + addresses
     }
 
     fn find(&self, key: F::Key, hash: &KeyedHash) -> Option<usize> {
@@ -290,24 +304,27 @@ impl<F: AddressFamily> LargeSwarm<F> {
         self.lengths[2] -= 1;
     }
 
-    /// Creates, resizes or drops the host sketch to match the swarm's size.
-    fn fit_hosts(&mut self, hash: &KeyedHash) {
+    fn note_address(&mut self, key: F::Key) {
+        if let Some(keys) = &self.few_addresses
+            && !keys.iter().any(|known| F::address(known) == F::address(&key))
+        {
+            self.few_addresses = (keys.len() < SHARES).then(|| keys.iter().copied().chain([key]).collect());
+        }
+    }
+
+    /// Resizes or drops the host sketch to match the swarm's size.
+    fn fit_hosts(&mut self) {
         match &mut self.hosts {
             // Half the creation threshold, for hysteresis.
             Some(_) if self.records.len() <= HOST_SKETCH_THRESHOLD / 2 => self.hosts = None,
             Some(hosts) => hosts.fit(&self.records),
-            None if self.records.len() > HOST_SKETCH_THRESHOLD => {
-                // Clients cannot predict this hash.
-                let seed = hash.hash(self.records[0].key.as_ref());
-                self.hosts = Some(Box::new(SwarmHosts::new(&self.records, seed)));
-            }
             None => {}
         }
     }
 
     /// Releases excess capacity after an expiry pass.
-    fn shrink(&mut self, hash: &KeyedHash) {
-        self.fit_hosts(hash);
+    fn shrink(&mut self) {
+        self.fit_hosts();
         let len = self.records.len();
         if self.records.capacity() > len + len / 8 + 2 {
             self.records.shrink_to(len + len / 16);
@@ -316,7 +333,7 @@ impl<F: AddressFamily> LargeSwarm<F> {
 }
 
 /// Maps `random` to the start offset of a selection window.
-fn start(records: usize, random: u32) -> usize {
+pub(crate) fn start(records: usize, random: u32) -> usize {
     ((u64::from(random) * records as u64) >> 32) as usize
 }
 

@@ -4,7 +4,9 @@
 
 mod busiest;
 mod digest;
+mod fair_reply;
 mod hash;
+mod holders;
 mod hosts;
 mod index;
 mod large_swarm;
@@ -27,7 +29,7 @@ pub use partition::{Partition, PartitionCount, SwarmKey};
 pub use quota::{Quota, Totals};
 pub use record::{AddressFamily, Layout, Record, Second, V4, V6};
 pub use stamp::{ClockAhead, Hlc, HlcTime, MAX_SKEW, Role, Stamp};
-pub use store::{AppliedAnnounce, Limit, MAX_USER_PEERS, MAX_USER_RECORDS, Merged, Store};
+pub use store::{AppliedAnnounce, Limit, Merged, Store};
 pub use user_keys::{UserV4, UserV6};
 
 /// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.

@@ -4,10 +4,12 @@
 
 use std::hint::black_box;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
-use tidings_protocol::{Counts, is_private_peer};
+use tidings_protocol::{Counts, LocalNetworks, is_private_peer};
 
 use super::hash::KeyedHash;
+use super::hosts::SwarmHosts;
 use super::large_swarm::{LargeSwarm, push};
 use super::record::{AddressFamily, Record, Second};
 use super::scan_order;
@@ -16,7 +18,7 @@ use super::stamp::Role;
 /// Records stored inline. An IPv4 swarm then takes 64 bytes, one cache line.
 const MAX_INLINE: usize = 2;
 /// Above this size, an index of 3 to 8 bytes per peer beats a linear scan.
-const MAX_SMALL: usize = 32;
+pub(crate) const MAX_SMALL: usize = 32;
 
 /// The records of a swarm, tombstones included.
 #[derive(Debug)]
@@ -65,11 +67,18 @@ impl<F: AddressFamily> Peers<F> {
         }
     }
 
-    /// Counts the records of a [host](AddressFamily::host). May overestimate in a large swarm.
-    pub(crate) fn host_count(&self, host: u64) -> usize {
+    pub(crate) fn as_large(&self) -> Option<&LargeSwarm<F>> {
         match self {
-            Self::Large(large) => large.host_count(host),
-            _ => self.records().iter().filter(|record| F::host(&record.key) == host).count(),
+            Self::Large(large) => Some(large),
+            _ => None,
+        }
+    }
+
+    /// See [`LargeSwarm::sketch`].
+    pub(crate) fn sketch(&mut self, local: &Arc<LocalNetworks>, seed: u64) -> Option<&SwarmHosts> {
+        match self {
+            Self::Large(large) => large.sketch(local, seed),
+            _ => None,
         }
     }
 
@@ -245,7 +254,7 @@ fn inline<F: AddressFamily>(records: &[Record<F>]) -> Option<Peers<F>> {
 }
 
 /// Whether a peer in role `other` may be returned to a peer in role `requester`.
-fn eligible(requester: Role, other: Role) -> bool {
+pub(crate) fn eligible(requester: Role, other: Role) -> bool {
     (other == Role::Leecher) | (requester == Role::Leecher) & (other != Role::Stopped)
 }
 

@@ -1,10 +1,12 @@
 //! Node-wide storage limits and per-store statistics.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_protocol::LocalNetworks;
 
+use super::holders::Holder;
 use super::hosts::NodeHosts;
 use super::index::MAX_POSITIONS;
 use super::record::{AddressFamily, Record};
@@ -22,7 +24,7 @@ pub struct Quota {
     pub(super) swarms: AtomicUsize,
     pub(super) records: AtomicUsize,
     pub(super) hosts: Option<NodeHosts>,
-    local_networks: LocalNetworks,
+    pub(super) local_networks: Arc<LocalNetworks>,
 }
 
 impl Quota {
@@ -30,27 +32,20 @@ impl Quota {
     pub fn new(max_swarms: usize, max_records: usize, max_per_swarm: usize) -> Self {
         let max_per_swarm = max_per_swarm.min(MAX_POSITIONS - 1);
         let (swarms, records) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        Self {
-            max_swarms,
-            max_records,
-            max_per_swarm,
-            swarms,
-            records,
-            hosts: None,
-            local_networks: LocalNetworks::default(),
-        }
+        Self { max_swarms, max_records, max_per_swarm, swarms, records, hosts: None, local_networks: Arc::default() }
     }
 
     /// Replaces the local networks, which by default are only the private ones.
     pub fn with_local_networks(self, local_networks: LocalNetworks) -> Self {
-        Self { local_networks, ..self }
+        Self { local_networks: Arc::new(local_networks), ..self }
     }
 
     pub fn local_networks(&self) -> &LocalNetworks {
         &self.local_networks
     }
 
-    /// Adds limits per host (IPv4 address or IPv6 /64), in one swarm and on the node. `seed` must be secret.
+    /// Adds allowances per host, in one swarm and on the node, from which those of prefixes and users follow. `seed`
+    /// must be secret.
     pub fn with_host_caps(self, max_in_swarm: usize, max_in_node: usize, seed: u64) -> Self {
         Self { hosts: Some(NodeHosts::new(max_in_swarm, max_in_node, seed)), ..self }
     }
@@ -59,7 +54,9 @@ impl Quota {
     pub(super) fn add<F: AddressFamily>(&self, key: &F::Key) {
         self.records.fetch_add(1, Relaxed);
         if let Some(hosts) = &self.hosts {
-            hosts.add::<F>(key);
+            for holder in Holder::all::<F>(key, &self.local_networks) {
+                hosts.add(holder);
+            }
         }
     }
 
@@ -67,7 +64,9 @@ impl Quota {
     pub(super) fn remove<F: AddressFamily>(&self, records: &[Record<F>]) {
         self.records.fetch_sub(records.len(), Relaxed);
         if let Some(hosts) = &self.hosts {
-            records.iter().for_each(|record| hosts.remove::<F>(&record.key));
+            for holder in records.iter().flat_map(|record| Holder::all::<F>(&record.key, &self.local_networks)) {
+                hosts.remove(holder);
+            }
         }
     }
 }
@@ -85,7 +84,7 @@ pub struct Totals {
     pub stopped: usize,
     /// Cumulative new peers not stored because of a node or swarm limit.
     pub refused: u64,
-    /// Cumulative new peers not stored because of a per-host limit.
+    /// Cumulative new peers not stored because of the allowance of a host, prefix or user.
     pub refused_hosts: u64,
     /// Cumulative expired records.
     pub expired: u64,

@@ -71,6 +71,11 @@ pub trait AddressFamily: Copy + Debug + Send + Sync + 'static {
     fn compact(key: &Self::Key) -> &[u8] {
         &key.as_ref()[..Self::FAMILY.stride()]
     }
+    /// Returns the bytes of a key's address.
+    #[inline]
+    fn address(key: &Self::Key) -> &[u8] {
+        &key.as_ref()[..Self::FAMILY.stride() - size_of::<u16>()]
+    }
     /// Returns the client in a key, if the layout has one.
     fn client(_key: &Self::Key) -> Option<UserClient> {
         None
@@ -79,9 +84,6 @@ pub trait AddressFamily: Copy + Debug + Send + Sync + 'static {
     fn peer(key: Self::Key) -> PeerAddr;
     /// Converts bytes into a key. Returns `None` if the length is wrong.
     fn key_from(bytes: &[u8]) -> Option<Self::Key>;
-    /// Returns the unit of per-host limits: the IPv4 address, or the IPv6 /64, since one host can use all of it.
-    /// Users share addresses, so each user is a host of its own.
-    fn host(key: &Self::Key) -> u64;
     /// Whether the peer has a loopback address.
     fn is_loopback(key: &Self::Key) -> bool;
 }
@@ -105,16 +107,14 @@ impl AddressFamily for V4 {
         Some([a, b, c, d, high, low])
     }
 
+    #[inline]
     fn peer([a, b, c, d, high, low]: Self::Key) -> PeerAddr {
         PeerAddr::new(Ipv4Addr::new(a, b, c, d).into(), u16::from_be_bytes([high, low]))
     }
 
+    #[inline]
     fn key_from(bytes: &[u8]) -> Option<Self::Key> {
         bytes.try_into().ok()
-    }
-
-    fn host(&[a, b, c, d, ..]: &Self::Key) -> u64 {
-        Ipv4Addr::new(a, b, c, d).to_bits().into()
     }
 
     fn is_loopback(&[a, ..]: &Self::Key) -> bool {
@@ -135,18 +135,16 @@ impl AddressFamily for V6 {
         Some(key)
     }
 
+    #[inline]
     fn peer(key: Self::Key) -> PeerAddr {
         let mut ip = [0; 16];
         ip.copy_from_slice(&key[..16]);
         PeerAddr::new(Ipv6Addr::from(ip).into(), u16::from_be_bytes([key[16], key[17]]))
     }
 
+    #[inline]
     fn key_from(bytes: &[u8]) -> Option<Self::Key> {
         bytes.try_into().ok()
-    }
-
-    fn host(&[a, b, c, d, e, f, g, h, ..]: &Self::Key) -> u64 {
-        u64::from_be_bytes([a, b, c, d, e, f, g, h])
     }
 
     fn is_loopback(key: &Self::Key) -> bool {
@@ -271,12 +269,9 @@ mod tests {
     }
 
     #[test]
-    fn host_is_address_or_ipv6_prefix() {
+    fn recognises_loopback() {
         let v4 = |ip: &str| V4::key(PeerAddr::new(ip.parse().unwrap(), 80)).unwrap();
         let v6 = |ip: &str| V6::key(PeerAddr::new(ip.parse().unwrap(), 80)).unwrap();
-        assert_eq!(V4::host(&v4("192.0.2.1")), 0xC000_0201);
-        assert_eq!(V6::host(&v6("2001:db8::1")), V6::host(&v6("2001:db8::ffff:1:1:1")));
-        assert_ne!(V6::host(&v6("2001:db8::1")), V6::host(&v6("2001:db8:0:1::1")));
         assert_eq!(["127.0.0.1", "127.9.9.9", "128.0.0.1"].map(|ip| V4::is_loopback(&v4(ip))), [true, true, false]);
         assert_eq!(["::1", "::2", "2001:db8::1"].map(|ip| V6::is_loopback(&v6(ip))), [true, false, false]);
     }

@@ -1,5 +1,6 @@
 //! The swarm store: announces, peer selection, expiry and quota enforcement.
 
+mod allowances;
 mod expiry;
 mod partitions;
 mod reachable;
@@ -13,11 +14,13 @@ use std::sync::atomic::Ordering::Relaxed;
 pub use replicated::Merged;
 use tidings_protocol::{Announce, Audience, Counts, Event, InfoHash};
 
+#[cfg(test)]
+pub(crate) use self::allowances::MAX_USER_RECORDS;
+use self::allowances::NewPeer;
 use self::expiry::SweepCursor;
-pub use self::users::{MAX_USER_PEERS, MAX_USER_RECORDS};
 use super::digest::Digest;
 use super::hash::KeyedHash;
-use super::index::{Index, MAX_POSITIONS};
+use super::index::Index;
 use super::peers::{PeerSelection, Peers};
 use super::quota::{Quota, Totals};
 use super::record::{AddressFamily, Record, Second};
@@ -40,7 +43,7 @@ pub enum Limit {
     Node,
     /// Peers in one swarm.
     Swarm,
-    /// Peers of one host or user, in a swarm or on the node.
+    /// Peers of one host, prefix or user, in a swarm or on the node.
     Host,
 }
 
@@ -178,7 +181,8 @@ impl<F: AddressFamily> Store<F> {
         let alive = known.filter(|record| !record.expired(now, self.ttl) && record.role() != Role::Stopped);
         let is_noop = role == Role::Stopped && alive.is_none() && !self.keeps_all_stops;
         let is_superseded = known.is_some_and(|record| record.stamp.time() > time);
-        let refused_by = if known.is_none() && !is_noop { self.limit_for_new_peer(at, key) } else { None };
+        let refused_by =
+            if known.is_none() && !is_noop { self.check_new_peer(NewPeer { hash, at, key, role }, now) } else { None };
         if is_noop || is_superseded || refused_by.is_some() {
             let counts = at.map(|at| self.counts_at(at)).unwrap_or_default();
             return AppliedAnnounce {
@@ -236,7 +240,7 @@ impl<F: AddressFamily> Store<F> {
             let is_public = self.quota.local_networks().audience(F::peer(requester).ip()) == Audience::Internet;
             let selection = PeerSelection { requester, role, want, now, ttl: self.ttl, random, is_public };
             let start = out.len();
-            let may_hide_live_peers = self.swarms[at].peers.select(&selection, out);
+            let may_hide_live_peers = self.swarms[at].peers.select_fairly(&selection, self.quota.local_networks(), out);
             self.add_external(at, &selection, out, start);
             if may_hide_live_peers {
                 self.expire_where_selected(at, random, now);
@@ -260,7 +264,7 @@ impl<F: AddressFamily> Store<F> {
             let requester = F::Key::default();
             let is_public = audience == Audience::Internet;
             let selection = PeerSelection { requester, role, want, now, ttl: self.ttl, random, is_public };
-            self.swarms[at].peers.select(&selection, &mut out);
+            self.swarms[at].peers.select_fairly(&selection, self.quota.local_networks(), &mut out);
             self.add_external(at, &selection, &mut out, 0);
         }
         out
@@ -342,45 +346,6 @@ impl<F: AddressFamily> Store<F> {
         if let Some(digest) = self.digests.get_mut(partition) {
             digest.update_completed::<F>(hash, old, self.swarms[at].completed);
         }
-    }
-
-    /// Whether the quota allows a new peer in the swarm at `at`, or in a new swarm.
-    fn admits(&mut self, at: Option<usize>) -> bool {
-        let quota = &*self.quota;
-        let room = match at {
-            Some(at) => self.swarms[at].peers.records().len() < quota.max_per_swarm,
-            None => quota.swarms.load(Relaxed) < quota.max_swarms && self.swarms.len() < MAX_POSITIONS - 1,
-        };
-        let admitted = room && quota.records.load(Relaxed) < quota.max_records;
-        self.totals.refused += u64::from(!admitted);
-        admitted
-    }
-
-    fn limit_for_new_peer(&mut self, at: Option<usize>, key: F::Key) -> Option<Limit> {
-        if !self.admits(at) {
-            let is_swarm_full = at.is_some_and(|at| self.swarms[at].peers.records().len() >= self.quota.max_per_swarm);
-            return Some(if is_swarm_full { Limit::Swarm } else { Limit::Node });
-        }
-        (!self.admits_host(at, key)).then_some(Limit::Host)
-    }
-
-    /// Whether the per-host limits allow another peer. Replicated records skip this check: their origin has applied
-    /// it, and rejecting them would make copies diverge. Loopback peers are exempt from the per-swarm limit, because
-    /// load tests, and all clients behind an unconfigured local proxy, share that address.
-    fn admits_host(&mut self, at: Option<usize>, key: F::Key) -> bool {
-        let Some(hosts) = &self.quota.hosts else { return true };
-        let has_room = |peers: &Peers<F>| match F::LAYOUT.has_user() {
-            true => users::records_of(peers, key).count() < MAX_USER_RECORDS,
-            false => {
-                peers.records().len() < hosts.max_in_swarm
-                    || F::is_loopback(&key)
-                    || peers.host_count(F::host(&key)) < hosts.max_in_swarm
-            }
-        };
-        let admitted =
-            at.is_none_or(|at| has_room(&self.swarms[at].peers)) && hosts.count::<F>(&key) < hosts.max_in_node;
-        self.totals.refused_hosts += u64::from(!admitted);
-        admitted
     }
 
     /// Stores a record in the swarm at `at`, or in a new swarm, replacing `known`. Returns the swarm's position.

@@ -33,6 +33,7 @@ macro_rules! user_family {
                 Some(key)
             }
 
+            #[inline]
             fn client(key: &Self::Key) -> Option<UserClient> {
                 key.last_chunk().copied().map(UserClient::from_bytes)
             }
@@ -43,14 +44,6 @@ macro_rules! user_family {
 
             fn key_from(bytes: &[u8]) -> Option<Self::Key> {
                 bytes.try_into().ok()
-            }
-
-            fn host(key: &Self::Key) -> u64 {
-                match Self::client(key) {
-                    // Among the IPv6 multicast prefixes, from which no announce can come.
-                    Some(UserClient { user: user @ 1.., .. }) => !u64::from(user),
-                    _ => $public::host(&Self::public_key(key)),
-                }
             }
 
             fn is_loopback(key: &Self::Key) -> bool {

@@ -92,7 +92,7 @@ reasons! {
     Stale, "stale", Ok, "no holder of the partition was reachable, so the reply came from stale data";
     StoreFull, "store_full", Ok, "the peer was not stored: the node has reached limits.max_swarms or limits.max_peers";
     SwarmFull, "swarm_full", Ok, "the peer was not stored: the swarm has a million peers";
-    HostLimit, "host_limit", Ok, "the peer was not stored: its host has reached limits.max_swarm_peers_per_host or limits.max_peers_per_host, or its user has 64 records in the swarm";
+    HostLimit, "host_limit", Ok, "the peer was not stored: its host, prefix or user has used up its allowance (limits.max_swarm_peers_per_host, limits.max_peers_per_host), or holds too much of a node that is filling up";
     UntrustedProxy, "untrusted_proxy", Ok, "the peer got a proxy's address: the request has a forwarding header, but its source is not in announce.trusted_proxies";
     GatewayAddress, "gateway_address", Ok, "the peer got the address of this host's gateway, as happens behind docker-proxy or source NAT";
     Moderation, "moderation", Ok, "the reply had no peers: the torrent is not approved";

@@ -17,7 +17,8 @@ impl<F: AddressFamily> Store<F> {
             return;
         }
         let end = out.len();
-        self.swarms[at].peers.select(&PeerSelection { is_public: false, ..*selection }, out);
+        let with_private = PeerSelection { is_public: false, ..*selection };
+        self.swarms[at].peers.select_fairly(&with_private, self.quota.local_networks(), out);
         let selected = out[end..].chunks_exact(F::FAMILY.stride());
         let private: Vec<&[u8]> = selected.filter(|peer| is_private_peer(peer)).collect();
         if private.is_empty() {

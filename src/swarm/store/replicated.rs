@@ -65,7 +65,7 @@ impl<F: AddressFamily> Store<F> {
         let hash = self.hash.info_hash(&info_hash);
         let at = self.find(hash, &info_hash);
         let known = at.and_then(|at| self.swarms[at].peers.get(record.key, &self.hash));
-        if known.is_none() && !self.admits(at) {
+        if known.is_none() && self.check_capacity(at).is_some() {
             return Merged { kept: false, changed: false };
         }
         // The result must not depend on whether an expired record has been swept yet.

@@ -1,33 +1,27 @@
-//! The limits on the peers of one user in a swarm.
+//! The peers of one user in a swarm.
 
 use tidings_protocol::InfoHash;
 
 use super::{AppliedAnnounce, Store};
-use crate::peers::Peers;
+use crate::holders::Holder;
 use crate::record::{AddressFamily, Record, Second};
 use crate::stamp::{HlcTime, Role, Stamp};
 
-/// Maximum number of a user's peers in a swarm. Each address family, and each info hash of a hybrid torrent, has a swarm
-/// of its own.
-pub const MAX_USER_PEERS: usize = 3;
-/// Maximum number of a user's records in a swarm. Each restart of a client may leave a tombstone.
-pub const MAX_USER_RECORDS: usize = 64;
-
-/// Returns the records of the user in `key`. The sketch of a large swarm is too coarse for limits this small.
-pub(super) fn records_of<F: AddressFamily>(peers: &Peers<F>, key: F::Key) -> impl Iterator<Item = &Record<F>> {
-    let user = F::host(&key);
-    peers.records().iter().filter(move |record| F::host(&record.key) == user)
-}
-
 impl<F: AddressFamily> Store<F> {
+    /// Returns the records of the user in `key`, in the swarm at `at`.
+    fn records_of(&self, at: usize, key: F::Key) -> impl Iterator<Item = &Record<F>> {
+        let local = self.quota.local_networks();
+        let user = Holder::narrowest::<F>(&key, local);
+        self.swarms[at].peers.records().iter().filter(move |record| user.holds::<F>(&record.key, local))
+    }
+
     /// Whether the swarm's count includes a completion by the user in `key`, as far as its records remember.
     pub(super) fn has_user_completed(&self, at: Option<usize>, key: F::Key) -> bool {
-        F::LAYOUT.has_user()
-            && at.is_some_and(|at| records_of(&self.swarms[at].peers, key).any(|record| record.stamp.counted()))
+        F::LAYOUT.has_user() && at.is_some_and(|at| self.records_of(at, key).any(|record| record.stamp.counted()))
     }
 
     /// Stops the peers of the same user that an announce displaces, and returns their tombstones. They are its client at
-    /// another address, another client at its address, and the oldest beyond [`MAX_USER_PEERS`].
+    /// another address, and another client at its address and port.
     ///
     /// Call it right after [`Store::announce`], with the same arguments. It updates the counts in `outcome`.
     pub fn displace(
@@ -45,16 +39,12 @@ impl<F: AddressFamily> Store<F> {
         let Some(at) = at.filter(|_| F::LAYOUT.has_user() && has_effect) else { return Vec::new() };
 
         let is_live = |record: &&Record<F>| record.role() != Role::Stopped && !record.expired(now, self.ttl);
-        let others = records_of(&self.swarms[at].peers, key).filter(is_live).filter(|record| record.key != key);
+        let others = self.records_of(at, key).filter(is_live).filter(|record| record.key != key);
         // Transmission 3 changes its peer ID, and a VPN changes the port.
         let is_same_peer = |record: &Record<F>| {
             F::client(&record.key) == F::client(&key) || F::compact(&record.key) == F::compact(&key)
         };
-        let (mut displaced, mut kept): (Vec<Record<F>>, Vec<Record<F>>) = others.copied().partition(is_same_peer);
-        if !is_stop {
-            kept.sort_by_key(|record| (record.seen.age(now), std::cmp::Reverse(record.stamp)));
-            displaced.extend(kept.into_iter().skip(MAX_USER_PEERS - 1));
-        }
+        let mut displaced: Vec<Record<F>> = others.copied().filter(is_same_peer).collect();
         // A delayed announce must not undo a later one.
         displaced.retain(|record| record.stamp.time() < time);
 

@@ -1,13 +1,15 @@
-//! Per-host limits.
+//! The allowances of hosts and prefixes.
+
+use tidings_protocol::LocalNetworks;
 
 use super::*;
 
-/// The peer at a port of a host.
-fn at<F: AddressFamily>(host: u32, port: u16) -> PeerAddr {
+/// The peer at a port of a host, which has a prefix to itself.
+pub(super) fn at<F: AddressFamily>(host: u32, port: u16) -> PeerAddr {
     let ip: IpAddr = match F::FAMILY {
-        Family::V4 => Ipv4Addr::from_bits(0xC600_0000 + host).into(),
+        Family::V4 => Ipv4Addr::from_bits(0xC600_0000 + (host << 8)).into(),
         // Each port gets its own address within the /64.
-        Family::V6 => Ipv6Addr::from_bits((0x2001_0DB8 << 32 | u128::from(host)) << 64 | u128::from(port)).into(),
+        Family::V6 => Ipv6Addr::from_bits((0x2001_0DB8 << 32 | u128::from(host) << 16) << 64 | u128::from(port)).into(),
     };
     PeerAddr::new(ip, port)
 }
@@ -20,16 +22,14 @@ impl<F: AddressFamily> Tracker<F> {
 
     /// Announces a peer and returns whether it is stored.
     fn stores(&mut self, swarm: u32, peer: PeerAddr, event: Event) -> bool {
-        let (info_hash, key) = (info_hash(swarm), F::key(peer).unwrap());
-        let announce = Announce { info_hash, peer, event, seeder: false, num_want: 0 };
-        let (hash, time) = (keyed_hash().info_hash(&info_hash), self.clock.tick(self.now * 1000));
-        self.store.announce(hash, &announce, key, self.now(), time);
-        self.store.records(&info_hash).iter().any(|record| record.key == key)
+        let key = F::key(peer).unwrap();
+        self.apply(swarm, key, event, false);
+        self.store.records(&info_hash(swarm)).iter().any(|record| record.key == key)
     }
 
-    /// Number of records in the node-wide host sketch.
+    /// Number of records in the node-wide sketch, which counts each for its host and its prefix.
     fn counted(&self) -> usize {
-        self.store.quota().hosts.as_ref().unwrap().total()
+        self.store.quota().hosts.as_ref().unwrap().total() / 2
     }
 
     fn held(&self) -> usize {
@@ -45,8 +45,7 @@ fn check_swarm_host_limit<F: AddressFamily>() {
             assert!(tracker.stores(0, at::<F>(host, 80), Event::None), "{host} of {others} hosts");
         }
         let stored = (1..=1_000).filter(|port| tracker.stores(0, at::<F>(0, *port), Event::None)).count();
-        let min = if others < 32 { 128 } else { 64 };
-        assert!((min..=128).contains(&stored), "{stored} beside {others} other hosts");
+        assert_eq!(stored, 128, "beside {others} other hosts");
         assert_eq!(tracker.store.totals().refused_hosts, 1_000 - stored as u64);
         // Known peers and other hosts are unaffected.
         assert!((1..=64).all(|port| tracker.stores(0, at::<F>(0, port), Event::None)));
@@ -164,4 +163,80 @@ fn host_counts_do_not_drift() {
     assert_eq!(tracker.store.clear(), 20);
     assert_eq!((tracker.counted(), tracker.store.len()), (0, 0));
     assert!(tracker.stores(0, at::<V4>(0, 1), Event::None), "a cleared store accepts peers");
+}
+
+/// The peer at a host of one /48.
+fn in_prefix(prefix: u16, host: u16) -> PeerAddr {
+    PeerAddr::new(Ipv6Addr::new(0x2001, 0xdb8, prefix, host, 0, 0, 0, 1).into(), 80)
+}
+
+#[test]
+fn prefix_has_four_allowances() {
+    let mut tracker = Tracker::<V6>::with_host_caps(128, 1_000);
+    assert_eq!((0..2_000).filter(|host| tracker.stores(0, in_prefix(0, *host), Event::None)).count(), 512);
+    // The sketch of this swarm cannot tell all of them from the flood.
+    assert!((1..3_000).all(|prefix| tracker.stores(0, in_prefix(prefix, 0), Event::None)));
+    let stored = (1..9_000).filter(|host| tracker.stores((*host).into(), in_prefix(0, *host), Event::None)).count();
+    assert_eq!(512 + stored, 4_000);
+}
+
+#[test]
+fn largest_holders_pay_when_room_runs_out() {
+    let many = usize::MAX;
+    for (max_swarms, max_records, max_per_swarm) in [(900, many, many), (many, 900, many), (many, many, 900)] {
+        let quota = Quota::new(max_swarms, max_records, max_per_swarm).with_host_caps(many, many, 1);
+        let mut tracker = Tracker::<V6>::with_quota(Arc::new(quota));
+        let mut stores = |prefix: u16, host: u16| {
+            let swarm = if max_per_swarm == many { u32::from(prefix) << 16 | u32::from(host) } else { 0 };
+            tracker.stores(swarm, in_prefix(prefix, host), Event::None)
+        };
+        let floods = [0, 1].map(|prefix| (0..1_000).filter(|host| stores(prefix, *host)).count());
+        assert_eq!(floods, [600, 200]);
+        assert!((2..102).all(|prefix| stores(prefix, 0)), "newcomers get the rest");
+        assert!(!stores(102, 0));
+    }
+}
+
+#[test]
+fn full_allowance_admits_the_first_seeders() {
+    let mut tracker = Tracker::<V6>::with_host_caps(256, 100_000);
+    let stores_seeder = |tracker: &mut Tracker<V6>, port| {
+        tracker.apply(0, V6::key(at::<V6>(0, port)).unwrap(), Event::Started, true).refused_by.is_none()
+    };
+    for port in 1..=1_000 {
+        tracker.stores(0, at::<V6>(0, port), Event::Started);
+        if port % 2 == 0 {
+            tracker.stores(0, at::<V6>(0, port), Event::Stopped);
+        }
+    }
+    assert_eq!(tracker.held(), 256);
+    for port in 2_000..2_600 {
+        assert!(stores_seeder(&mut tracker, port), "restart on port {port}");
+        tracker.stores(0, at::<V6>(0, port), Event::Stopped);
+    }
+    assert_eq!((3_000..4_000).filter(|port| stores_seeder(&mut tracker, *port)).count(), 4);
+
+    // Seeders that turn into leechers cannot grow without bound.
+    for port in 3_000..6_000 {
+        stores_seeder(&mut tracker, port);
+        tracker.stores(0, at::<V6>(0, port), Event::Started);
+    }
+    assert_eq!(tracker.held(), 256 + 1_024);
+}
+
+#[test]
+fn full_allowance_on_the_node_admits_an_awaited_seeder() {
+    let mut tracker = Tracker::<V4>::with_host_caps(256, 100);
+    assert_eq!((1..=200).filter(|port| tracker.stores(0, at::<V4>(0, *port), Event::None)).count(), 100);
+    let seeder = V4::key(at::<V4>(0, 1_000)).unwrap();
+    assert_eq!(tracker.apply(0, seeder, Event::Started, true).refused_by, None);
+    assert_eq!(tracker.apply(1, seeder, Event::Started, true).refused_by, Some(Limit::Host));
+}
+
+#[test]
+fn local_addresses_have_no_common_limit() {
+    let local = LocalNetworks::new(["2001:db8::/64".parse().unwrap()]);
+    let quota = Quota::new(usize::MAX, usize::MAX, usize::MAX).with_host_caps(256, 1_000, 1).with_local_networks(local);
+    let mut tracker = Tracker::<V6>::with_quota(Arc::new(quota));
+    assert!((1..=5_000).all(|machine| tracker.stores(0, at::<V6>(0, machine), Event::None)));
 }

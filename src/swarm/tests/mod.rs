@@ -2,6 +2,7 @@
 
 mod bounds;
 mod digests;
+mod fairness;
 mod hosts;
 mod merging;
 mod model;
@@ -103,6 +104,14 @@ impl<F: AddressFamily> Tracker<F> {
         let mut compact = Vec::new();
         self.store.select(&outcome, num_want.into(), self.now(), self.random, &mut compact);
         (outcome.counts, keys::<F>(&compact))
+    }
+
+    /// Applies an announce of any key, without selecting peers.
+    fn apply(&mut self, swarm: u32, key: F::Key, event: Event, seeder: bool) -> AppliedAnnounce<F> {
+        let info_hash = info_hash(swarm);
+        let announce = Announce { info_hash, peer: F::peer(key), event, seeder, num_want: 0 };
+        let time = self.clock.tick(self.now * 1000);
+        self.store.announce(keyed_hash().info_hash(&info_hash), &announce, key, self.now(), time)
     }
 
     fn leecher(&mut self, swarm: u32, number: u32) -> (Counts, Vec<F::Key>) {

@@ -4,12 +4,13 @@ use proptest::prelude::*;
 use tidings_protocol::private::UserClient;
 
 use super::*;
+use crate::store::MAX_USER_RECORDS;
 
 /// A user, a client, an address, and whether the announce is a stop.
 type Step = (u32, u32, u32, bool);
 
 fn user_store<F: AddressFamily>() -> Store<F> {
-    let quota = Quota::new(usize::MAX, usize::MAX, usize::MAX).with_host_caps(2, usize::MAX, 1);
+    let quota = Quota::new(usize::MAX, usize::MAX, usize::MAX).with_host_caps(256, usize::MAX, 1);
     let mut store = Store::new(keyed_hash(), PartitionCount::new(4), TTL, Arc::new(quota));
     store.keep_all_stops();
     store
@@ -52,7 +53,7 @@ fn check<F: AddressFamily>(steps: &[Step]) {
         assert_eq!(outcome.counts, owner.counts(hash, &info_hash(0)));
         let own = records_of(&owner, user);
         let live: Vec<_> = own.iter().filter(|(_, stamp)| stamp.role() != Role::Stopped).collect();
-        assert!(live.len() <= MAX_USER_PEERS && own.len() <= MAX_USER_RECORDS);
+        assert!(own.len() <= MAX_USER_RECORDS);
         assert!(outcome.refused_by.is_none() || own.len() == MAX_USER_RECORDS);
         if is_late {
             assert_eq!(outcome.counts, live_before);
@@ -86,6 +87,33 @@ fn user_completes_once_with_any_number_of_clients_and_restarts() {
         }
     }
     assert_eq!(store.counts(hash, &info_hash(0)).completed, 2);
+}
+
+#[test]
+fn clients_of_one_user_never_displace_or_shut_out_its_seeder() {
+    let hash = keyed_hash().info_hash(&info_hash(0));
+    let key = |client| UserV4::key_of(peer::<V4>(client), Some(UserClient { user: 1, client })).unwrap();
+    for seeder in [0, 99] {
+        let mut tracker = Tracker { store: user_store::<UserV4>(), ..Tracker::new() };
+        for client in 0..100 {
+            let mut outcome = tracker.apply(0, key(client), Event::Started, client == seeder);
+            let time = tracker.clock.tick(tracker.now * 1000);
+            assert!(tracker.store.displace(hash, info_hash(0), &mut outcome, tracker.now(), time).is_empty());
+            assert_eq!(outcome.refused_by.is_none(), client == seeder || (client as usize) < MAX_USER_RECORDS);
+        }
+        assert_eq!(tracker.counts(0).seeders, 1);
+    }
+}
+
+#[test]
+fn users_of_one_host_have_an_allowance_each_on_the_node() {
+    let quota = Quota::new(usize::MAX, usize::MAX, usize::MAX).with_host_caps(256, 100, 1);
+    let mut tracker = Tracker::<UserV4>::with_quota(Arc::new(quota));
+    for user in 1..10 {
+        let key = UserV4::key_of(peer::<V4>(0), Some(UserClient { user, client: 0 })).unwrap();
+        let stored = (0..200).filter(|swarm| tracker.apply(*swarm, key, Event::Started, true).refused_by.is_none());
+        assert_eq!(stored.count(), 100);
+    }
 }
 
 proptest! {

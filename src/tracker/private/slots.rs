@@ -10,7 +10,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidings_accounting::{AccountId, Entry};
 use tidings_protocol::Event;
-use tidings_swarm::MAX_USER_PEERS;
+
+/// Maximum number of clients that are remembered for one download.
+const MAX_CLIENTS: usize = 16;
 
 /// The downloads of the users whose slots are limited.
 pub(super) struct Slots {
@@ -99,7 +101,7 @@ fn occupy(downloads: &mut Vec<Download>, torrent: u64, client: Downloader, now: 
     };
     clients.retain(|(other, _)| !client.replaces(*other));
     clients.push((client, now));
-    clients.drain(..clients.len().saturating_sub(MAX_USER_PEERS));
+    clients.drain(..clients.len().saturating_sub(MAX_CLIENTS));
 }
 
 fn vacate(downloads: &mut Vec<Download>, torrent: u64, client: Downloader) {

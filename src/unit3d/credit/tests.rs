@@ -2,11 +2,10 @@
 
 use tidings_accounting::{Client, Counters, Entry, Factors, History, LedgerTime, Report};
 use tidings_protocol::Event::{self, Started, Stopped};
-use tidings_swarm::MAX_USER_PEERS;
 
 use super::rows::{AccountRows, Given, PeerRow};
 use super::sums::Sums;
-use super::update::MAX_PEER_ROWS;
+use super::update::{MAX_ACTIVE_PEERS, MAX_PEER_ROWS};
 use super::*;
 
 const ID: AccountId = AccountId { user: 1, torrent: 2 };
@@ -249,7 +248,7 @@ fn many_peer_ids_take_few_rows() {
         for len in (per_write..=all.len()).step_by(per_write) {
             write(&all[..len], &mut rows);
             let active = rows.peers.iter().filter(|row| row.is_active).count();
-            assert_eq!(active, len.min(MAX_USER_PEERS), "{len} by {per_write}");
+            assert_eq!(active, len.min(MAX_ACTIVE_PEERS), "{len} by {per_write}");
             assert!(rows.peers.len() <= MAX_PEER_ROWS && rows.given.own_peers.len() == rows.peers.len());
             assert!(rows.peer(&[all[len - 1].client; 20]).is_some());
         }

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 
 use tidings_accounting::{Account, AccountId, Client, Observation, Stream};
 use tidings_protocol::Event;
-use tidings_swarm::MAX_USER_PEERS;
 
 use super::rows::{AccountRows, Given, PeerRow};
 use super::sums::Sums;
@@ -12,6 +11,8 @@ use super::{ACTIVE_SECONDS, handover};
 
 /// Number of an account's rows in `peers` from which a new client takes over the oldest. Tidings may not delete rows.
 pub(super) const MAX_PEER_ROWS: usize = 8;
+/// Maximum number of those rows that are active. The others are spare, for new clients to take over.
+pub(super) const MAX_ACTIVE_PEERS: usize = 3;
 
 pub(super) struct Update<'a> {
     pub id: AccountId,
@@ -134,7 +135,7 @@ fn is_recent(time: u64, now: u64) -> bool {
     time + ACTIVE_SECONDS > now
 }
 
-/// Returns the clients of an account, newest first. As in the swarm, at most [`MAX_USER_PEERS`] are active.
+/// Returns the clients of an account, newest first. At most [`MAX_ACTIVE_PEERS`] are active.
 fn peers(account: &Account, now: u64) -> Vec<Peer<'_>> {
     let mut streams: Vec<_> = account.streams.iter().collect();
     streams.sort_by_key(|stream| Reverse(stream.latest().stamp));
@@ -145,7 +146,7 @@ fn peers(account: &Account, now: u64) -> Vec<Peer<'_>> {
             continue;
         }
         let latest = stream.latest();
-        let has_room = peers.iter().filter(|peer| peer.is_active).count() < MAX_USER_PEERS;
+        let has_room = peers.iter().filter(|peer| peer.is_active).count() < MAX_ACTIVE_PEERS;
         let is_active = has_room && latest.event != Event::Stopped && is_recent(latest.time.into(), now);
         peers.push(Peer { client, latest, is_active, reuses: None });
     }

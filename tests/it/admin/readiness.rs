@@ -168,7 +168,7 @@ async fn proxy_header_is_accepted_but_earns_no_trust() {
     node.stop().await;
 }
 
-/// One host floods the node with peers up to the per-host limit, then several hosts fill it.
+/// One host floods the node with peers up to the per-host limit, then many hosts fill it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_limits_are_enforced_and_reported() {
     let mut settings = settings();
@@ -180,10 +180,11 @@ async fn peer_limits_are_enforced_and_reported() {
         let hash: String = format!("{swarm:020}");
         // Host 3 is a leecher, so that it receives seeders.
         let left = u8::from(host == 3);
+        // Each has a prefix of its own.
+        let client = std::net::Ipv4Addr::from_bits(0xC612_0001 + (u32::from(host) << 8));
         let target = format!("/announce?info_hash={hash}&peer_id=-GO0000-aaaaaaaaaaaa&port=1&left={left}&compact=1");
-        let reply = tokio::task::block_in_place(|| {
-            http::get_with(addr, &target, &format!("x-forwarded-for: 198.51.100.{host}\r\n"))
-        });
+        let reply =
+            tokio::task::block_in_place(|| http::get_with(addr, &target, &format!("x-forwarded-for: {client}\r\n")));
         assert_eq!(reply.status, 200, "{}", reply.text());
         reply
     };
@@ -196,10 +197,10 @@ async fn peer_limits_are_enforced_and_reported() {
     assert_eq!(ready(admin).await["conditions"], serde_json::json!([]));
     // Another host's seeder is still stored and returned.
     announce(2, 9_999);
-    assert!(announce(3, 9_999).contains(&[198, 51, 100, 2, 0, 1]));
+    assert!(announce(3, 9_999).contains(&[198, 18, 2, 1, 0, 1]));
 
-    for host in 4..7 {
-        (0..100).for_each(|swarm| _ = announce(host, swarm));
+    for host in 4..304 {
+        announce(host, host % 100);
     }
     let limit = r#"tidings_limit_reached{limit="peers"}"#;
     eventually("the node is full", async || stored(limit).await == 1.0).await;
@@ -219,6 +220,6 @@ async fn peer_limits_are_enforced_and_reported() {
     assert_eq!(rejected("tidings_host_peers_rejected_total"), 50.0);
     assert!(rejected("tidings_peers_rejected_total") >= 100.0);
     assert_eq!(metrics[r#"tidings_limit_reached{limit="swarms"}"#], 0.0);
-    assert!(announce(3, 9_999).contains(&[198, 51, 100, 2, 0, 1]), "stored peers are still served");
+    assert!(announce(3, 9_999).contains(&[198, 18, 2, 1, 0, 1]), "stored peers are still served");
     node.stop().await;
 }

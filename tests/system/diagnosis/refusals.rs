@@ -111,6 +111,11 @@ fn full_store() {
     site.launch("us-1", &["limits.max_swarms=20".into()]);
     wait_until_healthy(&site, "eu-1");
     let mut fault = Fault::planted("full store");
+    // One host alone cannot fill it.
+    for host in 1..=20 {
+        let client = Client::from_address(site.announce("us-1"), [127, 77, 0, host]);
+        client.announce(&Announce { info_hash: info_hash(100 + u32::from(host)), ..leecher(1) });
+    }
     assert_eq!(observer::over_udp(&mut fault, &site, "us-1", 30), [Seen::Served; 30]);
     fault.is_named(&site, "eu-1", "status", &["store_full (us-1)", "limits.max_swarms"]);
     let lookup = format!("lookup {}", hex::encode(info_hash(29)));

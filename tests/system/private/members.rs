@@ -81,6 +81,19 @@ fn peer_id(number: u32) -> String {
 
 #[test]
 #[ignore = "slow"]
+fn server_and_leechers_share_one_passkey() {
+    let site = start(&NODES[..1], 2, 1, &[]);
+    let server: SocketAddr = format!("{SHARED}:5000").parse().unwrap();
+    site.announce_as(2, SHARED, 1, &format!("&port=5000&event=started{}", peer_id(0)));
+    for number in 1..=10 {
+        let rest = format!("&port=6881&left=1&event=started{}", peer_id(number));
+        let peers = compact_peers(&site.announce_as(2, &format!("192.0.2.{number}"), 1, &rest));
+        assert!(peers.contains(&server) && peers.len() == number as usize, "leecher {number} got {peers:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn peer_belongs_to_its_user_on_every_node() {
     let mut site = start(&NODES, 4, 4, &[]);
     site.try_run("eu-1", "private user set 4 --access disabled", "").unwrap();
@@ -111,7 +124,7 @@ fn peer_belongs_to_its_user_on_every_node() {
         site.announce_as(3, SHARED, 3, &format!("&port={}{}", 7000 + number, peer_id(number)));
     }
     let flooded = site.ports(3);
-    assert_eq!(flooded, [5000, 7061, 7062, 7063], "three peers, and 64 records in all");
+    assert_eq!(flooded, [5000].into_iter().chain(7000..7064).collect::<Vec<_>>(), "a user has 64 records");
 
     site.announce_as(2, SHARED, 4, "&port=5000");
     site.announce_as(2, SHARED_IPV6, 4, "&port=5000");

@@ -1,0 +1,229 @@
+//! Keeps any user, host or prefix from dominating a reply.
+//!
+//! Each has a share of a tenth of the reply. Its further peers only take places that would otherwise stay empty. The
+//! random window that [`Peers::select`] copies nearly always respects the shares, so it is only checked. If it fails,
+//! the swarm is searched for other peers.
+
+use std::cell::RefCell;
+use std::ops::Range;
+
+use foldhash::HashMap;
+use tidings_protocol::LocalNetworks;
+
+use crate::hash::mix;
+use crate::holders::{Holder, Scope, host};
+use crate::large_swarm::start;
+use crate::peers::{MAX_SMALL, PeerSelection, Peers, eligible};
+use crate::record::{AddressFamily, Record};
+use crate::stamp::Role;
+
+/// The number of shares in a reply.
+pub(crate) const SHARES: usize = 10;
+/// Maximum records per class that a search skips: twice what one prefix can have in a swarm by default.
+const MAX_SEARCHED: usize = 4096;
+/// 2^64 divided by the golden ratio. Its multiples are spread evenly.
+const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
+
+thread_local! {
+    /// Reused, so that a search does not allocate.
+    static SCRATCH: RefCell<Scratch> = RefCell::default();
+}
+
+impl<F: AddressFamily> Peers<F> {
+    /// Like [`Peers::select`], but no holder gets more than its share while there are other peers.
+    pub(crate) fn select_fairly(&self, selection: &PeerSelection<F>, local: &LocalNetworks, out: &mut Vec<u8>) -> bool {
+        let begin = out.len();
+        let may_hide_live_peers = self.select(selection, out);
+        let want = selection.want;
+        let has_choice = want > 1 && self.records().len() > want && out.len() - begin == want * F::FAMILY.stride();
+        if has_choice && !self.is_fair(&out[begin..], share(want), local) {
+            out.truncate(begin);
+            SCRATCH.with_borrow_mut(|scratch| self.search(Search { selection, local, scratch, out, left: want }));
+        }
+        may_hide_live_peers
+    }
+
+    /// Whether a reply is certainly fair. It does not show users, so their replies are always searched.
+    fn is_fair(&self, reply: &[u8], share: usize, local: &LocalNetworks) -> bool {
+        if F::LAYOUT.has_user() {
+            return false;
+        }
+        let peers = reply.chunks_exact(F::FAMILY.stride());
+        // Among few addresses, as in a load test, some must exceed their share. It is enough that each has got its own.
+        let has_share =
+            |key: &F::Key| peers.clone().filter(|peer| peer.starts_with(F::address(key))).nth(share - 1).is_some();
+        if self.as_large().and_then(|large| large.few_addresses()).is_some_and(|keys| keys.iter().all(has_share)) {
+            return true;
+        }
+        // A host has no more peers than its prefix. A collision only causes a needless search.
+        let mut counters = [0u16; 256];
+        for key in peers.filter_map(F::key_from) {
+            let counter = &mut counters[(host::<F>(&key, local).prefix.wrapping_mul(GOLDEN) >> 56) as usize];
+            *counter += 1;
+            if usize::from(*counter) > share {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Selects from the same windows and with the same mix of classes as [`Peers::select`].
+    #[inline(never)]
+    fn search(&self, mut search: Search<'_, F>) {
+        let selection = search.selection;
+        let &PeerSelection { role, want, random, .. } = selection;
+        search.scratch.counts.clear();
+        search.scratch.surplus.clear();
+        let Some(large) = self.as_large() else {
+            let Some(first) = self.records().first() else { return };
+            let mut records = [*first; MAX_SMALL];
+            let mut count = 0;
+            for record in self.records() {
+                records[count] = *record;
+                count += usize::from(selection.admits(record) & eligible(role, record.role()));
+            }
+            let records = &records[..count];
+            search.take(&mut Walk::new(records, Class::Leechers, (random >> 32) as u32, want), want);
+            return search.fill([&[], records]);
+        };
+        let (leechers, uploaders) = large.live();
+        let uploaders = if role == Role::Leecher { uploaders } else { &[] };
+        let mut from_uploaders = Walk::new(uploaders, Class::Uploaders, (random >> 32) as u32, want);
+        search.take(&mut from_uploaders, want.div_ceil(2));
+        search.take(&mut Walk::new(leechers, Class::Leechers, random as u32, want), want);
+        search.take(&mut from_uploaders, want);
+        search.fill([uploaders, leechers]);
+    }
+}
+
+/// Returns the number of places that each holder may take in a reply of `want` peers.
+fn share(want: usize) -> usize {
+    (want / SHARES).max(1)
+}
+
+/// A group of records that is searched on its own. A small swarm has only one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Uploaders,
+    Leechers,
+}
+
+/// A peer beyond the share of a holder. The least ones fill a reply, so holders and classes take turns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Surplus {
+    /// The narrowest holder that has exceeded its share. Its neighbours in a wider one come first.
+    scope: Scope,
+    /// The number of earlier peers of that holder in the class.
+    rank: usize,
+    class: Class,
+    position: usize,
+}
+
+#[derive(Default)]
+struct Scratch {
+    /// The peers that each holder has had in each class.
+    counts: HashMap<Holder, [usize; 2]>,
+    surplus: Vec<Surplus>,
+}
+
+/// A reply under construction.
+struct Search<'a, F: AddressFamily> {
+    selection: &'a PeerSelection<F>,
+    local: &'a LocalNetworks,
+    scratch: &'a mut Scratch,
+    out: &'a mut Vec<u8>,
+    /// The number of empty places.
+    left: usize,
+}
+
+impl<F: AddressFamily> Search<'_, F> {
+    /// Appends up to `limit` peers that are within all their shares, and notes the others.
+    fn take(&mut self, walk: &mut Walk<'_, F>, limit: usize) {
+        let want = self.selection.want;
+        let class = walk.class;
+        let goal = self.left.saturating_sub(limit);
+        // A holder that could already fill the reply. Skipping its records without a lookup keeps a flood cheap.
+        let mut exhausted: Option<Holder> = None;
+        'records: while self.left > goal
+            && let Some(position) = walk.next_position()
+        {
+            let record = &walk.records[position];
+            if exhausted.is_some_and(|it| it.holds::<F>(&record.key, self.local)) || !self.selection.admits(record) {
+                continue;
+            }
+            for holder in Holder::all::<F>(&record.key, self.local) {
+                let counts = self.scratch.counts.entry(holder).or_default();
+                let rank = counts[class as usize];
+                counts[class as usize] += 1;
+                if rank >= want {
+                    exhausted = Some(holder);
+                    continue 'records;
+                }
+                if counts[0] + counts[1] > share(want) {
+                    self.scratch.surplus.push(Surplus { scope: holder.scope, rank, class, position });
+                    continue 'records;
+                }
+            }
+            self.out.extend_from_slice(F::compact(&record.key));
+            self.left -= 1;
+        }
+    }
+
+    /// Fills the empty places with surplus peers. `classes` has the records of each [`Class`].
+    fn fill(self, classes: [&[Record<F>]; 2]) {
+        let surplus = &mut self.scratch.surplus;
+        if (1..surplus.len()).contains(&self.left) {
+            surplus.select_nth_unstable(self.left);
+        }
+        for peer in surplus.iter().take(self.left) {
+            self.out.extend_from_slice(F::compact(&classes[peer.class as usize][peer.position].key));
+        }
+    }
+}
+
+/// Visits each record of a class once, up to a bound: first a random window, and then the rest in strides.
+///
+/// The records of a flood are adjacent. Reading on from the window would always find the same peers behind them.
+struct Walk<'a, F: AddressFamily> {
+    records: &'a [Record<F>],
+    class: Class,
+    /// Positions, which wrap around at the end of the class.
+    window: Range<usize>,
+    /// The number of records outside the window.
+    rest: usize,
+    /// The distance of the next record from the end of the window.
+    offset: usize,
+    /// Coprime to `rest`, so that no record is visited twice.
+    stride: usize,
+    strides_left: usize,
+}
+
+impl<'a, F: AddressFamily> Walk<'a, F> {
+    fn new(records: &'a [Record<F>], class: Class, random: u32, want: usize) -> Self {
+        let first = start(records.len(), random);
+        let window = first..first + want.min(records.len());
+        let rest = records.len() - window.len();
+        let offset = start(rest, mix(random.into()) as u32);
+        let golden = start(rest, (GOLDEN >> 32) as u32);
+        let stride = (golden..rest).find(|stride| gcd(*stride, rest) == 1).unwrap_or(0);
+        Self { records, class, window, rest, offset, stride, strides_left: rest.min(MAX_SEARCHED) }
+    }
+
+    fn next_position(&mut self) -> Option<usize> {
+        if let Some(position) = self.window.next() {
+            return Some(wrap(position, self.records.len()));
+        }
+        self.strides_left = self.strides_left.checked_sub(1)?;
+        self.offset = wrap(self.offset + self.stride, self.rest);
+        Some(wrap(self.window.end + self.offset, self.records.len()))
+    }
+}
+
+/// Returns `position % len` without a division. `position` must be less than twice `len`.
+fn wrap(position: usize, len: usize) -> usize {
+    position.checked_sub(len).unwrap_or(position)
+}
+
+fn gcd(one: usize, other: usize) -> usize {
+    if other == 0 { one } else { gcd(other, one % other) }
+}
