@@ -1,5 +1,6 @@
 //! Hybrid logical clocks, and the stamps that order the records of a peer.
 
+use std::cmp::Ordering;
 use std::time::Duration;
 
 /// Maximum wall-clock skew between two nodes.
@@ -31,7 +32,7 @@ pub enum Role {
 /// From the most significant bit: 44 bits of Unix milliseconds (until the year 2527), 14 bits of counter and 6 bits of
 /// state. Merging compares stamps numerically: the later time wins, and ties go to the greater state, whose top bit is
 /// "stopped". The order is total, so merging is commutative, associative and idempotent without writer ids.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug)]
 pub struct Stamp(u64);
 
 impl Stamp {
@@ -40,6 +41,9 @@ impl Stamp {
     const PARTIAL: u64 = 1 << 3;
     /// This peer's completion is already in the swarm's count.
     const COUNTED: u64 = 1 << 2;
+    /// The store's [filter](crate::PeerFilter) hides the peer. Records have no other room for this flag, but it is not
+    /// part of the version: it is neither compared nor encoded.
+    const HIDDEN: u64 = 1 << 1;
     /// The record is not replicated to other regions.
     const REGION_LOCAL: u64 = 1;
 
@@ -59,8 +63,9 @@ impl Stamp {
         HlcTime(self.0 >> STATE_BITS)
     }
 
+    /// Returns the role in replies and counts, which is [`Role::Stopped`] for a hidden peer.
     pub fn role(self) -> Role {
-        if self.0 & Self::STOPPED != 0 {
+        if self.0 & (Self::STOPPED | Self::HIDDEN) != 0 {
             Role::Stopped
         } else if self.0 & Self::SEEDER != 0 {
             Role::Seeder
@@ -69,6 +74,19 @@ impl Stamp {
         } else {
             Role::Leecher
         }
+    }
+
+    /// Returns the role that the peer has announced, even if it is hidden.
+    pub(crate) fn announced_role(self) -> Role {
+        self.with_hidden(false).role()
+    }
+
+    pub(crate) fn is_hidden(self) -> bool {
+        self.0 & Self::HIDDEN != 0
+    }
+
+    pub(crate) fn with_hidden(self, hidden: bool) -> Self {
+        Self(self.0 & !Self::HIDDEN | if hidden { Self::HIDDEN } else { 0 })
     }
 
     /// Whether this peer's completion is already counted.
@@ -88,12 +106,35 @@ impl Stamp {
 
     /// Returns the representation used in snapshots and RPC.
     pub fn to_bits(self) -> u64 {
-        self.0
+        self.with_hidden(false).0
     }
 
     /// Decodes the output of [`Stamp::to_bits`]. Every value is valid.
     pub fn from_bits(bits: u64) -> Self {
-        Self(bits)
+        Self(bits).with_hidden(false)
+    }
+}
+
+impl PartialEq for Stamp {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        self.to_bits() == other.to_bits()
+    }
+}
+
+impl Eq for Stamp {}
+
+impl PartialOrd for Stamp {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Stamp {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.to_bits().cmp(&other.to_bits())
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod allowances;
 mod expiry;
+mod filter;
 mod partitions;
 mod reachable;
 mod replicated;
@@ -18,6 +19,8 @@ use tidings_protocol::{Announce, Audience, Counts, Event, InfoHash};
 pub(crate) use self::allowances::MAX_USER_RECORDS;
 use self::allowances::NewPeer;
 use self::expiry::SweepCursor;
+use self::filter::Filtering;
+pub use self::filter::PeerFilter;
 use super::digest::Digest;
 use super::hash::KeyedHash;
 use super::index::Index;
@@ -82,6 +85,7 @@ pub struct Store<F: AddressFamily> {
     indexes: Box<[Index]>,
     totals: Totals,
     sweep: SweepCursor,
+    filtering: Filtering,
     keeps_all_stops: bool,
     keeps_in_region: bool,
 }
@@ -102,6 +106,7 @@ impl<F: AddressFamily> Store<F> {
             indexes,
             totals: Totals::default(),
             sweep: SweepCursor::default(),
+            filtering: Filtering::default(),
             keeps_all_stops: false,
             keeps_in_region: false,
         }
@@ -178,7 +183,8 @@ impl<F: AddressFamily> Store<F> {
             self.refresh(at, now);
         }
         let known = at.and_then(|at| self.swarms[at].peers.get(key, &self.hash));
-        let alive = known.filter(|record| !record.expired(now, self.ttl) && record.role() != Role::Stopped);
+        let alive =
+            known.filter(|record| !record.expired(now, self.ttl) && record.stamp.announced_role() != Role::Stopped);
         let is_noop = role == Role::Stopped && alive.is_none() && !self.keeps_all_stops;
         let is_superseded = known.is_some_and(|record| record.stamp.time() > time);
         let refused_by =
@@ -202,7 +208,7 @@ impl<F: AddressFamily> Store<F> {
         // aria2 1.36 with `--seed-time=0` reports a finished download only with `stopped`.
         let completes = announce.seeder
             && !counted
-            && alive.is_some_and(|old| old.role() != Role::Seeder)
+            && alive.is_some_and(|old| old.stamp.announced_role() != Role::Seeder)
             && !self.has_user_completed(at, key);
         // Partial seeds send `paused` with every announce (BEP 21), so that is a renewal too.
         let renews = matches!(announce.event, Event::None | Event::Paused);
@@ -357,6 +363,7 @@ impl<F: AddressFamily> Store<F> {
         known: Option<Record<F>>,
         record: Record<F>,
     ) -> usize {
+        let record = self.filtering.apply(&info_hash, known, record);
         let partition = self.partition(hash);
         if let Some(digest) = self.digests.get_mut(partition)
             && known.is_none_or(|known| known.stamp != record.stamp)

@@ -38,7 +38,8 @@ impl<F: AddressFamily> Store<F> {
         let has_effect = if is_stop { !was_known } else { stamp.is_some() };
         let Some(at) = at.filter(|_| F::LAYOUT.has_user() && has_effect) else { return Vec::new() };
 
-        let is_live = |record: &&Record<F>| record.role() != Role::Stopped && !record.expired(now, self.ttl);
+        let is_live =
+            |record: &&Record<F>| record.stamp.announced_role() != Role::Stopped && !record.expired(now, self.ttl);
         let others = self.records_of(at, key).filter(is_live).filter(|record| record.key != key);
         // Transmission 3 changes its peer ID, and a VPN changes the port.
         let is_same_peer = |record: &Record<F>| {

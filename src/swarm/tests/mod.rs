@@ -3,6 +3,7 @@
 mod bounds;
 mod digests;
 mod fairness;
+mod filter;
 mod hosts;
 mod merging;
 mod model;

@@ -298,6 +298,10 @@ mod tests {
         Record { stamp: Stamp::from_bits(stamp), seen: now.minus(age), key }
     }
 
+    fn encoded_stamp() -> impl Strategy<Value = u64> {
+        any::<u64>().prop_map(|bits| Stamp::from_bits(bits).to_bits())
+    }
+
     proptest! {
         #![proptest_config(crate::proptest_config())]
 
@@ -333,7 +337,7 @@ mod tests {
 
         #[test]
         fn batch_round_trips(
-            records in prop::collection::vec((0u8..3, any::<bool>(), any::<u64>(), 0u16..3_000, any::<u8>()), 0..60),
+            records in prop::collection::vec((0u8..3, any::<bool>(), encoded_stamp(), 0u16..3_000, any::<u8>()), 0..60),
         ) {
             let (now, mut batch) = (Second::new(70_000), RecordBatch::default());
             for (swarm, v6, stamp, age, key) in &records {
