@@ -119,7 +119,8 @@ impl Node {
         let core = Core::new(&settings, key, identity.as_ref().map(|identity| &identity.me), clock, traces);
         tracing::debug!(event = "core_built", partitions = settings.cluster.partitions, "core built");
 
-        let access = Arc::new(Access::new(files.lists, &settings, rand::random(), core.common.emergency.clone()));
+        let access = Access::new(files.lists, &settings, rand::random(), core.common.emergency.clone());
+        let access = Arc::new(access.with_bans(core.common.bans.clone()));
         let tables = retry.attempt(async || open_tables(&settings, &access, &core)).await?;
         let private = retry.attempt(async || private::open(&settings, &core, &tables, key).await).await?;
         let frontends = Frontends::new(&settings, &core, &files.secret, access, private.clone(), files.tls.clone())?;

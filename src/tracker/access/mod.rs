@@ -3,6 +3,7 @@
 //! Every client request passes [`Admission`] on the node that receives it. Forwarded requests are not rechecked.
 
 mod admission;
+mod bans;
 mod client_stats;
 mod emergency;
 mod info_hashes;
@@ -22,6 +23,8 @@ use std::sync::Arc;
 pub use admission::Admission;
 pub(crate) use admission::RawAnnounce;
 use arc_swap::{ArcSwap, Guard};
+pub(crate) use bans::BanList;
+pub use bans::Bans;
 pub(crate) use client_stats::ClientStats;
 pub use emergency::Emergency;
 pub use interval::Freshness;
@@ -44,6 +47,7 @@ pub use torrents::TorrentList;
 pub struct Access {
     lists: ArcSwap<AccessLists>,
     changed: watch::Sender<()>,
+    bans: Arc<Bans>,
     /// Includes the node's listen addresses, so that neither a flood nor a blocklist that covers the data centre can
     /// fail its readiness checks.
     exempt: Networks,
@@ -170,12 +174,23 @@ impl Access {
         Self {
             lists: ArcSwap::from_pointee(lists),
             changed: watch::Sender::new(()),
+            bans: Arc::default(),
             exempt,
             local: LocalNetworks::new(announce.local_networks.iter().copied()),
             rates: RateLimits::new(rate_limit, seed),
             emergency,
             stats: ClientStats::new(rand::random),
         }
+    }
+
+    /// Keeps the blocked networks in `bans` up to date.
+    pub fn with_bans(self, bans: Arc<Bans>) -> Self {
+        bans.update_networks(&self.lists, &self.exempt);
+        Self { bans, ..self }
+    }
+
+    pub(crate) fn bans(&self) -> &Arc<Bans> {
+        &self.bans
     }
 
     /// Borrows the current lists. Hold the guard only briefly.
@@ -193,7 +208,7 @@ impl Access {
     pub fn replace(&self, files: FileLists) {
         let files = Arc::new(files);
         self.lists.rcu(|lists| AccessLists { files: files.clone(), replicated: lists.replicated.clone() });
-        self.changed.send_replace(());
+        self.publish_change();
     }
 
     /// Updates the cluster-wide lists atomically. `update` is retried if another thread gets in between.
@@ -203,6 +218,11 @@ impl Access {
             update(Arc::make_mut(&mut lists.replicated));
             lists
         });
+        self.publish_change();
+    }
+
+    fn publish_change(&self) {
+        self.bans.update_networks(&self.lists, &self.exempt);
         self.changed.send_replace(());
     }
 

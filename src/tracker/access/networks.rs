@@ -2,16 +2,17 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
+use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Subnets, Ipv6Subnets};
 
 use super::list_file::{ListError, read_list};
 
-/// A set of IP addresses, stored as sorted, disjoint, non-adjacent ranges.
+/// A set of IP addresses, stored as sorted, disjoint, non-adjacent ranges. Clones share their data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Networks {
-    v4: Vec<(u32, u32)>,
-    v6: Vec<(u128, u128)>,
+    v4: Arc<[(u32, u32)]>,
+    v6: Arc<[(u128, u128)]>,
 }
 
 /// The first and the last address of a range.
@@ -29,18 +30,19 @@ impl Networks {
     }
 
     fn from_ranges(ranges: impl IntoIterator<Item = AddrRange>) -> Self {
-        let mut all = Self::default();
+        let mut v4: Vec<(u32, u32)> = Vec::new();
+        let mut v6: Vec<(u128, u128)> = Vec::new();
         for range in ranges {
             match range {
-                (IpAddr::V4(first), IpAddr::V4(last)) => all.v4.push((first.into(), last.into())),
-                (IpAddr::V6(first), IpAddr::V6(last)) => all.v6.push((first.into(), last.into())),
+                (IpAddr::V4(first), IpAddr::V4(last)) => v4.push((first.into(), last.into())),
+                (IpAddr::V6(first), IpAddr::V6(last)) => v6.push((first.into(), last.into())),
                 // The parsers reject mixed-family ranges.
                 _ => {}
             }
         }
-        merge(&mut all.v4, |end| end.checked_add(1));
-        merge(&mut all.v6, |end| end.checked_add(1));
-        all
+        merge(&mut v4, |end| end.checked_add(1));
+        merge(&mut v6, |end| end.checked_add(1));
+        Self { v4: v4.into(), v6: v6.into() }
     }
 
     /// Whether the set contains `ip`, which must be canonical.
@@ -107,7 +109,6 @@ fn merge<T: Copy + Ord>(ranges: &mut Vec<(T, T)>, after: impl Fn(T) -> Option<T>
         }
         touches
     });
-    ranges.shrink_to_fit();
 }
 
 /// A parsed blocklist line.

@@ -35,7 +35,7 @@ impl ReplicatedLists {
 }
 
 /// A set of possibly nested networks, with address lookups and incremental updates.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct NetworkIndex {
     /// Host bits are zero, so each network is directly followed by its subnets.
     entries: RowMap<IpNet, ()>,

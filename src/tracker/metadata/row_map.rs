@@ -21,6 +21,14 @@ impl<K, V> Default for RowMap<K, V> {
     }
 }
 
+impl<K: Eq, V: Eq> PartialEq for RowMap<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        // Comparing the chunks first skips those that are shared.
+        self.chunks == other.chunks
+            || self.chunks.iter().flat_map(|chunk| chunk.iter()).eq(other.chunks.iter().flat_map(|chunk| chunk.iter()))
+    }
+}
+
 impl<K: Clone + Ord, V: Clone> RowMap<K, V> {
     #[inline]
     pub fn is_empty(&self) -> bool {

@@ -1,6 +1,8 @@
 //! Cache of remote announce replies, served when no holder is reachable.
 
+use std::net::IpAddr;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -8,9 +10,14 @@ use std::time::Duration;
 use lru::LruCache;
 use parking_lot::Mutex;
 use tidings_protocol::{Audience, Counts, Family};
+use tidings_swarm::PeerFilter;
+
+use crate::access::Bans;
 
 /// Minimum age before an entry is replaced. Avoids rewriting popular swarms many times per second.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Time that other nodes get to hide the peers of a banned user.
+const BAN_DELAY: Duration = Duration::from_secs(10);
 
 const AUDIENCES: [Audience; 2] = [Audience::Local, Audience::Internet];
 
@@ -19,6 +26,8 @@ pub struct StaleCache {
     /// Ordered by insertion; reads do not promote an entry.
     entries: Option<Mutex<LruCache<Key, Entry>>>,
     ttl: Duration,
+    bans: Arc<Bans>,
+    last_ban: Mutex<LastBan>,
     /// Cache hits since node startup.
     pub served: AtomicU64,
 }
@@ -44,21 +53,42 @@ struct Entry {
     peers: Box<[u8]>,
 }
 
+/// The latest ban of a user that the cache has noticed.
+#[derive(Default)]
+struct LastBan {
+    generation: u64,
+    /// The uptime from which replies are free of that user's peers.
+    effective_at: Duration,
+}
+
 impl StaleCache {
     /// Creates a cache of up to `swarms` entries that expire after `ttl`, the peer TTL. Zero disables the cache.
-    pub fn new(swarms: usize, ttl: Duration) -> Self {
+    pub fn new(swarms: usize, ttl: Duration, bans: Arc<Bans>) -> Self {
         let entries = NonZeroUsize::new(swarms).map(|swarms| {
             // Allocate lazily, since most nodes never fill the cache.
             let mut entries = LruCache::unbounded();
             entries.resize(swarms);
             Mutex::new(entries)
         });
-        Self { entries, ttl, served: AtomicU64::new(0) }
+        Self { entries, ttl, bans, last_ban: Mutex::default(), served: AtomicU64::new(0) }
+    }
+
+    /// Returns the time of the oldest entry that may be served. Replies do not name users, so a ban outdates them all.
+    fn valid_from(&self, now: Duration) -> Duration {
+        let mut last_ban = self.last_ban.lock();
+        let generation = self.bans.list().user_generation;
+        if generation != last_ban.generation {
+            *last_ban = LastBan { generation, effective_at: now + BAN_DELAY };
+        }
+        last_ban.effective_at.max(now.saturating_sub(self.ttl))
     }
 
     /// Stores the replies of a batch.
     pub fn put(&self, mut replies: Vec<SwarmReply<'_>>, now: Duration) {
         let Some(entries) = &self.entries else { return };
+        if now < self.valid_from(now) {
+            return;
+        }
         let mut entries = entries.lock();
         let is_fresh = |entry: &Entry| now.saturating_sub(entry.at) < REFRESH_INTERVAL;
         // Look up all entries first, so that CPU cache misses overlap. Empty peer lists are not worth caching.
@@ -84,11 +114,11 @@ impl StaleCache {
         let entries = self.entries.as_ref()?.lock();
         let cached = AUDIENCES.into_iter().filter_map(|audience| entries.peek(&(hash, family, audience)));
         let entry = cached.max_by_key(|entry| entry.at)?;
-        (now.saturating_sub(entry.at) <= self.ttl).then_some(entry.counts)
+        (entry.at >= self.valid_from(now)).then_some(entry.counts)
     }
 
-    /// Returns a swarm's cached counts, and up to `num_want` peers in compact form. They come from a reply to the
-    /// other audience if there is none to this one.
+    /// Returns a swarm's cached counts, and up to `num_want` unblocked peers in compact form. They come from a reply
+    /// to the other audience if there is none to this one.
     pub fn get(
         &self,
         hash: u64,
@@ -98,18 +128,32 @@ impl StaleCache {
         now: Duration,
     ) -> Option<(Counts, Vec<u8>)> {
         let entries = self.entries.as_ref()?.lock();
-        let find =
-            |audience| entries.peek(&(hash, family, audience)).filter(|entry| now.saturating_sub(entry.at) <= self.ttl);
+        let valid_from = self.valid_from(now);
+        let find = |audience| entries.peek(&(hash, family, audience)).filter(|entry| entry.at >= valid_from);
         let entry = find(audience).or_else(|| AUDIENCES.into_iter().find_map(find))?;
-        let bytes = entry.peers.len().min(usize::from(num_want) * family.stride());
+        let bans = self.bans.list();
+        let is_allowed = |peer: &&[u8]| address(peer, family).is_some_and(|ip| !bans.hides(ip, None));
+        let peers = entry.peers.chunks(family.stride()).filter(is_allowed).take(num_want.into());
         self.served.fetch_add(1, Relaxed);
-        Some((entry.counts, entry.peers[..bytes].to_vec()))
+        Some((entry.counts, peers.flatten().copied().collect()))
+    }
+}
+
+/// Returns the address of a peer in compact form.
+fn address(peer: &[u8], family: Family) -> Option<IpAddr> {
+    match family {
+        Family::V4 => peer.first_chunk::<4>().copied().map(IpAddr::from),
+        Family::V6 => peer.first_chunk::<16>().copied().map(IpAddr::from),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ipnet::IpNet;
+    use tidings_config::Settings;
+
     use super::*;
+    use crate::access::{Access, Emergency, FileLists};
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -119,7 +163,7 @@ mod tests {
 
     #[test]
     fn keeps_last_reply_until_ttl() {
-        let cache = StaleCache::new(2, 60 * SECOND);
+        let cache = StaleCache::new(2, 60 * SECOND, Arc::default());
         let counts = Counts { seeders: 1, ..Counts::default() };
         cache.put(reply(1, counts, &[1; 12]), SECOND);
         assert_eq!(cache.get(1, Family::V4, Audience::Local, 50, 61 * SECOND), Some((counts, vec![1; 12])));
@@ -138,7 +182,7 @@ mod tests {
 
     #[test]
     fn prefers_a_reply_to_the_same_audience() {
-        let cache = StaleCache::new(2, 60 * SECOND);
+        let cache = StaleCache::new(2, 60 * SECOND, Arc::default());
         let peers = |audience| cache.get(1, Family::V4, audience, 50, 5 * SECOND).unwrap().1;
         cache.put(reply(1, Counts::default(), &[10; 6]), SECOND);
         assert_eq!(peers(Audience::Internet), [10; 6]);
@@ -152,13 +196,33 @@ mod tests {
     }
 
     #[test]
+    fn serves_no_blocked_host_or_banned_user() {
+        let settings = Settings::default();
+        let access = Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings)));
+        let cache = StaleCache::new(2, 60 * SECOND, access.bans().clone());
+        let put = |second| cache.put(reply(1, Counts::default(), &[[1; 6], [2; 6]].concat()), second * SECOND);
+        let get = |second| cache.get(1, Family::V4, Audience::Local, 1, second * SECOND).map(|(_, peers)| peers);
+        put(1u32);
+        let blocked = ["1.1.1.1/32".parse::<IpNet>().unwrap()].into_iter().collect();
+        access.replace(FileLists { blocked, ..FileLists::default() });
+        assert_eq!(get(1u32), Some(vec![2; 6]));
+
+        access.bans().set_users(vec![7]);
+        put(3);
+        assert_eq!(get(13), None, "the holder may not have heard of the ban");
+        put(13);
+        access.bans().set_users(Vec::new());
+        assert_eq!(get(13), Some(vec![2; 6]));
+    }
+
+    #[test]
     fn respects_capacity_including_zero() {
-        let cache = StaleCache::new(2, SECOND);
+        let cache = StaleCache::new(2, SECOND, Arc::default());
         (0..3).for_each(|hash| cache.put(reply(hash, Counts::default(), &[0; 6]), SECOND));
         let held: Vec<_> =
             (0..3).filter(|hash| cache.get(*hash, Family::V4, Audience::Local, 1, SECOND).is_some()).collect();
         assert_eq!(held, [1, 2]);
-        let off = StaleCache::new(0, SECOND);
+        let off = StaleCache::new(0, SECOND, Arc::default());
         off.put(reply(0, Counts::default(), &[0; 6]), SECOND);
         assert_eq!(off.get(0, Family::V4, Audience::Local, 1, SECOND), None);
     }

@@ -107,7 +107,7 @@ fn router(routes: Routes) -> Router {
         incarnation: 1,
         routes: Arc::new(ArcSwap::from_pointee(routes)),
         request_timeout: TEST_TIMEOUT,
-        stale: StaleCache::new(1, TEST_TIMEOUT),
+        stale: StaleCache::new(1, TEST_TIMEOUT, Arc::default()),
         emergency: Arc::new(Emergency::new(&Settings::default())),
         clock: clock.clone(),
         traces: Traces::off(),

@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 use tidings_accounting::{AccountId, Factors};
 
+use super::banned_users::BannedUsers;
 pub use super::user::{Adjustment, Passkey, User, UserIndex};
+use crate::access::Bans;
 use crate::metadata::{Index, Metadata, MetadataError, RowMap, Schema, Table};
 
 /// The first half of a passkey's SHA-256. Passkeys themselves are not stored.
@@ -189,11 +191,13 @@ pub struct Directory {
 }
 
 impl Directory {
-    pub(super) fn open(metadata: &mut Metadata) -> Result<Self, MetadataError> {
+    pub(super) fn open(metadata: &mut Metadata, bans: &Arc<Bans>) -> Result<Self, MetadataError> {
+        let for_users = Arc::new(BannedUsers::new(bans.clone()));
+        let for_groups = for_users.clone();
         Ok(Self {
-            users: metadata.open_table(|_| {})?,
+            users: metadata.open_table::<Users>(move |users| for_users.set_users(users.index()))?,
             torrents: metadata.open_table(|_| {})?,
-            groups: metadata.open_table(|_| {})?,
+            groups: metadata.open_table::<Groups>(move |groups| for_groups.set_groups(groups.index()))?,
             freeleech: metadata.open_table(|_| {})?,
             site_factors: metadata.open_table(|_| {})?,
             banned_clients: metadata.open_table(|_| {})?,

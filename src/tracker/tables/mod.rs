@@ -1,6 +1,7 @@
 //! The node's [metadata](crate::metadata) tables: their schemas, and their effects on the running node.
 
 pub mod acl;
+mod banned_users;
 mod certificate;
 pub mod directory;
 mod emergency;
@@ -68,7 +69,7 @@ impl Tables {
             certificate: metadata.open_table(|_| {})?,
             plans: PlanTable::open(&mut metadata, clock.clone())?,
             roster: Roster::open(&mut metadata)?,
-            directory: is_private.then(|| Directory::open(&mut metadata)).transpose()?,
+            directory: is_private.then(|| Directory::open(&mut metadata, access.bans())).transpose()?,
             metadata: Arc::new(metadata),
         })
     }

@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
-use tidings_api::{AclAction, AclName, AclRequest};
+use tidings_accounting::Factors;
+use tidings_api::{AclAction, AclName, AclRequest, UserAccess};
 use tidings_config::Settings;
 use tidings_protocol::InfoHash;
-use tidings_swarm::MAX_SKEW;
+use tidings_swarm::{MAX_SKEW, PeerFilter};
 
 use super::acl::normalize_entry;
+use super::directory::{Group, User};
 use super::plans::{MAX_PLANS_PER_YEAR, YEAR_MILLIS};
 use super::*;
 use crate::access::{Emergency, FileLists};
+use crate::metadata::Mutation;
 use crate::metadata::tests::{START, WallClock, audit};
 
 fn open(dir: Option<&Path>, clock: Arc<dyn Clock>) -> (Tables, Arc<Access>) {
@@ -96,4 +99,74 @@ fn plan_quota_recovers_without_losing_plans() {
     clock.advance(YEAR_MILLIS + 1);
     publish(MAX_PLANS_PER_YEAR).unwrap();
     assert!(tables.plans.list().iter().map(|plan| plan.text.parse::<usize>().unwrap()).eq(0..=MAX_PLANS_PER_YEAR));
+}
+
+#[test]
+fn bans_follow_blocked_networks_but_no_other_list() {
+    let (tables, access) = open(None, WallClock::at(START));
+    let change = |list, action, entry: &str| {
+        let request = AclRequest {
+            action,
+            entries: vec![entry.into()],
+            author: "ann".into(),
+            reason: "abuse".into(),
+            dry_run: false,
+            replacement: None,
+        };
+        tables.acls.get(list).update(request).unwrap();
+    };
+    let load_file = || {
+        let blocked = ["2001:db8::/32".parse::<ipnet::IpNet>().unwrap()].into_iter().collect();
+        access.replace(FileLists { blocked, ..FileLists::default() });
+    };
+    let hidden =
+        || ["203.0.113.1", "2001:db8::1", "127.0.0.1"].map(|ip| access.bans().list().hides(ip.parse().unwrap(), None));
+
+    change(AclName::BlockedNetworks, AclAction::Add, "0.0.0.0/0");
+    load_file();
+    assert_eq!(hidden(), [true, true, false], "loopback is exempt");
+
+    let before = Arc::clone(&access.bans().list());
+    change(AclName::DeniedTorrents, AclAction::Add, &"01".repeat(20));
+    load_file();
+    assert!(Arc::ptr_eq(&before, &access.bans().list()), "owners would check all peers again");
+
+    change(AclName::BlockedNetworks, AclAction::Remove, "0.0.0.0/0");
+    assert_eq!(hidden(), [false, true, false]);
+}
+
+#[test]
+fn only_rows_ban_users_and_other_edits_change_no_bans() {
+    let (_, access) = open(None, WallClock::at(START));
+    let clock: Arc<dyn Clock> = WallClock::at(START);
+    let directory = Tables::open(None, &access, &clock, 1, true).unwrap().directory.unwrap();
+    let put_users = |rows| directory.users.write(Mutation::Put(rows), audit()).unwrap();
+    let put_group = |id, is_disabled| {
+        let group = Group { is_disabled, factors: Factors::default(), download_slots: None };
+        directory.groups.write(Mutation::Put(vec![(id, group)]), audit()).unwrap();
+    };
+    let member = |group| User { group: Some(group), ..User::default() };
+    let is_hidden = |user: &u32| access.bans().list().hides([127, 0, 0, 1].into(), Some(*user));
+    let banned = || (0..10).filter(is_hidden).collect::<Vec<_>>();
+
+    put_group(1, false);
+    put_users(vec![
+        (1, member(1)),
+        (2, User { access: UserAccess::SeedOnly, ..member(1) }),
+        (3, User { access: UserAccess::Disabled, ..member(1) }),
+        (4, User::removed()),
+        (5, member(2)),
+        (6, member(3)),
+    ]);
+    assert_eq!(banned(), [3, 4], "groups 2 and 3 have not arrived");
+    put_group(2, true);
+    assert_eq!(banned(), [3, 4, 5]);
+
+    let before = Arc::clone(&access.bans().list());
+    put_users(vec![(1, User { name: "ann".into(), ..member(3) }), (5, User { name: "bob".into(), ..member(2) })]);
+    put_group(3, false);
+    assert!(Arc::ptr_eq(&before, &access.bans().list()), "owners would check all peers again");
+
+    put_users(vec![(1, member(2)), (3, member(1)), (4, member(1)), (5, member(1))]);
+    assert_eq!(banned(), [1]);
 }

@@ -77,6 +77,13 @@ enum Level {
 }
 
 impl User {
+    /// Returns the row for a user whom a site has deleted.
+    pub fn removed() -> Self {
+        let mut user = Self::default();
+        user.remove();
+        user
+    }
+
     /// Whether the user has been deleted. The row stays, without the name and the passkeys.
     pub fn is_removed(&self) -> bool {
         self.level() == Some(Level::Removed)
@@ -200,6 +207,10 @@ pub struct UserIndex {
     /// Without removed users.
     pub by_id: RowMap<u32, Arc<User>>,
     removed: RowMap<u32, Arc<User>>,
+    /// Without removed users, and regardless of groups.
+    disabled: RowMap<u32, ()>,
+    /// The ID of each group, with that of each member.
+    by_group: RowMap<(u32, u32), ()>,
     by_passkey: RowMap<(PasskeyDigest, u32), (Option<u64>, Arc<User>)>,
     /// The hash of each name, with the user's ID.
     by_name: RowMap<(u64, u32), ()>,
@@ -235,6 +246,17 @@ impl UserIndex {
         self.duplicate_names.iter().map(|(name, ())| name.as_str())
     }
 
+    /// Returns the IDs of the users whose own row disables or removes them.
+    pub(super) fn disabled(&self) -> impl Iterator<Item = u32> {
+        self.disabled.iter().map(|(id, ())| *id).chain(self.removed.iter().map(|(id, _)| *id))
+    }
+
+    /// Returns the IDs of a group's users.
+    pub(super) fn members(&self, group: u32) -> impl Iterator<Item = u32> {
+        let rows = self.by_group.seek(move |(other, _)| *other < group);
+        rows.map_while(move |((other, id), ())| (*other == group).then_some(*id))
+    }
+
     fn remove(&mut self, id: u32) {
         self.removed.remove(&id);
         let Some(user) = self.by_id.get(&id).cloned() else { return };
@@ -242,6 +264,10 @@ impl UserIndex {
             self.by_passkey.remove(&(passkey.digest, id));
         }
         self.by_id.remove(&id);
+        self.disabled.remove(&id);
+        if let Some(group) = user.group {
+            self.by_group.remove(&(group, id));
+        }
         self.by_name.remove(&(name_hash(&user.name), id));
         if self.find_name(&user.name).len() < 2 {
             self.duplicate_names.remove(&user.name);
@@ -272,6 +298,12 @@ impl Index<u32, User> for UserIndex {
             }
             if !user.name.is_empty() {
                 self.by_name.insert((name_hash(&user.name), id), ());
+            }
+            if user.access == UserAccess::Disabled {
+                self.disabled.insert(id, ());
+            }
+            if let Some(group) = user.group {
+                self.by_group.insert((group, id), ());
             }
             self.by_id.insert(id, user);
         }

@@ -74,6 +74,7 @@ fn arm(node: &Node, rule: Refusal, succeed: impl Fn()) {
         Refusal::BlockedNetwork => {
             let blocked = [IpNet::new_assert(CLIENT_IP.into(), 32)].into_iter().collect();
             access.replace(FileLists { blocked, ..FileLists::default() });
+            wait_until("the host's peers are hidden", || leechers(node) == 0);
         }
         Refusal::DeniedTorrent => {
             let torrents = TorrentList::Deny([InfoHash(HASH)].into_iter().collect());

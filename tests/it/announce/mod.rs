@@ -1,6 +1,7 @@
 //! End-to-end, byte-level tests of a single node over real sockets, including the traps in `docs/reference/traps.md`.
 
 mod admission;
+mod blocking;
 mod fair_share;
 mod faults;
 mod lifecycle;

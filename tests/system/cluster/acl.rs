@@ -10,7 +10,7 @@ use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network};
-use tidings_testkit::wait::wait_until;
+use tidings_testkit::wait::{assert_converges, wait_until};
 
 pub fn data_dir(cluster: &Cluster, node: &str) -> PathBuf {
     cluster.dir.path().join(format!("{node}-data"))
@@ -106,4 +106,59 @@ fn changes_survive_network_partitions_and_restarts() {
     }
     assert!(run_acl(&cluster, "ap-2", &["history", "denied-torrents"]).contains("notice 4711"));
     figures.assert_passed();
+}
+
+#[test]
+#[ignore = "slow"]
+fn blocked_host_leaves_the_replies_of_all_nodes() {
+    const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
+    const BLOCKED: &str = "203.0.113.1";
+    const HONEST: &str = "198.51.100.1";
+    const OBSERVER: &str = "192.0.2.1";
+    const SWARMS: [[u8; 20]; 4] = [[1; 20], [2; 20], [3; 20], [4; 20]];
+
+    let mut cluster = Cluster::new(Network::loopback(), &["announce.trusted_proxies=['127.0.0.0/8']"]);
+    let launch = |cluster: &mut Cluster, node: &str| {
+        let data_dir = format!("node.data_dir=\"{}\"", data_dir(cluster, node).display());
+        cluster.start_node_with(node, &[data_dir]);
+    };
+    for node in NODES {
+        launch(&mut cluster, node);
+    }
+    cluster.wait_ready();
+    let announce = |cluster: &Cluster, node: &str, client: &str, swarm: &[u8; 20]| {
+        let header = format!("x-forwarded-for: {client}\r\n");
+        http::get_with(cluster.announce(node), &http::announce_target(swarm, 7000, ""), &header)
+    };
+    let expect_peers = |cluster: &Cluster, node: &str, expected: &[&str]| {
+        for swarm in &SWARMS {
+            assert_converges(&format!("the peers at {node}"), expected.join(" "), || {
+                let peers = http::compact_peers(&announce(cluster, node, OBSERVER, swarm));
+                let mut addresses: Vec<_> = peers.iter().map(|peer| peer.ip().to_string()).collect();
+                addresses.sort();
+                addresses.join(" ")
+            });
+        }
+    };
+    for swarm in &SWARMS {
+        announce(&cluster, "eu-1", BLOCKED, swarm);
+        announce(&cluster, "us-1", HONEST, swarm);
+    }
+    for node in NODES {
+        expect_peers(&cluster, node, &[HONEST, BLOCKED]);
+    }
+
+    // One node misses the block, and gets the peers back from its snapshot or from the others.
+    cluster.signal("us-1", Signal::KILL);
+    run_acl(&cluster, "eu-2", &["add", "blocked-networks", BLOCKED, "--reason", "abuse", "--by", "ann"]);
+    expect_peers(&cluster, "eu-1", &[HONEST]);
+    expect_peers(&cluster, "eu-2", &[HONEST]);
+    launch(&mut cluster, "us-1");
+    cluster.wait_ready();
+    expect_peers(&cluster, "us-1", &[HONEST]);
+
+    run_acl(&cluster, "eu-1", &["remove", "blocked-networks", BLOCKED, "--reason", "resolved", "--by", "ann"]);
+    for node in NODES {
+        expect_peers(&cluster, node, &[HONEST, BLOCKED]);
+    }
 }

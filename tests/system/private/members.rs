@@ -94,6 +94,38 @@ fn server_and_leechers_share_one_passkey() {
 
 #[test]
 #[ignore = "slow"]
+fn banned_seeder_leaves_the_replies_of_all_nodes() {
+    let mut site = start(&NODES, 4, 1, &[]);
+    for user in 2..=4 {
+        site.announce_as(user, &format!("203.0.113.{user}"), 1, &format!("&port={}", 5000 + user));
+    }
+    let expect_ports = |site: &Site, node: &str, expected: &[u16]| {
+        let ports = || site.peers(node, 1).iter().map(SocketAddr::port).collect::<Vec<_>>();
+        assert_converges(&format!("the seeders at {node}"), expected.to_vec(), ports);
+    };
+    expect_ports(&site, "eu-2", &[5002, 5003, 5004]);
+
+    site.try_run("eu-2", "private user set 2 --access disabled", "").unwrap();
+    site.try_run("eu-2", "private user remove 3", "").unwrap();
+    for node in NODES {
+        expect_ports(&site, node, &[5004]);
+    }
+    // Each node's own copy, also after a restart.
+    for (lost, other) in [("eu-2", "eu-1"), ("eu-1", "eu-2")] {
+        site.signal(lost, Signal::KILL);
+        expect_ports(&site, other, &[5004]);
+        site.launch(lost, &[]);
+        site.wait_ready();
+    }
+
+    site.try_run("eu-1", "private user set 2 --access full", "").unwrap();
+    for node in NODES {
+        expect_ports(&site, node, &[5002, 5004]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn peer_belongs_to_its_user_on_every_node() {
     let mut site = start(&NODES, 4, 4, &[]);
     site.try_run("eu-1", "private user set 4 --access disabled", "").unwrap();

@@ -23,6 +23,7 @@ use tokio::sync::oneshot;
 use super::backlog::Backlog;
 use super::clock_history::ClockHistory;
 use super::handle::OwnerStatus;
+use super::hiding::{self, Hiding};
 use super::message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage, RemoteBatch};
 use super::partitions::Partitions;
 use super::reply::{PendingAcks, ReplyContext, ReplyData, ReplyWriter, trace_slow};
@@ -30,7 +31,7 @@ use super::supervisor::OwnerThread;
 use super::sweep::Sweep;
 use super::torrent_count::TorrentCount;
 use super::webrtc::{WebRtcRequest, WebRtcSwarms};
-use crate::access::{Emergency, Freshness};
+use crate::access::{Bans, Emergency, Freshness};
 use crate::net::outbox::Outbox;
 use crate::outcomes::{Outcomes, served_from};
 use crate::partition::replication::{Cause, CrossRegion, RecordChange, Replication};
@@ -44,6 +45,8 @@ pub struct OwnerContext {
     pub partitions: PartitionCount,
     /// Source of the current announce interval and peer TTL.
     pub emergency: Arc<Emergency>,
+    /// Whose peers to hide.
+    pub bans: Arc<Bans>,
     /// Data residency policy for peers that announce in this region.
     pub replicate: Replicate,
     /// Node-wide swarm and peer limits.
@@ -85,6 +88,7 @@ pub struct OwnerState {
     backlog: Backlog,
     clock_history: ClockHistory,
     sweep: Sweep,
+    hiding: Hiding,
     torrents: TorrentCount,
 }
 
@@ -121,6 +125,7 @@ impl Actor for Owner {
         if !state.sweep.ages_are_exact(now) {
             state.discard_all(now);
         }
+        state.hiding.follow(&state.common.bans, &mut state.partitions);
         match message {
             OwnerMessage::Announces(batch) => {
                 state.handle_announces(batch, outbox, now);
@@ -191,6 +196,7 @@ impl OwnerState {
             backlog: Backlog::default(),
             clock_history: ClockHistory::default(),
             sweep,
+            hiding: Hiding::default(),
             torrents: TorrentCount::default(),
         })
     }
@@ -227,10 +233,11 @@ impl OwnerState {
         }
         self.partitions.set_peer_ttl(self.common.emergency.peer_ttl(now.uptime));
         self.sweep.tick(&mut self.partitions, now);
+        let is_filtered = hiding::advance(&mut self.partitions);
         self.webrtc.expire(now.uptime);
         self.status.torrents.store(self.torrents.get(&self.partitions, now.uptime), Relaxed);
-        // Expiry and the replay of a backlog advance by the tick.
-        if self.has_unpublished_totals() || self.backlog.is_pending() {
+        // Expiry, the replay of a backlog and hiding advance by the tick.
+        if self.has_unpublished_totals() || self.backlog.is_pending() || !is_filtered {
             event_loop.mark_busy();
         }
         *self.status.totals.lock() = self.partitions.totals();

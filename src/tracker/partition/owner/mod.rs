@@ -5,6 +5,7 @@ mod backlog;
 mod clock_history;
 mod deltas;
 mod handle;
+mod hiding;
 mod message;
 mod partitions;
 mod reply;

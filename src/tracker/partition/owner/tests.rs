@@ -45,6 +45,7 @@ pub(super) fn context(clock: Arc<TestClock>) -> Arc<OwnerContext> {
         hash,
         partitions: PARTITIONS,
         emergency: Arc::new(Emergency::new(&settings)),
+        bans: Arc::default(),
         replicate: settings.cluster.replicate,
         quota: Arc::new(Quota::new(usize::MAX, usize::MAX, usize::MAX)),
         clock: clock.clone(),

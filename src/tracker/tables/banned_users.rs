@@ -1,0 +1,48 @@
+//! Derives the banned users from the tables of users and groups.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::directory::{Group, UserIndex};
+use crate::access::Bans;
+use crate::metadata::RowMap;
+
+/// Keeps [`Bans`] up to date. Only a row bans a user: one that is missing may not have arrived yet.
+pub(super) struct BannedUsers {
+    bans: Arc<Bans>,
+    /// The tables have separate writers.
+    rows: Mutex<Rows>,
+}
+
+#[derive(Default)]
+struct Rows {
+    users: UserIndex,
+    groups: RowMap<u32, Group>,
+}
+
+impl BannedUsers {
+    pub(super) fn new(bans: Arc<Bans>) -> Self {
+        Self { bans, rows: Mutex::default() }
+    }
+
+    pub(super) fn set_users(&self, users: &UserIndex) {
+        let mut rows = self.rows.lock();
+        rows.users = users.clone();
+        self.bans.set_users(rows.banned());
+    }
+
+    pub(super) fn set_groups(&self, groups: &RowMap<u32, Group>) {
+        let mut rows = self.rows.lock();
+        rows.groups = groups.clone();
+        self.bans.set_users(rows.banned());
+    }
+}
+
+impl Rows {
+    fn banned(&self) -> Vec<u32> {
+        let disabled_groups = self.groups.iter().filter(|(_, group)| group.is_disabled);
+        let members = disabled_groups.flat_map(|(id, _)| self.users.members(*id));
+        self.users.disabled().chain(members).collect()
+    }
+}

@@ -1,0 +1,48 @@
+//! The peers of a blocked host leave the replies.
+
+use std::net::SocketAddr;
+
+use ipnet::IpNet;
+use tidings_testkit::http;
+use tidings_testkit::udp_client::HASH;
+use tidings_testkit::wait::assert_converges;
+use tidings_tracker::access::FileLists;
+
+use super::node::{Node, settings};
+
+const BLOCKED: &str = "203.0.113.1";
+const EXEMPT: &str = "203.0.113.2";
+
+#[test]
+fn blocked_peers_leave_replies_and_counts_until_the_block_is_lifted() {
+    let mut settings = settings();
+    settings.announce.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    settings.rate_limit.exempt_networks = vec![format!("{EXEMPT}/32").parse().unwrap()];
+    let node = Node::start(settings);
+    let access = &node.get().context().udp.access;
+    let announce = |client: &str, port| {
+        let header = format!("x-forwarded-for: {client}\r\n");
+        http::get_with(node.get().addrs().http[0], &http::announce_target(&HASH, port, ""), &header)
+    };
+    let addresses = |client| {
+        let peers = http::compact_peers(&announce(client, 1));
+        let mut addresses: Vec<_> = peers.iter().map(SocketAddr::ip).map(|ip| ip.to_string()).collect();
+        addresses.sort();
+        addresses
+    };
+    let leechers = || [node.v4(), node.v6()].map(|client| client.scrape(&[HASH])[0][2]);
+    for client in [BLOCKED, EXEMPT, "2001:db8:1::1"] {
+        announce(client, 1);
+    }
+    assert_eq!(leechers(), [2, 1]);
+
+    let blocked = ["203.0.113.0/24", "2001:db8:1::/48"].into_iter().map(|net| net.parse::<IpNet>().unwrap());
+    access.replace(FileLists { blocked: blocked.collect(), ..FileLists::default() });
+    assert_converges("only the exempt peer is counted", [1, 0], leechers);
+    assert_eq!(addresses("2001:db8:2::1"), [EXEMPT], "the IPv4 peers of an IPv6 reply");
+    assert_eq!(addresses("198.51.100.1"), [EXEMPT]);
+
+    access.replace(FileLists::default());
+    announce(BLOCKED, 1);
+    assert_eq!(addresses("198.51.100.1"), [BLOCKED, EXEMPT]);
+}
