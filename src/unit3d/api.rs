@@ -11,7 +11,7 @@ use tidings_common::database::run_blocking;
 use tidings_protocol::InfoHash;
 use tidings_tracker::metadata::{Audit, Index, MetadataError, Mutation};
 use tidings_tracker::private::SiteRequest;
-use tidings_tracker::tables::directory::{Grant, TorrentKey};
+use tidings_tracker::tables::directory::{Grant, TorrentKey, User};
 use tokio::runtime::Handle;
 
 use crate::model::{SiteGroup, SiteTorrent, SiteUser, precedence};
@@ -176,11 +176,15 @@ impl Adapter {
             }
             Change::PutUser(user) => {
                 // The site does not send the name. The next sync adds it.
-                let name = directory.users.snapshot().index().get(&user.id).map(|known| known.name.clone());
+                let name = directory.users.snapshot().index().find(user.id).map(|known| known.name.clone());
                 let row = user.to_row(name.unwrap_or_else(|| format!("user-{}", user.id)), &self.config.settings);
                 directory.users.write(Mutation::Put(vec![(user.id, row.ok_or(ApiError::Malformed)?)]), audit())
             }
-            Change::DeleteUser(id) => directory.users.write(Mutation::Delete(vec![*id]), audit()),
+            Change::DeleteUser(id) => {
+                // Nodes hide the peers of a removed user, but not those of an unknown one.
+                let row = directory.users.snapshot().index().find(*id).map(|_| (*id, User::removed()));
+                directory.users.write(Mutation::Put(row.into_iter().collect()), audit())
+            }
             Change::PutGroup(group) => directory.groups.write(Mutation::Put(vec![(group.id, group.to_row())]), audit()),
             Change::DeleteGroup(id) => directory.groups.write(Mutation::Delete(vec![*id]), audit()),
             Change::Freeleech { id, is_granted: true } => {

@@ -11,7 +11,7 @@ use tidings_common::database::run_blocking;
 use tidings_config::Unit3d;
 use tidings_tracker::metadata::{Index, Mutation, Schema, Table, TableSnapshot};
 use tidings_tracker::private::HeldReread;
-use tidings_tracker::tables::directory::{Group, Torrent, TorrentKey, TorrentStatus, Torrents, User};
+use tidings_tracker::tables::directory::{Group, Torrent, TorrentKey, TorrentStatus, Torrents, User, Users};
 use tokio::time::sleep;
 
 use crate::api::audit;
@@ -96,6 +96,20 @@ impl<S: Schema> Target<S> {
     }
 }
 
+impl Target<Users> {
+    /// Adds the users whom the site has deleted. Nodes hide the peers of a removed user, but not those of an unknown one.
+    fn with_removed(&self, mut wanted: BTreeMap<u32, User>) -> BTreeMap<u32, User> {
+        let mut page = self.before.index().page(None, PAGE_ROWS);
+        while let Some(&(last, _)) = page.last() {
+            for (id, user) in page {
+                wanted.entry(id).or_insert_with(|| if user.is_removed() { user } else { User::removed() });
+            }
+            page = self.before.index().page(Some(&last), PAGE_ROWS);
+        }
+        wanted
+    }
+}
+
 impl Target<Torrents> {
     /// Applies only the return of deleted torrents, which must not be called unregistered while a reread is held.
     fn reinstate(&self, wanted: &BTreeMap<TorrentKey, Torrent>) -> Result<()> {
@@ -170,7 +184,7 @@ pub(crate) async fn sync(adapter: &Adapter, removals: Removals) -> Result<Option
         // The first reading replaces whatever was added through the admin API.
         if removals == Removals::Few && !is_first {
             let held = groups.check_removals(&reading.groups, |_| true);
-            let held = held.or_else(|| users.check_removals(&reading.users, |_| true));
+            let held = held.or_else(|| users.check_removals(&reading.users, |user| !user.is_removed()));
             let held = held.or_else(|| torrents.check_removals(&reading.torrents, Torrent::exists));
             if held.is_some() {
                 torrents.reinstate(&reading.torrents)?;
@@ -182,13 +196,13 @@ pub(crate) async fn sync(adapter: &Adapter, removals: Removals) -> Result<Option
         banned_clients.reconcile(reading.banned_clients)?;
         freeleech.reconcile(reading.freeleech)?;
         torrents.reconcile(reading.torrents)?;
-        users.reconcile(reading.users)?;
+        users.reconcile(users.with_removed(reading.users))?;
         Ok(None)
     };
     let held = run_blocking(apply).await?;
     adapter.set_held_reread(held);
     if is_first {
-        let users = directory.users.snapshot().row_count();
+        let users = directory.users.snapshot().index().by_id.len();
         let torrents = directory.torrents.snapshot().row_count();
         tracing::info!(event = "unit3d_loaded", users, torrents, "loaded the site's users and torrents");
     }
