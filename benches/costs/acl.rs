@@ -58,15 +58,9 @@ pub fn run(rounds: usize) {
     println!("memory of a list of {LIST_LENGTH} torrents: {}", megabytes(with.saturating_sub(without)));
     measure_reload(&list);
 
-    let unlimited =
-        ["rate_limit.connects_per_second=0", "rate_limit.announces_per_second=0", "rate_limit.scrapes_per_second=0"];
+    let unlimited = ["rate_limit.requests_per_second=0"];
     // The load stays below these limits, but every request still pays for the lookup.
-    let limited = [
-        "rate_limit.exempt_networks=[]",
-        "rate_limit.connects_per_second=10000",
-        "rate_limit.announces_per_second=10000",
-        "rate_limit.burst=3600s",
-    ];
+    let limited = ["rate_limit.exempt_networks=[]", "rate_limit.requests_per_second=10000"];
     let population = format!("{POPULATION} --sources 4096");
     let comparison = Comparison {
         baseline: (&empty, &unlimited[..]),

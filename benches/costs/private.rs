@@ -71,7 +71,7 @@ impl Subject {
             "announce.threads=1",
             // The limits are checked, but never reached.
             "rate_limit.exempt_networks=[]",
-            "rate_limit.announces_per_second=10000",
+            "rate_limit.requests_per_second=10000",
         ];
         let site = Site::start(Network::loopback(), &[], &settings);
         let spec = spec(&site, is_private.then_some(USERS), PEERS);

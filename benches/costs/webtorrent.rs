@@ -23,7 +23,7 @@ use crate::processes::pin;
 
 const ENABLED: &str = "announce.webtorrent=true";
 /// All load comes from one host.
-const ONE_HOST: [&str; 2] = ["limits.max_http_connections_per_host=100000", "limits.max_peers_per_host=1000000000"];
+const ONE_HOST: [&str; 2] = ["limits.max_connection_memory_per_prefix=16GiB", "limits.max_peers_per_host=1000000000"];
 const IDLE_SOCKETS: u64 = 20_000;
 /// Descriptors that a node keeps for other uses, and a few more.
 const RESERVED_DESCRIPTORS: u64 = 2_100;

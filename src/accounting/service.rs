@@ -307,6 +307,12 @@ impl Accounting {
         self.is_nearly_full(&self.log.lock())
     }
 
+    /// Returns how full the fuller of the two queues is, from 0 to 1.
+    pub fn fill(&self) -> f32 {
+        let unwritten = self.log.lock().unwritten_bytes as f32 / MAX_UNWRITTEN_BYTES as f32;
+        unwritten.max(self.ledger.unsettled_len() as f32 / self.options.max_unsettled as f32)
+    }
+
     fn append(&self, log: &mut Log, batch: Batch, bytes: Vec<u8>) -> u64 {
         let position = log.append(&batch, bytes);
         self.ledger.insert(batch);

@@ -1,4 +1,4 @@
-//! Default swarm and peer limits, derived from the available memory.
+//! Default limits, derived from the available memory.
 
 use super::settings::Limits;
 
@@ -10,6 +10,8 @@ const MAX_PEERS: usize = 50_000_000;
 const BYTES_PER_SWARM: u64 = 256;
 /// Memory budget per peer. A peer takes 20 to 60 bytes, including its share of the swarm.
 const BYTES_PER_PEER: u64 = 128;
+/// Divisor that derives the memory of connections from all memory.
+const CONNECTION_SHARE: u64 = 4;
 /// Divisor that derives the per-host limit from the peer limit.
 const HOST_SHARE: usize = 32;
 /// Lower bound for the derived per-host limit.
@@ -18,7 +20,7 @@ const MIN_PEERS_PER_HOST: usize = 1_000;
 const MAX_PEERS_PER_HOST: usize = 125_000;
 
 impl Limits {
-    /// Replaces the swarm and peer limits that are 0 (automatic) with values that fit in `memory` bytes.
+    /// Replaces the limits that are 0 (automatic) with values that fit in `memory` bytes.
     pub fn fit_into(&mut self, memory: u64) {
         let fitting = |bytes: u64| usize::try_from(memory / bytes).unwrap_or(usize::MAX).max(1);
         if self.max_swarms == 0 {
@@ -26,6 +28,9 @@ impl Limits {
         }
         if self.max_peers == 0 {
             self.max_peers = fitting(BYTES_PER_PEER).min(MAX_PEERS);
+        }
+        if self.max_connection_memory == 0 {
+            self.max_connection_memory = fitting(CONNECTION_SHARE);
         }
         if self.max_peers_per_host == 0 {
             self.max_peers_per_host = (self.max_peers / HOST_SHARE).clamp(MIN_PEERS_PER_HOST, MAX_PEERS_PER_HOST);

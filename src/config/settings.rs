@@ -347,11 +347,16 @@ pub struct Limits {
     /// catches up through anti-entropy.
     #[serde(with = "size")]
     pub max_hint_queue_size: usize,
-    /// Maximum number of open HTTP connections.
+    /// Maximum number of open HTTP connections, including WebSockets. At this limit and the next two, the prefix that
+    /// holds the most loses a connection of its largest host.
     pub max_http_connections: usize,
-    /// Maximum number of open HTTP connections per host; trusted proxies are exempt. At either connection limit, a new
-    /// connection evicts the longest-idle one.
-    pub max_http_connections_per_host: usize,
+    /// Maximum estimated memory of all HTTP connections; 0 means a quarter of the available memory.
+    #[serde(with = "size")]
+    pub max_connection_memory: usize,
+    /// Maximum estimated memory of the HTTP connections of one prefix; trusted proxies are exempt. The default holds
+    /// about 2,000 plain connections, or 800 browsers with WebTorrent over TLS.
+    #[serde(with = "size")]
+    pub max_connection_memory_per_prefix: usize,
     /// Timeout for idle HTTP connections.
     #[serde(with = "humantime_serde")]
     pub http_idle_timeout: Duration,
@@ -368,34 +373,28 @@ impl Default for Limits {
             max_swarm_peers_per_host: 256,
             max_hint_queue_size: 64 << 20,
             max_http_connections: 16_384,
-            max_http_connections_per_host: 1024,
+            max_connection_memory: 0,
+            max_connection_memory_per_prefix: 32 << 20,
             http_idle_timeout: Duration::from_mins(1),
         }
     }
 }
 
-/// Rate limits, enforced per node across UDP and HTTP. Excess requests are dropped (UDP) or rejected with a retry
-/// time (HTTP). In private mode, announces and scrapes with a valid credential count for their user, not their address.
+/// Rate limits, enforced per node across all transports. Excess requests are dropped (UDP) or refused with a retry
+/// time (HTTP). In private mode, the limit of the user decides about requests with a valid credential.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct RateLimit {
-    /// UDP connects and TLS handshakes per second per client; 0 disables the limit.
-    pub connects_per_second: u32,
-    /// Announces per second per client; 0 disables the limit. A client announces each torrent separately, and many
-    /// clients may share an address. `stopped` announces have a separate allowance of the same size.
-    pub announces_per_second: u32,
-    /// Scrapes per second per client; 0 disables the limit.
-    pub scrapes_per_second: u32,
+    /// Requests per second of one host or user; 0 disables the limit. A prefix may send 16 times as many. Any request,
+    /// TLS handshake or WebSocket frame counts, and a scrape counts once more for every ten torrents.
+    pub requests_per_second: u32,
     /// Announces per second per torrent, across all clients; 0 disables the limit. Popular torrents receive thousands.
     pub torrent_announces_per_second: u32,
-    /// Burst size, as time at the allowed rate: 5m at 100 per second allows 30,000 requests at once. libtorrent
-    /// announces all its torrents at once when it starts. The limit per torrent uses at most 10s.
+    /// Burst size, as time at the allowed rate: 1h at 200 per second allows 720,000 requests at once. libtorrent announces
+    /// all its torrents when it starts, once from each local address. Bursts shrink while the node's queues fill. The
+    /// limit per torrent uses at most 10s.
     #[serde(with = "humantime_serde")]
     pub burst: Duration,
-    /// Length of the IPv4 prefix that identifies a client.
-    pub ipv4_prefix_length: u8,
-    /// Length of the IPv6 prefix that identifies a client.
-    pub ipv6_prefix_length: u8,
     /// Networks that are never rate-limited or blocked.
     #[serde(deserialize_with = "networks")]
     pub exempt_networks: Vec<IpNet>,
@@ -404,13 +403,9 @@ pub struct RateLimit {
 impl Default for RateLimit {
     fn default() -> Self {
         Self {
-            connects_per_second: 100,
-            announces_per_second: 100,
-            scrapes_per_second: 100,
+            requests_per_second: 200,
             torrent_announces_per_second: 0,
-            burst: Duration::from_mins(5),
-            ipv4_prefix_length: 32,
-            ipv6_prefix_length: 64,
+            burst: Duration::from_hours(1),
             exempt_networks: private_networks(),
         }
     }

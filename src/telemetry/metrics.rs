@@ -114,12 +114,12 @@ pub const HTTP_CONNECTIONS_ACCEPTED: Metric =
 pub const HTTP_CONNECTIONS_EVICTED: Metric = counter(
     "tidings_http_connections_evicted_total",
     &[],
-    "Idle HTTP connections evicted to admit new ones at a connection limit.",
+    "HTTP connections closed at a limit on connections or their memory, because their host held the most.",
 );
 pub const HTTP_CONNECTIONS_REJECTED: Metric = counter(
     "tidings_http_connections_rejected_total",
     &[],
-    "HTTP connections closed on accept, because none could be evicted at the limit or they queued during a restart.",
+    "HTTP connections closed on accept, because they queued during a restart.",
 );
 pub const HTTP_CONNECTIONS_TIMED_OUT: Metric =
     counter("tidings_http_connections_timed_out_total", &[], "HTTP connections that timed out waiting for a request.");

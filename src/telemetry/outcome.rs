@@ -99,12 +99,13 @@ reasons! {
     DownloadSlots, "download_slots", Ok, "the reply had no peers: all of the user's download slots are in use";
     StopIgnored, "stop_ignored", Ok, "a stop was acknowledged, but not recorded or not applied";
     BlockedNetwork, "blocked_network", Refused, "the address is in a blocked network";
-    ClientRateLimit, "client_rate_limit", Refused, "the address or user is over its rate limit";
+    ClientRateLimit, "client_rate_limit", Refused, "the host, its prefix or the user is over rate_limit.requests_per_second";
+    OverShare, "over_share", Refused, "the host or its prefix had more than its share of a queue";
     TorrentRateLimit, "torrent_rate_limit", Refused, "the torrent is over rate_limit.torrent_announces_per_second";
     BlockedClient, "blocked_client", Refused, "the client software is blocked";
     BlockedPort, "blocked_port", Refused, "the site does not allow the peer's port";
     DeniedTorrent, "denied_torrent", Refused, "the torrent is denied, or missing from the allow list";
-    TooManySockets, "too_many_sockets", Refused, "the host has limits.max_http_connections_per_host WebSockets";
+    Evicted, "evicted", Refused, "a connection was closed at a limit on connections or their memory, because its host or prefix held the most";
     PeerIdInUse, "peer_id_in_use", Refused, "another WebSocket has the same peer id in this swarm";
     NoCredential, "no_credential", Refused, "the request had no passkey, token or certificate";
     WrongCredential, "wrong_credential", Refused, "the passkey or token is unknown or invalid";

@@ -195,7 +195,7 @@ fn invalid_message_gets_a_refusal_or_a_close() {
 }
 
 #[test]
-fn banned_peer_leaves_at_its_next_announce() {
+fn blocked_host_loses_its_sockets_and_peers() {
     let dir = tempfile::tempdir().unwrap();
     let token_file = dir.path().join("token").display().to_string();
     let tracker = start(&[&format!("admin.token_file={token_file}"), "announce.trusted_proxies=[\"127.0.0.1\"]"]);
@@ -203,15 +203,16 @@ fn banned_peer_leaves_at_its_next_announce() {
     let mut banned = Client::connect_with(tracker.http[0], &[("x-forwarded-for", "192.0.2.9")]).unwrap();
     banned.request(&announce("t", "banned", 0, 0));
     let mut other = Client::connect(tracker.http[1]);
+    assert_eq!(other.scrape("t"), [1, 0]);
     let mut ban = command(None);
     ban.args(["acl", "add", "blocked-networks", "192.0.2.9", "--reason=a test", "--token-file", &token_file]);
     let output = ban.arg(format!("--admin={}", tracker.admin)).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 
-    assert_eq!(other.scrape("t"), [1, 0]);
-    wait_until("the ban applies", || banned.request(&announce("t", "banned", 0, 0))["failure reason"].is_string());
-    assert_eq!(other.request(&announce("t", "other", 1, 1))["complete"], 0);
-    assert_eq!(banned.receive_within(QUIET), None);
+    wait_until("the peer has left", || other.scrape("t") == [0, 0]);
+    assert!(banned.0.read().is_err(), "the socket is open");
+    let lookup = http::get(tracker.admin, "/api/v1/lookup?subject=192.0.2.9").text();
+    assert!(lookup.contains("\"blocked_network\""), "{lookup}");
 }
 
 #[test]
@@ -223,7 +224,6 @@ fn lists_and_limits_apply_to_the_clients_of_a_proxy() {
     };
     let tracker = start(&[
         "announce.trusted_proxies=[\"127.0.0.1\"]",
-        "limits.max_http_connections_per_host=2",
         "limits.max_peers_per_host=2",
         "acl.mode=deny",
         &file("torrents_file", &"61".repeat(20)),
@@ -233,7 +233,6 @@ fn lists_and_limits_apply_to_the_clients_of_a_proxy() {
     assert_eq!(Client::connect_with(tracker.http[0], &[]).err(), Some(400));
     assert_eq!(connect("192.0.2.9").err(), Some(403));
     let [mut first, mut second, mut other] = ["192.0.2.1", "192.0.2.1", "192.0.2.2"].map(|it| connect(it).unwrap());
-    assert_eq!(connect("192.0.2.1").err(), Some(429));
 
     let denied = "a".repeat(20);
     assert_refused(&first.request(&announce(&denied, "p", 0, 0)), &denied, "does not serve this torrent");

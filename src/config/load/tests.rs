@@ -98,7 +98,7 @@ fn rejects_bare_numbers_in_every_layer() {
 #[test]
 fn rejects_invalid_durations_and_sizes() {
     for (key, value, expected) in [
-        ("rate_limit.burst", "1500ms", "1s 500ms: expected 1s to 1h in whole seconds, for example 5m"),
+        ("rate_limit.burst", "1500ms", "1s 500ms: expected 1s to 1h in whole seconds, for example 1h"),
         ("cluster.request_timeout", "9ms", "9ms: expected 10ms to 10s, for example 250ms"),
         ("cluster.request_timeout", "64MiB", "; example: \"250ms\""),
         ("cluster.request_timeout", "1ms 1ms 1ms 1ms 1ms 1ms 9ms", "(too long); example: \"250ms\""),

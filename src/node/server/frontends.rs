@@ -8,7 +8,9 @@ use tidings_config::Settings;
 use tidings_protocol::ExternalAddrs;
 use tidings_protocol::answered_by::AnsweredBy;
 use tidings_tracker::access::Access;
-use tidings_tracker::frontend::http::{Connections, FullScrape, HttpContext, HttpMetrics, HttpOptions, Tls};
+use tidings_tracker::frontend::http::{
+    Connections, FullScrape, FullScrapeSlots, HttpContext, HttpMetrics, HttpOptions, Tls,
+};
 use tidings_tracker::frontend::udp::{ConnectionIds, UdpContext};
 use tidings_tracker::private::Private;
 use tidings_tracker::router::FullScrapes;
@@ -82,7 +84,8 @@ pub fn http_context(
             Box::pin(async move { scrapes.start(family).await })
         })
     };
-    let connections = Arc::new(Connections::new(options.max_connections, options.max_connections_per_address));
+    let metrics = Arc::new(HttpMetrics::default());
+    let connections = Arc::new(Connections::new(&options, core.common.outcomes.clone(), metrics.clone()));
     HttpContext {
         statistics: OnceLock::new(),
         private,
@@ -92,10 +95,11 @@ pub fn http_context(
         access,
         tls,
         full_scrape: scrapes.map(start),
+        full_scrapes: FullScrapeSlots::default(),
         random: rand::random,
         traces: core.common.outcomes.traces().clone(),
         outcomes: core.common.outcomes.clone(),
         connections,
-        metrics: Arc::new(HttpMetrics::default()),
+        metrics,
     }
 }

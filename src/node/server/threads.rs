@@ -225,7 +225,11 @@ impl Ticker {
             for owner in owners.load().iter() {
                 if owner.status().thread.load(Relaxed) == self.thread {
                     owner.tick();
+                    self.udp.access.report_fill(owner.fill(), now);
                 }
+            }
+            if let Some(private) = &self.udp.private {
+                self.udp.access.report_fill(private.accounting.fill(), now);
             }
         }
     }

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::Guard;
+use tidings_common::faults;
 use tidings_protocol::{Event, InfoHash, health_check, query, udp};
 
-use super::rate_limits::RequestKind;
+use super::rate_limits::{Cost, Payer};
 use super::{Access, AccessLists, Refusal};
 
 /// An announce in wire form, so that rarely needed fields are parsed only when a rule uses them.
@@ -64,30 +65,23 @@ impl<'a> Admission<'a> {
         Ok(())
     }
 
-    /// Charges a request to `user`, or else to the canonical address `ip`. Exempt clients always pass.
+    /// Charges a request from the canonical address `ip`. Exempt clients always pass.
     ///
     /// # Errors
     /// If the address is blocked, or a rate limit is exceeded.
     #[inline]
-    pub fn charge(&self, ip: IpAddr, user: Option<u32>, kind: RequestKind) -> Result<(), Refusal> {
+    pub fn charge(&self, ip: IpAddr, payer: Payer, cost: Cost) -> Result<(), Refusal> {
         let Access { exempt, rates, emergency, .. } = self.access;
-        let in_emergency = emergency.is_on(self.uptime);
-        let unrestricted = self.lists.blocklist_is_empty() && rates.is_unlimited(kind) && !in_emergency;
-        if unrestricted || exempt.contains(ip) {
+        if exempt.contains(ip) {
             return Ok(());
         }
-        if self.lists.blocks(ip) {
+        if !self.lists.blocklist_is_empty() && self.lists.blocks(ip) {
             return Err(Refusal::BlockedNetwork);
         }
-        let divisor = emergency.rate_limit_divisor(self.uptime);
-        let is_allowed = match user {
-            Some(user) => rates.allow_user(kind, user, self.uptime, divisor),
-            None => rates.allow(kind, ip, self.uptime, divisor),
-        };
-        if !is_allowed {
-            return Err(Refusal::ClientRateLimit);
+        if !faults::FREE_REQUESTS.is_on() {
+            rates.charge(self.access.host(ip), payer, cost, self.uptime, emergency.rate_limit_divisor(self.uptime))?;
         }
-        if in_emergency && !emergency.admits(self.uptime) {
+        if cost != Cost::Frame && emergency.is_on(self.uptime) && !emergency.admits(self.uptime) {
             return Err(Refusal::EmergencyRateLimit);
         }
         Ok(())

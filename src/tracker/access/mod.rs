@@ -11,6 +11,8 @@ mod interval;
 mod layered_hashes;
 mod list_file;
 mod networks;
+mod pool;
+mod pressure;
 mod rate_limits;
 mod refusal;
 mod replicated;
@@ -19,6 +21,7 @@ mod torrents;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use admission::Admission;
 pub(crate) use admission::RawAnnounce;
@@ -33,11 +36,13 @@ pub(crate) use layered_hashes::LayeredHashes;
 pub use list_file::{ListError, first_field, read_list, without_comment};
 pub(crate) use networks::Networks;
 pub use networks::{BlocklistEntry, parse_blocklist_line, read_networks};
+pub(crate) use pool::{Charge, Pool};
 use rate_limits::RateLimits;
-pub use rate_limits::RequestKind;
+pub use rate_limits::{Cost, Payer};
 pub use refusal::Refusal;
 pub(crate) use replicated::{AGENT_PREFIX, NetworkIndex, ReplicatedLists};
 pub(crate) use share::{Full, Share};
+use tidings_common::faults;
 use tidings_config::Settings;
 use tidings_protocol::{Host, InfoHash, LocalNetworks};
 use tokio::sync::watch;
@@ -239,7 +244,14 @@ impl Access {
     /// Returns the host that pays for what a client causes.
     #[inline]
     pub fn host(&self, client: IpAddr) -> Host {
-        self.local.host(client)
+        let host = self.local.host(client);
+        if faults::FREE_PREFIX.is_on() { Host { prefix: host.id, ..host } } else { host }
+    }
+
+    /// Reports how full a queue is that requests share, from 0 to 1. As it fills, the largest senders are refused.
+    #[inline]
+    pub fn report_fill(&self, fill: f32, uptime: Duration) {
+        self.rates.pressure.raise(fill, uptime);
     }
 
     pub fn stats(&self) -> &ClientStats {
@@ -253,21 +265,26 @@ impl Access {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tidings_common::clock::Now;
     use tidings_config::{self as config, RateLimit};
     use tidings_protocol::Event;
 
     use super::*;
 
-    const ANNOUNCE: RequestKind = RequestKind::Announce;
+    #[derive(Clone, Copy, PartialEq)]
+    enum Kind {
+        Connect,
+        Announce,
+        Scrape,
+    }
+
+    const ANNOUNCE: Kind = Kind::Announce;
     const NOW: Now = Now { uptime: Duration::from_secs(5), wall_millis: 5_000 };
 
-    fn check(access: &Access, kind: RequestKind, ip: &str) -> Result<(), Refusal> {
+    fn check(access: &Access, kind: Kind, ip: &str) -> Result<(), Refusal> {
         let admission = Admission::new(access, NOW.uptime);
         let ip = ip.parse().unwrap();
-        admission.charge(ip, None, kind)?;
+        admission.charge(ip, if kind == Kind::Connect { Payer::Unverified } else { Payer::Host }, Cost::Request)?;
         if kind != ANNOUNCE {
             return Ok(());
         }
@@ -276,7 +293,7 @@ mod tests {
 
     #[test]
     fn only_exempt_clients_bypass_address_rules() {
-        let rate_limit = RateLimit { announces_per_second: 1, burst: Duration::from_secs(1), ..RateLimit::default() };
+        let rate_limit = RateLimit { requests_per_second: 1, burst: Duration::from_secs(1), ..RateLimit::default() };
         let settings = Settings { rate_limit, ..Settings::default() };
         let blocked = ["203.0.113.0/24", "127.0.0.0/8"].into_iter().map(|net| net.parse::<IpNet>().unwrap());
         let lists = FileLists { blocked: blocked.collect(), ..FileLists::default() };
@@ -289,8 +306,9 @@ mod tests {
         access.replace(FileLists::default());
         assert_eq!(admit("203.0.113.9"), Ok(()));
         let ip = IpAddr::from([203, 0, 113, 10]);
-        let admit_after =
-            |millis| Admission::new(&access, NOW.uptime + Duration::from_millis(millis)).charge(ip, None, ANNOUNCE);
+        let admit_after = |millis| {
+            Admission::new(&access, NOW.uptime + Duration::from_millis(millis)).charge(ip, Payer::Host, Cost::Request)
+        };
         access.emergency.set_end(NOW.wall_millis + 60_000, NOW);
         let results = [0, 3_900, 4_100].map(admit_after);
         assert_eq!(results, [Ok(()), Err(Refusal::ClientRateLimit), Ok(())], "the limit is now 0.25 per second");
@@ -299,7 +317,7 @@ mod tests {
     #[test]
     fn floods_cannot_fail_readiness_checks() {
         let rate_limit = RateLimit {
-            connects_per_second: 1,
+            requests_per_second: 60,
             torrent_announces_per_second: 1,
             burst: Duration::from_secs(1),
             ..RateLimit::default()
@@ -316,13 +334,14 @@ mod tests {
         assert_eq!([(); 50].map(|()| admit(ANNOUNCE, neighbour)), [Err(Refusal::TorrentRateLimit); 50]);
         assert_eq!([own, loopback].map(|ip| admit(ANNOUNCE, ip)), [Ok(()); 2]);
 
-        // Spoofed connects from the node's own /64.
-        assert_eq!([(); 2].map(|()| admit(RequestKind::Connect, neighbour)), [Ok(()), Err(Refusal::ClientRateLimit)]);
-        assert_eq!(admit(RequestKind::Connect, own), Ok(()));
+        // Spoofed connects from the node's own /64, which have caused a backlog.
+        access.report_fill(1.0, NOW.uptime);
+        assert_eq!([(); 2].map(|()| admit(Kind::Connect, neighbour)), [Ok(()), Err(Refusal::ClientRateLimit)]);
+        assert_eq!(admit(Kind::Connect, own), Ok(()));
 
         access.emergency.set_end(6_000, NOW);
-        assert_eq!(admit(RequestKind::Scrape, "203.0.113.1"), Ok(()), "uses up the node-wide limit");
-        assert_eq!(admit(ANNOUNCE, neighbour), Err(Refusal::EmergencyRateLimit));
+        assert_eq!(admit(Kind::Scrape, "203.0.113.1"), Ok(()), "uses up the node-wide limit");
+        assert_eq!(admit(ANNOUNCE, "198.51.100.1"), Err(Refusal::EmergencyRateLimit));
         assert_eq!(admit(ANNOUNCE, own), Ok(()));
     }
 }

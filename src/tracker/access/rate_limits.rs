@@ -1,13 +1,13 @@
-//! Per-client and per-torrent rate limits: the generic cell rate algorithm (GCRA, ITU-T I.371) in fixed-size tables.
+//! The request budgets of hosts, prefixes, users and torrents: the generic cell rate algorithm (GCRA, ITU-T I.371) in
+//! fixed-size tables.
 //!
 //! A slot stores only a key fingerprint and its theoretical arrival time, and is free again once that time has passed.
-//! An occasional announce therefore occupies a slot for about 10 ms, and a table serves far more clients than it has
+//! An occasional announce therefore occupies a slot for about 5 ms, and a table serves far more clients than it has
 //! slots. A full bucket evicts the client with the least usage. Eviction only favours that client, and clients over
 //! their limit stay tracked.
 
 use std::alloc::{Layout, handle_alloc_error};
 use std::hash::BuildHasher;
-use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -15,8 +15,11 @@ use std::time::Duration;
 use foldhash::SharedSeed;
 use foldhash::quality::SeedableRandomState;
 use tidings_config::RateLimit;
-use tidings_protocol::{Event, InfoHash};
+use tidings_protocol::{Event, HOSTS_PER_PREFIX, Host, InfoHash};
 use zerocopy::FromZeros;
+
+use super::Refusal;
+use super::pressure::Pressure;
 
 /// Maximum number of keys that a table tracks at a time.
 const SLOTS: usize = 65_536;
@@ -27,44 +30,67 @@ const TICK_BITS: u32 = 12;
 /// The low bits of a slot hold a time in ticks, enough for 36 years. The high bits hold the fingerprint.
 const TIME_MASK: u64 = (1 << 48) - 1;
 
-/// Maximum burst of scrapes and of the announces of one torrent. Longer ones are only for starting many torrents.
-const MAX_SHORT_BURST: Duration = Duration::from_secs(10);
-/// Maximum burst of TLS handshakes, which take CPU time from all other clients.
-const MAX_HANDSHAKE_BURST: Duration = Duration::from_secs(120);
+/// Maximum burst of the announces of one torrent.
+const MAX_TORRENT_BURST: Duration = Duration::from_secs(10);
+/// Torrents of a scrape that count as one request.
+const TORRENTS_PER_REQUEST: usize = 10;
+/// Requests that each one of a restricted user counts as. By default, the last stops of 20,000 torrents still fit.
+const RESTRICTED_FACTOR: u32 = 32;
 
-/// Request types, each with its own rate limit.
+/// Whose budget decides about a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum RequestKind {
-    /// A UDP connect (BEP 15), whose source address may be spoofed.
-    Connect,
-    Announce,
-    Scrape,
-    /// A TLS handshake. Uses the connect rate but is counted separately, because TCP has verified the address.
-    Handshake,
-    /// A `stopped` announce. Uses the announce rate but is counted separately: clients do not repeat it, so a peer whose
-    /// stop is rejected stays until it expires.
-    Stop,
+pub enum Payer {
+    /// The sender's host and its prefix.
+    Host,
+    /// The same, if the address may be spoofed. These budgets are separate, and apply only under pressure, so that
+    /// nobody can shut a victim out.
+    Unverified,
+    /// A user in good standing. The host pays too, but does not decide, because users share addresses.
+    User(u32),
+    /// A banned user, or the holder of a credential that has ended. This budget is not the user's own, or a thief could
+    /// use that up.
+    RestrictedUser(u32),
 }
 
-impl RequestKind {
-    pub(crate) fn announce(event: Event) -> Self {
-        if event == Event::Stopped { Self::Stop } else { Self::Announce }
+/// What a request takes from a budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cost {
+    Request,
+    /// A `stopped` announce, which may use twice the burst. Clients do not repeat it, so its peer would stay.
+    Stop,
+    /// A scrape of this many torrents.
+    Scrape(usize),
+    /// A WebSocket ping or pong. It counts as a request, but not towards the limit of emergency mode.
+    Frame,
+}
+
+impl Cost {
+    #[inline]
+    pub(crate) fn of_announce(event: Event) -> Self {
+        if event == Event::Stopped { Self::Stop } else { Self::Request }
     }
+}
+
+/// Tells the budgets in one table apart.
+#[derive(Clone, Copy)]
+enum Account {
+    Host,
+    Prefix,
+    User,
+    RestrictedUser,
 }
 
 /// Lock-free rate limiter. Concurrent updates of one slot may leave a request uncounted.
 pub(crate) struct RateLimits {
     /// Hashes are never exposed to clients, so the hasher need not be cryptographic.
     hasher: SeedableRandomState,
-    /// Prefix masks for an IPv4 address and for the upper half of an IPv6 address.
-    masks: [u64; 2],
-    /// Indexed by `RequestKind`; `None` if unlimited.
-    quotas: [Option<Quota>; 5],
-    /// A separate table, so that spoofed addresses cannot affect verified clients.
-    connects: Table,
-    others: Table,
+    /// For a host or user, and for a prefix; `None` if unlimited.
+    quotas: Option<[Quota; 2]>,
+    verified: Table,
+    /// A separate table, so that spoofed addresses cannot displace verified clients.
+    unverified: Table,
     torrents: Option<(Quota, Table)>,
+    pub(super) pressure: Pressure,
 }
 
 /// GCRA parameters, in ticks.
@@ -82,71 +108,133 @@ struct Table {
     first: usize,
 }
 
+/// A budget, as one request finds it.
+struct Balance<'a> {
+    slot: &'a AtomicU64,
+    fingerprint: u64,
+    /// The ticks that would be consumed in advance after the request.
+    debt: u64,
+    quota: Quota,
+}
+
+impl Quota {
+    /// Returns `None` for a rate of 0.
+    fn new(per_second: u32, burst: Duration) -> Option<Self> {
+        let cost = (1_000_000_000u64 >> TICK_BITS).checked_div(per_second.into())?.max(1);
+        Some(Self { cost, tolerance: cost * u64::from(per_second) * burst.as_secs() })
+    }
+
+    fn times(self, requests: u32) -> Self {
+        Self { cost: self.cost * u64::from(requests), ..self }
+    }
+}
+
+impl Balance<'_> {
+    /// Whether the request fits into the burst, after `scale` has been applied to that.
+    #[inline]
+    fn fits(&self, scale: impl Fn(u64) -> u64) -> bool {
+        // Any burst holds one request.
+        self.debt <= scale(self.quota.tolerance).max(self.quota.cost)
+    }
+
+    #[inline]
+    fn pay(&self, now: u64) {
+        self.slot.store(self.fingerprint | (now + self.debt), Relaxed);
+    }
+
+    /// Pays for a request that is served anyway. The debt stays within the burst, so that it ends in time.
+    #[inline]
+    fn pay_at_most_the_burst(mut self, now: u64) {
+        self.debt = self.debt.min(self.quota.tolerance.max(self.debt - self.quota.cost));
+        self.pay(now);
+    }
+}
+
 impl RateLimits {
     /// `seed` keys the hash that maps clients to buckets.
     pub(crate) fn new(settings: &RateLimit, seed: u64) -> Self {
-        let quota = |rate: u32, burst: Duration| {
-            let cost = (1_000_000_000 >> TICK_BITS) / u64::from(rate).max(1);
-            (rate > 0).then_some(Quota { cost, tolerance: cost * u64::from(rate) * burst.as_secs() })
-        };
-        let mask = |bits: u8, of: u8| u64::MAX.checked_shl(u32::from(of - bits.min(of))).unwrap_or(0);
+        let RateLimit { requests_per_second: rate, burst, torrent_announces_per_second, .. } = *settings;
+        let torrents = Quota::new(torrent_announces_per_second, burst.min(MAX_TORRENT_BURST));
         Self {
             hasher: SeedableRandomState::with_seed(seed, SharedSeed::global_random()),
-            masks: [mask(settings.ipv4_prefix_length, 32), mask(settings.ipv6_prefix_length, 64)],
-            quotas: [
-                quota(settings.connects_per_second, settings.burst),
-                quota(settings.announces_per_second, settings.burst),
-                quota(settings.scrapes_per_second, settings.burst.min(MAX_SHORT_BURST)),
-                quota(settings.connects_per_second, settings.burst.min(MAX_HANDSHAKE_BURST)),
-                quota(settings.announces_per_second, settings.burst),
-            ],
-            connects: Table::new(),
-            others: Table::new(),
-            torrents: quota(settings.torrent_announces_per_second, settings.burst.min(MAX_SHORT_BURST))
-                .map(|quota| (quota, Table::new())),
+            quotas: Quota::new(rate, burst)
+                .zip(Quota::new(rate.saturating_mul(HOSTS_PER_PREFIX), burst))
+                .map(Into::into),
+            verified: Table::new(),
+            unverified: Table::new(),
+            torrents: torrents.map(|quota| (quota, Table::new())),
+            pressure: Pressure::default(),
         }
     }
 
+    /// Charges a request to its host, its prefix and its user, if any. The rates are divided by `divisor`. A refused
+    /// request costs nothing, so one host cannot use up its prefix.
     #[inline]
-    pub(crate) fn is_unlimited(&self, request: RequestKind) -> bool {
-        self.quotas[request as usize].is_none()
-    }
-
-    /// Charges a request to its client. Returns `false` if it exceeds the configured rate divided by `divisor`.
-    #[inline]
-    pub(crate) fn allow(&self, request: RequestKind, client: IpAddr, uptime: Duration, divisor: u32) -> bool {
-        self.charge(request, uptime, divisor, || self.hash(request, client))
-    }
-
-    /// Like [`Self::allow`], for a user at any address.
-    pub(crate) fn allow_user(&self, request: RequestKind, user: u32, uptime: Duration, divisor: u32) -> bool {
-        self.charge(request, uptime, divisor, || self.hasher.hash_one((u64::from(user), request as u64)))
-    }
-
-    #[inline]
-    fn charge(&self, request: RequestKind, uptime: Duration, divisor: u32, hash: impl FnOnce() -> u64) -> bool {
-        let Some(Quota { cost, tolerance }) = self.quotas[request as usize] else { return true };
-        let cost = cost * u64::from(divisor);
-        // The burst must hold at least one request.
-        let quota = Quota { cost, tolerance: tolerance.max(cost) };
-        let table = if request == RequestKind::Connect { &self.connects } else { &self.others };
-        table.try_acquire(hash(), &quota, ticks(uptime))
-    }
-
-    fn hash(&self, request: RequestKind, client: IpAddr) -> u64 {
-        let (network, family) = match client {
-            IpAddr::V4(ip) => (u64::from(u32::from(ip)) & self.masks[0], 4),
-            IpAddr::V6(ip) => ((u128::from(ip) >> 64) as u64 & self.masks[1], 6),
+    pub(crate) fn charge(
+        &self,
+        host: Host,
+        payer: Payer,
+        cost: Cost,
+        uptime: Duration,
+        divisor: u32,
+    ) -> Result<(), Refusal> {
+        let Some(quotas) = self.quotas else { return Ok(()) };
+        let requests = match cost {
+            Cost::Scrape(torrents) => 1 + (torrents / TORRENTS_PER_REQUEST) as u32,
+            Cost::Request | Cost::Stop | Cost::Frame => 1,
         };
-        self.hasher.hash_one((network, family << 8 | request as u64))
+        let [quota, prefix_quota] = quotas.map(|quota| quota.times(requests * divisor));
+        let now = ticks(uptime);
+        let table = if payer == Payer::Unverified { &self.unverified } else { &self.verified };
+        let balance =
+            |account: Account, id: u64, quota| table.balance(self.hasher.hash_one((id, account as u8)), quota, now);
+        let halvings = self.pressure.halvings(uptime);
+        let doublings = u32::from(cost == Cost::Stop && !matches!(payer, Payer::RestrictedUser(_)));
+        let scale = |burst: u64| burst << doublings >> halvings;
+
+        let user = match payer {
+            Payer::User(id) => Some(balance(Account::User, id.into(), quota)),
+            Payer::RestrictedUser(id) => {
+                Some(balance(Account::RestrictedUser, id.into(), quota.times(RESTRICTED_FACTOR)))
+            }
+            Payer::Host | Payer::Unverified => None,
+        };
+        if let Some(user) = &user {
+            if !user.fits(scale) {
+                return Err(Refusal::UserRateLimit);
+            }
+            user.pay(now);
+        }
+        let of_host = balance(Account::Host, host.id, quota);
+        let of_prefix = balance(Account::Prefix, host.prefix, prefix_quota);
+        if user.is_some() || (payer == Payer::Unverified && halvings == 0) {
+            of_host.pay_at_most_the_burst(now);
+            of_prefix.pay_at_most_the_burst(now);
+            return Ok(());
+        }
+        if !of_host.fits(scale) {
+            return Err(Refusal::ClientRateLimit);
+        }
+        if !of_prefix.fits(scale) {
+            return Err(Refusal::PrefixRateLimit);
+        }
+        of_host.pay(now);
+        of_prefix.pay(now);
+        Ok(())
     }
 
     /// Charges an announce to its torrent. Returns `false` if it exceeds the per-torrent rate. Stops are counted
-    /// separately, as for clients.
+    /// separately, because clients do not repeat them.
     #[inline]
     pub(crate) fn allow_torrent(&self, info_hash: &InfoHash, is_stop: bool, uptime: Duration) -> bool {
         let Some((quota, table)) = &self.torrents else { return true };
-        table.try_acquire(self.hasher.hash_one((info_hash.0, is_stop)), quota, ticks(uptime))
+        let now = ticks(uptime);
+        let balance = table.balance(self.hasher.hash_one((info_hash.0, is_stop)), *quota, now);
+        let fits = balance.fits(|burst| burst);
+        if fits {
+            balance.pay(now);
+        }
+        fits
     }
 }
 
@@ -164,13 +252,10 @@ impl Table {
         Self { slots, first }
     }
 
-    fn try_acquire(&self, hash: u64, quota: &Quota, now: u64) -> bool {
+    #[inline]
+    fn balance(&self, hash: u64, quota: Quota, now: u64) -> Balance<'_> {
         let (slot, used) = self.find(hash, now);
-        if used + quota.cost > now + quota.tolerance {
-            return false;
-        }
-        slot.store((hash & !TIME_MASK) | (used + quota.cost), Relaxed);
-        true
+        Balance { slot, fingerprint: hash & !TIME_MASK, debt: used - now + quota.cost, quota }
     }
 
     /// Returns the slot of a key, or the one to evict for it, and the time up to which its quota is used.
@@ -197,19 +282,35 @@ impl Table {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv4Addr, Ipv6Addr};
-
     use proptest::prelude::*;
 
     use super::*;
     use crate::access::emergency::RATE_LIMIT_DIVISOR;
 
+    const NOW: Duration = Duration::from_secs(9);
+
     fn limits(settings: RateLimit) -> RateLimits {
         RateLimits::new(&settings, 3)
     }
 
-    fn v4(number: u32) -> IpAddr {
-        Ipv4Addr::from(number).into()
+    /// Returns limits with a burst of 100 requests.
+    fn small() -> RateLimits {
+        limits(RateLimit { requests_per_second: 100, burst: Duration::from_secs(1), ..RateLimit::default() })
+    }
+
+    fn host(prefix: u64, number: u64) -> Host {
+        Host { prefix, id: prefix << 32 | number }
+    }
+
+    impl RateLimits {
+        fn allow(&self, host: Host, uptime: Duration) -> bool {
+            self.charge(host, Payer::Host, Cost::Request, uptime, 1).is_ok()
+        }
+
+        /// Returns how many of 10,000 requests at [`NOW`] are allowed.
+        fn burst(&self, host: Host, payer: Payer, cost: Cost) -> usize {
+            (0..10_000).filter(|_| self.charge(host, payer, cost, NOW, 1).is_ok()).count()
+        }
     }
 
     proptest! {
@@ -222,13 +323,13 @@ mod tests {
             burst in 1u32..5,
             gaps in prop::collection::vec(prop_oneof![0u64..3, 0u64..200, 0u64..5000], 1..400),
         ) {
-            let limits = limits(RateLimit { announces_per_second: rate, burst: Duration::from_secs(burst.into()), ..RateLimit::default() });
+            let limits = limits(RateLimit { requests_per_second: rate, burst: Duration::from_secs(burst.into()), ..RateLimit::default() });
             let capacity = f64::from(rate * burst);
             let (mut tokens, mut at) = (capacity, 0);
             for gap in gaps {
                 at += gap;
                 tokens = (tokens + gap as f64 / 1000.0 * f64::from(rate)).min(capacity);
-                let allowed = limits.allow(RequestKind::Announce, v4(1), Duration::from_millis(at), 1);
+                let allowed = limits.allow(host(1, 1), Duration::from_millis(at));
                 // Ticks are rounded.
                 let slack = 0.02 * capacity + 0.01;
                 let matches = if allowed { tokens >= 1.0 - slack } else { tokens < 1.0 + slack };
@@ -239,45 +340,74 @@ mod tests {
     }
 
     #[test]
-    fn limits_by_prefix_and_request_kind() {
-        let limits = limits(RateLimit {
-            connects_per_second: 1,
-            announces_per_second: 1,
-            scrapes_per_second: 0,
-            burst: Duration::from_secs(1),
-            ipv4_prefix_length: 24,
-            ..RateLimit::default()
-        });
-        let now = Duration::from_secs(9);
-        assert!(limits.allow(RequestKind::Announce, v4(0x0a00_0001), now, 1));
-        assert!(!limits.allow(RequestKind::Announce, v4(0x0a00_00ff), now, 1));
-        assert!(limits.allow(RequestKind::Announce, v4(0x0a00_0101), now, 1));
-        assert!(limits.allow(RequestKind::Connect, v4(0x0a00_0001), now, 1));
-        // Connects may be spoofed, so they must not consume the handshake quota.
-        assert_eq!([(); 2].map(|()| limits.allow(RequestKind::Handshake, v4(0x0a00_0001), now, 1)), [true, false]);
-        assert!((0..1000).all(|_| limits.allow(RequestKind::Scrape, v4(0x0a00_0001), now, 1)));
-
-        let host = |text: &str| text.parse::<Ipv6Addr>().unwrap().into();
-        assert!(limits.allow(RequestKind::Announce, host("2001:db8::1"), now, 1));
-        assert!(!limits.allow(RequestKind::Announce, host("2001:db8::ffff:1"), now, 1));
-        assert!(limits.allow(RequestKind::Announce, host("2001:db8:0:1::1"), now, 1));
+    fn prefix_has_the_budget_of_sixteen_hosts() {
+        let limits = small();
+        let bursts: Vec<_> = (0..20).map(|number| limits.burst(host(1, number), Payer::Host, Cost::Request)).collect();
+        assert_eq!(bursts, [[100; 16].as_slice(), &[0; 4]].concat());
+        let refusal = |host| limits.charge(host, Payer::Host, Cost::Request, NOW, 1).err();
+        let refusals = [host(1, 0), host(1, 99), host(2, 0)].map(refusal);
+        assert_eq!(refusals, [Some(Refusal::ClientRateLimit), Some(Refusal::PrefixRateLimit), None]);
     }
 
-    /// The emergency divisor is applied in the second case.
+    #[test]
+    fn all_requests_share_one_budget() {
+        assert_eq!(small().burst(host(1, 1), Payer::Host, Cost::Scrape(95)), 10);
+        let limits = small();
+        let bursts = [Cost::Frame, Cost::Request, Cost::Scrape(1), Cost::Stop]
+            .map(|it| limits.burst(host(1, 1), Payer::Host, it));
+        assert_eq!(bursts, [100, 0, 0, 100], "stops have room beyond it");
+    }
+
+    #[test]
+    fn user_has_one_budget_at_all_addresses() {
+        let limits = small();
+        let burst = |prefix, payer| limits.burst(host(prefix, 1), payer, Cost::Request);
+        assert_eq!([burst(1, Payer::RestrictedUser(7)), burst(2, Payer::RestrictedUser(7))], [3, 0]);
+        assert_eq!([burst(1, Payer::User(7)), burst(2, Payer::User(7))], [100, 0]);
+        assert_eq!(
+            [burst(1, Payer::Host), burst(1, Payer::User(8))],
+            [0, 100],
+            "the host has paid, but does not decide"
+        );
+    }
+
+    #[test]
+    fn spoofed_requests_use_up_nothing_of_the_victim() {
+        let limits = small();
+        assert_eq!(limits.burst(host(1, 1), Payer::Unverified, Cost::Request), 10_000);
+        assert_eq!(limits.burst(host(1, 1), Payer::Host, Cost::Request), 100);
+        limits.pressure.raise(0.5, NOW);
+        let bursts = [host(1, 1), host(2, 1)].map(|host| limits.burst(host, Payer::Unverified, Cost::Request));
+        assert_eq!(bursts, [0, 3], "under pressure, the flood is dropped first");
+    }
+
+    #[test]
+    fn pressure_refuses_the_largest_debtors_first() {
+        let limits = limits(RateLimit::default());
+        let hosts = [host(1, 1), host(2, 1), host(3, 1)];
+        for (host, requests) in hosts.into_iter().zip([400_000, 20_000, 10]) {
+            assert!((0..requests).all(|_| limits.allow(host, NOW)));
+        }
+        for (fill, expected) in [(0.2, [true; 3]), (0.4, [false, true, true]), (1.0, [false, false, true])] {
+            limits.pressure.raise(fill, NOW);
+            assert_eq!(hosts.map(|host| limits.allow(host, NOW)), expected, "{fill}");
+        }
+        assert_eq!(hosts.map(|host| limits.allow(host, NOW + Duration::from_secs(10))), [true; 3]);
+    }
+
+    /// 20,000 torrents, each from four local addresses. The emergency divisor is applied in the second case.
     #[test]
     fn seedbox_starts_and_stops_but_cannot_flood() {
         for divisor in [1, RATE_LIMIT_DIVISOR] {
             let limits = limits(RateLimit::default());
-            let allowed = |kind, second, count| {
-                (0..count).filter(|_| limits.allow(kind, v4(1), Duration::from_secs(second), divisor)).count()
+            let allowed = |cost, second, count| {
+                let charge = || limits.charge(host(1, 1), Payer::Host, cost, Duration::from_secs(second), divisor);
+                (0..count).filter(|_| charge().is_ok()).count()
             };
-            let bursts = [RequestKind::Handshake, RequestKind::Scrape].map(|kind| allowed(kind, 1, 100_000));
-            assert_eq!(bursts, [12_000, 1_000].map(|burst| burst / divisor as usize));
-            for kind in [RequestKind::Connect, RequestKind::Announce, RequestKind::Stop] {
-                assert_eq!(allowed(kind, 1, 5_000), 5_000, "{kind:?}");
-                assert!(allowed(kind, 1, 100_000) <= 25_000, "{kind:?}");
-                assert!(allowed(kind, 11, 100_000) <= 1_001 / divisor as usize + 1, "{kind:?}");
-            }
+            assert_eq!(allowed(Cost::Request, 1, 80_000), 80_000);
+            assert_eq!(allowed(Cost::Request, 1, 700_000), 720_000 / divisor as usize - 80_000);
+            assert!(allowed(Cost::Request, 11, 100_000) <= 2_002 / divisor as usize + 1);
+            assert_eq!(allowed(Cost::Stop, 11, 80_000), 80_000);
         }
     }
 
@@ -299,21 +429,21 @@ mod tests {
     /// A flood from many addresses must neither reset exhausted quotas nor cause false rejections.
     #[test]
     fn address_flood_does_not_affect_others() {
-        let limits = limits(RateLimit::default());
-        let greedy: Vec<IpAddr> = (0..1000).map(|number| v4(0xc000_0000 + number)).collect();
+        let limits = small();
+        let greedy: Vec<Host> = (0..1000).map(|number| host(0xc000_0000 + number, 1)).collect();
         let start = Duration::from_secs(100);
         for client in &greedy {
-            while limits.allow(RequestKind::Announce, *client, start, 1) {}
+            while limits.allow(*client, start) {}
         }
         let (mut rejected, mut passed) = (0, 0);
         // One million requests per second, each from a new address.
         for number in 0..2_000_000u32 {
             let now = start + Duration::from_micros(number.into());
-            rejected += u32::from(!limits.allow(RequestKind::Announce, v4(number), now, 1));
+            rejected += u32::from(!limits.allow(host(number.into(), 1), now));
             if number.is_multiple_of(1000) {
                 // Each greedy client sends one burst per second.
                 let client = greedy[number as usize / 1000 % greedy.len()];
-                passed += (0..200).filter(|_| limits.allow(RequestKind::Announce, client, now, 1)).count();
+                passed += (0..200).filter(|_| limits.allow(client, now)).count();
             }
         }
         // A few of the two billion pairs collide, and about 1 % of collisions hit an exhausted quota.
@@ -324,11 +454,12 @@ mod tests {
 
     #[test]
     fn divisor_above_the_burst_admits_requests() {
-        let settings = RateLimit { announces_per_second: 1, burst: Duration::from_secs(1), ..RateLimit::default() };
+        let settings = RateLimit { requests_per_second: 1, burst: Duration::from_secs(1), ..RateLimit::default() };
         for divisor in [1, 2, 4, 10, 1000] {
-            let (limits, client) = (RateLimits::new(&settings, 7), IpAddr::from([203, 0, 113, 1]));
-            let allow =
-                |second: &u64| limits.allow(RequestKind::Announce, client, Duration::from_secs(*second), divisor);
+            let limits = RateLimits::new(&settings, 7);
+            let allow = |second: &u64| {
+                limits.charge(host(1, 1), Payer::Host, Cost::Request, Duration::from_secs(*second), divisor).is_ok()
+            };
             assert_eq!((0..1000).filter(allow).count() as u32, 1000 / divisor, "divisor {divisor}");
         }
     }

@@ -13,6 +13,10 @@ pub enum Refusal {
     BlockedNetwork,
     #[error("too many requests from your address")]
     ClientRateLimit,
+    #[error("too many requests from your network")]
+    PrefixRateLimit,
+    #[error("too many requests from your account")]
+    UserRateLimit,
     /// The node-wide request rate limit of emergency mode is exceeded.
     #[error("the tracker is overloaded, try again later")]
     EmergencyRateLimit,
@@ -94,9 +98,14 @@ impl From<QueryError> for Refusal {
 }
 
 impl Refusal {
+    /// Whether the sender is refused whatever it asks for.
+    pub(crate) const fn is_about_sender(self) -> bool {
+        matches!(self.reason(), Reason::BlockedNetwork | Reason::ClientRateLimit)
+    }
+
     /// Whether the rule protects against floods. Such refusals must stay cheap: they get no UDP reply.
     pub(crate) const fn is_flood_control(self) -> bool {
-        matches!(self, Self::BlockedNetwork | Self::ClientRateLimit | Self::EmergencyRateLimit | Self::TorrentRateLimit)
+        self.is_about_sender() || matches!(self, Self::EmergencyRateLimit | Self::TorrentRateLimit)
     }
 
     /// Whether the same request may succeed later.
@@ -125,7 +134,7 @@ impl Refusal {
     pub const fn reason(self) -> Reason {
         match self {
             Self::BlockedNetwork => Reason::BlockedNetwork,
-            Self::ClientRateLimit => Reason::ClientRateLimit,
+            Self::ClientRateLimit | Self::PrefixRateLimit | Self::UserRateLimit => Reason::ClientRateLimit,
             Self::EmergencyRateLimit => Reason::EmergencyRateLimit,
             Self::TorrentRateLimit => Reason::TorrentRateLimit,
             Self::BlockedClient | Self::BannedClient => Reason::BlockedClient,

@@ -57,6 +57,10 @@ impl Share {
         self.used -= released;
     }
 
+    pub(crate) fn capacity(&self) -> usize {
+        self.capacity
+    }
+
     /// Returns what all hosts hold together.
     pub(crate) fn used(&self) -> usize {
         self.used

@@ -14,7 +14,7 @@ use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{BatchTimes, Caller, Parent, Transport};
 
 pub(crate) use self::exchange::Exchange;
-use crate::access::{Access, Admission, RawAnnounce, Refusal, RequestKind};
+use crate::access::{Access, Admission, Cost, Payer, RawAnnounce, Refusal};
 use crate::outcomes::{Outcomes, Request, TraceSlot};
 use crate::private::{Authorization, Credential, Permit, Private, PrivateAnnounce};
 
@@ -119,6 +119,15 @@ impl<'a> Gate<'a> {
         self.admit(sender, Operation::Other(action)).map(Exchange::finish)
     }
 
+    /// Admits a WebSocket ping or pong, which is counted only if it is refused.
+    ///
+    /// # Errors
+    /// As for [`Self::admit`].
+    pub(crate) fn admit_frame(&self, sender: &Sender<'_>) -> Result<(), Refusal> {
+        let request = Request::other(Action::Other, sender.caller, self.received);
+        self.charge(sender, Cost::Frame).map_err(|refusal| self.record(&request, sender, refusal))
+    }
+
     /// Charges and records a request that cannot be served. Returns what its client is told, which is another refusal if
     /// that is flooding. With an `announce`, a lookup of its torrent shows the refusal too.
     pub(crate) fn refuse(
@@ -128,8 +137,7 @@ impl<'a> Gate<'a> {
         announce: Option<Announce>,
         refusal: Refusal,
     ) -> Refusal {
-        let kind = if sender.address == Address::Unverified { RequestKind::Connect } else { RequestKind::Scrape };
-        let refusal = self.charge(sender, kind).err().unwrap_or(refusal);
+        let refusal = self.charge(sender, Cost::Request).err().unwrap_or(refusal);
         self.record(&Request { announce, ..Request::other(action, sender.caller, self.received) }, sender, refusal)
     }
 
@@ -198,7 +206,7 @@ impl<'a> Gate<'a> {
                     times.dispatched = self.outcomes.traces().now();
                     return Authorization { user, verdict: verdict.map(Some) };
                 }
-                self.charge(sender, RequestKind::announce(announce.event))
+                self.charge(sender, Cost::of_announce(announce.event))
                     .and_then(|()| self.admission.check_announce(ip, &announce.info_hash, announce.event, raw))
             }
             Operation::Scrape(info_hashes) => {
@@ -207,19 +215,24 @@ impl<'a> Gate<'a> {
                         private.authorize_scrape(credential, ip, &self.admission, info_hashes);
                     return Authorization { user, verdict: verdict.map(|()| None) };
                 }
-                self.charge(sender, RequestKind::Scrape)
+                self.charge(sender, Cost::Scrape(info_hashes.len()))
             }
-            Operation::TlsHandshake => self.charge(sender, RequestKind::Handshake),
-            Operation::Other(Action::Connect) => self.charge(sender, RequestKind::Connect),
-            Operation::Other(_) => self.charge(sender, RequestKind::Scrape),
+            Operation::TlsHandshake => match self.charge(sender, Cost::Request) {
+                // A user may follow, whom strangers at the same address must not shut out.
+                Err(Refusal::ClientRateLimit | Refusal::PrefixRateLimit) if self.private.is_some() => Ok(()),
+                verdict => verdict,
+            },
+            Operation::Other(_) => self.charge(sender, Cost::Request),
         };
         Authorization { user: None, verdict: verdict.map(|()| None) }
     }
 
-    fn charge(&self, sender: &Sender<'_>, kind: RequestKind) -> Result<(), Refusal> {
-        match sender.address {
-            Address::Trusted => Ok(()),
-            _ => self.admission.charge(sender.caller.ip, None, kind),
-        }
+    fn charge(&self, sender: &Sender<'_>, cost: Cost) -> Result<(), Refusal> {
+        let payer = match sender.address {
+            Address::Client | Address::UntrustedProxy => Payer::Host,
+            Address::Unverified => Payer::Unverified,
+            Address::Trusted => return Ok(()),
+        };
+        self.admission.charge(sender.caller.ip, payer, cost)
     }
 }

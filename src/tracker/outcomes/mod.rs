@@ -99,6 +99,10 @@ impl Outcomes {
         &*self.clock
     }
 
+    pub(crate) fn shared_clock(&self) -> Arc<dyn Clock> {
+        self.clock.clone()
+    }
+
     pub fn traces(&self) -> &Traces {
         &self.traces
     }

@@ -62,7 +62,7 @@ impl Recent {
     pub(super) fn add(&self, request: &Request, reason: Reason) {
         let now = request.times.received;
         // Such a client may name any number of torrents, none of which has to do with the refusal.
-        let is_about_address = matches!(reason, Reason::BlockedNetwork | Reason::ClientRateLimit);
+        let is_about_address = matches!(reason, Reason::BlockedNetwork | Reason::ClientRateLimit | Reason::OverShare);
         for subject in request.subjects().filter(|it| !(is_about_address && matches!(it, Subject::Torrent(_)))) {
             let (key, slot) = self.slot(subject, reason);
             let known = slot.read(now).filter(|_| slot.key.load(Relaxed) == key);
@@ -100,6 +100,8 @@ impl Recent {
                     | Reason::ClientRateLimit
                     | Reason::EmergencyRateLimit
                     | Reason::Overloaded
+                    | Reason::OverShare
+                    | Reason::Evicted
                     | Reason::TooManyHandshakes
             );
         let half = SLOTS / 2;

@@ -14,7 +14,7 @@ use super::authenticate::Identity;
 use super::permit::{Effect, Warning};
 use super::slots::Downloader;
 use super::{Credential, Permit, Private};
-use crate::access::{Admission, RawAnnounce, Refusal, RequestKind};
+use crate::access::{Admission, Cost, Payer, RawAnnounce, Refusal};
 use crate::metadata::Index;
 use crate::tables::directory::{Grant, Torrent, TorrentStatus};
 
@@ -78,7 +78,7 @@ impl Private {
         let PrivateAnnounce { announce, raw, ip, credential, .. } = *request;
         let now = self.clock.now();
         let (identity, mut admitted) =
-            match self.admit(credential, ip, RequestKind::announce(announce.event), admission, now) {
+            match self.admit(credential, ip, Cost::of_announce(announce.event), admission, now) {
                 Ok(admitted) => admitted,
                 Err(refusal) => return Authorization { user: None, verdict: Err(refusal) },
             };
@@ -98,10 +98,11 @@ impl Private {
         admission: &Admission<'_>,
         info_hashes: &mut Vec<InfoHash>,
     ) -> Authorization<()> {
-        let (identity, admitted) = match self.admit(credential, ip, RequestKind::Scrape, admission, self.clock.now()) {
-            Ok(admitted) => admitted,
-            Err(refusal) => return Authorization { user: None, verdict: Err(refusal) },
-        };
+        let (identity, admitted) =
+            match self.admit(credential, ip, Cost::Scrape(info_hashes.len()), admission, self.clock.now()) {
+                Ok(admitted) => admitted,
+                Err(refusal) => return Authorization { user: None, verdict: Err(refusal) },
+            };
         if let Some(refusal) = admitted.err().or(identity.restriction) {
             return Authorization { user: identity.user, verdict: Err(refusal) };
         }
@@ -111,24 +112,25 @@ impl Private {
     }
 
     /// Returns the holder of an authentic credential, and the result of charging the request.
-    ///
-    /// Users share addresses. A credential in good standing is therefore charged to its user, and anything else to its
-    /// address, so that nobody can use up the allowance of another.
     fn admit(
         &self,
         credential: Credential<'_>,
         ip: IpAddr,
-        kind: RequestKind,
+        cost: Cost,
         admission: &Admission<'_>,
         now: Now,
     ) -> Result<(Identity, Result<(), Refusal>), Refusal> {
         match self.authenticate(credential, now) {
             Ok(identity) => {
-                let user = identity.user.filter(|_| identity.restriction.is_none());
-                Ok((identity, admission.charge(ip, user, kind)))
+                let payer = match (identity.user, identity.restriction) {
+                    (Some(user), None) => Payer::User(user),
+                    (Some(user), Some(_)) => Payer::RestrictedUser(user),
+                    (None, _) => Payer::Host,
+                };
+                Ok((identity, admission.charge(ip, payer, cost)))
             }
             Err(refusal) => {
-                admission.charge(ip, None, kind)?;
+                admission.charge(ip, Payer::Host, cost)?;
                 Err(refusal)
             }
         }
@@ -194,7 +196,7 @@ impl Private {
         let client = UserClient::new(identity.user.unwrap_or_default(), &peer_id);
         let ignored = Decision { client, effect: Effect::IgnoreStop, entry: None };
         // Otherwise one user could fill the journal.
-        if matches!(refusal, Some(Refusal::ClientRateLimit | Refusal::BlockedNetwork)) {
+        if refusal.is_some_and(Refusal::is_about_sender) {
             return Ok(ignored);
         }
         let torrent = match self.torrent_for(identity, request.announce.info_hash) {

@@ -245,25 +245,27 @@ fn site_rules_restrict_groups_slots_and_clients() {
 #[test]
 fn nobody_uses_up_the_allowance_of_another_user() {
     let mut settings = config::Settings::default();
-    settings.rate_limit.announces_per_second = 10;
+    settings.rate_limit.requests_per_second = 64;
     settings.rate_limit.burst = Duration::from_secs(1);
     let private = private_with(&settings, users());
     let mut old_and_new = user("rotated", None);
     old_and_new.passkeys.extend(user("leaked", Some(START)).passkeys);
     private.directory.users.write(Mutation::Put(vec![(99, old_and_new)]), audit()).unwrap();
-    let over_limit = Some(Refusal::ClientRateLimit);
+    let is_limited = |refusal: Option<Refusal>| refusal.is_some_and(Refusal::is_about_sender);
 
-    for flood in [None, Some("stranger"), Some("not.a.token"), Some("disabled"), Some("leaked"), Some("member")] {
+    let strangers = [None, Some("stranger"), Some("not.a.token")].map(|flood| (flood, 64, false));
+    let users = [("disabled", 2), ("leaked", 2), ("member", 64)].map(|(flood, burst)| (Some(flood), burst, true));
+    for (flood, burst, is_user) in strangers.into_iter().chain(users) {
         let access = access(&settings);
         let admission = Admission::new(&access, Duration::from_secs(1));
         let refusal = |request: Request| request.parsed(|it| private.authorize(it, &admission).verdict.err());
         let request = Request { passkey: flood, ..START_DOWNLOAD };
         let refusals: Vec<_> = (0..100).map(|_| refusal(request)).collect();
-        assert_eq!(refusals.iter().filter(|it| **it == over_limit).count(), 90, "{flood:?}");
+        assert_eq!(refusals.iter().filter(|it| !is_limited(**it)).count(), burst, "{flood:?}");
         assert_eq!(refusal(START_DOWNLOAD.by("rotated")), None, "{flood:?}");
         // A user's allowance does not grow with the number of addresses.
         let elsewhere = refusal(Request { ip: Ipv4Addr::new(192, 0, 2, 2).into(), ..request });
-        assert_eq!(elsewhere == over_limit, flood == Some("member"), "{flood:?}");
+        assert_eq!(is_limited(elsewhere), is_user, "{flood:?}");
     }
 }
 

@@ -29,7 +29,7 @@ const CONCURRENT_BATCHES: usize = 16;
 /// Maximum batches buffered for a slow reader.
 const MAX_BUFFERED_BATCHES: usize = 2;
 /// Maximum concurrent full scrapes per node.
-const MAX_CONCURRENT: usize = 16;
+pub(crate) const MAX_FULL_SCRAPES: usize = 16;
 /// Time for which new full scrapes reuse an info hash list. Counts are never cached.
 const LIST_TTL: Duration = Duration::from_secs(30);
 /// Timeout for a whole full scrape, including time spent waiting for the client.
@@ -83,7 +83,7 @@ struct List {
 
 impl FullScrapes {
     pub fn new(router: Router) -> Self {
-        Self { router, readers: Arc::new(Semaphore::new(MAX_CONCURRENT)), lists: Default::default() }
+        Self { router, readers: Arc::new(Semaphore::new(MAX_FULL_SCRAPES)), lists: Default::default() }
     }
 
     /// Streams all non-empty swarms of a family, sorted by info hash as bencoded dictionaries require (BEP 3).

@@ -22,6 +22,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 pub(crate) use dispatch::{RoutedBatch, RoutingSnapshot};
+pub(crate) use full_scrape::MAX_FULL_SCRAPES;
 pub use full_scrape::{FullScrapeBatch, FullScrapeError, FullScrapes};
 pub(crate) use sample::Sample;
 pub use service::{ReplicationService, TrackerService};

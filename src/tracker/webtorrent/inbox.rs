@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use tidings_cluster::NodeId;
 use tidings_telemetry::trace::RequestTrace;
 
-use super::pool::{Charge, Pool};
 use super::relay::{Signal, SignalKind};
 use crate::access::Share;
+use crate::access::{Charge, Pool};
 use crate::partition::HostHash;
 
 /// Bytes that may wait for one socket.

@@ -8,7 +8,6 @@ mod inbox;
 mod outbox;
 mod owner;
 mod pending_offers;
-mod pool;
 mod quota;
 mod registry;
 mod relay;
@@ -27,10 +26,10 @@ use tidings_config::Limits;
 use tidings_protocol::{Counts, InfoHash};
 use tokio::time::sleep;
 
-use self::pool::Pool;
 use self::quota::WebTorrentQuota;
 use self::registry::{RENEW_INTERVAL, WebTorrentRegistry};
 use self::relay::Relay;
+use crate::access::Pool;
 use crate::outcomes::{Outcomes, TraceSlot};
 use crate::router::Router;
 

@@ -7,8 +7,8 @@ use tidings_cluster::NodeId;
 use tidings_protocol::webtorrent::Id;
 use tidings_telemetry::trace::TraceContext;
 
-use super::pool::{Charge, Pool};
 use crate::access::Full;
+use crate::access::{Charge, Pool};
 use crate::partition::{HostHash, PeerKey, SocketId};
 
 /// libtorrent 2.1.1 no longer connects after a later answer.

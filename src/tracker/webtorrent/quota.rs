@@ -1,4 +1,4 @@
-//! Limits on the sockets and peers of this node, and of each host on it.
+//! Limits on the peers of this node, and of each host on it.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -15,12 +15,7 @@ use crate::access::{Full, Share};
 /// A WebRTC peer takes as much memory as this many others.
 const PEER_WEIGHT: usize = 16;
 
-/// A host has reached `limits.max_http_connections_per_host`.
-#[derive(Debug)]
-pub(crate) struct TooManySockets;
-
 pub(super) struct WebTorrentQuota {
-    max_sockets_per_host: usize,
     max_peers: usize,
     max_peers_per_host: usize,
     max_swarm_peers_per_host: usize,
@@ -29,8 +24,6 @@ pub(super) struct WebTorrentQuota {
 
 struct Usage {
     peers: Share,
-    /// The listener limits connections too, but cannot tell the clients of a proxy apart.
-    sockets_by_host: Counter<Host>,
     swarms: SwarmUsage,
 }
 
@@ -53,10 +46,8 @@ pub(super) struct Member {
 impl WebTorrentQuota {
     pub(super) fn new(limits: &Limits) -> Self {
         let max_peers = limits.max_peers.div_ceil(PEER_WEIGHT);
-        let usage =
-            Usage { peers: Share::new(max_peers), sockets_by_host: Counter::default(), swarms: SwarmUsage::default() };
+        let usage = Usage { peers: Share::new(max_peers), swarms: SwarmUsage::default() };
         Self {
-            max_sockets_per_host: limits.max_http_connections_per_host,
             max_peers,
             max_peers_per_host: limits.max_peers_per_host,
             max_swarm_peers_per_host: limits.max_swarm_peers_per_host as usize,
@@ -66,19 +57,6 @@ impl WebTorrentQuota {
 
     pub(super) fn peers(&self) -> usize {
         self.usage.lock().peers.used()
-    }
-
-    pub(super) fn add_socket(&self, host: Host) -> Result<(), TooManySockets> {
-        let sockets = &mut self.usage.lock().sockets_by_host;
-        if sockets.get(&host) >= self.max_sockets_per_host {
-            return Err(TooManySockets);
-        }
-        sockets.add(host);
-        Ok(())
-    }
-
-    pub(super) fn remove_socket(&self, host: Host) {
-        self.usage.lock().sockets_by_host.remove(host);
     }
 
     pub(super) fn add_peer(&self, member: Member) -> Result<(), Limit> {

@@ -15,9 +15,9 @@ use tidings_telemetry::trace::names::{key, span};
 use tidings_telemetry::trace::{ErrorType, RequestTrace, TraceContext, Traces};
 
 use super::inbox::{Arrival, Inbox};
-use super::pool::{Charge, Pool};
 use super::service::WebTorrentRequest;
 use crate::access::Full;
+use crate::access::{Charge, Pool};
 use crate::partition::{HostHash, PeerKey, SocketId, Verdict};
 use crate::router::Router;
 

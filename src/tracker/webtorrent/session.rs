@@ -1,6 +1,7 @@
 //! The protocol state of one WebSocket. It performs no I/O.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -18,12 +19,12 @@ use tidings_telemetry::trace::{Caller, Parent};
 use super::inbox::{Arrival, Inbox};
 use super::outbox::WebTorrentOutbox;
 use super::pending_offers::{Origin, Pair, PendingOffers};
-use super::pool::Charge;
-use super::quota::{Member, TooManySockets};
+use super::quota::Member;
 use super::registry::PeerIdInUse;
 use super::relay::{Delivery, Signal, SignalKind};
 use super::requests::{MAX_COUNTS_IN_FLIGHT, Response};
 use super::{MAX_CALLS, WebTorrent};
+use crate::access::Charge;
 use crate::access::{Access, Freshness, RawAnnounce, Refusal};
 use crate::gate::{Exchange, Gate, Operation, Sender};
 use crate::partition::{ANSWERS_PER_ANNOUNCE, Answering, HostHash, PeerKey, Registration, SocketId};
@@ -119,12 +120,11 @@ enum Exclusion {
 }
 
 impl WebTorrentSession {
-    pub(crate) fn open(tracker: Arc<WebTorrent>, access: Arc<Access>, client: Client) -> Result<Self, TooManySockets> {
-        tracker.quota.add_socket(client.host)?;
+    pub(crate) fn open(tracker: Arc<WebTorrent>, access: Arc<Access>, client: Client) -> Self {
         let host_hash = HostHash::new(client.host, &tracker.registry.router().owners().hasher());
         let (socket, inbox) = tracker.relay.open(host_hash);
         let offers = PendingOffers::new(tracker.pending_offers.clone());
-        Ok(Self {
+        Self {
             tracker,
             access,
             client,
@@ -138,7 +138,16 @@ impl WebTorrentSession {
             next_expiry: Duration::ZERO,
             in_flight: FuturesUnordered::new(),
             in_flight_bytes: 0,
-        })
+        }
+    }
+
+    pub(crate) fn client_ip(&self) -> IpAddr {
+        self.client.caller.ip
+    }
+
+    /// Charges a ping or a pong.
+    pub(crate) fn admit_frame(&self) -> Result<(), Refusal> {
+        self.gate(self.tracker.outcomes.now()).admit_frame(&self.sender())
     }
 
     /// Whether to read further messages. [`Self::advance`] makes room for them.
@@ -286,7 +295,7 @@ impl WebTorrentSession {
             }
         };
         let Ok(calls) = self.tracker.calls.charge(self.host_hash, 1) else {
-            return self.respond(exchange, Response::Announce { key, result: Err(Reason::Overloaded) });
+            return self.respond(exchange, Response::Announce { key, result: Err(self.tracker.calls.shortage()) });
         };
         let stored = if event == Event::Stopped { Ok(()) } else { self.store(&announce, interval, now) };
         match stored {
@@ -411,7 +420,7 @@ impl WebTorrentSession {
             }
         };
         let Ok(calls) = self.tracker.calls.charge(self.host_hash, MAX_COUNTS_IN_FLIGHT) else {
-            return self.respond(exchange, Response::Scrape(Err(Reason::Overloaded)));
+            return self.respond(exchange, Response::Scrape(Err(self.tracker.calls.shortage())));
         };
         self.start(self.tracker.clone().scrape(exchange, visible), calls, 0);
     }
@@ -495,6 +504,5 @@ impl Drop for WebTorrentSession {
     fn drop(&mut self) {
         self.tracker.relay.close(self.socket);
         self.remove(self.peers.keys().copied().collect());
-        self.tracker.quota.remove_socket(self.client.host);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidings_config::{RateLimit, Settings};
 use tidings_testkit::figures::{Figures, choose};
-use tidings_tracker::access::{Access, Admission, Emergency, FileLists, RequestKind};
+use tidings_tracker::access::{Access, Admission, Cost, Emergency, FileLists, Payer};
 
 /// Measures the RSS of the test process, so it must not run beside other tests.
 #[test]
@@ -22,7 +22,9 @@ fn forged_addresses_take_no_memory() {
     let is_admitted = |number: u32| {
         // Each address once, in random order, a million a second.
         let client = IpAddr::from(number.wrapping_mul(0x9E37_79B1).to_be_bytes());
-        Admission::new(&access, Duration::from_micros(number.into())).charge(client, None, RequestKind::Connect).is_ok()
+        Admission::new(&access, Duration::from_micros(number.into()))
+            .charge(client, Payer::Unverified, Cost::Request)
+            .is_ok()
     };
     let warmup = (0..100_000).filter(|number| is_admitted(*number)).count();
     let before = resident();

@@ -64,12 +64,7 @@ fn get(tracker: SocketAddr, host: u8, target: &str) -> String {
 
 #[test]
 fn rate_limit_affects_only_the_offender() {
-    let settings = [
-        "rate_limit.exempt_networks=[]",
-        "rate_limit.announces_per_second=1",
-        "rate_limit.connects_per_second=1",
-        "rate_limit.burst=10s",
-    ];
+    let settings = ["rate_limit.exempt_networks=[]", "rate_limit.requests_per_second=1", "rate_limit.burst=10s"];
     let tracker = TrackerProcess::start(&settings.map(str::to_owned));
     let (udp, http) = (tracker.udp[0], tracker.http[0]);
     // The bucket holds ten tokens and gains one per second.
@@ -80,9 +75,9 @@ fn rate_limit_affects_only_the_offender() {
     let announce = |client: &Client, number: usize| leecher(1000 + number as u16).bytes(client.id, 1);
     let announced = replies(&tracker, &greedy, ANNOUNCE, 60, |number| announce(&greedy, number));
     assert!((10..=max_admitted().min(39)).contains(&announced), "{announced} of 60");
-    // The first connect has used one of the ten.
+    // Anyone could send connects in its name, so only a backlog limits them.
     let connected = replies(&tracker, &greedy, CONNECT, 60, |_| head(CONNECT_MAGIC, CONNECT, 1));
-    assert!((9..max_admitted().min(40)).contains(&connected), "{connected} of 60");
+    assert_eq!(connected, 60);
 
     // UDP and HTTP share the limit, and the HTTP failure includes a retry time.
     let target = http::announce_target(&[7; 20], 7000, "");
@@ -93,8 +88,6 @@ fn rate_limit_affects_only_the_offender() {
     let mut other = client(udp, 3);
     other.connect();
     assert_eq!(replies(&tracker, &other, ANNOUNCE, 5, |number| announce(&other, number)), 5);
-    // Scrapes have a separate limit.
-    assert_eq!(greedy.scrape(&[[7; 20]]).len(), 1);
 
     let limited = |transport: &str, action: &str| {
         let labels = [transport, action, "client_rate_limit"].map(|label| format!("\"{label}\""));
@@ -102,7 +95,6 @@ fn rate_limit_affects_only_the_offender() {
     };
     assert_eq!(limited("http", "announce"), 1.0);
     assert_eq!(limited("udp", "announce"), 60.0 - announced as f64);
-    assert_eq!(limited("udp", "connect"), 60.0 - connected as f64);
 }
 
 #[test]

@@ -48,7 +48,7 @@ fn start(rule: Refusal) -> Node {
     rate_limit.exempt_networks.clear();
     rate_limit.burst = Duration::from_secs(1);
     match rule {
-        Refusal::ClientRateLimit => (rate_limit.announces_per_second, rate_limit.scrapes_per_second) = (1, 1),
+        Refusal::ClientRateLimit => rate_limit.requests_per_second = 1,
         Refusal::TorrentRateLimit => rate_limit.torrent_announces_per_second = 1,
         // The burst tolerance is 200 ms.
         Refusal::EmergencyRateLimit => emergency.max_requests_per_second = 5,

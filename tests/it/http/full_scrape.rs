@@ -97,7 +97,8 @@ fn limits_concurrent_stalled_readers() {
     };
     let unread: Vec<_> = (0..40).map(|_| request_unread(tracker.addr)).collect();
     wait_until("all scrapes are started or rejected", || outcomes().iter().sum::<u64>() == 40);
-    assert_eq!(outcomes(), [16, 24, 0]);
+    assert_eq!(outcomes(), [5, 35, 0], "one host gets a third of the sixteen");
+    assert_eq!(files(&mut Client::from([127, 0, 0, 2], tracker.addr)), Some(20_000));
     assert!(runtime.block_on(scrapes.lists()) <= 2);
 
     // Other requests are still served, and so are full scrapes once the unread ones are gone.

@@ -300,20 +300,20 @@ fn evicts_least_recently_used_connection() {
 }
 
 #[test]
-fn enforces_per_address_connection_limit() {
+fn host_with_the_most_connections_loses_them() {
     let mut options = options();
-    options.max_connections_per_address = 3;
+    options.max_connections = 9;
     options.proxies.trusted = vec!["127.0.0.3/32".parse().unwrap()];
     let tracker = Tracker::with(context(options));
     let metrics = &tracker.context.metrics;
     let mut others: Vec<Client> = (0..2).map(|_| Client::from([127, 0, 0, 2], tracker.addr)).collect();
-    let mut proxied: Vec<Client> = (0..5).map(|_| Client::from([127, 0, 0, 3], tracker.addr)).collect();
-    wait_until("they are accepted", || metrics.connections_open.load(Relaxed) == 7);
+    let mut proxied: Vec<Client> = (0..3).map(|_| Client::from([127, 0, 0, 3], tracker.addr)).collect();
+    wait_until("they are accepted", || metrics.connections_open.load(Relaxed) == 5);
     let mut hoard: Vec<Client> = (0..10).map(|_| tracker.connect()).collect();
     hoard.iter_mut().for_each(|client| client.send("GET /announce"));
-    hoard[..7].iter_mut().for_each(|client| client.wait_closed());
-    wait_until("three are left", || metrics.connections_open.load(Relaxed) == 10);
-    assert_eq!(metrics.connections_evicted.load(Relaxed), 7);
+    hoard[..6].iter_mut().for_each(|client| client.wait_closed());
+    wait_until("four are left", || metrics.connections_open.load(Relaxed) == 9);
+    assert_eq!(metrics.connections_evicted.load(Relaxed), 6);
     for client in others.iter_mut().chain(&mut proxied) {
         assert_eq!(client.get("/").status, 200);
     }

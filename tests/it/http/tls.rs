@@ -187,8 +187,9 @@ fn rate_limits_handshakes_per_client() {
     let mut options = options();
     options.proxies.trusted = vec!["127.0.7.4/32".parse().unwrap()];
     let rate_limit = RateLimit {
-        connects_per_second: 1,
-        burst: Duration::from_secs(1),
+        requests_per_second: 1,
+        // A handshake and its announce.
+        burst: Duration::from_secs(2),
         exempt_networks: Vec::new(),
         ..RateLimit::default()
     };

@@ -88,7 +88,7 @@ fn canaries() {
         "announce.public_stats=true",
         "telemetry.sample_ratio=1.0",
         "rate_limit.exempt_networks=[]",
-        "rate_limit.announces_per_second=5",
+        "rate_limit.requests_per_second=5",
         "rate_limit.burst=1s",
     ];
     let settings = settings.map(str::to_owned);

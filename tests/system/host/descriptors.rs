@@ -84,7 +84,7 @@ fn connection_limit_reserves_descriptors() {
     assert!(tracker.log().contains("lowered limits.max_http_connections from 16384 to 100"), "{}", tracker.log());
     let http = SocketAddr::new(udp.ip(), udp.port() + 1);
     let _idle: Vec<TcpStream> = (0..250).map(|_| TcpStream::connect(http).unwrap()).collect();
-    // Each excess connection evicts the oldest one, or is rejected if that one is too recent.
+    // Each excess connection evicts the oldest one.
     let gone = |metrics: &Metrics| {
         ["evicted", "rejected"]
             .map(|how| metrics.sum(&format!("tidings_http_connections_{how}_total"), &[]))

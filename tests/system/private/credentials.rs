@@ -226,7 +226,7 @@ fn tokens_are_checked() {
 #[test]
 #[ignore = "slow"]
 fn failures_never_refuse_a_valid_credential() {
-    let limit = ["rate_limit.announces_per_second=1", "rate_limit.scrapes_per_second=1", "rate_limit.burst=10s"];
+    let limit = ["rate_limit.requests_per_second=1", "rate_limit.burst=10s"];
     let site = single(&[&limit[..], &["announce.trusted_proxies=['127.0.0.0/8']"]].concat());
     for endpoint in ["announce", "scrape"] {
         let failure = |user| site.failure("eu-1", &format!("/{endpoint}/{}?{}", passkey(user), query(1, "")));

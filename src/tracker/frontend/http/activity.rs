@@ -1,7 +1,7 @@
 //! Idle tracking for connections.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -12,14 +12,26 @@ pub(super) struct Activity {
     opened: Instant,
     /// Milliseconds since `opened`, at least one; 0 before the first request.
     last: AtomicU64,
+    messages: AtomicU32,
 }
 
 impl Activity {
     pub(super) fn new() -> Self {
-        Self { opened: Instant::now(), last: AtomicU64::new(0) }
+        Self { opened: Instant::now(), last: AtomicU64::new(0), messages: AtomicU32::new(0) }
     }
 
-    /// Records that a request was received or a response chunk was sent.
+    /// Records a complete request or WebSocket message.
+    pub(super) fn count_message(&self) {
+        self.messages.fetch_add(1, Relaxed);
+        self.touch();
+    }
+
+    /// Returns the number of complete messages, which wraps.
+    pub(super) fn messages(&self) -> u32 {
+        self.messages.load(Relaxed)
+    }
+
+    /// Records a sign of life, such as a pong or a response chunk that the client has taken.
     pub(super) fn touch(&self) {
         self.last.store((self.opened.elapsed().as_millis() as u64).max(1), Relaxed);
     }

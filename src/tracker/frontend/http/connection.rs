@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulConnection;
 use tidings_common::clock::Pauses;
@@ -20,12 +21,12 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::activity::Activity;
+use super::connections::{Client, Connection};
 use super::context::HttpContext;
-use super::handshakes::{Handshakes, Shed};
-use super::paced::Paced;
+use super::metered::Metered;
 use super::request_line::RepairedStream;
 use super::service::Session;
+use super::turns::Turns;
 use super::websocket::{self, End};
 use crate::gate::Operation;
 use crate::private::ClientCertificate;
@@ -41,17 +42,44 @@ const MAX_STREAMS: u32 = 100;
 /// Maximum size of the request line and headers. Also the size of hyper's buffer, which must be at least 8 KiB.
 const MAX_HEADER_BYTES: usize = 16 << 10;
 
+/// Longest wait of a TLS handshake for its first turn. Its other steps wait about as long, and all must fit into a
+/// client's ten seconds.
+const MAX_HANDSHAKE_WAIT: Duration = Duration::from_secs(2);
+
+/// Memory of each layer, besides the buffers that grow with the traffic.
+const TLS_BYTES: usize = 12 << 10;
+const HTTP_1_BYTES: usize = 12 << 10;
+const HTTP_2_BYTES: usize = 48 << 10;
+/// Memory of an HTTP/2 stream: its task and the largest head, which compression hides from the count of bytes.
+const STREAM_BYTES: usize = (4 << 10) + MAX_HEADER_BYTES;
+
 /// HTTP and TLS configuration, built once per listener.
 pub(super) struct Protocols {
     context: Arc<HttpContext>,
     pauses: Arc<Pauses>,
     http1: http1::Builder,
-    /// Detects the HTTP version. Used only for connections that may be HTTP/2.
-    auto_detect: auto::Builder<TokioExecutor>,
     tls: Option<TlsAcceptor>,
-    handshakes: Handshakes,
+    pub(super) turns: Arc<Turns>,
     /// Plain connections are closed, and TLS requires a client certificate.
     is_mutual: bool,
+}
+
+/// Runs the streams of an HTTP/2 connection at that connection's expense.
+#[derive(Clone)]
+struct Streams {
+    turns: Arc<Turns>,
+    connection: Arc<Connection>,
+}
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Streams {
+    fn execute(&self, stream: F) {
+        let Self { turns, connection } = self.clone();
+        let memory = connection.charge(STREAM_BYTES);
+        tokio::spawn(async move {
+            let _memory = memory;
+            turns.run(|| connection.payer(), pin!(stream)).await;
+        });
+    }
 }
 
 /// The connection has closed, or must be closed.
@@ -76,20 +104,10 @@ impl Protocols {
         http1.writev(false);
         // Announce replies are never cached, so a date would only make them larger.
         http1.auto_date_header(false);
-        let mut auto_detect = auto::Builder::new(TokioExecutor::new());
-        auto_detect.http1().header_read_timeout(None).max_buf_size(MAX_HEADER_BYTES).half_close(true);
-        auto_detect
-            .http2()
-            .timer(TokioTimer::new())
-            .max_concurrent_streams(MAX_STREAMS)
-            .max_header_list_size(MAX_HEADER_BYTES as u32)
-            .max_send_buf_size(64 * 1024)
-            .initial_stream_window_size(16 * 1024)
-            .initial_connection_window_size(64 * 1024)
-            .keep_alive_interval(None);
         let tls = context.tls.as_ref().and_then(|tls| if is_mutual { tls.mutual_config() } else { Some(tls.config()) });
         let tls = tls.map(TlsAcceptor::from);
-        Self { context, pauses, http1, auto_detect, tls, handshakes: Handshakes::default(), is_mutual }
+        let turns = Arc::new(Turns::new(context.outcomes.shared_clock()));
+        Self { context, pauses, http1, tls, turns, is_mutual }
     }
 
     /// Serves `stream` until it closes, times out or the node stops. `remote` is `None` on a Unix socket.
@@ -100,10 +118,11 @@ impl Protocols {
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         remote: Option<IpAddr>,
-        activity: Arc<Activity>,
+        connection: Arc<Connection>,
         shutdown: CancellationToken,
     ) {
-        let mut stream = BufReader::with_capacity(FIRST_READ_BYTES, stream);
+        let waited = connection.activity.last().elapsed();
+        let mut stream = BufReader::with_capacity(FIRST_READ_BYTES, Metered::new(stream, connection.clone()));
         let proxies = &self.context.options.proxies;
         let mut proxied_client = None;
         if proxies.proxy_protocol && remote.is_none_or(|remote| proxies.is_proxy(remote)) {
@@ -115,8 +134,11 @@ impl Protocols {
                 () = shutdown.cancelled() => return,
             };
         }
+        if let Some(client) = proxied_client {
+            connection.assign(Client::new(client, &self.context.access));
+        }
         let session =
-            Arc::new(Session::new(self.context.clone(), remote, proxied_client, activity, self.pauses.clone()));
+            Arc::new(Session::new(self.context.clone(), remote, proxied_client, connection, self.pauses.clone()));
         let deadline = self.deadline(&session);
         let first = tokio::select! {
             biased;
@@ -131,12 +153,12 @@ impl Protocols {
                 return;
             }
         };
-        let stream = match self.context.webtorrent {
-            Some(_) => Paced::with_unanswered_messages(stream),
-            None => Paced::new(stream),
-        };
         match (first, &self.tls) {
-            (TLS_HANDSHAKE, Some(tls)) => boxed(move || self.tls(tls, stream, deadline, session, shutdown)).await,
+            (TLS_HANDSHAKE, Some(tls)) => {
+                if self.admits_handshake(&session, waited) {
+                    boxed(move || self.tls(tls, stream, deadline, session, shutdown)).await;
+                }
+            }
             _ if self.is_mutual => _ = self.context.metrics.connections_malformed.fetch_add(1, Relaxed),
             (HTTP_2_PREFACE, _) => boxed(move || self.auto_detect(stream, session, shutdown)).await,
             _ => self.http1(stream, session, shutdown).await,
@@ -151,22 +173,12 @@ impl Protocols {
         session: Arc<Session>,
         shutdown: CancellationToken,
     ) where
-        S: AsyncRead + AsyncWrite + Unpin + 'static,
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        session.is_tls.store(true, Relaxed);
-        // A handshake costs more CPU time than any request.
-        let Ok(mut exchange) = self.context.gate().admit(&session.sender(), Operation::TlsHandshake) else { return };
-        let handshake = timeout_at(deadline, self.handshakes.run(tls.accept(stream))).await;
-        if matches!(handshake, Ok(Err(Shed))) {
-            return exchange.refuse(Reason::TooManyHandshakes);
-        }
-        exchange.pass();
-        let stream = match handshake {
-            Ok(Ok(Ok(stream))) => stream,
-            _ => {
-                self.context.metrics.tls_handshake_failures.fetch_add(1, Relaxed);
-                return;
-            }
+        let _memory = session.connection.charge(TLS_BYTES);
+        let Ok(Ok(stream)) = timeout_at(deadline, tls.accept(stream)).await else {
+            self.context.metrics.tls_handshake_failures.fetch_add(1, Relaxed);
+            return;
         };
         let (_, connection) = stream.get_ref();
         if let Some([leaf, ..]) = connection.peer_certificates()
@@ -179,6 +191,20 @@ impl Protocols {
         } else {
             self.http1(stream, session, shutdown).await;
         }
+    }
+
+    /// Admits a TLS handshake, which costs more CPU time than any request. It has `waited` for its first turn.
+    fn admits_handshake(&self, session: &Session, waited: Duration) -> bool {
+        session.is_tls.store(true, Relaxed);
+        let Ok(mut exchange) = self.context.gate().admit(&session.sender(), Operation::TlsHandshake) else {
+            return false;
+        };
+        if waited > MAX_HANDSHAKE_WAIT {
+            exchange.refuse(Reason::TooManyHandshakes);
+            return false;
+        }
+        exchange.pass();
+        true
     }
 
     /// Counts malformed PROXY headers and timeouts. Returns the client's address, if the header has one.
@@ -198,35 +224,57 @@ impl Protocols {
 
     async fn http1<S>(&self, stream: S, session: Arc<Session>, shutdown: CancellationToken)
     where
-        S: AsyncRead + AsyncWrite + Unpin + 'static,
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let handler = session.clone();
         let service = service_fn(move |request| handler.clone().handle(request));
+        let memory = session.connection.charge(HTTP_1_BYTES);
         let mut connection = self.http1.serve_connection(TokioIo::new(RepairedStream::new(stream)), service);
         let error = self.drive(Pin::new(&mut connection), &session, &shutdown).await;
         if error.is_some_and(|error| error.is_parse()) {
             self.context.metrics.connections_malformed.fetch_add(1, Relaxed);
         }
         let Some(upgraded) = session.upgraded.lock().take() else { return };
+        session.connection.assign(Client::new(upgraded.client_ip(), &self.context.access));
         let serving = boxed(|| {
             // No frame begins like a request line, so `RepairedStream` passes them on unchanged.
             let http1::Parts { io, read_buf, .. } = connection.into_parts();
-            websocket::serve(io.into_inner(), read_buf.to_vec(), *upgraded, &session.activity, shutdown)
+            websocket::serve(
+                io.into_inner(),
+                read_buf.to_vec(),
+                *upgraded,
+                &session.connection.activity,
+                memory,
+                shutdown,
+            )
         });
         match serving.await {
             End::TimedOut => _ = self.context.metrics.connections_timed_out.fetch_add(1, Relaxed),
             End::Violation(_) => _ = self.context.metrics.connections_malformed.fetch_add(1, Relaxed),
-            End::Disconnected | End::Shutdown => {}
+            End::Disconnected | End::Refused | End::Shutdown => {}
         }
     }
 
     async fn auto_detect<S>(&self, stream: S, session: Arc<Session>, shutdown: CancellationToken)
     where
-        S: AsyncRead + AsyncWrite + Unpin + 'static,
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let handler = session.clone();
         let service = service_fn(move |request| handler.clone().handle(request));
-        let connection = pin!(self.auto_detect.serve_connection(TokioIo::new(stream), service));
+        let _memory = session.connection.charge(HTTP_2_BYTES);
+        let streams = Streams { turns: self.turns.clone(), connection: session.connection.clone() };
+        let mut auto_detect = auto::Builder::new(streams);
+        auto_detect.http1().header_read_timeout(None).max_buf_size(MAX_HEADER_BYTES).half_close(true);
+        auto_detect
+            .http2()
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(MAX_STREAMS)
+            .max_header_list_size(MAX_HEADER_BYTES as u32)
+            .max_send_buf_size(64 * 1024)
+            .initial_stream_window_size(16 * 1024)
+            .initial_connection_window_size(64 * 1024)
+            .keep_alive_interval(None);
+        let connection = pin!(auto_detect.serve_connection(TokioIo::new(stream), service));
         if self.drive(connection, &session, &shutdown).await.is_some() {
             self.context.metrics.connections_malformed.fetch_add(1, Relaxed);
         }
@@ -240,7 +288,7 @@ impl Protocols {
         } else {
             options.first_request_timeout.min(options.idle_timeout)
         };
-        session.activity.deadline(first, options.idle_timeout)
+        session.connection.activity.deadline(first, options.idle_timeout)
     }
 
     /// Drives `connection` to completion and returns its error, if any.

@@ -1,180 +1,390 @@
-//! Total and per-client connection limits with LRU eviction. The lock is taken on open and close, never per request.
+//! The pool of open connections. Each is charged to a host and its prefix, with its descriptor and its memory. At a limit,
+//! the largest holder loses a connection.
+//!
+//! The lock is taken when a connection opens, closes, or grows or shrinks noticeably, but not per request.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use ipnet::{IpNet, Ipv6Net};
-use parking_lot::Mutex;
-use tokio::task::AbortHandle;
-use tokio::time::Instant;
+use futures_util::future::{AbortHandle, AbortRegistration};
+use parking_lot::{Mutex, MutexGuard};
+use tidings_common::faults;
+use tidings_protocol::Host;
+use tidings_telemetry::outcome::{Action, Reason};
+use tidings_telemetry::trace::{Caller, Transport};
+use tokio::time::{Instant, sleep};
 
 use super::activity::Activity;
+use super::context::HttpOptions;
+use super::holdings::{Holdings, Resource};
 use super::metrics::HttpMetrics;
+use crate::access::Access;
+use crate::outcomes::{Outcomes, Request, TraceSlot};
 
-/// An IPv6 client is a /64, the smallest allocation to a site (RFC 6177).
-const IPV6_PREFIX_LEN: u8 = 64;
+/// Memory of a connection that has sent nothing: its task, its first buffer and its entries here.
+const BASE_BYTES: usize = 4 << 10;
+/// Change of a connection's memory that the pool learns of.
+const GRANULE_BYTES: usize = 4 << 10;
+/// Holds the connections of all trusted proxies, as long as they serve no single client. No address has these numbers.
+const PROXIES: Host = Host { prefix: u64::MAX, id: u64::MAX };
+/// Shortest time between two searches for the connections of blocked clients.
+const BLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The open connections of all listeners.
-#[derive(Debug)]
 pub struct Connections {
-    max: usize,
-    max_per_client: usize,
-    open: Mutex<Registry>,
-}
-
-#[derive(Debug, Default)]
-struct Registry {
-    /// Number of connections ever inserted; the source of ids.
-    count: u64,
-    /// Ordered by last observed use, then id. Keys are updated lazily, so the real last use may be later.
-    by_use: BTreeMap<(Instant, u64), Arc<Connection>>,
-    /// Excludes trusted proxies.
-    by_client: HashMap<IpNet, Vec<Arc<Connection>>>,
-}
-
-#[derive(Debug)]
-struct Connection {
-    id: u64,
-    address: Option<IpNet>,
-    activity: Arc<Activity>,
-    /// The time in this connection's `by_use` key; always updated together with it.
-    seen: Mutex<Instant>,
-    task: OnceLock<AbortHandle>,
-}
-
-/// A connection's share of the limits, released on drop.
-pub(super) struct Slot {
-    /// Whether this connection has reached a limit, so that the next one may cause an eviction.
-    pub is_last: bool,
-    connections: Arc<Connections>,
-    connection: Arc<Connection>,
+    max_connections: usize,
+    max_bytes: usize,
+    max_prefix_bytes: usize,
+    registry: Mutex<Registry>,
+    /// The origin of the times in [`Holdings`].
+    created: Instant,
+    outcomes: Arc<Outcomes>,
     metrics: Arc<HttpMetrics>,
 }
 
+#[derive(Default)]
+struct Registry {
+    last_id: u64,
+    entries: BTreeMap<u64, Entry>,
+    holdings: Holdings,
+}
+
+/// A connection as [`Holdings`] knows it.
+struct Entry {
+    connection: Arc<Connection>,
+    /// `None` for a trusted proxy.
+    client: Option<Client>,
+    bytes: usize,
+    /// Updated lazily, so the real last use may be later.
+    used: Duration,
+}
+
+/// Whom a connection is charged to.
+#[derive(Clone, Copy)]
+pub(super) struct Client {
+    /// A canonical address.
+    pub ip: IpAddr,
+    pub host: Host,
+}
+
+/// The part of an open connection that the pool and the connection's tasks share.
+pub(super) struct Connection {
+    pub activity: Activity,
+    id: u64,
+    pool: Arc<Connections>,
+    task: AbortHandle,
+    /// Whose turns it takes.
+    payer: Mutex<Host>,
+    bytes: AtomicUsize,
+    /// The same, as far as the pool knows.
+    charged_bytes: AtomicUsize,
+}
+
+/// A connection's place in the pool, which is released on drop.
+pub(super) struct Slot(pub Arc<Connection>);
+
+/// Memory that is charged to a connection until this is dropped.
+pub(super) struct Memory {
+    connection: Arc<Connection>,
+    bytes: usize,
+}
+
+/// Lets a client pay for the turns of a proxy's connection until it is dropped.
+pub(super) struct Loan<'a> {
+    connection: &'a Connection,
+    lender: Host,
+}
+
+impl Client {
+    pub(super) fn new(ip: IpAddr, access: &Access) -> Self {
+        Self { ip: ip.to_canonical(), host: access.host(ip) }
+    }
+}
+
 impl Connections {
-    /// Allows `max` connections in total and `max_per_client` per IPv4 address or IPv6 /64.
-    pub fn new(max: usize, max_per_client: usize) -> Self {
-        Self { max, max_per_client, open: Mutex::default() }
+    /// Creates an empty pool with the limits in `options`.
+    pub fn new(options: &HttpOptions, outcomes: Arc<Outcomes>, metrics: Arc<HttpMetrics>) -> Self {
+        Self {
+            max_connections: options.max_connections,
+            max_bytes: options.max_connection_memory,
+            max_prefix_bytes: options.max_connection_memory_per_prefix,
+            registry: Mutex::default(),
+            created: Instant::now(),
+            outcomes,
+            metrics,
+        }
     }
 
-    /// Acquires a slot; `client` is `None` for a trusted proxy. At a limit, evicts the least recently used connection:
-    /// the client's own if the per-client limit is reached, otherwise any.
-    pub(super) fn admit(self: &Arc<Self>, client: Option<IpAddr>, metrics: &Arc<HttpMetrics>) -> Option<Slot> {
-        let address = client.map(network);
-        let mut open = self.open.lock();
-        let own = address.and_then(|address| open.by_client.get(&address));
-        if let Some(own) = own.filter(|own| own.len() >= self.max_per_client) {
-            let oldest = own.iter().min_by_key(|connection| (connection.activity.last(), connection.id)).cloned();
-            open.evict(&*oldest?, metrics)?;
-        }
-        if open.by_use.len() >= self.max {
-            let oldest = open.oldest();
-            open.evict(&*oldest?, metrics)?;
-        }
-        let activity = Arc::new(Activity::new());
-        open.count += 1;
-        let (id, seen) = (open.count, Mutex::new(activity.last()));
-        let connection = Arc::new(Connection { id, address, activity, seen, task: OnceLock::new() });
-        open.insert(connection.clone());
-        metrics.connections_open.fetch_add(1, Relaxed);
-        metrics.connections_accepted.fetch_add(1, Relaxed);
-        let own = address.and_then(|address| open.by_client.get(&address)).map_or(0, Vec::len);
-        let is_last = open.by_use.len() >= self.max || own >= self.max_per_client;
-        Some(Slot { is_last, connections: self.clone(), connection, metrics: metrics.clone() })
+    /// Adds a connection; `client` is `None` for a trusted proxy. Its task must end when the registration is aborted.
+    pub(super) fn open(self: &Arc<Self>, client: Option<Client>) -> (Slot, AbortRegistration) {
+        self.metrics.connections_open.fetch_add(1, Relaxed);
+        self.metrics.connections_accepted.fetch_add(1, Relaxed);
+        let (task, registration) = AbortHandle::new_pair();
+        let mut registry = self.registry.lock();
+        registry.last_id += 1;
+        let connection = Arc::new(Connection {
+            activity: Activity::new(),
+            id: registry.last_id,
+            pool: self.clone(),
+            task,
+            payer: Mutex::new(host_of(client)),
+            bytes: AtomicUsize::new(BASE_BYTES),
+            charged_bytes: AtomicUsize::new(BASE_BYTES),
+        });
+        let used = self.last_use(&connection);
+        registry.insert(Entry { connection: connection.clone(), client, bytes: BASE_BYTES, used });
+        self.enforce_limits(registry, host_of(client));
+        (Slot(connection), registration)
     }
+
+    /// Whether the next connection may cause an eviction for its descriptor.
+    pub(super) fn is_full(&self) -> bool {
+        self.metrics.connections_open.load(Relaxed) >= self.max_connections as u64
+    }
+
+    /// Closes the connections of clients as they are blocked, until the task is aborted.
+    pub async fn close_blocked(self: Arc<Self>, access: Arc<Access>) {
+        let mut changes = access.changes();
+        loop {
+            let lists = access.all_lists();
+            let is_blocked = |client: Client| lists.blocks(client.ip) && !access.is_exempt(client.ip);
+            for entry in self.remove_where(is_blocked) {
+                self.close(&entry, Reason::BlockedNetwork);
+            }
+            drop(lists);
+            sleep(BLOCK_INTERVAL).await;
+            // `access` keeps the sender alive.
+            let _ = changes.changed().await;
+        }
+    }
+
+    fn remove_where(&self, matches: impl Fn(Client) -> bool) -> Vec<Entry> {
+        let clients: Vec<_> = self.registry.lock().entries.iter().map(|(id, entry)| (*id, entry.client)).collect();
+        let matching = clients.into_iter().filter(|(_, client)| client.is_some_and(&matches));
+        matching.filter_map(|(id, _)| self.registry.lock().remove(id)).collect()
+    }
+
+    /// Changes the entry of a connection, unless it has been closed.
+    fn update(&self, id: u64, change: impl FnOnce(&mut Entry)) {
+        let mut registry = self.registry.lock();
+        let Some(mut entry) = registry.remove(id) else { return };
+        change(&mut entry);
+        let host = host_of(entry.client);
+        registry.insert(entry);
+        self.enforce_limits(registry, host);
+    }
+
+    /// Evicts connections until the limits hold again, after a connection of `host` has changed.
+    fn enforce_limits(&self, mut registry: MutexGuard<'_, Registry>, host: Host) {
+        let mut evicted = Vec::new();
+        while let Some(id) = self.next_victim(&registry.holdings, host)
+            && let Some(mut entry) = registry.remove(id)
+        {
+            let used = self.last_use(&entry.connection);
+            if used > entry.used {
+                // An equal may have been idle for longer.
+                entry.used = used;
+                registry.insert(entry);
+            } else {
+                evicted.push(entry);
+            }
+        }
+        drop(registry);
+        for entry in evicted {
+            self.metrics.connections_evicted.fetch_add(1, Relaxed);
+            self.close(&entry, Reason::Evicted);
+        }
+    }
+
+    fn next_victim(&self, holdings: &Holdings, host: Host) -> Option<u64> {
+        let limits_memory = !faults::FREE_MEMORY.is_on();
+        if limits_memory && host != PROXIES && holdings.of_prefix(host.prefix, Resource::Memory) > self.max_prefix_bytes
+        {
+            return holdings.largest_connection(host.prefix, Resource::Memory);
+        }
+        let resource = if holdings.total(Resource::Descriptors) > self.max_connections {
+            Resource::Descriptors
+        } else if limits_memory && holdings.total(Resource::Memory) > self.max_bytes {
+            Resource::Memory
+        } else {
+            return None;
+        };
+        holdings.largest_connection(holdings.largest_prefix(resource)?, resource)
+    }
+
+    fn last_use(&self, connection: &Connection) -> Duration {
+        connection.activity.last().duration_since(self.created)
+    }
+
+    fn close(&self, entry: &Entry, reason: Reason) {
+        entry.connection.task.abort();
+        if let Some(Client { ip, .. }) = entry.client {
+            let caller = Caller { transport: Transport::Http, ip, is_tls: false, user: None };
+            let request = Request::other(Action::Other, caller, self.outcomes.now());
+            self.outcomes.refuse(&request, reason, TraceSlot::Unsampled);
+        }
+    }
+}
+
+fn host_of(client: Option<Client>) -> Host {
+    client.map_or(PROXIES, |client| client.host)
 }
 
 impl Registry {
-    fn insert(&mut self, connection: Arc<Connection>) {
-        if let Some(address) = connection.address {
-            self.by_client.entry(address).or_default().push(connection.clone());
-        }
-        let seen = *connection.seen.lock();
-        self.by_use.insert((seen, connection.id), connection);
+    fn insert(&mut self, entry: Entry) {
+        let id = entry.connection.id;
+        self.holdings.add(host_of(entry.client), id, entry.bytes, entry.used);
+        self.entries.insert(id, entry);
     }
 
-    /// Returns the least recently used connection, refreshing outdated keys on the way.
-    fn oldest(&mut self) -> Option<Arc<Connection>> {
-        loop {
-            let first = self.by_use.first_entry()?;
-            let last = first.get().activity.last();
-            if last <= first.key().0 {
-                return Some(first.get().clone());
-            }
-            let connection = first.remove();
-            *connection.seen.lock() = last;
-            self.by_use.insert((last, connection.id), connection);
-        }
+    fn remove(&mut self, id: u64) -> Option<Entry> {
+        let entry = self.entries.remove(&id)?;
+        self.holdings.remove(host_of(entry.client), id, entry.bytes);
+        Some(entry)
+    }
+}
+
+impl Connection {
+    /// Returns the host whose turns the connection takes.
+    pub(super) fn payer(&self) -> Host {
+        *self.payer.lock()
     }
 
-    /// Aborts a connection. Returns `None` if its task has not been registered yet.
-    fn evict(&mut self, connection: &Connection, metrics: &HttpMetrics) -> Option<()> {
-        connection.task.get()?.abort();
-        self.remove(connection);
-        metrics.connections_evicted.fetch_add(1, Relaxed);
-        Some(())
+    /// Charges a proxy's connection to the one client that it serves from now on.
+    pub(super) fn assign(&self, client: Client) {
+        *self.payer.lock() = client.host;
+        self.pool.update(self.id, |entry| entry.client = Some(client));
     }
 
-    fn remove(&mut self, connection: &Connection) {
-        self.by_use.remove(&(*connection.seen.lock(), connection.id));
-        let Some(address) = connection.address else { return };
-        let Some(own) = self.by_client.get_mut(&address) else { return };
-        if let Some(at) = own.iter().position(|other| other.id == connection.id) {
-            own.swap_remove(at);
+    /// Lets `host` pay for the turns of a proxy's connection during one request.
+    pub(super) fn lend(&self, host: Host) -> Loan<'_> {
+        Loan { connection: self, lender: std::mem::replace(&mut self.payer.lock(), host) }
+    }
+
+    /// Charges `bytes` of memory, which may get this or another connection evicted.
+    pub(super) fn charge(self: &Arc<Self>, bytes: usize) -> Memory {
+        let mut memory = Memory { connection: self.clone(), bytes: 0 };
+        memory.set(bytes);
+        memory
+    }
+}
+
+impl Memory {
+    /// Changes the charge to `bytes`.
+    pub(super) fn set(&mut self, bytes: usize) {
+        let Connection { id, pool, bytes: total, charged_bytes, .. } = &*self.connection;
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
+        if change == 0 {
+            return;
         }
-        if own.is_empty() {
-            self.by_client.remove(&address);
+        let total = total.fetch_add(change, Relaxed).wrapping_add(change);
+        if total.abs_diff(charged_bytes.load(Relaxed)) >= GRANULE_BYTES {
+            charged_bytes.store(total, Relaxed);
+            pool.update(*id, |entry| entry.bytes = total);
         }
     }
 }
 
-impl Slot {
-    pub(super) fn activity(&self) -> Arc<Activity> {
-        self.connection.activity.clone()
-    }
-
-    pub(super) fn registration(&self) -> TaskRegistration {
-        TaskRegistration(self.connection.clone())
+impl Drop for Memory {
+    fn drop(&mut self) {
+        self.set(0);
     }
 }
 
-/// Registers a connection's task for eviction, after its `Slot` has moved into that task.
-pub(super) struct TaskRegistration(Arc<Connection>);
-
-impl TaskRegistration {
-    pub(super) fn set(self, task: AbortHandle) {
-        // Cannot fail: each connection registers once.
-        let _ = self.0.task.set(task);
+impl Drop for Loan<'_> {
+    fn drop(&mut self) {
+        *self.connection.payer.lock() = self.lender;
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.connections.open.lock().remove(&self.connection);
-        self.metrics.connections_open.fetch_sub(1, Relaxed);
-    }
-}
-
-/// The network that counts as one client.
-fn network(client: IpAddr) -> IpNet {
-    match client.to_canonical() {
-        IpAddr::V4(ip) => IpNet::from(IpAddr::V4(ip)),
-        IpAddr::V6(ip) => Ipv6Net::new_assert(ip, IPV6_PREFIX_LEN).trunc().into(),
+        let Connection { id, pool, .. } = &*self.0;
+        pool.registry.lock().remove(*id);
+        pool.metrics.connections_open.fetch_sub(1, Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tidings_common::clock::SystemClock;
+    use tidings_config::Settings;
+    use tidings_swarm::{KeyedHash, PartitionCount};
+    use tidings_telemetry::trace::Traces;
+
     use super::*;
 
-    #[test]
-    fn groups_ipv6_clients_by_prefix() {
-        let network = |text: &str| network(text.parse().unwrap());
-        assert_eq!(network("2001:db8::1"), network("2001:db8::ffff:0:0:1"));
-        assert_ne!(network("2001:db8::1"), network("2001:db8:0:1::1"));
-        assert_eq!(network("::ffff:198.51.100.1"), network("198.51.100.1"));
-        assert_ne!(network("198.51.100.1"), network("198.51.100.2"));
+    const MIB: usize = 1 << 20;
+
+    fn pool(max_connections: usize) -> Arc<Connections> {
+        let options = HttpOptions::new(&Settings::default()).unwrap();
+        let options = HttpOptions { max_connections, max_connection_memory: 64 * MIB, ..options };
+        let clock = Arc::new(SystemClock::start());
+        let outcomes = Outcomes::new(clock, Traces::off(), KeyedHash::new(&[7; 16]), PartitionCount::new(1));
+        Arc::new(Connections::new(&options, Arc::new(outcomes), Arc::default()))
+    }
+
+    fn client(prefix: u64, number: u64) -> Client {
+        Client { ip: [192, 0, 2, 1].into(), host: Host { prefix, id: prefix << 32 | number } }
+    }
+
+    fn open(pool: &Arc<Connections>, clients: impl IntoIterator<Item = Client>) -> Vec<Slot> {
+        clients.into_iter().map(|client| pool.open(Some(client)).0).collect()
+    }
+
+    fn survivors(slots: &[Slot]) -> usize {
+        slots.iter().filter(|slot| !slot.0.task.is_aborted()).count()
+    }
+
+    #[tokio::test]
+    async fn largest_prefix_and_its_largest_host_pay_for_descriptors() {
+        let pool = pool(100);
+        let honest = open(&pool, [client(1, 1); 30]);
+        let neighbour = open(&pool, [client(2, 99); 2]);
+        let hostile = open(&pool, (0..500).map(|number| client(2, number % 17)));
+        let newcomers = open(&pool, (3..13).map(|prefix| client(prefix, 1)));
+        assert_eq!([honest, neighbour, hostile, newcomers].map(|it| survivors(&it)), [30, 2, 58, 10]);
+        assert_eq!(pool.registry.lock().holdings.total(Resource::Memory), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn longest_idle_of_equals_pays() {
+        let pool = pool(3);
+        let mut slots = Vec::new();
+        for prefix in 1..=4 {
+            slots.extend(open(&pool, [client(prefix, 1)]));
+            sleep(Duration::from_secs(1)).await;
+            slots[0].0.activity.touch();
+        }
+        assert_eq!(slots.iter().map(|slot| slot.0.task.is_aborted()).collect::<Vec<_>>(), [false, true, false, false]);
+    }
+
+    #[tokio::test]
+    async fn memory_is_limited_per_prefix_and_in_total() {
+        let pool = pool(1000);
+        let charge = |slots: &[Slot]| slots.iter().map(|slot| slot.0.charge(MIB - BASE_BYTES)).collect::<Vec<_>>();
+        let honest = open(&pool, [client(1, 1); 20]);
+        let hostile = open(&pool, (0..100).map(|number| client(2, number)));
+        let _memory = [charge(&honest), charge(&hostile)];
+        assert_eq!([survivors(&honest), survivors(&hostile)], [20, 32]);
+        let newcomer = open(&pool, [client(3, 1); 20]);
+        let _more = charge(&newcomer);
+        assert_eq!([honest, hostile, newcomer].map(|it| survivors(&it)), [20, 24, 20]);
+    }
+
+    #[tokio::test]
+    async fn client_pays_instead_of_its_proxy() {
+        let pool = pool(1000);
+        let slots: Vec<_> = (0..50).map(|_| pool.open(None).0).collect();
+        let _memory: Vec<_> = slots.iter().map(|slot| slot.0.charge(MIB - BASE_BYTES)).collect();
+        assert_eq!(survivors(&slots), 50);
+        for slot in &slots[..40] {
+            slot.0.assign(client(1, 1));
+        }
+        assert_eq!([survivors(&slots[..40]), survivors(&slots[40..])], [32, 10]);
     }
 }

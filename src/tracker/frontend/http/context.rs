@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use super::client_addr::ProxyRules;
 use super::connections::Connections;
 use super::metrics::HttpMetrics;
+use super::scrape::FullScrapeSlots;
 use super::tls::Tls;
 use crate::access::Access;
 use crate::gate::Gate;
@@ -42,8 +43,10 @@ pub struct HttpOptions {
     pub default_peers: u16,
     /// Maximum open connections across all listeners.
     pub max_connections: usize,
-    /// Maximum open connections per IPv4 address or IPv6 /64. Trusted proxies are exempt.
-    pub max_connections_per_address: usize,
+    /// Maximum memory of all connections, in bytes.
+    pub max_connection_memory: usize,
+    /// The same for the connections of one prefix. Trusted proxies are exempt.
+    pub max_connection_memory_per_prefix: usize,
     /// Timeout for a connection's first complete request; capped by the idle timeout.
     pub first_request_timeout: Duration,
     /// Timeout between complete requests.
@@ -60,7 +63,10 @@ impl HttpOptions {
     /// # Errors
     /// Fails if `announce.proxy_header` is not a valid header name.
     pub fn new(settings: &Settings) -> Result<Self, InvalidHeaderName> {
-        let Settings { announce, limits, node, .. } = settings;
+        let Settings { announce, node, .. } = settings;
+        let mut limits = settings.limits.clone();
+        // Resolves automatic limits for tests. A real node has already fitted them to its memory.
+        limits.fit_into(u64::MAX);
         // Validated node and region names are always legal header values.
         let name = |name: &str| HeaderValue::from_str(name).unwrap_or_else(|_| HeaderValue::from_static("-"));
         Ok(Self {
@@ -68,7 +74,8 @@ impl HttpOptions {
             max_peers: announce.max_numwant,
             default_peers: announce.default_numwant(),
             max_connections: limits.max_http_connections,
-            max_connections_per_address: limits.max_http_connections_per_host,
+            max_connection_memory: limits.max_connection_memory,
+            max_connection_memory_per_prefix: limits.max_connection_memory_per_prefix,
             first_request_timeout: FIRST_REQUEST_TIMEOUT,
             idle_timeout: limits.http_idle_timeout,
             batch_delay: announce.batch_delay,
@@ -103,6 +110,7 @@ pub struct HttpContext {
     pub tls: Option<Arc<Tls>>,
     /// If set, a scrape without an info hash lists every swarm.
     pub full_scrape: Option<Box<FullScrape>>,
+    pub full_scrapes: FullScrapeSlots,
     /// If set, `/stats` and `/stats.json` are public. Set late, because the pages depend on the rest of the node.
     pub statistics: OnceLock<Box<StatisticsSource>>,
     /// `None` in public mode.

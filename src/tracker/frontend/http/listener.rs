@@ -15,6 +15,11 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::stream::LazyStream;
 use crate::net::{Acceptor, defer_accept};
 
+/// Linux doubles this, and the largest WebSocket message then takes two round trips.
+const RECEIVE_BUFFER_BYTES: usize = 32 << 10;
+/// Bytes that the kernel queues beyond those in flight.
+const MAX_UNSENT_BYTES: u32 = 32 << 10;
+
 pub(super) trait Listener: Send {
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 
@@ -46,6 +51,9 @@ impl DeferredListener {
         // acknowledges the request.
         let _ = defer_accept(socket.as_fd());
         let _ = socket.set_tcp_quickack(false);
+        // Connections inherit these too. The kernel would otherwise buffer megabytes for each.
+        let _ = socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES);
+        let _ = socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
         Ok(Self { acceptor: Acceptor::new(socket)?, coalescing, created: Instant::now(), accepted: 0, pause: None })
     }
 

@@ -7,9 +7,9 @@ use std::sync::atomic::AtomicU64;
 pub struct HttpMetrics {
     pub connections_open: AtomicU64,
     pub connections_accepted: AtomicU64,
-    /// Connections closed to make room for newer ones.
+    /// Connections closed at a limit, because their host held the most.
     pub connections_evicted: AtomicU64,
-    /// Connections closed on accept: at a limit with nothing to evict, or queued during a restart.
+    /// Connections closed on accept, because they had queued during a restart.
     pub connections_rejected: AtomicU64,
     /// Connections closed by the idle or first-request timeout.
     pub connections_timed_out: AtomicU64,

@@ -8,10 +8,10 @@ mod connection;
 mod connections;
 mod context;
 mod forwarded;
-mod handshakes;
+mod holdings;
 mod listener;
+mod metered;
 mod metrics;
-mod paced;
 mod request_line;
 mod scrape;
 mod service;
@@ -19,21 +19,26 @@ mod shared_certificate;
 mod site;
 mod stream;
 mod tls;
+mod turns;
 mod websocket;
 
 use std::io;
 use std::net::{IpAddr, TcpListener};
 use std::os::unix::net::UnixListener;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 pub use client_addr::ProxyRules;
 use connection::Protocols;
+use connections::Client;
 pub use connections::Connections;
 pub use context::{FullScrape, HttpContext, HttpOptions, StatisticsPages};
+use futures_util::future::Abortable;
 use listener::{DeferredListener, Listener};
 pub use metrics::HttpMetrics;
+pub use scrape::FullScrapeSlots;
 pub use shared_certificate::{CertificateInfo, ShareError, SharedCertificate};
 use tidings_common::clock::Pauses;
 use tidings_common::coalescing::{Coalescing, Queue};
@@ -41,6 +46,7 @@ use tidings_telemetry::http::back_off;
 pub use tls::{LoadedCertificate, Tls, TlsError};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::net::bind::TCP_BACKLOG;
 use crate::net::yield_once;
@@ -108,21 +114,19 @@ async fn accept_loop(
     // Every poll of a connection locks its token, so threads must not share one.
     let shutdown = shutdown.child_token();
     let protocols = Arc::new(protocols);
-    // Returns whether the connection has taken the last free slot.
+    let _turns = AbortOnDropHandle::new(tokio::spawn(protocols.turns.clone().drive()));
     let start = |connections: &mut JoinSet<()>, stream, remote: Option<IpAddr>| {
         let client = remote.filter(|remote| !context.options.proxies.is_proxy(*remote));
-        let Some(slot) = context.connections.admit(client, &context.metrics) else {
-            context.metrics.connections_rejected.fetch_add(1, Relaxed);
-            return false;
-        };
+        let (slot, eviction) = context.connections.open(client.map(|ip| Client::new(ip, &context.access)));
         let protocols = protocols.clone();
         let stop = shutdown.clone();
-        let registration = slot.registration();
-        let is_full = slot.is_last;
-        registration.set(connections.spawn(async move {
-            protocols.run(stream, remote, slot.activity(), stop).await;
-        }));
-        is_full
+        connections.spawn(async move {
+            let serving = pin!(protocols.run(stream, remote, slot.0.clone(), stop));
+            // Declared after `serving` and so dropped before it, which spares the pool the release of each charge.
+            let slot = slot;
+            // The pool has recorded an eviction.
+            let _ = Abortable::new(protocols.turns.run(|| slot.0.payer(), serving), eviction).await;
+        });
     };
     let mut connections = JoinSet::new();
     let mut batch = 0;
@@ -135,10 +139,10 @@ async fn accept_loop(
             }
             () = shutdown.cancelled() => break,
         };
-        let is_full = start(&mut connections, stream, remote);
+        start(&mut connections, stream, remote);
         // At a limit, an evicted connection must close its descriptor before another one is accepted.
         batch += 1;
-        if batch == ACCEPT_BATCH || is_full {
+        if batch == ACCEPT_BATCH || context.connections.is_full() {
             batch = 0;
             yield_once().await;
         }

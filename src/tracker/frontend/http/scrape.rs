@@ -1,5 +1,6 @@
 //! HTTP scrapes (BEP 48), of single torrents and of all.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
@@ -8,16 +9,26 @@ use tidings_protocol::query::ScrapeQuery;
 use tidings_protocol::{Family, InfoHash, bencode};
 use tidings_telemetry::outcome::Action;
 
-use super::activity::Activity;
 use super::body::ReplyBody;
+use super::connections::Connection;
 use super::context::HttpContext;
-use crate::access::Refusal;
+use crate::access::{Pool, Refusal};
 use crate::gate::{Operation, Sender};
+use crate::router::MAX_FULL_SCRAPES;
+
+/// Divides the concurrent full scrapes of a node among hosts.
+pub struct FullScrapeSlots(Pool);
+
+impl Default for FullScrapeSlots {
+    fn default() -> Self {
+        Self(Pool::new(MAX_FULL_SCRAPES))
+    }
+}
 
 /// Admits and serves a scrape, and records its outcome.
 pub(super) async fn serve(
     context: &HttpContext,
-    activity: &Arc<Activity>,
+    connection: &Arc<Connection>,
     sender: &Sender<'_>,
     query: &[u8],
 ) -> Result<ReplyBody, Refusal> {
@@ -27,9 +38,12 @@ pub(super) async fn serve(
     };
     let is_full = info_hashes.is_empty();
     let mut exchange = context.gate().admit(sender, Operation::Scrape(&mut info_hashes))?;
-    let family = Family::of(sender.caller.ip);
-    let body =
-        if is_full { all(context, activity.clone(), family).await } else { some(context, family, info_hashes).await };
+    let client = sender.caller.ip;
+    let body = if is_full {
+        all(context, connection.clone(), client).await
+    } else {
+        some(context, Family::of(client), info_hashes).await
+    };
     match &body {
         Ok(_) => exchange.finish(),
         Err(refusal) => exchange.refuse(refusal.reason()),
@@ -51,20 +65,22 @@ async fn some(context: &HttpContext, family: Family, mut info_hashes: Vec<InfoHa
     Ok(ReplyBody::Full(out.into()))
 }
 
-async fn all(context: &HttpContext, activity: Arc<Activity>, family: Family) -> Result<ReplyBody, Refusal> {
+async fn all(context: &HttpContext, connection: Arc<Connection>, client: IpAddr) -> Result<ReplyBody, Refusal> {
     let start =
         context.full_scrape.as_ref().filter(|_| context.private.is_none()).ok_or(Refusal::FullScrapeDisabled)?;
     if context.access.emergency().is_on(context.outcomes.now()) {
         return Err(Refusal::FullScrapeBusy);
     }
-    let mut batches = start(family).await?;
+    let slot = context.full_scrapes.0.charge(context.access.host(client), 1).map_err(|_| Refusal::FullScrapeBusy)?;
+    let mut batches = start(Family::of(client)).await?;
     let lists = context.access.all_lists();
     let mut head = Vec::new();
     bencode::write_scrape_begin(&mut head);
     let mut state = Some(head);
     Ok(ReplyBody::Streamed(Box::new(move |cx| {
+        let _slot = &slot;
         // A client that is still reading the response is not idle.
-        activity.touch();
+        connection.activity.touch();
         let Some(buffer) = &mut state else { return Poll::Ready(None) };
         let batch = ready!(batches.poll_recv(cx));
         let mut out = std::mem::take(buffer);

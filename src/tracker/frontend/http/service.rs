@@ -19,14 +19,15 @@ use tidings_protocol::private::{Endpoint, split_path};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{Caller, Parent, TRACEPARENT, Transport};
 
-use super::activity::Activity;
 use super::announce::{self, HttpAnnounce};
 use super::body::ReplyBody;
+use super::connections::Connection;
 use super::context::HttpContext;
 use super::forwarded::ProxyHeaderError;
 use super::{scrape, site, websocket};
 use crate::access::Refusal;
 use crate::gate::{Address, Operation, Sender};
+use crate::net::yield_once;
 use crate::private::{Channel, ClientCertificate, Credential, Private};
 use crate::webtorrent::{self, WebTorrent, WebTorrentSession};
 
@@ -57,7 +58,7 @@ pub(super) struct Session {
     pub(super) remote: IpAddr,
     /// The client address comes from a header of each request.
     pub(super) behind_proxy: bool,
-    pub(super) activity: Arc<Activity>,
+    pub(super) connection: Arc<Connection>,
     pub(super) is_tls: AtomicBool,
     /// `remote` comes from a PROXY header.
     has_proxy_header: bool,
@@ -68,13 +69,17 @@ pub(super) struct Session {
     pauses: Arc<Pauses>,
 }
 
+/// Marks the response to a client that is blocked or over its rate limit.
+#[derive(Clone)]
+struct ShutOut;
+
 impl Session {
     /// `remote` is `None` on a Unix socket. `proxied_client` is the source address in the PROXY protocol header.
     pub(super) fn new(
         context: Arc<HttpContext>,
         remote: Option<IpAddr>,
         proxied_client: Option<IpAddr>,
-        activity: Arc<Activity>,
+        connection: Arc<Connection>,
         pauses: Arc<Pauses>,
     ) -> Self {
         let is_proxy = remote.is_none_or(|remote| context.options.proxies.is_proxy(remote));
@@ -84,7 +89,7 @@ impl Session {
             context,
             remote,
             behind_proxy,
-            activity,
+            connection,
             is_tls: AtomicBool::new(false),
             has_proxy_header: proxied_client.is_some(),
             certificate: OnceLock::new(),
@@ -123,9 +128,10 @@ impl Session {
 
     /// Handles one request. An error closes the connection without a response, which makes a client retry.
     pub(super) async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<ReplyBody>, Refusal> {
-        self.activity.touch();
+        self.connection.activity.count_message();
         // `RepairedStream` does not parse bodies, so it loses track of request boundaries after one.
-        let must_close = !request.body().is_end_stream() && request.version() < Version::HTTP_2;
+        let has_body = !request.body().is_end_stream();
+        let is_http_1 = request.version() < Version::HTTP_2;
         let is_probe = request.headers().get(&PROBE).is_some_and(|value| value == "1");
         let path = request.uri().path();
         let mut response = match (action_of(path), &self.context.private) {
@@ -139,7 +145,9 @@ impl Session {
             response.headers_mut().insert(NODE_HEADER, node);
             response.headers_mut().insert(REGION_HEADER, region);
         }
-        if must_close {
+        // A client that is refused whatever it sends has no use for its connection, unlike a proxy.
+        let is_shut_out = response.extensions().get::<ShutOut>().is_some() && !self.behind_proxy;
+        if is_http_1 && (has_body || is_shut_out) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         Ok(response)
@@ -149,6 +157,13 @@ impl Session {
         let context = &*self.context;
         let headers = request.headers();
         let client = self.client(headers);
+        // The streams of HTTP/2 belong to several clients at once.
+        let is_lent = self.behind_proxy && request.version() < Version::HTTP_2;
+        let loan = client.ok().filter(|_| is_lent).map(|client| self.connection.lend(context.access.host(client)));
+        if loan.is_some() {
+            // Ends the proxy's turn.
+            yield_once().await;
+        }
         let sender = self.sender_of(request, client.ok());
         if request.method() == Method::GET
             && let Some(tracker) = &context.webtorrent
@@ -162,7 +177,7 @@ impl Session {
         let result = match (request.method(), action, client) {
             (&Method::GET, Action::Announce | Action::Scrape, Err(error)) => refuse(error.into()),
             (&Method::GET, Action::Announce, _) => self.announce(&sender, query, headers).await,
-            (&Method::GET, Action::Scrape, _) => scrape::serve(context, &self.activity, &sender, query.as_bytes())
+            (&Method::GET, Action::Scrape, _) => scrape::serve(context, &self.connection, &sender, query.as_bytes())
                 .await
                 .map(|body| with_content_type("text/plain", body)),
             // Torrents often list the tracker's web page (trap 32) or the path of other tracker software.
@@ -174,7 +189,7 @@ impl Session {
         match result {
             Ok(response) => Ok(response),
             Err(Refusal::Late) => Err(Refusal::Late),
-            Err(refusal) => Ok(text(announce::failure(context, refusal).into())),
+            Err(refusal) => Ok(refusal_with(refusal, announce::failure(context, refusal))),
         }
     }
 
@@ -247,7 +262,7 @@ impl Session {
         let Some(accept) = websocket::accept_key(headers).filter(|_| is_well_formed) else {
             return refuse(Refusal::Malformed("invalid WebSocket handshake"));
         };
-        let mut exchange = gate.admit(&sender, Operation::Other(Action::Connect))?;
+        gate.serve(&sender, Action::Connect)?;
         let client = webtorrent::Client {
             caller: sender.caller,
             host: self.context.access.host(sender.caller.ip),
@@ -255,12 +270,8 @@ impl Session {
             is_browser: headers.contains_key(ORIGIN),
             parent: sender.parent,
         };
-        let Ok(session) = WebTorrentSession::open(tracker.clone(), self.context.access.clone(), client) else {
-            exchange.refuse(Reason::TooManySockets);
-            return Err(Refusal::ClientRateLimit);
-        };
+        let session = WebTorrentSession::open(tracker.clone(), self.context.access.clone(), client);
         *self.upgraded.lock() = Some(Box::new(session));
-        exchange.finish();
 
         let mut response = Response::new(ReplyBody::Full(Bytes::new()));
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -349,9 +360,17 @@ fn text(body: Bytes) -> Response<ReplyBody> {
     with_content_type("text/plain", ReplyBody::Full(body))
 }
 
+fn refusal_with(refusal: Refusal, body: Vec<u8>) -> Response<ReplyBody> {
+    let mut response = text(body.into());
+    if refusal.is_about_sender() {
+        response.extensions_mut().insert(ShutOut);
+    }
+    response
+}
+
 /// Returns the response to a refused request whose client does not read bencode.
 fn refusal_page(refusal: Refusal) -> Response<ReplyBody> {
-    let mut response = text(format!("{refusal}\n").into());
+    let mut response = refusal_with(refusal, format!("{refusal}\n").into());
     *response.status_mut() = match refusal {
         NOT_FOUND => StatusCode::NOT_FOUND,
         WRONG_METHOD => StatusCode::METHOD_NOT_ALLOWED,

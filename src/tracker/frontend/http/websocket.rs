@@ -19,6 +19,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::sync::CancellationToken;
 
 use super::activity::Activity;
+use super::connections::Memory;
 use crate::webtorrent::WebTorrentSession;
 
 /// tungstenite's default of 128 KiB would be most of the memory of an idle socket.
@@ -26,7 +27,7 @@ const READ_BUFFER_BYTES: usize = 4 << 10;
 /// Messages gather up to the size of a TLS record before they are written.
 const WRITE_BUFFER_BYTES: usize = 16 << 10;
 /// Bounds the pongs of a client that does not read. The largest scrape reply fits.
-const MAX_WRITE_BUFFER_BYTES: usize = 1 << 20;
+const MAX_WRITE_BUFFER_BYTES: usize = 128 << 10;
 /// Messages that are read before other tasks get a turn.
 const MESSAGES_PER_TURN: usize = 16;
 /// Silence after which a client is pinged. It also keeps proxies from closing the socket; nginx waits for 60 s.
@@ -58,6 +59,8 @@ pub(super) enum End {
     TimedOut,
     /// The client has broken the protocol.
     Violation(CloseCode),
+    /// The client is blocked or over its rate limit.
+    Refused,
     Shutdown,
 }
 
@@ -73,17 +76,20 @@ struct Socket<'a, S> {
     stream: WebSocketStream<S>,
     session: WebTorrentSession,
     activity: &'a Activity,
+    memory: Memory,
     ping: Ping,
     /// Fires at the end of a ping's timeout, or else at least once in [`PING_AFTER`].
     timer: Pin<&'a mut Sleep>,
 }
 
-/// Serves an upgraded connection, from which the HTTP parser has already taken the bytes `read`.
+/// Serves an upgraded connection, from which the HTTP parser has already taken the bytes `read`. The session is
+/// charged to `memory`.
 pub(super) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     read: Vec<u8>,
     session: WebTorrentSession,
     activity: &Activity,
+    memory: Memory,
     shutdown: CancellationToken,
 ) -> End {
     let config = WebSocketConfig::default()
@@ -93,7 +99,7 @@ pub(super) async fn serve(
         .max_message_size(Some(MAX_MESSAGE_BYTES))
         .max_frame_size(Some(MAX_MESSAGE_BYTES));
     let stream = WebSocketStream::from_partially_read(stream, read, Role::Server, Some(config)).await;
-    let mut socket = Socket { stream, session, activity, ping: Ping::Unneeded, timer: pin!(sleep(PING_AFTER)) };
+    let mut socket = Socket { stream, session, activity, memory, ping: Ping::Unneeded, timer: pin!(sleep(PING_AFTER)) };
     let end = shutdown.run_until_cancelled(poll_fn(|cx| socket.poll(cx))).await.unwrap_or(End::Shutdown);
     // Boxed, so that an open socket does not need the memory.
     let _ = Box::pin(timeout(CLOSE_TIMEOUT, socket.close(end))).await;
@@ -123,6 +129,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
         if let Poll::Ready(Err(_)) = self.poll_write(cx) {
             return Poll::Ready(End::Disconnected);
         }
+        self.memory.set(READ_BUFFER_BYTES + self.session.memory());
         if has_more && self.session.is_ready() {
             cx.waker().wake_by_ref();
         }
@@ -148,11 +155,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
                 Poll::Ready(Some(Ok(message))) => message,
                 Poll::Ready(Some(Err(error))) => return Err(self.classify(&error)),
             };
-            self.activity.touch();
             self.ping = Ping::Unneeded;
             if message.is_text() || message.is_binary() {
+                self.activity.count_message();
                 let text = message.into_text().map_err(|error| self.classify(&error))?;
                 self.session.receive(&text).map_err(|_| End::Violation(CloseCode::Invalid))?;
+            } else {
+                self.activity.touch();
+                self.session.admit_frame().map_err(|_| End::Refused)?;
             }
         }
         Ok(true)
@@ -199,6 +209,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
                 drop(session);
                 code
             }
+            End::Refused => {
+                drop(session);
+                CloseCode::Policy
+            }
             End::Disconnected => {
                 drop(session);
                 // Answers the client's close frame, if there was one.
@@ -208,6 +222,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
         };
         let reason = match code {
             CloseCode::Invalid => "expected a JSON announce or scrape, with an info_hash of 20 characters",
+            CloseCode::Policy => "too many requests from your address or network",
             _ => "",
         };
         stream.close(Some(CloseFrame { code, reason: reason.into() })).await?;

@@ -14,12 +14,12 @@ use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{BatchTimes, Countdown};
 use tokio::io::Interest;
-use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::arrivals::Arrivals;
 use super::context::UdpContext;
 use super::handler::{BatchedAnnounce, Disposition, Handler, MAX_REQUEST_BYTES, Pending};
+use crate::access::Pool;
 use crate::net::outbox::{Outbox, Writer};
 use crate::net::{Endpoint, Receiver, yield_once};
 use crate::partition::{AnnounceReplyTo, AnnounceRequest, UdpClient};
@@ -31,6 +31,8 @@ const MAX_BATCH: usize = 64;
 const BUSY_THRESHOLD: u32 = 8;
 /// Consecutive full batches that make a backlog: four times what a pause is meant to gather.
 const BACKLOG_BATCHES: u32 = 8;
+/// A socket that has not been empty for this long counts as a full queue.
+const MAX_BACKLOG: Duration = Duration::from_millis(500);
 /// Consecutive receive errors that are retried without backoff.
 const MAX_IMMEDIATE_RETRIES: u32 = 8;
 /// Delay before retrying a socket that cannot be polled or keeps failing.
@@ -38,7 +40,7 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 /// Maximum pending scrapes per socket.
 const MAX_SCRAPES: usize = 1024;
 /// Maximum announces per socket that wait for accounting.
-const MAX_PRIVATE_ANNOUNCES: usize = 8192;
+const MAX_PRIVATE_ANNOUNCES: usize = 16_384;
 
 /// Frontend for one socket on one thread.
 pub struct UdpFrontend {
@@ -57,8 +59,8 @@ pub struct UdpFrontend {
     announces: RoutedBatch,
     /// Scratch buffer for prefetching access list entries.
     info_hashes: Vec<InfoHash>,
-    scrapes: Arc<Semaphore>,
-    private_announces: Arc<Semaphore>,
+    scrapes: Pool,
+    private_announces: Pool,
     /// Samples announces for tracing.
     countdown: Countdown,
     /// Samples requests for client statistics.
@@ -97,8 +99,8 @@ impl UdpFrontend {
             receiver,
             announces: RoutedBatch::default(),
             info_hashes: Vec::new(),
-            scrapes: Arc::new(Semaphore::new(MAX_SCRAPES)),
-            private_announces: Arc::new(Semaphore::new(MAX_PRIVATE_ANNOUNCES)),
+            scrapes: Pool::new(MAX_SCRAPES),
+            private_announces: Pool::new(MAX_PRIVATE_ANNOUNCES),
         })
     }
 
@@ -115,6 +117,7 @@ impl UdpFrontend {
         // which costs a busy tracker 4 % of its CPU time. Busy sockets are therefore deregistered until they drain.
         let mut rounds: u32 = 0;
         let mut full_rounds = 0;
+        let mut backlog_began = None;
         let mut failures = 0;
         loop {
             let received = match self.polled.get() {
@@ -135,8 +138,11 @@ impl UdpFrontend {
                     }
                     if count < MAX_BATCH {
                         full_rounds = 0;
+                        backlog_began = None;
                         self.let_datagrams_gather(now.uptime).await;
                     } else {
+                        let backlog = now.uptime.saturating_sub(*backlog_began.get_or_insert(now.uptime));
+                        self.context.access.report_fill(backlog.div_duration_f32(MAX_BACKLOG), now.uptime);
                         full_rounds = (full_rounds + 1) % BACKLOG_BATCHES;
                         if full_rounds == 0 {
                             (self.on_backlog)();
@@ -146,6 +152,7 @@ impl UdpFrontend {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     rounds = 0;
                     full_rounds = 0;
+                    backlog_began = None;
                     failures = 0;
                     self.arrivals.mark_drained();
                     let ready = match self.polled.register(socket) {
@@ -259,8 +266,8 @@ impl UdpFrontend {
     #[inline(never)]
     fn spawn(&self, mut pending: Box<Pending>, client: IpAddr, to: Endpoint) {
         let slots = if pending.action() == Action::Scrape { &self.scrapes } else { &self.private_announces };
-        let Ok(slot) = slots.clone().try_acquire_owned() else {
-            return pending.exchange.refuse(Reason::Overloaded);
+        let Ok(slot) = slots.charge(self.context.access.host(client), 1) else {
+            return pending.exchange.refuse(slots.shortage());
         };
         let context = self.context.clone();
         let outbox = self.outbox.clone();

@@ -14,7 +14,7 @@ use tidings_telemetry::trace::{BatchTimes, Caller, Countdown, Parent};
 
 use super::connection_id::ConnectionIds;
 use super::context::UdpContext;
-use crate::access::{AccessLists, Freshness, RawAnnounce, Refusal, RequestKind};
+use crate::access::{AccessLists, Cost, Freshness, Payer, RawAnnounce, Refusal};
 use crate::gate::{Address, Exchange, Gate, Operation, Sender};
 use crate::outcomes::{self, TraceSlot};
 use crate::private::{Channel, Credential};
@@ -138,7 +138,7 @@ impl<'a> Handler<'a> {
 
     #[inline]
     fn connect(&self, transaction_id: TransactionId, ip: IpAddr) -> Disposition {
-        if let Err(refusal) = self.gate.admission().charge(ip, None, RequestKind::Connect) {
+        if let Err(refusal) = self.gate.admission().charge(ip, Payer::Unverified, Cost::Request) {
             self.record(Action::Connect, ip, refusal);
             return Disposition::Drop(Action::Connect);
         }
@@ -157,7 +157,7 @@ impl<'a> Handler<'a> {
         let udp::Announce { transaction_id, event, .. } = *request;
         let admission = self.gate.admission();
         let admitted = admission
-            .charge(ip, None, RequestKind::announce(event))
+            .charge(ip, Payer::Host, Cost::of_announce(event))
             .and_then(|()| admission.check_announce(ip, &request.info_hash, event, RawAnnounce::Udp { datagram }));
         if let Err(refusal) = admitted {
             self.gate.record(&self.describe(request, ip), &self.sender(request, ip), refusal);

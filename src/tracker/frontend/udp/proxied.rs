@@ -4,7 +4,7 @@
 //! about as much as an HTTP request without the text parsing.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,15 +15,14 @@ use tidings_protocol::{Family, udp};
 use tidings_swarm::Sampler;
 use tidings_telemetry::outcome::{Action, Reason};
 use tokio::net::UdpSocket;
-use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::context::UdpContext;
 use super::handler::{Disposition, Handler, MAX_REQUEST_BYTES};
-use crate::gate::Exchange;
+use crate::access::Pool;
 
 /// Maximum concurrent requests per socket.
-const MAX_IN_FLIGHT: usize = 1024;
+const MAX_IN_FLIGHT: usize = 4096;
 /// Delay after a receive error that may persist, such as `ENOMEM`.
 const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 
@@ -39,7 +38,7 @@ pub struct ProxiedFrontend {
 impl ProxiedFrontend {
     /// Serves `socket` until the task is aborted.
     pub async fn run(self: Arc<Self>, socket: Arc<UdpSocket>) {
-        let in_flight = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
+        let in_flight = Pool::new(MAX_IN_FLIGHT);
         let mut buffer = vec![0; HEADER_LEN + MAX_REQUEST_BYTES];
         let mut sampler = Sampler::default();
         loop {
@@ -52,46 +51,52 @@ impl ProxiedFrontend {
                 self.context.count(Family::of(proxy.ip()), Action::Other, Reason::Discarded, 1);
                 continue;
             };
-            // The semaphore is never closed.
-            let Ok(permit) = in_flight.clone().acquire_owned().await else { return };
-
             let now = self.context.clock.now();
             self.pauses.observe(now.uptime);
             let late = self.pauses.since(Duration::ZERO, now.uptime);
-            let handler = Handler::new(&self.context, now, late, self.context.reply_bytes - HEADER_LEN);
-            let disposition = handler.handle(datagram, client.ip(), None);
-            if sampler.sample(1).next().is_some() {
-                handler.count_client(datagram, client.ip(), disposition.action());
-            }
+            let disposition = {
+                let handler = Handler::new(&self.context, now, late, self.context.reply_bytes - HEADER_LEN);
+                let disposition = handler.handle(datagram, client.ip(), None);
+                if sampler.sample(1).next().is_some() {
+                    handler.count_client(datagram, client.ip(), disposition.action());
+                }
+                disposition
+            };
 
-            let (frontend, socket) = (self.clone(), socket.clone());
-            tokio::spawn(async move {
-                let _permit = permit;
-                let mut reply = header.to_vec();
-                let exchange = frontend.write_reply(disposition, client.ip(), &mut reply).await;
-                if reply.len() > HEADER_LEN {
-                    // To the client, a failed send is ordinary packet loss.
-                    let _: io::Result<_> = socket.send_to(&reply, proxy).await;
+            let mut reply = header.to_vec();
+            match disposition {
+                // Nothing joins a batch without a countdown.
+                Disposition::Drop(_) | Disposition::Batch(_) => {}
+                Disposition::Connect(transaction_id, id) => {
+                    udp::write_connect(&mut reply, transaction_id, id);
+                    self.context.count(Family::of(client.ip()), Action::Connect, Reason::Served, 1);
+                    send(&socket, &reply, proxy).await;
                 }
-                if let Some(exchange) = exchange {
-                    exchange.finish();
+                Disposition::Error(_, error) => {
+                    error.write(&mut reply);
+                    send(&socket, &reply, proxy).await;
                 }
-            });
+                Disposition::Task(mut pending) => {
+                    let Ok(slot) = in_flight.charge(self.context.access.host(client.ip()), 1) else {
+                        pending.exchange.refuse(in_flight.shortage());
+                        continue;
+                    };
+                    let context = self.context.clone();
+                    let socket = socket.clone();
+                    tokio::spawn(async move {
+                        let _slot = slot;
+                        if let Some(exchange) = pending.serve(&context, client.ip(), &mut reply).await {
+                            send(&socket, &reply, proxy).await;
+                            exchange.finish();
+                        }
+                    });
+                }
+            }
         }
     }
+}
 
-    /// Appends the reply, if there is one. Returns the exchange to finish once that is sent.
-    async fn write_reply(&self, disposition: Disposition, client: IpAddr, out: &mut Vec<u8>) -> Option<Exchange> {
-        match disposition {
-            // Nothing joins a batch without a countdown.
-            Disposition::Drop(_) | Disposition::Batch(_) => {}
-            Disposition::Connect(transaction_id, id) => {
-                udp::write_connect(out, transaction_id, id);
-                self.context.count(Family::of(client), Action::Connect, Reason::Served, 1);
-            }
-            Disposition::Error(_, reply) => reply.write(out),
-            Disposition::Task(pending) => return pending.serve(&self.context, client, out).await,
-        }
-        None
-    }
+async fn send(socket: &UdpSocket, reply: &[u8], proxy: SocketAddr) {
+    // To the client, a failed send is ordinary packet loss.
+    let _: io::Result<_> = socket.send_to(reply, proxy).await;
 }

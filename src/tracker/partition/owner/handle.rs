@@ -113,6 +113,11 @@ impl OwnerHandle {
         })
     }
 
+    /// Returns how much of its limit the owner has in flight, from 0 to 1 or a little more.
+    pub fn fill(&self) -> f32 {
+        self.status.in_flight.load(Relaxed) as f32 / self.limit as f32
+    }
+
     pub fn status(&self) -> &OwnerStatus {
         &self.status
     }

@@ -1,0 +1,109 @@
+//! Who holds how many connections and how much of their memory, ranked so that the largest holder is found at once.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tidings_protocol::Host;
+
+/// The parent of all prefixes.
+const ROOT: u64 = 0;
+
+#[derive(Clone, Copy)]
+pub(super) enum Resource {
+    Descriptors,
+    /// In bytes.
+    Memory,
+}
+
+/// Amounts by [`Resource`].
+type Usage = [usize; 2];
+
+/// The holdings of prefixes, of their hosts, and of their connections.
+#[derive(Default)]
+pub(super) struct Holdings {
+    total: Usage,
+    levels: [Level; 3],
+}
+
+/// The holders of one level, each under its parent in the level above.
+#[derive(Default)]
+struct Level {
+    holders: BTreeMap<(u64, u64), Holder>,
+    /// By resource. Each parent's largest child comes first, and of equals the one that has been idle the longest.
+    ranks: [BTreeSet<Rank>; 2],
+}
+
+/// A parent, the amount and last use of a child, and that child.
+type Rank = (u64, Reverse<usize>, Duration, u64);
+
+#[derive(Clone, Copy, Default)]
+struct Holder {
+    usage: Usage,
+    used: Duration,
+}
+
+impl Holdings {
+    /// Adds a connection that holds `bytes`, and was last used at the time `used`.
+    pub(super) fn add(&mut self, host: Host, connection: u64, bytes: usize, used: Duration) {
+        let add = |[descriptors, memory]: Usage| [descriptors + 1, memory + bytes];
+        self.update(host, connection, add, used);
+    }
+
+    /// Removes a connection that holds `bytes`.
+    pub(super) fn remove(&mut self, host: Host, connection: u64, bytes: usize) {
+        let subtract = |[descriptors, memory]: Usage| [descriptors - 1, memory - bytes];
+        self.update(host, connection, subtract, Duration::ZERO);
+    }
+
+    pub(super) fn total(&self, resource: Resource) -> usize {
+        self.total[resource as usize]
+    }
+
+    pub(super) fn of_prefix(&self, prefix: u64, resource: Resource) -> usize {
+        self.levels[0].holders.get(&(ROOT, prefix)).map_or(0, |holder| holder.usage[resource as usize])
+    }
+
+    pub(super) fn largest_prefix(&self, resource: Resource) -> Option<u64> {
+        self.levels[0].largest(ROOT, resource)
+    }
+
+    /// Returns the largest connection of the largest host in a prefix.
+    pub(super) fn largest_connection(&self, prefix: u64, resource: Resource) -> Option<u64> {
+        self.levels[2].largest(self.levels[1].largest(prefix, resource)?, resource)
+    }
+
+    fn update(&mut self, host: Host, connection: u64, change: impl Fn(Usage) -> Usage, used: Duration) {
+        self.total = change(self.total);
+        let path = [(ROOT, host.prefix), (host.prefix, host.id), (host.id, connection)];
+        for (level, key) in self.levels.iter_mut().zip(path) {
+            let old = level.take(key);
+            level.put(key, Holder { usage: change(old.usage), used: old.used.max(used) });
+        }
+    }
+}
+
+impl Level {
+    fn take(&mut self, (parent, id): (u64, u64)) -> Holder {
+        let Some(holder) = self.holders.remove(&(parent, id)) else { return Holder::default() };
+        for (ranks, amount) in self.ranks.iter_mut().zip(holder.usage) {
+            ranks.remove(&(parent, Reverse(amount), holder.used, id));
+        }
+        holder
+    }
+
+    fn put(&mut self, (parent, id): (u64, u64), holder: Holder) {
+        if holder.usage[Resource::Descriptors as usize] == 0 {
+            return;
+        }
+        self.holders.insert((parent, id), holder);
+        for (ranks, amount) in self.ranks.iter_mut().zip(holder.usage) {
+            ranks.insert((parent, Reverse(amount), holder.used, id));
+        }
+    }
+
+    fn largest(&self, parent: u64, resource: Resource) -> Option<u64> {
+        let first = self.ranks[resource as usize].range((parent, Reverse(usize::MAX), Duration::ZERO, 0)..).next();
+        first.filter(|rank| rank.0 == parent).map(|rank| rank.3)
+    }
+}

@@ -1,0 +1,114 @@
+//! Charges a connection for the buffers that its traffic causes, and bounds what it reads in one turn.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use tidings_protocol::webtorrent::MAX_MESSAGE_BYTES;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::connections::{Connection, Memory};
+
+/// Bytes after which a connection's turn ends. TLS, HTTP/2 and WebSockets would otherwise read tiny frames without pause.
+const BYTES_PER_TURN: usize = 16 << 10;
+/// Memory of a client that does not read: the full write buffers of the kernel, of TLS and of the protocol.
+const STALLED_BYTES: usize = 192 << 10;
+
+/// The lowest layer of a connection. It knows no protocol, but that parsers keep an unfinished message, and that buffers
+/// do not shrink.
+pub(super) struct Metered<S> {
+    inner: S,
+    connection: Arc<Connection>,
+    memory: Memory,
+    /// Bytes since a read was last pending.
+    read_in_turn: usize,
+    /// Bytes since the last complete message, and the number of messages at that time.
+    unfinished: (usize, u32),
+    longest_message: usize,
+    longest_write: usize,
+    is_stalled: bool,
+}
+
+impl<S> Metered<S> {
+    pub(super) fn new(inner: S, connection: Arc<Connection>) -> Self {
+        Self {
+            inner,
+            memory: connection.charge(0),
+            connection,
+            read_in_turn: 0,
+            unfinished: (0, 0),
+            longest_message: 0,
+            longest_write: 0,
+            is_stalled: false,
+        }
+    }
+
+    fn count_read(&mut self, bytes: usize) {
+        self.read_in_turn += bytes;
+        let messages = self.connection.activity.messages();
+        let earlier = if messages == self.unfinished.1 { self.unfinished.0 } else { 0 };
+        // No protocol keeps more.
+        let unfinished = (earlier + bytes).min(MAX_MESSAGE_BYTES);
+        self.unfinished = (unfinished, messages);
+        self.longest_message = self.longest_message.max(unfinished);
+        self.charge();
+    }
+
+    fn count_write(&mut self, bytes: usize, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        self.longest_write = self.longest_write.max(bytes);
+        self.is_stalled = result.is_pending();
+        self.charge();
+        result
+    }
+
+    fn charge(&mut self) {
+        let output = if self.is_stalled { STALLED_BYTES.max(self.longest_write) } else { self.longest_write };
+        self.memory.set(self.longest_message + output);
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Metered<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        let result = if self.read_in_turn < BYTES_PER_TURN {
+            Pin::new(&mut self.inner).poll_read(cx, buf)
+        } else {
+            cx.waker().wake_by_ref();
+            Poll::Pending
+        };
+        match result {
+            Poll::Ready(_) => self.count_read(buf.filled().len() - before),
+            Poll::Pending => self.read_in_turn = 0,
+        }
+        result
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Metered<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let result = Pin::new(&mut self.inner).poll_write(cx, bytes);
+        self.count_write(bytes.len(), result)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let result = Pin::new(&mut self.inner).poll_write_vectored(cx, slices);
+        self.count_write(slices.iter().map(|slice| slice.len()).sum(), result)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.inner.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(cx)
+    }
+}
