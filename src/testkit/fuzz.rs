@@ -1,8 +1,16 @@
 //! Fuzz targets for the node's parsers, shared by `fuzz/` and the seed mutation test. Any panic is a bug.
 
+use std::cell::Cell;
+use std::convert::Infallible;
 use std::fmt::Debug;
 
 use futures_util::FutureExt;
+use hyper::body::{Body, Incoming};
+use hyper::header::{HOST, USER_AGENT};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Response, Version};
+use hyper_util::rt::TokioIo;
 use tidings_accounting::{AccountId, AccountingRequest, Batch, History, LedgerTime};
 use tidings_api::{
     AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, ReplayRequest, Revocation, SiteReport,
@@ -20,6 +28,7 @@ use tidings_protocol::private::{self, Transfer};
 use tidings_protocol::proxy_protocol::read_client;
 use tidings_protocol::spp;
 use tidings_tracker::access::{BlocklistEntry, parse_blocklist_line};
+use tidings_tracker::frontend::http::Head;
 use tidings_tracker::metadata::{Change, MetadataRequest, Schema};
 use tidings_tracker::partition::anti_entropy::scan::ScanCursor;
 use tidings_tracker::partition::anti_entropy::sketch::Sketch;
@@ -35,10 +44,11 @@ const MAX_FRAME_BYTES: usize = 1 << 20;
 pub type Target = fn(&[u8]);
 
 /// All targets, including the protocol crate's, by directory name in `fuzz/seeds/`.
-pub const TARGETS: [(&str, Target); 13] = [
+pub const TARGETS: [(&str, Target); 14] = [
     ("udp_request", udp_request),
     ("udp_response", udp_response),
     ("http_query", http_query),
+    ("http_head", http_head),
     ("bencode", bencode),
     ("webtorrent", webtorrent),
     ("frame", frame),
@@ -50,6 +60,32 @@ pub const TARGETS: [(&str, Target); 13] = [
     ("journal", journal),
     ("events", events),
 ];
+
+/// hyper reads every request that the short path accepts in the same way, and then closes the connection too.
+pub fn http_head(input: &[u8]) {
+    let Some(head) = Head::parse(input) else { return };
+    let requests = Cell::new(0);
+    let service = service_fn(|request: hyper::Request<Incoming>| {
+        requests.set(requests.get() + 1);
+        let header = |name| request.headers().get(name).map(|value| value.as_bytes());
+        let read = Head {
+            path: request.uri().path(),
+            query: request.uri().query().unwrap_or_default(),
+            host: header(HOST),
+            user_agent: header(USER_AGENT),
+            is_http_11: request.version() == Version::HTTP_11,
+        };
+        assert_eq!(read, head);
+        assert!(request.method() == Method::GET && request.body().is_end_stream());
+        std::future::ready(Ok::<_, Infallible>(Response::new(String::new())))
+    });
+    // The second request is served only if hyper keeps the connection open.
+    let twice = input.repeat(2);
+    let stream = TokioIo::new(tokio::io::join(&twice[..], tokio::io::sink()));
+    let connection = http1::Builder::new().header_read_timeout(None).half_close(true).serve_connection(stream, service);
+    connection.now_or_never().expect("hyper waits for more").expect("hyper fails");
+    assert_eq!(requests.get(), 1);
+}
 
 /// Announce events and replay requests round-trip or are rejected.
 pub fn events(input: &[u8]) {

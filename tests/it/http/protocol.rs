@@ -320,6 +320,25 @@ fn host_with_the_most_connections_loses_them() {
 }
 
 #[test]
+fn short_path_replies_as_hyper_does() {
+    let tracker = Tracker::new();
+    tracker.get(&target(2));
+    for target in [target(1), format!("{}&compact=0", target(1)), "/announce?port=1".into()] {
+        for ending in ["HTTP/1.0\r\n", "HTTP/1.1\r\nConnection: close\r\n"] {
+            // The short path leaves a request with a length to hyper.
+            let [short, long] = ["", "content-length: 0\r\n"].map(|header| {
+                let mut client = tracker.connect();
+                client.send(format!("GET {target} {ending}{header}\r\n"));
+                let reply = client.reply();
+                assert_eq!(client.rest(), b"");
+                (reply.head.lines().map(str::to_owned).collect::<std::collections::BTreeSet<_>>(), reply.body)
+            });
+            assert_eq!(short, long, "{target} {ending}");
+        }
+    }
+}
+
+#[test]
 fn first_request_has_shorter_timeout() {
     let mut options = options();
     options.first_request_timeout = Duration::from_secs(2);

@@ -55,13 +55,13 @@ const STREAM_BYTES: usize = (4 << 10) + MAX_HEADER_BYTES;
 
 /// HTTP and TLS configuration, built once per listener.
 pub(super) struct Protocols {
-    context: Arc<HttpContext>,
-    pauses: Arc<Pauses>,
+    pub(super) context: Arc<HttpContext>,
+    pub(super) pauses: Arc<Pauses>,
     http1: http1::Builder,
     tls: Option<TlsAcceptor>,
     pub(super) turns: Arc<Turns>,
     /// Plain connections are closed, and TLS requires a client certificate.
-    is_mutual: bool,
+    pub(super) is_mutual: bool,
 }
 
 /// Runs the streams of an HTTP/2 connection at that connection's expense.

@@ -33,6 +33,8 @@ const GRANULE_BYTES: usize = 4 << 10;
 const PROXIES: Host = Host { prefix: u64::MAX, id: u64::MAX };
 /// Shortest time between two searches for the connections of blocked clients.
 const BLOCK_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum connections on the short path. They are among the descriptors that a node reserves.
+const MAX_BRIEF: usize = 1024;
 
 /// The open connections of all listeners.
 pub struct Connections {
@@ -40,6 +42,7 @@ pub struct Connections {
     max_bytes: usize,
     max_prefix_bytes: usize,
     registry: Mutex<Registry>,
+    brief: AtomicUsize,
     /// The origin of the times in [`Holdings`].
     created: Instant,
     outcomes: Arc<Outcomes>,
@@ -87,6 +90,9 @@ pub(super) struct Connection {
 /// A connection's place in the pool, which is released on drop.
 pub(super) struct Slot(pub Arc<Connection>);
 
+/// Counts a connection that closes as soon as its one request is served. Only that request is charged.
+pub(super) struct BriefSlot(Arc<Connections>);
+
 /// Memory that is charged to a connection until this is dropped.
 pub(super) struct Memory {
     connection: Arc<Connection>,
@@ -113,6 +119,7 @@ impl Connections {
             max_bytes: options.max_connection_memory,
             max_prefix_bytes: options.max_connection_memory_per_prefix,
             registry: Mutex::default(),
+            brief: AtomicUsize::new(0),
             created: Instant::now(),
             outcomes,
             metrics,
@@ -139,6 +146,17 @@ impl Connections {
         registry.insert(Entry { connection: connection.clone(), client, bytes: BASE_BYTES, used });
         self.enforce_limits(registry, host_of(client));
         (Slot(connection), registration)
+    }
+
+    /// Counts a connection on the short path, if there is room without an eviction.
+    pub(super) fn open_briefly(self: &Arc<Self>) -> Option<BriefSlot> {
+        if self.is_full() || self.brief.load(Relaxed) >= MAX_BRIEF {
+            return None;
+        }
+        self.brief.fetch_add(1, Relaxed);
+        self.metrics.connections_open.fetch_add(1, Relaxed);
+        self.metrics.connections_accepted.fetch_add(1, Relaxed);
+        Some(BriefSlot(self.clone()))
     }
 
     /// Whether the next connection may cause an eviction for its descriptor.
@@ -298,6 +316,13 @@ impl Drop for Memory {
 impl Drop for Loan<'_> {
     fn drop(&mut self) {
         *self.connection.payer.lock() = self.lender;
+    }
+}
+
+impl Drop for BriefSlot {
+    fn drop(&mut self) {
+        self.0.brief.fetch_sub(1, Relaxed);
+        self.0.metrics.connections_open.fetch_sub(1, Relaxed);
     }
 }
 

@@ -7,12 +7,11 @@ use std::pin::Pin;
 
 use socket2::{SockAddr, Socket};
 use tidings_common::coalescing::Coalescing;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::stream::LazyStream;
+use super::stream::{Accepted, LazyStream};
 use crate::net::{Acceptor, defer_accept};
 
 /// Linux doubles this, and the largest WebSocket message then takes two round trips.
@@ -21,7 +20,7 @@ const RECEIVE_BUFFER_BYTES: usize = 32 << 10;
 const MAX_UNSENT_BYTES: u32 = 32 << 10;
 
 pub(super) trait Listener: Send {
-    type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
+    type Stream: Accepted;
 
     /// Accepts a connection. The remote address is `None` on a Unix socket. Cancel safe.
     fn accept(&mut self) -> impl Future<Output = io::Result<(Self::Stream, Option<IpAddr>)>> + Send;

@@ -208,6 +208,11 @@ impl Repair {
     }
 }
 
+/// Whether a target that starts with a slash needs no repair.
+pub(super) fn is_clean_target(target: &[u8]) -> bool {
+    uri_prefix(target) == target.len()
+}
+
 /// Length of the prefix of `text` that consists of [`URI_BYTES`].
 fn uri_prefix(text: &[u8]) -> usize {
     const BLOCK: usize = 8;

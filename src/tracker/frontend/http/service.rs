@@ -48,7 +48,7 @@ static PROBE: HeaderName = HeaderName::from_static(PROBE_HEADER);
 static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
 /// Headers with which proxies and CDNs pass on a client's address.
-const FORWARDING_HEADERS: [&str; 5] =
+pub(super) const FORWARDING_HEADERS: [&str; 5] =
     ["x-forwarded-for", "forwarded", "x-real-ip", "cf-connecting-ip", "true-client-ip"];
 
 /// Per-connection state.

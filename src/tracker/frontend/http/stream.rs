@@ -9,14 +9,30 @@ use std::net::Shutdown;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use socket2::Socket;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
+
+/// A connection that has just been accepted.
+pub(super) trait Accepted: AsyncRead + AsyncWrite + Unpin + Send + 'static {
+    /// Returns what has arrived, if that can be read without waiting. It must be the first read.
+    fn read_first<'a>(&mut self, _buffer: &'a mut [u8]) -> &'a [u8] {
+        &[]
+    }
+
+    /// Puts back what [`Self::read_first`] has returned.
+    fn unread(&mut self, _bytes: &[u8]) {}
+}
+
+impl Accepted for UnixStream {}
 
 pub(super) struct LazyStream {
     /// The non-blocking socket, until it is registered.
     socket: Option<Socket>,
     registered: Option<TcpStream>,
+    /// Bytes that have been put back.
+    unread: Bytes,
     /// Only one read and one write bypass the driver, whose budget keeps a client from monopolising the thread.
     has_read: bool,
     has_written: bool,
@@ -24,7 +40,7 @@ pub(super) struct LazyStream {
 
 impl LazyStream {
     pub(super) fn new(socket: Socket) -> Self {
-        Self { socket: Some(socket), registered: None, has_read: false, has_written: false }
+        Self { socket: Some(socket), registered: None, unread: Bytes::new(), has_read: false, has_written: false }
     }
 
     fn register(&mut self) -> io::Result<Pin<&mut TcpStream>> {
@@ -39,6 +55,19 @@ impl LazyStream {
     }
 }
 
+impl Accepted for LazyStream {
+    fn read_first<'a>(&mut self, buffer: &'a mut [u8]) -> &'a [u8] {
+        // After an error, the next read reports the end.
+        let length = self.socket.as_mut().and_then(|socket| socket.read(buffer).ok()).unwrap_or(0);
+        self.has_read = true;
+        &buffer[..length]
+    }
+
+    fn unread(&mut self, bytes: &[u8]) {
+        self.unread = Bytes::copy_from_slice(bytes);
+    }
+}
+
 /// Returns `None` if the operation has to wait.
 fn unless_blocked<T>(result: io::Result<T>) -> Option<io::Result<T>> {
     Some(result).filter(|result| !matches!(result, Err(error) if error.kind() == io::ErrorKind::WouldBlock))
@@ -46,6 +75,11 @@ fn unless_blocked<T>(result: io::Result<T>) -> Option<io::Result<T>> {
 
 impl AsyncRead for LazyStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if !self.unread.is_empty() {
+            let length = self.unread.len().min(buf.remaining());
+            buf.put_slice(&self.unread.split_to(length));
+            return Poll::Ready(Ok(()));
+        }
         if !std::mem::replace(&mut self.has_read, true)
             && let Some(socket) = &mut self.socket
             && let Some(read) = unless_blocked(socket.read(buf.initialize_unfilled()))

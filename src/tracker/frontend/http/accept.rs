@@ -1,0 +1,148 @@
+//! The accept loop of one listener on one thread.
+
+use std::io;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::Abortable;
+use tidings_telemetry::http::back_off;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::connection::Protocols;
+use super::connections::Client;
+use super::listener::Listener;
+use super::metrics::HttpMetrics;
+use super::short_path::{Head, MAX_REQUEST_BYTES, ShortConnection};
+use super::stream::Accepted;
+use crate::net::bind::TCP_BACKLOG;
+use crate::net::yield_once;
+
+/// Grace period for in-flight requests at shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum connections accepted in a row. Their announces then reach an owner together, while its code is in the cache.
+const ACCEPT_BATCH: usize = 16;
+
+/// The connections of one listener.
+struct Server<S> {
+    protocols: Arc<Protocols>,
+    shutdown: CancellationToken,
+    tasks: JoinSet<()>,
+    /// Connections on the short path that have no task yet.
+    batch: Vec<ShortConnection<S>>,
+    buffer: Box<[u8]>,
+}
+
+/// Accepts connections until shutdown, and then waits for them to end.
+pub(super) async fn run<L: Listener>(mut listener: L, protocols: Protocols, shutdown: CancellationToken) {
+    let context = protocols.context.clone();
+    let _turns = AbortOnDropHandle::new(tokio::spawn(protocols.turns.clone().drive()));
+    let mut server = Server {
+        protocols: Arc::new(protocols),
+        // Every poll of a connection locks its token, so threads must not share one.
+        shutdown: shutdown.child_token(),
+        tasks: JoinSet::new(),
+        batch: Vec::new(),
+        buffer: vec![0; MAX_REQUEST_BYTES].into(),
+    };
+    let mut stop = pin!(server.shutdown.clone().cancelled_owned());
+    loop {
+        let (stream, remote) = tokio::select! {
+            biased;
+            () = &mut stop => break,
+            Some(ended) = server.tasks.join_next() => {
+                report_panic(&context.metrics, ended);
+                continue;
+            }
+            accepted = accept(&mut listener, &context.metrics) => accepted,
+        };
+        server.start(stream, remote);
+        for _ in 1..ACCEPT_BATCH {
+            // At the limit, an evicted connection must close its descriptor before another one is accepted.
+            if context.connections.is_full() {
+                break;
+            }
+            let Some((stream, remote)) = accept(&mut listener, &context.metrics).now_or_never() else { break };
+            server.start(stream, remote);
+        }
+        server.start_batch();
+        yield_once().await;
+    }
+    // Closing the listener would reset the connections that it has kept waiting.
+    for _ in 0..TCP_BACKLOG {
+        let Some((stream, remote)) = listener.accept_gathered() else { break };
+        server.start(stream, remote);
+    }
+    server.start_batch();
+    drop(listener);
+    let drained = async {
+        while let Some(ended) = server.tasks.join_next().await {
+            report_panic(&context.metrics, ended);
+        }
+    };
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
+}
+
+impl<S: Accepted> Server<S> {
+    /// `remote` is `None` on a Unix socket.
+    fn start(&mut self, mut stream: S, remote: Option<IpAddr>) {
+        let Protocols { context, pauses, is_mutual, .. } = &*self.protocols;
+        let client = remote.filter(|remote| !context.options.proxies.is_proxy(*remote));
+        if let Some(ip) = client.filter(|_| !is_mutual) {
+            let bytes = stream.read_first(&mut self.buffer);
+            if let Some(head) = Head::parse(bytes)
+                && let Some(slot) = context.connections.open_briefly()
+            {
+                self.batch.push(ShortConnection::admit(context, pauses, stream, ip.to_canonical(), &head, slot));
+                return;
+            }
+            stream.unread(bytes);
+        }
+        let (slot, eviction) = context.connections.open(client.map(|ip| Client::new(ip, &context.access)));
+        let protocols = self.protocols.clone();
+        let stop = self.shutdown.clone();
+        self.tasks.spawn(async move {
+            let serving = pin!(protocols.run(stream, remote, slot.0.clone(), stop));
+            // Declared after `serving` and so dropped before it, which spares the pool the release of each charge.
+            let slot = slot;
+            // The pool has recorded an eviction.
+            let _ = Abortable::new(protocols.turns.run(|| slot.0.payer(), serving), eviction).await;
+        });
+    }
+
+    fn start_batch(&mut self) {
+        if !self.batch.is_empty() {
+            let next = Vec::with_capacity(self.batch.len());
+            let batch = std::mem::replace(&mut self.batch, next);
+            self.tasks.spawn(ShortConnection::serve_all(batch, self.protocols.context.clone()));
+        }
+    }
+}
+
+/// Accepts a connection and counts errors. Aborted connections are skipped, so that clients cannot trigger the backoff.
+async fn accept<L: Listener>(listener: &mut L, metrics: &HttpMetrics) -> (L::Stream, Option<IpAddr>) {
+    loop {
+        match listener.accept().await {
+            Ok(connection) => return connection,
+            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+            Err(error) => {
+                metrics.accept_errors.fetch_add(1, Relaxed);
+                back_off(&error).await;
+            }
+        }
+    }
+}
+
+fn report_panic(metrics: &HttpMetrics, ended: Result<(), tokio::task::JoinError>) {
+    if let Err(error) = ended
+        && error.is_panic()
+    {
+        metrics.connection_panics.fetch_add(1, Relaxed);
+        tracing::error!("HTTP connection task panicked; please report this bug: {error}");
+    }
+}

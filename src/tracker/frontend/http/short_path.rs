@@ -1,0 +1,188 @@
+//! The short path of the commonest connection, which brings one complete announce and asks to be closed.
+//!
+//! Such connections are read and admitted as they are accepted, and a whole batch of them shares one task. They need no
+//! buffers of their own, no timer and no place in the pool. Anything unusual goes to hyper, so this must accept only
+//! requests that hyper would treat in the same way. The fuzz target `http_head` checks that.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tidings_common::clock::Pauses;
+use tidings_protocol::answered_by::PROBE_HEADER;
+use tidings_telemetry::outcome::Action;
+use tidings_telemetry::trace::{Caller, TRACEPARENT, Transport};
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+
+use super::announce::{self, HttpAnnounce, Reply};
+use super::connections::BriefSlot;
+use super::context::HttpContext;
+use super::request_line::is_clean_target;
+use super::service::{FORWARDING_HEADERS, STALE_HEADER, action_of};
+use crate::access::Refusal;
+use crate::gate::Sender;
+use crate::private::{Channel, Credential};
+
+/// Size of the first read of a connection. Announces take about 400 bytes.
+pub(super) const MAX_REQUEST_BYTES: usize = 2048;
+const MAX_HEADERS: usize = 16;
+/// Only a reply that exceeds the socket's buffer has to wait at all.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Headers that change how a request is framed or served, besides those of proxies.
+const UNUSUAL_HEADERS: [&str; 6] =
+    ["content-length", "transfer-encoding", "expect", "upgrade", PROBE_HEADER, TRACEPARENT];
+
+/// The head of a plain announce, after whose reply the connection closes.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Head<'a> {
+    pub path: &'a str,
+    /// Without the `?`.
+    pub query: &'a str,
+    pub host: Option<&'a [u8]>,
+    pub user_agent: Option<&'a [u8]>,
+    /// Otherwise it is HTTP/1.0.
+    pub is_http_11: bool,
+}
+
+/// A connection whose announce has been admitted or refused.
+pub(super) struct ShortConnection<S> {
+    stream: S,
+    announce: Result<HttpAnnounce, Refusal>,
+    is_http_11: bool,
+    _slot: BriefSlot,
+}
+
+impl<'a> Head<'a> {
+    /// Returns `None` unless `bytes` are exactly one such request.
+    pub fn parse(bytes: &'a [u8]) -> Option<Self> {
+        if !bytes.starts_with(b"GET /") {
+            return None;
+        }
+        let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
+        let mut request = httparse::Request::new(&mut headers);
+        if request.parse(bytes).ok()? != httparse::Status::Complete(bytes.len()) {
+            return None;
+        }
+        let target = request.path.filter(|target| is_clean_target(target.as_bytes()))?;
+        let (path, query) = target.split_once('?')?;
+        let mut head = Self { path, query, host: None, user_agent: None, is_http_11: request.version? == 1 };
+        let mut closes = !head.is_http_11;
+        for header in &*request.headers {
+            let is_named = |name: &str| header.name.eq_ignore_ascii_case(name);
+            if is_named("host") {
+                head.host.get_or_insert(header.value);
+            } else if is_named("user-agent") {
+                head.user_agent.get_or_insert(header.value);
+            } else if is_named("connection") {
+                if !header.value.eq_ignore_ascii_case(b"close") {
+                    return None;
+                }
+                closes = true;
+            } else if UNUSUAL_HEADERS.into_iter().chain(FORWARDING_HEADERS).any(is_named) {
+                return None;
+            }
+        }
+        (closes && action_of(path) == Action::Announce).then_some(head)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> ShortConnection<S> {
+    /// Admits the announce of a client at the canonical address `ip`. `pauses` must monitor the current thread.
+    pub(super) fn admit(
+        context: &HttpContext,
+        pauses: &Pauses,
+        stream: S,
+        ip: IpAddr,
+        head: &Head<'_>,
+        slot: BriefSlot,
+    ) -> Self {
+        let path = head.path.as_bytes();
+        let query = head.query.as_bytes();
+        let mut sender = Sender::new(Caller { transport: Transport::Http, ip, is_tls: false, user: None });
+        if context.private.is_some() {
+            sender.url = [head.host.unwrap_or_default(), path];
+            sender.credential = Credential::in_url(path, query, Channel::Cleartext);
+        }
+        let announce = HttpAnnounce::admit(context, pauses, &sender, query, head.user_agent);
+        Self { stream, announce, is_http_11: head.is_http_11, _slot: slot }
+    }
+
+    /// Serves connections that were accepted together, so that their announces reach each owner together.
+    pub(super) async fn serve_all(batch: Vec<Self>, context: Arc<HttpContext>) {
+        join_all(batch.into_iter().map(|connection| connection.serve(&context))).await;
+    }
+
+    async fn serve(mut self, context: &HttpContext) {
+        let result = match self.announce {
+            Ok(announce) => announce.serve(context).await,
+            Err(refusal) => Err(refusal),
+        };
+        let response = match result {
+            Ok(Reply { body, is_stale: false }) => response(self.is_http_11, None, &body),
+            Ok(Reply { body, is_stale: true }) => response(self.is_http_11, Some([STALE_HEADER, "true"]), &body),
+            // Closing makes a client that is still waiting retry.
+            Err(Refusal::Late) => return,
+            Err(refusal) => {
+                response(self.is_http_11, Some(["content-type", "text/plain"]), &announce::failure(context, refusal))
+            }
+        };
+        let write = async {
+            self.stream.write_all(&response).await?;
+            self.stream.shutdown().await
+        };
+        // The client may have gone away.
+        let _ = timeout(WRITE_TIMEOUT, write).await;
+    }
+}
+
+/// Returns a response as hyper would write it.
+fn response(is_http_11: bool, header: Option<[&str; 2]>, body: &[u8]) -> Vec<u8> {
+    const MAX_HEAD_BYTES: usize = 96;
+    let mut out = Vec::with_capacity(MAX_HEAD_BYTES + body.len());
+    out.extend_from_slice(if is_http_11 {
+        b"HTTP/1.1 200 OK\r\nconnection: close\r\n"
+    } else {
+        b"HTTP/1.0 200 OK\r\n"
+    });
+    if let Some([name, value]) = header {
+        for part in [name, ": ", value, "\r\n"] {
+            out.extend_from_slice(part.as_bytes());
+        }
+    }
+    out.extend_from_slice(b"content-length: ");
+    out.extend_from_slice(itoa::Buffer::new().format(body.len()).as_bytes());
+    out.extend_from_slice(b"\r\n\r\n");
+    out.extend_from_slice(body);
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn takes_only_one_plain_announce_that_asks_to_be_closed() {
+        let is_short = |request: &str| Head::parse(request.replace('|', "\r\n").as_bytes()).is_some();
+        for request in [
+            "GET /announce?a=%00 HTTP/1.1|Host: a|User-Agent: libtorrent/2.0|Accept-Encoding: gzip|Connection: close||",
+            "GET /announce/key?a HTTP/1.0||",
+        ] {
+            assert!(is_short(request), "{request}");
+        }
+        for request in [
+            "GET /announce?a HTTP/1.1||",
+            "GET /announce?a HTTP/1.0|Connection: keep-alive||",
+            "GET /announce?a HTTP/1.0|",
+            "GET /announce?a HTTP/1.0|||",
+            "GET /announce?a=^ HTTP/1.0||",
+            "GET /scrape?a HTTP/1.0||",
+            "HEAD /announce?a HTTP/1.0||",
+            "GET /announce?a HTTP/1.0|Content-Length: 1||",
+            "GET /announce?a HTTP/1.0|X-Real-IP: 192.0.2.1||",
+        ] {
+            assert!(!is_short(request), "{request}");
+        }
+    }
+}
