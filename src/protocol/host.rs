@@ -96,11 +96,16 @@ impl Host {
 
     #[inline]
     fn local(ip: IpAddr) -> Self {
-        // The factor is odd, so the addresses of one /64 all differ.
+        // 2^64 divided by the golden ratio, which spreads neighbouring addresses.
         const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
+        // No remote host is in fe00::/8, so no choice of address can pose as one.
+        const LOCAL: u64 = 0xfe << 56;
         let id = match ip.to_canonical() {
             IpAddr::V4(ip) => 1 << 32 | u64::from(ip.to_bits()),
-            IpAddr::V6(ip) => (ip.to_bits() >> 64) as u64 ^ (!ip.to_bits() as u64).wrapping_mul(SPREAD),
+            IpAddr::V6(ip) => {
+                let network = ((ip.to_bits() >> 64) as u64).wrapping_mul(SPREAD).rotate_left(32);
+                LOCAL | (network ^ ip.to_bits() as u64).wrapping_mul(SPREAD) >> 8
+            }
         };
         Self { prefix: id, id }
     }

@@ -1,7 +1,7 @@
 //! Keeps any user, host or prefix from dominating a reply.
 //!
-//! Each has a share of a tenth of the reply. Its further peers only take places that would otherwise stay empty. The
-//! random window that [`Peers::select`] copies nearly always respects the shares, so it is only checked. If it fails,
+//! Each has a share of a tenth of the reply. Its further peers only take places that would otherwise stay empty, and
+//! never make a host the majority. The random window that [`Peers::select`] copies nearly always respects the shares, so it is only checked. If it fails,
 //! the swarm is searched for other peers.
 
 use std::cell::RefCell;
@@ -21,6 +21,8 @@ use crate::stamp::Role;
 pub(crate) const SHARES: usize = 10;
 /// Maximum records per class that a search skips: twice what one prefix can have in a swarm by default.
 const MAX_SEARCHED: usize = 4096;
+/// Surplus peers of the hosts of a prefix, in replies, from which a search skips that prefix. One host has at most two.
+const MAX_HOST_SURPLUS: usize = 3;
 /// 2^64 divided by the golden ratio. Its multiples are spread evenly.
 const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
 
@@ -39,6 +41,9 @@ impl<F: AddressFamily> Peers<F> {
         if has_choice && !self.is_fair(&out[begin..], share(want), local) {
             out.truncate(begin);
             SCRATCH.with_borrow_mut(|scratch| self.search(Search { selection, local, scratch, out, left: want }));
+            if !F::LAYOUT.has_user() {
+                trim_majority(selection, local, out, begin);
+            }
         }
         may_hide_live_peers
     }
@@ -74,6 +79,7 @@ impl<F: AddressFamily> Peers<F> {
         let &PeerSelection { role, want, random, .. } = selection;
         search.scratch.counts.clear();
         search.scratch.surplus.clear();
+        search.scratch.host_surplus.clear();
         let Some(large) = self.as_large() else {
             let Some(first) = self.records().first() else { return };
             let mut records = [*first; MAX_SMALL];
@@ -94,6 +100,44 @@ impl<F: AddressFamily> Peers<F> {
         search.take(&mut from_uploaders, want);
         search.fill([uploaders, leechers]);
     }
+}
+
+/// Leaves a host no more places in the reply `out[begin..]` than all others have together, or else its share. The
+/// requester's own host keeps its places, as does one that has no rival.
+fn trim_majority<F: AddressFamily>(
+    selection: &PeerSelection<F>,
+    local: &LocalNetworks,
+    out: &mut Vec<u8>,
+    begin: usize,
+) {
+    let stride = F::FAMILY.stride();
+    let host_of =
+        |peer: &[u8]| F::key_from(peer).filter(|key| !F::is_loopback(key)).map(|key| host::<F>(&key, local).id);
+    let hosts = out[begin..].chunks_exact(stride).map(host_of);
+    // The majority vote of Boyer and Moore.
+    let mut candidate = None;
+    let mut lead = 0;
+    for host in hosts.clone() {
+        if lead == 0 {
+            candidate = host;
+        }
+        lead += if host == candidate { 1 } else { -1 };
+    }
+    let others = hosts.filter(|host| *host != candidate).count();
+    if others == 0 || candidate.is_none_or(|id| id == host::<F>(&selection.requester, local).id) {
+        return;
+    }
+    let mut places = others.max(share(selection.want));
+    let mut end = begin;
+    for at in (begin..out.len()).step_by(stride) {
+        if host_of(&out[at..at + stride]) == candidate {
+            let Some(left) = places.checked_sub(1) else { continue };
+            places = left;
+        }
+        out.copy_within(at..at + stride, end);
+        end += stride;
+    }
+    out.truncate(end);
 }
 
 /// Returns the number of places that each holder may take in a reply of `want` peers.
@@ -124,6 +168,8 @@ struct Scratch {
     /// The peers that each holder has had in each class.
     counts: HashMap<Holder, [usize; 2]>,
     surplus: Vec<Surplus>,
+    /// By prefix, the peers that were beyond the share of their host.
+    host_surplus: HashMap<u64, usize>,
 }
 
 /// A reply under construction.
@@ -161,6 +207,14 @@ impl<F: AddressFamily> Search<'_, F> {
                 }
                 if counts[0] + counts[1] > share(want) {
                     self.scratch.surplus.push(Surplus { scope: holder.scope, rank, class, position });
+                    if holder.scope == Scope::Host {
+                        let prefix = host::<F>(&record.key, self.local).prefix;
+                        let surplus = self.scratch.host_surplus.entry(prefix).or_default();
+                        *surplus += 1;
+                        if *surplus > MAX_HOST_SURPLUS * want && !F::LAYOUT.has_user() {
+                            exhausted = Some(Holder { scope: Scope::Prefix, id: prefix });
+                        }
+                    }
                     continue 'records;
                 }
             }

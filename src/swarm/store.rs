@@ -12,6 +12,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+pub use allowances::PREFIX_FACTOR;
 pub use replicated::Merged;
 use tidings_protocol::{Announce, Audience, Counts, Event, InfoHash};
 

@@ -15,7 +15,7 @@ use crate::stamp::Role;
 /// Maximum number of a user's records in a swarm. Each restart of a client may leave a tombstone.
 pub(crate) const MAX_USER_RECORDS: usize = 64;
 /// The allowance of a prefix, as a multiple of a host's. Records outlast a flood, so it is less than for requests.
-const PREFIX_FACTOR: usize = 4;
+pub const PREFIX_FACTOR: usize = 4;
 /// A holder may grow while it has less than this multiple of the free room. Alone, it can take two thirds.
 const FREE_ROOM_FACTOR: usize = 2;
 /// How many live seeders of a host or user may use the reserve. A crash leaves a live record behind.
@@ -40,7 +40,7 @@ pub(super) struct NewPeer<F: AddressFamily> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Room {
     Allowance,
-    /// Room beyond the allowance, which leechers and their tombstones cannot use up.
+    /// Room beyond the allowance, which only a seeder can enter.
     Reserve,
 }
 
@@ -117,16 +117,18 @@ impl<F: AddressFamily> Store<F> {
         let peers = &mut self.swarms[at].peers;
         let len = peers.records().len();
         let per_prefix = hosts.max_in_swarm.saturating_mul(PREFIX_FACTOR);
-        let reserve = if room == Room::Reserve { per_prefix } else { 0 };
-        // Load tests, and all clients behind an unconfigured local proxy, share a loopback address.
+        // Load tests, and all clients behind an unconfigured local proxy, share a loopback address. Users share
+        // seedboxes, and each has an allowance.
         let is_loopback = F::is_loopback(&peer.key);
         Holder::all::<F>(&peer.key, local).all(|holder| {
             let allowance = match holder.scope {
                 Scope::User => MAX_USER_RECORDS,
-                Scope::Host | Scope::Prefix if is_loopback => usize::MAX,
+                Scope::Host | Scope::Prefix if is_loopback || F::LAYOUT.has_user() => usize::MAX,
                 Scope::Host => hosts.max_in_swarm,
                 Scope::Prefix => per_prefix,
             };
+            // With its reserve, a host still leaves half of the prefix to its neighbours.
+            let reserve = if room == Room::Reserve { allowance } else { 0 };
             let limit = allowance.saturating_add(reserve).min(threshold);
             if len < limit {
                 return true;

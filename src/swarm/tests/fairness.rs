@@ -66,7 +66,7 @@ impl<F: AddressFamily> Tracker<F> {
 }
 
 fn check_shares<F: AddressFamily>() {
-    for source in [one_host::<F> as Flood, one_prefix::<F>] {
+    for (source, is_one_host) in [(one_host::<F> as Flood, true), (one_prefix::<F>, false)] {
         for (hostile, others) in [(600, 60), (2_000, 60), (600, 1), (600, 20), (20, 10), (8, 45), (600, 300)] {
             let hostile = flood(source, hostile);
             let others = honest::<F>(others);
@@ -76,7 +76,14 @@ fn check_shares<F: AddressFamily>() {
                     for want in [2, 5, 10, 19, 25, 50, 200].repeat(8) {
                         let reply = tracker.reply_to_outsider(want);
                         let case = format!("{want} of {} and {}", hostile.len(), others.len());
-                        assert_eq!(reply.len(), want.min(hostile.len() + others.len()), "{case}");
+                        let total = hostile.len() + others.len();
+                        let stored = tracker.store.records(&info_hash(0)).len();
+                        if is_one_host && stored > want + 1 {
+                            let places = others.len().max(want / 10);
+                            assert_eq!(reply.len(), want.min(others.len() + places).min(total), "{case}");
+                        } else {
+                            assert_eq!(reply.len(), want.min(total), "{case}");
+                        }
                         assert!(count(&reply, &others) >= others.len().min(want - (want / 10).max(1)), "{case}");
                     }
                 }

@@ -210,7 +210,7 @@ fn full_allowance_admits_the_first_seeders() {
         }
     }
     assert_eq!(tracker.held(), 256);
-    for port in 2_000..2_600 {
+    for port in 2_000..2_200 {
         assert!(stores_seeder(&mut tracker, port), "restart on port {port}");
         tracker.stores(0, at::<V6>(0, port), Event::Stopped);
     }
@@ -221,7 +221,8 @@ fn full_allowance_admits_the_first_seeders() {
         stores_seeder(&mut tracker, port);
         tracker.stores(0, at::<V6>(0, port), Event::Started);
     }
-    assert_eq!(tracker.held(), 256 + 1_024);
+    assert_eq!(tracker.held(), 2 * 256);
+    assert!(tracker.stores(0, PeerAddr::new("2001:db8:0:1::1".parse().unwrap(), 80), Event::Started), "a neighbour");
 }
 
 #[test]
