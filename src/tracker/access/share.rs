@@ -66,6 +66,11 @@ impl Share {
         self.used
     }
 
+    /// Returns what the prefix of a host holds.
+    pub(crate) fn held_by_prefix(&self, host: Host) -> usize {
+        self.by_prefix.get(host.prefix)
+    }
+
     /// Returns what one host holds.
     pub(crate) fn held_by(&self, host: Host) -> usize {
         self.by_host.get(host.id)

@@ -8,8 +8,7 @@ use tidings_cluster::NodeId;
 use tidings_telemetry::trace::RequestTrace;
 
 use super::relay::{Signal, SignalKind};
-use crate::access::Share;
-use crate::access::{Charge, Pool};
+use crate::access::{Charge, Full, Pool, Share};
 use crate::partition::HostHash;
 
 /// Bytes that may wait for one socket.
@@ -30,8 +29,14 @@ pub(super) struct Inbox {
     waiting: Mutex<Waiting>,
 }
 
+/// What a signal takes of all inboxes.
+struct Charges {
+    _recipient: Charge,
+    _sender: Option<Charge>,
+}
+
 struct Waiting {
-    arrivals: VecDeque<(Arrival, Charge)>,
+    arrivals: VecDeque<(Arrival, Charges)>,
     bytes: Share,
     /// How many of the arrivals were there at the last call of [`Inbox::take_stale`].
     stale: usize,
@@ -50,12 +55,7 @@ impl Inbox {
     pub(super) fn push(&self, arrival: Arrival) -> Result<(), Box<Arrival>> {
         let Signal { kind, from_host, .. } = arrival.signal;
         let size = arrival.signal.size();
-        let payer = match kind {
-            SignalKind::Offer => from_host,
-            // Otherwise a client could use up the share of a seeder, by making offers and not reading the answers.
-            SignalKind::Answer => self.host,
-        };
-        let Ok(charge) = self.pool.charge(payer, size) else { return Err(Box::new(arrival)) };
+        let Ok(charge) = self.charge(kind, from_host, size) else { return Err(Box::new(arrival)) };
         let mut waiting = self.waiting.lock();
         if waiting.bytes.try_take(from_host.into(), size).is_err() {
             return Err(Box::new(arrival));
@@ -66,6 +66,17 @@ impl Inbox {
             waker.wake();
         }
         Ok(())
+    }
+
+    /// The recipient always pays, so that it cannot fill the pool by not reading what others send.
+    fn charge(&self, kind: SignalKind, sender: HostHash, size: usize) -> Result<Charges, Full> {
+        let _recipient = self.pool.charge(self.host, size)?;
+        let _sender = match kind {
+            SignalKind::Offer => Some(self.pool.charge(sender, size)?),
+            // Otherwise a client could use up the share of a seeder, by making offers and not reading the answers.
+            SignalKind::Answer => None,
+        };
+        Ok(Charges { _recipient, _sender })
     }
 
     /// Wakes the task at the next signal. Returns whether an offer has arrived since the last call.
@@ -140,17 +151,28 @@ mod tests {
     #[test]
     fn flood_from_a_prefix_leaves_room_in_each_inbox_and_on_the_node() {
         let pool = Pool::new(POOL);
-        let inboxes: Vec<_> = (0..20).map(|id| Inbox::new(hostile(id), pool.clone())).collect();
+        let bystander = |id: u64| HostHash { prefix: 100 + id, id: 1000 + id };
+        let inboxes: Vec<_> = (0..20).map(|id| Inbox::new(bystander(id), pool.clone())).collect();
         for inbox in &inboxes {
             for id in 0..100 {
                 push(inbox, SignalKind::Offer, hostile(id));
             }
             assert!(inbox.bytes() <= CAPACITY / 2);
         }
-        assert!((POOL / 3..=POOL / 2).contains(&pool.used()), "{}", pool.used());
+        assert!((POOL / 2..=POOL * 2 / 3).contains(&pool.used()), "{}", pool.used());
         assert!(inboxes[..5].iter().all(|inbox| push(inbox, SignalKind::Offer, HONEST)));
         drop(inboxes);
         assert_eq!(pool.used(), 0);
+    }
+
+    #[test]
+    fn prefix_that_does_not_read_leaves_room_on_the_node() {
+        let pool = Pool::new(POOL);
+        let unread: Vec<_> = (0..200).map(|id| Inbox::new(hostile(id), pool.clone())).collect();
+        for (inbox, sender) in unread.iter().cycle().zip(100..2000) {
+            push(inbox, SignalKind::Offer, HostHash { prefix: sender, id: 1000 + sender });
+        }
+        assert!(push(&Inbox::new(HostHash { prefix: 3, id: u64::MAX - 1 }, pool), SignalKind::Offer, HONEST));
     }
 
     #[test]

@@ -6,18 +6,22 @@ use std::hash::Hash;
 
 use parking_lot::Mutex;
 use tidings_config::Limits;
+use tidings_protocol::Host;
 use tidings_protocol::webtorrent::Id;
-use tidings_protocol::{HOSTS_PER_PREFIX, Host};
-use tidings_swarm::Limit;
+use tidings_swarm::{Limit, PREFIX_FACTOR};
 
 use crate::access::{Full, Share};
 
 /// A WebRTC peer takes as much memory as this many others.
 const PEER_WEIGHT: usize = 16;
+/// Estimated memory of a peer with a swarm of its own, on this node and at the owner, in bytes.
+pub(super) const PEER_BYTES: usize = 1536;
 
 pub(super) struct WebTorrentQuota {
     max_peers: usize,
     max_peers_per_host: usize,
+    /// Low enough that a prefix is refused a peer before it would lose a socket for its memory.
+    max_peers_per_prefix: usize,
     max_swarm_peers_per_host: usize,
     usage: Mutex<Usage>,
 }
@@ -50,6 +54,7 @@ impl WebTorrentQuota {
         Self {
             max_peers,
             max_peers_per_host: limits.max_peers_per_host,
+            max_peers_per_prefix: limits.max_connection_memory_per_prefix / 4 * 3 / PEER_BYTES,
             max_swarm_peers_per_host: limits.max_swarm_peers_per_host as usize,
             usage: Mutex::new(usage),
         }
@@ -65,6 +70,7 @@ impl WebTorrentQuota {
             return Err(Limit::Node);
         }
         if usage.peers.held_by(member.host) >= self.max_peers_per_host
+            || usage.peers.held_by_prefix(member.host) >= self.max_peers_per_prefix
             || !usage.swarms.has_room(member, self.max_swarm_peers_per_host)
         {
             return Err(Limit::Host);
@@ -101,7 +107,7 @@ impl SwarmUsage {
     }
 
     fn has_room(&self, member: Member, per_host: usize) -> bool {
-        let per_prefix = per_host.saturating_mul(HOSTS_PER_PREFIX as usize);
+        let per_prefix = per_host.saturating_mul(PREFIX_FACTOR);
         self.is_only_seeder(member)
             || (self.by_host.get(&member.host_key()) < per_host
                 && self.by_prefix.get(&member.prefix_key()) < per_prefix)
@@ -203,7 +209,7 @@ mod tests {
     #[test]
     fn full_swarm_allowance_admits_only_a_first_seeder() {
         let quota = quota(1000, 2);
-        assert_eq!((0..100).map(|host| fill(&quota, leecher(1, host))).sum::<usize>(), 32);
+        assert_eq!((0..100).map(|host| fill(&quota, leecher(1, host))).sum::<usize>(), 8);
         assert_eq!([seeder(1, 0), seeder(1, 99)].map(|member| fill(&quota, member)), [1, 1]);
         assert!(quota.change_role(leecher(1, 0)).is_err(), "that would make room for another seeder");
         assert!(quota.change_role(seeder(1, 0)).is_ok(), "a leecher can always complete");

@@ -19,7 +19,7 @@ use tidings_telemetry::trace::{Caller, Parent};
 use super::inbox::{Arrival, Inbox};
 use super::outbox::WebTorrentOutbox;
 use super::pending_offers::{Origin, Pair, PendingOffers};
-use super::quota::Member;
+use super::quota::{Member, PEER_BYTES};
 use super::registry::PeerIdInUse;
 use super::relay::{Delivery, Signal, SignalKind};
 use super::requests::{MAX_COUNTS_IN_FLIGHT, Response};
@@ -38,8 +38,6 @@ const MAX_SWARM_PEERS: usize = 4;
 const MAX_IN_FLIGHT: usize = 32;
 /// Calls to owners that pipelined requests leave to the other sockets of their host.
 const RESERVED_CALLS: usize = MAX_CALLS / 16;
-/// Estimated memory of a peer with a swarm of its own, on this node and at the owner, in bytes.
-const PEER_BYTES: usize = 1536;
 /// Estimated memory of a request that waits for owners, without its offers, in bytes.
 const REQUEST_BYTES: usize = 4096;
 /// Ratio of `announce.interval` to the interval of WebRTC peers, which meet others only when either announces.
