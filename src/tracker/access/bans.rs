@@ -20,7 +20,7 @@ pub(crate) struct BanList {
     exempt: Networks,
     /// Sorted IDs.
     users: Arc<[u32]>,
-    /// Counts the changes that have added a user.
+    /// Counts the changes that have added a user who may have peers.
     pub user_generation: u64,
 }
 
@@ -50,8 +50,8 @@ impl Bans {
         });
     }
 
-    /// Replaces the IDs of the banned users.
-    pub(crate) fn set_users(&self, mut users: Vec<u32>) {
+    /// Replaces the IDs of the banned users. `was_known` tells whether a user may have had peers before this call.
+    pub(crate) fn set_users(&self, mut users: Vec<u32>, was_known: impl Fn(u32) -> bool) {
         // The input consists of a few sorted runs, which the stable sort merges in linear time.
         users.sort();
         users.dedup();
@@ -59,7 +59,7 @@ impl Bans {
             if *users == *old.users {
                 return Arc::clone(old);
             }
-            let has_new_user = users.iter().any(|user| !old.has_user(*user));
+            let has_new_user = users.iter().any(|user| !old.has_user(*user) && was_known(*user));
             let user_generation = old.user_generation + u64::from(has_new_user);
             Arc::new(BanList { users: users.as_slice().into(), user_generation, ..BanList::clone(old) })
         });

@@ -207,11 +207,11 @@ mod tests {
         access.replace(FileLists { blocked, ..FileLists::default() });
         assert_eq!(get(1u32), Some(vec![2; 6]));
 
-        access.bans().set_users(vec![7]);
+        access.bans().set_users(vec![7], |_| true);
         put(3);
         assert_eq!(get(13), None, "the holder may not have heard of the ban");
         put(13);
-        access.bans().set_users(Vec::new());
+        access.bans().set_users(Vec::new(), |_| true);
         assert_eq!(get(13), Some(vec![2; 6]));
     }
 

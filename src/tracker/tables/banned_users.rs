@@ -28,14 +28,15 @@ impl BannedUsers {
 
     pub(super) fn set_users(&self, users: &UserIndex) {
         let mut rows = self.rows.lock();
-        rows.users = users.clone();
-        self.bans.set_users(rows.banned());
+        let before = std::mem::replace(&mut rows.users, users.clone());
+        // On a site, each new account is disabled until it is confirmed.
+        self.bans.set_users(rows.banned(), |user| before.find(user).is_some());
     }
 
     pub(super) fn set_groups(&self, groups: &RowMap<u32, Group>) {
         let mut rows = self.rows.lock();
         rows.groups = groups.clone();
-        self.bans.set_users(rows.banned());
+        self.bans.set_users(rows.banned(), |_| true);
     }
 }
 
