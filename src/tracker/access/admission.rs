@@ -81,7 +81,16 @@ impl<'a> Admission<'a> {
         if !faults::FREE_REQUESTS.is_on() {
             rates.charge(self.access.host(ip), payer, cost, self.uptime, emergency.rate_limit_divisor(self.uptime))?;
         }
-        if cost != Cost::Frame && emergency.is_on(self.uptime) && !emergency.admits(self.uptime) {
+        if cost == Cost::Other { Ok(()) } else { self.check_emergency() }
+    }
+
+    /// Charges a request to the node-wide limit of emergency mode.
+    #[inline]
+    pub(crate) fn check_emergency(&self) -> Result<(), Refusal> {
+        let emergency = &self.access.emergency;
+        if emergency.is_on(self.uptime) && !emergency.admits(self.uptime) {
+            // Otherwise the largest senders would get most of the limit.
+            self.access.report_fill(1.0, self.uptime);
             return Err(Refusal::EmergencyRateLimit);
         }
         Ok(())

@@ -36,14 +36,18 @@ const MAX_TORRENT_BURST: Duration = Duration::from_secs(10);
 const TORRENTS_PER_REQUEST: usize = 10;
 /// Requests that each one of a restricted user counts as. By default, the last stops of 20,000 torrents still fit.
 const RESTRICTED_FACTOR: u32 = 32;
+/// Under pressure, a prefix keeps the full bursts of two hosts, so that one cannot shut out its neighbours.
+const MAX_PREFIX_HALVINGS: u32 = HOSTS_PER_PREFIX.ilog2() - 1;
+/// Under pressure, stops keep a sixteenth of their burst: 45,000 by default.
+const MAX_STOP_HALVINGS: u32 = 4;
 
 /// Whose budget decides about a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Payer {
     /// The sender's host and its prefix.
     Host,
-    /// The same, if the address may be spoofed. These budgets are separate, and apply only under pressure, so that
-    /// nobody can shut a victim out.
+    /// The same, if the address may be spoofed. These budgets are separate, and apply only under pressure. So nobody can
+    /// shut a victim out without overloading the node.
     Unverified,
     /// A user in good standing. The host pays too, but does not decide, because users share addresses.
     User(u32),
@@ -56,12 +60,14 @@ pub enum Payer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cost {
     Request,
-    /// A `stopped` announce, which may use twice the burst. Clients do not repeat it, so its peer would stay.
+    /// A `stopped` announce, which has budgets of its own. Clients do not repeat it, so its peer would stay, and its
+    /// last bytes would be lost.
     Stop,
     /// A scrape of this many torrents.
     Scrape(usize),
-    /// A WebSocket ping or pong. It counts as a request, but not towards the limit of emergency mode.
-    Frame,
+    /// Anything that leads to no swarm, such as a page or a ping. It counts as a request, but not towards the limit of
+    /// emergency mode.
+    Other,
 }
 
 impl Cost {
@@ -130,11 +136,11 @@ impl Quota {
 }
 
 impl Balance<'_> {
-    /// Whether the request fits into the burst, after `scale` has been applied to that.
+    /// Whether the request fits into the burst, after that has been halved some times.
     #[inline]
-    fn fits(&self, scale: impl Fn(u64) -> u64) -> bool {
+    fn fits(&self, halvings: u32) -> bool {
         // Any burst holds one request.
-        self.debt <= scale(self.quota.tolerance).max(self.quota.cost)
+        self.debt <= (self.quota.tolerance >> halvings).max(self.quota.cost)
     }
 
     #[inline]
@@ -181,16 +187,16 @@ impl RateLimits {
         let Some(quotas) = self.quotas else { return Ok(()) };
         let requests = match cost {
             Cost::Scrape(torrents) => 1 + (torrents / TORRENTS_PER_REQUEST) as u32,
-            Cost::Request | Cost::Stop | Cost::Frame => 1,
+            Cost::Request | Cost::Stop | Cost::Other => 1,
         };
         let [quota, prefix_quota] = quotas.map(|quota| quota.times(requests * divisor));
         let now = ticks(uptime);
         let table = if payer == Payer::Unverified { &self.unverified } else { &self.verified };
-        let balance =
-            |account: Account, id: u64, quota| table.balance(self.hasher.hash_one((id, account as u8)), quota, now);
-        let halvings = self.pressure.halvings(uptime);
-        let doublings = u32::from(cost == Cost::Stop && !matches!(payer, Payer::RestrictedUser(_)));
-        let scale = |burst: u64| burst << doublings >> halvings;
+        let is_stop = cost == Cost::Stop;
+        let balance = |account: Account, id: u64, quota| {
+            table.balance(self.hasher.hash_one((id, account as u8, is_stop)), quota, now)
+        };
+        let halvings = self.pressure.halvings(uptime).min(if is_stop { MAX_STOP_HALVINGS } else { u32::MAX });
 
         let user = match payer {
             Payer::User(id) => Some(balance(Account::User, id.into(), quota)),
@@ -200,7 +206,7 @@ impl RateLimits {
             Payer::Host | Payer::Unverified => None,
         };
         if let Some(user) = &user {
-            if !user.fits(scale) {
+            if !user.fits(halvings) {
                 return Err(Refusal::UserRateLimit);
             }
             user.pay(now);
@@ -212,10 +218,10 @@ impl RateLimits {
             of_prefix.pay_at_most_the_burst(now);
             return Ok(());
         }
-        if !of_host.fits(scale) {
+        if !of_host.fits(halvings) {
             return Err(Refusal::ClientRateLimit);
         }
-        if !of_prefix.fits(scale) {
+        if !of_prefix.fits(halvings.min(MAX_PREFIX_HALVINGS)) {
             return Err(Refusal::PrefixRateLimit);
         }
         of_host.pay(now);
@@ -230,7 +236,7 @@ impl RateLimits {
         let Some((quota, table)) = &self.torrents else { return true };
         let now = ticks(uptime);
         let balance = table.balance(self.hasher.hash_one((info_hash.0, is_stop)), *quota, now);
-        let fits = balance.fits(|burst| burst);
+        let fits = balance.fits(0);
         if fits {
             balance.pay(now);
         }
@@ -353,9 +359,9 @@ mod tests {
     fn all_requests_share_one_budget() {
         assert_eq!(small().burst(host(1, 1), Payer::Host, Cost::Scrape(95)), 10);
         let limits = small();
-        let bursts = [Cost::Frame, Cost::Request, Cost::Scrape(1), Cost::Stop]
+        let bursts = [Cost::Other, Cost::Request, Cost::Scrape(1), Cost::Stop]
             .map(|it| limits.burst(host(1, 1), Payer::Host, it));
-        assert_eq!(bursts, [100, 0, 0, 100], "stops have room beyond it");
+        assert_eq!(bursts, [100, 0, 0, 100], "stops have their own");
     }
 
     #[test]
@@ -393,6 +399,15 @@ mod tests {
             assert_eq!(hosts.map(|host| limits.allow(host, NOW)), expected, "{fill}");
         }
         assert_eq!(hosts.map(|host| limits.allow(host, NOW + Duration::from_secs(10))), [true; 3]);
+    }
+
+    #[test]
+    fn flood_of_one_host_takes_neither_its_neighbours_nor_stops_along() {
+        let limits = limits(RateLimit::default());
+        while limits.allow(host(1, 1), NOW) {}
+        limits.pressure.raise(1.0, NOW);
+        assert!(limits.allow(host(1, 2), NOW));
+        assert_eq!(limits.burst(host(1, 1), Payer::User(7), Cost::Stop), 10_000);
     }
 
     /// 20,000 torrents, each from four local addresses. The emergency divisor is applied in the second case.

@@ -125,7 +125,7 @@ impl<'a> Gate<'a> {
     /// As for [`Self::admit`].
     pub(crate) fn admit_frame(&self, sender: &Sender<'_>) -> Result<(), Refusal> {
         let request = Request::other(Action::Other, sender.caller, self.received);
-        self.charge(sender, Cost::Frame).map_err(|refusal| self.record(&request, sender, refusal))
+        self.charge(sender, Cost::Other).map_err(|refusal| self.record(&request, sender, refusal))
     }
 
     /// Charges and records a request that cannot be served. Returns what its client is told, which is another refusal if
@@ -137,7 +137,7 @@ impl<'a> Gate<'a> {
         announce: Option<Announce>,
         refusal: Refusal,
     ) -> Refusal {
-        let refusal = self.charge(sender, Cost::Request).err().unwrap_or(refusal);
+        let refusal = self.charge(sender, Cost::Other).err().unwrap_or(refusal);
         self.record(&Request { announce, ..Request::other(action, sender.caller, self.received) }, sender, refusal)
     }
 
@@ -219,9 +219,12 @@ impl<'a> Gate<'a> {
             }
             Operation::TlsHandshake => match self.charge(sender, Cost::Request) {
                 // A user may follow, whom strangers at the same address must not shut out.
-                Err(Refusal::ClientRateLimit | Refusal::PrefixRateLimit) if self.private.is_some() => Ok(()),
+                Err(Refusal::ClientRateLimit | Refusal::PrefixRateLimit) if self.private.is_some() => {
+                    self.admission.check_emergency()
+                }
                 verdict => verdict,
             },
+            Operation::Other(Action::Other) => self.charge(sender, Cost::Other),
             Operation::Other(_) => self.charge(sender, Cost::Request),
         };
         Authorization { user: None, verdict: verdict.map(|()| None) }

@@ -14,7 +14,7 @@ use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulConnection;
 use tidings_common::clock::Pauses;
 use tidings_protocol::proxy_protocol::read_client;
-use tidings_telemetry::outcome::Reason;
+use tidings_telemetry::outcome::{Action, Reason};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -28,7 +28,9 @@ use super::request_line::RepairedStream;
 use super::service::Session;
 use super::turns::Turns;
 use super::websocket::{self, End};
+use crate::access::Refusal;
 use crate::gate::Operation;
+use crate::net::yield_once;
 use crate::private::ClientCertificate;
 
 /// Size of the first read, which detects the protocol. A whole announce fits.
@@ -121,7 +123,7 @@ impl Protocols {
         connection: Arc<Connection>,
         shutdown: CancellationToken,
     ) {
-        let waited = connection.activity.last().elapsed();
+        let mut waited = connection.activity.last().elapsed();
         let mut stream = BufReader::with_capacity(FIRST_READ_BYTES, Metered::new(stream, connection.clone()));
         let proxies = &self.context.options.proxies;
         let mut proxied_client = None;
@@ -136,6 +138,10 @@ impl Protocols {
         }
         if let Some(client) = proxied_client {
             connection.assign(Client::new(client, &self.context.access));
+            // The rest belongs into the client's turns.
+            let assigned = Instant::now();
+            yield_once().await;
+            waited += assigned.elapsed();
         }
         let session =
             Arc::new(Session::new(self.context.clone(), remote, proxied_client, connection, self.pauses.clone()));
@@ -159,7 +165,7 @@ impl Protocols {
                     boxed(move || self.tls(tls, stream, deadline, session, shutdown)).await;
                 }
             }
-            _ if self.is_mutual => _ = self.context.metrics.connections_malformed.fetch_add(1, Relaxed),
+            _ if self.is_mutual => self.count_malformed(&session),
             (HTTP_2_PREFACE, _) => boxed(move || self.auto_detect(stream, session, shutdown)).await,
             _ => self.http1(stream, session, shutdown).await,
         }
@@ -207,6 +213,12 @@ impl Protocols {
         true
     }
 
+    /// Records input that is no request, and ends its connection.
+    fn count_malformed(&self, session: &Session) {
+        self.context.metrics.connections_malformed.fetch_add(1, Relaxed);
+        self.context.gate().refuse(&session.sender(), Action::Other, None, Refusal::Malformed("not a request"));
+    }
+
     /// Counts malformed PROXY headers and timeouts. Returns the client's address, if the header has one.
     fn check_proxy_header(&self, read: Result<io::Result<Option<IpAddr>>, Elapsed>) -> Result<Option<IpAddr>, Closed> {
         let metrics = &self.context.metrics;
@@ -232,21 +244,14 @@ impl Protocols {
         let mut connection = self.http1.serve_connection(TokioIo::new(RepairedStream::new(stream)), service);
         let error = self.drive(Pin::new(&mut connection), &session, &shutdown).await;
         if error.is_some_and(|error| error.is_parse()) {
-            self.context.metrics.connections_malformed.fetch_add(1, Relaxed);
+            self.count_malformed(&session);
         }
         let Some(upgraded) = session.upgraded.lock().take() else { return };
         session.connection.assign(Client::new(upgraded.client_ip(), &self.context.access));
         let serving = boxed(|| {
             // No frame begins like a request line, so `RepairedStream` passes them on unchanged.
             let http1::Parts { io, read_buf, .. } = connection.into_parts();
-            websocket::serve(
-                io.into_inner(),
-                read_buf.to_vec(),
-                *upgraded,
-                &session.connection.activity,
-                memory,
-                shutdown,
-            )
+            websocket::serve(io.into_inner(), read_buf.to_vec(), *upgraded, &session.connection, memory, shutdown)
         });
         match serving.await {
             End::TimedOut => _ = self.context.metrics.connections_timed_out.fetch_add(1, Relaxed),
@@ -276,7 +281,7 @@ impl Protocols {
             .keep_alive_interval(None);
         let connection = pin!(auto_detect.serve_connection(TokioIo::new(stream), service));
         if self.drive(connection, &session, &shutdown).await.is_some() {
-            self.context.metrics.connections_malformed.fetch_add(1, Relaxed);
+            self.count_malformed(&session);
         }
     }
 

@@ -272,6 +272,11 @@ impl Connection {
         *self.payer.lock()
     }
 
+    /// Closes the connection without waiting for its responses.
+    pub(super) fn close(&self) {
+        self.task.abort();
+    }
+
     /// Charges a proxy's connection to the one client that it serves from now on.
     pub(super) fn assign(&self, client: Client) {
         *self.payer.lock() = client.host;

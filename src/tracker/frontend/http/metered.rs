@@ -10,10 +10,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::connections::{Connection, Memory};
 
-/// Bytes after which a connection's turn ends. TLS, HTTP/2 and WebSockets would otherwise read tiny frames without pause.
+/// Bytes after which a turn reads no more. TLS, HTTP/2 and WebSockets would otherwise read tiny frames without pause.
 const BYTES_PER_TURN: usize = 16 << 10;
 /// Memory of a client that does not read: the full write buffers of the kernel, of TLS and of the protocol.
 const STALLED_BYTES: usize = 192 << 10;
+/// Bytes of a message beyond which each counts twice. A sender can make buffers double, or copy its fragments.
+const TYPICAL_MESSAGE_BYTES: usize = 16 << 10;
 
 /// The lowest layer of a connection. It knows no protocol, but that parsers keep an unfinished message, and that buffers
 /// do not shrink.
@@ -64,7 +66,8 @@ impl<S> Metered<S> {
 
     fn charge(&mut self) {
         let output = if self.is_stalled { STALLED_BYTES.max(self.longest_write) } else { self.longest_write };
-        self.memory.set(self.longest_message + output);
+        let input = self.longest_message + self.longest_message.saturating_sub(TYPICAL_MESSAGE_BYTES);
+        self.memory.set(input + output);
     }
 }
 

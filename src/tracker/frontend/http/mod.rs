@@ -9,6 +9,7 @@ mod connection;
 mod connections;
 mod context;
 mod forwarded;
+mod frames;
 mod holdings;
 mod listener;
 mod metered;

@@ -71,7 +71,7 @@ pub(super) struct Session {
 
 /// Marks the response to a client that is blocked or over its rate limit.
 #[derive(Clone)]
-struct ShutOut;
+struct ShutOut(Refusal);
 
 impl Session {
     /// `remote` is `None` on a Unix socket. `proxied_client` is the source address in the PROXY protocol header.
@@ -146,8 +146,11 @@ impl Session {
             response.headers_mut().insert(REGION_HEADER, region);
         }
         // A client that is refused whatever it sends has no use for its connection, unlike a proxy.
-        let is_shut_out = response.extensions().get::<ShutOut>().is_some() && !self.behind_proxy;
-        if is_http_1 && (has_body || is_shut_out) {
+        let shut_out = response.extensions().get::<ShutOut>().filter(|_| !self.behind_proxy);
+        if !is_http_1 && matches!(shut_out, Some(ShutOut(Refusal::BlockedNetwork))) {
+            self.connection.close();
+        }
+        if is_http_1 && (has_body || shut_out.is_some()) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         Ok(response)
@@ -363,7 +366,7 @@ fn text(body: Bytes) -> Response<ReplyBody> {
 fn refusal_with(refusal: Refusal, body: Vec<u8>) -> Response<ReplyBody> {
     let mut response = text(body.into());
     if refusal.is_about_sender() {
-        response.extensions_mut().insert(ShutOut);
+        response.extensions_mut().insert(ShutOut(refusal));
     }
     response
 }

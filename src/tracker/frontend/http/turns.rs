@@ -290,7 +290,7 @@ mod tests {
         for hostile_hosts in [3, 1000] {
             let thread = Thread::new();
             let hostile = thread.busy(hosts(1, hostile_hosts), 200);
-            let honest = thread.busy(hosts(2, 8), 20);
+            let honest = thread.busy(hosts(2, 64), 20);
             thread.frontend(200).await;
             let [hostile, honest] = [hostile, honest].map(|it| it.micros.load(Relaxed));
             assert!(hostile < 3 * honest, "{hostile} µs against {honest} µs");

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -16,10 +17,12 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
+use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 
 use super::activity::Activity;
-use super::connections::Memory;
+use super::connections::{Connection, Memory};
+use super::frames::Frames;
 use crate::webtorrent::WebTorrentSession;
 
 /// tungstenite's default of 128 KiB would be most of the memory of an idle socket.
@@ -78,6 +81,8 @@ struct Socket<'a, S> {
     activity: &'a Activity,
     memory: Memory,
     ping: Ping,
+    /// The answer to a ping is free, or the neighbours of a client could get it closed.
+    owes_pong: bool,
     /// Fires at the end of a ping's timeout, or else at least once in [`PING_AFTER`].
     timer: Pin<&'a mut Sleep>,
 }
@@ -88,7 +93,7 @@ pub(super) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     read: Vec<u8>,
     session: WebTorrentSession,
-    activity: &Activity,
+    connection: &Arc<Connection>,
     memory: Memory,
     shutdown: CancellationToken,
 ) -> End {
@@ -98,8 +103,22 @@ pub(super) async fn serve(
         .max_write_buffer_size(MAX_WRITE_BUFFER_BYTES)
         .max_message_size(Some(MAX_MESSAGE_BYTES))
         .max_frame_size(Some(MAX_MESSAGE_BYTES));
+    let mut frames = Frames::default();
+    let mut unfinished = connection.charge(0);
+    let mut charge_unfinished = move |bytes: &[u8]| unfinished.set(frames.advance(bytes).min(MAX_MESSAGE_BYTES));
+    charge_unfinished(&read);
+    let stream = InspectReader::new(stream, charge_unfinished);
+    let activity = &connection.activity;
     let stream = WebSocketStream::from_partially_read(stream, read, Role::Server, Some(config)).await;
-    let mut socket = Socket { stream, session, activity, memory, ping: Ping::Unneeded, timer: pin!(sleep(PING_AFTER)) };
+    let mut socket = Socket {
+        stream,
+        session,
+        activity,
+        memory,
+        ping: Ping::Unneeded,
+        owes_pong: false,
+        timer: pin!(sleep(PING_AFTER)),
+    };
     let end = shutdown.run_until_cancelled(poll_fn(|cx| socket.poll(cx))).await.unwrap_or(End::Shutdown);
     // Boxed, so that an open socket does not need the memory.
     let _ = Box::pin(timeout(CLOSE_TIMEOUT, socket.close(end))).await;
@@ -162,7 +181,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
                 self.session.receive(&text).map_err(|_| End::Violation(CloseCode::Invalid))?;
             } else {
                 self.activity.touch();
-                self.session.admit_frame().map_err(|_| End::Refused)?;
+                let is_owed = message.is_pong() && std::mem::take(&mut self.owes_pong);
+                if !is_owed {
+                    self.session.admit_frame().map_err(|_| End::Refused)?;
+                }
             }
         }
         Ok(true)
@@ -185,6 +207,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
             ready!(self.stream.poll_ready_unpin(cx))?;
             let message = if self.ping == Ping::Unsent {
                 self.ping = Ping::Sent;
+                self.owes_pong = true;
                 Message::Ping(Default::default())
             } else if let Some(text) = self.session.next_message() {
                 Message::text(text)
