@@ -17,6 +17,7 @@ use tokio::io::Interest;
 use tokio::time::sleep;
 
 use super::arrivals::Arrivals;
+use super::backlog::Backlog;
 use super::context::UdpContext;
 use super::handler::{BatchedAnnounce, Disposition, Handler, MAX_REQUEST_BYTES, Pending};
 use crate::access::Pool;
@@ -31,8 +32,6 @@ const MAX_BATCH: usize = 64;
 const BUSY_THRESHOLD: u32 = 8;
 /// Consecutive full batches that make a backlog: four times what a pause is meant to gather.
 const BACKLOG_BATCHES: u32 = 8;
-/// A socket that has not been empty for this long counts as a full queue.
-const MAX_BACKLOG: Duration = Duration::from_millis(500);
 /// Consecutive receive errors that are retried without backoff.
 const MAX_IMMEDIATE_RETRIES: u32 = 8;
 /// Delay before retrying a socket that cannot be polled or keeps failing.
@@ -117,7 +116,7 @@ impl UdpFrontend {
         // which costs a busy tracker 4 % of its CPU time. Busy sockets are therefore deregistered until they drain.
         let mut rounds: u32 = 0;
         let mut full_rounds = 0;
-        let mut backlog_began = None;
+        let mut backlog = Backlog::default();
         let mut failures = 0;
         loop {
             let received = match self.polled.get() {
@@ -138,11 +137,10 @@ impl UdpFrontend {
                     }
                     if count < MAX_BATCH {
                         full_rounds = 0;
-                        backlog_began = None;
+                        backlog.end();
                         self.let_datagrams_gather(now.uptime).await;
                     } else {
-                        let backlog = now.uptime.saturating_sub(*backlog_began.get_or_insert(now.uptime));
-                        self.context.access.report_fill(backlog.div_duration_f32(MAX_BACKLOG), now.uptime);
+                        backlog.report(&self.context.access, now.uptime);
                         full_rounds = (full_rounds + 1) % BACKLOG_BATCHES;
                         if full_rounds == 0 {
                             (self.on_backlog)();
@@ -152,7 +150,7 @@ impl UdpFrontend {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     rounds = 0;
                     full_rounds = 0;
-                    backlog_began = None;
+                    backlog.end();
                     failures = 0;
                     self.arrivals.mark_drained();
                     let ready = match self.polled.register(socket) {

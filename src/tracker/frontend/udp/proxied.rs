@@ -15,8 +15,10 @@ use tidings_protocol::{Family, udp};
 use tidings_swarm::Sampler;
 use tidings_telemetry::outcome::{Action, Reason};
 use tokio::net::UdpSocket;
+use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
+use super::backlog::Backlog;
 use super::context::UdpContext;
 use super::handler::{Disposition, Handler, MAX_REQUEST_BYTES};
 use crate::access::Pool;
@@ -41,8 +43,17 @@ impl ProxiedFrontend {
         let in_flight = Pool::new(MAX_IN_FLIGHT);
         let mut buffer = vec![0; HEADER_LEN + MAX_REQUEST_BYTES];
         let mut sampler = Sampler::default();
+        let mut backlog = Backlog::default();
         loop {
-            let Ok((length, proxy)) = socket.recv_from(&mut buffer).await else {
+            consume_budget().await;
+            let received = match socket.try_recv_from(&mut buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    backlog.end();
+                    socket.recv_from(&mut buffer).await
+                }
+                received => received,
+            };
+            let Ok((length, proxy)) = received else {
                 sleep(ERROR_BACKOFF).await;
                 continue;
             };
@@ -52,6 +63,7 @@ impl ProxiedFrontend {
                 continue;
             };
             let now = self.context.clock.now();
+            backlog.report(&self.context.access, now.uptime);
             self.pauses.observe(now.uptime);
             let late = self.pauses.since(Duration::ZERO, now.uptime);
             let disposition = {
