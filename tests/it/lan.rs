@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use rustix::process::Signal;
+use tidings_protocol::client::read_scrape;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http::{self, Reply, compact_peers, escaped};
 use tidings_testkit::network::Network;
@@ -115,21 +116,26 @@ fn local_networks_get_a_private_seeder() {
 #[test]
 fn clients_behind_one_external_address_are_separate_peers() {
     let cluster = start(&[WITH_EXTERNAL]);
-    let counts = |swarm| http::scrape(cluster.announce("eu-1"), &[info_hash(swarm)]);
+    let counts = |swarm| {
+        let target = format!("/scrape?info_hash={}", escaped(&info_hash(swarm)));
+        let reply = http::get_with(cluster.announce("eu-1"), &target, &format!("x-forwarded-for: {SEEDER}\r\n"));
+        let (_, counts) = read_scrape(&reply.body).unwrap().remove(0);
+        [counts.seeders, counts.leechers]
+    };
     for swarm in 0..SWARMS {
         assert_eq!(over_udp(&cluster, NEIGHBOUR, &leecher_in(swarm)), []);
         let reply = over_http(&cluster, SEEDER, swarm, 0);
         assert_eq!(compact_peers(&reply), [peer(NEIGHBOUR)]);
         assert!(reply.contains(b"11:external ip4:\xcb\x00\x71\x07"), "BEP 24");
         assert_eq!(over_udp(&cluster, NEIGHBOUR, &leecher_in(swarm)), [peer(SEEDER)]);
-        assert_eq!(counts(swarm), [[1, 0, 1]]);
+        assert_eq!(counts(swarm), [1, 1]);
 
         assert_eq!(compact_peers(&over_http(&cluster, INTERNET_IPV6, swarm, 1)), [peer(EXTERNAL)]);
         assert_eq!(compact_peers(&over_http(&cluster, INTERNET_IPV4, swarm, 1)), [peer(EXTERNAL)]);
 
         over_udp(&cluster, NEIGHBOUR, &Announce { event: STOPPED, ..leecher_in(swarm) });
         assert_eq!(over_udp(&cluster, INTERNET_IPV4, &leecher_in(swarm)), [peer(EXTERNAL)]);
-        assert_eq!(counts(swarm), [[1, 0, 1]]);
+        assert_eq!(counts(swarm), [1, 1]);
     }
     assert_both_nodes_served(&cluster);
 }

@@ -211,7 +211,8 @@ fn blocked_host_loses_its_sockets_and_peers() {
 
     wait_until("the peer has left", || other.scrape("t") == [0, 0]);
     assert!(banned.0.read().is_err(), "the socket is open");
-    let lookup = http::get(tracker.admin, "/api/v1/lookup?subject=192.0.2.9").text();
+    let authorization = format!("authorization: Bearer {}\r\n", std::fs::read_to_string(&token_file).unwrap().trim());
+    let lookup = http::get_with(tracker.admin, "/api/v1/lookup?subject=192.0.2.9", &authorization).text();
     assert!(lookup.contains("\"blocked_network\""), "{lookup}");
 }
 

@@ -43,10 +43,15 @@ impl Tracker {
         let frontends = self.frontends;
         let run = &|source: IpAddr, first: u32| {
             let mut connection = KeptAlive::open(source, &frontends);
-            let numbers = (first..=count).step_by(CONNECTIONS_PER_ADDRESS as usize);
-            numbers
-                .filter_map(|number| text_field(&connection.get(&target(number)), "failure reason"))
-                .collect::<Vec<_>>()
+            let mut failures = Vec::new();
+            for number in (first..=count).step_by(CONNECTIONS_PER_ADDRESS as usize) {
+                if let Some(failure) = text_field(&connection.get(&target(number)), "failure reason") {
+                    failures.push(failure);
+                    // The node closes the connection of a client that is over its limit.
+                    connection = KeptAlive::open(source, &frontends);
+                }
+            }
+            failures
         };
         scope(|scope| {
             let mut threads = Vec::new();
