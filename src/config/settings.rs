@@ -386,7 +386,8 @@ impl Default for Limits {
 #[serde(default, deny_unknown_fields)]
 pub struct RateLimit {
     /// Requests per second of one host or user; 0 disables the limit. A prefix may send 16 times as many. Any request,
-    /// TLS handshake or WebSocket frame counts, and a scrape counts once more for every ten torrents.
+    /// TLS handshake, WebSocket message or ping counts, and a scrape counts once more for every ten torrents. `stopped`
+    /// announces have a separate budget of the same size.
     pub requests_per_second: u32,
     /// Announces per second per torrent, across all clients; 0 disables the limit. Popular torrents receive thousands.
     pub torrent_announces_per_second: u32,
