@@ -12,13 +12,15 @@ use tidings_protocol::LocalNetworks;
 
 use crate::hash::mix;
 use crate::holders::{Holder, Scope, host};
-use crate::large_swarm::start;
-use crate::peers::{MAX_SMALL, PeerSelection, Peers, eligible};
+use crate::large_swarm::{class, start};
+use crate::peers::{MAX_SMALL, PeerSelection, Peers};
 use crate::record::{AddressFamily, Record};
 use crate::stamp::Role;
 
 /// The number of shares in a reply.
 pub(crate) const SHARES: usize = 10;
+/// Places of one user in the reply to another. Its own clients get all of its peers.
+const MAX_USER_PLACES: usize = 3;
 /// Maximum records per class that a search skips: twice what one prefix can have in a swarm by default.
 const MAX_SEARCHED: usize = 4096;
 /// Surplus peers of the hosts of a prefix, in replies, from which a search skips that prefix. One host has at most two.
@@ -38,7 +40,13 @@ impl<F: AddressFamily> Peers<F> {
         let may_hide_live_peers = self.select(selection, out);
         let want = selection.want;
         let has_choice = want > 1 && self.records().len() > want && out.len() - begin == want * F::FAMILY.stride();
-        if has_choice && !self.is_fair(&out[begin..], share(want), local) {
+        // A reply does not show users, so theirs are always searched.
+        let needs_search = if F::LAYOUT.has_user() {
+            has_choice || out.len() - begin > MAX_USER_PLACES * F::FAMILY.stride()
+        } else {
+            has_choice && !self.is_fair(&out[begin..], share(want), local)
+        };
+        if needs_search {
             out.truncate(begin);
             SCRATCH.with_borrow_mut(|scratch| self.search(Search { selection, local, scratch, out, left: want }));
             if !F::LAYOUT.has_user() {
@@ -48,11 +56,8 @@ impl<F: AddressFamily> Peers<F> {
         may_hide_live_peers
     }
 
-    /// Whether a reply is certainly fair. It does not show users, so their replies are always searched.
+    /// Whether a reply is certainly fair.
     fn is_fair(&self, reply: &[u8], share: usize, local: &LocalNetworks) -> bool {
-        if F::LAYOUT.has_user() {
-            return false;
-        }
         let peers = reply.chunks_exact(F::FAMILY.stride());
         // Among few addresses, as in a load test, some must exceed their share. It is enough that each has got its own.
         let has_share =
@@ -80,19 +85,20 @@ impl<F: AddressFamily> Peers<F> {
         search.scratch.counts.clear();
         search.scratch.surplus.clear();
         search.scratch.host_surplus.clear();
-        let Some(large) = self.as_large() else {
-            let Some(first) = self.records().first() else { return };
-            let mut records = [*first; MAX_SMALL];
-            let mut count = 0;
-            for record in self.records() {
-                records[count] = *record;
-                count += usize::from(selection.admits(record) & eligible(role, record.role()));
+        let mut sorted;
+        let (leechers, uploaders) = match (self.as_large(), self.records()) {
+            (Some(large), _) => large.live(),
+            (None, []) => return,
+            (None, records @ [first, ..]) => {
+                sorted = [*first; MAX_SMALL];
+                let sorted = &mut sorted[..records.len()];
+                sorted.copy_from_slice(records);
+                sorted.sort_unstable_by_key(|record| class(record.role()));
+                let end_of = |role| sorted.partition_point(|record| class(record.role()) <= class(role));
+                let ends = [Role::Leecher, Role::Seeder].map(end_of);
+                sorted[..ends[1]].split_at(ends[0])
             }
-            let records = &records[..count];
-            search.take(&mut Walk::new(records, Class::Leechers, (random >> 32) as u32, want), want);
-            return search.fill([&[], records]);
         };
-        let (leechers, uploaders) = large.live();
         let uploaders = if role == Role::Leecher { uploaders } else { &[] };
         let mut from_uploaders = Walk::new(uploaders, Class::Uploaders, (random >> 32) as u32, want);
         search.take(&mut from_uploaders, want.div_ceil(2));
@@ -145,7 +151,7 @@ fn share(want: usize) -> usize {
     (want / SHARES).max(1)
 }
 
-/// A group of records that is searched on its own. A small swarm has only one.
+/// A group of records that is searched on its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     Uploaders,
@@ -187,6 +193,7 @@ impl<F: AddressFamily> Search<'_, F> {
     fn take(&mut self, walk: &mut Walk<'_, F>, limit: usize) {
         let want = self.selection.want;
         let class = walk.class;
+        let requester = Holder::narrowest::<F>(&self.selection.requester, self.local);
         let goal = self.left.saturating_sub(limit);
         // A holder that could already fill the reply. Skipping its records without a lookup keeps a flood cheap.
         let mut exhausted: Option<Holder> = None;
@@ -201,7 +208,8 @@ impl<F: AddressFamily> Search<'_, F> {
                 let counts = self.scratch.counts.entry(holder).or_default();
                 let rank = counts[class as usize];
                 counts[class as usize] += 1;
-                if rank >= want {
+                let is_other_user = holder.scope == Scope::User && holder != requester;
+                if rank >= want || (is_other_user && counts[0] + counts[1] > MAX_USER_PLACES) {
                     exhausted = Some(holder);
                     continue 'records;
                 }

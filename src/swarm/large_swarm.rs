@@ -40,7 +40,8 @@ pub(crate) const MAX_SKIPPED: usize = 1024;
 /// Records per class that are checked for expiry after a selection hits [`MAX_SKIPPED`].
 const EAGER_EXPIRY_BUDGET: usize = 8;
 
-fn class(role: Role) -> usize {
+/// Returns the position of a role's class in a swarm.
+pub(crate) fn class(role: Role) -> usize {
     match role {
         Role::Leecher => 0,
         Role::PartialSeed | Role::Seeder => 1,

@@ -254,7 +254,7 @@ fn inline<F: AddressFamily>(records: &[Record<F>]) -> Option<Peers<F>> {
 }
 
 /// Whether a peer in role `other` may be returned to a peer in role `requester`.
-pub(crate) fn eligible(requester: Role, other: Role) -> bool {
+fn eligible(requester: Role, other: Role) -> bool {
     (other == Role::Leecher) | (requester == Role::Leecher) & (other != Role::Stopped)
 }
 

@@ -141,7 +141,7 @@ fn classroom_gets_full_replies_with_its_seeder() {
 }
 
 #[test]
-fn user_gets_a_tenth_from_any_addresses() {
+fn user_gets_three_places_from_any_addresses() {
     let key = |peer, user, client| UserV4::key_of(peer, Some(UserClient { user, client })).unwrap();
     let mut tracker = Tracker::<UserV4>::new();
     let hostile = honest::<V4>(64);
@@ -154,6 +154,21 @@ fn user_gets_a_tenth_from_any_addresses() {
     }
     for _ in 0..100 {
         let reply = tracker.reply(key(at::<V4>(100, 80), 100, 0), 50);
-        assert_eq!((reply.len(), count(&reply, &hostile)), (50, 5));
+        assert_eq!((reply.len(), count(&reply, &hostile)), (50, 3));
+    }
+}
+
+#[test]
+fn others_get_the_seeder_of_a_user_whose_own_clients_get_all() {
+    let key = |peer, user, client| UserV4::key_of(peer, Some(UserClient { user, client })).unwrap();
+    let mut tracker = Tracker::<UserV4>::new();
+    let machines = honest::<V4>(8);
+    for (client, peer) in (0..).zip(&machines) {
+        tracker.apply(0, key(*peer, 1, client), Event::Started, client == 7);
+    }
+    for _ in 0..20 {
+        let reply = tracker.reply(key(at::<V4>(100, 80), 2, 0), 50);
+        assert_eq!((reply.len(), count(&reply, &machines[7..])), (3, 1));
+        assert_eq!(count(&tracker.reply(key(machines[0], 1, 0), 50), &machines), 7);
     }
 }
