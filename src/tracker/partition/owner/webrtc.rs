@@ -349,6 +349,9 @@ impl Swarm {
 
     fn remove(&mut self, peer_id: Id) {
         let Some(peer) = self.peers.remove(&peer_id) else { return };
+        if candidates::is_sparse(self.peers.len(), self.peers.capacity()) {
+            self.peers.shrink_to_fit();
+        }
         self.everyone.remove(peer.host, peer_id);
         if peer.seeder {
             self.seeders -= 1;

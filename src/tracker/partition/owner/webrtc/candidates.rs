@@ -26,11 +26,20 @@ impl Candidates {
         let Some(hosts) = self.0.get_mut(&host.prefix) else { return };
         let Some(peers) = hosts.get_mut(&host.id) else { return };
         peers.swap_remove(&peer_id);
+        if is_sparse(peers.len(), peers.capacity()) {
+            peers.shrink_to_fit();
+        }
         if peers.is_empty() {
             hosts.swap_remove(&host.id);
         }
+        if is_sparse(hosts.len(), hosts.capacity()) {
+            hosts.shrink_to_fit();
+        }
         if hosts.is_empty() {
             self.0.swap_remove(&host.prefix);
+        }
+        if is_sparse(self.0.len(), self.0.capacity()) {
+            self.0.shrink_to_fit();
         }
     }
 
@@ -44,6 +53,11 @@ impl Candidates {
             rotation(peers.len(), first_peer).map(move |at| peers[at]).filter(move |peer_id| *peer_id != except)
         }))
     }
+}
+
+/// Whether a table should shrink. Peers are charged one by one, so none may keep the room of those that have left.
+pub(super) fn is_sparse(len: usize, capacity: usize) -> bool {
+    len < capacity / 4
 }
 
 /// Returns all indexes below `len`, beginning at a random one.
