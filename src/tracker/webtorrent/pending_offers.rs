@@ -49,11 +49,6 @@ impl PendingOffers {
         Self { by_pair: HashMap::new(), pool }
     }
 
-    /// Returns the bytes that the entries take, with the usual slack of their table.
-    pub(super) fn memory(&self) -> usize {
-        2 * self.by_pair.len() * size_of::<(Pair, Unanswered)>()
-    }
-
     /// Permits one more answer to an offer from `host`.
     pub(super) fn add(&mut self, pair: Pair, origin: Origin, host: HostHash, now: Duration) -> Result<(), Full> {
         let charge = self.pool.charge(host, 1)?;

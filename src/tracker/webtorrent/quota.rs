@@ -51,10 +51,11 @@ impl WebTorrentQuota {
     pub(super) fn new(limits: &Limits) -> Self {
         let max_peers = limits.max_peers.div_ceil(PEER_WEIGHT);
         let usage = Usage { peers: Share::new(max_peers), swarms: SwarmUsage::default() };
+        let max_peers_per_prefix = limits.max_connection_memory_per_prefix / 4 * 3 / PEER_BYTES;
         Self {
             max_peers,
-            max_peers_per_host: limits.max_peers_per_host,
-            max_peers_per_prefix: limits.max_connection_memory_per_prefix / 4 * 3 / PEER_BYTES,
+            max_peers_per_host: limits.max_peers_per_host.min(max_peers_per_prefix / 4 * 3),
+            max_peers_per_prefix,
             max_swarm_peers_per_host: limits.max_swarm_peers_per_host as usize,
             usage: Mutex::new(usage),
         }
@@ -204,6 +205,12 @@ mod tests {
         let quota = quota(100, 256);
         assert_eq!((0..100).map(|host| fill(&quota, leecher(1, host))).sum::<usize>(), 50);
         assert!(fill(&quota, leecher(2, 1)) > 10);
+    }
+
+    #[test]
+    fn host_leaves_room_in_its_prefix() {
+        let quota = quota(1_000_000, 1_000_000);
+        assert_eq!([1, 2, 3].map(|host| fill(&quota, leecher(1, host))), [12_288, 4_096, 0]);
     }
 
     #[test]

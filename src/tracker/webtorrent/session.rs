@@ -158,7 +158,7 @@ impl WebTorrentSession {
     /// and answers count only if the socket has not taken them.
     pub(crate) fn memory(&self) -> usize {
         let unread = if self.is_drained { 0 } else { self.inbox.bytes() };
-        self.peers.len() * PEER_BYTES + self.in_flight_bytes + self.offers.memory() + self.outbox.bytes() + unread
+        self.peers.len() * PEER_BYTES + self.in_flight_bytes + self.outbox.bytes() + unread
     }
 
     /// Handles a message from the client.
