@@ -1,12 +1,15 @@
 //! HTTP framing, client quirks, timeouts and connection limits.
 
+use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use tidings_telemetry::outcome::{Action, Reason};
 use tidings_testkit::wait::wait_until;
+use tidings_tracker::frontend::http::HttpOptions;
 
 use super::harness::{Client, HASH, Tracker, context, options};
 
@@ -317,6 +320,40 @@ fn host_with_the_most_connections_loses_them() {
     for client in others.iter_mut().chain(&mut proxied) {
         assert_eq!(client.get("/").status, 200);
     }
+}
+
+#[test]
+fn bodies_that_wait_for_an_http_2_window_are_charged() {
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const SETTINGS: u8 = 4;
+    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+        [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+    };
+    let path = format!("/scrape?{}", (0..100).map(|it| format!("info_hash={it:020}&")).collect::<String>());
+    // GET, http, and a literal path whose length takes three bytes (RFC 7541).
+    let length = path.len() - 127;
+    let fields = [&[0x82, 0x86, 0x04, 0x7f, length as u8 | 0x80, (length >> 7) as u8], path.as_bytes()].concat();
+    let tracker = Tracker::with(context(HttpOptions { max_connection_memory_per_prefix: 256 << 10, ..options() }));
+    let mut client = tracker.connect();
+    let window_of_one_byte = frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 1]);
+    client.send([b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".as_slice(), &window_of_one_byte].concat());
+
+    // One at a time, so that no two tasks are charged at once.
+    let mut first_byte = |stream| -> std::io::Result<()> {
+        client.stream.write_all(&frame(HEADERS, 5, stream, &fields))?;
+        loop {
+            let mut header = [0; 9];
+            client.stream.read_exact(&mut header)?;
+            client.stream.read_exact(&mut vec![0; u16::from_be_bytes([header[1], header[2]]).into()])?;
+            if header[3] == DATA {
+                return Ok(());
+            }
+        }
+    };
+    let begun = (1..100).step_by(2).take_while(|stream| first_byte(*stream).is_ok()).count();
+    assert!((5..30).contains(&begun), "{begun} replies of 7 kB");
+    assert_eq!(tracker.counted(Action::Other, Reason::Evicted), 1);
 }
 
 #[test]

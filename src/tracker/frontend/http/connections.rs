@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::{AbortHandle, AbortRegistration};
 use parking_lot::{Mutex, MutexGuard};
 use tidings_common::faults;
@@ -97,6 +98,11 @@ pub(super) struct BriefSlot(Arc<Connections>);
 pub(super) struct Memory {
     connection: Arc<Connection>,
     bytes: usize,
+}
+
+struct ChargedBytes {
+    bytes: Bytes,
+    _memory: Memory,
 }
 
 /// Lets a client pay for the turns of a proxy's connection until it is dropped.
@@ -294,6 +300,13 @@ impl Connection {
         memory.set(bytes);
         memory
     }
+
+    /// Returns the same bytes, which are charged until all parts of them are dropped.
+    pub(super) fn charge_until_dropped(self: &Arc<Self>, bytes: Bytes) -> Bytes {
+        // The buffer may have doubled just before its end, and the protocol keeps some state beside it.
+        let _memory = self.charge(2 * bytes.len() + 1024);
+        Bytes::from_owner(ChargedBytes { bytes, _memory })
+    }
 }
 
 impl Memory {
@@ -309,6 +322,12 @@ impl Memory {
             charged_bytes.store(total, Relaxed);
             pool.update(*id, |entry| entry.bytes = total);
         }
+    }
+}
+
+impl AsRef<[u8]> for ChargedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 

@@ -16,6 +16,9 @@ const BYTES_PER_TURN: usize = 16 << 10;
 const STALLED_BYTES: usize = 192 << 10;
 /// Bytes of a message beyond which each counts twice. A sender can make buffers double, or copy its fragments.
 const TYPICAL_MESSAGE_BYTES: usize = 16 << 10;
+/// Output buffer for which each protocol pays in advance. It holds the largest offer, so that strangers cannot raise the
+/// charge of a WebSocket that is read.
+pub(super) const PREPAID_WRITE_BYTES: usize = 12 << 10;
 
 /// The lowest layer of a connection. It knows no protocol, but that parsers keep an unfinished message, and that buffers
 /// do not shrink.
@@ -65,7 +68,8 @@ impl<S> Metered<S> {
     }
 
     fn charge(&mut self) {
-        let output = if self.is_stalled { STALLED_BYTES.max(self.longest_write) } else { self.longest_write };
+        let buffered = self.longest_write.saturating_sub(PREPAID_WRITE_BYTES);
+        let output = if self.is_stalled { STALLED_BYTES.max(buffered) } else { buffered };
         let input = self.longest_message + self.longest_message.saturating_sub(TYPICAL_MESSAGE_BYTES);
         self.memory.set(input + output);
     }

@@ -145,6 +145,10 @@ impl Session {
             response.headers_mut().insert(NODE_HEADER, node);
             response.headers_mut().insert(REGION_HEADER, region);
         }
+        if !is_http_1 && let ReplyBody::Full(bytes) = response.body_mut() {
+            // HTTP/2 keeps a body after its stream's task has ended, for as long as the client withholds the window.
+            *bytes = self.connection.charge_until_dropped(std::mem::take(bytes));
+        }
         // A client that is refused whatever it sends has no use for its connection, unlike a proxy.
         let shut_out = response.extensions().get::<ShutOut>().filter(|_| !self.behind_proxy);
         if !is_http_1 && matches!(shut_out, Some(ShutOut(Refusal::BlockedNetwork))) {

@@ -23,12 +23,13 @@ use tokio_util::sync::CancellationToken;
 use super::activity::Activity;
 use super::connections::{Connection, Memory};
 use super::frames::Frames;
+use super::metered::PREPAID_WRITE_BYTES;
 use crate::webtorrent::WebTorrentSession;
 
 /// tungstenite's default of 128 KiB would be most of the memory of an idle socket.
 const READ_BUFFER_BYTES: usize = 4 << 10;
-/// Messages gather up to the size of a TLS record before they are written.
-const WRITE_BUFFER_BYTES: usize = 16 << 10;
+/// Messages gather up to this size before they are written. With one more offer, they fit [`PREPAID_WRITE_BYTES`].
+const WRITE_BUFFER_BYTES: usize = 3 << 10;
 /// Bounds the pongs of a client that does not read. The largest scrape reply fits.
 const MAX_WRITE_BUFFER_BYTES: usize = 128 << 10;
 /// Messages that are read before other tasks get a turn.
@@ -148,7 +149,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
         if let Poll::Ready(Err(_)) = self.poll_write(cx) {
             return Poll::Ready(End::Disconnected);
         }
-        self.memory.set(READ_BUFFER_BYTES + self.session.memory());
+        self.memory.set(READ_BUFFER_BYTES + PREPAID_WRITE_BYTES + self.session.memory());
         if has_more && self.session.is_ready() {
             cx.waker().wake_by_ref();
         }
