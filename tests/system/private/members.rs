@@ -155,8 +155,12 @@ fn peer_belongs_to_its_user_on_every_node() {
     for number in 0..100 {
         site.announce_as(3, SHARED, 3, &format!("&port={}{}", 7000 + number, peer_id(number)));
     }
-    let flooded = site.ports(3);
-    assert_eq!(flooded, [5000].into_iter().chain(7000..7064).collect::<Vec<_>>(), "a user has 64 records");
+    let seeders = number_field(&site.announce_as(2, SHARED, 3, "&port=5000").body, "complete");
+    assert_eq!(seeders, 1 + 64, "a user has 64 records");
+    // Each reply has any three of them.
+    let flooded = vec![5000, 7000, 7000, 7000];
+    let merged = |port: u16| if (7000..7064).contains(&port) { 7000 } else { port };
+    assert_eq!(site.ports(3).into_iter().map(merged).collect::<Vec<_>>(), flooded);
 
     site.announce_as(2, SHARED, 4, "&port=5000");
     site.announce_as(2, SHARED_IPV6, 4, "&port=5000");
@@ -171,7 +175,7 @@ fn peer_belongs_to_its_user_on_every_node() {
     let expected = [vec![5000], vec![], flooded];
     for (lost, other) in [("eu-2", "eu-1"), ("eu-1", "eu-2")] {
         site.signal(lost, Signal::KILL);
-        let ports = |torrent| site.peers(other, torrent).iter().map(SocketAddr::port).collect::<Vec<_>>();
+        let ports = |torrent| site.peers(other, torrent).iter().map(|it| merged(it.port())).collect::<Vec<_>>();
         assert_converges("the peers are still there", expected.clone(), || [1, 2, 3].map(ports));
         site.launch(lost, &[]);
         site.wait_ready();
