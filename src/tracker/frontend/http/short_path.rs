@@ -128,12 +128,8 @@ impl<S: AsyncWrite + Unpin> ShortConnection<S> {
                 response(self.is_http_11, Some(["content-type", "text/plain"]), &announce::failure(context, refusal))
             }
         };
-        let write = async {
-            self.stream.write_all(&response).await?;
-            self.stream.shutdown().await
-        };
-        // The client may have gone away.
-        let _ = timeout(WRITE_TIMEOUT, write).await;
+        // The client may have gone away. It has sent nothing more, so closing needs no shutdown to protect the reply.
+        let _ = timeout(WRITE_TIMEOUT, self.stream.write_all(&response)).await;
     }
 }
 

@@ -92,7 +92,7 @@ impl AsyncRead for LazyStream {
 
 impl AsyncWrite for LazyStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        // The kernel holds the bytes back until the shutdown or the next read, which follow immediately.
+        // The kernel holds the bytes back until the close or the next read, which follow immediately.
         if !std::mem::replace(&mut self.has_written, true)
             && let Some(socket) = &self.socket
             && let Some(sent) = unless_blocked(socket.send_with_flags(bytes, libc::MSG_MORE | libc::MSG_NOSIGNAL))
