@@ -354,7 +354,7 @@ pub struct Limits {
     #[serde(with = "size")]
     pub max_connection_memory: usize,
     /// Maximum estimated memory of the HTTP connections of one prefix; trusted proxies are exempt. The default holds
-    /// about 2,000 plain connections, or 600 browsers with WebTorrent over TLS.
+    /// about 1,100 plain connections, or 600 browsers with WebTorrent over TLS.
     #[serde(with = "size")]
     pub max_connection_memory_per_prefix: usize,
     /// Timeout for idle HTTP connections.

@@ -50,7 +50,8 @@ const MAX_HANDSHAKE_WAIT: Duration = Duration::from_secs(2);
 
 /// Memory of each layer, besides the buffers that grow with the traffic.
 const TLS_BYTES: usize = 12 << 10;
-const HTTP_1_BYTES: usize = 12 << 10;
+/// hyper's two buffers count in full, because the allocator fills them with the pages of closed connections.
+const HTTP_1_BYTES: usize = (8 << 10) + MAX_HEADER_BYTES;
 const HTTP_2_BYTES: usize = 48 << 10;
 /// Memory of an HTTP/2 stream: its task and the largest head, which compression hides from the count of bytes.
 const STREAM_BYTES: usize = (4 << 10) + MAX_HEADER_BYTES;
