@@ -7,11 +7,10 @@ use tidings_testkit::figures::Figures;
 
 use super::inputs::{Http, Kind, Udp, WebSocket};
 use super::nodes::{self, NODES};
-use super::trial::{Attack, Observed};
+use super::trial::{Attack, Observed, SMALL_BUDGET};
 use super::{in_slash_48, with_public_addresses};
 
 const CONTROL_TIME: Duration = Duration::from_secs(4);
-const SHORT_BURST: Duration = Duration::from_secs(1);
 
 struct Case {
     settings: &'static [&'static str],
@@ -44,7 +43,7 @@ const MEMORY: Case = Case {
 
 /// Each transport alone exceeds the budget of the prefix, but the hosts are too many for their own budgets to matter.
 const REQUESTS: Case = Case {
-    settings: &["rate_limit.burst=1s"],
+    settings: &SMALL_BUDGET,
     refusal: Some("client_rate_limit"),
     attack: Attack {
         mix: &[
@@ -53,7 +52,7 @@ const REQUESTS: Case = Case {
             (Kind::WebSocket(WebSocket::Pings), 200, 256),
         ],
         source: in_slash_48,
-        mbit_per_second: 8,
+        mbit_per_second: 2,
     },
 };
 
@@ -109,17 +108,17 @@ fn detects_free_memory() {
 #[test]
 #[ignore = "needs root, ip, fault-injection"]
 fn budget_bounds_the_requests_of_a_prefix() {
-    REQUESTS.control(|observed, figures| observed.check_budget(figures, SHORT_BURST));
+    REQUESTS.control(Observed::check_budget);
 }
 
 #[test]
 #[ignore = "needs root, ip, fault-injection"]
 fn detects_free_requests() {
-    REQUESTS.fails_without("requests", |observed| observed.is_within_budget(SHORT_BURST));
+    REQUESTS.fails_without("requests", Observed::is_within_budget);
 }
 
 #[test]
 #[ignore = "needs root, ip, fault-injection"]
 fn detects_free_prefix() {
-    REQUESTS.fails_without("prefix", |observed| observed.is_within_budget(SHORT_BURST));
+    REQUESTS.fails_without("prefix", Observed::is_within_budget);
 }

@@ -10,6 +10,7 @@ use tidings_testkit::site::{Site, passkey, text_field};
 use tidings_testkit::wait::wait_until;
 
 use super::nodes::{frontends, listen};
+use super::trial::SMALL_BUDGET;
 use super::{KeptAlive, REQUESTS_PER_SECOND, in_slash_24, in_slash_48, with_public_addresses};
 use crate::private::target;
 
@@ -27,12 +28,15 @@ struct Tracker {
 }
 
 impl Tracker {
-    fn start(torrents: u32, burst_seconds: u64) -> Self {
+    fn with_burst(torrents: u32, seconds: u64) -> Self {
+        let burst = (seconds != BURST_SECONDS).then(|| format!("rate_limit.burst={seconds}s"));
+        Self::start(torrents, burst.as_deref().as_slice())
+    }
+
+    fn start(torrents: u32, settings: &[&str]) -> Self {
         let network = Network::loopback();
         let frontends = frontends(&network, NODE);
-        let burst = (burst_seconds != BURST_SECONDS).then(|| format!("rate_limit.burst={burst_seconds}s"));
-        let settings: Vec<_> = burst.into_iter().chain([listen("http", frontends)]).collect();
-        let site = Site::start(network, &[NODE], &settings.iter().map(String::as_str).collect::<Vec<_>>());
+        let site = Site::start(network, &[NODE], &[settings, &[&listen("http", frontends)]].concat());
         site.populate(NODE, OTHER_MEMBER, torrents);
         site.wait_for_access(NODE, &passkey(OTHER_MEMBER), torrents);
         Self { site, frontends }
@@ -84,7 +88,7 @@ fn assert_none(failures: &[String]) {
 fn banned_member_cannot_fill_the_ledger_with_stops() {
     with_public_addresses(|| {
         let burst_seconds = choose(64, BURST_SECONDS);
-        let tracker = Tracker::start(100, burst_seconds);
+        let tracker = Tracker::with_burst(100, burst_seconds);
         tracker.site.try_run(NODE, &format!("private user set {MEMBER} --access disabled"), "").unwrap();
         wait_until("the ban applies", || tracker.site.failure(NODE, &target(&passkey(MEMBER), 1, "")).is_some());
         let sources = [0, 1, 2, 3, 4].map(in_slash_48);
@@ -110,7 +114,7 @@ fn seedbox_starts_all_its_torrents_from_four_addresses() {
     with_public_addresses(|| {
         let divisor = choose(40, 1);
         let torrents = 20_000 / divisor;
-        let tracker = Tracker::start(torrents, BURST_SECONDS / u64::from(divisor));
+        let tracker = Tracker::with_burst(torrents, BURST_SECONDS / u64::from(divisor));
         let start = |torrent| target(&passkey(MEMBER), torrent, "&event=started");
         assert_none(&tracker.failures(&seedbox(), torrents, start));
     });
@@ -120,8 +124,8 @@ fn seedbox_starts_all_its_torrents_from_four_addresses() {
 #[ignore = "needs root, ip"]
 fn refusal_of_a_member_names_the_account() {
     with_public_addresses(|| {
-        let tracker = Tracker::start(500, 1);
-        let failures = tracker.failures(&seedbox(), 500, |torrent| target(&passkey(MEMBER), torrent, ""));
+        let tracker = Tracker::start(50, &SMALL_BUDGET);
+        let failures = tracker.failures(&seedbox(), 50, |torrent| target(&passkey(MEMBER), torrent, ""));
         assert!(!failures.is_empty(), "the member was never refused");
         for failure in failures {
             assert!(failure.contains("account") && !failure.contains("address"), "{failure}");

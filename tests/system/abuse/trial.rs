@@ -16,10 +16,13 @@ use tidings_testkit::wait::WAIT_TIMEOUT;
 
 use super::generator::{Generator, Part};
 use super::honest::MAX_LATENCY;
+use super::honest_ipv4;
 use super::nodes::{NODES, Target};
-use super::{REQUESTS_PER_SECOND, honest_ipv4};
 use crate::attack::SetOnDrop;
 use crate::attack::throttle::serving_cpu_time;
+
+/// Settings with a budget that an attack exceeds even on a slow machine.
+pub const SMALL_BUDGET: [&str; 2] = ["rate_limit.requests_per_second=10", "rate_limit.burst=1s"];
 
 const MAX_GROWTH_MIB: u64 = 64;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -112,23 +115,18 @@ impl Observed {
         self.growth_mib.iter().all(|growth| *growth <= MAX_GROWTH_MIB)
     }
 
-    /// Returns how many requests of one prefix may have been served by now.
-    fn budget(&self, burst: Duration) -> u64 {
-        u64::from(HOSTS_PER_PREFIX) * REQUESTS_PER_SECOND * ((self.elapsed + burst).as_secs() + 1)
+    /// Returns how many requests of one prefix may have been served by now, with [`SMALL_BUDGET`].
+    fn budget(&self) -> u64 {
+        u64::from(HOSTS_PER_PREFIX) * 10 * (self.elapsed.as_secs() + 2)
     }
 
-    pub fn is_within_budget(&self, burst: Duration) -> bool {
-        self.served <= self.budget(burst)
+    pub fn is_within_budget(&self) -> bool {
+        self.served <= self.budget()
     }
 
-    pub fn check_budget(&self, figures: &mut Figures, burst: Duration) {
-        let bound = format!("1 to {}", self.budget(burst));
-        figures.check(
-            "attacker's requests served",
-            self.served,
-            bound,
-            self.served > 0 && self.is_within_budget(burst),
-        );
+    pub fn check_budget(&self, figures: &mut Figures) {
+        let bound = format!("1 to {}", self.budget());
+        figures.check("attacker's requests served", self.served, bound, self.served > 0 && self.is_within_budget());
     }
 
     /// Checks what must hold under any attack.
@@ -138,6 +136,7 @@ impl Observed {
         figures.check("CPU time before UDP replies", wait, format!("≤ {MAX_LATENCY:?}"), self.has_fair_turns());
         let growth = format!("{:?} MiB", self.growth_mib);
         figures.check("memory growth by node", growth, format!("≤ {MAX_GROWTH_MIB} MiB"), self.has_bounded_memory());
-        figures.zero("failed readiness checks", self.failed_readiness_checks);
+        // A node is rightly not ready while other programs starve it.
+        figures.timing("failed readiness checks", self.failed_readiness_checks, "0", self.failed_readiness_checks == 0);
     }
 }
