@@ -8,7 +8,7 @@ use tidings_swarm::PeerFilter;
 
 use super::{AccessLists, NetworkIndex, Networks};
 
-/// The current [`BanList`]. Owners check all their peers whenever it is replaced, so it is replaced only if it changes.
+/// The current list of bans. Owners check all their peers whenever it is replaced, so it is replaced only if it changes.
 #[derive(Debug, Default)]
 pub struct Bans(ArcSwap<BanList>);
 
