@@ -21,6 +21,10 @@ pub static CORRUPT_DIGEST: Fault = Fault::new();
 pub static FIXED_TIMEOUTS: Fault = Fault::new();
 /// Announces queued during a pause are applied as if they were fresh.
 pub static APPLY_LATE: Fault = Fault::new();
+/// Holders stamp forwarded announces on arrival, so that a late duplicate overrides later announces.
+pub static RESTAMP_DUPLICATES: Fault = Fault::new();
+/// A holder counts a `completed` again if it has already received its record from another holder.
+pub static COUNT_HEDGES_TWICE: Fault = Fault::new();
 
 /// Large replication batches are discarded but counted as delivered.
 pub static LOSE_LARGE_BATCHES: Fault = Fault::new();

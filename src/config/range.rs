@@ -144,6 +144,7 @@ pub(super) static RANGES: &[Range] = &[
     range!(cluster.advertise_gossip_port, Count, 0, 65_535),
     range!(cluster.advertise_rpc_port, Count, 0, 65_535),
     range!(cluster.weight, Count, 0, 100),
+    range!(cluster.hedge_delay, Millis, 1, 10_000),
     range!(cluster.request_timeout, Millis, 10, 10_000),
     // Gossip retains a dead node for slightly more than three times the maximum.
     range!(cluster.rebalance_delay, Seconds, 1, 300),

@@ -572,6 +572,10 @@ pub struct Cluster {
     pub replicate: Replicate,
     /// Acknowledge an announce once the owner has stored it (`"owner"`), or once a replica has too (`"replica"`).
     pub ack: Ack,
+    /// How much later than usual another node's reply may be before the next holder is asked too. A node that is
+    /// persistently this late is demoted. Each link adds twice the usual round trip to its region.
+    #[serde(with = "humantime_serde")]
+    pub hedge_delay: Duration,
     /// Timeout for a request forwarded to another node, after which the next holder is tried. Each link adds an
     /// allowance for its measured round-trip time, so distant regions need no higher value.
     #[serde(with = "humantime_serde")]
@@ -606,6 +610,7 @@ impl Default for Cluster {
             weight: 1,
             replicate: Replicate::default(),
             ack: Ack::default(),
+            hedge_delay: Duration::from_millis(10),
             request_timeout: Duration::from_millis(250),
             rebalance_delay: Duration::from_mins(1),
             leave_timeout: Duration::from_secs(30),
