@@ -29,6 +29,10 @@ pub trait Completion: Send + 'static {
     /// Delivers a reply. A rejection goes to [`failed`](Self::failed) instead.
     fn reply(&mut self, reply: Self::Reply, last: bool);
 
+    /// Reports, at most once, that a request of [`Class::Request`](super::Class::Request) has waited for the link's
+    /// [hedge delay](super::Link::hedge_delay). It stays in flight.
+    fn overdue(&mut self) {}
+
     /// Reports that the request failed. No further reply follows.
     fn failed(self: Box<Self>, error: LinkError);
 }
@@ -37,12 +41,18 @@ pub trait Completion: Send + 'static {
 pub(super) trait ErasedCompletion: Send {
     fn deliver(&mut self, body: &[u8], last: bool) -> Result<(), FrameError>;
 
+    fn notify_overdue(&mut self);
+
     fn fail(self: Box<Self>, error: LinkError);
 }
 
 impl<C: Completion> ErasedCompletion for C {
     fn deliver(&mut self, body: &[u8], last: bool) -> Result<(), FrameError> {
         rpc::decode(body).map(|reply| self.reply(reply, last))
+    }
+
+    fn notify_overdue(&mut self) {
+        self.overdue();
     }
 
     fn fail(self: Box<Self>, error: LinkError) {

@@ -22,6 +22,10 @@ use crate::rpc::{self, Frame, FrameError};
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval between pings that only keep a connection open.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between pings to a nearby node that is late. Four a second would miss most of its short stalls.
+const WATCH_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a node is pinged that often after a late reply.
+const WATCH_PERIOD: Duration = Duration::from_secs(3);
 /// Maximum unanswered pings tracked. Only reached while other frames keep the connection alive.
 const MAX_UNANSWERED_PINGS: usize = 64;
 
@@ -41,6 +45,10 @@ pub(super) struct ClientSide<'a> {
     received_at: Instant,
     /// When the last reply arrived.
     used_at: Instant,
+    /// Since when a request has been overdue.
+    behind_since: Option<Instant>,
+    /// When the last late reply arrived.
+    late_at: Option<Instant>,
 }
 
 impl<'a> ClientSide<'a> {
@@ -57,6 +65,8 @@ impl<'a> ClientSide<'a> {
             pinged_at: now,
             used_at: now,
             received_at: now,
+            behind_since: None,
+            late_at: None,
         }
     }
 
@@ -72,7 +82,7 @@ impl<'a> ClientSide<'a> {
         self.used_at = self.received_at;
         let pending = &self.channel.pending;
         // A late reply finds no pending request.
-        let Some(mut completion) = (if last { pending.finish(id) } else { pending.take_for_part(id) }) else { return };
+        let Some(mut completion) = (if last { pending.finish(id) } else { pending.borrow(id) }) else { return };
         let is_malformed = completion.deliver(body, last).is_err();
         if !last {
             pending.put_back(id, completion);
@@ -90,8 +100,27 @@ impl<'a> ClientSide<'a> {
         }
     }
 
+    /// Counts the time by which a reply has missed `due`, except where it overlaps the wait for an earlier reply.
+    fn record_reply(&mut self, due: Instant, now: Instant) {
+        if now > due {
+            let since = self.late_at.map_or(due, |late_at| late_at.max(due));
+            self.channel.path.promptness.add_lateness(now.duration_since(since));
+            self.late_at = Some(now);
+        }
+    }
+
+    fn ping_interval(&self, now: Instant) -> Duration {
+        let Channel { limits, path, .. } = self.channel;
+        let was_late = self.late_at.is_some_and(|late_at| now.duration_since(late_at) < WATCH_PERIOD);
+        let is_watched = was_late || path.promptness.is_suspected.load(Relaxed);
+        match self.has_breaker() && is_watched && !path.is_distant() {
+            true => WATCH_INTERVAL.min(limits.ping_interval),
+            false => limits.ping_interval,
+        }
+    }
+
     fn send_ping(&mut self, now: Instant) {
-        self.next_ping = now + self.channel.limits.ping_interval;
+        self.next_ping = now + self.ping_interval(now);
         self.pinged_at = now;
         self.ping += 1;
         let id = self.ping;
@@ -111,6 +140,9 @@ impl<'a> ClientSide<'a> {
             if self.has_breaker() {
                 self.channel.round_trips.add(Some(sent.elapsed()));
                 self.channel.path.add_sample(sent.elapsed());
+                if let Some(hedge_delay) = self.channel.hedge_delay() {
+                    self.record_reply(sent + hedge_delay, Instant::now());
+                }
             }
         }
         if self.probe_ping.is_some_and(|probe_ping| id >= probe_ping && id <= self.ping) {
@@ -160,12 +192,19 @@ impl Role for ClientSide<'_> {
     fn received(&mut self, _: bool) {
         self.received_at = Instant::now();
         self.channel.path.received(self.received_at);
+        if let Some(since) = self.behind_since {
+            self.record_reply(since, self.received_at);
+        }
+        if !self.channel.pending.has_overdue() {
+            self.behind_since = None;
+        }
     }
 
     fn tick_at(&self) -> Instant {
         let scan = self.scanned + EXPIRY_INTERVAL;
         let due = if self.has_breaker() { self.is_awaited().then_some(scan) } else { self.channel.pending.earliest() };
-        due.map_or(self.next_ping, |due| due.max(scan).min(self.next_ping))
+        let next = due.map_or(self.next_ping, |due| due.max(scan).min(self.next_ping));
+        self.channel.pending.next_due().map_or(next, |due| due.min(next))
     }
 
     fn tick(&mut self, now: Instant) -> Result<(), CloseReason> {
@@ -185,6 +224,11 @@ impl Role for ClientSide<'_> {
         }
         if self.channel.is_extra() && pending.len() == 0 && now.duration_since(self.used_at) >= limits.unused_timeout {
             return Err(CloseReason::Unused);
+        }
+
+        pending.notify_overdue(now);
+        if pending.has_overdue() {
+            self.behind_since.get_or_insert(now);
         }
 
         let expired = pending.expire(now);
@@ -258,6 +302,11 @@ impl Channel {
             round_trips: RoundTrips::default(),
             frame: limits.frame(class),
         }
+    }
+
+    /// Returns the time after which a request is overdue. On the other connections, requests queue behind transfers.
+    pub(super) fn hedge_delay(&self) -> Option<Duration> {
+        self.path.promptness.hedge_delay().filter(|_| self.class == Class::Request)
     }
 
     /// Whether the connection is opened on demand.

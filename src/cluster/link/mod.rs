@@ -17,6 +17,7 @@ mod client_side;
 mod connection;
 mod handshake;
 mod handshake_limiter;
+mod health;
 mod inbound;
 mod limits;
 mod links;
@@ -37,6 +38,7 @@ pub mod testing;
 mod tests;
 
 pub use api::{Completion, LinkError, RemoteNode, VERSIONS};
+pub use health::Health;
 pub use limits::{Class, LinkLimits};
 pub use links::{LinkConfig, Links};
 pub use outbound::Link;

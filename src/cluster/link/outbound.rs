@@ -17,6 +17,7 @@ use super::api::{Completion, LinkError, RemoteNode};
 use super::client_side::{Channel, ClientSide, ConnectedGuard};
 use super::connection::{CloseReason, Connection};
 use super::handshake::{self, Established, HandshakeError, Mismatch};
+use super::health::Health;
 use super::limits::{Class, LinkLimits};
 use super::outgoing::PushError;
 use super::path::Path;
@@ -66,6 +67,47 @@ impl Link {
     /// Whether [`Class::Request`] is usable: connected to the expected incarnation, with the circuit breaker closed.
     pub fn is_routable(&self) -> bool {
         self.request.permanent().pending.is_accepting()
+    }
+
+    /// Returns what a new request of [`Class::Request`] can expect. Does not lock.
+    pub fn health(&self) -> Health {
+        if !self.is_routable() {
+            Health::Unreachable
+        } else if self.is_suspected() {
+            Health::Suspected
+        } else if self.request.permanent().pending.has_overdue() {
+            Health::Behind
+        } else {
+            Health::Prompt
+        }
+    }
+
+    /// Returns the time after which a request is overdue, and another node should be asked too. It is
+    /// [`Duration::MAX`] until it has been set.
+    pub fn hedge_delay(&self) -> Duration {
+        self.path.promptness.hedge_delay().unwrap_or(Duration::MAX)
+    }
+
+    /// Sets the time after which later requests and pings are overdue.
+    pub fn set_hedge_delay(&self, delay: Duration) {
+        self.path.promptness.set_hedge_delay(delay);
+    }
+
+    /// Returns for how long a request or ping has been overdue since the last call.
+    ///
+    /// The time counts when a reply arrives. One long silence is therefore reported at once, and a dead node never.
+    pub fn take_lateness(&self) -> Duration {
+        self.path.promptness.take_lateness()
+    }
+
+    /// Whether the node has been [found](Self::set_suspected) to be persistently late.
+    pub fn is_suspected(&self) -> bool {
+        self.path.promptness.is_suspected.load(Relaxed)
+    }
+
+    /// Sets whether the node is persistently late. If it is nearby, it is then pinged more often.
+    pub fn set_suspected(&self, is_suspected: bool) {
+        self.path.promptness.is_suspected.store(is_suspected, Relaxed);
     }
 
     /// Whether the permanent connection of `class` is established, regardless of the circuit breaker.
@@ -139,7 +181,7 @@ impl Link {
         completion: Box<impl Completion<Reply = R::Reply>>,
     ) {
         let channel = self.pool(class).pick(request.size_hint());
-        let id = match channel.pending.insert(timeout, request.size_hint(), completion) {
+        let id = match channel.pending.insert(timeout, channel.hedge_delay(), request.size_hint(), completion) {
             Ok(id) => id,
             Err((completion, error)) => {
                 channel.rejected.fetch_add(1, Relaxed);

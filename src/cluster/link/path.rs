@@ -9,6 +9,8 @@ use parking_lot::Mutex;
 use tidings_common::faults;
 use tokio::time::Instant;
 
+use super::health::Promptness;
+
 /// Number of samples kept: ten seconds of pings.
 const SAMPLES: usize = 40;
 /// Samples are capped at this value, which bounds all timeouts.
@@ -27,6 +29,7 @@ pub(super) struct Path {
     min_micros: AtomicU64,
     median_micros: AtomicU64,
     received_at: Mutex<Instant>,
+    pub(super) promptness: Promptness,
 }
 
 impl Path {
@@ -39,6 +42,7 @@ impl Path {
             min_micros: AtomicU64::new(0),
             median_micros: AtomicU64::new(0),
             received_at: Mutex::new(Instant::now()),
+            promptness: Promptness::default(),
         }
     }
 

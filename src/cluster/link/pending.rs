@@ -1,5 +1,6 @@
 //! The table of in-flight requests of one connection.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ pub(super) struct Pending {
     accepting: AtomicBool,
     len: AtomicUsize,
     bytes: AtomicUsize,
+    overdue: AtomicUsize,
     limit: usize,
 }
 
@@ -24,6 +26,8 @@ struct Table {
     free: Vec<u32>,
     /// Lower bound on all deadlines. May belong to a request that has already completed.
     earliest: Option<Instant>,
+    /// When requests become overdue, and their ids, in the order of sending. Some have already completed.
+    due: VecDeque<(Instant, u64)>,
 }
 
 struct Slot {
@@ -31,13 +35,14 @@ struct Slot {
     generation: u32,
     deadline: Instant,
     size: usize,
+    is_overdue: bool,
     state: SlotState,
 }
 
 enum SlotState {
     Free,
     Waiting(Box<dyn ErasedCompletion>),
-    /// The completion is handling a partial reply.
+    /// The completion is running, and will be put back.
     BeingCalled,
 }
 
@@ -49,6 +54,7 @@ impl Pending {
             accepting: AtomicBool::new(false),
             len: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
+            overdue: AtomicUsize::new(0),
             limit: limit.min(u32::MAX as usize),
         }
     }
@@ -71,6 +77,23 @@ impl Pending {
         self.table.lock().earliest
     }
 
+    /// Whether a request is overdue.
+    pub(super) fn has_overdue(&self) -> bool {
+        self.overdue.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns when the next request becomes overdue.
+    pub(super) fn next_due(&self) -> Option<Instant> {
+        let mut table = self.table.lock();
+        while let Some(&(due, id)) = table.due.front() {
+            if table.find(id).is_some() {
+                return Some(due);
+            }
+            table.due.pop_front();
+        }
+        None
+    }
+
     /// Accepts requests from now on.
     pub(super) fn accept(&self) {
         self.table.lock().accepting = true;
@@ -85,6 +108,7 @@ impl Pending {
             self.accepting.store(false, Ordering::Release);
             table.accepting = false;
             table.earliest = None;
+            table.due.clear();
             for at in 0..table.slots.len() {
                 failed.extend(self.release(&mut table, at));
             }
@@ -92,13 +116,14 @@ impl Pending {
         fail(failed, error)
     }
 
-    /// Adds a request, and returns its id.
+    /// Adds a request, which is overdue after `hedge_delay`, and returns its id.
     ///
     /// # Errors
     /// Returns the completion if the table is closed or full.
     pub(super) fn insert(
         &self,
         timeout: Duration,
+        hedge_delay: Option<Duration>,
         size: usize,
         completion: Box<dyn ErasedCompletion>,
     ) -> Result<u64, (Box<dyn ErasedCompletion>, LinkError)> {
@@ -112,7 +137,7 @@ impl Pending {
             Some(at) => at as usize,
             None if table.slots.len() >= self.limit => return Err((completion, LinkError::Overloaded)),
             None => {
-                table.slots.push(Slot { generation: 0, deadline, size, state: SlotState::Free });
+                table.slots.push(Slot { generation: 0, deadline, size, is_overdue: false, state: SlotState::Free });
                 table.slots.len() - 1
             }
         };
@@ -125,7 +150,11 @@ impl Pending {
         slot.deadline = deadline;
         slot.size = size;
         slot.state = SlotState::Waiting(completion);
-        Ok(u64::from(slot.generation) << 32 | at as u64)
+        let id = u64::from(slot.generation) << 32 | at as u64;
+        if let Some(hedge_delay) = hedge_delay {
+            table.due.push_back((now + hedge_delay, id));
+        }
+        Ok(id)
     }
 
     /// Removes a request and returns its completion.
@@ -135,8 +164,8 @@ impl Pending {
         self.release(&mut table, at)
     }
 
-    /// Borrows a completion for a partial reply. Must be followed by [`put_back`](Self::put_back).
-    pub(super) fn take_for_part(&self, id: u64) -> Option<Box<dyn ErasedCompletion>> {
+    /// Borrows the completion of a request that stays in flight. Must be followed by [`put_back`](Self::put_back).
+    pub(super) fn borrow(&self, id: u64) -> Option<Box<dyn ErasedCompletion>> {
         let mut table = self.table.lock();
         let at = table.find(id)?;
         match std::mem::replace(&mut table.slots[at].state, SlotState::BeingCalled) {
@@ -145,12 +174,38 @@ impl Pending {
         }
     }
 
-    /// Puts a completion back after [`take_for_part`](Self::take_for_part).
+    /// Puts a completion back after [`borrow`](Self::borrow).
     pub(super) fn put_back(&self, id: u64, completion: Box<dyn ErasedCompletion>) {
         let mut table = self.table.lock();
-        if let Some(at) = table.find(id) {
-            table.slots[at].state = SlotState::Waiting(completion);
+        let Some(at) = table.find(id) else {
+            // Its sender has failed to queue the frame meanwhile.
+            drop(table);
+            return completion.fail(LinkError::NotConnected);
+        };
+        table.slots[at].state = SlotState::Waiting(completion);
+    }
+
+    /// Marks the requests that have become overdue, and tells their completions.
+    pub(super) fn notify_overdue(&self, now: Instant) {
+        while let Some(id) = self.mark_overdue(now) {
+            if let Some(mut completion) = self.borrow(id) {
+                completion.notify_overdue();
+                self.put_back(id, completion);
+            }
         }
+    }
+
+    /// Marks the next request that has become overdue, and returns its id.
+    fn mark_overdue(&self, now: Instant) -> Option<u64> {
+        let mut table = self.table.lock();
+        while let Some((_, id)) = table.due.pop_front_if(|(due, _)| *due <= now) {
+            if let Some(at) = table.find(id) {
+                table.slots[at].is_overdue = true;
+                self.overdue.fetch_add(1, Ordering::Relaxed);
+                return Some(id);
+            }
+        }
+        None
     }
 
     /// Fails the requests whose deadline has passed, and returns how many there were.
@@ -184,6 +239,9 @@ impl Pending {
                 table.free.push(at as u32);
                 self.len.fetch_sub(1, Ordering::Relaxed);
                 self.bytes.fetch_sub(slot.size, Ordering::Relaxed);
+                if std::mem::take(&mut slot.is_overdue) {
+                    self.overdue.fetch_sub(1, Ordering::Relaxed);
+                }
                 if let SlotState::Waiting(completion) = state { Some(completion) } else { None }
             }
         }
