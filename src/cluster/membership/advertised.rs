@@ -6,6 +6,7 @@ use tidings_config::Replicate;
 use tidings_swarm::Partition;
 
 use crate::membership::member::{Member, NodeId, PartitionSet, Region};
+use crate::membership::suspicion::{Level, MAX_SUSPICIONS, Suspicion, Suspicions};
 
 /// A node's identity and settings, constant for the lifetime of its process.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +40,7 @@ pub struct Advertised {
     /// The node is handing off its partitions before it leaves.
     pub leaving: bool,
     pub held: PartitionSet,
+    pub suspicions: Suspicions,
 }
 
 /// Failure to decode a node's gossip state.
@@ -54,10 +56,16 @@ pub enum AdvertisedError {
 const HELD: &str = "held";
 const LEAVING: &str = "leaving";
 const REPLICATE: &str = "replicate";
+const SUSPICIONS: &str = "suspicions";
 /// Maximum length of a node id or region name, as enforced by the configuration.
 const MAX_NAME: usize = 64;
 
 impl Advertised {
+    /// Returns the state of a node that has just started.
+    pub fn new(me: NodeDescriptor) -> Self {
+        Self { me, leaving: false, held: PartitionSet::default(), suspicions: Suspicions::new() }
+    }
+
     /// Encodes the state as gossip keys and values.
     pub(crate) fn to_keys(&self) -> Vec<(String, String)> {
         let me = &self.me;
@@ -74,6 +82,7 @@ impl Advertised {
             ("versions", format!("{}-{}", me.versions[0], me.versions[1])),
             (LEAVING, leaving_text(self.leaving).into()),
             (HELD, held_text(&self.held, me.partitions)),
+            (SUSPICIONS, suspicions_text(&self.suspicions)),
         ]
         .map(|(key, value)| (key.to_owned(), value))
         .into()
@@ -111,7 +120,10 @@ impl Advertised {
             _ => return Err(AdvertisedError::Malformed(LEAVING)),
         };
         let held = read_held(get(HELD)?, me.partitions).ok_or(AdvertisedError::Malformed(HELD))?;
-        Ok(Self { me, leaving, held })
+        // Optional, so that a node of an earlier version is reported as incompatible instead of being ignored.
+        let suspicions = get(SUSPICIONS).unwrap_or_default();
+        let suspicions = read_suspicions(suspicions).ok_or(AdvertisedError::Malformed(SUSPICIONS))?;
+        Ok(Self { me, leaving, held, suspicions })
     }
 
     /// Converts the state into a member list entry.
@@ -125,6 +137,7 @@ impl Advertised {
             replicate: self.me.replicate,
             leaving: self.leaving,
             held: self.held.clone(),
+            suspicions: self.suspicions.clone(),
             alive,
         }
     }
@@ -178,6 +191,26 @@ fn read_held(text: &str, partitions: u16) -> Option<PartitionSet> {
     Some((0..partitions).filter(held).map(Partition).collect())
 }
 
+/// Encodes each suspicion as node, level and percentage, such as `eu-2:4:80,us-1:1:55`.
+fn suspicions_text(suspicions: &Suspicions) -> String {
+    let entry = |(node, it): (&NodeId, &Suspicion)| format!("{node}:{}:{}", it.level.quarters(), it.percent);
+    suspicions.iter().take(MAX_SUSPICIONS).map(entry).collect::<Vec<_>>().join(",")
+}
+
+fn read_suspicions(text: &str) -> Option<Suspicions> {
+    let mut suspicions = Suspicions::new();
+    for entry in text.split_terminator(',') {
+        let (node, rest) = entry.split_once(':')?;
+        let (level, percent) = rest.split_once(':')?;
+        let suspicion = Suspicion { level: Level::new(level.parse().ok()?)?, percent: percent.parse().ok()? };
+        let is_valid = is_name(node) && suspicion.percent <= 100 && suspicions.len() < MAX_SUSPICIONS;
+        if !is_valid || suspicions.insert(node.into(), suspicion).is_some() {
+            return None;
+        }
+    }
+    Some(suspicions)
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -200,7 +233,7 @@ mod tests {
             secret: 0xfedc_ba98_7654_3210,
             versions: [1, 2],
         };
-        Advertised { me, leaving: true, held }
+        Advertised { leaving: true, held, ..Advertised::new(me) }
     }
 
     fn read(keys: &BTreeMap<String, String>) -> Result<Advertised, AdvertisedError> {
@@ -214,17 +247,36 @@ mod tests {
         fn state_round_trips(
             partitions in prop::sample::select(vec![1u16, 4, 256, 32_768]),
             held in prop::collection::vec(any::<u16>(), 0..2_000),
+            suspicions in prop::collection::vec(("[a-z0-9._-]{1,64}", 1u8..=4, 0u8..=100), 0..=MAX_SUSPICIONS),
         ) {
             let held = held.into_iter().map(|at| at % partitions).map(Partition).collect();
-            let state = advertised(partitions, held);
+            let mut state = advertised(partitions, held);
+            for (node, level, percent) in suspicions {
+                state.suspicions.insert(node.as_str().into(), Suspicion { level: Level::new(level).unwrap(), percent });
+            }
             prop_assert_eq!(read(&state.to_keys().into_iter().collect()), Ok(state));
         }
 
         #[test]
-        fn read_never_panics(key in 0usize..12, text in "[x0-9a-f,-]{0,70}|.{0,20}") {
+        fn read_never_panics(key in 0usize..13, text in "[x0-9a-f,-]{0,70}|.{0,20}") {
             let mut keys: BTreeMap<_, _> = advertised(256, PartitionSet::default()).to_keys().into_iter().collect();
             *keys.values_mut().nth(key).unwrap() = text;
             let _ = read(&keys);
+        }
+
+        #[test]
+        fn accepted_suspicions_round_trip(text in "([ab]{0,2}:[0-5]:[0-9]{0,3},?){0,4}|[a0-9:,+-]{0,20}|.{0,20}") {
+            if let Some(suspicions) = read_suspicions(&text) {
+                prop_assert_eq!(read_suspicions(&suspicions_text(&suspicions)), Some(suspicions));
+            }
+        }
+    }
+
+    #[test]
+    fn rejects_invalid_suspicions() {
+        let too_many: Vec<String> = (0..=MAX_SUSPICIONS).map(|node| format!("{node}:4:80")).collect();
+        for text in ["a", "a:4", ":4:80", "a b:4:80", "a:0:80", "a:5:80", "a:4:101", "a:4:8,a:4:8", &too_many.join(",")] {
+            assert_eq!(read_suspicions(text), None, "{text}");
         }
     }
 
@@ -242,7 +294,8 @@ mod tests {
         for key in state.keys() {
             let mut keys = state.clone();
             keys.remove(key);
-            assert!(matches!(read(&keys), Err(AdvertisedError::Missing(missing)) if missing == key), "{key}");
+            let is_missed = matches!(read(&keys), Err(AdvertisedError::Missing(missing)) if missing == key);
+            assert_eq!(is_missed, key != SUSPICIONS, "{key}");
             keys.insert(key.clone(), "?".into());
             assert!(matches!(read(&keys), Err(AdvertisedError::Malformed(bad)) if bad == key), "{key}");
         }

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 use tidings_config::Replicate;
 use tidings_swarm::{Partition, PartitionCount};
 
+use crate::membership::suspicion::Suspicions;
+
 /// The name of a node, unique in its cluster (`node.id`).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]
 pub struct NodeId(Arc<str>);
@@ -64,6 +66,8 @@ pub struct Member {
     pub leaving: bool,
     /// Partitions that the member has in sync and serves.
     pub held: PartitionSet,
+    /// The nodes that the member finds persistently late.
+    pub suspicions: Suspicions,
     /// Heartbeats are arriving. For the local node: no conflict excludes it from the cluster.
     pub alive: bool,
 }
@@ -81,8 +85,15 @@ impl Member {
             replicate: Replicate::default(),
             leaving: false,
             held: PartitionSet::default(),
+            suspicions: Suspicions::new(),
             alive: true,
         }
+    }
+
+    /// Adds a suspicion of each of `nodes`, which were late for 80 % of the time.
+    pub fn suspecting(mut self, nodes: &[&str], level: crate::Level) -> Self {
+        self.suspicions.extend(nodes.iter().map(|node| (NodeId::from(*node), crate::Suspicion { level, percent: 80 })));
+        self
     }
 }
 

@@ -18,6 +18,7 @@ use crate::membership::advertised::{Advertised, NodeDescriptor};
 use crate::membership::conflict::Conflict;
 use crate::membership::member::{Members, PartitionSet};
 use crate::membership::revocations;
+use crate::membership::suspicion::Suspicions;
 
 mod dead_nodes;
 mod gossiper;
@@ -50,7 +51,7 @@ impl Membership {
         transport: Arc<dyn Transport>,
         clock: Arc<dyn Clock>,
     ) -> Result<Self, MembershipError> {
-        let advertised = Advertised { me: config.me.clone(), leaving: false, held: PartitionSet::default() };
+        let advertised = Advertised::new(config.me.clone());
         let members = watch::Sender::new(Arc::new(Members(vec![advertised.member(true)])));
         let own = LocalState { advertised, revoked: None };
         let conflict = watch::Sender::new(None);
@@ -85,6 +86,11 @@ impl Membership {
     pub fn set_held(&self, held: PartitionSet) {
         self.clocks.set_established(!held.is_empty());
         self.advertise(|own| own.advertised.held = held);
+    }
+
+    /// Advertises the nodes that this node suspects.
+    pub fn set_suspicions(&self, suspicions: Suspicions) {
+        self.advertise(|own| own.advertised.suspicions = suspicions);
     }
 
     /// Advertises that this node is about to leave.

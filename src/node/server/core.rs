@@ -145,6 +145,7 @@ fn initial_routes(me: &NodeDescriptor) -> SharedRoutes {
         replicate: me.replicate,
         leaving: false,
         held: PartitionSet::default(),
+        suspicions: Default::default(),
         alive: true,
     };
     let partitions = PartitionCount::new(me.partitions);

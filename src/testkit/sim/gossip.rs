@@ -15,7 +15,7 @@ use tidings_cluster::gossip::clocks::{Clocks, SealHeader};
 use tidings_cluster::membership::advertised::Advertised;
 use tidings_cluster::membership::pause_guard::PauseGuard;
 use tidings_cluster::membership::view::{GossipId, ObservedNode, View};
-use tidings_cluster::{Members, NodeDescriptor, PartitionSet};
+use tidings_cluster::{Members, NodeDescriptor, PartitionSet, Suspicions};
 use tidings_common::clock::{Clock, Now};
 use tidings_common::faults;
 use tidings_swarm::MAX_SKEW;
@@ -62,6 +62,11 @@ impl Gossip for ScriptedGossip {
         self.changed.notify_one();
     }
 
+    fn set_suspicions(&self, suspicions: Suspicions) {
+        self.own.lock().suspicions = suspicions;
+        self.changed.notify_one();
+    }
+
     fn set_leaving(&self) {
         self.own.lock().leaving = true;
         self.changed.notify_one();
@@ -81,7 +86,7 @@ pub async fn start(
     seed: u64,
     clock: Arc<dyn Clock>,
 ) -> std::io::Result<(Arc<ScriptedGossip>, watch::Receiver<Arc<Members>>)> {
-    let own = Advertised { me: me.clone(), leaving: false, held: PartitionSet::default() };
+    let own = Advertised::new(me.clone());
     let (sender, members) = watch::channel(Arc::new(Members(vec![own.member(true)])));
     let scripted = Arc::new(ScriptedGossip { own: Mutex::new(own), changed: Notify::new(), clocks: Clocks::default() });
     let socket = bind(PORT).await?;

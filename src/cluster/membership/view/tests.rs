@@ -24,7 +24,7 @@ fn state(id: &str, incarnation: u64) -> Advertised {
         secret: 1,
         versions: [1, 2],
     };
-    Advertised { me, leaving: false, held: PartitionSet::default() }
+    Advertised::new(me)
 }
 
 fn observation(id: &str, generation: u64, host: u8, alive: bool, heartbeat: u64) -> ObservedNode {

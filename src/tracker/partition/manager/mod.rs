@@ -27,7 +27,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tidings_api::ManagerStatus;
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::{Link, Links};
-use tidings_cluster::{Members, NodeId, PartitionSet};
+use tidings_cluster::{Members, NodeId, PartitionSet, Suspicions};
 use tidings_common::clock::Clock;
 use tidings_swarm::{Partition, PartitionCount};
 use tidings_telemetry::trace::{Traces, names};
@@ -49,6 +49,8 @@ use crate::partition::serving::OwnedCopy;
 pub trait Gossip: Send + Sync + 'static {
     /// Advertises which partitions this node holds.
     fn set_held(&self, held: PartitionSet);
+    /// Advertises which nodes this node suspects.
+    fn set_suspicions(&self, suspicions: Suspicions);
     /// Advertises that this node is leaving.
     fn set_leaving(&self);
     /// Returns the measured clock offsets of other nodes.

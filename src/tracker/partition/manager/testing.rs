@@ -8,7 +8,7 @@ use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::net::SystemNet;
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, ReplyTo, Security, Service, VERSIONS};
 use tidings_cluster::rpc::{Hello, ReplicationReply, ReplicationRequest};
-use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMember};
+use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMember, Suspicions};
 use tidings_common::clock::SystemClock;
 use tidings_config::Settings;
 use tidings_swarm::{KeyedHash, PartitionCount};
@@ -48,6 +48,8 @@ pub(crate) struct StubGossip {
 
 impl Gossip for StubGossip {
     fn set_held(&self, _: PartitionSet) {}
+
+    fn set_suspicions(&self, _: Suspicions) {}
 
     fn set_leaving(&self) {}
 
