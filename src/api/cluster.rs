@@ -123,6 +123,9 @@ pub struct MemberStatus {
     pub replicate: Replicate,
     /// Start time of the member, in milliseconds since the Unix epoch; 0 once gossip has forgotten it.
     pub incarnation: u64,
+    /// Whether the member has given up some or all of its ownership, because it is persistently slower than its peers.
+    #[serde(default)]
+    pub demoted: bool,
     /// Number of partitions that the member owns in its region.
     pub owned: usize,
     /// Number of partitions that the member holds, including the owned ones.

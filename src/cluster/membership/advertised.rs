@@ -275,7 +275,8 @@ mod tests {
     #[test]
     fn rejects_invalid_suspicions() {
         let too_many: Vec<String> = (0..=MAX_SUSPICIONS).map(|node| format!("{node}:4:80")).collect();
-        for text in ["a", "a:4", ":4:80", "a b:4:80", "a:0:80", "a:5:80", "a:4:101", "a:4:8,a:4:8", &too_many.join(",")] {
+        for text in ["a", "a:4", ":4:80", "a b:4:80", "a:0:80", "a:5:80", "a:4:101", "a:4:8,a:4:8", &too_many.join(",")]
+        {
             assert_eq!(read_suspicions(text), None, "{text}");
         }
     }

@@ -38,6 +38,7 @@ fn forgotten(id: String, region: String, address: String) -> MemberStatus {
         state: MemberState::Down,
         replicate: Replicate::Full,
         incarnation: 0,
+        demoted: false,
         owned: 0,
         held: 0,
         lag_seconds: None,

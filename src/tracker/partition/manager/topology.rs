@@ -303,6 +303,7 @@ impl Topology {
         let after = Arc::new(Routes::new(table, remotes));
         let before = routes.swap(after.clone());
         tracing::debug!(event = "routes_replaced", nodes = after.table.nodes().len(), "routes have changed");
+        log_demotions(&before.table, &after.table);
         (before, after)
     }
 
@@ -321,6 +322,23 @@ impl Topology {
             if let Some(other) = reachable.next() {
                 remote.queue.redirect_cross_region(&other.queue);
             }
+        }
+    }
+}
+
+fn log_demotions(before: &RoutingTable, after: &RoutingTable) {
+    for at in after.indexes().filter(|at| after.node(*at).alive) {
+        let node = &after.node(at).id;
+        match (before.index_of(node).and_then(|at| before.demotion(at)), after.demotion(at)) {
+            (None, Some(demotion)) => tracing::warn!(
+                event = "node_demoted",
+                %node,
+                witnesses = ?demotion.witnesses,
+                late_percent = demotion.percent,
+                "node is persistently slow; other holders take over its partitions"
+            ),
+            (Some(_), None) => tracing::info!(event = "node_restored", %node, "node is no longer demoted"),
+            _ => {}
         }
     }
 }
