@@ -116,8 +116,8 @@ impl Comparisons {
         schedule.last = schedule.last.max(at);
     }
 
-    /// Schedules a comparison with `node` of a partition whose owner in some region has died.
-    pub(crate) fn owner_died(&mut self, partition: Partition, node: NodeId, now: Duration) {
+    /// Schedules a comparison with `node` of a partition whose holder in some region has died.
+    pub(crate) fn holder_died(&mut self, partition: Partition, node: NodeId, now: Duration) {
         self.postponed.insert((partition, node), now + FAILOVER_DELAY);
     }
 
@@ -307,7 +307,7 @@ mod tests {
         let mut view = View::new(["eu-1", "eu-2"].map(member)).await;
         view.refresh(Duration::ZERO);
         let mut comparisons = Comparisons::default();
-        comparisons.owner_died(Partition(1), "eu-2".into(), Duration::ZERO);
+        comparisons.holder_died(Partition(1), "eu-2".into(), Duration::ZERO);
         assert!(start(&mut comparisons, &view, 3).is_empty());
         view.connect().await;
         assert_eq!(start(&mut comparisons, &view, 4), [Partition(1)]);
@@ -337,7 +337,7 @@ mod tests {
         view.refresh(Duration::ZERO);
         view.connect().await;
         let mut comparisons = Comparisons::default();
-        comparisons.owner_died(Partition(1), "eu-2".into(), Duration::ZERO);
+        comparisons.holder_died(Partition(1), "eu-2".into(), Duration::ZERO);
         assert!(start(&mut comparisons, &view, 3).is_empty());
         assert_eq!(comparisons.waiting(), 0);
     }

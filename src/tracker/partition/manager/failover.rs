@@ -1,9 +1,10 @@
 //! Failover detection and repair.
 //!
 //! A dead node may have had deltas from other regions that it had not relayed within its region, and deltas of its own
-//! region that it had not sent to the others.
+//! region that it had not sent to the others. It need not have been the owner: it may have been demoted a moment ago, or
+//! have answered in place of a slow owner.
 //!
-//! Invariant: when a partition's owner in a region (its first candidate there) dies, the new owner and the owners of
+//! Invariant: when a holder of a partition dies, the owner in its region (the first candidate there) and the owners of
 //! the other regions compare their copies. No other node needs to act.
 
 use std::collections::BTreeMap;
@@ -23,13 +24,14 @@ pub(crate) fn comparisons(
     let Some(own_region) = after.own_region() else { return found };
     let me = after.node(after.me());
     for partition in partitions.iter() {
-        let (old, new) = (owners(before, partition), owners(after, partition));
+        let new = owners(after, partition);
         if new.get(own_region).is_none_or(|owner| owner.id != me.id) {
             continue;
         }
-        let replaced = |region: &Region| old.get(region).is_some_and(|owner| is_gone(after, owner));
+        let holders = || before.candidates(partition).iter().map(|at| before.node(*at));
+        let lost_holder = |region: &Region| holders().any(|holder| holder.region == *region && is_gone(after, holder));
         for (region, owner) in new.iter().filter(|(region, _)| **region != own_region) {
-            if replaced(region) || replaced(own_region) {
+            if lost_holder(region) || lost_holder(own_region) {
                 found.push((partition, owner.id.clone()));
             }
         }
@@ -99,8 +101,8 @@ mod tests {
             owners(table, at).values().any(|owner| owner.id.as_str() == id)
         };
         let before = table("eu-2", None);
-        let lost: Vec<Partition> = PARTITIONS.iter().filter(|at| owned_by(&before, *at, "eu-1")).collect();
-        assert!(!lost.is_empty());
+        let lost: Vec<Partition> = PARTITIONS.iter().collect();
+        assert!(lost.iter().any(|at| !owned_by(&before, *at, "eu-1")), "the node must also be a mere replica");
 
         // Gossip may miss a quick restart.
         let restarted = Some(Member { incarnation: 2, ..newcomer("eu-1") });
@@ -109,7 +111,7 @@ mod tests {
             assert_eq!(
                 found.iter().map(|(at, _)| *at).collect::<Vec<_>>(),
                 lost,
-                "the new owner must compare all failed-over partitions"
+                "the new owner must compare all partitions that the node held"
             );
             let is_owner = |(at, node): &(Partition, NodeId)| owned_by(&before, *at, node.as_str());
             assert!(found.iter().all(|it| is_owner(it) && it.1.as_str().starts_with("ap")));

@@ -285,7 +285,7 @@ impl ManagerState {
         let failed_over = failover::log_failovers(&before.table, &after.table, partitions);
         self.arguments.status.failovers.fetch_add(failed_over, Relaxed);
         for (partition, node) in failover::comparisons(&before.table, &after.table, partitions) {
-            self.comparisons.owner_died(partition, node, now);
+            self.comparisons.holder_died(partition, node, now);
         }
     }
 
