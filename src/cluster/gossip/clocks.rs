@@ -116,7 +116,8 @@ impl Clocks {
         self.starved.store(starved, Ordering::Relaxed);
     }
 
-    pub(super) fn starved(&self) -> bool {
+    /// Whether this node has been [marked](Self::set_starved) as starved of CPU.
+    pub fn starved(&self) -> bool {
         self.starved.load(Ordering::Relaxed)
     }
 

@@ -135,6 +135,11 @@ impl Link {
         self.path.is_distant()
     }
 
+    /// Returns the round-trip time from which a link is [distant](Self::is_distant).
+    pub fn distant_round_trip(&self) -> Duration {
+        self.path.distant_round_trip
+    }
+
     /// Returns `base` plus an allowance for the network: nothing for a nearby node, and six median round trips for
     /// a distant one, which covers a packet that is lost twice. Does not lock.
     pub fn timeout(&self, base: Duration) -> Duration {

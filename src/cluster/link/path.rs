@@ -21,7 +21,7 @@ const TIMEOUT_ROUND_TRIPS: u32 = 6;
 
 /// Written by the tasks of the connections. The estimates are read without locking.
 pub(super) struct Path {
-    distant_round_trip: Duration,
+    pub(super) distant_round_trip: Duration,
     samples: Mutex<VecDeque<Duration>>,
     same_region: AtomicBool,
     /// The node is in this region and has been nearby. If it responds slowly now, it is overloaded and not distant.

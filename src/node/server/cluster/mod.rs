@@ -394,6 +394,7 @@ fn manager_arguments(
         emergency: core.common.emergency.clone(),
         hint_bytes: settings.limits.max_hint_queue_size,
         ack_timeout: router::OWNER_TIMEOUT.min(cluster.request_timeout) / 2,
+        hedge_delay: cluster.hedge_delay,
         rebalance_delay: cluster.rebalance_delay,
         routes: routes.clone(),
         links: links.clone(),

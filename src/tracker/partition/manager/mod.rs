@@ -1,17 +1,19 @@
 //! The partition manager, an actor that reconciles held partitions with placement.
 //!
-//! It tracks membership, builds the routes, pulls assigned partitions, schedules comparisons and releases partitions
-//! after handoff.
+//! It tracks membership, builds the routes, pulls assigned partitions, schedules comparisons, releases partitions
+//! after handoff and watches for slow nodes.
 //!
 //! Invariants:
 //! * All state changes run in the actor, so routes, holdings and the comparison schedule are consistent after each
 //!   message. Only pulls and drops run in separate tasks, which report back by message.
-//! * A tick that changes the held partitions both advertises the change and applies it to the routes.
+//! * A tick that changes the held partitions or the suspicions both advertises the change and applies it to the
+//!   routes.
 //! * A leaving node starts no pulls, since it is assigned nothing, and never drops released data.
 
 mod comparisons;
 mod failover;
 mod holdings;
+mod outliers;
 mod pull_job;
 mod status;
 #[cfg(test)]
@@ -27,7 +29,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tidings_api::ManagerStatus;
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::{Link, Links};
-use tidings_cluster::{Members, NodeId, PartitionSet, Suspicions};
+use tidings_cluster::{Level, Members, NodeId, PartitionSet, Suspicions};
 use tidings_common::clock::Clock;
 use tidings_swarm::{Partition, PartitionCount};
 use tidings_telemetry::trace::{Traces, names};
@@ -36,6 +38,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::comparisons::Comparisons;
 use self::holdings::Holdings;
+use self::outliers::{Detector, Reading};
 use self::pull_job::PullJob;
 pub use self::status::SharedStatus;
 use self::topology::{OwnState, Topology};
@@ -71,6 +74,8 @@ pub struct ManagerArguments {
     pub hint_bytes: usize,
     /// Timeout for a replica's acknowledgement while a client waits. Shorter than the forwarding node's timeout.
     pub ack_timeout: Duration,
+    /// How much later than usual a reply may be before it is overdue.
+    pub hedge_delay: Duration,
     /// Time a node may be down before its partitions are reassigned.
     pub rebalance_delay: Duration,
     /// Shared routes. The manager is their only writer.
@@ -124,6 +129,9 @@ pub struct ManagerState {
     topology: Topology,
     holdings: Holdings,
     comparisons: Comparisons,
+    detector: Detector,
+    /// As last advertised.
+    suspicions: Suspicions,
     /// For each restarted owner, a token that is cancelled once its snapshot is restored.
     restores: BTreeMap<OwnerIndex, CancellationToken>,
     started: Duration,
@@ -158,6 +166,8 @@ impl Actor for PartitionManager {
             topology: Topology::new(arguments.clone()),
             holdings: Holdings::new(arguments.partitions),
             comparisons: Comparisons::default(),
+            detector: Detector::new(arguments.me.clone(), now),
+            suspicions: Suspicions::new(),
             restores: BTreeMap::new(),
             started: now,
             members_changed: now,
@@ -224,6 +234,7 @@ impl ManagerState {
     }
 
     async fn tick(&mut self, myself: &ActorRef<ManagerMessage>) {
+        self.detect_outliers();
         self.refresh_routes();
         self.start_pulls(myself);
         self.release_surplus(myself);
@@ -251,6 +262,30 @@ impl ManagerState {
         self.publish_status();
     }
 
+    /// Sets the hedge delays, and advertises which nodes are persistently late.
+    fn detect_outliers(&mut self) {
+        let now = self.now();
+        let routes = self.arguments.routes.load_full();
+        let table = &routes.table;
+        let Some(region) = table.own_region() else { return };
+        let links = || table.indexes().filter_map(|node| Some((&routes.remote(node)?.link, &table.node(node).region)));
+        let readings: Vec<Reading<'_>> = links().map(|(link, region)| Reading::take(link, region)).collect();
+        self.detector.observe(&readings, region, self.arguments.gossip.clocks().starved(), now);
+
+        let suspicions = self.detector.suspicions(now);
+        for ((link, _), delay) in links().zip(outliers::hedge_delays(&readings, self.arguments.hedge_delay)) {
+            if let Some(delay) = delay {
+                link.set_hedge_delay(delay);
+            }
+            link.set_suspected(suspicions.get(&link.target().id).is_some_and(|it| it.level == Level::FULL));
+        }
+        if suspicions != self.suspicions {
+            tracing::debug!(event = "suspicions_changed", ?suspicions, "the suspected nodes have changed");
+            self.arguments.gossip.set_suspicions(suspicions.clone());
+            self.suspicions = suspicions;
+        }
+    }
+
     /// Returns the partitions that this node advertises and serves.
     fn served(&self) -> PartitionSet {
         if self.unreachable { PartitionSet::default() } else { self.holdings.held().clone() }
@@ -274,7 +309,7 @@ impl ManagerState {
     /// Rebuilds the routes if their inputs changed, and schedules the resulting comparisons.
     fn refresh_routes(&mut self) {
         let now = self.now();
-        let own = OwnState { held: &self.served(), leaving: self.leave.is_some() };
+        let own = OwnState { held: &self.served(), suspicions: &self.suspicions, leaving: self.leave.is_some() };
         let changes = self.topology.refresh(&self.members, own, now);
         for node in changes.reconnected {
             self.comparisons.node_reconnected(node, now);

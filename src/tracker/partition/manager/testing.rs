@@ -131,6 +131,7 @@ impl View {
             emergency: Arc::new(Emergency::new(&Settings::default())),
             hint_bytes: 1 << 20,
             ack_timeout: Duration::from_millis(125),
+            hedge_delay: Duration::from_millis(10),
             rebalance_delay: Duration::from_secs(60),
             routes: Arc::new(ArcSwap::from_pointee(alone)),
             owners: Arc::new(Owners::new(KeyedHash::new(&[1; 16]), PARTITIONS)),
@@ -145,8 +146,12 @@ impl View {
 
     /// Refreshes the topology. New links connect only when the test yields.
     pub(crate) fn refresh(&mut self, now: Duration) -> TopologyChanges {
-        let held = self.members.get(&self.arguments.me).unwrap().held.clone();
-        self.topology.refresh(&self.members, OwnState { held: &held, leaving: false }, now)
+        let me = self.members.get(&self.arguments.me).unwrap();
+        self.topology.refresh(
+            &self.members,
+            OwnState { held: &me.held, suspicions: &me.suspicions, leaving: false },
+            now,
+        )
     }
 
     /// Waits until all links are routable.

@@ -6,8 +6,8 @@
 //! * While a node's link leads to an earlier incarnation than gossip reports, its member state is frozen. Anyone with
 //!   the gossip key can forge a restart, whereas a real restart soon authenticates over its own link.
 //! * Routes are built from [`Topology::members`]: the gossip view, except that this node is listed with its actual
-//!   holdings, and that a node with a working link is alive even if gossip has removed it. A gossip failure alone must
-//!   not stop announces. Placement includes a node only after it has authenticated over its link.
+//!   holdings and suspicions, and that a node with a working link is alive even if gossip has removed it. A gossip
+//!   failure alone must not stop announces. Placement includes a node only after it has authenticated over its link.
 //! * Routes are replaced only when members, placement or links change.
 
 use std::collections::BTreeMap;
@@ -17,6 +17,7 @@ use std::time::Duration;
 use tidings_cluster::link::RemoteNode;
 use tidings_cluster::{
     Member, Members, NodeId, NodeIndex, PartitionSet, Placement, RoutingTable, StableMembers, StableMembership,
+    Suspicions,
 };
 use tidings_swarm::PartitionCount;
 use tidings_telemetry::trace::names;
@@ -51,6 +52,7 @@ pub(crate) struct Topology {
 #[derive(Clone, Copy)]
 pub(crate) struct OwnState<'a> {
     pub held: &'a PartitionSet,
+    pub suspicions: &'a Suspicions,
     pub leaving: bool,
 }
 
@@ -260,6 +262,7 @@ impl Topology {
         for member in &mut members.0 {
             if member.id == self.arguments.me {
                 member.held.clone_from(own.held);
+                member.suspicions.clone_from(own.suspicions);
                 member.leaving |= own.leaving;
             } else {
                 let link = self.remotes.get(&member.id).map(|remote| &remote.link);

@@ -1,0 +1,214 @@
+//! Outlier detection: decides when a reply is overdue, and which nodes are persistently late.
+//!
+//! Invariants:
+//! * A node is measured against the others of its region, so neither distance nor a slow observer raises a suspicion.
+//! * A single pause, however long, raises no suspicion.
+//! * A suspicion ends in steps, and lasts longer after each relapse, so that ownership does not flap.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidings_cluster::link::{Class, Link};
+use tidings_cluster::{Level, MAX_SUSPICIONS, NodeId, Region, Suspicion, Suspicions};
+
+#[cfg(test)]
+mod tests;
+
+/// The period over which lateness is summed.
+const SLOT: Duration = Duration::from_secs(1);
+/// Lateness from which a slot is bad for a node of this region.
+const LATE_PERCENT_IN_REGION: u8 = 5;
+/// The same for other regions. On a long path, one lost packet makes replies late for several round trips.
+const LATE_PERCENT_ELSEWHERE: u8 = 50;
+/// A node is suspected when so many of its last slots are bad. The second rule catches stalls that are seconds apart.
+const RULES: [Rule; 2] = [Rule { bad: 3, of_last: 5 }, Rule { bad: 6, of_last: 32 }];
+/// Consecutive slots for which this node must be starved to suspect itself. One pause counts as starvation for five.
+const STARVED_SLOTS: u32 = 8;
+/// Time for which a first suspicion stays at its full level after the node was last late.
+const HOLD_DOWN: Duration = Duration::from_secs(30);
+/// Each relapse doubles the hold-down, up to eight minutes.
+const MAX_RELAPSES: u32 = 4;
+/// Time after a hold-down within which a new suspicion is a relapse.
+const RELAPSE_PERIOD: Duration = Duration::from_mins(10);
+/// Interval at which the level drops after the hold-down.
+const STEP: Duration = Duration::from_secs(5);
+
+struct Rule {
+    bad: u32,
+    of_last: u32,
+}
+
+/// What a link has measured.
+pub(crate) struct Reading<'a> {
+    node: &'a NodeId,
+    incarnation: u64,
+    region: &'a Region,
+    /// The median; `None` unless connected.
+    round_trip: Option<Duration>,
+    /// The longest round trip that can be usual. A sole neighbour that becomes slow would otherwise set the standard.
+    max_usual: Duration,
+    /// Since the previous reading.
+    lateness: Duration,
+}
+
+impl<'a> Reading<'a> {
+    /// Reads the link to a node of `region`, and resets its lateness.
+    pub(crate) fn take(link: &'a Link, region: &'a Region) -> Self {
+        let is_connected = link.is_connected(Class::Request);
+        Self {
+            node: &link.target().id,
+            incarnation: link.target().incarnation,
+            region,
+            round_trip: is_connected.then(|| link.median_round_trip()),
+            max_usual: if link.is_distant() { Duration::MAX } else { link.distant_round_trip() },
+            lateness: link.take_lateness(),
+        }
+    }
+}
+
+/// Returns the hedge delay of each link: `margin` plus twice the usual round trip to its region. It is `None` while no
+/// link to that region is connected.
+pub(crate) fn hedge_delays(readings: &[Reading<'_>], margin: Duration) -> Vec<Option<Duration>> {
+    let mut round_trips: BTreeMap<&Region, Vec<Duration>> = BTreeMap::new();
+    for reading in readings {
+        if let Some(round_trip) = reading.round_trip {
+            round_trips.entry(reading.region).or_default().push(round_trip);
+        }
+    }
+    let lower_median = |mut all: Vec<Duration>| {
+        let middle = (all.len() - 1) / 2;
+        *all.select_nth_unstable(middle).1
+    };
+    let usual: BTreeMap<_, _> = round_trips.into_iter().map(|(region, all)| (region, lower_median(all))).collect();
+    let delay = |reading: &Reading<'_>| Some(margin + 2 * reading.max_usual.min(*usual.get(reading.region)?));
+    readings.iter().map(delay).collect()
+}
+
+pub(crate) struct Detector {
+    me: NodeId,
+    slot_began: Duration,
+    others: BTreeMap<NodeId, History>,
+    /// Consecutive slots at whose end this node was starved.
+    starved_slots: u32,
+    own: Option<Episode>,
+}
+
+/// The recent past of one incarnation of another node.
+#[derive(Default)]
+struct History {
+    incarnation: u64,
+    /// In the current slot.
+    lateness: Duration,
+    /// One bit per slot, the latest lowest.
+    bad_slots: u32,
+    episode: Option<Episode>,
+}
+
+impl Detector {
+    pub(crate) fn new(me: NodeId, now: Duration) -> Self {
+        Self { me, slot_began: now, others: BTreeMap::new(), starved_slots: 0, own: None }
+    }
+
+    /// Records the readings of all links. `region` and `is_starved` describe this node.
+    pub(crate) fn observe(&mut self, readings: &[Reading<'_>], region: &Region, is_starved: bool, now: Duration) {
+        let mut before = std::mem::take(&mut self.others);
+        for reading in readings {
+            let known = before.remove(reading.node).filter(|history| history.incarnation == reading.incarnation);
+            let mut history = known.unwrap_or(History { incarnation: reading.incarnation, ..History::default() });
+            history.lateness += reading.lateness;
+            self.others.insert(reading.node.clone(), history);
+        }
+        if now.saturating_sub(self.slot_began) < SLOT {
+            return;
+        }
+
+        self.end_slot(readings, region, now);
+        self.starved_slots = if is_starved { self.starved_slots.saturating_add(1) } else { 0 };
+        if self.starved_slots >= STARVED_SLOTS {
+            self.own = Some(Episode::after(self.own, 100, now));
+        }
+    }
+
+    /// Returns the current suspicions.
+    pub(crate) fn suspicions(&self, now: Duration) -> Suspicions {
+        let others = self.others.iter().map(|(node, history)| (node, history.episode));
+        let episodes = [(&self.me, self.own)].into_iter().chain(others);
+        let current = episodes.filter_map(|(node, episode)| Some((node.clone(), episode?.suspicion(now)?)));
+        current.take(MAX_SUSPICIONS).collect()
+    }
+
+    fn end_slot(&mut self, readings: &[Reading<'_>], region: &Region, now: Duration) {
+        let length = now.saturating_sub(self.slot_began);
+        self.slot_began = now;
+        let late_percent = |history: &History| (history.lateness.as_micros() * 100 / length.as_micros()).min(100) as u8;
+
+        let mut neighbours = Vec::new();
+        for reading in readings.iter().filter(|reading| reading.region == region) {
+            let percent = self.others.get(reading.node).map_or(0, late_percent);
+            // A dead node is never late, which does not make it a standard for the others.
+            if reading.round_trip.is_some() || percent > 0 {
+                neighbours.push(percent);
+            }
+        }
+        neighbours.sort_unstable();
+
+        for reading in readings {
+            let Some(history) = self.others.get_mut(reading.node) else { continue };
+            let percent = late_percent(history);
+            let is_bad = if reading.region == region {
+                percent >= LATE_PERCENT_IN_REGION && percent >= 2 * median_of_others(&neighbours, percent)
+            } else {
+                percent >= LATE_PERCENT_ELSEWHERE
+            };
+            history.lateness = Duration::ZERO;
+            history.bad_slots = history.bad_slots << 1 | u32::from(is_bad);
+            if is_bad && RULES.iter().any(|rule| rule.is_met(history.bad_slots)) {
+                history.episode = Some(Episode::after(history.episode, percent, now));
+            }
+        }
+    }
+}
+
+/// Returns the lower median of `sorted` without one occurrence of `own`, or 0 if nothing else is left.
+fn median_of_others(sorted: &[u8], own: u8) -> u8 {
+    let Some(middle) = sorted.len().checked_sub(2).map(|last| last / 2) else { return 0 };
+    if own > sorted[middle] { sorted[middle] } else { sorted[middle + 1] }
+}
+
+impl Rule {
+    fn is_met(&self, bad_slots: u32) -> bool {
+        (bad_slots << (u32::BITS - self.of_last)).count_ones() >= self.bad
+    }
+}
+
+/// A period in which a node was persistently late.
+#[derive(Clone, Copy)]
+struct Episode {
+    /// The lateness at its beginning. It is not updated, because every change is gossiped and rebuilds all routes.
+    percent: u8,
+    /// Uptime at which the node was last found late.
+    last_late: Duration,
+    relapses: u32,
+}
+
+impl Episode {
+    /// Returns the episode of a node that is late now: `previous` prolonged, or a new one.
+    fn after(previous: Option<Self>, percent: u8, now: Duration) -> Self {
+        let relapses = match previous {
+            Some(previous) if now < previous.held_until() => return Self { last_late: now, ..previous },
+            Some(previous) if now < previous.held_until() + RELAPSE_PERIOD => MAX_RELAPSES.min(previous.relapses + 1),
+            _ => 0,
+        };
+        Self { percent, last_late: now, relapses }
+    }
+
+    fn held_until(self) -> Duration {
+        self.last_late + HOLD_DOWN * 2u32.pow(self.relapses)
+    }
+
+    fn suspicion(self, now: Duration) -> Option<Suspicion> {
+        let steps = now.checked_sub(self.held_until()).map_or(0, |since| 1 + since.as_secs() / STEP.as_secs());
+        let quarters = Level::FULL.quarters().checked_sub(steps.try_into().ok()?)?;
+        Some(Suspicion { level: Level::new(quarters)?, percent: self.percent })
+    }
+}
