@@ -45,6 +45,11 @@ impl Severity {
 }
 
 impl Condition {
+    /// Returns whether this is the condition `demoted` about `node`.
+    pub fn is_demotion_of(&self, node: &str) -> bool {
+        self.name == "demoted" && self.subject == node
+    }
+
     /// Keeps one condition for each name and subject, preferring the most severe and then the subject's own report.
     /// Errors come first; the order is otherwise kept.
     pub fn deduplicate(mut conditions: Vec<Self>) -> Vec<Self> {

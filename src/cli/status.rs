@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::anyhow;
-use tidings_api::{BusyClient, ClockStatus, ClusterStatus, ManagerStatus, MemberStatus, Severity, Transfer};
+use tidings_api::{
+    BusyClient, ClockStatus, ClusterStatus, ManagerStatus, MemberState, MemberStatus, Severity, Transfer,
+};
 use tidings_config::Replicate;
 use tidings_tools::failure::Failure;
 use tidings_tools::health;
@@ -111,7 +113,7 @@ fn members_table(members: &[MemberStatus], clocks: &[ClockStatus]) -> String {
         [
             member.id.clone(),
             member.region.clone(),
-            member.state.as_str().to_owned(),
+            state(member).to_owned(),
             member.owned.to_string(),
             member.held.to_string(),
             member.lag_seconds.map_or("-".to_owned(), |lag| format!("{lag:.1} s")),
@@ -121,6 +123,10 @@ fn members_table(members: &[MemberStatus], clocks: &[ClockStatus]) -> String {
         ]
     });
     columns(&head, &rows.collect::<Vec<_>>())
+}
+
+fn state(member: &MemberStatus) -> &'static str {
+    if member.demoted && member.state == MemberState::Up { "demoted" } else { member.state.as_str() }
 }
 
 fn bar(done: usize, all: usize) -> String {

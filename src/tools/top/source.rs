@@ -74,6 +74,7 @@ fn view(reports: &[(&str, NodesReport)], unreachable: Vec<UnreachableNode>) -> V
             }
         }
     }
+    let conditions = Condition::deduplicate(reports.iter().flat_map(|(_, report)| report.conditions.clone()).collect());
     let mut handoffs = Vec::new();
     for (id, node) in &mut nodes {
         let states = seen.remove(id).unwrap_or_default();
@@ -83,6 +84,7 @@ fn view(reports: &[(&str, NodesReport)], unreachable: Vec<UnreachableNode>) -> V
             MemberState::ALL.into_iter().filter(|_| observers > 0).max_by_key(|state| states[*state as usize]);
         let state = majority.unwrap_or(MemberState::Up);
         (node.state, node.seen_by) = (state.as_str().to_owned(), [states[state as usize], observers]);
+        node.demoted = conditions.iter().any(|condition| condition.is_demotion_of(id));
         let Some(summary) = summaries.get(id) else { continue };
         apply_summary(node, summary);
         handoffs.extend(summary.transfers.iter().map(|transfer| Handoff {
@@ -92,7 +94,6 @@ fn view(reports: &[(&str, NodesReport)], unreachable: Vec<UnreachableNode>) -> V
             elapsed_seconds: transfer.elapsed_seconds,
         }));
     }
-    let conditions = Condition::deduplicate(reports.iter().flat_map(|(_, report)| report.conditions.clone()).collect());
     View { nodes: nodes.into_values().collect(), handoffs, unreachable, conditions }
 }
 

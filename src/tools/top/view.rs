@@ -33,6 +33,9 @@ pub struct NodeView {
     pub state: String,
     /// Number of observers that report `state`, and the total number of observers.
     pub seen_by: [usize; 2],
+    /// Whether the node has given up ownership because it is persistently slow.
+    #[serde(default)]
+    pub demoted: bool,
     /// Admin address, if the node was queried directly and responded.
     pub admin: Option<String>,
     pub version: Option<String>,
@@ -72,6 +75,9 @@ impl NodeView {
 
     /// Formats the state, with the vote count if the observers disagree.
     pub(crate) fn state_text(&self) -> String {
+        if self.demoted && self.is_up() {
+            return "demoted".to_owned();
+        }
         let [agree, observers] = self.seen_by;
         if agree == observers { self.state.clone() } else { format!("{} {agree}/{observers}", self.state) }
     }

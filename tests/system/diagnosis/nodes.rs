@@ -54,12 +54,16 @@ fn distant_node() {
     let mut fault = Fault::planted("node 300 ms away");
     assert_eq!(observer::over_udp(&mut fault, &site, "eu-1", 60), [Seen::Served; 60]);
 
-    fault.is_named(&site, "eu-1", "status", &["slow_link (us-1)", "takes 30"]);
+    let status = fault.is_named(&site, "eu-1", "status", &["demoted (us-1)", "eu-1, eu-2", "late for"]);
+    assert_line(&status, &["us-1 ", " demoted ", ":7072"]);
     let trace = waterfall(&site, "eu-1", "trace --slow --failed", &["Announces", "us-1"]);
     assert_line(&trace, &["tidings.Rpc/Announces", "server.address=us-1"]);
-    // Until then, the median of another node may still be that of the fast link.
-    wait_for_line(&site, "us-1", "status", &["slow_link (us-1)"]);
+    // Until it learns of its demotion, it may blame its links.
+    wait_for_line(&site, "us-1", "status", &["demoted (us-1)"]);
     sleep(Duration::from_secs(2));
+    let (_, status) = run(&site, "eu-2", "status");
+    assert_eq!(status.matches("demoted (us-1)").count(), 1, "{status}");
+    assert!(!status.contains("slow_link"), "{status}");
     fault.blames_only(&site, "eu-2", &["us-1"]);
 }
 

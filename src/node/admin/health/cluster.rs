@@ -26,6 +26,8 @@ pub(super) struct Facts {
     region: String,
     /// This node is starved, so any silence or delay may be its own.
     is_starved: bool,
+    /// This node is demoted, which explains why others seem slow to it.
+    is_demoted: bool,
     others: Vec<Other>,
     faults: Vec<NetworkFault>,
     /// Of the nodes that are not starved, members or not.
@@ -49,9 +51,19 @@ struct Other {
     /// In private mode: this node has seen it stop, after another had confirmed having all its data.
     has_handed_over: bool,
     is_starved: bool,
+    standing: Standing,
     /// The median; `None` unless connected.
     round_trip: Option<Duration>,
     failure: Option<ConnectFailure>,
+}
+
+/// Who finds a node persistently late.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standing {
+    Good,
+    /// This node does, but too few others.
+    Suspected,
+    Demoted,
 }
 
 /// The roster alone does not prove it, because the node may have run again while this one was down.
@@ -68,7 +80,15 @@ impl Facts {
             let id = NodeId::from(member.id.as_str());
             let link = view.links.link(&id);
             let connected = link.as_ref().filter(|link| link.is_connected(Class::Request));
+            let standing = if member.demoted {
+                Standing::Demoted
+            } else if connected.is_some_and(|link| link.is_suspected()) {
+                Standing::Suspected
+            } else {
+                Standing::Good
+            };
             Other {
+                standing,
                 is_starved: view.clocks.is_starved(&id, now),
                 round_trip: connected.map(|link| link.median_round_trip()),
                 // Those that gossip has forgotten are on the roster, which has no gateways.
@@ -87,6 +107,7 @@ impl Facts {
         Self {
             region: context.settings.node.region.clone(),
             is_starved,
+            is_demoted: view.status.now.load().members.iter().any(|it| it.id == context.settings.node.id && it.demoted),
             others: members.map(other).collect(),
             faults: view.connectivity.load().faults.clone(),
             clocks,
@@ -104,7 +125,9 @@ impl Facts {
         if self.is_starved {
             return;
         }
-        self.check_round_trips(raised);
+        if !self.is_demoted {
+            self.check_slow_links(raised);
+        }
         self.check_clocks(raised);
         let is_slow = |node: &str| self.others.iter().any(|other| other.id == node && self.is_slow(other));
         for NetworkFault { node, description } in self.faults.iter().filter(|fault| !is_slow(fault.node.as_str())) {
@@ -176,22 +199,31 @@ impl Facts {
 
     fn is_slow(&self, other: &Other) -> bool {
         let limit = if other.region == self.region { self.slow_in_region } else { SLOW_BETWEEN_REGIONS };
-        !other.is_starved && other.round_trip.is_some_and(|round_trip| round_trip >= limit)
+        // The limit catches a whole region that is slow, in which no node is an outlier.
+        let is_slow = |round_trip| other.standing != Standing::Good || round_trip >= limit;
+        !other.is_starved && other.round_trip.is_some_and(is_slow)
     }
 
-    fn check_round_trips(&self, raised: &mut Raised<'_>) {
+    fn check_slow_links(&self, raised: &mut Raised<'_>) {
         let me = raised.me;
-        let neighbours = || self.others.iter().filter(|it| it.round_trip.is_some() && it.region == self.region);
+        let undemoted = || self.others.iter().filter(|other| other.standing != Standing::Demoted);
+        let neighbours = || undemoted().filter(|it| it.round_trip.is_some() && it.region == self.region);
         let slow_neighbours = neighbours().filter(|it| self.is_slow(it)).count();
-        for other in self.others.iter().filter(|other| self.is_slow(other)) {
+        for other in undemoted().filter(|other| self.is_slow(other)) {
+            let id = &other.id;
             let millis = other.round_trip.unwrap_or_default().as_millis();
-            let cause = format!("the round trip between {me} and {} takes {millis} ms", other.id);
-            if other.region == self.region {
-                let subject = outlier(me, &other.id, slow_neighbours, neighbours().count());
-                raised.about(Kind::SlowLink, &subject, cause + ", although they are in one region");
+            let cause = match other.standing {
+                Standing::Suspected => {
+                    format!("replies from {id} to {me} are often late; the round trip takes {millis} ms")
+                }
+                _ => format!("the round trip between {me} and {id} takes {millis} ms"),
+            };
+            let subject = if other.region == self.region {
+                outlier(me, id, slow_neighbours, neighbours().count())
             } else {
-                raised.about(Kind::SlowLink, &link_subject(&self.region, &other.region), cause);
-            }
+                link_subject(&self.region, &other.region)
+            };
+            raised.about(Kind::SlowLink, &subject, cause);
         }
     }
 
@@ -260,6 +292,7 @@ mod tests {
             is_gateway: false,
             has_handed_over: false,
             is_starved: false,
+            standing: Standing::Good,
             round_trip: Some(Duration::from_millis(1)),
             failure: None,
         };
@@ -322,6 +355,28 @@ mod tests {
             facts.others[0].round_trip = Some(Duration::from_millis(1500));
         });
         assert_eq!(congested, ["slow_link eu/us"]);
+    }
+
+    #[test]
+    fn suspicion_is_a_slow_link_unless_a_demotion_explains_it() {
+        assert_eq!(raised(|facts| facts.others[0].standing = Standing::Suspected), ["slow_link eu-2"]);
+        let other = raised(|facts| {
+            slow(&mut facts.others[0]);
+            facts.others[0].standing = Standing::Demoted;
+        });
+        assert_eq!(other, [""; 0]);
+        let own = raised(|facts| {
+            facts.is_demoted = true;
+            slow(&mut facts.others[0]);
+            facts.others[1].standing = Standing::Suspected;
+        });
+        assert_eq!(own, [""; 0]);
+        let disconnected = raised(|facts| {
+            facts.others[0].standing = Standing::Demoted;
+            facts.others[0].state = MemberState::Unreachable;
+            facts.others[0].round_trip = None;
+        });
+        assert_eq!(disconnected, ["node_unreachable eu-2"]);
     }
 
     #[test]

@@ -38,6 +38,7 @@ kinds! {
     NetworkFault, "network_fault", Error;
     Isolated, "isolated", Error;
     Conflict, "conflict", Error;
+    Demoted, "demoted", Warning;
     SlowLink, "slow_link", Warning;
     ClockSkew, "clock_skew", Warning;
     UnderReplicated, "under_replicated", Error;
@@ -69,7 +70,8 @@ kinds! {
 
 impl Kind {
     /// The components that detect these log them already, and sooner.
-    pub(super) const LOGGED_AT_SOURCE: [Self; 7] = [
+    pub(super) const LOGGED_AT_SOURCE: [Self; 8] = [
+        Self::Demoted,
         Self::NetworkFault,
         Self::Conflict,
         Self::DiskFailing,

@@ -4,6 +4,7 @@
 //! console, `/readyz` and `tidings_condition` only present them.
 
 mod cluster;
+mod demotion;
 mod kind;
 mod merge;
 mod node;
@@ -48,6 +49,7 @@ pub(super) fn conditions(context: &Context) -> Vec<Condition> {
     }
     if let Some(view) = &context.cluster {
         serving::check(context, view, &mut raised);
+        demotion::check(context, view, &mut raised);
         cluster::Facts::gather(context, view, is_starved).check(&mut raised);
     }
     requests::check(&load.requests, &context.load.load(MINUTE).requests, &mut raised);
