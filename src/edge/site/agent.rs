@@ -75,10 +75,12 @@ pub async fn run(
     notify_ready("checking the tracker");
 
     let mut health = Health::new(settings.health_policy());
+    let admin = ApiClient::new(&settings.admin, None).with_timeout(settings.check.timeout);
     let mut readiness = ReadinessGate::new(settings, clock.uptime());
     let (mut previous, mut bird_failing) = (None, false);
     while !shutdown.is_cancelled() {
-        let check = checker.check(&settings.node, &*clock).await;
+        let (check, demotion) = tokio::join!(checker.check(&settings.node, &*clock), check_demotion(&admin));
+        let check = check.and(demotion);
         let now = clock.uptime();
         if readiness.observe(check.is_ok(), &mut health, now).await {
             match &check {
@@ -128,6 +130,16 @@ pub async fn run(
     tasks.close();
     tasks.wait().await;
     Ok(())
+}
+
+/// Fails if the tracker is demoted and a healthy node can take its clients. A slow tracker passes the other checks.
+///
+/// `/readyz` would tell too, but sends announces, which a drain waits to see the end of.
+async fn check_demotion(admin: &ApiClient) -> Result<(), CheckError> {
+    // The tracker may serve clients although its admin API does not respond.
+    let Ok(status) = admin.cluster().await else { return Ok(()) };
+    let demotion = status.conditions.iter().find(|it| it.is_demotion_of(&status.node) && it.unready);
+    demotion.map_or(Ok(()), |condition| Err(CheckError::Failed(condition.cause.clone())))
 }
 
 /// Logs a changed routing decision and, unless it is the first since startup, notifies operators.
