@@ -14,6 +14,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use tidings_telemetry::trace::names::key;
+
 use crate::NodeSpan;
 
 /// The spans of one trace, arranged for display.
@@ -53,8 +55,8 @@ pub struct Joined {
 struct Interval {
     start: i128,
     end: i128,
-    /// A failed span may end before its children.
-    failed: bool,
+    /// It has failed, or lost to a hedge, and so may end before its children.
+    is_abandoned: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -159,13 +161,19 @@ impl<'a> TreeBuilder<'a> {
 
 fn interval(span: &NodeSpan) -> Interval {
     let start = i128::from(span.record.start_unix_nanos);
-    Interval { start, end: start + i128::from(span.record.duration_nanos), failed: span.record.error.is_some() }
+    let has_lost = span.record.attributes.get(key::HEDGE).is_some_and(|hedge| hedge == "lost");
+    Interval {
+        start,
+        end: start + i128::from(span.record.duration_nanos),
+        is_abandoned: span.record.error.is_some() || has_lost,
+    }
 }
 
 /// Returns the offset that puts a span inside its remote parent. Prefers the node's known offset, then zero, and
 /// otherwise assumes symmetric network delay.
 fn shift(own: Interval, within: Interval, known: i128) -> i128 {
-    let fits = |shift: &i128| own.start + shift >= within.start && (own.end + shift <= within.end || within.failed);
+    let fits =
+        |shift: &i128| own.start + shift >= within.start && (own.end + shift <= within.end || within.is_abandoned);
     let spare = (within.end - within.start) - (own.end - own.start);
     let centred = within.start + (spare / 2).max(0) - own.start;
     [known, 0].into_iter().find(fits).unwrap_or(centred)

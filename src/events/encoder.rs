@@ -18,19 +18,17 @@ pub(crate) struct Encoder {
     form: EventForm,
     node: String,
     region: String,
-    incarnation: u64,
     /// Both hashes are keyed, because an address could otherwise be found by trying all of them.
     ids: sip128::SipHasher13,
     pseudonyms: SipHasher13,
 }
 
 impl Encoder {
-    pub(crate) fn new(settings: &Settings, incarnation: u64, cluster_key: &[u8; 16]) -> Self {
+    pub(crate) fn new(settings: &Settings, cluster_key: &[u8; 16]) -> Self {
         let mut encoder = Self {
             form: settings.events.form,
             node: settings.node.id.clone(),
             region: settings.node.region.clone(),
-            incarnation,
             ids: sip128::SipHasher13::new(),
             pseudonyms: SipHasher13::new(),
         };
@@ -62,9 +60,8 @@ impl Encoder {
             IpAddr::V6(ip) => (ip.to_bits(), ip.to_bits() >> 64 << 64),
         };
         let (mut id, mut client) = (self.ids, self.pseudonyms);
-        let receiver = applied.receiver.unwrap_or(self.incarnation);
         let state = u64::from(peer.port()) << 16 | (kind as u64) << 8 | role as u64;
-        id.write([receiver, applied.received_millis, state].map(u64::to_le_bytes).as_flattened());
+        id.write([applied.time.to_bits(), state].map(u64::to_le_bytes).as_flattened());
         id.write(&ip.to_le_bytes());
         id.write(&info_hash.0);
         client.write(&(applied.wall_millis / MILLIS_PER_DAY).to_le_bytes());

@@ -22,7 +22,7 @@ pub struct Event<'a> {
     /// The torrent. Also the Kafka record's key.
     #[schema(value_type = String, pattern = "^[0-9a-f]{40}$")]
     pub info_hash: Hex<20>,
-    /// Identifies the announce. It stays the same when the cluster retries the announce or resends the event.
+    /// Identifies the announce. It stays the same when the event is resent.
     #[schema(value_type = String, pattern = "^[0-9a-f]{32}$")]
     pub id: Hex<16>,
     /// What the client reported.
@@ -43,11 +43,11 @@ pub struct Event<'a> {
     pub seeders: u32,
     /// Leechers in the swarm after the announce.
     pub leechers: u32,
-    /// Region of the node that applied the announce.
+    /// Region of the node that received the announce.
     #[serde(borrow)]
     #[schema(value_type = String)]
     pub region: Cow<'a, str>,
-    /// The node that applied the announce.
+    /// The node that received the announce from its client.
     #[serde(borrow)]
     #[schema(value_type = String)]
     pub node: Cow<'a, str>,

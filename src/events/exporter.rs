@@ -71,7 +71,6 @@ impl Exporter {
         settings: &Settings,
         queue: Arc<Queue>,
         clock: Arc<dyn Clock>,
-        incarnation: u64,
         cluster_key: Box<dyn Fn() -> [u8; 16] + Send>,
     ) -> Result<Self, ExportError> {
         let (events, path) = (&settings.events, settings.events_dir().unwrap_or_default());
@@ -79,7 +78,7 @@ impl Exporter {
         let log = log.map_err(|error| ExportError::Dir { path, error })?;
         let forward = |options| Forwarder::new(&options, events.form, &log);
         let forwarder = KafkaOptions::from_settings(events).map(forward).transpose()?;
-        let encoder = Encoder::new(settings, incarnation, &cluster_key());
+        let encoder = Encoder::new(settings, &cluster_key());
         Ok(Self {
             queue,
             clock,

@@ -6,21 +6,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, Counts};
-use tidings_swarm::Stamp;
+use tidings_swarm::{HlcTime, Stamp};
 use tidings_telemetry::trace::TraceContext;
 
 /// Maximum number of announces that wait for the disk, at about 150 bytes each.
 const MAX_QUEUED: usize = 262_144;
 
-/// An announce that an owner has applied.
+/// An announce that a holder has applied.
 #[derive(Clone, Debug)]
 pub struct Applied {
     /// The announce.
     pub announce: Announce,
-    /// The incarnation of the node that received it from the client; `None` for this node.
-    pub receiver: Option<u64>,
-    /// That node's uptime on receipt, in milliseconds. It is the same for every attempt to forward the announce.
-    pub received_millis: u64,
+    /// The logical time of the announce, which tells it from others of the same peer.
+    pub time: HlcTime,
     /// When it was applied, in milliseconds since the Unix epoch.
     pub wall_millis: u64,
     /// The stamp of the peer's record; `None` if the peer was not stored.

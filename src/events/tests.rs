@@ -21,8 +21,7 @@ fn applied(address: &str) -> Applied {
     let (peer, event) = (PeerAddr::new(address.ip(), address.port()), tidings_protocol::Event::Started);
     Applied {
         announce: Announce { info_hash: InfoHash([0xab; 20]), peer, event, seeder: false, num_want: 0 },
-        receiver: None,
-        received_millis: 5,
+        time: HlcTime::from_millis(5),
         wall_millis: 1_800_000_000_000,
         stamp: Some(Stamp::new(HlcTime::from_millis(1_800_000_000_000), tidings_swarm::Role::Leecher, false)),
         counts: Counts::default(),
@@ -31,10 +30,10 @@ fn applied(address: &str) -> Applied {
     }
 }
 
-fn encoder(form: EventForm, incarnation: u64, key: u8) -> Encoder {
+fn encoder(form: EventForm, key: u8) -> Encoder {
     let mut settings = Settings::default();
     settings.events.form = form;
-    Encoder::new(&settings, incarnation, &[key; 16])
+    Encoder::new(&settings, &[key; 16])
 }
 
 /// Appends lines of 100 bytes whose time is their offset.
@@ -57,15 +56,14 @@ fn read_all(path: &Path, options: ReadOptions) -> (Vec<u64>, Vec<(u64, u64)>, Of
 }
 
 #[test]
-fn id_survives_a_retry_on_another_node() {
-    let (first, second) = (encoder(EventForm::Analytics, 1, 7), encoder(EventForm::Analytics, 2, 7));
+fn id_depends_only_on_the_announce_and_its_time() {
+    let first = encoder(EventForm::Analytics, 7);
     let local = applied("192.0.2.1:6881");
-    let retried = Applied { receiver: Some(1), wall_millis: local.wall_millis + 300, stamp: None, ..local.clone() };
-    assert_eq!(first.event(&local).id, second.event(&retried).id);
+    let again = Applied { wall_millis: local.wall_millis + 300, stamp: None, ..local.clone() };
+    assert_eq!(first.event(&local).id, encoder(EventForm::Recovery, 7).event(&again).id);
     let stopped = Announce { event: tidings_protocol::Event::Stopped, ..local.announce };
     for other in [
-        Applied { received_millis: 6, ..local.clone() },
-        Applied { receiver: Some(2), ..local.clone() },
+        Applied { time: local.time.next(), ..local.clone() },
         Applied { announce: stopped, ..local.clone() },
         Applied { announce: Announce { info_hash: InfoHash([1; 20]), ..local.announce }, ..local.clone() },
         applied("192.0.2.1:6882"),
@@ -77,20 +75,20 @@ fn id_survives_a_retry_on_another_node() {
 
 #[test]
 fn pseudonym_depends_on_host_day_and_secret() {
-    let name = |incarnation, key, it: &Applied| encoder(EventForm::Analytics, incarnation, key).event(it).client;
+    let name = |key, it: &Applied| encoder(EventForm::Analytics, key).event(it).client;
     let client = applied("[2001:db8::1]:1");
-    assert_eq!(name(1, 7, &client), name(2, 7, &applied("[2001:db8::2]:2")));
-    assert_ne!(name(1, 7, &client), name(1, 7, &applied("[2001:db8:0:1::1]:1")));
-    assert_ne!(name(1, 7, &client), name(1, 8, &client));
-    assert_ne!(name(1, 7, &client), name(1, 7, &Applied { wall_millis: 1_800_086_400_000, ..client.clone() }));
-    assert_ne!(name(1, 7, &applied("192.0.2.1:1")), name(1, 7, &applied("192.0.2.2:1")));
+    assert_eq!(name(7, &client), name(7, &applied("[2001:db8::2]:2")));
+    assert_ne!(name(7, &client), name(7, &applied("[2001:db8:0:1::1]:1")));
+    assert_ne!(name(7, &client), name(8, &client));
+    assert_ne!(name(7, &client), name(7, &Applied { wall_millis: 1_800_086_400_000, ..client.clone() }));
+    assert_ne!(name(7, &applied("192.0.2.1:1")), name(7, &applied("192.0.2.2:1")));
 }
 
 #[test]
 fn only_the_recovery_form_restores_a_peer() {
     for address in ["192.0.2.1:6881", "[2001:db8::1]:65535"] {
         for form in [EventForm::Analytics, EventForm::Recovery] {
-            let encoder = encoder(form, 1, 7);
+            let encoder = encoder(form, 7);
             let event = encoder.event(&applied(address));
             let text = serde_json::to_vec(&event).unwrap();
             assert_eq!((Event::decode(&text).unwrap(), time_of(&text)), (event.clone(), Some(event.time)));
@@ -102,7 +100,7 @@ fn only_the_recovery_form_restores_a_peer() {
 
 #[test]
 fn decoding_names_the_problem() {
-    let text = serde_json::to_string(&encoder(EventForm::Recovery, 1, 7).event(&applied("192.0.2.1:6881"))).unwrap();
+    let text = serde_json::to_string(&encoder(EventForm::Recovery, 7).event(&applied("192.0.2.1:6881"))).unwrap();
     for (input, problem) in [
         (text.replace("\"version\":1", "\"version\":2"), "unknown event version 2"),
         (r#"{"version":3,"time":"noon"}"#.into(), "unknown event version 3"),
@@ -188,7 +186,7 @@ fn exporter_skips_probes_and_counts_what_it_drops() {
     let (dir, queue, mut settings) = (TempDir::new().unwrap(), Arc::new(Queue::default()), Settings::default());
     settings.events.dir = Some(dir.path().into());
     let mut exporter =
-        Exporter::open(&settings, queue.clone(), Arc::new(SystemClock::start()), 1, Box::new(|| [7; 16])).unwrap();
+        Exporter::open(&settings, queue.clone(), Arc::new(SystemClock::start()), Box::new(|| [7; 16])).unwrap();
     let client = applied("192.0.2.1:6881");
     let probe = |info_hash| Applied { announce: Announce { info_hash, ..client.announce }, ..client.clone() };
     let dropped = || queue.metrics.dropped().map(|(_, count)| count).collect::<Vec<_>>();

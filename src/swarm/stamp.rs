@@ -27,7 +27,7 @@ pub enum Role {
     Stopped,
 }
 
-/// The version of a record: the accepting node's hybrid logical time, and the peer's state.
+/// The version of a record: the hybrid logical time of its announce, and the peer's state.
 ///
 /// From the most significant bit: 44 bits of Unix milliseconds (until the year 2527), 14 bits of counter and 6 bits of
 /// state. Merging compares stamps numerically: the later time wins, and ties go to the greater state, whose top bit is
@@ -154,8 +154,18 @@ impl HlcTime {
     }
 
     /// Returns the smallest later reading.
-    pub(crate) fn next(self) -> Self {
+    pub fn next(self) -> Self {
         Self(self.0 + 1)
+    }
+
+    /// Returns the representation used in RPC, in which consecutive readings are consecutive numbers.
+    pub fn to_bits(self) -> u64 {
+        self.0
+    }
+
+    /// Decodes the output of [`HlcTime::to_bits`], saturating in the year 2527.
+    pub fn from_bits(bits: u64) -> Self {
+        Self(bits.min(u64::MAX >> STATE_BITS))
     }
 
     /// Subtracts milliseconds, saturating at the epoch.

@@ -61,6 +61,8 @@ pub struct AppliedAnnounce<F: AddressFamily> {
     pub change: Option<Record<F>>,
     /// The stamp of the peer's record. `None` if the announce was not stored.
     pub stamp: Option<Stamp>,
+    /// The time of the record that kept the announce from being stored, because it is no older.
+    pub superseded_by: Option<HlcTime>,
     /// The limit that kept a new peer from being stored.
     pub refused_by: Option<Limit>,
     role: Role,
@@ -164,7 +166,8 @@ impl<F: AddressFamily> Store<F> {
 
     /// Applies an announce of this family. `hash` is the keyed hash of its info hash, `time` a clock reading.
     ///
-    /// The announce changes nothing if the peer's record is newer than `time`.
+    /// The announce changes nothing unless `time` is later than the peer's record. Applying it again with the same time,
+    /// or merging its record from another store first, therefore has no further effect.
     pub fn announce(
         &mut self,
         hash: u64,
@@ -187,15 +190,16 @@ impl<F: AddressFamily> Store<F> {
         let alive =
             known.filter(|record| !record.expired(now, self.ttl) && record.stamp.announced_role() != Role::Stopped);
         let is_noop = role == Role::Stopped && alive.is_none() && !self.keeps_all_stops;
-        let is_superseded = known.is_some_and(|record| record.stamp.time() > time);
+        let newer = known.map(|record| record.stamp).filter(|stamp| stamp.time() >= time);
         let refused_by =
             if known.is_none() && !is_noop { self.check_new_peer(NewPeer { hash, at, key, role }, now) } else { None };
-        if is_noop || is_superseded || refused_by.is_some() {
-            let counts = at.map(|at| self.counts_at(at)).unwrap_or_default();
+        if is_noop || newer.is_some() || refused_by.is_some() {
+            let duplicate = newer.filter(|stamp| stamp.time() == time && stamp.announced_role() == role);
             return AppliedAnnounce {
-                counts,
+                counts: at.map(|at| self.counts_at(at)).unwrap_or_default(),
                 change: None,
-                stamp: None,
+                stamp: duplicate,
+                superseded_by: newer.filter(|_| duplicate.is_none()).map(Stamp::time),
                 refused_by,
                 role,
                 was_known: known.is_some(),
@@ -214,8 +218,6 @@ impl<F: AddressFamily> Store<F> {
         // Partial seeds send `paused` with every announce (BEP 21), so that is a renewal too.
         let renews = matches!(announce.event, Event::None | Event::Paused);
         let unchanged = alive.filter(|old| renews && old.role() == role && !old.renewal_due(now, time, self.ttl));
-        // Backdated announces may share a time, and replicas would then keep the greater state instead of the later.
-        let time = known.map_or(time, |known| time.max(known.stamp.time().next()));
         let stamp = unchanged.map_or_else(
             || Stamp::new(time, role, counted || completes).with_region_local(self.keeps_in_region),
             |old| old.stamp,
@@ -229,6 +231,7 @@ impl<F: AddressFamily> Store<F> {
             counts: self.counts_at(at),
             change: unchanged.is_none().then_some(record),
             stamp: Some(stamp),
+            superseded_by: None,
             refused_by: None,
             role,
             was_known: known.is_some(),

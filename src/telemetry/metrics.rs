@@ -285,6 +285,12 @@ pub const ROUTED: Metric = counter(
     "Announces forwarded within the region (region) or to another one (cross_region), forwarded again (retried), \
      without a reachable holder (no_holder), and handled for other nodes (served).",
 );
+pub const HEDGES: Metric = counter(
+    "tidings_hedges_total",
+    &["result"],
+    "Overdue announces and scrapes for which the next holder replied first (won) or did not (lost), or was not asked \
+     because the budget was spent (throttled).",
+);
 pub const RESIDENCY_VIOLATIONS: Metric = counter(
     "tidings_data_residency_violations_total",
     &[],

@@ -133,7 +133,7 @@ pub fn journal(input: &[u8]) {
 
 /// Record batches, scan cursors and sketches decode or are rejected, and the last two round-trip.
 pub fn replication(input: &[u8]) {
-    let _ = (record_codec::check(input), announces::announces(input));
+    let _ = (record_codec::check(input), announces::announces(input), announces::replies(input).count());
     if let Some(cursor) = ScanCursor::from_bytes(input) {
         assert_eq!(ScanCursor::from_bytes(&cursor.to_bytes()), Some(cursor));
     }

@@ -17,17 +17,13 @@ pub enum TrackerRequest {
         /// Concatenated 20-byte info hashes.
         info_hashes: ByteBuf,
     },
-    /// Selects IPv4 peers of a swarm without joining it. Yields [`TrackerReply::Swarm`] or [`TrackerReply::Peers`].
+    /// Selects IPv4 peers of a swarm without joining it. Yields [`TrackerReply::Swarm`].
     Ipv4Peers {
         info_hash: ByteArray<20>,
         /// The client is a seeder or a partial seed, and wants only leechers.
         uploader: bool,
         num_want: u16,
-        /// The sender understands [`TrackerReply::Swarm`].
-        #[serde(default)]
-        with_counts: bool,
         /// The client is on the internet, and must not get private addresses.
-        #[serde(default)]
         is_public: bool,
     },
     /// Lists the node's swarms, one page at a time. Yields [`TrackerReply::InfoHashes`].
@@ -45,9 +41,7 @@ pub enum TrackerReply {
     Announces(ByteBuf),
     /// Seeders, leechers, partial seeds and completed downloads of each info hash, in request order.
     Counts(Vec<[u32; 4]>),
-    /// Peers in compact form (BEP 23).
-    Peers(ByteBuf),
-    /// Peers in compact form, and the counts of their swarm as in [`TrackerReply::Counts`].
+    /// Peers in compact form (BEP 23), and the counts of their swarm as in [`TrackerReply::Counts`].
     Swarm { peers: ByteBuf, counts: [u32; 4] },
     /// A page of swarms.
     InfoHashes {

@@ -1,6 +1,7 @@
 //! The I/O-free core of a node: partition owners, the router and replication.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use arc_swap::ArcSwap;
 use ractor::{Actor, ActorRef, SpawnErr};
@@ -16,7 +17,7 @@ use tidings_tracker::partition::{
     OwnerContext, OwnerIndex, OwnerThread, Owners, Replication, Routes, SharedRoutes, Supervisor, SupervisorArguments,
     SupervisorMessage,
 };
-use tidings_tracker::router::{ClusterRouting, Router, RouterMetrics, StaleCache};
+use tidings_tracker::router::{ClusterRouting, HedgeBudget, Router, RouterMetrics, StaleCache};
 use tidings_tracker::webtorrent::WebTorrent;
 use tidings_tracker::workers::WorkerRegistry;
 
@@ -123,13 +124,16 @@ fn cluster_routing(
 ) -> Arc<ClusterRouting> {
     let ttl = settings.announce.peer_ttl;
     Arc::new(ClusterRouting {
-        incarnation: me.incarnation,
+        id: me.id.clone(),
         routes,
         request_timeout: settings.cluster.request_timeout,
+        hedges: HedgeBudget::default(),
+        next_time: AtomicU64::new(0),
         stale: StaleCache::new(MAX_STALE_SWARMS, ttl, common.bans.clone()),
         emergency: common.emergency.clone(),
         clock: common.clock.clone(),
         traces: common.outcomes.traces().clone(),
+        events: common.events.clone(),
         metrics: RouterMetrics::default(),
     })
 }

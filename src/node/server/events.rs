@@ -16,14 +16,13 @@ use super::error::StartError;
 pub(super) fn start(
     settings: &Settings,
     core: &Core,
-    incarnation: u64,
     udp: Arc<UdpContext>,
     workers: &Workers,
 ) -> Result<(), StartError> {
     let Some(queue) = core.common.events.clone() else { return Ok(()) };
     // The placement key cannot be rotated in a running cluster, so a revoked node would keep reversing pseudonyms.
     let key = Box::new(move || udp.connection_ids.load().derive_key("tidings: key for events"));
-    let exporter = Exporter::open(settings, queue, core.common.clock.clone(), incarnation, key)?;
+    let exporter = Exporter::open(settings, queue, core.common.clock.clone(), key)?;
     let ((keep_running, stopped), (running, mut exited)) = (mpsc::channel(), oneshot::channel::<()>());
     thread::Builder::new().name("events".into()).spawn(move || {
         let _running = running;

@@ -128,9 +128,9 @@ impl Node {
         if let Some(private) = &private {
             spawn_accounting(&accounting, &private.accounting);
         }
-        let exporter = core.workers.group();
         let incarnation = identity.as_ref().map_or_else(|| core.common.clock.now().wall_millis, |it| it.me.incarnation);
-        retry.attempt(async || events::start(&settings, &core, incarnation, frontends.udp.clone(), &exporter)).await?;
+        let exporter = core.workers.group();
+        retry.attempt(async || events::start(&settings, &core, frontends.udp.clone(), &exporter)).await?;
         tracing::debug!(event = "frontends_built", tls = files.tls.is_some(), "frontends built");
 
         let (mut threads, restarts) = (Threads::start(sockets, &core.workers)?, OwnerRestarts::default());

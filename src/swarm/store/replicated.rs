@@ -16,8 +16,9 @@
 
 use tidings_protocol::InfoHash;
 
-use super::Store;
+use super::{AppliedAnnounce, Store};
 use crate::record::{AddressFamily, Record, Second};
+use crate::stamp::{Role, Stamp};
 
 /// The outcome of merging a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +57,26 @@ impl<F: AddressFamily> Store<F> {
         if let Some(at) = self.find(hash, info_hash) {
             self.update_completed(hash, at, |held| held.max(completed));
         }
+    }
+
+    /// Counts the `completed` of a peer of which this copy had no record. For a replica that stands in for a slow
+    /// owner, which may not have sent that record yet.
+    ///
+    /// Call it right after [`Store::announce`]. It updates `outcome`.
+    pub fn trust_completion(&mut self, hash: u64, info_hash: InfoHash, outcome: &mut AppliedAnnounce<F>) {
+        let (Some(at), Some(old)) = (outcome.at, outcome.change) else { return };
+        if outcome.was_known || outcome.role != Role::Seeder || self.has_user_completed(Some(at), old.key) {
+            return;
+        }
+        let stamp = Stamp::new(old.stamp.time(), Role::Seeder, true).with_region_local(old.stamp.is_region_local());
+        let record = Record { stamp, ..old };
+        // The stored record differs from the replicated one if it is hidden.
+        let stored = self.swarms[at].peers.get(old.key, &self.hash);
+        self.put(hash, info_hash, Some(at), stored, record);
+        self.update_completed(hash, at, |completed| completed.saturating_add(1));
+        outcome.counts = self.counts_at(at);
+        outcome.change = Some(record);
+        outcome.stamp = Some(stamp);
     }
 
     fn merge_record(&mut self, info_hash: InfoHash, record: Record<F>, now: Second, delta: bool) -> Merged {

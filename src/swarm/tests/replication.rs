@@ -235,6 +235,42 @@ fn stop_wins_over_delayed_start() {
     }
 }
 
+/// Applies an announce of one peer with the time that a forwarding node has given it. Returns its delta.
+fn forwarded(node: &mut Tracker<V4>, event: Event, millis: u64, is_replica: bool) -> Option<Record<V4>> {
+    let info_hash = info_hash(0);
+    let announce = Announce { info_hash, peer: peer::<V4>(1), event, seeder: event != Event::Started, num_want: 0 };
+    let hash = keyed_hash().info_hash(&info_hash);
+    let mut outcome = node.store.announce(hash, &announce, key::<V4>(1), node.now(), HlcTime::from_millis(millis));
+    if is_replica && event == Event::Completed {
+        node.store.trust_completion(hash, info_hash, &mut outcome);
+    }
+    outcome.change
+}
+
+#[test]
+fn announces_that_reach_two_holders_count_once() {
+    // The owner stalls before it has replicated the start. Its replica serves the rest, and sends `delivered` deltas
+    // before the owner gets to the duplicates.
+    for delivered in 0..=2 {
+        let [mut owner, mut replica] = [(); 2].map(|()| Tracker::<V4>::new());
+        owner.store.keep_all_stops();
+        replica.store.keep_all_stops();
+        let mut from_owner = Vec::from_iter(forwarded(&mut owner, Event::Started, 1, false));
+        let hedged = [(Event::Completed, 2), (Event::Stopped, 3)];
+        let from_replica = hedged.map(|(event, millis)| forwarded(&mut replica, event, millis, true).unwrap());
+        for record in &from_replica[..delivered] {
+            owner.store.merge_delta(info_hash(0), *record, owner.now());
+        }
+        from_owner.extend(hedged.iter().filter_map(|(event, millis)| forwarded(&mut owner, *event, *millis, false)));
+        for (node, deltas) in [(&mut owner, &from_replica[..]), (&mut replica, &from_owner)] {
+            for record in deltas {
+                node.store.merge_delta(info_hash(0), *record, node.now());
+            }
+            assert_eq!(node.counts(0), Counts { completed: 1, ..Counts::default() }, "{delivered} delivered");
+        }
+    }
+}
+
 #[test]
 fn repeated_stop_keeps_counted_flag() {
     let mut node = Tracker::<V4>::new();

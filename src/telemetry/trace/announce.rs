@@ -122,8 +122,8 @@ impl BatchTimes {
 /// The trace of one request: a root span and its sequential child spans.
 #[derive(Debug)]
 pub struct RequestTrace {
-    /// The RPC in flight.
-    call: Option<OpenSpan>,
+    /// The RPCs in flight: more than one if the request is hedged.
+    calls: Vec<OpenSpan>,
     /// Declared before `root` so that children are dropped, and thus exported, before their parent.
     steps: Steps,
     root: OpenSpan,
@@ -172,7 +172,7 @@ impl RequestTrace {
     }
 
     pub(super) fn of(root: OpenSpan) -> Self {
-        Self { call: None, steps: Steps::children_of(&root), root }
+        Self { calls: Vec::new(), steps: Steps::children_of(&root), root }
     }
 
     pub fn context(&self) -> TraceContext {
@@ -212,14 +212,7 @@ impl RequestTrace {
 
     /// Adds a finished child span. The next step starts at its end.
     pub fn waited(&mut self, wait: Wait) {
-        let is_call = wait.name == span::CALL_ANNOUNCES;
-        let kind = if is_call { SpanKind::Client } else { SpanKind::Internal };
-        let mut child = self.root.child(wait.name, kind, wait.during.start);
-        if is_call {
-            child.set(key::RPC_SYSTEM, RPC_SYSTEM_VALUE);
-            child.set(key::RPC_METHOD, wait.name);
-            child.set(key::RPC_STATUS, wait.error.map_or("OK", ErrorType::label));
-        }
+        let mut child = self.root.child(wait.name, SpanKind::Internal, wait.during.start);
         if let Some(node) = wait.node {
             child.set(key::SERVER, node);
         }
@@ -249,25 +242,53 @@ impl RequestTrace {
 
     /// Starts an RPC client span and returns the context to propagate.
     pub fn begin_call(&mut self, method: &'static str, node: String) -> TraceContext {
-        let mut call = self.root.child(method, SpanKind::Client, self.steps.now());
+        self.begin_call_at(method, node, self.steps.now())
+    }
+
+    /// Like [`begin_call`](Self::begin_call), for an RPC that was sent at uptime `start`.
+    pub fn begin_call_at(&mut self, method: &'static str, node: String, start: Duration) -> TraceContext {
+        let mut call = self.root.child(method, SpanKind::Client, start);
         call.set(key::RPC_SYSTEM, RPC_SYSTEM_VALUE);
         call.set(key::RPC_METHOD, method);
         call.set(key::SERVER, node);
-        let context = call.context();
-        self.call = Some(call);
-        context
+        self.calls.push_mut(call).context()
     }
 
-    /// Ends the current RPC client span, if any.
+    /// Ends the latest RPC client span, if any.
     pub fn end_call(&mut self, error: Option<ErrorType>) {
-        if let Some(mut call) = self.call.take() {
-            call.set(key::RPC_STATUS, error.map_or("OK", ErrorType::label));
-            if let Some(error) = error {
-                call.fail(error);
+        if let Some(call) = self.calls.pop() {
+            self.end(call, error);
+        }
+    }
+
+    /// Ends one of several concurrent RPC client spans as failed.
+    pub fn fail_call(&mut self, call: TraceContext, error: ErrorType) {
+        if let Some(at) = self.calls.iter().position(|open| open.context() == call) {
+            let call = self.calls.remove(at);
+            self.end(call, Some(error));
+        }
+    }
+
+    /// Ends all RPC client spans, because `winner` has replied. If there are several, they record which one it was.
+    pub fn win_call(&mut self, winner: TraceContext) {
+        let is_hedged = self.calls.len() > 1;
+        let now = self.steps.restart();
+        for mut call in self.calls.drain(..) {
+            let has_won = call.context() == winner;
+            call.set(key::RPC_STATUS, if has_won { "OK" } else { "cancelled" });
+            if is_hedged {
+                call.set(key::HEDGE, if has_won { "won" } else { "lost" });
             }
-            let now = self.steps.restart();
             call.end_at(now);
         }
+    }
+
+    fn end(&mut self, mut call: OpenSpan, error: Option<ErrorType>) {
+        call.set(key::RPC_STATUS, error.map_or("OK", ErrorType::label));
+        if let Some(error) = error {
+            call.fail(error);
+        }
+        call.end_at(self.steps.restart());
     }
 
     /// Marks the request as failed without ending the trace.

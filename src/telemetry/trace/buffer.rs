@@ -92,7 +92,8 @@ impl TraceBuffer {
     /// Adds a span to its trace.
     pub(super) fn add(&mut self, span: SpanData) {
         let id = span.span_context.trace_id();
-        let is_slow = is_request(&span) && duration(&span) >= self.slow;
+        let is_hedged = text(&span, key::HEDGE).is_some();
+        let is_slow = is_hedged || is_request(&span) && duration(&span) >= self.slow;
         let reason = reason(&span, is_slow);
         let known = self.pools.iter_mut().find_map(|pool| pool.take(id));
         let mut entry =

@@ -13,6 +13,8 @@ pub enum ErrorType {
     NoHolder,
     /// The remote node's response had no reply for this announce.
     MissingReply,
+    /// The holder has a record of the peer with a later time, because clocks differ.
+    Superseded,
     /// The remote node sent the wrong reply type.
     UnexpectedReply,
     /// Changes were dropped because the queue for the other node was full.
@@ -35,6 +37,7 @@ impl ErrorType {
             Self::NotHeld => "not_held",
             Self::NoHolder => "no_holder",
             Self::MissingReply => "missing_reply",
+            Self::Superseded => "superseded",
             Self::UnexpectedReply => "unexpected_reply",
             Self::QueueFull => "queue_full",
             Self::MergeFailed => "merge_failed",

@@ -119,6 +119,8 @@ pub mod key {
     pub const PARTITION: &str = "tidings.partition";
     /// Source of the reply: `local`, `remote` or `cache`.
     pub const SOURCE: &str = "tidings.source";
+    /// On the attempts of a hedged announce: `won` for the one whose reply the client got, otherwise `lost`.
+    pub const HEDGE: &str = "tidings.hedge";
     /// Whether the reply came from the stale cache.
     pub(crate) const STALE: &str = "tidings.stale";
     /// The outcome of a request, as in `tidings_requests_total`.

@@ -139,6 +139,21 @@ fn forwarded_announce_is_one_trace() {
 }
 
 #[test]
+fn hedged_announce_shows_which_attempt_won() {
+    let (traces, queue) = traces(1.0);
+    let mut trace = announce(&traces, true, None).unwrap();
+    trace.begin_call(span::CALL_ANNOUNCES, "eu-2".into());
+    let hedge = trace.begin_call(span::CALL_ANNOUNCES, "eu-3".into());
+    trace.win_call(hedge);
+    trace.finish();
+    let spans = exported(&queue);
+    let calls = spans.iter().filter(|span| span.name == span::CALL_ANNOUNCES);
+    let calls: Vec<_> = calls.map(|call| [key::SERVER, key::HEDGE].map(|key| attribute(call, key).unwrap())).collect();
+    assert_eq!(calls, [["eu-2", "lost"], ["eu-3", "won"]]);
+    assert!(spans.iter().all(|span| span.status == Status::Unset));
+}
+
+#[test]
 fn dropped_request_leaves_no_orphan_spans() {
     let (traces, queue) = traces(1.0);
     let mut trace = announce(&traces, true, None).unwrap();
@@ -175,8 +190,8 @@ fn tail_sampling_is_rate_limited() {
     let start = |tail| traces.start_tail(tail, Action::Announce, millis(1), millis(10), Some(&Caller::udp(CLIENT)));
     let mut trace = start(Tail::Failed).unwrap();
     trace.admitted(BatchTimes::at(millis(1)));
-    let error = Some(ErrorType::Other("timeout"));
-    trace.waited(Wait { name: span::CALL_ANNOUNCES, during: millis(1)..millis(2), node: Some("eu-2".into()), error });
+    let call = trace.begin_call_at(span::CALL_ANNOUNCES, "eu-2".into(), millis(1));
+    trace.fail_call(call, ErrorType::Other("timeout"));
     trace.conclude(Reason::Served);
     trace.finish();
     let spans = exported(&queue);

@@ -17,8 +17,8 @@ pub(crate) use layouts::{map_stores, with_layout};
 pub use manager::{Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedStatus};
 pub(crate) use owner::{
     ANSWERS_PER_ANNOUNCE, AnnounceBatch, AnnounceReplyTo, AnnounceRequest, Answering, Command, HostHash, Overloaded,
-    OwnerMessage, PartialReplies, PeerKey, Recipient, Registration, RemoteBatch, ReplyData, ReplyWriter, RoutedReply,
-    SocketId, Verdict, WebRtcRequest,
+    OwnerMessage, PartialReplies, PeerKey, Recipient, Registration, ReplyData, ReplyWriter, RoutedReply, SocketId,
+    Verdict, WebRtcRequest,
 };
 pub use owner::{
     OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, Supervisor, SupervisorArguments,

@@ -40,12 +40,7 @@ impl Budget {
         base + allowance
     }
 
-    /// Returns the uptime by which the request would have been served if all links were short.
-    pub(super) fn due(&self) -> Duration {
-        self.deadline
-    }
-
-    /// Returns how far the attempts so far may have run past [`Self::due`].
+    /// Returns how much longer the attempts so far may have taken than on short links.
     pub(super) fn extension(&self) -> Duration {
         self.allowance * MAX_TIMEOUTS
     }
@@ -74,7 +69,7 @@ mod tests {
             let base = budget.remaining(now)?;
             let timeout = budget.attempt(base, Duration::from_millis(allowance));
             now += timeout;
-            assert!(now <= budget.due() + budget.extension());
+            assert!(now <= budget.deadline + budget.extension());
             Some(timeout.as_millis())
         };
         allowances.into_iter().map_while(attempt).collect()

@@ -13,7 +13,7 @@ use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{BatchTimes, Caller};
 use tokio::sync::oneshot;
 
-use super::budget::{Budget, MAX_TIMEOUTS, max_extension};
+use super::budget::{MAX_TIMEOUTS, max_extension};
 use super::forward::Forwarding;
 use super::{OWNER_TIMEOUT, Router, Unavailable, receive};
 use crate::net::outbox::Outbox;
@@ -84,14 +84,14 @@ impl RoutedBatch {
         }
         let Some(routes) = &snapshot.routes else { return };
         for (node, list) in routes.table.indexes().zip(&mut self.by_node).filter(|(_, list)| !list.is_empty()) {
-            if let Some(forwarding) = Forwarding::new(router, take(list), Some(outbox.clone()), times) {
-                forwarding.send(routes, node);
+            if let Some(forwarding) = Forwarding::new(router, Some(outbox.clone()), times) {
+                forwarding.send(take(list), routes, node);
             }
         }
         if !self.no_holder.is_empty() {
             let requests = std::mem::take(&mut self.no_holder);
-            if let Some(forwarding) = Forwarding::new(router, requests, Some(outbox.clone()), times) {
-                forwarding.answer_stale();
+            if let Some(forwarding) = Forwarding::new(router, Some(outbox.clone()), times) {
+                forwarding.answer_stale(requests, &forwarding.budget());
             }
         }
     }
@@ -148,7 +148,7 @@ impl Router {
             self.dispatch_one(
                 &snapshot,
                 destination,
-                AnnounceRequest { announce, hash, source, reply_to, trace, user },
+                AnnounceRequest { announce, hash, source, time: None, reply_to, trace, user },
                 times,
             )
         };
@@ -179,31 +179,30 @@ impl Router {
         let partition = self.owners.partition(request.hash);
         // A standalone node has only local destinations.
         let (Some(cluster), Some(routes), Some(forwarding)) =
-            (&self.cluster, &snapshot.routes, Forwarding::new(self, vec![request], None, times))
+            (&self.cluster, &snapshot.routes, Forwarding::new(self, None, times))
         else {
             return Duration::ZERO;
         };
         match destination {
-            Destination::Node(node) => forwarding.send(routes, node),
-            _ => forwarding.answer_stale(),
+            Destination::Node(node) => forwarding.send(vec![request], routes, node),
+            _ => forwarding.answer_stale(vec![request], &forwarding.budget()),
         }
         // The last attempt may fall back to a local owner.
         cluster.request_timeout * MAX_TIMEOUTS + max_extension(routes, partition) + OWNER_TIMEOUT
     }
 
     /// Sends announces that could not be forwarded to local owners.
-    pub(super) fn send_to_owners(&self, requests: Vec<AnnounceRequest>, times: BatchTimes, budget: &Budget) {
-        let (due, until) = (budget.due(), times.received + self.max_age() + budget.extension());
+    pub(super) fn send_to_owners(&self, requests: Vec<AnnounceRequest>, times: BatchTimes, until: Duration) {
         for (owner, requests) in self.owners.group_by_owner(requests, |request| request.hash) {
             let outcomes = self.outcomes.clone();
-            self.send_batch(Some(&owner), AnnounceBatch { requests, times, due, until, remote: None, outcomes });
+            self.send_batch(Some(&owner), AnnounceBatch { requests, times, until, forwarded: None, outcomes });
         }
     }
 
     fn send_to_owner(&self, owner: Option<&OwnerHandle>, requests: Vec<AnnounceRequest>, times: BatchTimes) {
         let until = times.received + self.max_age();
         let outcomes = self.outcomes.clone();
-        self.send_batch(owner, AnnounceBatch { requests, times, due: Duration::MAX, until, remote: None, outcomes });
+        self.send_batch(owner, AnnounceBatch { requests, times, until, forwarded: None, outcomes });
     }
 
     fn send_batch(&self, owner: Option<&OwnerHandle>, batch: AnnounceBatch) {

@@ -1,13 +1,14 @@
 //! Routes requests to a holder of their partition: a local owner or a remote node.
 //!
-//! On timeout, a request fails over to the next holder, first within the region and then in other regions. As a last
-//! resort, this node replies from stale local data.
+//! A request that is overdue or has failed goes to the next holder, first within the region and then in other regions. As
+//! a last resort, this node replies from stale local data.
 
+mod attempt;
 mod budget;
 mod dispatch;
 mod forward;
 mod full_scrape;
-mod lateness;
+mod hedge;
 mod replay;
 mod sample;
 mod scrape;
@@ -24,18 +25,20 @@ use std::time::Duration;
 pub(crate) use dispatch::{RoutedBatch, RoutingSnapshot};
 pub(crate) use full_scrape::MAX_FULL_SCRAPES;
 pub use full_scrape::{FullScrapeBatch, FullScrapeError, FullScrapes};
+pub use hedge::HedgeBudget;
 pub(crate) use sample::Sample;
 pub use service::{ReplicationService, TrackerService};
 pub use stale::StaleCache;
-use tidings_cluster::NodeIndex;
-use tidings_cluster::rpc::announces::Sent;
+use tidings_cluster::{NodeId, NodeIndex};
 use tidings_common::clock::Clock;
 use tidings_protocol::{InfoHash, LocalNetworks};
-use tidings_telemetry::trace::Traces;
+use tidings_swarm::HlcTime;
+use tidings_telemetry::trace::{BatchTimes, Traces};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self};
 use tokio::time::timeout;
 
+use self::budget::Budget;
 use crate::access::{Emergency, Refusal};
 use crate::net::yield_once;
 use crate::outcomes::Outcomes;
@@ -64,11 +67,14 @@ impl From<Unavailable> for Refusal {
 
 /// Routing state of a clustered node.
 pub struct ClusterRouting {
-    /// The incarnation of this node.
-    pub incarnation: u64,
+    /// The name of this node.
+    pub id: NodeId,
     pub routes: SharedRoutes,
     /// Timeout for one request to a remote node, before the allowance for its link.
     pub request_timeout: Duration,
+    pub hedges: HedgeBudget,
+    /// The least time for the next announce that is forwarded, as in [`HlcTime::to_bits`].
+    pub next_time: AtomicU64,
     /// Recent replies from remote nodes, served when no holder is reachable.
     pub stale: StaleCache,
     /// Source of the current announce interval.
@@ -76,6 +82,8 @@ pub struct ClusterRouting {
     pub clock: Arc<dyn Clock>,
     /// Tracer for announces forwarded to or from this node.
     pub traces: Traces,
+    /// Receives the announces that this node has forwarded; `None` unless the event stream is enabled.
+    pub events: Option<Arc<tidings_events::Queue>>,
     pub metrics: RouterMetrics,
 }
 
@@ -88,6 +96,12 @@ pub struct RouterMetrics {
     pub forwarded_cross_region: AtomicU64,
     /// Announces retried on another node.
     pub retried: AtomicU64,
+    /// Hedged requests that the next holder has answered first.
+    pub hedges_won: AtomicU64,
+    /// Hedged requests that the first holder has answered after all.
+    pub hedges_lost: AtomicU64,
+    /// Overdue requests that were not hedged, because the budget was spent.
+    pub hedges_throttled: AtomicU64,
     /// Announces answered from stale local data because no holder replied.
     pub last_resort: AtomicU64,
     /// Announces served on behalf of other nodes.
@@ -190,6 +204,11 @@ impl Router {
         self.cluster.as_ref().map_or(MAX_AGE, |cluster| MAX_AGE.max(cluster.request_timeout * MAX_AGE_FACTOR))
     }
 
+    /// Returns the uptime by which a local owner must have applied announces that were forwarded first.
+    fn deadline(&self, times: BatchTimes, budget: &Budget) -> Duration {
+        times.received + self.max_age() + budget.extension()
+    }
+
     fn send(&self, owner: &OwnerHandle, message: OwnerMessage) -> Result<(), Unavailable> {
         let weight = message.weight() as u64;
         owner.send(message).map_err(|Overloaded| {
@@ -200,11 +219,15 @@ impl Router {
 }
 
 impl ClusterRouting {
-    /// Returns the timestamps from which the receiver detects late requests. Both arguments are uptimes.
-    fn sent(&self, received: Duration, now: Duration) -> Sent {
-        let millis = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-        let age_millis = u16::try_from(now.as_millis().saturating_sub(received.as_millis())).unwrap_or(u16::MAX);
-        Sent { incarnation: self.incarnation, millis, age_millis }
+    /// Returns increasing times for announces that were received at the given uptime.
+    fn issue_times(&self, count: usize, received: Duration) -> impl Iterator<Item = HlcTime> + use<> {
+        let now = self.clock.now();
+        // This node may have been paused since.
+        let waited = now.uptime.saturating_sub(received).as_millis() as u64;
+        let earliest = HlcTime::from_millis(now.wall_millis.saturating_sub(waited)).to_bits();
+        self.next_time.fetch_max(earliest, Relaxed);
+        let first = self.next_time.fetch_add(count as u64, Relaxed);
+        (first..first + count as u64).map(HlcTime::from_bits)
     }
 
     fn count_forwarded(&self, routes: &Routes, node: NodeIndex, announces: usize, is_retry: bool) {

@@ -1,12 +1,14 @@
 //! Reads peers of a swarm without joining it.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use tidings_cluster::link::Class;
 use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
-use tidings_protocol::{Announce, Audience, Counts, Family, InfoHash};
+use tidings_protocol::{Announce, Audience, Counts, Event, Family, InfoHash, Source};
 use tidings_swarm::{Role, Second};
 
+use super::hedge::Hedge;
 use super::{Router, Unavailable};
 use crate::partition::{Partitions, Route};
 
@@ -22,33 +24,39 @@ pub(crate) struct Sample {
 impl Router {
     /// Returns up to `num_want` IPv4 peers for a client that announces over IPv6.
     ///
-    /// They only supplement the reply, so the result is empty if the first holder fails.
+    /// They only supplement the reply, so the result is empty if two holders fail.
     pub(crate) async fn ipv4_peers(&self, announce: &Announce, client: IpAddr) -> Sample {
         let audience = self.local_networks.audience(client);
+        let Some(cluster) = &self.cluster else {
+            return self.ask_for_peers(Route::Here(Source::Owner), announce, audience).await.unwrap_or_default();
+        };
+        let routes = cluster.routes.load_full();
+        let partition = self.owners.partition(self.owners.hash(&announce.info_hash));
+        let route = routes.next(partition, &[]);
+        let first = self.ask_for_peers(route, announce, audience);
+        let Route::Node(_, link, _) = route else { return first.await.unwrap_or_default() };
+
+        let next = routes.next(partition, std::slice::from_ref(&link.target().id));
+        let delay = if matches!(next, Route::NoHolder) { Duration::MAX } else { link.hedge_delay() };
+        let first = async { first.await.map(Some) };
+        let next = self.ask_for_peers(next, announce, audience);
+        cluster.hedged(Hedge { delay, swarms: 1 }, first, next, Option::is_some).await.unwrap_or_default()
+    }
+
+    /// Asks a remote holder, or else this node's store.
+    async fn ask_for_peers(&self, route: Route<'_>, announce: &Announce, audience: Audience) -> Option<Sample> {
         let Announce { info_hash, num_want, .. } = *announce;
-        let uploader = announce.seeder || announce.event == tidings_protocol::Event::Paused;
-        let remote = self.cluster.as_ref().and_then(|cluster| {
-            match cluster.routes.load().next(self.owners.partition(self.owners.hash(&info_hash)), &[]) {
-                Route::Node(_, link, _) => Some((link.clone(), link.timeout(cluster.request_timeout))),
-                Route::Here(_) | Route::NoHolder => None,
-            }
-        });
-        let Some((link, timeout)) = remote else {
-            return self.local_ipv4_peers(info_hash, uploader, audience, num_want).await.unwrap_or_default();
+        let uploader = announce.seeder || announce.event == Event::Paused;
+        let (Route::Node(_, link, _), Some(cluster)) = (route, &self.cluster) else {
+            return self.local_ipv4_peers(info_hash, uploader, audience, num_want).await.ok();
         };
         let is_public = audience == Audience::Internet;
-        let request = TrackerRequest::Ipv4Peers {
-            info_hash: info_hash.0.into(),
-            uploader,
-            num_want,
-            with_counts: true,
-            is_public,
-        };
-        match link.call(Class::Request, &request, timeout).await {
-            Ok(TrackerReply::Swarm { peers, counts }) => Sample { peers: peers.into_vec(), counts: counts.into() },
-            // From an earlier version, during a rolling upgrade.
-            Ok(TrackerReply::Peers(peers)) => Sample { peers: peers.into_vec(), counts: Counts::default() },
-            _ => Sample::default(),
+        let request = TrackerRequest::Ipv4Peers { info_hash: info_hash.0.into(), uploader, num_want, is_public };
+        match link.call(Class::Request, &request, link.timeout(cluster.request_timeout)).await {
+            Ok(TrackerReply::Swarm { peers, counts }) => {
+                Some(Sample { peers: peers.into_vec(), counts: counts.into() })
+            }
+            _ => None,
         }
     }
 

@@ -1,10 +1,10 @@
 //! Scrapes, fanned out to local owners and remote nodes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join, join_all};
 use tidings_cluster::link::{Class, Link};
 use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
 use tidings_cluster::{NodeId, NodeIndex};
@@ -14,11 +14,98 @@ use tidings_swarm::SwarmKey;
 use tokio::sync::oneshot;
 
 use super::budget::{Budget, allowance};
+use super::hedge::Hedge;
 use super::{ClusterRouting, OWNER_TIMEOUT, Router, Unavailable, receive};
-use crate::partition::{OwnerMessage, Route};
+use crate::partition::{OwnerMessage, Route, Routes};
 
 /// A requested swarm and its index in the scrape.
 type ScrapeItem = (usize, SwarmKey);
+
+/// What the holders have said about some swarms.
+#[derive(Default)]
+struct Scraped {
+    /// By index in the scrape.
+    counts: Vec<(usize, Counts)>,
+    /// The swarms that are left to this node.
+    missing: Vec<ScrapeItem>,
+}
+
+impl Scraped {
+    fn found(swarms: &[ScrapeItem], counts: Vec<Counts>) -> Self {
+        Self { counts: swarms.iter().map(|(at, _)| *at).zip(counts).collect(), missing: Vec::new() }
+    }
+
+    fn append(&mut self, mut more: Self) {
+        self.counts.append(&mut more.counts);
+        self.missing.append(&mut more.missing);
+    }
+}
+
+/// The state of a scrape after some holders have been asked.
+struct Scrape<'a> {
+    router: &'a Router,
+    cluster: &'a ClusterRouting,
+    family: Family,
+    /// Stored by ID, because a later attempt may use a newer routing table.
+    tried: Vec<NodeId>,
+    budget: Budget,
+}
+
+impl<'a> Scrape<'a> {
+    /// Asks the next holder of each swarm.
+    fn run(self, swarms: Vec<ScrapeItem>) -> BoxFuture<'a, Scraped> {
+        async move {
+            let routes = self.cluster.routes.load_full();
+            let mut scraped = Scraped::default();
+            let mut here = Vec::new();
+            let mut by_node: BTreeMap<NodeIndex, Vec<ScrapeItem>> = BTreeMap::new();
+            for swarm in swarms {
+                match routes.next(self.router.owners.partition(swarm.1.hash), &self.tried) {
+                    Route::Node(node, ..) => by_node.entry(node).or_default().push(swarm),
+                    Route::Here(_) if !self.tried.is_empty() => here.push(swarm),
+                    // Where this node is the first holder, its failure is that of the scrape.
+                    Route::Here(_) | Route::NoHolder => scraped.missing.push(swarm),
+                }
+            }
+            let remote = join_all(by_node.into_iter().map(|(node, swarms)| self.ask_node(&routes, node, swarms)));
+            let (remote, local) = join(remote, self.ask_here(here)).await;
+            for more in remote.into_iter().chain([local]) {
+                scraped.append(more);
+            }
+            scraped
+        }
+        .boxed()
+    }
+
+    async fn ask_here(&self, swarms: Vec<ScrapeItem>) -> Scraped {
+        let keys: Vec<SwarmKey> = swarms.iter().map(|(_, key)| *key).collect();
+        match self.router.scrape_local(self.family, &keys).await {
+            Ok(counts) => Scraped::found(&swarms, counts),
+            Err(Unavailable) => Scraped { missing: swarms, ..Scraped::default() },
+        }
+    }
+
+    /// Asks a remote node, and the next holders too if it is overdue or fails.
+    async fn ask_node(&self, routes: &Routes, node: NodeIndex, swarms: Vec<ScrapeItem>) -> Scraped {
+        let (Some(base), Some(remote)) = (self.budget.remaining(self.cluster.clock.uptime()), routes.remote(node))
+        else {
+            return Scraped { missing: swarms, ..Scraped::default() };
+        };
+        let link = &remote.link;
+        let mut next = Self { tried: self.tried.clone(), ..*self };
+        next.tried.push(link.target().id.clone());
+        let timeout = next.budget.attempt(base, allowance(link));
+
+        let has_next = |(_, key): &ScrapeItem| {
+            !matches!(routes.next(self.router.owners.partition(key.hash), &next.tried), Route::NoHolder)
+        };
+        let delay = if swarms.iter().all(has_next) { link.hedge_delay() } else { Duration::MAX };
+        let hedge = Hedge { delay, swarms: swarms.len() };
+        let first = scrape_node(link, self.family, &swarms, timeout);
+        let next = async { next.run(swarms.clone()).await };
+        self.cluster.hedged(hedge, first, next, |scraped| scraped.missing.is_empty()).await
+    }
+}
 
 impl Router {
     /// Returns the counts of the given swarms in request order. `info_hashes` may contain duplicates.
@@ -33,8 +120,12 @@ impl Router {
         let keys = info_hashes.iter().map(|info_hash| self.owners.key(*info_hash));
         let mut pending: Vec<ScrapeItem> = keys.enumerate().collect();
         if let Some(cluster) = &self.cluster {
-            pending = self.scrape_remote(cluster, family, pending, &mut counts).await;
-            pending = self.scrape_stale(cluster, family, pending, &mut counts);
+            let budget = Budget::new(cluster.request_timeout, cluster.clock.uptime());
+            let scraped = Scrape { router: self, cluster, family, tried: Vec::new(), budget }.run(pending).await;
+            for (at, swarm) in scraped.counts {
+                counts[at] = swarm;
+            }
+            pending = self.scrape_stale(cluster, family, scraped.missing, &mut counts);
         }
         let keys: Vec<SwarmKey> = pending.iter().map(|(_, key)| *key).collect();
         let local = self.scrape_local(family, &keys).await?;
@@ -76,71 +167,26 @@ impl Router {
         info_hashes: &[InfoHash],
         counts: &mut [Counts],
     ) {
+        let routes = cluster.routes.load_full();
+        if !routes.table.nodes().iter().any(|node| node.replicate == Replicate::Counts) {
+            return;
+        }
         let mut by_node: BTreeMap<NodeIndex, Vec<ScrapeItem>> = BTreeMap::new();
+        for (at, key) in info_hashes.iter().map(|info_hash| self.owners.key(*info_hash)).enumerate() {
+            for node in routes.count_only_holders(self.owners.partition(key.hash)) {
+                by_node.entry(node).or_default().push((at, key));
+            }
+        }
         let mut calls = Vec::new();
-        {
-            let routes = cluster.routes.load();
-            if !routes.table.nodes().iter().any(|node| node.replicate == Replicate::Counts) {
-                return;
-            }
-            for (at, key) in info_hashes.iter().map(|info_hash| self.owners.key(*info_hash)).enumerate() {
-                for node in routes.count_only_holders(self.owners.partition(key.hash)) {
-                    by_node.entry(node).or_default().push((at, key));
-                }
-            }
-            for (node, swarms) in by_node {
-                let Some(link) = routes.remote(node).map(|remote| &remote.link) else { continue };
-                calls.push(scrape_node(link.clone(), family, swarms, link.timeout(cluster.request_timeout)));
+        for (node, swarms) in &by_node {
+            if let Some(remote) = routes.remote(*node) {
+                calls.push(scrape_node(&remote.link, family, swarms, remote.link.timeout(cluster.request_timeout)));
             }
         }
         let own = counts.to_vec();
-        for (_, swarms, received) in join_all(calls).await {
-            for ((at, _), theirs) in swarms.iter().zip(received.unwrap_or_default()) {
-                counts[*at].add_excess(&theirs, &own[*at]);
-            }
+        for (at, theirs) in join_all(calls).await.into_iter().flatten().flat_map(|scraped| scraped.counts) {
+            counts[at].add_excess(&theirs, &own[at]);
         }
-    }
-
-    /// Fills in the counts of swarms held by remote nodes. Returns the swarms to scrape locally.
-    async fn scrape_remote(
-        &self,
-        cluster: &ClusterRouting,
-        family: Family,
-        mut pending: Vec<ScrapeItem>,
-        counts: &mut [Counts],
-    ) -> Vec<ScrapeItem> {
-        let (mut here, mut tried) = (Vec::new(), Vec::new());
-        let mut budget = Budget::new(cluster.request_timeout, cluster.clock.uptime());
-        while let Some(base) = budget.remaining(cluster.clock.uptime()).filter(|_| !pending.is_empty()) {
-            let mut by_node: BTreeMap<NodeIndex, Vec<ScrapeItem>> = BTreeMap::new();
-            let mut calls = Vec::new();
-            {
-                let routes = cluster.routes.load();
-                for swarm in pending.drain(..) {
-                    match routes.next(self.owners.partition(swarm.1.hash), &tried) {
-                        Route::Node(node, ..) => by_node.entry(node).or_default().push(swarm),
-                        Route::Here(_) | Route::NoHolder => here.push(swarm),
-                    }
-                }
-                for (node, swarms) in by_node {
-                    let Some(link) = routes.remote(node).map(|remote| &remote.link) else { continue };
-                    calls.push(scrape_node(link.clone(), family, swarms, budget.attempt(base, allowance(link))));
-                }
-            }
-            for (node, swarms, received) in join_all(calls).await {
-                match received {
-                    Some(received) => {
-                        swarms.iter().zip(received).for_each(|((at, _), swarm)| counts[*at] = swarm);
-                    }
-                    None => {
-                        tried.push(node);
-                        pending.extend(swarms);
-                    }
-                }
-            }
-        }
-        here.append(&mut pending);
-        here
     }
 
     /// Returns the local counts of the given swarms.
@@ -166,18 +212,14 @@ impl Router {
     }
 }
 
-/// Scrapes a remote node. Returns no counts if the request fails.
-async fn scrape_node(
-    link: Arc<Link>,
-    family: Family,
-    swarms: Vec<ScrapeItem>,
-    timeout: Duration,
-) -> (NodeId, Vec<ScrapeItem>, Option<Vec<Counts>>) {
+/// Scrapes a remote node. Returns `None` if the request fails.
+async fn scrape_node(link: &Link, family: Family, swarms: &[ScrapeItem], timeout: Duration) -> Option<Scraped> {
     let info_hashes: Vec<u8> = swarms.iter().flat_map(|(_, key)| key.info_hash.0).collect();
     let request = TrackerRequest::Scrape { v6: family == Family::V6, info_hashes: info_hashes.into() };
-    let received = match link.call(Class::Request, &request, timeout).await {
-        Ok(TrackerReply::Counts(received)) if received.len() == swarms.len() => Some(received),
+    match link.call(Class::Request, &request, timeout).await {
+        Ok(TrackerReply::Counts(counts)) if counts.len() == swarms.len() => {
+            Some(Scraped::found(swarms, counts.into_iter().map(Counts::from).collect()))
+        }
         _ => None,
-    };
-    (link.target().id.clone(), swarms, received.map(|received| received.into_iter().map(Counts::from).collect()))
+    }
 }

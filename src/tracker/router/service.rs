@@ -6,33 +6,34 @@ use std::time::Duration;
 use ractor::ActorRef;
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{ReplyTo, Service};
-use tidings_cluster::rpc::{
-    RejectReason, ReplicationReply, ReplicationRequest, TrackerReply, TrackerRequest, announces,
-};
+use tidings_cluster::rpc::announces::{self, Forwarded};
+use tidings_cluster::rpc::{RejectReason, ReplicationReply, ReplicationRequest, TrackerReply, TrackerRequest};
 use tidings_config::Replicate;
+use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Audience, Family, InfoHash, Source};
-use tidings_swarm::Partition;
+use tidings_swarm::{HlcTime, MAX_SKEW, Partition};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::{self, span};
 use tidings_telemetry::trace::{BatchTimes, ErrorType, RequestTrace, SpanExt, TraceContext};
 use tracing::{Instrument, Span, field};
 
-use super::lateness::Lateness;
 use super::{ClusterRouting, Router, Unavailable};
 use crate::outcomes::TraceSlot;
 use crate::partition::anti_entropy::source;
 use crate::partition::merge::MergeCounts;
 use crate::partition::{
-    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, ManagerMessage, OwnerMessage, PartialReplies, RemoteBatch, serving,
+    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, ManagerMessage, OwnerMessage, PartialReplies, serving,
 };
 
 /// Maximum number of info hashes in a forwarded scrape.
 const MAX_SCRAPE_HASHES: usize = 10_000;
+/// Older announces are not applied, as after a long pause of this node: their peers would get a new lease of life. The
+/// age includes the difference between the clocks.
+const MAX_FORWARDED_AGE: Duration = MAX_SKEW.saturating_add(Duration::from_secs(10));
 
 /// Serves forwarded announces and scrapes.
 pub struct TrackerService {
     router: Router,
-    lateness: Lateness,
 }
 
 impl Service for TrackerService {
@@ -53,17 +54,14 @@ impl Service for TrackerService {
             {
                 reply.reject(RejectReason::NotHeld);
             }
-            TrackerRequest::Announces(packed) => self.announces(cluster, from, &packed, reply),
+            TrackerRequest::Announces(packed) => self.announces(cluster, &packed, reply),
             TrackerRequest::Scrape { v6, info_hashes } => self.scrape(v6, &info_hashes, reply),
-            TrackerRequest::Ipv4Peers { info_hash, uploader, num_want, with_counts, is_public } => {
+            TrackerRequest::Ipv4Peers { info_hash, uploader, num_want, is_public } => {
                 let audience = if is_public { Audience::Internet } else { Audience::Local };
                 self.respond(reply, move |router| async move {
                     let info_hash = InfoHash(info_hash.into_array());
                     let sample = router.local_ipv4_peers(info_hash, uploader, audience, num_want).await?;
-                    Ok(match with_counts {
-                        true => TrackerReply::Swarm { peers: sample.peers.into(), counts: sample.counts.into() },
-                        false => TrackerReply::Peers(sample.peers.into()),
-                    })
+                    Ok(TrackerReply::Swarm { peers: sample.peers.into(), counts: sample.counts.into() })
                 })
             }
             TrackerRequest::InfoHashes { v6, cursor } => self.respond(reply, move |router| async move {
@@ -77,60 +75,19 @@ impl Service for TrackerService {
 
 impl TrackerService {
     pub fn new(router: Router) -> Self {
-        Self { router, lateness: Lateness::default() }
+        Self { router }
     }
 
-    /// Groups the announces by owner. Each owner sends its own part of the reply.
-    fn announces(&self, cluster: &ClusterRouting, from: &NodeId, packed: &[u8], reply: ReplyTo<TrackerReply>) {
-        let Ok((sent, announces)) = announces::announces(packed) else { return reply.reject(RejectReason::Malformed) };
-        let now = cluster.clock.uptime();
-        let mut traces = OpenTraces::start(cluster, &reply);
-        let routes = cluster.routes.load();
-        let delay = self.lateness.delay(from, sent, now, cluster.request_timeout);
-        // The link back to the sender has the same round trip, and so tells how long the sender waits.
-        let sender = routes.table.index_of(from).and_then(|node| routes.remote(node));
-        if delay > sender.map_or(cluster.request_timeout, |sender| sender.link.timeout(cluster.request_timeout)) {
-            traces.fail(ErrorType::Request(Reason::Late));
-            return reply.reject(RejectReason::Overloaded);
-        }
-
-        let owners = &self.router.owners;
-        let requests = announces.into_iter().enumerate().filter_map(|(index, (announce, user))| {
-            let (index, hash) = (index as u16, owners.hash(&announce.info_hash));
-            let partition = owners.partition(hash);
-            // The sender retries unanswered announces on the next holder.
-            if !routes.table.is_held_here(partition) {
-                return None;
-            }
-            let mut trace = traces.take(index).map_or(TraceSlot::Unsampled, TraceSlot::Traced);
-            if let Some(trace) = trace.get() {
-                trace.describe(&self.router.outcomes.summary(&announce));
-            }
-            let reply_to = AnnounceReplyTo::Remote(index);
-            Some(AnnounceRequest { announce, hash, source: Source::Owner, reply_to, trace, user })
-        });
-        let groups: Vec<_> = owners.group_by_owner(requests, |request| request.hash).collect();
-        traces.fail(ErrorType::NotHeld);
-        if groups.is_empty() {
-            return reply.reject(RejectReason::NotHeld);
-        }
-
-        let remote = RemoteBatch {
-            replies: PartialReplies::new(reply, groups.len()),
-            incarnation: sent.incarnation,
-            received_millis: sent.millis.saturating_sub(sent.age_millis.into()),
-        };
-        let until = now + cluster.request_timeout;
-        let due = until.saturating_sub(delay + Duration::from_millis(sent.age_millis.into()));
-        let times = BatchTimes::at(now);
-        for (owner, requests) in groups {
-            let count = requests.len() as u64;
-            let outcomes = self.router.outcomes.clone();
-            let batch = AnnounceBatch { requests, times, due, until, remote: Some(remote.clone()), outcomes };
-            // An overloaded owner sends an empty part.
-            if self.router.send(&owner, OwnerMessage::Announces(batch)).is_ok() {
-                cluster.metrics.served.fetch_add(count, Relaxed);
-            }
+    fn announces(&self, cluster: &ClusterRouting, packed: &[u8], reply: ReplyTo<TrackerReply>) {
+        let Ok(announces) = announces::announces(packed) else { return reply.reject(RejectReason::Malformed) };
+        let until = cluster.clock.uptime() + cluster.request_timeout;
+        let parts = reply.clone();
+        let served =
+            self.router.apply_forwarded(announces, reply.traces(), until, move |part, last| parts.send(&part, last));
+        cluster.metrics.served.fetch_add(served as u64, Relaxed);
+        if served == 0 {
+            // Does nothing if overloaded owners have replied already.
+            reply.reject(RejectReason::NotHeld);
         }
     }
 
@@ -159,6 +116,63 @@ impl TrackerService {
                 Err(Unavailable) => reply.reject(RejectReason::Overloaded),
             }
         });
+    }
+}
+
+impl Router {
+    /// Passes forwarded announces to the local owners, which apply them by uptime `until`. Returns how many they took.
+    ///
+    /// Each owner calls `send` with its part of the reply. The forwarding router retries the announces that are left out.
+    pub(super) fn apply_forwarded(
+        &self,
+        announces: Vec<Forwarded>,
+        spans: &[(u16, TraceContext)],
+        until: Duration,
+        send: impl FnMut(TrackerReply, bool) + Send + 'static,
+    ) -> usize {
+        let Some(cluster) = &self.cluster else { return 0 };
+        let now = cluster.clock.now();
+        let oldest = HlcTime::from_millis(now.wall_millis).minus(MAX_FORWARDED_AGE.as_millis() as u64);
+        let mut traces = OpenTraces::start(cluster, spans);
+        let routes = cluster.routes.load();
+        let requests = announces.into_iter().enumerate().filter_map(|(index, forwarded)| {
+            let Forwarded { announce, time, user, is_to_replica } = forwarded;
+            let index = index as u16;
+            let hash = self.owners.hash(&announce.info_hash);
+            let mut trace = traces.take(index).map_or(TraceSlot::Unsampled, TraceSlot::Traced);
+            let is_held = routes.table.is_held_here(self.owners.partition(hash));
+            if !is_held || time < oldest {
+                trace.get()?.fail(if is_held { ErrorType::Request(Reason::Late) } else { ErrorType::NotHeld });
+                return None;
+            }
+            if let Some(trace) = trace.get() {
+                trace.describe(&self.outcomes.summary(&announce));
+            }
+            Some(AnnounceRequest {
+                announce,
+                hash,
+                source: if is_to_replica { Source::Replica } else { Source::Owner },
+                time: Some(time),
+                reply_to: AnnounceReplyTo::Forwarded(index),
+                trace,
+                user: user.map(|client| Box::new(UserAnnounce { client, counters: None })),
+            })
+        });
+        let groups: Vec<_> = self.owners.group_by_owner(requests, |request| request.hash).collect();
+
+        let replies = PartialReplies::new(groups.len(), send);
+        let times = BatchTimes::at(now.uptime);
+        let mut taken = 0;
+        for (owner, requests) in groups {
+            let count = requests.len();
+            let outcomes = self.outcomes.clone();
+            let batch = AnnounceBatch { requests, times, until, forwarded: Some(replies.clone()), outcomes };
+            // An overloaded owner sends an empty part.
+            if self.send(&owner, OwnerMessage::Announces(batch)).is_ok() {
+                taken += count;
+            }
+        }
+        taken
     }
 }
 
@@ -303,20 +317,15 @@ fn crosses_residency_boundary(cluster: &ClusterRouting, node: &NodeId) -> bool {
 struct OpenTraces(Vec<(u16, Box<RequestTrace>)>);
 
 impl OpenTraces {
-    fn start(cluster: &ClusterRouting, reply: &ReplyTo<TrackerReply>) -> Self {
+    fn start(cluster: &ClusterRouting, spans: &[(u16, TraceContext)]) -> Self {
         let start = |(position, caller): &(u16, _)| {
             Some((*position, cluster.traces.start_server(span::CALL_ANNOUNCES, *caller)?))
         };
-        Self(reply.traces().iter().filter_map(start).collect())
+        Self(spans.iter().filter_map(start).collect())
     }
 
     fn take(&mut self, index: u16) -> Option<Box<RequestTrace>> {
         let at = self.0.iter().position(|(position, _)| *position == index)?;
         Some(self.0.swap_remove(at).1)
-    }
-
-    /// Marks the remaining spans as failed.
-    fn fail(&mut self, error: ErrorType) {
-        self.0.iter_mut().for_each(|(_, trace)| trace.fail(error));
     }
 }

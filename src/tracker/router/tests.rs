@@ -1,11 +1,13 @@
 //! Router tests for node `a`, including route changes while requests are in flight.
 
+mod hedging;
+
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tidings_cluster::link::{self, Class, Links, Service, Services, testing};
-use tidings_cluster::rpc::announces::{self, Sent};
+use tidings_cluster::rpc::announces::{self, Forwarded};
 use tidings_cluster::rpc::{RejectReason, TrackerReply, TrackerRequest};
 use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMembers};
 use tidings_common::clock::SystemClock;
@@ -104,7 +106,10 @@ fn routes(links: Option<&Links>, members: &[&str], holders: &[&str]) -> Routes {
 fn router(routes: Routes) -> Router {
     let clock = Arc::new(SystemClock::start());
     let cluster = ClusterRouting {
-        incarnation: 1,
+        id: "a".into(),
+        hedges: HedgeBudget::default(),
+        next_time: AtomicU64::new(0),
+        events: Some(Arc::default()),
         routes: Arc::new(ArcSwap::from_pointee(routes)),
         request_timeout: TEST_TIMEOUT,
         stale: StaleCache::new(1, TEST_TIMEOUT, Arc::default()),
@@ -132,6 +137,7 @@ fn send(router: &Router, meanwhile: Routes) {
         announce,
         hash,
         source: Source::Owner,
+        time: None,
         reply_to: AnnounceReplyTo::Answered,
         trace: crate::outcomes::TraceSlot::Unsampled,
         user: None,
@@ -217,8 +223,15 @@ async fn forwarded_announces_count_as_shed_or_served() {
     let a = testing::start(testing::config("a"), services(&router)).await;
     let (b, _) = node("b").await;
     testing::connect(&b, &[("a", &a)]).await;
-    let mut packed = announces::begin(Sent { incarnation: 1, millis: 0, age_millis: 0 }, 3);
-    (0..3).for_each(|_| announces::push_announce(&mut packed, &announce(), None));
+    let time = HlcTime::from_millis(router.clock.now().wall_millis);
+    let mut packed = Vec::new();
+    // The last one has waited through a long pause.
+    for time in [time, time, time, time.minus(3_600_000)] {
+        announces::push_announce(
+            &mut packed,
+            &Forwarded { announce: announce(), time, user: None, is_to_replica: false },
+        );
+    }
     let request = TrackerRequest::Announces(packed.into());
     let cluster = router.cluster.as_ref().unwrap();
     for (limit, shed, served) in [(0, 3, 0), (3, 3, 3)] {

@@ -65,6 +65,9 @@ fn routing(out: &mut Exposition, context: &Context) {
             ("served", &counts.served),
         ];
         out.by_label(&metric::ROUTED, ways.map(|(way, count)| ([way], count.load(Relaxed) as f64)));
+        let hedges =
+            [("won", &counts.hedges_won), ("lost", &counts.hedges_lost), ("throttled", &counts.hedges_throttled)];
+        out.by_label(&metric::HEDGES, hedges.map(|(result, count)| ([result], count.load(Relaxed) as f64)));
         out.single(&metric::STALE_REPLIES, cluster.stale.served.load(Relaxed) as f64);
         out.single(&metric::RESIDENCY_VIOLATIONS, cluster.metrics.residency_violations.load(Relaxed) as f64);
     }

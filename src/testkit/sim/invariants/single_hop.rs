@@ -8,10 +8,10 @@ pub const NAME: &str = "single hop";
 
 /// Checks an outgoing batch of announces.
 pub fn check(world: &World, node: usize, packed: &[u8]) {
-    let Ok((_, announces)) = announces::announces(packed) else {
+    let Ok(announces) = announces::announces(packed) else {
         return world.violated(NAME, format!("n{node} sent a malformed announce batch"));
     };
-    for (announce, _) in announces {
+    for announces::Forwarded { announce, .. } in announces {
         world.checked(NAME);
         let own = world.nodes.lock().get(&node).is_some_and(|node| node.nonces.contains(&announce.num_want));
         if !own {

@@ -252,7 +252,8 @@ impl UdpFrontend {
                     trace.steps().step(span::ROUTE);
                 }
                 let reply_to = AnnounceReplyTo::Udp(UdpClient { transaction_id, socket, endpoint: from });
-                let request = AnnounceRequest { announce, hash, source: Source::Owner, reply_to, trace, user: None };
+                let request =
+                    AnnounceRequest { announce, hash, source: Source::Owner, time: None, reply_to, trace, user: None };
                 self.announces.push(request, snapshot);
             }
             Disposition::Task(pending) => self.spawn(pending, remote.ip(), from),

@@ -8,12 +8,13 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tidings_cluster::NodeIndex;
+use tidings_cluster::rpc::announces::Write;
 use tidings_common::clock::{Clock, Now};
 use tidings_common::faults;
 use tidings_config::Replicate;
 use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, Counts, Event, Source, health_check, udp};
-use tidings_swarm::{HlcTime, KeyedHash, Limit, PartitionCount, Quota, Record, Second, Stamp};
+use tidings_swarm::{HlcTime, KeyedHash, Limit, PartitionCount, Quota, Record, Second};
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
@@ -21,10 +22,9 @@ use tidings_telemetry::trace::{BatchTimes, ReplySource};
 use tokio::sync::oneshot;
 
 use super::backlog::Backlog;
-use super::clock_history::ClockHistory;
 use super::handle::OwnerStatus;
 use super::hiding::{self, Hiding};
-use super::message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage, RemoteBatch};
+use super::message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage};
 use super::partitions::Partitions;
 use super::reply::{PendingAcks, ReplyContext, ReplyData, ReplyWriter, trace_slow};
 use super::supervisor::OwnerThread;
@@ -55,7 +55,7 @@ pub struct OwnerContext {
     /// Sends deltas to replicas; `None` on a standalone node.
     pub replication: Option<Arc<Replication>>,
     pub outcomes: Arc<Outcomes>,
-    /// Receives every applied announce; `None` unless the event stream is enabled.
+    /// Receives every applied announce of this node's clients; `None` unless the event stream is enabled.
     pub events: Option<Arc<tidings_events::Queue>>,
 }
 
@@ -86,7 +86,6 @@ pub struct OwnerState {
     /// Deltas buffered for other regions.
     cross_region: CrossRegion,
     backlog: Backlog,
-    clock_history: ClockHistory,
     sweep: Sweep,
     hiding: Hiding,
     torrents: TorrentCount,
@@ -194,7 +193,6 @@ impl OwnerState {
             events: Vec::new(),
             cross_region: CrossRegion::default(),
             backlog: Backlog::default(),
-            clock_history: ClockHistory::default(),
             sweep,
             hiding: Hiding::default(),
             torrents: TorrentCount::default(),
@@ -224,7 +222,6 @@ impl OwnerState {
 
     fn tick(&mut self, event_loop: &EventLoop, now: Now) {
         if let Some(replication) = &self.common.replication {
-            self.clock_history.push(now.uptime, self.partitions.tick(now));
             self.backlog.tick(replication.is_stranded(), &mut self.partitions);
         }
         self.flush(now, PendingAcks::default());
@@ -256,20 +253,11 @@ const MIN_QUEUE_SPAN: Duration = Duration::from_millis(1);
 struct Applied {
     /// The swarm's counts, this announce included.
     counts: Counts,
+    write: Write,
     /// The record changed and must be replicated.
     changed: bool,
     /// The limit that kept the peer from being stored.
     refused_by: Option<Limit>,
-}
-
-/// The time at which a batch is applied.
-#[derive(Clone, Copy)]
-struct WriteTime {
-    now: Now,
-    /// How far to backdate its stamps; see [`AnnounceBatch::due`].
-    overdue_millis: u64,
-    /// Lower bound on its stamps.
-    earliest: HlcTime,
 }
 
 impl OwnerState {
@@ -278,9 +266,7 @@ impl OwnerState {
         if now.uptime > batch.until {
             return batch.shed(Reason::Late);
         }
-        let AnnounceBatch { ref mut requests, times, due, ref remote, ref outcomes, .. } = batch;
-        let overdue_millis = now.uptime.as_millis().saturating_sub(due.as_millis()) as u64;
-        let time = WriteTime { now, overdue_millis, earliest: self.clock_history.at(due) };
+        let AnnounceBatch { ref mut requests, times, ref forwarded, ref outcomes, .. } = batch;
         self.prefetch(requests);
         for at in self.partitions.sampler.sample(requests.len()) {
             let info_hash = requests[at].announce.info_hash;
@@ -292,7 +278,7 @@ impl OwnerState {
         let randoms = std::mem::take(&mut self.randoms);
         let by_udp = requests.iter().any(|request| matches!(request.reply_to, AnnounceReplyTo::Udp(_)));
         let mut out = ReplyWriter::new(by_udp.then_some(&**outbox));
-        if remote.is_some() {
+        if forwarded.is_some() {
             out.reserve_for_remote(requests.len());
         }
         let mut pending = PendingAcks::default();
@@ -310,7 +296,7 @@ impl OwnerState {
                 let mut refused_by = None;
                 writer.reply(client.socket, &client.endpoint, |out| {
                     let head = |counts, out: &mut _| udp::write_announce(out, client.transaction_id, interval, &counts);
-                    refused_by = self.apply(request, time, random, out, head).refused_by;
+                    refused_by = self.apply(request, now, random, out, head).refused_by;
                 });
                 out.tally.add(request.announce.peer.family(), request.source);
                 if let Some(limit) = refused_by {
@@ -324,12 +310,13 @@ impl OwnerState {
             }
             let mut request = request.take();
             peers.clear();
-            let Applied { counts, changed, refused_by, .. } = self.apply_traced(&mut request, time, random, &mut peers);
+            let Applied { counts, write, changed, refused_by } =
+                self.apply_traced(&mut request, now, random, &mut peers);
             if let Some(limit) = refused_by {
                 warn_unstored(&mut request, limit, times, outcomes);
             }
             let interval = intervals.choose(Freshness::of(is_stale, &request.announce, &peers), jitter);
-            let answer = ReplyData { counts, peers: &peers, interval, from: ReplySource::Local };
+            let answer = ReplyData { counts, peers: &peers, interval, write, from: ReplySource::Local };
             match self.replica_to_wait_for(&request, changed) {
                 None => {
                     if waits_for_replica && changed {
@@ -343,17 +330,19 @@ impl OwnerState {
                     times,
                     began: now.uptime,
                     replica: self.common.replication.as_ref().and_then(|replication| replication.node_id(replica)),
-                    remote: remote.as_ref().map(|remote| remote.replies.clone()),
+                    remote: forwarded.clone(),
                 }),
             }
         }
         (self.randoms, self.peers) = (randoms, peers);
-        self.queue_events(times.received, remote.as_ref());
-
-        if let Some(remote) = remote {
-            remote.replies.reserve(pending.len());
+        if let Some(queue) = &self.common.events {
+            queue.append(&mut self.events);
         }
-        let answered = out.finish(remote.as_ref().map(|remote| &*remote.replies), times, outcomes);
+
+        if let Some(replies) = forwarded {
+            replies.reserve(pending.len());
+        }
+        let answered = out.finish(forwarded.as_deref(), times, outcomes);
         if answered.is_some_and(|answered| outcomes.traces().is_slow(times.received, answered)) {
             trace_slow(requests, times, now.uptime, outcomes);
         }
@@ -361,16 +350,6 @@ impl OwnerState {
         if !pending.is_empty() {
             self.flush(now, pending);
         }
-    }
-
-    /// Completes the events of a batch with its origin, and hands them over.
-    fn queue_events(&mut self, received: Duration, remote: Option<&RemoteBatch>) {
-        let Some(queue) = &self.common.events else { return };
-        let received_millis = remote.map_or(received.as_millis() as u64, |remote| remote.received_millis);
-        for event in &mut self.events {
-            (event.receiver, event.received_millis) = (remote.map(|remote| remote.incarnation), received_millis);
-        }
-        queue.append(&mut self.events);
     }
 
     /// Prefetches the swarms and peers of a whole batch so that cache misses overlap, and draws its random numbers.
@@ -391,17 +370,11 @@ impl OwnerState {
     }
 
     /// [`OwnerState::apply`], with a span if the announce is traced.
-    fn apply_traced(
-        &mut self,
-        request: &mut AnnounceRequest,
-        time: WriteTime,
-        random: u64,
-        peers: &mut Vec<u8>,
-    ) -> Applied {
+    fn apply_traced(&mut self, request: &mut AnnounceRequest, now: Now, random: u64, peers: &mut Vec<u8>) -> Applied {
         if let Some(trace) = request.trace.get() {
             trace.steps().step_if(span::QUEUE, MIN_QUEUE_SPAN);
         }
-        let applied = self.apply(request, time, random, peers, |_, _| {});
+        let applied = self.apply(request, now, random, peers, |_, _| {});
         if let Some(trace) = request.trace.get() {
             let context = trace.steps().step(span::PARTITION);
             if applied.changed {
@@ -415,18 +388,18 @@ impl OwnerState {
     fn apply(
         &mut self,
         request: &AnnounceRequest,
-        time: WriteTime,
+        now: Now,
         random: u64,
         out: &mut Vec<u8>,
         head: impl FnOnce(Counts, &mut Vec<u8>),
     ) -> Applied {
-        with_layout!(request.layout(), F => self.apply_to::<F>(request, time, random, out, head))
+        with_layout!(request.layout(), F => self.apply_to::<F>(request, now, random, out, head))
     }
 
     fn apply_to<F: StoredFamily>(
         &mut self,
         request: &AnnounceRequest,
-        WriteTime { now, overdue_millis, earliest }: WriteTime,
+        now: Now,
         random: u64,
         out: &mut Vec<u8>,
         head: impl FnOnce(Counts, &mut Vec<u8>),
@@ -437,9 +410,15 @@ impl OwnerState {
             head(Counts::default(), out);
             return Applied::default();
         }
-        let time = self.partitions.tick(now).minus(overdue_millis).max(earliest);
+        let time = self.time_of(request, now);
         let second = Second::new(now.uptime.as_secs());
         let mut outcome = F::store_mut(&mut self.partitions).announce(*hash, announce, key, second, time);
+        if announce.event == Event::Completed && request.source == Source::Replica {
+            F::store_mut(&mut self.partitions).trust_completion(*hash, announce.info_hash, &mut outcome);
+        }
+        if faults::COUNT_HEDGES_TWICE.is_on() && announce.event == Event::Completed && outcome.change.is_none() {
+            F::store_mut(&mut self.partitions).merge_completed(&announce.info_hash, outcome.counts.completed + 1);
+        }
         let mut changed = outcome.change.is_some();
         if F::LAYOUT.has_user() {
             let store = F::store_mut(&mut self.partitions);
@@ -453,13 +432,29 @@ impl OwnerState {
         if let Some(record) = outcome.change {
             self.publish(request, record, outcome.counts, now);
         }
-        if self.common.events.is_some() {
-            self.events.push(event(request, outcome.stamp, outcome.counts, now));
+        // Several holders may apply a forwarded announce, but only one router answers it.
+        if self.common.events.is_some() && !matches!(request.reply_to, AnnounceReplyTo::Forwarded(_)) {
+            self.events.push(request.event(time, outcome.stamp, outcome.counts, now));
         }
+        let write = match (outcome.stamp, outcome.superseded_by) {
+            (Some(stamp), _) => Write::Stored(stamp),
+            (None, Some(time)) => Write::Superseded(time),
+            (None, None) => Write::Skipped,
+        };
         Applied {
             counts: outcome.counts,
+            write,
             changed: changed && self.common.replication.is_some(),
             refused_by: outcome.refused_by,
+        }
+    }
+
+    /// Returns the time that an announce carries, or else a new one. A time too far ahead is replaced, because its
+    /// record would override the peer's later announces.
+    fn time_of(&mut self, request: &AnnounceRequest, now: Now) -> HlcTime {
+        match request.time {
+            Some(time) if self.partitions.observe(time, now).is_ok() && !faults::RESTAMP_DUPLICATES.is_on() => time,
+            _ => self.partitions.tick(now),
         }
     }
 
@@ -487,7 +482,7 @@ impl OwnerState {
             self.events.push(tidings_events::Applied {
                 announce: Announce { peer: F::peer(tombstone.key), event: Event::Stopped, ..request.announce },
                 user: F::client(&tombstone.key).map(|client| Box::new(UserAnnounce { client, counters: None })),
-                ..event(request, Some(tombstone.stamp), counts, now)
+                ..request.event(tombstone.stamp.time(), Some(tombstone.stamp), counts, now)
             });
         }
     }
@@ -512,19 +507,5 @@ fn warn_unstored(request: &mut AnnounceRequest, limit: Limit, times: BatchTimes,
 fn prefetch_peers<F: StoredFamily>(partitions: &Partitions, request: &AnnounceRequest, random: u64) {
     if let Some(key) = request.peer_key::<F>() {
         F::store(partitions).prefetch_peers(request.hash, &request.announce.info_hash, key, random);
-    }
-}
-
-/// Returns the event of an announce, without its origin.
-fn event(request: &AnnounceRequest, stamp: Option<Stamp>, counts: Counts, now: Now) -> tidings_events::Applied {
-    tidings_events::Applied {
-        announce: request.announce,
-        receiver: None,
-        received_millis: 0,
-        wall_millis: now.wall_millis,
-        stamp,
-        counts,
-        user: request.user.clone(),
-        trace: request.trace.context(),
     }
 }

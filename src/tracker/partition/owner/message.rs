@@ -8,7 +8,7 @@ use tidings_common::clock::Now;
 use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::udp::TransactionId;
 use tidings_protocol::{Announce, AnnounceReply, Counts, Family, Source};
-use tidings_swarm::{AddressFamily, Layout, SwarmKey};
+use tidings_swarm::{AddressFamily, HlcTime, Layout, Stamp, SwarmKey};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{BatchTimes, Caller, ErrorType, RequestTrace, Tail};
 use tokio::sync::oneshot;
@@ -51,6 +51,9 @@ pub struct AnnounceRequest {
     pub hash: u64,
     /// Role of the serving node, for metrics.
     pub source: Source,
+    /// Set once the announce is forwarded, so that all holders give its record the same stamp. Otherwise the owner
+    /// reads its own clock.
+    pub time: Option<HlcTime>,
     pub reply_to: AnnounceReplyTo,
     pub trace: TraceSlot,
     /// Set in private mode.
@@ -61,8 +64,8 @@ pub struct AnnounceRequest {
 pub enum AnnounceReplyTo {
     /// A UDP client.
     Udp(UdpClient),
-    /// The forwarding node; holds the announce's index in its RPC request.
-    Remote(u16),
+    /// The router that has forwarded it, on any node; holds the announce's index in that attempt.
+    Forwarded(u16),
     /// A task that awaits the reply: an HTTP or proxied UDP request.
     Channel(Caller, oneshot::Sender<RoutedReply>),
     /// The client already has a reply; the announce only needs to be stored.
@@ -93,25 +96,11 @@ pub struct AnnounceBatch {
     pub requests: Vec<AnnounceRequest>,
     /// Receive and dispatch times.
     pub times: BatchTimes,
-    /// Latest time to stamp the announces with, as an uptime. A batch that is applied later is backdated, so that it
-    /// loses to announces that overtook it.
-    pub due: Duration,
-    /// Deadline for applying the batch, as an uptime. After it, the client or forwarding node has retried elsewhere,
-    /// and a late announce could override a newer one.
+    /// Deadline for applying the batch, as an uptime. After it, the client or forwarding node has retried elsewhere.
     pub until: Duration,
-    /// Set if another node forwarded the batch.
-    pub remote: Option<RemoteBatch>,
+    /// Set if the batch was forwarded. The router that did so answers the clients and writes the events.
+    pub forwarded: Option<Arc<PartialReplies>>,
     pub outcomes: Arc<Outcomes>,
-}
-
-/// Origin and reply channel of a forwarded batch.
-#[derive(Clone)]
-pub struct RemoteBatch {
-    pub replies: Arc<PartialReplies>,
-    /// The incarnation of the forwarding node.
-    pub incarnation: u64,
-    /// That node's uptime when it received the announces, in milliseconds.
-    pub received_millis: u64,
 }
 
 impl AnnounceRequest {
@@ -136,6 +125,7 @@ impl AnnounceRequest {
             announce: self.announce,
             hash: self.hash,
             source: self.source,
+            time: self.time,
             reply_to: std::mem::replace(&mut self.reply_to, AnnounceReplyTo::Answered),
             trace: std::mem::take(&mut self.trace),
             user: self.user.take(),
@@ -147,9 +137,28 @@ impl AnnounceRequest {
         let caller = match &self.reply_to {
             AnnounceReplyTo::Udp(client) => client.endpoint.remote().map(|remote| Caller::udp(remote.ip())),
             AnnounceReplyTo::Channel(caller, _) => Some(*caller),
-            AnnounceReplyTo::Remote(_) | AnnounceReplyTo::Answered => None,
+            AnnounceReplyTo::Forwarded(_) | AnnounceReplyTo::Answered => None,
         };
         Request { action: Action::Announce, caller, announce: Some(self.announce), times }
+    }
+
+    /// Returns the event of the announce, which was applied with `time` and has left a record with `stamp`.
+    pub(crate) fn event(
+        &self,
+        time: HlcTime,
+        stamp: Option<Stamp>,
+        counts: Counts,
+        now: Now,
+    ) -> tidings_events::Applied {
+        tidings_events::Applied {
+            announce: self.announce,
+            time,
+            wall_millis: now.wall_millis,
+            stamp,
+            counts,
+            user: self.user.clone(),
+            trace: self.trace.context(),
+        }
     }
 
     /// Returns the trace, and tries to start one if a client of this node waits for the announce.
@@ -170,7 +179,7 @@ impl AnnounceRequest {
                 // The task may have timed out, and has then recorded that.
                 let _ = waiting.send(RoutedReply { reply: Err(reason), trace: self.trace });
             }
-            AnnounceReplyTo::Remote(_) | AnnounceReplyTo::Answered => {
+            AnnounceReplyTo::Forwarded(_) | AnnounceReplyTo::Answered => {
                 if let Some(trace) = self.trace.get() {
                     trace.fail(ErrorType::Request(reason));
                 }
@@ -183,8 +192,8 @@ impl AnnounceBatch {
     /// Drops all announces, and immediately notifies the forwarding node, if any.
     pub fn shed(mut self, reason: Reason) {
         self.shed_remaining(reason);
-        if let Some(remote) = &self.remote {
-            remote.replies.send(&TrackerReply::Announces(Vec::new().into()));
+        if let Some(replies) = &self.forwarded {
+            replies.send(TrackerReply::Announces(Vec::new().into()));
         }
     }
 

@@ -2,7 +2,6 @@
 
 mod actor;
 mod backlog;
-mod clock_history;
 mod deltas;
 mod handle;
 mod hiding;
@@ -23,7 +22,7 @@ pub(crate) use handle::Overloaded;
 pub(crate) use handle::OwnerStatus;
 pub use handle::{OwnerHandle, OwnerIndex, Owners};
 pub use message::UdpClient;
-pub(crate) use message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage, RemoteBatch, RoutedReply};
+pub(crate) use message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage, RoutedReply};
 pub use partitions::Partitions;
 pub(crate) use reply::{PartialReplies, ReplyData, ReplyWriter};
 pub use supervisor::{OwnerThread, Supervisor, SupervisorArguments, SupervisorMessage};

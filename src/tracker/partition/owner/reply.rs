@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidings_cluster::link::ReplyTo;
-use tidings_cluster::rpc::{TrackerReply, announces};
+use tidings_cluster::rpc::TrackerReply;
+use tidings_cluster::rpc::announces::{self, Write};
 use tidings_cluster::{NodeId, NodeIndex};
 use tidings_protocol::{AnnounceReply, Counts, Family, PeerList, Source, udp};
 use tidings_telemetry::outcome::Reason;
@@ -31,6 +31,8 @@ pub struct ReplyData<'a> {
     pub peers: &'a [u8],
     /// The interval for UDP clients, in seconds, jitter included.
     pub interval: u32,
+    /// For the router that has forwarded the announce.
+    pub write: Write,
     /// Origin of the data, for tracing.
     pub from: ReplySource,
 }
@@ -79,7 +81,7 @@ impl<'a> ReplyWriter<'a> {
         if let Some(replies) = remote {
             // Read the clock before sending, so that the caller's span encloses this one.
             let end = outcomes.traces().now();
-            replies.send(&TrackerReply::Announces(self.part.into()));
+            replies.send(TrackerReply::Announces(self.part.into()));
             self.part_traces.into_iter().for_each(|trace| trace.finish_at(end));
         }
         answered
@@ -108,10 +110,9 @@ impl AnnounceRequest {
                     writer.traced(trace);
                 }
             }
-            AnnounceReplyTo::Remote(index) => {
-                announces::push_reply(&mut out.part, index, &answer.counts, |out| {
-                    out.extend_from_slice(answer.peers);
-                });
+            AnnounceReplyTo::Forwarded(index) => {
+                let ReplyData { counts, peers, write, .. } = *answer;
+                announces::push_reply(&mut out.part, &announces::RoutedReply { index, write, counts, peers });
                 out.part_traces.extend(trace.take());
             }
             AnnounceReplyTo::Channel(_, waiting) => {
@@ -144,28 +145,32 @@ pub(super) fn trace_slow(requests: &mut [AnnounceRequest], times: BatchTimes, be
     }
 }
 
-/// A multi-part RPC reply to which several owners contribute. Dropping it before the last part fails the request.
-pub struct PartialReplies {
-    reply: ReplyTo<TrackerReply>,
-    /// Remaining parts. Locked while sending, so that the part flagged as last is sent last.
-    left: Mutex<usize>,
+/// The reply to a forwarded batch, to which several owners contribute. Dropping it before the last part fails the batch.
+///
+/// It is locked while sending, so that the part flagged as last is sent last.
+pub struct PartialReplies(Mutex<Parts>);
+
+struct Parts {
+    left: usize,
+    send: Box<dyn FnMut(TrackerReply, bool) + Send>,
 }
 
 impl PartialReplies {
-    pub fn new(reply: ReplyTo<TrackerReply>, parts: usize) -> Arc<Self> {
-        Arc::new(Self { reply, left: Mutex::new(parts) })
+    /// `send` gets each part, and whether it is the last.
+    pub fn new(parts: usize, send: impl FnMut(TrackerReply, bool) + Send + 'static) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(Parts { left: parts, send: Box::new(send) })))
     }
 
     /// Increases the number of expected parts.
     pub fn reserve(&self, more: usize) {
-        *self.left.lock() += more;
+        self.0.lock().left += more;
     }
 
     /// Sends a part, completing the reply if it is the last.
-    pub fn send(&self, part: &TrackerReply) {
-        let mut left = self.left.lock();
+    pub fn send(&self, part: TrackerReply) {
+        let Parts { left, send } = &mut *self.0.lock();
         *left = left.saturating_sub(1);
-        self.reply.send(part, *left == 0);
+        send(part, *left == 0);
     }
 }
 
@@ -179,7 +184,7 @@ pub(super) struct ReplyContext {
     pub(super) began: Duration,
     /// The node that must acknowledge, if the routes still have it.
     pub(super) replica: Option<NodeId>,
-    /// Reply channel, if another node forwarded the batch.
+    /// Reply channel, if the batch was forwarded.
     pub(super) remote: Option<Arc<PartialReplies>>,
 }
 
@@ -195,6 +200,7 @@ pub(crate) struct PendingReplies {
 struct StoredReply {
     counts: Counts,
     interval: u32,
+    write: Write,
     /// End offset of this reply's peer list.
     end: usize,
 }
@@ -207,7 +213,8 @@ impl PendingReplies {
     fn push(&mut self, request: AnnounceRequest, answer: &ReplyData<'_>) {
         self.requests.push(request);
         self.peers.extend_from_slice(answer.peers);
-        self.replies.push(StoredReply { counts: answer.counts, interval: answer.interval, end: self.peers.len() });
+        let ReplyData { counts, interval, write, .. } = *answer;
+        self.replies.push(StoredReply { counts, interval, write, end: self.peers.len() });
     }
 
     /// Sends the replies, whether or not the replica has their changes.
@@ -222,7 +229,7 @@ impl PendingReplies {
         let error = (!replicated).then_some(ErrorType::NotAcknowledged);
         let mut out = ReplyWriter::new(Some(&outbox));
         let mut start = 0;
-        for (mut request, StoredReply { counts, interval, end }) in requests.into_iter().zip(replies) {
+        for (mut request, StoredReply { counts, interval, write, end }) in requests.into_iter().zip(replies) {
             if (is_slow || !replicated)
                 && !request.trace.is_traced()
                 && let Some(trace) = request.trace(if replicated { Tail::Slow } else { Tail::Failed }, times, &outcomes)
@@ -238,7 +245,7 @@ impl PendingReplies {
                     error,
                 });
             }
-            let answer = ReplyData { counts, peers: &peers[start..end], interval, from: ReplySource::Local };
+            let answer = ReplyData { counts, peers: &peers[start..end], interval, write, from: ReplySource::Local };
             request.answer(&answer, &mut out);
             start = end;
         }

@@ -9,7 +9,7 @@ use ractor::{Actor, ActorRef};
 use tidings_common::clock::{Clock, Now};
 use tidings_config::Settings;
 use tidings_protocol::{Announce, Event, PeerAddr, Source};
-use tidings_swarm::{AddressFamily, KeyedHash, PartitionCount, Quota, V4};
+use tidings_swarm::{AddressFamily, HlcTime, KeyedHash, PartitionCount, Quota, V4};
 use tidings_telemetry::trace::{BatchTimes, Caller, Traces};
 use tokio::sync::oneshot;
 
@@ -82,10 +82,10 @@ impl TestOwner {
 
     /// Announces a peer, and returns the leecher count and peers of the reply.
     async fn announce(&self, number: u32, event: Event) -> (u32, Vec<PeerAddr>) {
-        self.announce_due(number, event, Duration::MAX).await
+        self.announce_at(number, event, None).await
     }
 
-    async fn announce_due(&self, number: u32, event: Event, due: Duration) -> (u32, Vec<PeerAddr>) {
+    async fn announce_at(&self, number: u32, event: Event, time: Option<HlcTime>) -> (u32, Vec<PeerAddr>) {
         let (info_hash, peer) = (info_hash(1), PeerAddr::new((0x0a00_0000 + number).to_be_bytes().into(), 80));
         let announce = Announce { info_hash, peer, event, seeder: false, num_want: 50 };
         let (reply, receiver) = oneshot::channel();
@@ -95,6 +95,7 @@ impl TestOwner {
             announce,
             hash,
             source: Source::Owner,
+            time,
             reply_to,
             trace: TraceSlot::Unsampled,
             user: None,
@@ -102,9 +103,8 @@ impl TestOwner {
         let batch = AnnounceBatch {
             requests: vec![request],
             times: BatchTimes::default(),
-            due,
             until: Duration::MAX,
-            remote: None,
+            forwarded: None,
             outcomes: self.outcomes.clone(),
         };
         self.handle.send(OwnerMessage::Announces(batch)).unwrap();
@@ -138,24 +138,29 @@ async fn shed_messages_never_count_as_in_flight() {
 }
 
 #[tokio::test]
-async fn overdue_announces_take_effect_in_their_original_order() {
+async fn late_announces_take_effect_in_their_original_order() {
     let owner = TestOwner::start(16).await;
     owner.announce(1, Event::Started).await;
     owner.advance(2);
     owner.announce(1, Event::Stopped).await;
     owner.announce(2, Event::Started).await;
     owner.advance(2);
-    for (number, event, due, leechers) in [
+    for (number, event, millis, leechers) in [
         (1, Event::Started, 1_000, 1),
         (2, Event::Stopped, 1_999, 1),
         (3, Event::Started, 1_000, 2),
-        (3, Event::Stopped, 1_000, 1),
-        (3, Event::Started, 1_000, 2),
-        (1, Event::Started, 2_001, 3),
+        (3, Event::Stopped, 1_001, 1),
+        (3, Event::Started, 1_000, 1),
+        (1, Event::Started, 2_001, 2),
+        // From a node whose clock is ahead: by a little, and by too much.
+        (4, Event::Started, 30_000, 3),
+        (5, Event::Started, 3_600_000, 4),
     ] {
-        let (count, _) = owner.announce_due(number, event, Duration::from_millis(due)).await;
-        assert_eq!(count, leechers, "{event:?} of peer {number}, due at {due} ms");
+        let (count, _) = owner.announce_at(number, event, Some(HlcTime::from_millis(WALL + millis))).await;
+        assert_eq!(count, leechers, "{event:?} of peer {number} at {millis} ms");
     }
+    assert_eq!(owner.announce(4, Event::Stopped).await.0, 3);
+    assert_eq!(owner.announce(5, Event::Stopped).await.0, 2);
 }
 
 #[tokio::test]

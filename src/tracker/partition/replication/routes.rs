@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use tidings_cluster::link::Link;
+use tidings_cluster::link::{Health, Link};
 use tidings_cluster::{NodeId, NodeIndex, RoutingTable};
 use tidings_config::Replicate;
 use tidings_protocol::Source;
@@ -67,43 +67,55 @@ impl Routes {
         self.table.partitions().iter().all(|partition| !matches!(self.next(partition, &[]), Route::NoHolder))
     }
 
-    /// Returns the first reachable holder of a partition in each other region that shares only peer counts.
-    pub(crate) fn count_only_holders(&self, partition: Partition) -> Vec<NodeIndex> {
-        let mut found: Vec<NodeIndex> = Vec::new();
-        for &node in &self.table.candidates(partition)[self.table.in_region(partition).len()..] {
-            let it = self.table.node(node);
-            let is_new = found.iter().all(|found| self.table.node(*found).region != it.region);
-            let is_reachable = || self.remote(node).is_some_and(|remote| remote.link.is_routable());
-            if it.replicate == Replicate::Counts && is_new && is_reachable() {
-                found.push(node);
-            }
-        }
-        found
+    /// Returns what a request for a partition can expect from a node. One that is demoted counts as suspected.
+    pub(crate) fn health(&self, node: NodeIndex, partition: Partition) -> Health {
+        let health = self.remote(node).map_or(Health::Unreachable, |remote| remote.link.health());
+        if self.table.avoids(node, partition) { health.max(Health::Suspected) } else { health }
     }
 
-    /// Returns the first reachable holder of a partition that is not in `tried`.
+    /// Returns the healthiest holder of a partition in each other region that shares only peer counts. Their counts
+    /// only add to a scrape, so it does not wait for a suspected node.
+    pub(crate) fn count_only_holders(&self, partition: Partition) -> Vec<NodeIndex> {
+        let remote = &self.table.candidates(partition)[self.table.in_region(partition).len()..];
+        remote
+            .chunk_by(|a, b| self.table.node(*a).region == self.table.node(*b).region)
+            .filter_map(|region| region.iter().copied().min_by_key(|node| self.health(*node, partition)))
+            .filter(|node| self.table.node(*node).replicate == Replicate::Counts)
+            .filter(|node| self.health(*node, partition) < Health::Suspected)
+            .collect()
+    }
+
+    /// Returns the holder of a partition to ask after those in `tried`: the first of the healthiest in this region or,
+    /// if none of them is reachable, in the other regions.
     pub fn next(&self, partition: Partition, tried: &[NodeId]) -> Route<'_> {
         if self.table.is_alone() {
             return Route::Here(Source::Owner);
         }
         let in_region = self.table.in_region(partition).len();
-        let source = |at| match at {
-            at if at >= in_region => Source::RemoteRegion,
-            0 => Source::Owner,
-            _ => Source::Replica,
-        };
-        let candidates = self.table.candidates(partition).iter().enumerate();
-        for (at, &node) in candidates.filter(|(_, node)| !tried.contains(&self.table.node(**node).id)) {
-            if node == self.table.me() {
-                return Route::Here(source(at));
+        let mut best = Route::NoHolder;
+        let mut best_health = Health::Unreachable;
+        for (at, &node) in self.table.candidates(partition).iter().enumerate() {
+            if best_health == Health::Prompt || at == in_region && best_health != Health::Unreachable {
+                break;
             }
-            if at >= in_region && self.table.crosses_residency_boundary(node) {
+            let source = match at {
+                at if at >= in_region => Source::RemoteRegion,
+                0 => Source::Owner,
+                _ => Source::Replica,
+            };
+            let is_confined = at >= in_region && self.table.crosses_residency_boundary(node);
+            if is_confined || tried.contains(&self.table.node(node).id) {
                 continue;
             }
-            if let Some(remote) = self.remote(node).filter(|remote| remote.link.is_routable()) {
-                return Route::Node(node, &remote.link, source(at));
+            if node == self.table.me() {
+                return Route::Here(source);
+            }
+            let health = self.health(node, partition);
+            if let Some(remote) = self.remote(node).filter(|_| health < best_health) {
+                best = Route::Node(node, &remote.link, source);
+                best_health = health;
             }
         }
-        Route::NoHolder
+        best
     }
 }

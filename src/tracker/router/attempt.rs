@@ -1,0 +1,353 @@
+//! One request to one holder, for some of the announces of a [`Forwarding`].
+//!
+//! An attempt that is overdue or fails passes its announces to the next holder, and so does that one in turn.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidings_cluster::link::{Class, Completion, LinkError};
+use tidings_cluster::rpc::announces::{self, Forwarded, MIN_ANNOUNCE_BYTES, Write};
+use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
+use tidings_cluster::{NodeId, NodeIndex};
+use tidings_common::clock::Now;
+use tidings_protocol::Source;
+use tidings_swarm::HlcTime;
+use tidings_telemetry::trace::names::span;
+use tidings_telemetry::trace::{ErrorType, ReplySource, RequestTrace, Tail, TraceContext};
+
+use super::budget::{Budget, allowance};
+use super::forward::{Forwarding, Ticket};
+use super::stale::SwarmReply;
+use crate::access::Freshness;
+use crate::partition::{AnnounceRequest, ReplyData, ReplyWriter, Route, Routes};
+
+/// How often an announce gets a later time. More conflicts mean that its client announces concurrently.
+const MAX_REWRITES: u8 = 2;
+
+/// The destination of an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Holder {
+    Here,
+    Node(NodeIndex),
+}
+
+/// Why an attempt is made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    First,
+    /// The previous one is overdue.
+    Hedge,
+    /// The previous one has failed.
+    Retry,
+    /// The same holder has found the time of the previous one too early.
+    Rewrite,
+}
+
+pub(super) struct Attempt {
+    forwarding: Arc<Forwarding>,
+    kind: Kind,
+    /// The holders so far, this one last. Stored by ID, because a later attempt may use a newer routing table.
+    tried: Vec<NodeId>,
+    rewrites: u8,
+    budget: Budget,
+    /// Uptime from which a later announce of the same client may have overtaken these.
+    overdue_at: Duration,
+    /// Uptime at which it was sent.
+    sent: Duration,
+    /// Indexed by position in the request; `None` once the holder has replied.
+    entries: Vec<Option<Entry>>,
+}
+
+/// An announce for which an attempt awaits the reply.
+struct Entry {
+    ticket: Ticket,
+    /// The next holder has been asked already.
+    is_hedged: bool,
+    span: Option<TraceContext>,
+}
+
+/// Tickets by the destination of their next attempt.
+type NextHops = BTreeMap<Holder, Vec<Ticket>>;
+
+impl Attempt {
+    pub(super) fn first(forwarding: Arc<Forwarding>) -> Self {
+        Self {
+            budget: forwarding.budget(),
+            forwarding,
+            kind: Kind::First,
+            tried: Vec::new(),
+            rewrites: 0,
+            overdue_at: Duration::ZERO,
+            sent: Duration::ZERO,
+            entries: Vec::new(),
+        }
+    }
+
+    fn next(&self, kind: Kind) -> Self {
+        let is_rewrite = kind == Kind::Rewrite;
+        Self {
+            forwarding: self.forwarding.clone(),
+            kind,
+            tried: self.tried[..self.tried.len() - usize::from(is_rewrite)].to_vec(),
+            rewrites: self.rewrites + u8::from(is_rewrite),
+            budget: self.budget,
+            overdue_at: if is_rewrite { self.overdue_at } else { Duration::ZERO },
+            sent: Duration::ZERO,
+            entries: Vec::new(),
+        }
+    }
+
+    pub(super) fn send(mut self, tickets: Vec<Ticket>, routes: &Routes, holder: Holder) {
+        let forwarding = self.forwarding.clone();
+        let Forwarding { router, cluster, times, .. } = &*forwarding;
+        self.sent = cluster.clock.uptime();
+        let Holder::Node(node) = holder else {
+            let mut announces = Vec::with_capacity(tickets.len());
+            let spans = self.enter(tickets, cluster.id.clone(), |forwarded| announces.push(forwarded));
+            let until = router.deadline(*times, &self.budget);
+            router.apply_forwarded(announces, &spans, until, move |part, last| self.reply(part, last));
+            return;
+        };
+        let (Some(base), Some(remote)) = (self.budget.remaining(self.sent), routes.remote(node)) else {
+            return forwarding.give_up(&tickets, &self.budget);
+        };
+        let link = &remote.link;
+        let timeout = self.budget.attempt(base, allowance(link));
+        if self.kind == Kind::First {
+            self.overdue_at = times.received.saturating_add(link.hedge_delay());
+        }
+        cluster.count_forwarded(routes, node, tickets.len(), self.kind == Kind::Retry);
+        let mut packed = Vec::with_capacity(tickets.len() * MIN_ANNOUNCE_BYTES);
+        let spans = self
+            .enter(tickets, link.target().id.clone(), |forwarded| announces::push_announce(&mut packed, &forwarded));
+        link.send_traced(Class::Request, &TrackerRequest::Announces(packed.into()), &spans, timeout, Box::new(self));
+    }
+
+    /// Passes each announce that is still unanswered to `add`. Returns the spans of the traced ones, by position.
+    fn enter(
+        &mut self,
+        tickets: Vec<Ticket>,
+        holder: NodeId,
+        mut add: impl FnMut(Forwarded),
+    ) -> Vec<(u16, TraceContext)> {
+        let mut spans = Vec::new();
+        let mut slots = self.forwarding.slots.lock();
+        self.entries.reserve_exact(tickets.len());
+        for ticket in tickets {
+            let slot = &mut slots[ticket.slot];
+            let Some(request) = &mut slot.request else { continue };
+            let user = request.user.as_ref().map(|user| user.client);
+            add(Forwarded {
+                announce: request.announce,
+                time: slot.time,
+                user,
+                is_to_replica: ticket.source == Source::Replica,
+            });
+            let span = request.trace.get().map(|trace| trace.begin_call(span::CALL_ANNOUNCES, holder.to_string()));
+            if let Some(span) = span {
+                spans.push((self.entries.len() as u16, span));
+            }
+            self.entries.push(Some(Entry { ticket, is_hedged: false, span }));
+        }
+        self.tried.push(holder);
+        spans
+    }
+
+    fn is_here(&self) -> bool {
+        self.tried.last() == Some(&self.forwarding.cluster.id)
+    }
+
+    /// Returns the next holder of an announce, and its role.
+    fn next_holder(&self, request: &AnnounceRequest, routes: &Routes) -> Option<(Holder, Source)> {
+        let Forwarding { router, cluster, .. } = &*self.forwarding;
+        match routes.next(router.owners.partition(request.hash), &self.tried) {
+            // A node that is alone is always its own next holder.
+            Route::Here(source) => (!self.tried.contains(&cluster.id)).then_some((Holder::Here, source)),
+            Route::Node(node, _, source) => Some((Holder::Node(node), source)),
+            Route::NoHolder => None,
+        }
+    }
+
+    /// Returns the trace of an announce, and the span of this attempt in it. With `tail`, an announce may get a trace.
+    #[inline]
+    fn span<'a>(
+        &self,
+        entry: &mut Entry,
+        request: &'a mut AnnounceRequest,
+        tail: Option<Tail>,
+    ) -> Option<(&'a mut RequestTrace, TraceContext)> {
+        let trace = match tail {
+            Some(tail) => request.trace(tail, self.forwarding.times, &self.forwarding.router.outcomes)?,
+            None => request.trace.get()?,
+        };
+        let holder = self.tried.last()?;
+        let begin = || trace.begin_call_at(span::CALL_ANNOUNCES, holder.to_string(), self.sent);
+        let span = *entry.span.get_or_insert_with(begin);
+        Some((trace, span))
+    }
+
+    /// Relays one part of the holder's reply to the clients that are still waiting.
+    fn answer(&mut self, bytes: &[u8]) {
+        let Forwarding { router, cluster, outbox, times, slots } = &*self.forwarding;
+        let now = cluster.clock.now();
+        let tail = cluster.traces.is_slow(times.received, now.uptime).then_some(Tail::Slow);
+        let intervals = cluster.emergency.intervals(now.uptime);
+        let from = if self.is_here() { ReplySource::Local } else { ReplySource::Remote };
+        let mut to_cache = Vec::with_capacity(self.entries.len());
+        let mut events = Vec::new();
+        let mut to_rewrite = Vec::new();
+        let mut slots = slots.lock();
+        let mut out = ReplyWriter::new(outbox.as_deref());
+        for reply in announces::replies(bytes).map_while(Result::ok) {
+            let announces::RoutedReply { index, write, counts, peers } = reply;
+            let Some(mut entry) = self.entries.get_mut(usize::from(index)).and_then(Option::take) else { continue };
+            let slot = &mut slots[entry.ticket.slot];
+            let Some(mut request) = slot.request.take() else { continue };
+            if let Write::Superseded(known) = write
+                && self.should_rewrite(slot.time, known, now)
+            {
+                if let Some((trace, span)) = self.span(&mut entry, &mut request, None) {
+                    trace.fail_call(span, ErrorType::Superseded);
+                }
+                slot.time = slot.time.max(known.next());
+                slot.request = Some(request);
+                to_rewrite.push(entry.ticket);
+                continue;
+            }
+
+            if let Some((trace, span)) = self.span(&mut entry, &mut request, tail) {
+                trace.win_call(span);
+            }
+            if slot.is_hedged {
+                cluster.count_hedge(self.tried.len() > 1);
+            }
+            if cluster.events.is_some() {
+                events.push(request.event(slot.time, write.stamp(), counts, now));
+            }
+            if from == ReplySource::Remote {
+                let peer = request.announce.peer;
+                let audience = router.local_networks.audience(peer.ip());
+                to_cache.push(SwarmReply { hash: request.hash, family: peer.family(), audience, counts, peers });
+            }
+            request.source = entry.ticket.source;
+            let interval = intervals.choose(Freshness::Fresh, rand::random());
+            request.answer(&ReplyData { counts, peers, interval, write, from }, &mut out);
+        }
+        drop(slots);
+        if let Some(writer) = &mut out.udp {
+            writer.promise_flush();
+        }
+        out.finish(None, *times, &router.outcomes);
+        cluster.stale.put(to_cache, now.uptime);
+        if let Some(outbox) = outbox {
+            outbox.flush();
+        }
+        if let Some(queue) = &cluster.events {
+            queue.append(&mut events);
+        }
+        if !to_rewrite.is_empty() {
+            self.rewrite(to_rewrite);
+        }
+    }
+
+    /// Whether an announce with `time` is newer than a record with the time `known`, although the clocks deny it.
+    ///
+    /// Its client is still waiting, so the record normally stems from an earlier announce. But a client that does not
+    /// wait may have overtaken an overdue one, and then `known` lies between its arrival and now.
+    fn should_rewrite(&self, time: HlcTime, known: HlcTime, now: Now) -> bool {
+        let is_since_arrival = time.millis() < known.millis() && known.millis() <= now.wall_millis;
+        let may_be_overtaken = now.uptime >= self.overdue_at && is_since_arrival;
+        !may_be_overtaken && self.rewrites < MAX_REWRITES && self.budget.remaining(now.uptime).is_some()
+    }
+
+    /// Sends announces to the same holder again, with their new times.
+    #[cold]
+    fn rewrite(&self, tickets: Vec<Ticket>) {
+        let routes = self.forwarding.cluster.routes.load();
+        let node = self.tried.last().and_then(|holder| routes.table.index_of(holder));
+        let holder = if self.is_here() { Some(Holder::Here) } else { node.map(Holder::Node) };
+        match holder {
+            Some(holder) => self.next(Kind::Rewrite).send(tickets, &routes, holder),
+            None => self.forwarding.give_up(&tickets, &self.budget),
+        }
+    }
+
+    /// Passes the announces that `error` has left unanswered to their next holders, unless a hedge has done so.
+    fn retry(&mut self, error: ErrorType) {
+        let entries = std::mem::take(&mut self.entries);
+        if entries.iter().all(Option::is_none) {
+            return;
+        }
+        let routes = self.forwarding.cluster.routes.load();
+        let mut hops = NextHops::new();
+        let mut returned = Vec::new();
+        let mut slots = self.forwarding.slots.lock();
+        for mut entry in entries.into_iter().flatten() {
+            let Some(request) = &mut slots[entry.ticket.slot].request else { continue };
+            if let Some((trace, span)) = self.span(&mut entry, request, Some(Tail::Failed)) {
+                trace.fail_call(span, error);
+            }
+            match self.next_holder(request, &routes).filter(|_| !entry.is_hedged) {
+                Some((holder, source)) => hops.entry(holder).or_default().push(Ticket { source, ..entry.ticket }),
+                None => returned.push(entry.ticket),
+            }
+        }
+        drop(slots);
+        for (holder, tickets) in hops {
+            self.next(Kind::Retry).send(tickets, &routes, holder);
+        }
+        self.forwarding.give_up(&returned, &self.budget);
+    }
+}
+
+impl Completion for Attempt {
+    type Reply = TrackerReply;
+
+    fn reply(&mut self, reply: TrackerReply, last: bool) {
+        if let TrackerReply::Announces(bytes) = &reply {
+            self.answer(bytes);
+        }
+        if last {
+            self.retry(ErrorType::MissingReply);
+        }
+    }
+
+    /// Asks the next holders too, as far as the budget allows.
+    fn overdue(&mut self) {
+        let cluster = &self.forwarding.cluster;
+        let routes = cluster.routes.load();
+        let mut hops = NextHops::new();
+        let mut entries = std::mem::take(&mut self.entries);
+        let mut slots = self.forwarding.slots.lock();
+        for entry in entries.iter_mut().flatten() {
+            let slot = &mut slots[entry.ticket.slot];
+            let Some(request) = &mut slot.request else { continue };
+            let Some((holder, source)) = self.next_holder(request, &routes) else { continue };
+            if !cluster.may_hedge(1) {
+                continue;
+            }
+            self.span(entry, request, Some(Tail::Slow));
+            entry.is_hedged = true;
+            slot.is_hedged = true;
+            slot.tickets += 1;
+            hops.entry(holder).or_default().push(Ticket { source, ..entry.ticket });
+        }
+        drop(slots);
+        self.entries = entries;
+        for (holder, tickets) in hops {
+            self.next(Kind::Hedge).send(tickets, &routes, holder);
+        }
+    }
+
+    fn failed(mut self: Box<Self>, error: LinkError) {
+        self.retry(ErrorType::Other(error.kind()));
+    }
+}
+
+/// An owner of this node that crashes drops the attempts that it has.
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        self.retry(ErrorType::Lost);
+    }
+}
