@@ -6,8 +6,9 @@ use tidings_swarm::Partition;
 
 use super::message::{Request, ServiceId};
 use super::pull::{PullReply, PullRequest};
+use crate::NodeId;
 
-/// A request from another holder of a partition.
+/// A request from a holder of a partition.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 pub enum ReplicationRequest {
     /// The sender has dropped deltas, so the receiver should compare all partitions that both hold. Yields
@@ -15,7 +16,7 @@ pub enum ReplicationRequest {
     Compare,
     /// Changed records. Yields [`ReplicationReply::Done`] once they are merged.
     Deltas {
-        /// The records come from another region and must be forwarded within this one.
+        /// The records come from another region or a stand-in, and must be forwarded within this region.
         forward: bool,
         /// Seconds spent in the sender's queue, which the receiver adds to the age of each record.
         waited: u32,
@@ -29,6 +30,14 @@ pub enum ReplicationRequest {
     Replay {
         /// Only count the changes.
         dry_run: bool,
+        /// Packed records, grouped by swarm.
+        records: ByteBuf,
+    },
+    /// Fresh changes for a slow replica in the same region, which the receiver delivers as its stand-in. Yields
+    /// [`ReplicationReply::Done`] once they are queued.
+    Hint {
+        /// The replica.
+        target: NodeId,
         /// Packed records, grouped by swarm.
         records: ByteBuf,
     },
@@ -58,7 +67,7 @@ impl Request for ReplicationRequest {
 
     fn size_hint(&self) -> usize {
         match self {
-            Self::Deltas { records, .. } | Self::Replay { records, .. } => records.len(),
+            Self::Deltas { records, .. } | Self::Replay { records, .. } | Self::Hint { records, .. } => records.len(),
             // Any step of a pull may have a large reply.
             _ => 100_000,
         }

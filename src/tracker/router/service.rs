@@ -180,7 +180,7 @@ fn family(v6: bool) -> Family {
     if v6 { Family::V6 } else { Family::V4 }
 }
 
-/// Merges deltas and serves pulls.
+/// Merges deltas, holds hints and serves pulls.
 pub struct ReplicationService {
     router: Router,
     manager: ActorRef<ManagerMessage>,
@@ -240,6 +240,11 @@ impl Service for ReplicationService {
                     }
                 });
             }
+            ReplicationRequest::Hint { target, records } => match hold_hint(cluster, from, &target, records.into_vec())
+            {
+                Ok(()) => reply.send(&ReplicationReply::Done, true),
+                Err(reason) => reply.reject(reason),
+            },
             ReplicationRequest::Replay { dry_run, records } => {
                 let router = self.router.clone();
                 tokio::spawn(async move {
@@ -270,6 +275,14 @@ impl Service for ReplicationService {
             }
         }
     }
+}
+
+/// Queues records for `target` as its stand-in. Hints stay within the region, which data residency may require.
+fn hold_hint(cluster: &ClusterRouting, from: &NodeId, target: &NodeId, records: Vec<u8>) -> Result<(), RejectReason> {
+    let routes = cluster.routes.load();
+    let in_region = |id: &NodeId| routes.table.index_of(id).filter(|node| routes.table.is_in_own_region(*node));
+    let remote = in_region(from).and(in_region(target)).and_then(|node| routes.remote(node));
+    remote.ok_or(RejectReason::NotHeld)?.queue.hold_hint(records)
 }
 
 /// Returns the server span of a pull request, if the caller traces the pull.

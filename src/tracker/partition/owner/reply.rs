@@ -17,7 +17,7 @@ use tidings_telemetry::trace::{BatchTimes, ErrorType, ReplySource, RequestTrace,
 use super::message::{AnnounceReplyTo, AnnounceRequest, RoutedReply};
 use crate::net::outbox::{Outbox, Writer};
 use crate::outcomes::{Outcomes, Tally, served_from};
-use crate::partition::replication::OnAck;
+use crate::partition::replication::{ConfirmedBy, OnAck};
 
 /// Size of an RPC reply with 30 IPv4 peers.
 const TYPICAL_REPLY_BYTES: usize = 200;
@@ -217,6 +217,13 @@ impl PendingReplies {
         self.replies.push(StoredReply { counts, interval, write, end: self.peers.len() });
     }
 
+    fn finish(mut self, confirmed: ConfirmedBy) {
+        if let ConfirmedBy::StandIn(node) = &confirmed {
+            self.context.replica = Some(node.clone());
+        }
+        self.release(confirmed != ConfirmedBy::Nobody);
+    }
+
     /// Sends the replies, whether or not the replica has their changes.
     pub(crate) fn release(self, replicated: bool) {
         let Self { context, requests, replies, peers } = self;
@@ -283,7 +290,7 @@ impl PendingAcks {
     /// Removes the replies pending on `replica`, and returns a callback that sends them.
     pub(crate) fn on_ack(&mut self, replica: NodeIndex) -> Option<OnAck> {
         let pending = self.by_replica.remove(&replica)?;
-        Some(Box::new(move |replicated| pending.release(replicated)))
+        Some(Box::new(move |confirmed| pending.finish(confirmed)))
     }
 
     /// Sends all remaining replies, counting them as unreplicated.

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use tidings_cluster::link::Health;
 use tidings_cluster::{NodeId, NodeIndex, RoutingTable};
 use tidings_common::clock::Now;
 use tidings_common::faults;
@@ -19,9 +20,10 @@ use tidings_protocol::InfoHash;
 use tidings_swarm::{AddressFamily, Layout, Partition, PartitionCount, Record, Second, UserV4, UserV6, V4, V6};
 use tidings_telemetry::trace::TraceContext;
 
-pub(crate) use self::ack::OnAck;
 use self::ack::PendingAck;
+pub(crate) use self::ack::{ConfirmedBy, OnAck};
 pub(crate) use self::queue::DeltaQueue;
+use self::queue::StandIn;
 pub(crate) use self::routes::RemoteHandle;
 pub use self::routes::{Route, Routes, SharedRoutes};
 use crate::partition::record_codec::RecordBatch;
@@ -125,13 +127,23 @@ impl Replication {
     /// Returns the replica that must acknowledge a change before the reply is sent.
     ///
     /// Prefers reachable holders: a replica that is still pulling the partition could not serve it after a failover.
+    /// An unreachable replica will do if it is alive and has a stand-in.
     pub(crate) fn replica_to_wait_for(&self, hash: u64) -> Option<NodeIndex> {
         if self.ack == Ack::Owner {
             return None;
         }
         let routes = self.routes.load();
-        let mut replicas = holders_first(&routes.table, self.partitions.partition(hash));
-        replicas.find(|node| routes.remote(*node).is_some_and(|remote| remote.link.is_routable()))
+        let table = &routes.table;
+        let partition = self.partitions.partition(hash);
+        let rank = |node: &NodeIndex| {
+            let health = health(&routes, *node);
+            let is_pulling = !table.in_region(partition).contains(node);
+            (health == Health::Unreachable, is_pulling, health)
+        };
+        let replica = holders_first(table, partition).min_by_key(rank)?;
+        let can_confirm = health(&routes, replica) != Health::Unreachable
+            || table.node(replica).alive && stand_in(&routes, replica).is_some();
+        can_confirm.then_some(replica)
     }
 
     /// Returns the ID of a remote node, unless the routes have changed and no longer have this index.
@@ -141,7 +153,7 @@ impl Replication {
 
     /// Queues `changes` for the replicas. Call at every tick, and whenever replies await an acknowledgement.
     ///
-    /// `on_ack` supplies the callback to run once a replica has acknowledged all its batches.
+    /// `on_ack` supplies the callback to run once a replica or its stand-in has acknowledged all its batches.
     pub fn flush(
         &self,
         changes: &mut Changes,
@@ -168,9 +180,13 @@ impl Replication {
         for (node, batches) in routes.table.indexes().zip(out.batches).filter(|(_, batches)| !batches.is_empty()) {
             let Some(remote) = routes.remote(node) else { continue };
             let ack = on_ack(node).map(PendingAck::new);
+            let stand_in = ack.as_ref().and_then(|_| stand_in(&routes, node));
             for batch in batches {
                 self.records.fetch_add(batch.records as u64, Relaxed);
-                remote.queue.push(batch, false, now.uptime, ack.clone());
+                match (ack.clone(), &stand_in) {
+                    (Some(ack), Some(stand_in)) => remote.queue.push_with_stand_in(batch, now.uptime, ack, stand_in),
+                    (ack, _) => remote.queue.push(batch, false, now.uptime, ack),
+                }
             }
         }
     }
@@ -249,6 +265,26 @@ impl Replication {
 fn holders_first(table: &RoutingTable, partition: Partition) -> impl Iterator<Item = NodeIndex> {
     let holders = table.in_region(partition).iter().filter(|node| **node != table.me());
     holders.chain(table.replicas(partition)).copied()
+}
+
+/// Returns the health of a node for all partitions together, since one batch may have deltas of any.
+fn health(routes: &Routes, node: NodeIndex) -> Health {
+    let of_link = routes.remote(node).map_or(Health::Unreachable, |remote| remote.link.health());
+    if routes.table.demotion(node).is_some() { of_link.max(Health::Suspected) } else { of_link }
+}
+
+/// Chooses the healthiest third node of the region to hold hints for `replica`. Gateway nodes qualify, demoted ones do not.
+fn stand_in(routes: &Routes, replica: NodeIndex) -> Option<StandIn> {
+    let table = &routes.table;
+    let qualifies = |node: &NodeIndex| {
+        *node != replica
+            && table.is_in_own_region(*node)
+            && table.demotion(*node).is_none()
+            && health(routes, *node) != Health::Unreachable
+    };
+    let node = table.indexes().filter(qualifies).min_by_key(|node| health(routes, *node))?;
+    let link = routes.remote(node)?.link.clone();
+    Some(if link.health() < health(routes, replica) { StandIn::First(link) } else { StandIn::Second(link) })
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Per-node queue of unacknowledged deltas. While the node is down, it serves as the hint queue.
 
+mod stand_in;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +13,9 @@ use tidings_common::clock::Clock;
 use tidings_common::faults;
 use tidings_telemetry::trace::{ErrorType, RequestTrace, Traces, names};
 
+pub(super) use self::stand_in::StandIn;
 use super::MAX_BATCH_BYTES;
-use super::ack::PendingAck;
+use super::ack::{BatchAck, ConfirmedBy, PendingAck};
 use super::coalesce::Coalescer;
 use super::window::{MAX_WINDOW, Window};
 use crate::partition::record_codec::RecordBatch;
@@ -37,12 +40,19 @@ struct Batch {
     record_count: usize,
     created: Duration,
     forward: bool,
-    ack: Option<PendingAck>,
+    /// Set while clients wait for the batch.
+    ack: Option<BatchAck>,
+    /// The node that gets a hint if the batch is overdue or fails while clients wait.
+    stand_in: Option<Arc<Link>>,
     /// Non-empty if any record comes from a traced announce.
     traces: Vec<RequestTrace>,
 }
 
 impl Batch {
+    fn new(bytes: Vec<u8>, record_count: usize, created: Duration, forward: bool) -> Self {
+        Self { bytes, record_count, created, forward, ack: None, stand_in: None, traces: Vec::new() }
+    }
+
     /// Returns whether `more` can be appended. Record ages are relative to the second of creation, which must match.
     fn can_append(&self, more: &Self) -> bool {
         self.bytes.len() + more.bytes.len() <= MAX_BATCH_BYTES
@@ -217,6 +227,11 @@ impl DeltaQueue {
     /// Enqueues a batch and sends as much as the window allows. `ack` completes when the batch is acknowledged or the
     /// node is found unreachable.
     pub fn push(self: &Arc<Self>, batch: RecordBatch, forward: bool, now: Duration, ack: Option<PendingAck>) {
+        let batch = self.start_batch(batch, forward, now);
+        self.enqueue(Batch { ack: ack.map(BatchAck::new), ..batch });
+    }
+
+    fn start_batch(&self, batch: RecordBatch, forward: bool, now: Duration) -> Batch {
         let record_count = batch.records;
         let mut trace = self.traces.start_batch(now, &batch.causes);
         if let Some(trace) = &mut trace {
@@ -224,12 +239,15 @@ impl DeltaQueue {
             trace.root().set(names::key::CROSS_REGION, forward);
         }
         let traces = trace.into_iter().map(|trace| *trace).collect();
+        Batch { traces, ..Batch::new(batch.into_bytes(), record_count, now, forward) }
+    }
+
+    fn enqueue(self: &Arc<Self>, mut batch: Batch) {
         if !self.link.is_distant() {
-            self.state.lock().window.grow(batch.bytes().len());
+            self.state.lock().window.grow(batch.bytes.len());
         }
-        let mut bytes = batch.into_bytes();
-        bytes.shrink_to_fit();
-        self.add(Batch { bytes, record_count, created: now, forward, ack, traces });
+        batch.bytes.shrink_to_fit();
+        self.add(batch);
         self.pump();
     }
 
@@ -244,7 +262,7 @@ impl DeltaQueue {
             return;
         }
         // Drop an eighth at once, so that the loss is a contiguous range of stamps, which is cheap to repair.
-        let mut released: Vec<PendingAck> = Vec::new();
+        let mut released: Vec<BatchAck> = Vec::new();
         while state.bytes() > self.limit - self.limit / 8
             && let Some(mut batch) = state.pop()
         {
@@ -255,7 +273,7 @@ impl DeltaQueue {
         state.gap |= !faults::OVERFLOW_UNNOTICED.is_on();
         // Callbacks send replies, so run them outside the lock.
         drop(state);
-        released.into_iter().for_each(PendingAck::miss);
+        drop(released);
     }
 
     /// Coalesces part of a backlog, and resumes sending after a reconnect or a rejection.
@@ -294,13 +312,13 @@ impl DeltaQueue {
 
         // Clients wait neither for an unreachable node, nor beyond their timeout for one that has filled the window.
         let is_hopeless = |batch: &Batch| !self.link.is_routable() || batch.created + self.ack_timeout <= now;
-        let mut released: Vec<PendingAck> = Vec::new();
+        let mut released: Vec<BatchAck> = Vec::new();
         while let Some(mut batch) = state.pop_urgent_if(is_hopeless) {
             released.extend(batch.ack.take());
             state.insert(batch);
         }
         drop(state);
-        released.into_iter().for_each(PendingAck::miss);
+        drop(released);
     }
 
     fn send(self: &Arc<Self>, position: Position, mut batch: Batch) {
@@ -417,7 +435,9 @@ impl InFlightBatch {
             }
         }
         batch.traces.into_iter().for_each(RequestTrace::finish);
-        drop(batch.ack);
+        if let Some(ack) = batch.ack {
+            ack.confirm(ConfirmedBy::Replica);
+        }
         self.queue.pump();
     }
 
@@ -434,13 +454,11 @@ impl InFlightBatch {
         if let Some(successor) = successor {
             successor.state.lock().gap = true;
         }
-        if let Some(ack) = batch.ack {
-            ack.miss();
-        }
     }
 
     /// Requeues the batch for a retry.
     fn requeue(&mut self, error: ErrorType) {
+        self.ask_stand_in();
         let Some(mut batch) = self.batch.take() else { return };
         batch.traces.iter_mut().for_each(|trace| trace.end_call(Some(error)));
         // The client does not wait for the retry: the owner has the announce, and the replica will receive it.
@@ -456,9 +474,7 @@ impl InFlightBatch {
             None => state.insert(batch),
         }
         drop(state);
-        if let Some(ack) = ack {
-            ack.miss();
-        }
+        drop(ack);
     }
 }
 
@@ -470,6 +486,10 @@ impl Completion for InFlightBatch {
             ReplicationReply::Done => self.delivered(),
             _ => self.requeue(ErrorType::UnexpectedReply),
         }
+    }
+
+    fn overdue(&mut self) {
+        self.ask_stand_in();
     }
 
     fn failed(mut self: Box<Self>, error: LinkError) {

@@ -3,16 +3,19 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use tidings_cluster::NodeId;
+use arc_swap::ArcSwap;
 use tidings_cluster::link::net::{Net, SystemNet};
 use tidings_cluster::link::{Dispatch, Links, RemoteNode, ReplyTo, Service, testing};
+use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMembers};
 use tidings_common::clock::{Now, SystemClock};
-use tidings_swarm::{HlcTime, Record, Role, Second, Stamp, V4};
+use tidings_config::Ack;
+use tidings_swarm::{HlcTime, PartitionCount, Record, Role, Second, Stamp, V4};
 use tokio::time::{Instant, sleep};
 
 use super::*;
 use crate::partition::record_codec::check;
 use crate::partition::replication::window::MIN_WINDOW;
+use crate::partition::replication::{RemoteHandle, Replication, Routes};
 use crate::partition::testing::info_hash;
 
 /// Long enough never to expire in a passing test.
@@ -107,7 +110,7 @@ fn batch() -> RecordBatch {
 fn ack() -> (PendingAck, Arc<Mutex<Vec<bool>>>) {
     let calls = Arc::new(Mutex::new(Vec::new()));
     let noted = calls.clone();
-    (PendingAck::new(Box::new(move |replicated| noted.lock().push(replicated))), calls)
+    (PendingAck::new(Box::new(move |confirmed| noted.lock().push(confirmed != ConfirmedBy::Nobody))), calls)
 }
 
 #[tokio::test]
@@ -325,4 +328,166 @@ async fn overflow_drops_oldest_eighth_and_defers_repair() {
     assert_eq!((queue.status().dropped, queue.take_gap()), (9 * 200, false));
     acknowledge_all(&queue, &hung).await;
     assert!(queue.take_gap());
+}
+
+const HEDGE_DELAY: Duration = Duration::from_millis(10);
+/// Ample time for a message to arrive, and far less than the [`HEDGE_DELAY`].
+const MOMENT: Duration = Duration::from_millis(2);
+
+/// A node that replies only when the test does.
+#[derive(Default)]
+struct Scripted(Mutex<Vec<(ReplicationRequest, ReplyTo<ReplicationReply>)>>);
+
+impl Service for Scripted {
+    type Request = ReplicationRequest;
+
+    fn handle(&self, _: &NodeId, request: ReplicationRequest, reply: ReplyTo<ReplicationReply>) {
+        self.0.lock().push((request, reply));
+    }
+}
+
+impl Scripted {
+    /// Returns a link to a new node, and the node. The returned `Links` keep both ends alive.
+    async fn start(name: &str) -> (Arc<Link>, Arc<Self>, [Arc<Links>; 2]) {
+        let [near, far] = memory_net::pair();
+        let node = Arc::<Self>::default();
+        let ends = [serving_in(near, "eu-1", node.clone()).await, serving_in(far, name, node.clone()).await];
+        ends[0].set_remote_nodes(&[RemoteNode { id: name.into(), incarnation: 1, addr: ends[1].local_addr() }]);
+        let link = ends[0].link(&name.into()).unwrap();
+        until("the link is up", || testing::is_up(&link)).await;
+        link.set_hedge_delay(HEDGE_DELAY);
+        (link, node, ends)
+    }
+
+    fn requests(&self) -> Vec<ReplicationRequest> {
+        self.0.lock().iter().map(|(request, _)| request.clone()).collect()
+    }
+
+    async fn answer_all(&self, answer: Result<(), RejectReason>) {
+        for (_, reply) in self.0.lock().drain(..) {
+            match answer {
+                Ok(()) => reply.send(&ReplicationReply::Done, true),
+                Err(reason) => reply.reject(reason),
+            }
+        }
+        sleep(MOMENT).await;
+    }
+}
+
+/// One batch that clients wait for, on its way to the replica eu-2 or the stand-in eu-3.
+struct Handoff {
+    queue: Arc<DeltaQueue>,
+    replica: Arc<Scripted>,
+    stand_in: Arc<Scripted>,
+    confirmed: Arc<Mutex<Option<ConfirmedBy>>>,
+    _ends: [[Arc<Links>; 2]; 2],
+}
+
+impl Handoff {
+    async fn start(order: fn(Arc<Link>) -> StandIn) -> Self {
+        let (to_replica, replica, replica_ends) = Scripted::start("eu-2").await;
+        let (to_stand_in, stand_in, stand_in_ends) = Scripted::start("eu-3").await;
+        let queue = DeltaQueue::new(to_replica, 1 << 20, TEST_TIMEOUT, Arc::new(Paused(Instant::now())), Traces::off());
+        let confirmed = Arc::new(Mutex::new(None));
+        let noted = confirmed.clone();
+        let ack = PendingAck::new(Box::new(move |confirmed| *noted.lock() = Some(confirmed)));
+        queue.push_with_stand_in(batch(), Duration::ZERO, ack, &order(to_stand_in));
+        sleep(MOMENT).await;
+        Self { queue, replica, stand_in, confirmed, _ends: [replica_ends, stand_in_ends] }
+    }
+
+    fn confirmed(&self) -> Option<ConfirmedBy> {
+        self.confirmed.lock().clone()
+    }
+}
+
+fn hint() -> ReplicationRequest {
+    ReplicationRequest::Hint { target: "eu-2".into(), records: batch().into_bytes().into() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn prompt_replica_needs_no_hint() {
+    let handoff = Handoff::start(StandIn::Second).await;
+    handoff.replica.answer_all(Ok(())).await;
+    sleep(10 * HEDGE_DELAY).await;
+    assert_eq!(handoff.confirmed(), Some(ConfirmedBy::Replica));
+    assert!(handoff.stand_in.requests().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn stand_in_confirms_an_overdue_batch() {
+    let handoff = Handoff::start(StandIn::Second).await;
+    sleep(3 * HEDGE_DELAY).await;
+    assert_eq!(handoff.stand_in.requests(), [hint()]);
+    assert_eq!(handoff.confirmed(), None);
+    handoff.stand_in.answer_all(Ok(())).await;
+    assert_eq!(handoff.confirmed(), Some(ConfirmedBy::StandIn("eu-3".into())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_is_unreplicated_only_when_both_have_failed() {
+    let handoff = Handoff::start(StandIn::Second).await;
+    handoff.replica.answer_all(Err(RejectReason::Overloaded)).await;
+    assert_eq!(handoff.stand_in.requests(), [hint()]);
+    assert_eq!(handoff.confirmed(), None);
+    handoff.stand_in.answer_all(Err(RejectReason::Overloaded)).await;
+    assert_eq!(handoff.confirmed(), Some(ConfirmedBy::Nobody));
+}
+
+#[tokio::test(start_paused = true)]
+async fn healthier_stand_in_is_asked_at_once_and_spares_the_breaker() {
+    let handoff = Handoff::start(StandIn::First).await;
+    assert_eq!(handoff.stand_in.requests(), [hint()]);
+    handoff.stand_in.answer_all(Ok(())).await;
+    assert_eq!(handoff.confirmed(), Some(ConfirmedBy::StandIn("eu-3".into())));
+    sleep(TEST_TIMEOUT + Duration::from_secs(1)).await;
+    assert_eq!(handoff.replica.requests().len(), 1);
+    assert_eq!(handoff.queue.status().resent, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_wait_for_the_replica_if_the_hint_is_rejected() {
+    let handoff = Handoff::start(StandIn::First).await;
+    handoff.stand_in.answer_all(Err(RejectReason::Overloaded)).await;
+    assert_eq!(handoff.confirmed(), None);
+    handoff.replica.answer_all(Ok(())).await;
+    assert_eq!(handoff.confirmed(), Some(ConfirmedBy::Replica));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stand_in_delivers_valid_hints_that_fit_for_relaying() {
+    let (link, replica, _ends) = Scripted::start("eu-2").await;
+    let records = batch().into_bytes();
+    let queue = DeltaQueue::new(link, records.len(), TEST_TIMEOUT, Arc::new(Paused(Instant::now())), Traces::off());
+    assert_eq!(queue.hold_hint(records[..10].to_vec()), Err(RejectReason::Malformed));
+    assert_eq!(queue.hold_hint(records.clone()), Ok(()));
+    assert_eq!(queue.hold_hint(records.clone()), Err(RejectReason::Overloaded));
+    sleep(MOMENT).await;
+    assert_eq!(replica.requests(), [ReplicationRequest::Deltas { forward: true, waited: 0, records: records.into() }]);
+}
+
+#[tokio::test]
+async fn clients_wait_for_the_healthiest_replica_or_one_with_a_stand_in() {
+    const PARTITIONS: PartitionCount = PartitionCount::new(1);
+    let (prompt, _prompt_ends) = linked(Ok(ReplicationReply::Done)).await;
+    let (suspected, _suspected_ends) = linked(Ok(ReplicationReply::Done)).await;
+    let (down, _down_end) = unreachable().await;
+    suspected.set_suspected(true);
+    let holder = |id: &str| Member { held: PartitionSet::all(PARTITIONS), ..Member::example(id) };
+    let gateway = |id: &str| Member { weight: 0, held: PartitionSet::default(), ..Member::example(id) };
+    let awaited = |to_second: &Arc<Link>, third: Member, to_third: &Arc<Link>| {
+        let members = Members(vec![holder("eu-1"), holder("eu-2"), third]);
+        let placement = Placement::compute(&StableMembers::default(), PARTITIONS, 3);
+        let table = RoutingTable::build(&"eu-1".into(), &members, &placement, PARTITIONS);
+        let remote = |link: &Arc<Link>| Some(RemoteHandle { link: link.clone(), queue: queue(link, 1 << 20) });
+        let routes = Routes::new(table, vec![None, remote(to_second), remote(to_third)]);
+        let replication = Replication::new(Arc::new(ArcSwap::from_pointee(routes)), PARTITIONS, Ack::Replica);
+        replication.replica_to_wait_for(0).map(|node| members.0[node.index()].id.to_string())
+    };
+    assert_eq!(awaited(&prompt, holder("eu-3"), &prompt).as_deref(), Some("eu-2"));
+    assert_eq!(awaited(&suspected, holder("eu-3"), &prompt).as_deref(), Some("eu-3"));
+    assert_eq!(awaited(&suspected, gateway("eu-3"), &down).as_deref(), Some("eu-2"));
+    assert_eq!(awaited(&down, gateway("eu-3"), &prompt).as_deref(), Some("eu-2"));
+    assert_eq!(awaited(&down, gateway("eu-3"), &down), None);
+    assert_eq!(awaited(&down, gateway("us-1"), &prompt), None);
 }
