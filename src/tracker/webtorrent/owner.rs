@@ -75,14 +75,17 @@ impl OwnerClient {
 
     /// Returns the first reachable holder of the partition, with the regions in an order that all nodes agree on. This
     /// node stands in if there is none.
+    ///
+    /// Demoted nodes and slow regions come last. What only this node suspects does not count, as it would split swarms.
     pub(super) fn choose(&self, partition: Partition) -> WebTorrentOwner {
         let Some(routes) = self.router.routes() else { return WebTorrentOwner::Here };
         let table = &routes.table;
         let hasher = self.router.owners().hasher();
         // Rendezvous hashing, so that the loss of a region moves only its own partitions.
         let rank = |node: &NodeIndex| {
-            let region = hasher.hash(table.node(*node).region.as_str().as_bytes());
-            hasher.hash(&(region ^ u64::from(partition.0)).to_le_bytes())
+            let region = &table.node(*node).region;
+            let seed = hasher.hash(region.as_str().as_bytes()) ^ u64::from(partition.0);
+            (table.is_slow_region(region), hasher.hash(&seed.to_le_bytes()))
         };
         let usable = |node: &NodeIndex| *node == table.me() || self.can_call(&routes, *node);
         let Some(node) = table.candidates(partition).iter().copied().filter(usable).min_by_key(rank) else {
@@ -100,6 +103,21 @@ impl OwnerClient {
         // The routes have another link if the node has changed its address.
         link.is_routable()
             && routes.table.index_of(&node.id).filter(is_same).is_some_and(|at| self.can_call(&routes, at))
+    }
+
+    /// Whether an owner is demoted for the partition, or its region is slow.
+    pub(super) fn is_demoted(&self, owner: &WebTorrentOwner, partition: Partition) -> bool {
+        let Some(routes) = self.router.routes() else { return false };
+        let table = &routes.table;
+        let id = owner.node().map_or(&self.me, |node| &node.id);
+        let Some(node) = table.index_of(id) else { return false };
+        table.is_demoted(node, partition) || table.is_slow_region(&table.node(node).region)
+    }
+
+    /// Returns the hedge delay of a remote owner that is demoted or suspected.
+    pub(super) fn hedge_delay_if_slow(&self, owner: &WebTorrentOwner, partition: Partition) -> Option<Duration> {
+        let WebTorrentOwner::Remote(link, _) = owner else { return None };
+        (link.is_suspected() || self.is_demoted(owner, partition)).then(|| link.hedge_delay())
     }
 
     fn can_call(&self, routes: &Routes, node: NodeIndex) -> bool {

@@ -79,6 +79,8 @@ impl LocalPeer {
 struct Sent {
     owner: WebTorrentOwner,
     verdict: oneshot::Receiver<Result<Verdict, ErrorType>>,
+    /// How long to wait for the verdict.
+    patience: Duration,
 }
 
 struct Lease {
@@ -256,6 +258,8 @@ impl WebTorrentRegistry {
         let now = self.outcomes.now();
         let owner = self.owners.choose(local.partition);
         local.owners.update(owner, |owner| self.owners.is_usable(owner), now);
+        let partition = local.partition;
+        local.owners.settle_after_demotion(|owner| self.owners.is_demoted(owner, partition), now);
 
         for tenancy in local.owners.tenancies_mut() {
             // The wait keeps the failures of an overloaded owner from multiplying its load.
@@ -275,7 +279,8 @@ impl WebTorrentRegistry {
         }
     }
 
-    /// Sends a command to the owner, and during an overlap also to the former one.
+    /// Sends a command to the owner, and during an overlap also to the former one. A slow former owner has only its
+    /// hedge delay to reply.
     async fn call_owners(
         &self,
         partition: Partition,
@@ -294,16 +299,22 @@ impl WebTorrentRegistry {
         };
         let mut selection = self.receive(to_current, trace).await?;
 
-        let to_former = {
+        let mut to_former = {
             let local = self.lock(partition);
             let Some(former) = local.owners.former() else { return Ok(selection) };
             send(&local, former, trace)
         };
+        let hedge_delay = self.owners.hedge_delay_if_slow(&to_former.owner, partition);
+        if let Some(hedge_delay) = hedge_delay {
+            to_former.patience = to_former.patience.min(hedge_delay);
+        }
         match self.receive(to_former, trace).await {
             Ok(other) => selection.merge(other, wanted),
             Err(Reason::PeerIdInUse) => return Err(Reason::PeerIdInUse),
             // The former owner may be the only one that knows other peers.
-            Err(reason) if wanted > 0 && selection.recipients.is_empty() => return Err(reason),
+            Err(reason) if hedge_delay.is_none() && wanted > 0 && selection.recipients.is_empty() => {
+                return Err(reason);
+            }
             Err(_) => {}
         }
         Ok(selection)
@@ -323,13 +334,13 @@ impl WebTorrentRegistry {
             call.trace = Some(trace.begin_call(span::CALL_WEBTORRENT, node.id.to_string()));
         }
         self.owners.send(owner, partition, command, call);
-        Sent { owner: owner.clone(), verdict }
+        // A link reports its own timeouts, with a better error.
+        Sent { owner: owner.clone(), verdict, patience: self.owners.timeout(owner) + OWNER_TIMEOUT }
     }
 
     async fn receive(&self, sent: Sent, trace: &mut TraceSlot) -> Result<Selection, Reason> {
-        let Sent { owner, verdict } = sent;
-        // A link reports its own timeouts, with a better error.
-        let verdict = match timeout(self.owners.timeout(&owner) + OWNER_TIMEOUT, verdict).await {
+        let Sent { owner, verdict, patience } = sent;
+        let verdict = match timeout(patience, verdict).await {
             Ok(Ok(verdict)) => verdict,
             Ok(Err(_)) => Err(ErrorType::Request(Reason::Overloaded)),
             Err(_) => Err(ErrorType::Request(Reason::Timeout)),

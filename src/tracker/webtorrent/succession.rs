@@ -99,6 +99,16 @@ impl<O: PartialEq, L> Succession<O, L> {
         }
     }
 
+    /// Ends the wait for the current owner if it has replaced a demoted one. Otherwise announces would wait whenever the
+    /// breaker of that one opens.
+    pub(super) fn settle_after_demotion(&mut self, is_demoted: impl Fn(&O) -> bool, now: Duration) {
+        if self.current.settled_at.is_some_and(|settled_at| settled_at > now)
+            && self.former.as_ref().is_some_and(|former| is_demoted(&former.tenancy.owner))
+        {
+            self.current.settled_at = Some(now);
+        }
+    }
+
     fn change_owner(&mut self, owner: O, is_usable: impl Fn(&O) -> bool, now: Duration) {
         let mut next = Tenancy { owner, lease: None, settled_at: Some(now + SETTLE_TIME) };
         // If only this node has lost the owner, the peers of the others are still there, and never came to the stand-in.
@@ -135,11 +145,12 @@ mod tests {
     struct Node {
         owners: Succession<char, ()>,
         now: Duration,
+        demoted: Option<char>,
     }
 
     impl Node {
         fn new() -> Self {
-            Self { owners: Succession::new('-'), now: Duration::ZERO }
+            Self { owners: Succession::new('-'), now: Duration::ZERO, demoted: None }
         }
 
         fn settled_with(owner: char) -> Self {
@@ -153,6 +164,7 @@ mod tests {
             for _ in 0..steps {
                 self.now += STEP;
                 self.owners.update(owner, |owner| !unreachable.contains(*owner), self.now);
+                self.owners.settle_after_demotion(|owner| self.demoted == Some(*owner), self.now);
             }
             let owners = self.owners.tenancies().map(|tenancy| tenancy.owner).collect();
             (owners, self.owners.time_to_settle(self.now).as_millis())
@@ -187,6 +199,19 @@ mod tests {
         let mut node = Node::settled_with('A');
         node.choose('B', "", 1);
         assert_eq!(node.choose('B', "A", 1), ("B".into(), 2000));
+    }
+
+    #[test]
+    fn breaker_of_a_demoted_owner_causes_no_wait() {
+        let mut node = Node::settled_with('A');
+        assert_eq!(node.choose('B', "A", 1), ("B".into(), 2500));
+        node.choose('A', "", 1);
+        node.demoted = Some('A');
+        for _ in 0..3 {
+            assert_eq!(node.choose('B', "A", 1), ("B".into(), 0));
+            assert_eq!(node.choose('B', "", 1), ("BA".into(), 0));
+        }
+        assert_eq!(node.choose('C', "AB", 1), ("C".into(), 2500), "the failure of its successor does");
     }
 
     #[test]
