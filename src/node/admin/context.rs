@@ -25,6 +25,7 @@ use tidings_tracker::workers::WorkerRegistry;
 use tokio::sync::{Notify, watch};
 
 use super::health::Health;
+use super::last_replies::LastReplies;
 use super::load::LoadMeter;
 
 /// The components of a node that the admin API and the statistics page report on.
@@ -46,6 +47,7 @@ pub struct Context {
     /// Recent request rates and latencies.
     pub load: LoadMeter,
     pub health: Health,
+    pub last_replies: LastReplies,
     /// `None` without a data directory.
     pub snapshots: Option<Arc<SnapshotStatus>>,
     /// `None` on a standalone node.

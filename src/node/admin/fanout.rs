@@ -55,6 +55,21 @@ impl Request for ReportRequest {
     type Reply = ByteBuf;
 }
 
+impl ReportRequest {
+    fn has_effects(&self) -> bool {
+        matches!(self, Self::Watch { .. })
+    }
+}
+
+/// An encoded report.
+#[derive(Clone)]
+pub(super) struct Reply {
+    pub(super) report: Arc<[u8]>,
+    pub(super) latency: Duration,
+    /// The uptime at which it arrived.
+    pub(super) received: Duration,
+}
+
 /// A remote member, with its report and the latency of the request.
 pub(super) struct MemberReport<T> {
     pub(super) member: MemberStatus,
@@ -71,7 +86,8 @@ pub(super) enum ReportError {
     UnexpectedReply,
 }
 
-/// Requests a report from all other members concurrently, except those that have left.
+/// Requests a report from all other members concurrently, except those that have left. The report of a
+/// suspected or demoted member may be a few seconds old.
 pub(super) async fn query_members<T: DeserializeOwned>(
     context: &Context,
     request: ReportRequest,
@@ -82,14 +98,12 @@ pub(super) async fn query_members<T: DeserializeOwned>(
         members.iter().filter(|member| member.id != context.settings.node.id && member.state != MemberState::Left);
     let request = &request;
     let requests = others.map(|member| async move {
-        let start = context.clock.uptime();
         let report = match view.links.link(&NodeId::from(&*member.id)) {
-            Some(link) => query(&link, request).await,
+            Some(link) => query(context, member, link, request).await,
             None if member.state.is_alive() => Err(ReportError::NotLinked),
             None => Err(ReportError::Unreachable),
         };
-        let latency = context.clock.uptime().saturating_sub(start);
-        MemberReport { member: member.clone(), report: report.map(|report| (report, latency)) }
+        MemberReport { member: member.clone(), report }
     });
     join_all(requests).await
 }
@@ -104,11 +118,38 @@ pub(super) fn max_timeout(context: &Context) -> Duration {
     view.links.all().iter().map(|link| timeout(link)).max().unwrap_or_default()
 }
 
+async fn query<T: DeserializeOwned>(
+    context: &Context,
+    member: &MemberStatus,
+    link: Arc<Link>,
+    request: &ReportRequest,
+) -> Result<(T, Duration), ReportError> {
+    let patience = timeout(&link);
+    // A slow node that has died must not seem to respond.
+    let is_slow = (member.demoted || link.is_suspected()) && link.is_connected(Class::Bulk);
+    let reply = if is_slow && !request.has_effects() {
+        let key = (link.target().clone(), request.clone());
+        let refresh = fetch(link, request.clone(), MAX_REMOTE_TIMEOUT, context.clock.clone());
+        context.last_replies.get(key, context.clock.uptime(), patience, refresh).await?
+    } else {
+        fetch(link, request.clone(), patience, context.clock.clone()).await?
+    };
+    let report = rpc::decode(&reply.report).map_err(|_| ReportError::UnexpectedReply)?;
+    Ok((report, reply.latency))
+}
+
 /// Uses the bulk connection, which has no circuit breaker, so that a slow report cannot divert announces.
-async fn query<T: DeserializeOwned>(link: &Link, request: &ReportRequest) -> Result<T, ReportError> {
-    match link.call(Class::Bulk, request, timeout(link)).await {
+async fn fetch(
+    link: Arc<Link>,
+    request: ReportRequest,
+    timeout: Duration,
+    clock: Arc<dyn Clock>,
+) -> Result<Reply, ReportError> {
+    let sent = clock.uptime();
+    match link.call(Class::Bulk, &request, timeout).await {
         Ok(report) if report.len() <= MAX_REPORT_BYTES => {
-            rpc::decode(&report).map_err(|_| ReportError::UnexpectedReply)
+            let received = clock.uptime();
+            Ok(Reply { report: report.into_vec().into(), latency: received.saturating_sub(sent), received })
         }
         Ok(_) | Err(LinkError::Rejected(_)) => Err(ReportError::UnexpectedReply),
         Err(_) => Err(ReportError::Unreachable),

@@ -170,6 +170,7 @@ impl Node {
             outcomes: core.common.outcomes.clone(),
             load: admin::LoadMeter::default(),
             health: admin::health::Health::default(),
+            last_replies: admin::LastReplies::default(),
             snapshots: snapshots.as_ref().map(Snapshots::status).cloned(),
             cluster: cluster.as_ref().map(Cluster::view),
             replication: core.common.replication.clone(),
