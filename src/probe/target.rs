@@ -7,7 +7,7 @@ use tidings_common::clock::Clock;
 use tidings_protocol::client::{AnnounceParams, TrackerUrl};
 use tidings_protocol::udp::TransactionId;
 use tidings_protocol::{Counts, Family};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::error::ProbeError;
 use crate::expect::{Expected, validate_counts, warnings};
@@ -15,6 +15,11 @@ use crate::identity::{Identities, Trace};
 use crate::session::Session;
 use crate::spec::Spec;
 use crate::webtorrent;
+
+/// A replica that answers for a slow owner lacks the latest announces until they are replicated. A request whose
+/// response looks like that is repeated this often.
+const MAX_LAG_RETRIES: u32 = 3;
+const LAG_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// One target and its state in the round.
 pub(crate) struct TargetProbe<'a> {
@@ -103,11 +108,18 @@ impl<'a> TargetProbe<'a> {
             report.announce(clock, "re-announce", session, &leecher, &two).await?;
         }
         let scrape = async {
-            let counts = session.scrape(seeder.info_hash).await?;
-            if spec.health_check {
-                return Ok(());
+            let expected = Counts { seeders: 1, leechers, ..Counts::default() };
+            let mut retries = LagRetries::default();
+            loop {
+                let counts = session.scrape(seeder.info_hash).await?;
+                if spec.health_check {
+                    return Ok(());
+                }
+                match validate_counts(&counts, &expected) {
+                    Ok(()) => return Ok(()),
+                    Err(error) => retries.wait(error).await?,
+                }
             }
-            validate_counts(&counts, &Counts { seeders: 1, leechers, ..Counts::default() })
         };
         report.phase(clock, "scrape", scrape).await
     }
@@ -142,9 +154,14 @@ impl Report {
         expected: &Expected,
     ) -> Option<()> {
         let announce = async {
-            let reply = session.announce(params).await?;
-            let found = expected.validate(&reply)?;
-            Ok((reply, found))
+            let mut retries = LagRetries::default();
+            loop {
+                let reply = session.announce(params).await?;
+                match expected.validate(&reply) {
+                    Ok(found) => return Ok((reply, found)),
+                    Err(error) => retries.wait(error).await?,
+                }
+            }
         };
         let (reply, found) = self.phase(clock, name, announce).await?;
         for warning in warnings(&reply, expected.own_port) {
@@ -154,6 +171,22 @@ impl Report {
         }
         self.seen_as = found.map(|peer| peer.ip()).or(self.seen_as);
         Some(())
+    }
+}
+
+/// Counts how often a request was repeated to allow for replication lag.
+#[derive(Default)]
+struct LagRetries(u32);
+
+impl LagRetries {
+    /// Waits for the next attempt. Returns `error` if lag does not explain it, or no retry is left.
+    async fn wait(&mut self, error: ProbeError) -> Result<(), ProbeError> {
+        if self.0 == MAX_LAG_RETRIES || !matches!(error, ProbeError::Missing(_) | ProbeError::Counts(_)) {
+            return Err(error);
+        }
+        self.0 += 1;
+        sleep(LAG_RETRY_DELAY).await;
+        Ok(())
     }
 }
 

@@ -150,6 +150,24 @@ fn detects_wrong_udp_peers() {
 }
 
 #[test]
+fn tolerates_a_replica_that_is_briefly_behind() {
+    let mut answered_phases = Vec::new();
+    let responder = UdpResponder::start(move |request, mut reply| {
+        if !answered_phases.contains(&request.phase) {
+            answered_phases.push(request.phase);
+            match request.phase {
+                // Without the seeder, and without the leecher.
+                "re-announce" => reply.truncate(20),
+                "scrape" => reply[16..].fill(0),
+                _ => {}
+            }
+        }
+        Some(reply)
+    });
+    probe(&format!("--json --target {}", responder.url())).assert_success();
+}
+
+#[test]
 fn only_warns_about_what_no_bep_forbids() {
     type Change = fn(&Received, Vec<u8>) -> RawReply;
     let changes: [(&str, Change); 3] = [
