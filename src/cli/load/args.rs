@@ -105,7 +105,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "URL")]
     pub verify_at: Vec<String>,
     /// Delay before verifying, to allow for replication lag.
-    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = humantime::parse_duration)]
     pub verify_after: Duration,
     /// After --verify-after, wait up to this long for scrape counts to converge.
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = humantime::parse_duration)]
