@@ -30,7 +30,7 @@ pub(super) fn content(context: &Context, host: &str, report: &NodesReport, histo
         div.scroll #nodes tabindex="0" role="region" aria-label="Nodes" {
             table.cards.nowrap {
                 (table_head(&[&["Node", "Region", "State"][..], &COLUMNS].concat()))
-                tbody { @for node in &report.nodes { (row(node)) } }
+                tbody { @for node in &report.nodes { (row(node, problem(report, node))) } }
             }
         }
         (objectives(report, &context.settings.slo))
@@ -131,12 +131,12 @@ fn percent(ratio: f64) -> String {
     format!("{hundredths} %")
 }
 
-fn row(node: &NodeRow) -> Markup {
+fn row(node: &NodeRow, problem: Option<&str>) -> Markup {
     html! {
         tr #{ "node-" (node.id) } {
             th scope="row" { a href={ "/console/events?node=" (node.id) } { (node.id) } }
             td data-label="Region" { (node.region) }
-            td data-label="State" class=(if is_healthy(node) { "good" } else { "bad" }) { (state(node)) }
+            td data-label="State" class=(if problem.is_none() { "good" } else { "bad" }) { (problem.unwrap_or("up")) }
             @match &node.report {
                 Some(report) => {
                     @for (name, value) in COLUMNS.iter().zip(cells(node, report)) { td data-label=(name) { (value) } }
@@ -164,7 +164,17 @@ fn cells(node: &NodeRow, report: &NodeSummary) -> [String; COLUMNS.len()] {
     ]
 }
 
-pub(super) fn state(node: &NodeRow) -> &'static str {
+/// Returns the state of a node, unless it is up and nothing is wrong.
+pub(super) fn problem(report: &NodesReport, node: &NodeRow) -> Option<&'static str> {
+    let is_demoted = report.conditions.iter().any(|it| it.name == "demoted" && it.subject == node.id);
+    // A demoted node is often too slow to report, which is the lesser news.
+    if is_demoted && node.state == MemberState::Up {
+        return Some("demoted");
+    }
+    (!is_healthy(node)).then(|| state(node))
+}
+
+fn state(node: &NodeRow) -> &'static str {
     match (node.state, node.report_status) {
         (MemberState::Up, ReportStatus::NotResponding) => "not responding",
         (MemberState::Leaving, ReportStatus::NotResponding) => "leaving, not responding",

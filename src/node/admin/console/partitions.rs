@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use tidings_api::{NodePartitions, NodesReport, PartitionsReport};
 
 use super::format::table_head;
-use super::overview::{is_healthy, state};
+use super::overview::problem;
 
 const GRID_COLUMNS: u16 = 32;
 /// CSS classes and their labels.
@@ -39,8 +39,8 @@ pub(super) fn content(report: &PartitionsReport, states: &NodesReport) -> Markup
             }
             div.grids {
                 @for node in &nodes {
-                    @let failed = states.nodes.iter().find(|row| row.id == node.id && !is_healthy(row));
-                    (grid(report, node, failed.map(state)))
+                    @let row = states.nodes.iter().find(|row| row.id == node.id);
+                    (grid(report, node, row.and_then(|row| problem(states, row))))
                 }
             }
         }
@@ -55,7 +55,7 @@ fn balance(nodes: &[&NodePartitions]) -> Option<(usize, usize)> {
     (nodes.len() > 1).then_some(()).and(owned().min().zip(owned().max()))
 }
 
-/// `failure` is the state of a node that is not up.
+/// `failure` is the state of a node that is demoted or not up.
 fn grid(report: &PartitionsReport, node: &NodePartitions, failure: Option<&str>) -> Markup {
     let moving = report.handoffs.iter().filter(|handoff| handoff.to == node.id).map(|handoff| handoff.partition);
     let moving: BTreeSet<u16> = moving.collect();
