@@ -11,9 +11,9 @@ use tidings_tools::failure::Failure;
 use tidings_tools::output::print;
 
 const EXAMPLES: &str = "\
-Control a running demo with the subcommands from another terminal, or with keys: k kill, p pause, r restart, c cut,
-h heal, j join, s status, ? help, q quit. Each action reports the convergence time, client errors, maximum latency and
-lost peers.
+Control a running demo with the subcommands from another terminal, or with keys: k kill, p pause, w slow, r restart,
+c cut, h heal, j join, s status, ? help, q quit. Each action reports the convergence time, client errors, maximum
+latency and lost peers.
 
 Nodes connect through a built-in relay (127.x.101.1 for node 127.x.1.1), so network partitions do not require root.
 The relay also adds realistic round-trip times between regions, such as 90 ms between eu and us.
@@ -24,6 +24,7 @@ region's nodes. Otherwise this is a real cluster: each node is a separate proces
 Examples:
   tidings demo                                     six nodes in three regions, until q or Ctrl-C
   tidings demo kill eu-2                           from a second terminal
+  tidings demo pause eu-2 --slow                   the console shows its ownership moving away
   tidings demo cut us && tidings demo heal
   tidings demo status --json
   tidings demo --nodes 4 --regions 2 --rate 200
@@ -82,8 +83,8 @@ enum Action {
     /// Kill a node (SIGKILL)
     Kill(NodeArgs),
     /// Pause a node (SIGSTOP), leaving its sockets open
-    Pause(NodeArgs),
-    /// Resume a paused node (SIGCONT)
+    Pause(PauseArgs),
+    /// Resume a paused or slow node (SIGCONT)
     Resume(NodeArgs),
     /// Restart a stopped or running node
     Restart(NodeArgs),
@@ -117,6 +118,17 @@ struct NodeArgs {
 }
 
 #[derive(Debug, clap::Args)]
+struct PauseArgs {
+    /// Node ID, such as eu-1
+    node: String,
+    /// Only slow the node down: pause it for 80 of every 100 ms, as a CPU quota does
+    #[arg(long)]
+    slow: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Debug, clap::Args)]
 struct RegionArgs {
     /// Region, such as eu
     region: String,
@@ -137,6 +149,7 @@ impl Args {
             None => return demo::run(&self.start.options().map_err(Failure::Settings)?),
             Some(Action::Exec { parent, args }) => return Err(demo::exec(parent, &args)),
             Some(Action::Kill(it)) => (Request::Kill { node: it.node }, it.output),
+            Some(Action::Pause(it)) if it.slow => (Request::Slow { node: it.node }, it.output),
             Some(Action::Pause(it)) => (Request::Pause { node: it.node }, it.output),
             Some(Action::Resume(it)) => (Request::Resume { node: it.node }, it.output),
             Some(Action::Restart(it)) => (Request::Restart { node: it.node }, it.output),

@@ -30,6 +30,9 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 const SETTLE_TIME: Duration = Duration::from_millis(2500);
 /// Slightly longer than the nodes' `cluster.leave_timeout`.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
+/// A slow node alternates between these two times, as under a CPU quota of 20 %.
+const SLOW_STOPPED_TIME: Duration = Duration::from_millis(80);
+const SLOW_RUNNING_TIME: Duration = Duration::from_millis(20);
 
 /// A running demo. Confined to the main thread, because child processes die with the thread that spawned them.
 pub(super) struct Demo {
@@ -126,10 +129,18 @@ impl Demo {
                 self.signal(node, Signal::STOP);
                 Ok((format!("{node} was paused."), false))
             }
+            Request::Slow { node } => {
+                self.ensure_running(node)?;
+                if self.nodes.borrow().slow().contains(node) {
+                    bail!("{node} is already slow; use `tidings demo resume {node}`");
+                }
+                self.nodes.borrow_mut().slow_down(node);
+                Ok((format!("{node} was slowed down."), false))
+            }
             Request::Resume { node } => {
                 self.ensure_running(node)?;
-                if !self.nodes.borrow().paused().contains(node) {
-                    bail!("{node} is not paused");
+                if !self.nodes.borrow().paused().contains(node) && !self.nodes.borrow().slow().contains(node) {
+                    bail!("{node} is neither paused nor slow");
                 }
                 self.signal(node, Signal::CONT);
                 Ok((format!("{node} was resumed."), true))
@@ -197,6 +208,16 @@ impl Demo {
         Ok((format!("{} joined at udp://{}/announce.", node.id, node.announce()), true))
     }
 
+    /// Stops and continues the slow nodes in turn. Never returns.
+    pub(super) async fn stall_slow_nodes(self: Rc<Self>) {
+        loop {
+            self.nodes.borrow().signal_slow(Signal::STOP);
+            sleep(SLOW_STOPPED_TIME).await;
+            self.nodes.borrow().signal_slow(Signal::CONT);
+            sleep(SLOW_RUNNING_TIME).await;
+        }
+    }
+
     /// Polls all nodes for the status table.
     pub(super) async fn refresh(&self) {
         let view = self.source.lock().await.view().await;
@@ -227,6 +248,7 @@ impl Demo {
             cut: self.cuts.list(),
             stopped: nodes.stopped(),
             paused: nodes.paused(),
+            slow: nodes.slow(),
             clients: self.clients.borrow().as_ref().map(|clients| clients.stats()).unwrap_or_default(),
             cluster: self.view.borrow().clone(),
         }

@@ -26,7 +26,15 @@ pub(super) struct Nodes {
 struct Node {
     spec: NodeSpec,
     child: Option<Child>,
-    paused: bool,
+    pace: Pace,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pace {
+    Full,
+    /// Stopped for most of the time, by [`Nodes::signal_slow`].
+    Slow,
+    Paused,
 }
 
 impl Nodes {
@@ -44,7 +52,7 @@ impl Nodes {
             let data_dir = self.is_private.then(|| self.file(&node.id, "data"));
             fs::write(&path, settings(node, all, &self.keys(), data_dir.as_deref()))
                 .with_context(|| format!("cannot write {}", path.display()))?;
-            self.list.push(Node { spec: node.clone(), child: None, paused: false });
+            self.list.push(Node { spec: node.clone(), child: None, pace: Pace::Full });
         }
         Ok(())
     }
@@ -58,7 +66,7 @@ impl Nodes {
         let mut command = spawn::command(&["serve", "--config", &settings]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         node.child = Some(command.spawn().with_context(|| format!("cannot start {id}"))?);
-        node.paused = false;
+        node.pace = Pace::Full;
         Ok(())
     }
 
@@ -69,13 +77,29 @@ impl Nodes {
         // The process may have just exited.
         let _ = kill_process(Pid::from_child(child), signal);
         match signal {
-            Signal::STOP => node.paused = true,
-            Signal::CONT => node.paused = false,
+            Signal::STOP => node.pace = Pace::Paused,
+            Signal::CONT => node.pace = Pace::Full,
             Signal::KILL => {
                 let _ = child.wait();
-                (node.child, node.paused) = (None, false);
+                node.child = None;
+                node.pace = Pace::Full;
             }
             _ => {}
+        }
+    }
+
+    /// Makes a node slow, until [`Self::signal`] stops, continues or kills it.
+    pub(super) fn slow_down(&mut self, id: &str) {
+        if let Some(node) = self.list.iter_mut().find(|node| node.spec.id == id) {
+            node.pace = Pace::Slow;
+        }
+    }
+
+    /// Signals all slow nodes, which remain slow.
+    pub(super) fn signal_slow(&self, signal: Signal) {
+        for child in self.list.iter().filter(|node| node.pace == Pace::Slow).filter_map(|node| node.child.as_ref()) {
+            // The process may have just exited.
+            let _ = kill_process(Pid::from_child(child), signal);
         }
     }
 
@@ -84,7 +108,8 @@ impl Nodes {
         let mut exited = Vec::new();
         for node in &mut self.list {
             let Some(Ok(Some(status))) = node.child.as_mut().map(Child::try_wait) else { continue };
-            (node.child, node.paused) = (None, false);
+            node.child = None;
+            node.pace = Pace::Full;
             exited.push((node.spec.id.clone(), status));
         }
         exited.into_iter().map(|(id, status)| (id.clone(), status, self.log_tail(&id))).collect()
@@ -102,7 +127,11 @@ impl Nodes {
 
     /// Returns the nodes that are running and not paused.
     pub(super) fn active(&self) -> Vec<NodeSpec> {
-        self.list.iter().filter(|node| node.child.is_some() && !node.paused).map(|node| node.spec.clone()).collect()
+        self.list
+            .iter()
+            .filter(|node| node.child.is_some() && node.pace != Pace::Paused)
+            .map(|node| node.spec.clone())
+            .collect()
     }
 
     pub(super) fn stopped(&self) -> Vec<String> {
@@ -110,7 +139,11 @@ impl Nodes {
     }
 
     pub(super) fn paused(&self) -> Vec<String> {
-        self.list.iter().filter(|node| node.paused).map(|node| node.spec.id.clone()).collect()
+        self.list.iter().filter(|node| node.pace == Pace::Paused).map(|node| node.spec.id.clone()).collect()
+    }
+
+    pub(super) fn slow(&self) -> Vec<String> {
+        self.list.iter().filter(|node| node.pace == Pace::Slow).map(|node| node.spec.id.clone()).collect()
     }
 
     /// Returns a client with the node's admin token, which exists once the node has started.

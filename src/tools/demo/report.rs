@@ -65,9 +65,17 @@ pub struct Status {
     /// Nodes that were killed or have exited.
     pub stopped: Vec<String>,
     pub paused: Vec<String>,
+    pub slow: Vec<String>,
     /// Since the clients started.
     pub clients: ClientStats,
     pub cluster: View,
+}
+
+impl Status {
+    /// Returns each kind of fault with the regions or nodes that have it.
+    pub(super) fn faults(&self) -> [(&'static str, &[String]); 4] {
+        [("cut off", &self.cut), ("stopped", &self.stopped), ("paused", &self.paused), ("slow", &self.slow)]
+    }
 }
 
 impl fmt::Display for ActionReport {
@@ -109,7 +117,7 @@ impl fmt::Display for ClientStats {
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&table(&self.cluster))?;
-        for (label, target) in [("cut off", &self.cut), ("stopped", &self.stopped), ("paused", &self.paused)] {
+        for (label, target) in self.faults() {
             if !target.is_empty() {
                 writeln!(f, "{label}: {}", target.join(", "))?;
             }

@@ -9,6 +9,7 @@ use super::report::{ActionReport, Status};
 pub enum Request {
     Kill { node: String },
     Pause { node: String },
+    Slow { node: String },
     Resume { node: String },
     Restart { node: String },
     Cut { region: String },

@@ -85,6 +85,7 @@ async fn run_async(options: &Options, workdir: &WorkDir) -> Result<(), Failure> 
     let clients = Clients::start(&regions, options.rate.get(), members)?;
     *demo.clients.borrow_mut() = Some(Rc::new(clients));
     print(&text)?;
+    spawn_local(demo.clone().stall_slow_nodes());
     let polled = demo.clone();
     spawn_local(async move {
         loop {

@@ -21,14 +21,14 @@ const FOOTER_LINES: u16 = 3;
 const SPARE_ROWS: u16 = 2;
 /// Keys that select menu entries, in order.
 const CHOICES: &str = "123456789abcdefghijklmnopqrstuvwxyz";
-const HELP: &str = "k kill  p pause  r restart  c cut  h heal  j join  s status  ? help  q quit";
+const HELP: &str = "k kill  p pause  w slow  r restart  c cut  h heal  j join  ? help  q quit";
 
 /// Printed for `?`.
 pub(super) const KEY_LIST: &str = "\
 Press a key, then the digit of a node or region:
   k  kill a node (SIGKILL)         c  cut a region off from the others
   p  pause or resume a node        j  add a node to a region
-  r  restart a node
+  w  slow down or resume a node    r  restart a node
 These keys act at once:
   h  reconnect all regions         q  quit
   s  print the status              ?  print this list";
@@ -80,7 +80,7 @@ fn draw(frame: &mut Frame<'_>, status: &Status, footer: &str) {
     draw_table(frame, table_area, status);
     let seconds = status.clients.seconds;
     frame.render_widget(Line::from(format!("Clients in {seconds:.0} s: {}", status.clients)), clients);
-    let lists = [("cut off", &status.cut), ("stopped", &status.stopped), ("paused", &status.paused)];
+    let lists = status.faults();
     let lists = lists.iter().filter(|(_, target)| !target.is_empty());
     let text: Vec<_> = lists.map(|(label, target)| format!("{label}: {}", target.join(", "))).collect();
     frame.render_widget(Line::styled(text.join("  "), Style::new().add_modifier(Modifier::BOLD)), cut);
@@ -118,6 +118,7 @@ impl Keys {
         let label = match letter {
             'k' => "kill",
             'p' => "pause or resume",
+            'w' => "slow down or resume",
             'r' => "restart",
             'c' => "cut off",
             _ => "join",
@@ -141,7 +142,7 @@ impl Keys {
             'h' => KeyAction::Do(Request::Heal),
             's' => KeyAction::Do(Request::Status),
             '?' => KeyAction::Help,
-            'k' | 'p' | 'r' => {
+            'k' | 'p' | 'w' | 'r' => {
                 self.choosing = Some((letter, nodes()));
                 KeyAction::Nothing
             }
@@ -159,6 +160,8 @@ fn request(letter: char, target: String, status: &Status) -> Request {
         'k' => Request::Kill { node: target },
         'p' if status.paused.contains(&target) => Request::Resume { node: target },
         'p' => Request::Pause { node: target },
+        'w' if status.slow.contains(&target) => Request::Resume { node: target },
+        'w' => Request::Slow { node: target },
         'r' => Request::Restart { node: target },
         'c' => Request::Cut { region: target },
         _ => Request::Join { region: target },
@@ -192,6 +195,7 @@ mod tests {
             cut: vec!["us".into()],
             stopped: vec!["eu-2".into()],
             paused: vec!["ap-1".into()],
+            slow: vec!["eu-1".into()],
             clients: ClientStats { seconds: 12.0, responses: 3600, errors: 0, retries: 2, max_latency_seconds: 0.0312 },
             cluster: View { nodes, ..View::default() },
         }
@@ -207,7 +211,7 @@ mod tests {
             "eu-1     eu     up               50          6000     256",
             "eu-2     eu     down 4/5",
             "Clients in 12 s: 3600 responses, 0 errors, 2 retries, max latency 31 ms",
-            "cut off: us  stopped: eu-2  paused: ap-1",
+            "cut off: us  stopped: eu-2  paused: ap-1  slow: eu-1",
             "k kill  p pause",
         ] {
             assert!(buffer.contains(part), "{part} is not in\n{buffer}");
@@ -234,6 +238,10 @@ mod tests {
             (press(&mut keys, 'j'), press(&mut keys, '2')),
             (KeyAction::Nothing, KeyAction::Do(Request::Join { region: "us".into() }))
         );
+        press(&mut keys, 'w');
+        assert_eq!(press(&mut keys, '1'), KeyAction::Do(Request::Resume { node: "eu-1".into() }));
+        press(&mut keys, 'w');
+        assert_eq!(press(&mut keys, '2'), KeyAction::Do(Request::Slow { node: "eu-2".into() }));
         press(&mut keys, 'p');
         keys.press(KeyCode::Esc, &status, &regions);
         assert_eq!(press(&mut keys, 'q'), KeyAction::Do(Request::Quit));
