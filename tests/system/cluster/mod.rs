@@ -26,6 +26,7 @@ mod readiness;
 mod rebalancing;
 mod regions;
 mod revocation;
+mod sick_nodes;
 mod snapshots;
 mod under_attack;
 mod upgrade;
