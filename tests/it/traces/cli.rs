@@ -9,7 +9,7 @@ use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use rustix::process::Signal;
 use serde_json::Value;
 use tidings_testkit::binary::binary;
-use tidings_testkit::cluster::Cluster;
+use tidings_testkit::cluster::{Cluster, NO_HEDGING};
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
@@ -67,8 +67,10 @@ fn forwarded(cluster: &Cluster, node: &str, more: &[&str]) -> (String, String) {
 #[ignore = "slow"]
 fn waterfall_combines_spans_from_three_nodes() {
     // With one replica per region and these weights, eu-1 forwards nearly everything to eu-2.
-    let mut cluster =
-        Cluster::new(Network::loopback(), &["cluster.replicas_per_region=1", "telemetry.slow_threshold=100ms", PROBES]);
+    let mut cluster = Cluster::new(
+        Network::loopback(),
+        &["cluster.replicas_per_region=1", "telemetry.slow_threshold=100ms", NO_HEDGING, PROBES],
+    );
     cluster.start_node("eu-1");
     cluster.start_node_with("eu-2", &["cluster.weight=100".to_owned()]);
     cluster.start_node("us-1");

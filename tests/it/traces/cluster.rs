@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind::{Client as ClientSpan, Internal, Server};
 use rustix::process::Signal;
-use tidings_testkit::cluster::{Cluster, SIX_NODES};
+use tidings_testkit::cluster::{Cluster, NO_HEDGING, SIX_NODES};
 use tidings_testkit::network::Network;
 use tidings_testkit::promtool;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
@@ -100,6 +100,7 @@ fn trace_crosses_two_nodes_over_otlp() {
     let settings = [
         "cluster.replicas_per_region=1",
         "cluster.request_timeout=2s",
+        NO_HEDGING,
         &receiver.setting(),
         "telemetry.trusted_probes=[\"127.0.0.0/8\"]",
     ];
@@ -124,6 +125,7 @@ fn a_forwarded_announce_is_one_trace() {
     // With one replica per region, eu-1 has to forward announces that eu-2 owns.
     let settings = [
         "cluster.replicas_per_region=1",
+        NO_HEDGING,
         &endpoint,
         "telemetry.sample_ratio=0",
         "telemetry.slow_threshold=100ms",

@@ -1,6 +1,6 @@
 //! With `cluster.ack = "replica"`, traces include the wait for the replica.
 
-use tidings_testkit::cluster::Cluster;
+use tidings_testkit::cluster::{Cluster, NO_HEDGING};
 use tidings_testkit::network::Network;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::wait_for;
@@ -16,6 +16,7 @@ fn replica_acknowledgement_has_a_span() {
     let receiver = Receiver::start();
     let settings = [
         &receiver.setting(),
+        NO_HEDGING,
         "telemetry.sample_ratio=0",
         "telemetry.trusted_probes=[\"127.0.0.0/8\"]",
         "cluster.ack=\"replica\"",

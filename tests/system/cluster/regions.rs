@@ -1,7 +1,7 @@
 //! Fallback to other regions and to the stale cache.
 
 use rustix::process::Signal;
-use tidings_testkit::cluster::{Cluster, SIX_NODES};
+use tidings_testkit::cluster::{Cluster, NO_HEDGING, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
@@ -36,7 +36,7 @@ fn peers_survive_region_loss() {
 #[test]
 #[ignore = "slow"]
 fn counts_replies_from_remote_regions() {
-    let mut cluster = Cluster::start(&["eu-1", "us-1", "us-2"], &["cluster.replicas_per_region=1"]);
+    let mut cluster = Cluster::start(&["eu-1", "us-1", "us-2"], &["cluster.replicas_per_region=1", NO_HEDGING]);
     let frontend = cluster.announce("us-1");
     let client = Client::new(frontend);
     let announce = |port: u16| {

@@ -123,7 +123,11 @@ impl Fault {
         let output = command(site, node, "status --json").output().unwrap();
         let status: Value = serde_json::from_slice(&output.stdout).unwrap();
         let conditions = status["conditions"].as_array().unwrap().iter();
-        let is_noise = |it: &&Value| it["name"] == "cpu_starved" && it["severity"] == "warning" && !is_full_scale();
+        let is_slowness = |it: &Value| {
+            let is_suspicion = it["name"] == "slow_link" && it["cause"].to_string().contains("often late");
+            is_suspicion || it["name"] == "cpu_starved" || it["name"] == "demoted"
+        };
+        let is_noise = |it: &&Value| is_slowness(it) && it["severity"] == "warning" && !is_full_scale();
         let blamed: BTreeSet<&str> =
             conditions.filter(|it| !is_noise(it)).map(|it| it["subject"].as_str().unwrap()).collect();
         let allowed: BTreeSet<&str> = subjects.iter().copied().chain(["eu", "us", "ap", "cluster"]).collect();

@@ -6,7 +6,7 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
-use tidings_testkit::cluster::Cluster;
+use tidings_testkit::cluster::{Cluster, NO_HEDGING};
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{choose, is_full_scale};
 use tidings_testkit::network::{Namespaces, Network};
@@ -19,7 +19,8 @@ use crate::private::{Site, info_hash};
 #[test]
 #[ignore = "slow"]
 fn paused_node() {
-    let mut site = public(Network::loopback(), &["eu-1", "eu-2", "eu-3"], &[]);
+    // A hedge would answer before the timeout that the trace must show.
+    let mut site = public(Network::loopback(), &["eu-1", "eu-2", "eu-3"], &[NO_HEDGING]);
     let mut fault = Fault::planted("paused node");
     let client = Client::new(site.announce("eu-1"));
     let paused = Pid::from_raw(site.pid("eu-2").cast_signed()).unwrap();
@@ -181,8 +182,8 @@ fn routine_maintenance_raises_nothing() {
     site.launch("eu-1", &[]);
     wait_until_healthy(&site, "eu-1");
     let logs = logs(&site);
-    let raised =
-        logs.lines().filter(|line| line.contains("condition_raised") && (is_full_scale() || !line.contains("starved")));
+    let is_noise = |line: &str| !is_full_scale() && (line.contains("starved") || line.contains("often late"));
+    let raised = logs.lines().filter(|line| line.contains("condition_raised") && !is_noise(line));
     assert_eq!(raised.collect::<Vec<_>>(), [""; 0]);
     routine.blames_only(&site, "eu-1", &[]);
 }

@@ -11,6 +11,7 @@ use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 use serde_json::Value;
 use tidings_testkit::binary::binary;
+use tidings_testkit::cluster::NO_HEDGING;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http::{Reply, compact_peers, escaped};
 use tidings_testkit::network::Network;
@@ -26,8 +27,11 @@ const GIB: u64 = 1 << 30;
 const OBSERVER: u32 = 1;
 
 fn start(nodes: &[&str], users: u32, torrents: u32, settings: &[&str]) -> Site {
-    let site =
-        Site::start(Network::loopback(), nodes, &[&["announce.trusted_proxies=['127.0.0.0/8']"], settings].concat());
+    let site = Site::start(
+        Network::loopback(),
+        nodes,
+        &[&["announce.trusted_proxies=['127.0.0.0/8']", NO_HEDGING], settings].concat(),
+    );
     site.populate(nodes[0], users, torrents);
     for node in nodes {
         site.wait_for_access(node, &passkey(users), torrents);
