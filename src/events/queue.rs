@@ -91,7 +91,7 @@ impl Queue {
     }
 
     /// Exchanges the queued announces for an empty buffer.
-    pub(crate) fn swap(&self, empty: &mut Vec<Applied>) {
+    pub fn swap(&self, empty: &mut Vec<Applied>) {
         std::mem::swap(&mut *self.announces.lock(), empty);
     }
 }

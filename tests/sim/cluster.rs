@@ -1,5 +1,6 @@
 //! Simulates clusters of three to nine nodes under client load. A seed selects the faults: crashes, stalls, cuts,
-//! splits, slow links, packet loss, clock jumps, joins and leaves. The invariants are in `src/testkit/sim/invariants`.
+//! splits, sick nodes and links, packet loss, clock jumps, joins and leaves. The invariants are in
+//! `src/testkit/sim/invariants`.
 //!
 //! ```console
 //! $ cargo test --test sim cluster -- --include-ignored                     # 30 seeds, regressions and scenarios
@@ -17,6 +18,13 @@
 //! bandwidth. Loss drops gossip, stalls streams until the retransmission, and limits the rate of each connection. These
 //! conditions are not faults: they last for the whole run and excuse neither lost data nor a link reported down.
 //!
+//! **Sickness.** In a quarter of the seeds, a node, a link or a region is sick, in one direction or both. It is slow
+//! (60 to 300 ms), stalls (80 of every 100 ms, 200 ms of every second, or 2 s of every 4) or loses 10 to 30 % of its
+//! packets. The `Sick` profile may add a second sick node, the crash of a healthy one, clock skew or a relapse, and
+//! runs until ownership has returned. `SickStorm` adds all other faults. Clients complete, stop and restart without a
+//! pause, so that duplicates arrive after later announces. Sickness excuses replication lag, but no loss, resurrection
+//! or double count. The trace shows hedges, suspicions and demotions.
+//!
 //! **Determinism.** A run uses one thread, virtual time and seeded randomness. chitchat uses system randomness, so most
 //! runs replace it with scripted gossip; the few runs that use it are not reproducible. The membership view, links,
 //! manager, owners and router are always production code, running over turmoil's TCP.
@@ -24,6 +32,8 @@
 //! **Limitations.** Threads, files, TLS and frontends are tested elsewhere. Nothing is retransmitted after a cut, so
 //! the connection stays broken until the link detects it. Otherwise a segment is lost at most twice, and a SYN never.
 //! Only stream payload uses bandwidth. A stall delays a node's messages in both directions, but its timers keep running.
+//! A sickness does not delay clients. Messages take whole steps of 20 ms, so `cluster.hedge_delay` is raised until no
+//! healthy reply is overdue, and the mildest sicknesses go unnoticed.
 //!
 //! **Clocks.** Skew of up to a minute (`MAX_SKEW`) is tolerated. The `Regions` profile covers it, and adds a node with
 //! a larger skew that must not join. The `Clocks` profile has jumps of up to five minutes. It requires availability
@@ -44,7 +54,7 @@ use tidings_testkit::sim::invariants;
 use tidings_testkit::sim::plan::{Event, NodeSpec, Plan, Profile, WARMUP_PERIOD};
 use tidings_testkit::sim::run::{RunReport, run};
 
-/// Default number of seeds in a sweep, which includes every profile.
+/// Default number of seeds in a sweep, which includes every profile but `SickStorm`.
 const DEFAULT_SEEDS: u64 = 20;
 /// Number of seeds in the smoke set. The sweep starts after them.
 const SMOKE_SEEDS: u64 = 10;
@@ -146,7 +156,7 @@ fn seed_sweep_upholds_invariants() {
     let checks = run_all(&seeds);
     // A shorter manual sweep may not include every profile.
     if seeds.len() as u64 >= DEFAULT_SEEDS {
-        for name in invariants::ALL {
+        for name in invariants::ALL.into_iter().chain(invariants::OCCURRENCES) {
             assert!(checks.contains_key(name), "{name} was never checked");
         }
     }
@@ -163,7 +173,7 @@ fn regression_seeds_uphold_invariants() {
 #[test]
 #[ignore = "slow"]
 fn same_seed_produces_same_trace() {
-    for seed in [3, 5, 6] {
+    for seed in [2, 3, 5, 6] {
         let first = simulate(Plan::new(seed));
         assert!(first.trace.len() > 100, "{:?}", first.trace);
         let again = simulate(Plan::new(seed));

@@ -6,11 +6,14 @@
 use std::collections::BTreeMap;
 
 use tidings_common::faults::{self, Fault};
+use tidings_config::Ack;
 use tidings_testkit::sim::invariants::{
-    convergence, durability, exact_digests, fencing, last_write_wins, no_spurious_repair, stable_links,
+    convergence, durability, exact_counts, exact_digests, fencing, last_write_wins, no_resurrection,
+    no_spurious_repair, stable_links,
 };
 use tidings_testkit::sim::plan::{Plan, Profile};
 use tidings_testkit::sim::run::run;
+use tidings_testkit::sim::sickness::{Flow, Scope, Sickness, Symptom};
 use tidings_testkit::sim::wan::Path;
 
 /// Returns the number of seeds that violate each invariant.
@@ -83,6 +86,31 @@ fn admitting_skewed_clock_violates_convergence() {
 #[ignore = "needs fault-injection"]
 fn late_announces_violate_last_write_wins() {
     assert_detected(&faults::APPLY_LATE, last_write_wins::NAME, Profile::Network, &[11, 142]);
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn counting_hedges_twice_violates_exact_counts() {
+    assert_detected(&faults::COUNT_HEDGES_TWICE, exact_counts::NAME, Profile::Sick, &seeds_with_slow_node());
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn restamped_duplicates_resurrect_peers() {
+    assert_detected(&faults::RESTAMP_DUPLICATES, no_resurrection::NAME, Profile::Sick, &seeds_with_slow_node());
+}
+
+/// Returns seeds of the sweep in which duplicates reach a node later than the next announce reaches another holder.
+fn seeds_with_slow_node() -> Vec<u64> {
+    let is_late = |sickness: Sickness| {
+        sickness.flow == Flow::Both && matches!(sickness.symptom, Symptom::Slow(delay) if delay.as_millis() >= 240)
+    };
+    let suits = |plan: &Plan| {
+        matches!(plan.sole_patient(), Some(Scope::Node(_)))
+            && plan.ack == Ack::Owner
+            && plan.sicknesses().all(|(sickness, _)| is_late(sickness))
+    };
+    (0..10_000).map(Plan::new).filter(suits).map(|plan| plan.seed).take(3).collect()
 }
 
 #[test]

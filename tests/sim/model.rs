@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidings_testkit::sim::World;
-use tidings_testkit::sim::faults::Stall;
+use tidings_testkit::sim::faults::{Spell, Stall};
 use tidings_testkit::sim::invariants::availability::check_timeouts;
 use tidings_testkit::sim::plan::{Plan, Profile};
 use tidings_testkit::sim::run::STEP;
+use tidings_testkit::sim::sickness::{self, Endpoint, Flow, Scope, Sickness, Symptom};
 use tidings_testkit::sim::wan::{Direction, Path, shape};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
@@ -71,6 +72,29 @@ fn loss_stalls_and_limits_each_connection() {
     run(Path { loss: 0.01, ..Path::ideal(FAR) }, &[((0, 1), 22.6), ((0, 1), 22.6)], |transfer, expected| {
         (transfer.received - expected).abs() < 2.0 && transfer.longest_stall > 0.59
     });
+}
+
+/// n0 holds what it sends during the first 2 s of every 4, for the first 6 s.
+#[test]
+fn sickness_delays_only_its_direction_while_it_lasts() {
+    let secs = Duration::from_secs;
+    let world = World::new(Plan::of(0, Profile::Sick));
+    let symptom = Symptom::Stalling { stall: secs(2), period: secs(4) };
+    let sickness = Sickness { scope: Scope::Node(0), flow: Flow::Outbound, symptom };
+    world.faults.lock().spells.push(Spell { sickness, from: secs(0), until: secs(6), max_delay: secs(2) });
+    let mut sim = turmoil::Builder::new().tick_duration(STEP).simulation_duration(secs(60)).build();
+    sim.client("sender", async move {
+        for (from, to, sent, expected) in [(0, 1, 1, 2), (0, 1, 3, 3), (1, 0, 4, 4), (1, 2, 5, 5), (0, 1, 9, 9)] {
+            tokio::time::sleep(secs(sent) + STEP / 2 - world.now()).await;
+            let (socket, mut remote) = duplex(1);
+            let [from, to] = [from, to].map(|node| Endpoint { node, region: 0 });
+            sickness::shape(world.clone(), from, to, socket).write_u8(1).await?;
+            remote.read_u8().await?;
+            assert!(world.now().abs_diff(secs(expected)) <= STEP, "sent at {sent} s, received at {:?}", world.now());
+        }
+        Ok(())
+    });
+    sim.run().unwrap();
 }
 
 #[test]

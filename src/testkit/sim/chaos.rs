@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use turmoil::Sim;
 
-use super::faults::{Crash, NetFault, Stall};
+use super::faults::{Crash, NetFault, Spell, Stall};
 use super::node::{self, Command};
 use super::plan::{self, Event, NodeSpec};
 use super::{NodeState, World};
@@ -21,6 +21,7 @@ enum ActiveFault {
     Split(usize),
     Isolate(usize),
     Slow(Duration),
+    Sick,
     Clock(usize),
     Down(usize, bool),
 }
@@ -105,6 +106,14 @@ impl Chaos {
             Event::Slow { latency, time } => {
                 (time, ActiveFault::Slow(latency), (latency > Duration::from_millis(100)).then_some([true; 3]))
             }
+            Event::Sick { sickness, time } => {
+                let plan = &self.world.plan;
+                let latency = if plan.regions > 1 { plan.wan.latency } else { plan.local_latency };
+                let until = plan.faults_end.min(now + time);
+                let max_delay = sickness.symptom.max_delay(latency);
+                self.world.faults.lock().spells.push(Spell { sickness, from: now, until, max_delay });
+                (time, ActiveFault::Sick, None)
+            }
             Event::Clock { node, millis, time } => {
                 self.world.nodes.lock()[&node].offset.store(millis, Relaxed);
                 (time, ActiveFault::Clock(node), None)
@@ -161,6 +170,7 @@ impl Chaos {
                 self.pause(*node, self.world.now() + DELIVERY_DELAY);
                 self.world.trace(format!("{} resumes", plan::name(*node)));
             }
+            ActiveFault::Sick => self.world.trace("sickness ends"),
             _ => self.world.trace("network fault ends"),
         }
     }

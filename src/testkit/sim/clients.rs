@@ -14,8 +14,8 @@ use tidings_protocol::{Announce, AnnounceReply, Counts, Event, Family, InfoHash}
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::invariants::{availability, durability, expiry};
-use super::oracle::{Op, ReturnedPeers};
+use super::invariants::{availability, durability, exact_counts, expiry};
+use super::oracle::{Op, ReturnedPeers, Route};
 use super::plan::{self, Burst, Plan, Profile, QUIET_PERIOD};
 use super::tickets::{self, Payload};
 use super::{World, node};
@@ -42,8 +42,8 @@ pub struct ClientResponse {
     pub id: u64,
     pub reply: Option<AnnounceReply>,
     pub counts: Option<Vec<Counts>>,
-    /// The node found no holder of the partition, for this request or a concurrent one.
-    pub last_resort: bool,
+    /// May be that of a concurrent request.
+    pub route: Route,
 }
 
 /// The clients of a region, and their socket.
@@ -96,6 +96,7 @@ impl Clients {
         let (first, pause, renewal) = match plan.profile {
             Profile::Steady => (12_000, 400..1_500, 400..1_500),
             Profile::Overflow => (3_000, 500..3_000, 1_000..4_000),
+            Profile::Sick | Profile::SickStorm => (6_000, 100..1_500, 300..3_000),
             _ => (8_000, 300..9_000, 5_000..28_000),
         };
         sleep(Duration::from_millis(6_500 + random.random_range(0..first))).await;
@@ -104,6 +105,14 @@ impl Clients {
             serial += 1;
             let number = (self.region as u32) << 20 | number << 12 | serial;
             let mut peer = Peer { swarm: random.random_range(0..plan.swarms), number, seeder: random.random_bool(0.4) };
+            if matches!(plan.profile, Profile::Sick | Profile::SickStorm) && random.random_bool(0.8) {
+                if self.world.now() >= until {
+                    return;
+                }
+                self.hurry(Peer { seeder: false, ..peer }, &mut random).await;
+                sleep(Duration::from_millis(random.random_range(pause.clone()))).await;
+                continue;
+            }
             let mut event = Event::Started;
             // In a steady run no existing record changes.
             let steady = plan.profile == Profile::Steady;
@@ -131,6 +140,23 @@ impl Clients {
                 self.announce(peer, Event::Stopped, &mut random).await;
             }
             sleep(Duration::from_millis(random.random_range(pause.clone()))).await;
+        }
+    }
+
+    /// Runs a leecher that completes, stops and restarts, each right after the previous reply, while duplicates of its
+    /// earlier announces are still under way.
+    async fn hurry(&self, mut peer: Peer, random: &mut SmallRng) {
+        self.announce(peer, Event::Started, random).await;
+        if random.random_bool(0.8) {
+            sleep(Duration::from_millis(random.random_range(500..3_000))).await;
+        }
+        if random.random_bool(0.8) {
+            peer.seeder = true;
+            self.announce(peer, Event::Completed, random).await;
+        }
+        let following = [0, 1, 1, 1, 2, 3][random.random_range(0..6)];
+        for event in [Event::Stopped, Event::Started, Event::Stopped].into_iter().take(following) {
+            self.announce(peer, event, random).await;
         }
     }
 
@@ -204,7 +230,17 @@ impl Clients {
                 num_want: world.nonce(),
             };
             let sent = world.now();
-            let op = Op { sent, acked: None, stopped: event == Event::Stopped, seeder, region: self.region };
+            let op = Op {
+                sent,
+                acked: None,
+                stopped: event == Event::Stopped,
+                seeder,
+                completed: event == Event::Completed,
+                region: self.region,
+                node: *node,
+                nonce: announce.num_want,
+                route: Route::Unknown,
+            };
             let at = world.oracle.lock().sent((swarm, announce.peer), op);
             let response = self.request(*node, Operation::Announce(announce)).await;
             if response.is_none() {
@@ -219,21 +255,24 @@ impl Clients {
             };
             let returned = ReturnedPeers::new(&reply.peers);
             world.trace(format!(
-                "{:?} {event:?}{} in {swarm} at {name}: {} peers, {:?}{}{}",
+                "{:?} {event:?}{} in {swarm} at {name}: {} peers, {:?}{}, {:?}",
                 announce.peer,
                 if seeder { " seeder" } else { "" },
                 returned.0.len(),
                 reply.counts,
                 if reply.stale { " stale" } else { "" },
-                if response.last_resort { " last resort" } else { "" },
+                response.route,
             ));
-            world.oracle.lock().acked((swarm, announce.peer), at, world.now());
+            world.oracle.lock().acked((swarm, announce.peer), at, world.now(), response.route);
             let whole = event != Event::Stopped && !seeder;
             // The steady swarm has thousands of peers, too many to check in each reply. The final state is checked.
             if world.plan.profile == Profile::Steady {
                 return tried;
             }
-            durability::check_reply(world, self.region, (swarm, announce.peer), sent, whole && !reply.stale, &returned);
+            if whole && !reply.stale {
+                durability::check_reply(world, (swarm, announce.peer), &Op { route: response.route, ..op }, &returned);
+            }
+            exact_counts::check_reply(world, swarm, reply.counts.completed);
             expiry::check_reply(world, swarm, &returned, reply.stale);
             return tried;
         }

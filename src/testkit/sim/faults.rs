@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::sickness::Sickness;
+
 /// A stall, cut, split or slowdown of the network.
 #[derive(Clone, Copy, Debug)]
 pub struct NetFault {
@@ -27,18 +29,45 @@ pub struct Stall {
     pub until: Duration,
 }
 
+/// An interval of sickness. Unlike a [`NetFault`], it only delays replication, and excuses no loss.
+#[derive(Clone, Copy, Debug)]
+pub struct Spell {
+    pub sickness: Sickness,
+    pub from: Duration,
+    pub until: Duration,
+    /// The longest delay of a segment.
+    pub max_delay: Duration,
+}
+
 #[derive(Debug, Default)]
 pub struct FaultLog {
     pub net: Vec<NetFault>,
     pub crashes: Vec<Crash>,
     /// Sorted by start time.
     pub stalls: Vec<Stall>,
+    pub spells: Vec<Spell>,
 }
 
 /// Time allowed after a network fault for links to reconnect and anti-entropy to finish.
 pub const REPAIR_PERIOD: Duration = Duration::from_secs(25);
 
+/// Time in which a change reaches all replicas on a healthy network.
+const REPLICATION_LAG: Duration = Duration::from_millis(600);
+
 impl FaultLog {
+    /// Returns the spells that are active at any point between two times.
+    pub fn spells(&self, from: Duration, to: Duration) -> impl Iterator<Item = &Spell> {
+        self.spells.iter().filter(move |spell| spell.from <= to && spell.until > from)
+    }
+
+    /// Returns how long sickness may hold up a change that was made at `at`: for the round trip that reopens its link
+    /// or frees its window, or for the two hops of a relay. It is zero without sickness.
+    pub fn sick_delay(&self, at: Duration) -> Duration {
+        let delays = self.spells.iter().map(|spell| (spell, 2 * spell.max_delay));
+        let affecting = delays.filter(|(spell, delay)| spell.from <= at + REPLICATION_LAG && at < spell.until + *delay);
+        affecting.map(|(_, delay)| delay).sum()
+    }
+
     /// Whether a network fault affected a region between two times, including the time for its repair.
     pub fn net(&self, region: usize, from: Duration, to: Duration) -> bool {
         let touches = |fault: &&NetFault| fault.regions[region] && fault.from <= to;
@@ -62,7 +91,7 @@ impl FaultLog {
 
     /// The time by which the last replica in the region has a change that was made at `at`.
     pub fn replicated(&self, region: usize, at: Duration) -> Duration {
-        let lag = Duration::from_millis(600);
+        let lag = REPLICATION_LAG + self.sick_delay(at);
         let touches = |fault: &&NetFault| fault.regions[region] && fault.from <= at + lag;
         let late = self.net.iter().filter(touches).filter_map(|fault| {
             let until = fault.until.unwrap_or(Duration::MAX / 2) + Duration::from_secs(8);

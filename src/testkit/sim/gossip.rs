@@ -89,7 +89,7 @@ pub async fn start(
     let own = Advertised::new(me.clone());
     let (sender, members) = watch::channel(Arc::new(Members(vec![own.member(true)])));
     let scripted = Arc::new(ScriptedGossip { own: Mutex::new(own), changed: Notify::new(), clocks: Clocks::default() });
-    let socket = bind(PORT).await?;
+    let socket = Arc::new(bind(PORT).await?);
     let (world, script) = (world.clone(), scripted.clone());
     tokio::spawn(async move {
         let gossip = SocketAddr::new(me.link.ip(), PORT);
@@ -129,11 +129,8 @@ pub async fn start(
                 partners.retain(|ip| *ip != gossip.ip());
                 for _ in 0..FANOUT.min(partners.len()) {
                     let partner = partners.swap_remove(random.random_range(0..partners.len()));
-                    if world.loses_datagram(node, partner) {
-                        continue;
-                    }
                     let payload = Payload::GossipMessage(message.clone());
-                    world.tickets.send(&socket, SocketAddr::new(partner, PORT), payload).await;
+                    world.send_gossip(node, &socket, SocketAddr::new(partner, PORT), payload).await;
                 }
                 guard.wake(now - start_time);
             }

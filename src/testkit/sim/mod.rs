@@ -14,11 +14,12 @@ mod node;
 mod oracle;
 pub mod plan;
 pub mod run;
+pub mod sickness;
 mod tickets;
 pub mod wan;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
@@ -29,12 +30,17 @@ use node::Command;
 use oracle::Oracle;
 use parking_lot::Mutex;
 use plan::{NodeSpec, Plan};
-use tickets::Tickets;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use sickness::Endpoint;
+use tickets::{Payload, Tickets};
 use tidings_cluster::link::Link;
 use tidings_common::clock::{Clock, Now};
+use tidings_events::Queue;
 use tidings_swarm::MAX_SKEW;
 use tidings_tracker::partition::{Owners, SharedRoutes, SharedStatus};
 use tokio::sync::mpsc::UnboundedSender;
+use turmoil::net::UdpSocket;
 use wan::Wan;
 
 /// The wall clock at the start of every simulation, in milliseconds since the Unix epoch.
@@ -52,6 +58,10 @@ pub struct World {
     addresses: Mutex<BTreeMap<IpAddr, usize>>,
     pub tickets: Tickets,
     wan: Wan,
+    /// Decides which packets a sickness loses.
+    sick_random: Mutex<SmallRng>,
+    /// The announce events of every incarnation of every node.
+    event_queues: Mutex<Vec<Arc<Queue>>>,
     pub oracle: Mutex<Oracle>,
     pub faults: Mutex<FaultLog>,
     ledgers: Mutex<accounting::Ledgers>,
@@ -117,6 +127,8 @@ impl World {
         Arc::new(Self {
             tickets: Tickets::new(plan.seed, plan.gossip_loss),
             wan: Wan::new(plan.seed, plan.wan),
+            sick_random: Mutex::new(SmallRng::seed_from_u64(plan.seed ^ 0x51c)),
+            event_queues: Mutex::default(),
             addresses: Mutex::default(),
             plan,
             time: Mutex::default(),
@@ -152,9 +164,26 @@ impl World {
         (from != to).then_some((from, to))
     }
 
-    /// Decides whether the path between regions loses a node's next datagram.
-    fn loses_datagram(&self, node: usize, to: IpAddr) -> bool {
-        self.crossing(node, to).is_some() && self.wan.loses_packet()
+    fn endpoint(&self, node: usize) -> Endpoint {
+        Endpoint { node, region: self.nodes.lock()[&node].region }
+    }
+
+    /// Sends a node's gossip, which the path between regions may lose, and a sickness lose or delay.
+    async fn send_gossip(self: &Arc<Self>, node: usize, socket: &Arc<UdpSocket>, to: SocketAddr, payload: Payload) {
+        let Some(remote) = self.node_at(to.ip()) else { return };
+        if self.crossing(node, to.ip()).is_some() && self.wan.loses_packet() {
+            return;
+        }
+        let Some(delay) = sickness::datagram_delay(self, self.endpoint(node), self.endpoint(remote)) else { return };
+        if delay.is_zero() {
+            return self.tickets.send(socket, to, payload).await;
+        }
+        let world = self.clone();
+        let socket = socket.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(delay).await;
+            world.tickets.send(&socket, to, payload).await;
+        });
     }
 
     pub fn trace(&self, line: impl AsRef<str>) {

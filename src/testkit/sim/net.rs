@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::invariants::{availability, fencing, no_spurious_repair, single_hop};
-use super::{World, wan};
+use super::{World, sickness, wan};
 
 pub const PORT: u16 = 7072;
 
@@ -31,10 +31,10 @@ pub struct SimNet {
 }
 
 impl SimNet {
-    /// Adds inspection to a connection, and the effects of the path if it leaves the region.
+    /// Adds inspection to a connection, and the effects of its path if that leaves the region or will be sick.
     fn wrap(&self, stream: TcpStream, remote: SocketAddr, inbound: bool) -> Box<dyn Stream> {
         let world = &self.world;
-        let stream: Box<dyn Stream> = match world.crossing(self.node, remote.ip()) {
+        let mut stream: Box<dyn Stream> = match world.crossing(self.node, remote.ip()) {
             Some(direction) if !world.plan.wan.is_ideal() => {
                 let (reader, writer) = stream.into_split();
                 Box::new(tokio::io::join(reader, wan::shape(world.clone(), direction, writer)))
@@ -42,6 +42,12 @@ impl SimNet {
             _ => Box::new(stream),
         };
         let remote = world.node_at(remote.ip()).expect("only nodes have links");
+        let from = world.endpoint(self.node);
+        let to = world.endpoint(remote);
+        if world.plan.sicknesses().any(|(sickness, _)| sickness.affects(from, to)) {
+            let (reader, writer) = tokio::io::split(stream);
+            stream = Box::new(tokio::io::join(reader, sickness::shape(world.clone(), from, to, writer)));
+        }
         Box::new(InspectedStream { stream, inspector: FrameInspector::new(self, remote, inbound) })
     }
 }

@@ -8,11 +8,12 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tidings_cluster::NodeDescriptor;
-use tidings_cluster::link::{LinkLimits, Security, VERSIONS};
+use tidings_cluster::link::{Health, LinkLimits, Security, VERSIONS};
 use tidings_common::clock::{Clock, Pauses};
 use tidings_common::faults;
-use tidings_config::Settings;
+use tidings_config::{Ack, Settings};
 use tidings_node::server::{Cluster, ClusterParts, Core, Identity, MemberSource};
+use tidings_protocol::InfoHash;
 use tidings_telemetry::event_loop::TICK_INTERVAL;
 use tidings_telemetry::trace::Traces;
 use tidings_tracker::frontend::udp::Arrivals;
@@ -24,9 +25,11 @@ use turmoil::net::UdpSocket;
 
 use super::clients::{ClientRequest, ClientResponse, Operation};
 use super::dump::{self, Dump};
-use super::invariants::availability;
+use super::invariants::{availability, tail_latency};
 use super::net::{self, SimNet};
-use super::plan::{self, TTL};
+use super::oracle::Route;
+use super::plan::{self, Plan, TTL};
+use super::run::STEP;
 use super::tickets::{self, Payload, TicketTransport};
 use super::{Running, SimClock, World, accounting, gossip};
 
@@ -34,7 +37,9 @@ const OWNERS: usize = 2;
 /// Maximum requests in flight per owner.
 pub const MAX_IN_FLIGHT: usize = 512;
 /// Delays are rounded up to steps, so a round trip takes up to 80 ms even inside a region.
-const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(90);
+pub const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(90);
+/// Name under which hedges are counted among the checks.
+pub const HEDGES: &str = "hedges";
 /// Port for client requests.
 pub const PORT: u16 = 6969;
 
@@ -42,6 +47,16 @@ pub const PORT: u16 = 6969;
 pub enum Command {
     Dump(Arc<Mutex<Option<Dump>>>),
     Leave,
+}
+
+/// Returns `cluster.hedge_delay`: the default, plus as much as steps can make a healthy reply exceed two round trips.
+pub fn hedge_delay(plan: &Plan) -> Duration {
+    let slowest_reply = match plan.ack {
+        Ack::Owner => plan.local_round_trip(),
+        Ack::Replica => 2 * plan.local_round_trip() + STEP,
+    };
+    // A ping that leaves at the end of a step can be back after one more.
+    Settings::default().cluster.hedge_delay + slowest_reply.saturating_sub(2 * STEP)
 }
 
 /// Returns the settings shared by all nodes.
@@ -52,8 +67,10 @@ pub fn settings(world: &World) -> Settings {
     cluster.partitions = plan.partitions;
     cluster.replicas_per_region = plan.replicas;
     cluster.ack = plan.ack;
+    cluster.hedge_delay = hedge_delay(plan);
     cluster.rebalance_delay = Duration::from_secs(8);
     cluster.seeds = vec!["192.0.2.1:7071".into()];
+    settings.events.enabled = true;
     settings.limits.max_hint_queue_size = plan.hint_bytes;
     settings.limits.max_in_flight = MAX_IN_FLIGHT;
     settings.limits.max_swarms = 10_000;
@@ -113,6 +130,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let clock: Arc<dyn Clock> = Arc::new(SimClock::new(&world, offset));
     let me = identity(&settings, node, region, ip, versions(&world, restarts), &*clock);
     let core = Core::new(&settings, &[7; 16], Some(&me), clock.clone(), Traces::off());
+    world.event_queues.lock().extend(core.common.events.clone());
     let _supervisor = core.start_owners(vec![OwnerThread::current()], OWNERS, seed, Arc::new(|_| {})).await?;
     let (router, routes) = (core.router.clone(), core.routes.clone().expect("a node of a cluster has routes"));
     let owners = router.owners().clone();
@@ -257,21 +275,53 @@ impl Frontend {
     async fn respond(self, request: ClientRequest, from: SocketAddr, socket: Arc<UdpSocket>) {
         let (world, router) = (&self.world, &self.router);
         let start_time = world.now();
-        let last_resort = || router.cluster().map_or(0, |cluster| cluster.metrics.last_resort.load(Relaxed));
-        let before = last_resort();
+        let metrics = &router.cluster().expect("a node of a cluster").metrics;
+        let last_resort_before = metrics.last_resort.load(Relaxed);
+        let hedges = || metrics.hedges_won.load(Relaxed) + metrics.hedges_lost.load(Relaxed);
+        let hedges_before = hedges();
+        let mut route = Route::Direct;
         let shed_before = router.owners().shed.load(Relaxed);
         let (mut reply, mut counts) = (None, None);
         match &request.operation {
             Operation::Announce(announce) => {
                 world.nodes.lock().get_mut(&self.node).expect("registered").nonces.insert(announce.num_want);
+                let was_bypassed = self.is_bypassed(&announce.info_hash);
                 let replied = router.announce(*announce).await;
+                if was_bypassed || self.is_bypassed(&announce.info_hash) {
+                    route = Route::Detour;
+                }
                 reply = replied.map_err(|error| world.trace(format!("{}: {error}", plan::name(self.node)))).ok();
             }
             Operation::Scrape(family, info_hashes) => counts = router.scrape(*family, info_hashes).await.ok(),
         }
         let shed = router.owners().shed.load(Relaxed) > shed_before;
         availability::check_response(world, self.node, start_time, reply.is_some() || counts.is_some(), shed);
-        let response = ClientResponse { id: request.id, reply, counts, last_resort: last_resort() > before };
+        tail_latency::check_response(world, self.node, start_time);
+        if hedges() > hedges_before {
+            world.checked(HEDGES);
+            let took = world.now().saturating_sub(start_time);
+            world.trace(format!("{} hedged during a request that took {took:?}", plan::name(self.node)));
+            route = Route::Detour;
+        }
+        if metrics.last_resort.load(Relaxed) > last_resort_before {
+            route = Route::LastResort;
+        }
+        let response = ClientResponse { id: request.id, reply, counts, route };
         world.tickets.send(&socket, from, Payload::ClientResponse(response)).await;
+    }
+
+    /// Whether a node of this region passes over a reachable holder of a swarm, for its requests or as their replica.
+    fn is_bypassed(&self, info_hash: &InfoHash) -> bool {
+        let owners = self.router.owners();
+        let partition = owners.partition(owners.hash(info_hash));
+        let nodes = self.world.nodes.lock();
+        let neighbours = nodes.values().filter(|node| node.region == nodes[&self.node].region);
+        neighbours.filter_map(|node| node.running.as_ref()).any(|running| {
+            let routes = running.routes.load();
+            routes.table.in_region(partition).iter().any(|&holder| {
+                let health = routes.remote(holder).map(|remote| remote.link.health());
+                routes.table.avoids(holder, partition) || matches!(health, Some(Health::Behind | Health::Suspected))
+            })
+        })
     }
 }

@@ -6,6 +6,10 @@ use std::time::Duration;
 use tidings_protocol::{Family, PeerAddr, PeerList};
 use tidings_swarm::{AddressFamily, V4, V6};
 
+use super::clients::CLIENT_TIMEOUT;
+use super::faults::FaultLog;
+use super::plan::Plan;
+
 /// A swarm and a peer.
 pub type Key = (u32, PeerAddr);
 
@@ -17,7 +21,49 @@ pub struct Op {
     pub acked: Option<Duration>,
     pub stopped: bool,
     pub seeder: bool,
+    /// The event was `completed`.
+    pub completed: bool,
     pub region: usize,
+    /// The node that received it.
+    pub node: usize,
+    pub nonce: u16,
+    pub route: Route,
+}
+
+/// The way that an announce took from the node that received it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// To the first reachable holder.
+    Direct,
+    /// It was hedged, or some node of the region was bypassing a holder of its partition.
+    Detour,
+    /// No holder was reachable.
+    LastResort,
+    /// The client got no response.
+    Unknown,
+}
+
+impl Op {
+    /// Returns when the client had its reply or gave up.
+    pub fn ended(&self) -> Duration {
+        self.acked.unwrap_or(self.sent + CLIENT_TIMEOUT)
+    }
+
+    /// Whether `later` may have been served by a holder to which this announce had not yet been replicated.
+    pub fn may_be_unseen_by(&self, later: &Op, faults: &FaultLog) -> bool {
+        let may_differ = self.route != Route::Direct
+            || later.route != Route::Direct
+            || !faults.sick_delay(self.sent).is_zero()
+            || faults.net(self.region, self.sent, later.ended());
+        may_differ && later.sent < faults.replicated(self.region, self.ended())
+    }
+}
+
+/// Whether two announces of a peer may be stamped in the wrong order. That takes clock skew, and a holder that lacks
+/// the earlier announce, as it would otherwise ask for a later time.
+pub fn may_be_reordered(plan: &Plan, faults: &FaultLog, ops: &[Op]) -> bool {
+    let mut pairs = ops.iter().zip(&ops[1..]);
+    pairs.any(|(one, next)| one.may_be_unseen_by(next, faults) && plan.has_skew(ops[0].sent, next.ended()))
 }
 
 /// The announce history of every peer.
@@ -36,9 +82,15 @@ impl Oracle {
         ops.len() - 1
     }
 
-    pub fn acked(&mut self, key: Key, at: usize, now: Duration) {
+    /// Returns the announces of each peer of a swarm.
+    pub fn peers(&self, swarm: u32) -> impl Iterator<Item = &[Op]> {
+        self.ops.iter().filter(move |((of, _), _)| *of == swarm).map(|(_, ops)| ops.as_slice())
+    }
+
+    pub fn acked(&mut self, key: Key, at: usize, now: Duration, route: Route) {
         if let Some(op) = self.ops.get_mut(&key).and_then(|ops| ops.get_mut(at)) {
             op.acked = Some(now);
+            op.route = route;
         }
     }
 }

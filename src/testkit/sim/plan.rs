@@ -9,6 +9,8 @@ use tidings_config::Ack;
 use tidings_protocol::{InfoHash, PeerAddr};
 use tidings_swarm::MAX_SKEW;
 
+use super::run::STEP;
+use super::sickness::{Scope, Sickness};
 use super::wan::Path;
 
 /// Peer TTL in seconds.
@@ -17,6 +19,11 @@ pub const TTL: u16 = 120;
 pub const WARMUP_PERIOD: Duration = Duration::from_secs(14);
 /// Period without client traffic before the final checks.
 pub const QUIET_PERIOD: Duration = Duration::from_secs(8);
+
+/// Time without lateness after which a suspected node begins to take ownership back. It doubles with each relapse.
+pub const PROBATION: Duration = Duration::from_secs(30);
+/// Time from the end of [`PROBATION`] to the end of a run: four steps of 5 s, and slack for lateness to fade.
+const RETURN_PERIOD: Duration = Duration::from_secs(48);
 
 /// The fault mix and workload of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +46,10 @@ pub enum Profile {
     Bursts,
     /// No faults, but bursts that saturate a long, lossy and narrow path between regions for seconds.
     Wan,
+    /// Slow, stalling and lossy nodes, links and regions, with clients that send their events in quick succession.
+    Sick,
+    /// [`Profile::Storm`], with the sicknesses and the clients of [`Profile::Sick`] on top.
+    SickStorm,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +81,8 @@ pub enum Event {
     Isolate { node: usize, time: Duration },
     /// All links between nodes have at least this latency.
     Slow { latency: Duration, time: Duration },
+    /// A node, link or region is slow, stalling or lossy.
+    Sick { sickness: Sickness, time: Duration },
     /// A node's wall clock is temporarily offset by `millis`.
     Clock { node: usize, millis: i64, time: Duration },
     /// A node joins with a wall clock offset of `clock` milliseconds.
@@ -115,6 +128,8 @@ impl Plan {
     /// Generates a plan with scripted gossip. The seed also selects the profile.
     pub fn new(seed: u64) -> Self {
         let profile = match seed % 20 {
+            2 | 10 | 11 | 14 => Profile::Sick,
+            _ if matches!(seed % 40, 7 | 36) => Profile::SickStorm,
             12 => Profile::Wan,
             13 => Profile::Regions,
             17 => Profile::Bursts,
@@ -179,6 +194,8 @@ impl Plan {
             Profile::Nodes => plan.sequential_faults(&mut random, false),
             Profile::Network => plan.sequential_faults(&mut random, true),
             Profile::Storm => plan.storm(&mut random),
+            Profile::Sick => plan.sick(&mut random),
+            Profile::SickStorm => plan.sick_storm(&mut random),
             Profile::Clocks => plan.clocks(&mut random),
             Profile::Overflow => {
                 plan.hint_bytes = 100;
@@ -206,7 +223,12 @@ impl Plan {
             }
         }
         // Bandwidths are scaled to the simulated load: a burst saturates the first two.
-        let choices = if profile == Profile::Wan { 0..2 } else { 0..4 };
+        let choices = match profile {
+            Profile::Wan => 0..2,
+            // Only the sickness may make a node late.
+            Profile::Sick => 3..4,
+            _ => 0..4,
+        };
         plan.wan.loss = [0.01, 0.001, 0.0, 0.0][random.random_range(choices.clone())];
         plan.wan.bandwidth = [Some(24_000), Some(64_000), Some(1_000_000), None][random.random_range(choices)];
         plan.events.sort_by_key(|(at, _)| *at);
@@ -296,6 +318,75 @@ impl Plan {
         }
     }
 
+    /// Draws one sickness, alone or with one other fault. Most runs end before any record expires.
+    fn sick(&mut self, random: &mut SmallRng) {
+        self.local_latency = self.local_latency.min(STEP);
+        self.hint_bytes = 64 << 10;
+        self.swarms = random.random_range(8..13);
+        self.clients = 20;
+        // Demotion takes two witnesses, and a hint a third node.
+        while self.region_size(0) < 3 {
+            self.nodes.push(NodeSpec { region: 0, clock: 0 });
+        }
+        let at = WARMUP_PERIOD + Duration::from_millis(random.random_range(0..2_000));
+        let home: Vec<usize> = (0..self.nodes.len()).filter(|node| self.nodes[*node].region == 0).collect();
+        let position = random.random_range(0..home.len());
+        let neighbour = home[(position + random.random_range(1..home.len())) % home.len()];
+        let mut sickness = Sickness::random(Scope::Node(home[position]), random);
+        let shortest = if random.random_bool(0.8) { sickness.symptom.demotion_period() } else { secs(1) };
+        let time = shortest + Duration::from_millis(random.random_range(0..8_000));
+        let during = at + time.mul_f64(random.random_range(0.0..0.9));
+        let rest = at + time - during;
+        let mut probation = PROBATION;
+        self.faults_end = at + time;
+        match random.random_range(0..12) {
+            0 => {
+                let second = Sickness::random(Scope::Node(neighbour), random);
+                self.events.push((during, Event::Sick { sickness: second, time: rest }));
+            }
+            1 | 2 => {
+                self.ack = if random.random_bool(0.8) { Ack::Replica } else { Ack::Owner };
+                let down = Duration::from_millis(random.random_range(500..5_000));
+                self.events.push((during, Event::Crash { node: neighbour, down, silent: random.random_bool(0.4) }));
+            }
+            3 => {
+                let node = random.random_range(0..self.nodes.len());
+                self.events.push((during, self.skew(random, node, 50_000, rest)));
+            }
+            4 => {
+                // The node relapses while ownership returns to it.
+                let again = at + time + PROBATION + Duration::from_millis(random.random_range(0..20_000));
+                self.events.push((again, Event::Sick { sickness, time }));
+                self.faults_end = again + time;
+                probation *= 2;
+            }
+            5 => sickness.scope = Scope::Link(home[position], neighbour),
+            6..9 => sickness.scope = self.random_scope(random),
+            _ => {}
+        }
+        self.events.push((at, Event::Sick { sickness, time }));
+        self.end = self.faults_end + probation + RETURN_PERIOD;
+    }
+
+    fn sick_storm(&mut self, random: &mut SmallRng) {
+        self.storm(random);
+        for _ in 0..random.random_range(1..4) {
+            let at = WARMUP_PERIOD + Duration::from_millis(random.random_range(0..34_000));
+            let time = Duration::from_millis(random.random_range(1_000..24_000));
+            let sickness = Sickness::random(self.random_scope(random), random);
+            self.events.push((at, Event::Sick { sickness, time }));
+        }
+    }
+
+    fn random_scope(&self, random: &mut SmallRng) -> Scope {
+        let node = random.random_range(0..self.nodes.len());
+        match random.random_range(0..4) {
+            0 => Scope::Link(node, (node + random.random_range(1..self.nodes.len())) % self.nodes.len()),
+            1 | 2 if self.regions > 1 => Scope::Region(self.nodes[node].region),
+            _ => Scope::Node(node),
+        }
+    }
+
     fn clocks(&mut self, random: &mut SmallRng) {
         for _ in 0..random.random_range(2..6) {
             let at = WARMUP_PERIOD + Duration::from_millis(random.random_range(0..34_000));
@@ -339,6 +430,31 @@ impl Plan {
         let region = self.nodes[node].region;
         let stay = (0..self.nodes.len()).filter(|at| self.nodes[*at].region == region && !left.contains(at)).count();
         stay > 2
+    }
+
+    /// Returns the initial number of nodes in a region.
+    pub fn region_size(&self, region: usize) -> usize {
+        self.nodes.iter().filter(|node| node.region == region).count()
+    }
+
+    /// Returns the longest round trip within a healthy region.
+    pub fn local_round_trip(&self) -> Duration {
+        2 * STEP * self.local_latency.as_millis().div_ceil(STEP.as_millis()) as u32
+    }
+
+    /// Returns every sickness with its duration.
+    pub fn sicknesses(&self) -> impl Iterator<Item = (Sickness, Duration)> {
+        self.events.iter().filter_map(|&(_, event)| match event {
+            Event::Sick { sickness, time } => Some((sickness, time)),
+            _ => None,
+        })
+    }
+
+    /// Returns what is sick, if nothing else ever fails.
+    pub fn sole_patient(&self) -> Option<Scope> {
+        let (first, _) = self.sicknesses().next()?;
+        let spells = self.sicknesses().filter(|(sickness, _)| sickness.scope == first.scope).count();
+        (spells == self.events.len()).then_some(first.scope)
     }
 
     /// Whether an [`Event::Slow`] is in effect at any point between two times.

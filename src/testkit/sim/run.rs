@@ -56,7 +56,7 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
     let mut sim = hosts(&world);
     let mut chaos = Chaos::new(&world);
     let (mut steps, mut dumps) = (0, None);
-    let mut links = invariants::stable_links::History::default();
+    let mut history = invariants::History::default();
     loop {
         let now = sim.elapsed();
         *world.time.lock() = now;
@@ -71,7 +71,7 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
         *world.time.lock() = sim.elapsed();
         steps += 1;
         if u32::is_multiple_of(steps, STEPS_PER_CHECK) {
-            invariants::check_periodic(&world, &mut links);
+            invariants::check_periodic(&world, &mut history);
         }
         if dumps.is_none() && now >= plan.end {
             dumps = Some(request_dumps(&world));
@@ -95,7 +95,7 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
             Some((node, taken?))
         })
         .collect();
-    invariants::check_final(&world, &dumps);
+    invariants::check_final(&world, &dumps, &history);
     drop(sim);
     RunReport { violations: world.violations(), checks: world.checks(), trace: world.take_trace() }
 }

@@ -106,14 +106,15 @@ pub struct TicketTransport {
 #[async_trait]
 impl Transport for TicketTransport {
     async fn open(&self, listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        Ok(Box::new(TicketSocket { world: self.world.clone(), node: self.node, socket: bind(listen.port()).await? }))
+        let socket = Arc::new(bind(listen.port()).await?);
+        Ok(Box::new(TicketSocket { world: self.world.clone(), node: self.node, socket }))
     }
 }
 
 struct TicketSocket {
     world: Arc<World>,
     node: usize,
-    socket: UdpSocket,
+    socket: Arc<UdpSocket>,
 }
 
 #[async_trait]
@@ -123,9 +124,7 @@ impl Socket for TicketSocket {
     }
 
     async fn send(&mut self, to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
-        if !self.world.loses_datagram(self.node, to.ip()) {
-            self.world.tickets.send(&self.socket, to, Payload::Chitchat(envelope)).await;
-        }
+        self.world.send_gossip(self.node, &self.socket, to, Payload::Chitchat(envelope)).await;
         Ok(SendOutcome { num_bytes_sent: 8 })
     }
 

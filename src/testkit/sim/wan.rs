@@ -82,12 +82,12 @@ impl Wan {
         *busy_until = now.max(*busy_until) + Duration::from_secs(bytes as u64) / bandwidth;
         *busy_until
     }
+}
 
-    /// Decides how long retransmissions delay the next segment. The timeout doubles with each loss (RFC 6298).
-    fn retransmission_delay(&self) -> Duration {
-        let timeout = 2 * self.path.latency + MIN_RTO;
-        (0..MAX_LOSSES).take_while(|_| self.loses_packet()).map(|losses| timeout * (1 << losses)).sum()
-    }
+/// Decides how long retransmissions delay a segment. The timeout doubles with each loss (RFC 6298).
+pub(super) fn retransmission_delay(latency: Duration, mut is_lost: impl FnMut() -> bool) -> Duration {
+    let timeout = 2 * latency + MIN_RTO;
+    (0..MAX_LOSSES).take_while(|_| is_lost()).map(|losses| timeout * (1 << losses)).sum()
 }
 
 /// Returns a send buffer whose contents reach `socket` as the path allows. Dropping it flushes and closes `socket`.
@@ -96,14 +96,37 @@ pub fn shape(
     direction: Direction,
     socket: impl AsyncWrite + Unpin + Send + 'static,
 ) -> DuplexStream {
+    let mut next_send = Duration::ZERO;
+    send_buffer(world.clone(), socket, move |now, length| {
+        let wan = &world.wan;
+        let sent = wan.reserve(direction, now, length);
+        next_send = sent.max(next_send.max(now) + wan.path.pacing(length));
+        Timing { due: sent + retransmission_delay(wan.path.latency, || wan.loses_packet()), next_send }
+    })
+}
+
+/// The fate of a segment.
+pub(super) struct Timing {
+    /// When it reaches the socket, unless an earlier segment holds it up.
+    pub due: Duration,
+    /// When the next segment may be sent.
+    pub next_send: Duration,
+}
+
+/// Returns a send buffer for `socket`. `schedule` is called with the time and the length of each segment.
+pub(super) fn send_buffer(
+    world: Arc<World>,
+    socket: impl AsyncWrite + Unpin + Send + 'static,
+    schedule: impl FnMut(Duration, usize) -> Timing + Send + 'static,
+) -> DuplexStream {
     let (writer, buffer) = duplex(SEND_BUFFER);
-    tokio::spawn(async move { transmit(&world, direction, buffer, socket).await });
+    tokio::spawn(async move { transmit(&world, schedule, buffer, socket).await });
     writer
 }
 
 async fn transmit(
     world: &World,
-    direction: Direction,
+    mut schedule: impl FnMut(Duration, usize) -> Timing,
     mut buffer: DuplexStream,
     mut socket: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
@@ -122,11 +145,11 @@ async fn transmit(
                 socket.write_all(&bytes).await?;
             }
             length = read, if open => {
-                let (length, now) = (length?, step_start(world.now()));
+                let length = length?;
                 open = length > 0;
-                let sent = world.wan.reserve(direction, now, length);
-                next_send = sent.max(next_send.max(now) + world.wan.path.pacing(length));
-                in_flight.push_back((sent + world.wan.retransmission_delay(), segment[..length].to_vec()));
+                let timing = schedule(step_start(world.now()), length);
+                next_send = timing.next_send;
+                in_flight.push_back((timing.due, segment[..length].to_vec()));
             }
         }
     }

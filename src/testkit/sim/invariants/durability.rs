@@ -2,6 +2,9 @@
 //!
 //! Each reply must contain the peers of its own region, unless the region has had a network fault or more than one
 //! crash since 25 s before their last announce, or, with `ack = "owner"`, a crash before the announce was replicated.
+//! A reply may lack an announce that is still being replicated, but only during a sickness or if one of the two took a
+//! detour, as it may then come from another holder.
+//!
 //! At the end, all copies in all regions are checked, except for announces that crashes may have erased.
 //!
 //! A replica's record may lag the peer by a quarter of the TTL (`Record::renewal_due`), so the guarantee lasts for
@@ -16,7 +19,7 @@ use tidings_swarm::Role;
 use crate::sim::World;
 use crate::sim::dump::Dump;
 use crate::sim::faults::FaultLog;
-use crate::sim::oracle::{Key, Op, ReturnedPeers, alive};
+use crate::sim::oracle::{Key, Op, ReturnedPeers, Route, alive};
 use crate::sim::plan::{Profile, TTL, info_hash};
 
 pub const NAME: &str = "durability";
@@ -25,18 +28,9 @@ const GUARANTEED_LIFETIME: Duration = Duration::from_secs(TTL as u64 * 3 / 4 - 3
 /// Time allowed for a restarted node to pull its partitions.
 const REFILL_PERIOD: Duration = Duration::from_secs(25);
 
-/// Checks the reply to a request that `requester` sent at `sent`. `whole` is set if the reply must list all peers.
-pub fn check_reply(
-    world: &World,
-    region: usize,
-    requester: Key,
-    sent: Duration,
-    whole: bool,
-    returned: &ReturnedPeers,
-) {
-    if !whole {
-        return;
-    }
+/// Checks the reply to `request`, which must list all peers.
+pub fn check_reply(world: &World, requester: Key, request: &Op, returned: &ReturnedPeers) {
+    let Op { region, sent, .. } = *request;
     let (oracle, faults, now) = (world.oracle.lock(), world.faults.lock(), world.now());
     let mut missing = Vec::new();
     let ended = world.plan.end <= sent;
@@ -45,7 +39,9 @@ pub fn check_reply(
         let Some(acked) = last.acked.filter(|acked| *acked < sent && now < last.sent + GUARANTEED_LIFETIME) else {
             continue;
         };
-        let here = last.region == region && !disrupted(world, &faults, last, acked, now);
+        let here = last.region == region
+            && !disrupted(world, &faults, last, acked, now)
+            && !is_under_way(world, &faults, last, acked, request);
         if !(here || ended && last.sent < world.plan.end && !may_be_lost(world, &faults, last, acked)) {
             continue;
         }
@@ -63,33 +59,48 @@ pub fn check_reply(
     }
 }
 
-/// Returns the initial size of a region.
-fn region_size(world: &World, region: usize) -> usize {
-    world.plan.nodes.iter().filter(|node| node.region == region).count()
+/// Returns whether the holder that served `request` may not have received an announce yet.
+fn is_under_way(world: &World, faults: &FaultLog, last: &Op, acked: Duration, request: &Op) -> bool {
+    let plan = &world.plan;
+    // The owner has waited for the only other holder, so a detour of the request changes nothing.
+    let is_everywhere = plan.ack == Ack::Replica && plan.replicas == 2;
+    let may_differ = !faults.sick_delay(acked).is_zero()
+        || last.route == Route::Detour
+        || request.route == Route::Detour && !is_everywhere;
+    may_differ && request.sent < faults.replicated(last.region, acked)
+}
+
+/// Returns whether a crash may have erased an announce before it was replicated.
+///
+/// In [`Profile::Sick`], one healthy node crashes and another can hold its hints, so `ack = "replica"` leaves no gap.
+pub(super) fn may_die_with_node(world: &World, faults: &FaultLog, last: &Op, acked: Duration) -> bool {
+    let is_protected = world.plan.profile == Profile::Sick && world.plan.ack == Ack::Replica;
+    !is_protected && faults.crashed(last.region, last.sent, faults.replicated(last.region, acked)) > 0
 }
 
 /// Returns whether faults beyond a single tolerated crash may currently hide this announce.
 fn disrupted(world: &World, faults: &FaultLog, last: &Op, acked: Duration, now: Duration) -> bool {
     let plan = &world.plan;
+    // A sick owner reaches no replica in time.
+    let may_be_alone =
+        plan.ack == Ack::Owner || plan.region_size(last.region) == 1 || !faults.sick_delay(acked).is_zero();
     faults.net(last.region, last.sent, now)
         || plan.has_excess_skew(last.sent, now)
         // Its queues overflow throughout the run.
         || plan.profile == Profile::Overflow
         || faults.crashed(last.region, last.sent.saturating_sub(REFILL_PERIOD), now) > 1
-        || (plan.ack == Ack::Owner || region_size(world, last.region) == 1)
-            && faults.crashed(last.region, last.sent, faults.replicated(last.region, acked)) > 0
+        || may_be_alone && may_die_with_node(world, faults, last, acked)
 }
 
 /// Returns whether faults may have erased every copy of this announce.
 fn may_be_lost(world: &World, faults: &FaultLog, last: &Op, acked: Duration) -> bool {
     let plan = &world.plan;
-    let nodes = region_size(world, last.region);
+    let nodes = plan.region_size(last.region);
     let enough = usize::from(plan.replicas).min(nodes).max(1);
     let before = last.sent.saturating_sub(REFILL_PERIOD);
-    let replicated = faults.replicated(last.region, acked);
     plan.has_excess_skew(last.sent, Duration::MAX)
         || faults.crashed(last.region, before, Duration::MAX) >= enough
-        || faults.crashed(last.region, last.sent, replicated) > 0
+        || may_die_with_node(world, faults, last, acked)
 }
 
 /// Checks that every holder in every region has each live peer.

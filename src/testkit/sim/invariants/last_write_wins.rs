@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use tidings_swarm::Role;
 
+use super::durability::may_die_with_node;
 use crate::sim::World;
 use crate::sim::dump::Dump;
 use crate::sim::plan::info_hash;
@@ -19,8 +20,7 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
     for ((swarm, peer), ops) in &oracle.ops {
         let Some(last) = ops.last().filter(|last| last.sent < world.plan.end) else { continue };
         let Some(acked) = last.acked else { continue };
-        let crashed = faults.crashed(last.region, last.sent, faults.replicated(last.region, acked)) > 0;
-        if crashed || world.plan.has_skew(ops[0].sent, acked) {
+        if may_die_with_node(world, &faults, last, acked) || world.plan.has_skew(ops[0].sent, acked) {
             continue;
         }
         let expected = match last {

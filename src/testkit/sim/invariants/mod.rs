@@ -4,14 +4,18 @@ pub mod availability;
 pub mod bounded_queues;
 pub mod convergence;
 pub mod durability;
+pub mod exact_counts;
 pub mod exact_digests;
 pub mod expiry;
 pub mod fencing;
 pub mod last_write_wins;
 pub mod no_resurrection;
 pub mod no_spurious_repair;
+pub mod one_event;
 pub mod single_hop;
 pub mod stable_links;
+pub mod stable_ownership;
+pub mod tail_latency;
 
 use std::collections::BTreeMap;
 
@@ -20,30 +24,46 @@ use super::dump::Dump;
 use super::plan::Profile;
 
 /// The names of all invariants.
-pub const ALL: [&str; 12] = [
+pub const ALL: [&str; 16] = [
     availability::NAME,
     bounded_queues::NAME,
     convergence::NAME,
     durability::NAME,
+    exact_counts::NAME,
     exact_digests::NAME,
     expiry::NAME,
     fencing::NAME,
     last_write_wins::NAME,
     no_resurrection::NAME,
     no_spurious_repair::NAME,
+    one_event::NAME,
     single_hop::NAME,
     stable_links::NAME,
+    stable_ownership::NAME,
+    tail_latency::NAME,
 ];
 
+/// What must occur in a sweep, lest the invariants hold only because it never did. Counted among the checks.
+pub const OCCURRENCES: [&str; 4] =
+    [super::node::HEDGES, stable_ownership::DEMOTIONS, stable_ownership::DUE_DEMOTIONS, exact_counts::FINAL_COUNTS];
+
+/// What the periodic checks have seen.
+#[derive(Default)]
+pub struct History {
+    links: stable_links::History,
+    ownership: stable_ownership::History,
+}
+
 /// Runs the periodic checks, ten times per simulated second.
-pub fn check_periodic(world: &World, links: &mut stable_links::History) {
-    stable_links::check(world, links);
+pub fn check_periodic(world: &World, history: &mut History) {
+    stable_links::check(world, &mut history.links);
+    stable_ownership::check(world, &mut history.ownership);
     bounded_queues::check(world);
     no_spurious_repair::check(world);
 }
 
 /// Checks the final state, long after the last fault.
-pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
+pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>, history: &History) {
     durability::check_final(world, dumps);
     convergence::check_final(world, dumps);
     no_resurrection::check_final(world, dumps);
@@ -51,6 +71,9 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
     bounded_queues::check_final(world, dumps);
     last_write_wins::check_final(world, dumps);
     exact_digests::check_final(world);
+    exact_counts::check_final(world, dumps);
+    one_event::check_final(world);
+    stable_ownership::check_final(world, &history.ownership);
     if world.plan.accounting {
         super::accounting::check_final(world, dumps.keys().copied());
     }

@@ -1,7 +1,8 @@
 //! No resurrection: after the faults end, a stopped peer is not live in any copy.
 //!
 //! Checked for peers whose stop and preceding announce were both acknowledged in the same region, with no fault from
-//! 25 s before the announce until the stop settled, and no excess clock skew since.
+//! 25 s before the announce until the stop settled, and no excess clock skew since. A sickness is no such fault. But if
+//! a stop overtakes the replication of an earlier announce, only the clocks order the two, so these must agree.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use tidings_swarm::Role;
 
 use crate::sim::World;
 use crate::sim::dump::Dump;
+use crate::sim::oracle::may_be_reordered;
 use crate::sim::plan::info_hash;
 
 pub const NAME: &str = "no resurrection";
@@ -19,10 +21,11 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
     for ((swarm, peer), ops) in &oracle.ops {
         let [.., before, stop] = ops[..] else { continue };
         let (Some(_), Some(acked)) = (before.acked, stop.acked) else { continue };
-        let settled = acked + Duration::from_secs(1);
+        let settled = acked + Duration::from_secs(1) + faults.sick_delay(acked);
         let region = stop.region;
         let disrupted = (0..3).any(|region| faults.net(region, before.sent, settled))
             || world.plan.has_excess_skew(before.sent, Duration::MAX)
+            || may_be_reordered(&world.plan, &faults, ops)
             || faults.crashed(region, before.sent.saturating_sub(Duration::from_secs(25)), settled) > 0;
         if !stop.stopped || before.stopped || before.region != region || disrupted {
             continue;

@@ -11,6 +11,7 @@ use tidings_cluster::link::LinkLimits;
 
 use crate::sim::faults::REPAIR_PERIOD;
 use crate::sim::plan::Event;
+use crate::sim::sickness::Endpoint;
 use crate::sim::{NodeState, World};
 
 pub const NAME: &str = "stable links";
@@ -18,6 +19,9 @@ pub const NAME: &str = "stable links";
 const CONNECT_PERIOD: Duration = Duration::from_secs(8);
 /// Time allowed for a circuit breaker to close after a slowdown.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(1);
+
+/// Time allowed after a sickness for its last packets to arrive, and for gossip to catch up.
+const CONVALESCENCE: Duration = Duration::from_secs(5);
 
 /// The counters of each undisturbed link at the previous check.
 #[derive(Default)]
@@ -40,7 +44,8 @@ pub fn check(world: &World, history: &mut History) {
             if node.region == other.region && world.plan.has_slowdown(now.saturating_sub(RECOVERY_PERIOD), now) {
                 continue;
             }
-            if may_close_dead_connection(world, [node, other]) {
+            let ends = [Endpoint { node: from, region: node.region }, Endpoint { node: to, region: other.region }];
+            if is_sick(world, ends) || may_close_dead_connection(world, [node, other]) {
                 continue;
             }
             world.checked(NAME);
@@ -57,6 +62,12 @@ pub fn check(world: &World, history: &mut History) {
             }
         }
     }
+}
+
+fn is_sick(world: &World, [one, other]: [Endpoint; 2]) -> bool {
+    let now = world.now();
+    let faults = world.faults.lock();
+    faults.spells(now.saturating_sub(CONVALESCENCE), now).any(|spell| spell.sickness.is_between(one, other))
 }
 
 /// turmoil does not retransmit, so even a brief cut kills the connections that sent during it. A distant link waits
