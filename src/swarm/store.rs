@@ -190,11 +190,13 @@ impl<F: AddressFamily> Store<F> {
         let alive =
             known.filter(|record| !record.expired(now, self.ttl) && record.stamp.announced_role() != Role::Stopped);
         let is_noop = role == Role::Stopped && alive.is_none() && !self.keeps_all_stops;
-        let newer = known.map(|record| record.stamp).filter(|stamp| stamp.time() >= time);
+        let rival = if alive.is_none() { self.latest_to_displace(at, key, now) } else { None };
+        let newer = known.map(|record| record.stamp).max(rival).filter(|stamp| stamp.time() >= time);
         let refused_by =
             if known.is_none() && !is_noop { self.check_new_peer(NewPeer { hash, at, key, role }, now) } else { None };
         if is_noop || newer.is_some() || refused_by.is_some() {
-            let duplicate = newer.filter(|stamp| stamp.time() == time && stamp.announced_role() == role);
+            let duplicate =
+                newer.filter(|stamp| rival != newer && stamp.time() == time && stamp.announced_role() == role);
             return AppliedAnnounce {
                 counts: at.map(|at| self.counts_at(at)).unwrap_or_default(),
                 change: None,
@@ -207,7 +209,8 @@ impl<F: AddressFamily> Store<F> {
                 key,
             };
         }
-        let keeps_flag = role == Role::Stopped || F::LAYOUT.has_user();
+        // Only a new download can complete again. A holder that has missed the stop also keeps the flag of a seeder.
+        let keeps_flag = matches!(role, Role::Stopped | Role::Seeder) || F::LAYOUT.has_user();
         let before = if keeps_flag { known.filter(|record| !record.expired(now, self.ttl)) } else { alive };
         let counted = before.is_some_and(|old| old.stamp.counted());
         // aria2 1.36 with `--seed-time=0` reports a finished download only with `stopped`.

@@ -20,6 +20,21 @@ impl<F: AddressFamily> Store<F> {
         F::LAYOUT.has_user() && at.is_some_and(|at| self.records_of(at, key).any(|record| record.stamp.counted()))
     }
 
+    /// Returns the other live records of the client in `key`, and those of its user at the same address and port.
+    fn to_displace(&self, at: usize, key: F::Key, now: Second) -> impl Iterator<Item = &Record<F>> {
+        self.records_of(at, key).filter(move |record| {
+            let is_live = record.stamp.announced_role() != Role::Stopped && !record.expired(now, self.ttl);
+            // Transmission 3 changes its peer ID, and a VPN changes the port.
+            let is_same_peer = F::client(&record.key) == F::client(&key) || F::compact(&record.key) == F::compact(&key);
+            is_live && is_same_peer && record.key != key
+        })
+    }
+
+    /// Returns the greatest stamp of the records that an announce with `key` would displace.
+    pub(super) fn latest_to_displace(&self, at: Option<usize>, key: F::Key, now: Second) -> Option<Stamp> {
+        self.to_displace(at.filter(|_| F::LAYOUT.has_user())?, key, now).map(|record| record.stamp).max()
+    }
+
     /// Stops the peers of the same user that an announce displaces, and returns their tombstones. They are its client at
     /// another address, and another client at its address and port.
     ///
@@ -32,20 +47,13 @@ impl<F: AddressFamily> Store<F> {
         now: Second,
         time: HlcTime,
     ) -> Vec<Record<F>> {
-        let AppliedAnnounce { key, role, was_known, at, stamp, .. } = *outcome;
+        let AppliedAnnounce { key, role, was_known, at, stamp, superseded_by, .. } = *outcome;
         let is_stop = role == Role::Stopped;
         // The late stop of a peer that was replaced must not remove its successor.
-        let has_effect = if is_stop { !was_known } else { stamp.is_some() };
+        let has_effect = if is_stop { !was_known && superseded_by.is_none() } else { stamp.is_some() };
         let Some(at) = at.filter(|_| F::LAYOUT.has_user() && has_effect) else { return Vec::new() };
 
-        let is_live =
-            |record: &&Record<F>| record.stamp.announced_role() != Role::Stopped && !record.expired(now, self.ttl);
-        let others = self.records_of(at, key).filter(is_live).filter(|record| record.key != key);
-        // Transmission 3 changes its peer ID, and a VPN changes the port.
-        let is_same_peer = |record: &Record<F>| {
-            F::client(&record.key) == F::client(&key) || F::compact(&record.key) == F::compact(&key)
-        };
-        let mut displaced: Vec<Record<F>> = others.copied().filter(is_same_peer).collect();
+        let mut displaced: Vec<Record<F>> = self.to_displace(at, key, now).copied().collect();
         // A delayed announce must not undo a later one.
         displaced.retain(|record| record.stamp.time() < time);
 

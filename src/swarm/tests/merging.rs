@@ -195,18 +195,18 @@ fn live_record_replaces_expired_record() {
 }
 
 #[test]
-fn later_announce_wins_on_replicas_despite_equal_times() {
+fn announce_with_the_time_of_its_record_changes_nothing() {
     let events = [(Event::Stopped, false), (Event::Started, true), (Event::Paused, false), (Event::Started, false)];
+    let time = HlcTime::from_millis(5);
     for (first, second) in events.iter().flat_map(|first| events.map(|second| (*first, second))) {
-        let (mut owner, mut replica, now) = (store::<V4>(), store::<V4>(), Second::new(0));
+        let mut owner = store::<V4>();
         owner.keep_all_stops();
-        for (event, seeder) in [first, second] {
+        let [stored, again] = [first, second].map(|(event, seeder)| {
             let announce = Announce { info_hash: info_hash(1), peer: peer::<V4>(1), event, seeder, num_want: 0 };
-            let hash = keyed_hash().info_hash(&announce.info_hash);
-            let applied = owner.announce(hash, &announce, key::<V4>(1), now, HlcTime::from_millis(5));
-            applied.change.into_iter().for_each(|record| _ = replica.merge_delta(info_hash(1), record, now));
-        }
-        let stamps = [&owner, &replica].map(|store| store.records(&info_hash(1))[0].stamp);
-        assert_eq!(stamps[0], stamps[1], "{first:?}, then {second:?}");
+            owner.announce(keyed_hash().info_hash(&announce.info_hash), &announce, key::<V4>(1), Second::new(0), time)
+        });
+        assert!(again.change.is_none(), "{first:?}, then {second:?}");
+        let expected = if first == second { (stored.stamp, None) } else { (None, Some(time)) };
+        assert_eq!((again.stamp, again.superseded_by), expected, "{first:?}, then {second:?}");
     }
 }

@@ -59,7 +59,8 @@ impl Model {
             return;
         }
         let swarm = self.swarms.entry(swarm).or_default();
-        let mut counted = alive.is_some_and(|old| old.stamp.counted());
+        let stopped = swarm.peers.get(&number).copied().filter(|old| role == Role::Seeder && old.valid(now));
+        let mut counted = alive.or(stopped).is_some_and(|old| old.stamp.counted());
         if seeder && !counted && alive.is_some_and(|old| old.stamp.role() != Role::Seeder) {
             swarm.completed += 1;
             counted = true;
