@@ -26,6 +26,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node is pinged that often after a late reply.
 const WATCH_PERIOD: Duration = Duration::from_secs(3);
+/// How long a link remembers that it was behind: several retransmissions.
+const BEHIND_MEMORY: Duration = Duration::from_secs(1);
 /// Maximum unanswered pings tracked. Only reached while other frames keep the connection alive.
 const MAX_UNANSWERED_PINGS: usize = 64;
 
@@ -47,6 +49,10 @@ pub(super) struct ClientSide<'a> {
     used_at: Instant,
     /// Since when a request has been overdue.
     behind_since: Option<Instant>,
+    /// When a request was last found overdue.
+    behind_at: Option<Instant>,
+    /// The round trips of earlier pings are not sampled.
+    next_sample: Instant,
     /// When the last late reply arrived.
     late_at: Option<Instant>,
 }
@@ -66,6 +72,8 @@ impl<'a> ClientSide<'a> {
             used_at: now,
             received_at: now,
             behind_since: None,
+            behind_at: None,
+            next_sample: now,
             late_at: None,
         }
     }
@@ -134,15 +142,24 @@ impl<'a> ClientSide<'a> {
         }
     }
 
+    fn record_ping(&mut self, sent: Instant) {
+        let now = Instant::now();
+        // The estimates cover the same period while the node is pinged more often.
+        if sent >= self.next_sample {
+            self.next_sample = sent + self.channel.limits.ping_interval;
+            self.channel.round_trips.add(Some(now - sent));
+            self.channel.path.add_sample(now - sent);
+        }
+        if let Some(hedge_delay) = self.channel.hedge_delay() {
+            self.record_reply(sent + hedge_delay, now);
+        }
+    }
+
     fn pong(&mut self, id: u64) {
         while let Some((_, sent)) = self.unanswered.pop_front_if(|(ping, _)| *ping <= id) {
             // On other connections, pings queue behind transfers.
             if self.has_breaker() {
-                self.channel.round_trips.add(Some(sent.elapsed()));
-                self.channel.path.add_sample(sent.elapsed());
-                if let Some(hedge_delay) = self.channel.hedge_delay() {
-                    self.record_reply(sent + hedge_delay, Instant::now());
-                }
+                self.record_ping(sent);
             }
         }
         if self.probe_ping.is_some_and(|probe_ping| id >= probe_ping && id <= self.ping) {
@@ -200,6 +217,13 @@ impl Role for ClientSide<'_> {
         }
     }
 
+    /// The time that a request has waited for this task is not the other node's.
+    fn sent(&mut self) {
+        if let Some(hedge_delay) = self.channel.hedge_delay() {
+            self.channel.pending.start_hedge_delay(hedge_delay);
+        }
+    }
+
     fn tick_at(&self) -> Instant {
         let scan = self.scanned + EXPIRY_INTERVAL;
         let due = if self.has_breaker() { self.is_awaited().then_some(scan) } else { self.channel.pending.earliest() };
@@ -229,7 +253,10 @@ impl Role for ClientSide<'_> {
         pending.notify_overdue(now);
         if pending.has_overdue() {
             self.behind_since.get_or_insert(now);
+            self.behind_at = Some(now);
         }
+        let was_behind = self.behind_at.is_some_and(|at| now.duration_since(at) < BEHIND_MEMORY);
+        path.promptness.was_behind.store(was_behind, Relaxed);
 
         let expired = pending.expire(now);
         self.channel.timeouts.fetch_add(expired as u64, Relaxed);

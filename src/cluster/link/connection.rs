@@ -56,6 +56,9 @@ pub(super) trait Role {
     /// Notes that bytes have arrived. `is_partial` is set if they end in the middle of a frame.
     fn received(&mut self, is_partial: bool);
 
+    /// Notes that the queued frames have been written, as far as the socket takes them.
+    fn sent(&mut self) {}
+
     /// Returns when [`tick`](Self::tick) is next due. Called on every wake-up, so it must be cheap.
     fn tick_at(&self) -> Instant;
 
@@ -172,11 +175,12 @@ impl<R: Role> Connection<'_, R> {
         self.outgoing.awake();
         loop {
             let more = self.read(cx)?;
+            let blocked = self.write(cx, writing)?;
+            self.role.sent();
             if !more {
                 // Timers run after the socket is drained, so that a slow local reader does not cause timeouts.
                 self.tick(cx, timer.as_mut())?;
             }
-            let blocked = self.write(cx, writing)?;
             if !more && self.outgoing.sleep(cx.waker(), blocked).ok_or(CloseReason::Local)? {
                 return Ok(());
             }

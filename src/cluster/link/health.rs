@@ -23,6 +23,7 @@ pub(super) struct Promptness {
     /// Zero until it is set.
     hedge_delay_micros: AtomicU64,
     lateness_micros: AtomicU64,
+    pub(super) was_behind: AtomicBool,
     pub(super) is_suspected: AtomicBool,
 }
 

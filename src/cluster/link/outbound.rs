@@ -100,6 +100,11 @@ impl Link {
         self.path.promptness.take_lateness()
     }
 
+    /// Whether a request was overdue within about the last second, so that others may have gone to another node.
+    pub fn was_behind(&self) -> bool {
+        self.path.promptness.was_behind.load(Relaxed)
+    }
+
     /// Whether the node has been [found](Self::set_suspected) to be persistently late.
     pub fn is_suspected(&self) -> bool {
         self.path.promptness.is_suspected.load(Relaxed)
@@ -186,7 +191,8 @@ impl Link {
         completion: Box<impl Completion<Reply = R::Reply>>,
     ) {
         let channel = self.pool(class).pick(request.size_hint());
-        let id = match channel.pending.insert(timeout, channel.hedge_delay(), request.size_hint(), completion) {
+        let id = match channel.pending.insert(timeout, channel.hedge_delay().is_some(), request.size_hint(), completion)
+        {
             Ok(id) => id,
             Err((completion, error)) => {
                 channel.rejected.fetch_add(1, Relaxed);

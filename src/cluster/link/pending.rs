@@ -26,6 +26,8 @@ struct Table {
     free: Vec<u32>,
     /// Lower bound on all deadlines. May belong to a request that has already completed.
     earliest: Option<Instant>,
+    /// The ids of the requests whose hedge delay has yet to start.
+    unsent: Vec<u64>,
     /// When requests become overdue, and their ids, in the order of sending. Some have already completed.
     due: VecDeque<(Instant, u64)>,
 }
@@ -82,6 +84,15 @@ impl Pending {
         self.overdue.load(Ordering::Relaxed) > 0
     }
 
+    /// Makes the requests that were added since the last call overdue after `hedge_delay`.
+    pub(super) fn start_hedge_delay(&self, hedge_delay: Duration) {
+        let Table { unsent, due, .. } = &mut *self.table.lock();
+        if !unsent.is_empty() {
+            let at = Instant::now() + hedge_delay;
+            due.extend(unsent.drain(..).map(|id| (at, id)));
+        }
+    }
+
     /// Returns when the next request becomes overdue.
     pub(super) fn next_due(&self) -> Option<Instant> {
         let mut table = self.table.lock();
@@ -108,6 +119,7 @@ impl Pending {
             self.accepting.store(false, Ordering::Release);
             table.accepting = false;
             table.earliest = None;
+            table.unsent.clear();
             table.due.clear();
             for at in 0..table.slots.len() {
                 failed.extend(self.release(&mut table, at));
@@ -116,14 +128,14 @@ impl Pending {
         fail(failed, error)
     }
 
-    /// Adds a request, which is overdue after `hedge_delay`, and returns its id.
+    /// Adds a request, and returns its id.
     ///
     /// # Errors
     /// Returns the completion if the table is closed or full.
     pub(super) fn insert(
         &self,
         timeout: Duration,
-        hedge_delay: Option<Duration>,
+        may_be_overdue: bool,
         size: usize,
         completion: Box<dyn ErasedCompletion>,
     ) -> Result<u64, (Box<dyn ErasedCompletion>, LinkError)> {
@@ -151,8 +163,8 @@ impl Pending {
         slot.size = size;
         slot.state = SlotState::Waiting(completion);
         let id = u64::from(slot.generation) << 32 | at as u64;
-        if let Some(hedge_delay) = hedge_delay {
-            table.due.push_back((now + hedge_delay, id));
+        if may_be_overdue {
+            table.unsent.push(id);
         }
         Ok(id)
     }
