@@ -196,6 +196,11 @@ impl Hlc {
         self.last
     }
 
+    /// Returns the greatest reading that was issued or observed.
+    pub fn last(&self) -> HlcTime {
+        self.last
+    }
+
     /// Advances the clock to a remote reading, so that the next tick is later.
     ///
     /// # Errors

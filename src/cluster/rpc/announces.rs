@@ -3,7 +3,7 @@
 //! ```text
 //! request  = announce…                                                                     all numbers big-endian
 //! announce = flags (u8) · time (u64) · num_want (u16) · info hash (20) · peer (6 or 18) · [user]
-//! flags    = 1 IPv6 · 2 seeder · 4 user follows · 8 sent to a replica · event in the four highest bits
+//! flags    = 1 IPv6 · 2 seeder · 4 user follows · 8 the receiver may lag · event in the four highest bits
 //! user     = ID (u32) · client (u32)                                                       only in private mode
 //! reply    = index (u16) · write · seeders, leechers, partial seeds, completed (u32 each) · length (u16) · peers
 //! write    = 0 and eight zeros · 1 and a stamp (u64) · 2 and a time (u64)
@@ -18,7 +18,7 @@ use tidings_swarm::{AddressFamily, HlcTime, Stamp, V4, V6};
 const V6_FLAG: u8 = 1;
 const SEEDER: u8 = 2;
 const USER: u8 = 4;
-const TO_REPLICA: u8 = 8;
+const MAY_LAG: u8 = 8;
 
 /// Size of an IPv4 announce without a user.
 pub const MIN_ANNOUNCE_BYTES: usize = 37;
@@ -33,8 +33,8 @@ pub struct Forwarded {
     pub time: HlcTime,
     /// Set in private mode.
     pub user: Option<UserClient>,
-    /// The receiver stands in for the owner, whose latest changes it may lack.
-    pub is_to_replica: bool,
+    /// Another holder may have the peer's earlier announces, and may not have replicated them yet.
+    pub may_lag: bool,
 }
 
 /// What an announce has done to the record of its peer.
@@ -66,7 +66,7 @@ pub struct Malformed;
 
 /// Appends an announce.
 pub fn push_announce(out: &mut Vec<u8>, forwarded: &Forwarded) {
-    let Forwarded { announce, time, user, is_to_replica } = forwarded;
+    let Forwarded { announce, time, user, may_lag } = forwarded;
     let event = match announce.event {
         Event::None => 0,
         Event::Completed => 1,
@@ -77,7 +77,7 @@ pub fn push_announce(out: &mut Vec<u8>, forwarded: &Forwarded) {
     let key_v4 = V4::key(announce.peer);
     let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
     let peer_flags = flag(key_v4.is_none(), V6_FLAG) | flag(announce.seeder, SEEDER) | flag(user.is_some(), USER);
-    out.push(peer_flags | flag(*is_to_replica, TO_REPLICA) | event << 4);
+    out.push(peer_flags | flag(*may_lag, MAY_LAG) | event << 4);
     out.extend_from_slice(&time.to_bits().to_be_bytes());
     out.extend_from_slice(&announce.num_want.to_be_bytes());
     out.extend_from_slice(&announce.info_hash.0);
@@ -118,7 +118,7 @@ pub fn announces(mut bytes: &[u8]) -> Result<Vec<Forwarded>, Malformed> {
         }
         let user = if flags & USER == 0 { None } else { Some(UserClient::from_bytes(*take(&mut bytes)?)) };
         let announce = Announce { info_hash, peer, event, seeder: flags & SEEDER != 0, num_want };
-        announces.push(Forwarded { announce, time, user, is_to_replica: flags & TO_REPLICA != 0 });
+        announces.push(Forwarded { announce, time, user, may_lag: flags & MAY_LAG != 0 });
     }
     Ok(announces)
 }
@@ -221,8 +221,8 @@ mod tests {
         fn announces_round_trip(
             list in prop::collection::vec((some_announce(), any::<(u64, Option<[u8; 8]>, bool)>()), 0..40),
         ) {
-            let forwarded = |(announce, (time, user, is_to_replica)): (_, (_, Option<_>, _))| {
-                Forwarded { announce, time: HlcTime::from_bits(time), user: user.map(UserClient::from_bytes), is_to_replica }
+            let forwarded = |(announce, (time, user, may_lag)): (_, (_, Option<_>, _))| {
+                Forwarded { announce, time: HlcTime::from_bits(time), user: user.map(UserClient::from_bytes), may_lag }
             };
             let list: Vec<_> = list.into_iter().map(forwarded).collect();
             let mut bytes = Vec::new();
@@ -264,7 +264,7 @@ mod tests {
         let time = HlcTime::from_bits(0x0102_0304_0506_0708);
         let time_bytes = [1, 2, 3, 4, 5, 6, 7, 8];
         let mut bytes = Vec::new();
-        push_announce(&mut bytes, &Forwarded { announce, time, user: None, is_to_replica: true });
+        push_announce(&mut bytes, &Forwarded { announce, time, user: None, may_lag: true });
         assert_eq!(bytes, [&[0x1a][..], &time_bytes, &[0, 50], &[0xab; 20], &[1, 2, 3, 4, 0x1a, 0x2b]].concat());
         assert_eq!(bytes.len(), MIN_ANNOUNCE_BYTES);
 

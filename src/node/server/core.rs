@@ -1,7 +1,6 @@
 //! The I/O-free core of a node: partition owners, the router and replication.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use arc_swap::ArcSwap;
 use ractor::{Actor, ActorRef, SpawnErr};
@@ -69,6 +68,7 @@ impl Core {
             replicate: settings.cluster.replicate,
             quota: Arc::new(quota),
             clock: clock.clone(),
+            announce_clock: Arc::default(),
             replication: routes
                 .clone()
                 .map(|routes| Arc::new(Replication::new(routes, partitions, settings.cluster.ack))),
@@ -128,7 +128,7 @@ fn cluster_routing(
         routes,
         request_timeout: settings.cluster.request_timeout,
         hedges: HedgeBudget::default(),
-        next_time: AtomicU64::new(0),
+        announce_clock: common.announce_clock.clone(),
         stale: StaleCache::new(MAX_STALE_SWARMS, ttl, common.bans.clone()),
         emergency: common.emergency.clone(),
         clock: common.clock.clone(),

@@ -1,5 +1,6 @@
 //! Partition storage: owner actors, replication, anti-entropy, handoff and snapshots.
 
+mod announce_clock;
 pub mod anti_entropy;
 mod layouts;
 mod manager;
@@ -12,6 +13,7 @@ pub mod snapshot;
 #[cfg(test)]
 mod testing;
 
+pub use announce_clock::AnnounceClock;
 pub use layouts::{AnyRecord, StoredFamily};
 pub(crate) use layouts::{map_stores, with_layout};
 pub use manager::{Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedStatus};

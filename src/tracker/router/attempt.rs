@@ -51,7 +51,7 @@ pub(super) struct Attempt {
     tried: Vec<NodeId>,
     rewrites: u8,
     budget: Budget,
-    /// Uptime from which a later announce of the same client may have overtaken these.
+    /// Uptime from which a later announce of the same client may have overtaken these. Zero after the first holder.
     overdue_at: Duration,
     /// Uptime at which it was sent.
     sent: Duration,
@@ -63,7 +63,7 @@ pub(super) struct Attempt {
 struct Entry {
     ticket: Ticket,
     /// The next holder has been asked already.
-    is_hedged: bool,
+    has_successor: bool,
     span: Option<TraceContext>,
 }
 
@@ -104,7 +104,7 @@ impl Attempt {
         self.sent = cluster.clock.uptime();
         let Holder::Node(node) = holder else {
             let mut announces = Vec::with_capacity(tickets.len());
-            let spans = self.enter(tickets, cluster.id.clone(), |forwarded| announces.push(forwarded));
+            let spans = self.enter(tickets, cluster.id.clone(), false, |forwarded| announces.push(forwarded));
             let until = router.deadline(*times, &self.budget);
             router.apply_forwarded(announces, &spans, until, move |part, last| self.reply(part, last));
             return;
@@ -119,8 +119,9 @@ impl Attempt {
         }
         cluster.count_forwarded(routes, node, tickets.len(), self.kind == Kind::Retry);
         let mut packed = Vec::with_capacity(tickets.len() * MIN_ANNOUNCE_BYTES);
-        let spans = self
-            .enter(tickets, link.target().id.clone(), |forwarded| announces::push_announce(&mut packed, &forwarded));
+        let spans = self.enter(tickets, link.target().id.clone(), link.was_behind(), |forwarded| {
+            announces::push_announce(&mut packed, &forwarded)
+        });
         link.send_traced(Class::Request, &TrackerRequest::Announces(packed.into()), &spans, timeout, Box::new(self));
     }
 
@@ -129,6 +130,7 @@ impl Attempt {
         &mut self,
         tickets: Vec<Ticket>,
         holder: NodeId,
+        was_bypassed: bool,
         mut add: impl FnMut(Forwarded),
     ) -> Vec<(u16, TraceContext)> {
         let mut spans = Vec::new();
@@ -142,13 +144,13 @@ impl Attempt {
                 announce: request.announce,
                 time: slot.time,
                 user,
-                is_to_replica: ticket.source == Source::Replica,
+                may_lag: was_bypassed || !self.tried.is_empty() || ticket.source == Source::Replica,
             });
             let span = request.trace.get().map(|trace| trace.begin_call(span::CALL_ANNOUNCES, holder.to_string()));
             if let Some(span) = span {
                 spans.push((self.entries.len() as u16, span));
             }
-            self.entries.push(Some(Entry { ticket, is_hedged: false, span }));
+            self.entries.push(Some(Entry { ticket, has_successor: false, span }));
         }
         self.tried.push(holder);
         spans
@@ -256,7 +258,8 @@ impl Attempt {
     /// Its client is still waiting, so the record normally stems from an earlier announce. But a client that does not
     /// wait may have overtaken an overdue one, and then `known` lies between its arrival and now.
     fn should_rewrite(&self, time: HlcTime, known: HlcTime, now: Now) -> bool {
-        let is_since_arrival = time.millis() < known.millis() && known.millis() <= now.wall_millis;
+        let is_since_arrival =
+            time < known && self.forwarding.cluster.announce_clock.has_passed(known, now.wall_millis);
         let may_be_overtaken = now.uptime >= self.overdue_at && is_since_arrival;
         !may_be_overtaken && self.rewrites < MAX_REWRITES && self.budget.remaining(now.uptime).is_some()
     }
@@ -288,7 +291,7 @@ impl Attempt {
             if let Some((trace, span)) = self.span(&mut entry, request, Some(Tail::Failed)) {
                 trace.fail_call(span, error);
             }
-            match self.next_holder(request, &routes).filter(|_| !entry.is_hedged) {
+            match self.next_holder(request, &routes).filter(|_| !entry.has_successor) {
                 Some((holder, source)) => hops.entry(holder).or_default().push(Ticket { source, ..entry.ticket }),
                 None => returned.push(entry.ticket),
             }
@@ -324,11 +327,11 @@ impl Completion for Attempt {
             let slot = &mut slots[entry.ticket.slot];
             let Some(request) = &mut slot.request else { continue };
             let Some((holder, source)) = self.next_holder(request, &routes) else { continue };
-            if !cluster.may_hedge(1) {
+            if !cluster.may_hedge() {
                 continue;
             }
             self.span(entry, request, Some(Tail::Slow));
-            entry.is_hedged = true;
+            entry.has_successor = true;
             slot.is_hedged = true;
             slot.tickets += 1;
             hops.entry(holder).or_default().push(Ticket { source, ..entry.ticket });

@@ -28,25 +28,16 @@ impl HedgeBudget {
         let _ = self.debt.fetch_update(Relaxed, Relaxed, repay);
     }
 
-    fn try_spend(&self, hedges: usize) -> bool {
-        let borrow =
-            |debt| Some(debt + hedges as u64 * REQUESTS_PER_HEDGE).filter(|debt| *debt <= BURST * REQUESTS_PER_HEDGE);
+    fn try_spend(&self) -> bool {
+        let borrow = |debt| Some(debt + REQUESTS_PER_HEDGE).filter(|debt| *debt <= BURST * REQUESTS_PER_HEDGE);
         self.debt.fetch_update(Relaxed, Relaxed, borrow).is_ok()
     }
 }
 
-/// When to ask the next holder for a read, and at what price.
-pub(super) struct Hedge {
-    /// [`Duration::MAX`] if there is no other holder.
-    pub(super) delay: Duration,
-    /// The number of swarms that are read.
-    pub(super) swarms: usize,
-}
-
 impl ClusterRouting {
-    /// Takes the hedge of a request for this many swarms from the budget, or counts it as throttled.
-    pub(super) fn may_hedge(&self, swarms: usize) -> bool {
-        let is_allowed = self.hedges.try_spend(swarms);
+    /// Takes a hedge from the budget, or counts it as throttled.
+    pub(super) fn may_hedge(&self) -> bool {
+        let is_allowed = self.hedges.try_spend();
         if !is_allowed {
             self.metrics.hedges_throttled.fetch_add(1, Relaxed);
         }
@@ -62,16 +53,16 @@ impl ClusterRouting {
     /// that is not complete only if `first` fails.
     pub(super) async fn hedged<T>(
         &self,
-        hedge: Hedge,
+        hedge_delay: Duration,
         first: impl Future<Output = Option<T>>,
         next: impl Future<Output = T>,
         is_complete: impl FnOnce(&T) -> bool,
     ) -> T {
-        self.hedges.earn(hedge.swarms);
+        self.hedges.earn(1);
         let mut first = pin!(first);
-        let unhedged = match timeout(hedge.delay, &mut first).await {
+        let unhedged = match timeout(hedge_delay, &mut first).await {
             Ok(result) => result,
-            Err(_) if !self.may_hedge(hedge.swarms) => first.await,
+            Err(_) if !self.may_hedge() => first.await,
             Err(_) => return self.race(first, next, is_complete).await,
         };
         match unhedged {
@@ -107,12 +98,12 @@ mod tests {
     fn budget_allows_a_burst_and_then_two_percent() {
         let budget = HedgeBudget::default();
         budget.earn(1_000_000);
-        assert!(budget.try_spend(BURST as usize));
-        assert!(!budget.try_spend(1), "idle time must not raise the burst");
+        assert!((0..BURST).all(|_| budget.try_spend()));
+        assert!(!budget.try_spend(), "idle time must not raise the burst");
         let mut hedges = 0;
         for _ in 0..10_000 {
             budget.earn(1);
-            hedges += u32::from(budget.try_spend(1));
+            hedges += u32::from(budget.try_spend());
         }
         assert_eq!(hedges, 200);
     }

@@ -43,7 +43,8 @@ use crate::access::{Emergency, Refusal};
 use crate::net::yield_once;
 use crate::outcomes::Outcomes;
 use crate::partition::{
-    Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, Route, Routes, SharedRoutes, WebRtcRequest,
+    AnnounceClock, Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, Route, Routes, SharedRoutes,
+    WebRtcRequest,
 };
 
 /// Timeout for requests to a local owner.
@@ -73,8 +74,7 @@ pub struct ClusterRouting {
     /// Timeout for one request to a remote node, before the allowance for its link.
     pub request_timeout: Duration,
     pub hedges: HedgeBudget,
-    /// The least time for the next announce that is forwarded, as in [`HlcTime::to_bits`].
-    pub next_time: AtomicU64,
+    pub announce_clock: Arc<AnnounceClock>,
     /// Recent replies from remote nodes, served when no holder is reachable.
     pub stale: StaleCache,
     /// Source of the current announce interval.
@@ -224,10 +224,7 @@ impl ClusterRouting {
         let now = self.clock.now();
         // This node may have been paused since.
         let waited = now.uptime.saturating_sub(received).as_millis() as u64;
-        let earliest = HlcTime::from_millis(now.wall_millis.saturating_sub(waited)).to_bits();
-        self.next_time.fetch_max(earliest, Relaxed);
-        let first = self.next_time.fetch_add(count as u64, Relaxed);
-        (first..first + count as u64).map(HlcTime::from_bits)
+        self.announce_clock.issue(count, now.wall_millis.saturating_sub(waited))
     }
 
     fn count_forwarded(&self, routes: &Routes, node: NodeIndex, announces: usize, is_retry: bool) {

@@ -8,7 +8,6 @@ use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
 use tidings_protocol::{Announce, Audience, Counts, Event, Family, InfoHash, Source};
 use tidings_swarm::{Role, Second};
 
-use super::hedge::Hedge;
 use super::{Router, Unavailable};
 use crate::partition::{Partitions, Route};
 
@@ -40,7 +39,7 @@ impl Router {
         let delay = if matches!(next, Route::NoHolder) { Duration::MAX } else { link.hedge_delay() };
         let first = async { first.await.map(Some) };
         let next = self.ask_for_peers(next, announce, audience);
-        cluster.hedged(Hedge { delay, swarms: 1 }, first, next, Option::is_some).await.unwrap_or_default()
+        cluster.hedged(delay, first, next, Option::is_some).await.unwrap_or_default()
     }
 
     /// Asks a remote holder, or else this node's store.

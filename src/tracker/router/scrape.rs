@@ -14,7 +14,6 @@ use tidings_swarm::SwarmKey;
 use tokio::sync::oneshot;
 
 use super::budget::{Budget, allowance};
-use super::hedge::Hedge;
 use super::{ClusterRouting, OWNER_TIMEOUT, Router, Unavailable, receive};
 use crate::partition::{OwnerMessage, Route, Routes};
 
@@ -100,10 +99,9 @@ impl<'a> Scrape<'a> {
             !matches!(routes.next(self.router.owners.partition(key.hash), &next.tried), Route::NoHolder)
         };
         let delay = if swarms.iter().all(has_next) { link.hedge_delay() } else { Duration::MAX };
-        let hedge = Hedge { delay, swarms: swarms.len() };
         let first = scrape_node(link, self.family, &swarms, timeout);
         let next = async { next.run(swarms.clone()).await };
-        self.cluster.hedged(hedge, first, next, |scraped| scraped.missing.is_empty()).await
+        self.cluster.hedged(delay, first, next, |scraped| scraped.missing.is_empty()).await
     }
 }
 

@@ -136,7 +136,7 @@ impl Router {
         let mut traces = OpenTraces::start(cluster, spans);
         let routes = cluster.routes.load();
         let requests = announces.into_iter().enumerate().filter_map(|(index, forwarded)| {
-            let Forwarded { announce, time, user, is_to_replica } = forwarded;
+            let Forwarded { announce, time, user, may_lag } = forwarded;
             let index = index as u16;
             let hash = self.owners.hash(&announce.info_hash);
             let mut trace = traces.take(index).map_or(TraceSlot::Unsampled, TraceSlot::Traced);
@@ -151,7 +151,7 @@ impl Router {
             Some(AnnounceRequest {
                 announce,
                 hash,
-                source: if is_to_replica { Source::Replica } else { Source::Owner },
+                source: if may_lag { Source::Replica } else { Source::Owner },
                 time: Some(time),
                 reply_to: AnnounceReplyTo::Forwarded(index),
                 trace,

@@ -108,7 +108,7 @@ fn router(routes: Routes) -> Router {
     let cluster = ClusterRouting {
         id: "a".into(),
         hedges: HedgeBudget::default(),
-        next_time: AtomicU64::new(0),
+        announce_clock: Arc::default(),
         events: Some(Arc::default()),
         routes: Arc::new(ArcSwap::from_pointee(routes)),
         request_timeout: TEST_TIMEOUT,
@@ -211,7 +211,7 @@ async fn rejects_requests_from_non_members() {
         let reply = other
             .link(&"a".into())
             .unwrap()
-            .call(Class::Request, &TrackerRequest::Announces(Vec::new().into()), TEST_TIMEOUT)
+            .call(Class::Request, &TrackerRequest::Announces(vec![0].into()), TEST_TIMEOUT)
             .await;
         assert_eq!(reply, Err(refusal.into()), "{name}");
     }
@@ -227,10 +227,7 @@ async fn forwarded_announces_count_as_shed_or_served() {
     let mut packed = Vec::new();
     // The last one has waited through a long pause.
     for time in [time, time, time, time.minus(3_600_000)] {
-        announces::push_announce(
-            &mut packed,
-            &Forwarded { announce: announce(), time, user: None, is_to_replica: false },
-        );
+        announces::push_announce(&mut packed, &Forwarded { announce: announce(), time, user: None, may_lag: false });
     }
     let request = TrackerRequest::Announces(packed.into());
     let cluster = router.cluster.as_ref().unwrap();

@@ -136,10 +136,10 @@ fn forwarded_private_announces_match_the_schema() {
     assert_eq!(
         events.iter().map(|event| fields(event).replace('"', "")).collect::<Vec<_>>(),
         [
-            "eu-1 started leecher 1 0 0 9",
-            "eu-1 renewed partial_seed 1 1 4 5",
-            "eu-1 completed seeder 1 2 0 0",
-            "eu-1 stopped seeder 1 3 0 0"
+            "eu-2 started leecher 1 0 0 9",
+            "eu-2 renewed partial_seed 1 1 4 5",
+            "eu-2 completed seeder 1 2 0 0",
+            "eu-2 stopped seeder 1 3 0 0"
         ]
     );
     for (event, record) in events.iter().zip(dump.lines()) {

@@ -35,7 +35,7 @@ use crate::access::{Bans, Emergency, Freshness};
 use crate::net::outbox::Outbox;
 use crate::outcomes::{Outcomes, served_from};
 use crate::partition::replication::{Cause, CrossRegion, RecordChange, Replication};
-use crate::partition::{StoredFamily, map_stores, with_layout};
+use crate::partition::{AnnounceClock, StoredFamily, map_stores, with_layout};
 
 /// Configuration and services shared by all owners of a node.
 pub struct OwnerContext {
@@ -52,6 +52,7 @@ pub struct OwnerContext {
     /// Node-wide swarm and peer limits.
     pub quota: Arc<Quota>,
     pub clock: Arc<dyn Clock>,
+    pub announce_clock: Arc<AnnounceClock>,
     /// Sends deltas to replicas; `None` on a standalone node.
     pub replication: Option<Arc<Replication>>,
     pub outcomes: Arc<Outcomes>,
@@ -161,6 +162,7 @@ impl Actor for Owner {
                 return Ok(());
             }
         }
+        state.common.announce_clock.observe(state.partitions.hlc.last(), now.wall_millis);
         state.status.in_flight.fetch_sub(weight, Relaxed);
         Ok(())
     }

@@ -49,6 +49,7 @@ pub(super) fn context(clock: Arc<TestClock>) -> Arc<OwnerContext> {
         replicate: settings.cluster.replicate,
         quota: Arc::new(Quota::new(usize::MAX, usize::MAX, usize::MAX)),
         clock: clock.clone(),
+        announce_clock: Arc::default(),
         replication: None,
         events: None,
         outcomes: Arc::new(Outcomes::new(clock, Traces::off(), hash, PARTITIONS)),

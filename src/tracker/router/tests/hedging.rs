@@ -87,7 +87,7 @@ async fn overdue_announce_is_hedged_and_later_ones_bypass_the_node() {
     let client = it.announce();
     let (first, late) = it.b.announce().await;
     let (second, reply) = it.c.announce().await;
-    assert_eq!(second, Forwarded { is_to_replica: true, ..first });
+    assert_eq!(second, Forwarded { may_lag: true, ..first });
     answer(&reply, 2, Write::Skipped);
     let reply = client.await.unwrap();
     assert_eq!((reply.counts.seeders, reply.source), (2, Source::Replica));
@@ -123,7 +123,7 @@ async fn failed_hedge_leaves_the_announce_to_the_first_holder() {
 #[tokio::test]
 async fn announce_is_retried_but_not_hedged_without_a_budget() {
     let mut it = Fixture::start(SOON).await;
-    while it.router.cluster().unwrap().may_hedge(1) {}
+    while it.router.cluster().unwrap().may_hedge() {}
     let client = it.announce();
     let (_, late) = it.b.announce().await;
     testing::until("the hedge is throttled", || it.hedges() == [0, 0, 2]).await;
@@ -152,7 +152,7 @@ async fn overdue_announce_yields_to_one_that_has_overtaken_it() {
     let client = it.announce();
     let (first, reply) = it.b.announce().await;
     let _hedge = it.c.announce().await;
-    answer(&reply, 1, Write::Superseded(HlcTime::from_millis(first.time.millis() + 1)));
+    answer(&reply, 1, Write::Superseded(first.time.next()));
     assert_eq!(timeout(TEST_TIMEOUT / 2, client).await.expect("it was sent again").unwrap().counts.seeders, 1);
 }
 

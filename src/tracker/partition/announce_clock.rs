@@ -1,0 +1,68 @@
+//! The clock that gives forwarded announces their time.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use tidings_swarm::{HlcTime, MAX_SKEW};
+
+/// A hybrid logical clock that all threads of a node share.
+///
+/// It follows the clocks of the node's owners, so that an announce that is forwarded is later than one that was not.
+#[derive(Debug, Default)]
+pub struct AnnounceClock {
+    /// The least time that has not been issued.
+    next: AtomicU64,
+    /// The greatest time of an owner.
+    observed: AtomicU64,
+}
+
+impl AnnounceClock {
+    /// Makes later times exceed `time`. `wall_millis` is the Unix time.
+    #[inline]
+    pub(crate) fn observe(&self, time: HlcTime, wall_millis: u64) {
+        // An owner is rarely ahead of the wall clock, so this is seldom written.
+        if time.millis() > wall_millis && time.to_bits() <= limit(wall_millis) {
+            self.observed.fetch_max(time.to_bits(), Relaxed);
+        }
+    }
+
+    /// Returns increasing times for announces that were received at the Unix time `wall_millis`.
+    pub(crate) fn issue(&self, count: usize, wall_millis: u64) -> impl Iterator<Item = HlcTime> + use<> {
+        // After the wall clock was set back, holders would replace the times of before.
+        let plausible = |bits: u64| if bits <= limit(wall_millis) { bits } else { 0 };
+        let earliest = HlcTime::from_millis(wall_millis).to_bits().max(plausible(self.observed.load(Relaxed) + 1));
+        let first = |next| plausible(next).max(earliest);
+        let first = first(self.next.update(Relaxed, Relaxed, |next| first(next) + count as u64));
+        (first..first + count as u64).map(HlcTime::from_bits)
+    }
+
+    /// Whether this clock may have issued `time` already, or another that agrees with the Unix time `wall_millis`.
+    pub(crate) fn has_passed(&self, time: HlcTime, wall_millis: u64) -> bool {
+        time.millis() <= wall_millis || time.to_bits() < self.next.load(Relaxed)
+    }
+}
+
+/// Returns the greatest time that other nodes accept.
+fn limit(wall_millis: u64) -> u64 {
+    HlcTime::from_millis(wall_millis + MAX_SKEW.as_millis() as u64).to_bits()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn follows_owners_and_recovers_from_a_wrong_wall_clock() {
+        let clock = AnnounceClock::default();
+        let issue = |wall_millis| clock.issue(1, wall_millis).next().unwrap();
+        let batch: Vec<_> = clock.issue(2, 1_000).collect();
+        assert_eq!(batch, [HlcTime::from_millis(1_000), HlcTime::from_millis(1_000).next()]);
+        assert_eq!(issue(900), batch[1].next());
+
+        clock.observe(HlcTime::from_millis(30_000), 1_000);
+        assert_eq!(issue(1_001), HlcTime::from_millis(30_000).next());
+
+        assert_eq!(issue(3_600_000).millis(), 3_600_000);
+        assert_eq!(issue(40_000).millis(), 40_000);
+    }
+}
