@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use tidings_cluster::NodeId;
-use tidings_cluster::link::{Class, Completion, Health, Link, LinkError, Links, ReplyTo, Service};
+use tidings_cluster::link::{Class, Completion, Link, LinkError, Links, ReplyTo, Service};
 use tidings_cluster::rpc::{RejectReason, Request, ServiceId};
 use tidings_common::clock::Clock;
 use tokio::sync::mpsc;
@@ -103,11 +103,6 @@ pub(crate) fn push(
         }
         writes
     }
-}
-
-/// Returns whether every other node is suspected or unreachable, so that announces should not wait for a push.
-pub(crate) fn lacks_healthy_node(links: Option<&Arc<Links>>) -> bool {
-    links.is_none_or(|links| links.all().iter().all(|link| link.health() >= Health::Suspected))
 }
 
 /// Returns the links in an order that is the same in every run of a simulation.

@@ -198,7 +198,7 @@ impl Accounting {
         })
     }
 
-    /// Stamps an announce and waits until it is stored: by another node or, if none is healthy, by this one.
+    /// Stamps an announce and waits until it is stored: by another node or, if none responds, by this one.
     ///
     /// `report.echo` must be authentic, because it advances the clock. It is ignored if it is over a year ahead.
     ///
@@ -266,24 +266,14 @@ impl Accounting {
 
         let sealed = self.clock.uptime();
         let pushed = replication::push(self.links.get(), bytes, self.clock.clone());
-        let is_on_its_own = replication::lacks_healthy_node(self.links.get());
         let this = self.clone();
         tokio::spawn(async move {
-            let writes = tokio::select! {
-                biased;
-                writes = pushed => writes,
-                // The push goes on. If the local write fails, the announces wait for the push after all.
-                write @ Write { error: None, .. } = this.local_write(position), if is_on_its_own => vec![write],
-            };
-            let mut timeline = Timeline { sealed, writes };
+            let mut timeline = Timeline { sealed, writes: pushed.await };
+            let mut counter = &this.metrics.replicated;
             if !timeline.is_stored() {
                 timeline.writes.push(this.local_write(position).await);
+                counter = if timeline.is_stored() { &this.metrics.local } else { &this.metrics.unrecorded };
             }
-            let counter = match timeline.writes.last() {
-                Some(Write { error: None, node: Some(_), .. }) => &this.metrics.replicated,
-                Some(Write { error: None, node: None, .. }) => &this.metrics.local,
-                _ => &this.metrics.unrecorded,
-            };
             counter.fetch_add(len, Relaxed);
             let _ = confirmation.0.signal.set(timeline);
         });

@@ -17,7 +17,7 @@ pub struct Timeline {
 /// The wait for one node to store a batch.
 #[derive(Clone, Debug)]
 pub struct Write {
-    /// `None` for this node, which is awaited only if no other is healthy or has stored the batch.
+    /// `None` for this node, which is awaited only if no other has stored the batch.
     pub node: Option<NodeId>,
     /// From the start of the wait to the answer.
     pub during: Range<Duration>,

@@ -5,14 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tidings_cluster::NodeId;
-use tidings_cluster::link::{Links, ReplyTo, Service, Services, testing};
+use tidings_cluster::link::{Links, Services, testing};
 use tidings_common::clock::SystemClock;
 use tidings_common::volume::Directory;
 use tidings_protocol::Event;
 use tokio::task::JoinSet;
 
-use super::{AccountingReply, AccountingRequest};
 use crate::tests::{plain, report};
 use crate::{AccountId, Accounting, AccountingService, LedgerTime, Options, Storage};
 
@@ -120,37 +118,6 @@ async fn new_node_is_complete_once_it_has_all_accounts_and_keeps_its_own() {
     assert_eq!(changes.take().unwrap().len(), USERS as usize, "the subscriber learns of the fetched accounts");
     b.announce(1, Event::None, 6).await;
     assert_eq!(a.uploaded().await, 106 * u64::from(USERS), "an answered announce is on the other node");
-}
-
-/// A node that never answers.
-#[derive(Default)]
-struct Hung(parking_lot::Mutex<Vec<(AccountingRequest, ReplyTo<AccountingReply>)>>);
-
-impl Service for Hung {
-    type Request = AccountingRequest;
-
-    fn handle(&self, _: &NodeId, request: AccountingRequest, reply: ReplyTo<AccountingReply>) {
-        self.0.lock().push((request, reply));
-    }
-}
-
-#[tokio::test]
-async fn announce_waits_for_the_only_other_node_unless_it_is_suspected() {
-    for (is_suspected, awaited) in [(false, vec![Some("b".into()), None]), (true, vec![None])] {
-        let a = Node::start("a", 1, Storage::in_memory(), OPTIONS).await;
-        let hung = Arc::<Hung>::default();
-        let b = testing::start(testing::config("b"), hung.clone()).await;
-        testing::connect(&a.links, &[("b", &b)]).await;
-        a.links.link(&"b".into()).unwrap().set_suspected(is_suspected);
-
-        let account = AccountId { user: 1, torrent: 1 };
-        let recorded = a.accounting.record_timed(account, report(Event::Started, 0, None)).await;
-        assert!(recorded.result.is_ok());
-        let nodes: Vec<_> = recorded.timeline().unwrap().writes.iter().map(|write| write.node.clone()).collect();
-        assert_eq!(nodes, awaited);
-        let is_pushed = || hung.0.lock().iter().any(|(request, _)| matches!(request, AccountingRequest::Push(_)));
-        testing::until("the batch is pushed", is_pushed).await;
-    }
 }
 
 #[tokio::test]
