@@ -42,10 +42,11 @@ resource "aws_lb_target_group" "announce" {
   deregistration_delay   = 15
   connection_termination = true
 
+  # The auto scaling group replaces an instance that fails this check. For a demoted one, that would move data.
   health_check {
     protocol            = "HTTP"
     port                = 7070
-    path                = "/readyz"
+    path                = "/readyz?exclude=demoted"
     interval            = 5
     timeout             = 4
     healthy_threshold   = 2

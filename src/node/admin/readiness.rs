@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tidings_protocol::{InfoHash, health_check};
 use tidings_tracker::net::families;
 use tidings_tracker::partition::OwnerIndex;
@@ -20,7 +20,7 @@ use super::probe::{self, ProbeError, ProbeReply};
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const REPORT_TTL: Duration = Duration::from_secs(1);
 
-#[derive(Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct ReadinessReport {
     /// Whether every check passed.
     pub ready: bool,
@@ -29,7 +29,28 @@ pub(super) struct ReadinessReport {
     conditions: BTreeSet<String>,
 }
 
-#[derive(Debug, Serialize)]
+impl ReadinessReport {
+    /// Returns the report as it would be without a check.
+    pub(super) fn without(&self, excluded: Excluded) -> Self {
+        let target = match excluded {
+            Excluded::Demoted => "demoted",
+        };
+        let mut report = self.clone();
+        report.checks.retain(|check| check.target != target);
+        report.ready = report.checks.iter().all(|check| check.ok);
+        report
+    }
+}
+
+/// A check that a caller may exclude.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Excluded {
+    /// For callers that replace an unready node, which would move its data.
+    Demoted,
+}
+
+#[derive(Clone, Debug, Serialize)]
 struct Check {
     target: String,
     ok: bool,

@@ -5,13 +5,15 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Request, State};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, Request, State};
 use axum::http::header::{ACCEPT, HeaderMap};
 use axum::http::{Method, StatusCode, Uri};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Router};
+use serde::Deserialize;
 use tidings_telemetry::exposition::Format;
 use tidings_telemetry::http::{self, ConnectionAddrs};
 use tidings_tracker::workers::Workers;
@@ -19,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::auth::Tokens;
 use super::context::Context;
+use super::readiness::Excluded;
 use super::response::{self, json, text, uncached};
 use super::state::AdminState;
 use super::{api, console, metrics, request_span};
@@ -102,8 +105,19 @@ async fn health(State(state): State<Arc<AdminState>>) -> Response {
     }
 }
 
-async fn ready(State(state): State<Arc<AdminState>>) -> Response {
-    let report = state.readiness.report(state.stopping.is_cancelled()).await;
+#[derive(Deserialize)]
+struct ReadyQuery {
+    exclude: Option<Excluded>,
+}
+
+async fn ready(State(state): State<Arc<AdminState>>, query: Result<Query<ReadyQuery>, QueryRejection>) -> Response {
+    let Ok(Query(query)) = query else {
+        return text(StatusCode::BAD_REQUEST, "only `demoted` can be excluded\n");
+    };
+    let mut report = state.readiness.report(state.stopping.is_cancelled()).await;
+    if let Some(excluded) = query.exclude {
+        report = Arc::new(report.without(excluded));
+    }
     json(if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, &*report)
 }
 

@@ -20,6 +20,15 @@ async fn ready(admin: SocketAddr) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_demotion_can_be_excluded() {
+    let (node, admin) = node(settings()).await;
+    for (check, status) in [("demoted", 200), ("loading", 400), ("", 400)] {
+        assert_eq!(get(admin, &format!("/readyz?exclude={check}")).await.0, status, "{check}");
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopping_node_serves_for_the_shutdown_delay() {
     let mut settings = settings();
     settings.node.shutdown_delay = Duration::from_hours(1);
@@ -110,6 +119,7 @@ async fn hung_node_is_live_but_unready() {
     let hang = Hang::start(&node).await;
     let (status, report) = get_json(admin, "/readyz").await;
     assert_eq!(status, 503, "{report:#}");
+    assert_eq!(get(admin, "/readyz?exclude=demoted").await.0, 503);
     for check in report["checks"].as_array().unwrap() {
         assert_eq!(check["ok"], false, "every check depends on the hung thread: {report:#}");
         assert!(check["error"].is_string(), "{report:#}");

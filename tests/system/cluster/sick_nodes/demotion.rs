@@ -63,6 +63,10 @@ fn stalling_node_owns_nothing_and_keeps_its_copies() {
     }
     assert_converges("the demoted nodes", vec![Value::from(SICK)], || named_as_demoted(&cluster));
     assert_converges("readiness", [Some(true), Some(true), Some(false)], || readiness(&cluster));
+    wait_until("only its demotion makes the node unready", || {
+        let report = json(&cluster, SICK, "/readyz?exclude=demoted");
+        report["ready"] == true && elements(&report["conditions"]).any(|name| name == "demoted")
+    });
     assert_converges("the placement", placement_before, || placement(&cluster));
     assert_converges("the copies of the peers", 2 * SWARMS, || NODES.map(peers).iter().sum());
     assert_eq!(handed_off_records(&cluster), handed_off_before);
