@@ -46,10 +46,11 @@ impl DeltaQueue {
     /// Enqueues records that another node has hinted for this queue's node.
     ///
     /// # Errors
-    /// If the records are malformed, or the queue has no room for them.
+    /// If the records are malformed, or would fill more than half of the queue.
     pub(crate) fn hold_hint(self: &Arc<Self>, records: Vec<u8>) -> Result<(), RejectReason> {
         let record_count = record_codec::check(&records).map_err(|_| RejectReason::Malformed)?;
-        if self.state.lock().bytes() + records.len() > self.limit {
+        // The other half is for this node's own deltas, whose overflow would drop confirmed hints.
+        if self.state.lock().bytes() + records.len() > self.limit / 2 {
             return Err(RejectReason::Overloaded);
         }
         // The replica must relay them, because the owner may have restarted and pulled the partition without them.

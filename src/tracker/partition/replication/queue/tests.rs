@@ -458,12 +458,15 @@ async fn clients_wait_for_the_replica_if_the_hint_is_rejected() {
 async fn stand_in_delivers_valid_hints_that_fit_for_relaying() {
     let (link, replica, _ends) = Scripted::start("eu-2").await;
     let records = batch().into_bytes();
-    let queue = DeltaQueue::new(link, records.len(), TEST_TIMEOUT, Arc::new(Paused(Instant::now())), Traces::off());
+    let limit = 2 * records.len();
+    let queue = DeltaQueue::new(link, limit, TEST_TIMEOUT, Arc::new(Paused(Instant::now())), Traces::off());
     assert_eq!(queue.hold_hint(records[..10].to_vec()), Err(RejectReason::Malformed));
     assert_eq!(queue.hold_hint(records.clone()), Ok(()));
     assert_eq!(queue.hold_hint(records.clone()), Err(RejectReason::Overloaded));
     sleep(MOMENT).await;
     assert_eq!(replica.requests(), [ReplicationRequest::Deltas { forward: true, waited: 0, records: records.into() }]);
+    queue.push(batch(), false, Duration::ZERO, None);
+    assert_eq!(queue.status().dropped, 0, "the stand-in's own delta fits too");
 }
 
 #[tokio::test]
