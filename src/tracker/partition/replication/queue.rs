@@ -313,11 +313,20 @@ impl DeltaQueue {
         // Clients wait neither for an unreachable node, nor beyond their timeout for one that has filled the window.
         let is_hopeless = |batch: &Batch| !self.link.is_routable() || batch.created + self.ack_timeout <= now;
         let mut released: Vec<BatchAck> = Vec::new();
+        let mut hints = Vec::new();
         while let Some(mut batch) = state.pop_urgent_if(is_hopeless) {
+            if let Some(stand_in) = batch.stand_in.take()
+                && let Some(ack) = &batch.ack
+            {
+                hints.push((stand_in, batch.bytes.clone(), batch.created, ack.clone()));
+            }
             released.extend(batch.ack.take());
             state.insert(batch);
         }
         drop(state);
+        for (stand_in, records, created, ack) in hints {
+            self.send_hint(&stand_in, records, created, ack, None);
+        }
         drop(released);
     }
 

@@ -58,7 +58,8 @@ impl DeltaQueue {
         Ok(())
     }
 
-    fn send_hint(
+    /// Sends a hint, unless too little of the clients' wait is left.
+    pub(super) fn send_hint(
         self: &Arc<Self>,
         stand_in: &Link,
         records: Vec<u8>,

@@ -434,6 +434,16 @@ async fn batch_is_unreplicated_only_when_both_have_failed() {
     assert_eq!(handoff.confirmed(), Some(ConfirmedBy::Nobody));
 }
 
+#[tokio::test]
+async fn stand_in_confirms_a_batch_whose_replica_has_become_unreachable() {
+    let (down, _down_end) = unreachable().await;
+    let (stand_in, _stand_in_ends) = linked(Ok(ReplicationReply::Done)).await;
+    let (ack, acknowledged) = ack();
+    queue(&down, 1 << 20).push_with_stand_in(batch(), Duration::ZERO, ack, &StandIn::Second(stand_in));
+    until("the ack completes", || !acknowledged.lock().is_empty()).await;
+    assert_eq!(*acknowledged.lock(), [true]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn healthier_stand_in_is_asked_at_once_and_spares_the_breaker() {
     let handoff = Handoff::start(StandIn::First).await;
