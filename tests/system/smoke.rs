@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 
 use rustix::process::Signal;
-use tidings_testkit::cluster::{Cluster, NO_HEDGING};
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::network::Network;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::wait_until;
@@ -78,7 +78,7 @@ fn peers_replicate_to_another_region_and_outlive_their_own() {
 
 #[test]
 fn replica_takes_over_from_a_killed_owner() {
-    let mut cluster = Cluster::start(&NODES, &["cluster.ack=replica", LONG_TIMEOUT, NO_HEDGING]);
+    let mut cluster = Cluster::start(&NODES, &["cluster.ack=replica", LONG_TIMEOUT]);
     // On a busy machine, a replica may miss its 125 ms, and the promise does not cover those replies.
     let replicated_peer = |port| {
         let before = cluster.unreplicated("eu-1");

@@ -27,11 +27,8 @@ const GIB: u64 = 1 << 30;
 const OBSERVER: u32 = 1;
 
 fn start(nodes: &[&str], users: u32, torrents: u32, settings: &[&str]) -> Site {
-    let site = Site::start(
-        Network::loopback(),
-        nodes,
-        &[&["announce.trusted_proxies=['127.0.0.0/8']", NO_HEDGING], settings].concat(),
-    );
+    let site =
+        Site::start(Network::loopback(), nodes, &[&["announce.trusted_proxies=['127.0.0.0/8']"], settings].concat());
     site.populate(nodes[0], users, torrents);
     for node in nodes {
         site.wait_for_access(node, &passkey(users), torrents);
@@ -131,7 +128,8 @@ fn banned_seeder_leaves_the_replies_of_all_nodes() {
 #[test]
 #[ignore = "slow"]
 fn peer_belongs_to_its_user_on_every_node() {
-    let mut site = start(&NODES, 4, 4, &[]);
+    // Each reply must reflect the announce before it, which only the owner's does.
+    let mut site = start(&NODES, 4, 4, &[NO_HEDGING]);
     site.try_run("eu-1", "private user set 4 --access disabled", "").unwrap();
     site.announce_as(2, SHARED, 1, "&port=5000&event=started");
     for (neighbour, rest) in
@@ -288,7 +286,8 @@ fn hostile_members_harm_nobody_and_stay_within_their_allowance() {
     /// The last of them is banned.
     const HOSTILE: u32 = 3;
     let seeds: u32 = choose(2, 40);
-    let site = start(&NODES, OBSERVER + seeds * (HONEST + HOSTILE), seeds, &[]);
+    // Each reply must reflect the announce before it, which only the owner's does.
+    let site = start(&NODES, OBSERVER + seeds * (HONEST + HOSTILE), seeds, &[NO_HEDGING]);
     let mut requests = 0;
     for torrent in 1..=seeds {
         let mut random = StdRng::seed_from_u64(torrent.into());

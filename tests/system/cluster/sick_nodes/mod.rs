@@ -2,6 +2,7 @@
 
 mod counting;
 mod demotion;
+mod hints;
 mod latency;
 mod stall;
 mod workload;
