@@ -1,6 +1,6 @@
 //! The rule that names demoted nodes, and makes one give up its clients.
 
-use tidings_api::MemberState;
+use tidings_api::{MemberState, MemberStatus};
 use tidings_cluster::{Demotion, Level, NodeId};
 
 use super::kind::{Kind, Raised};
@@ -13,8 +13,12 @@ pub(super) fn check(context: &Context, view: &ClusterView, raised: &mut Raised<'
     let Some(routes) = context.router.routes() else { return };
     let table = &routes.table;
     let status = view.status.now.load();
+    let is_gateway = |id: &str| table.index_of(&id.into()).is_some_and(|node| table.node(node).is_gateway);
+    // A node that should hold partitions, and has none, is still loading.
+    let can_serve = |member: &MemberStatus| member.held > 0 || is_gateway(&member.id) && is_gateway(raised.me);
     let mut neighbours = status.members.iter().filter(|member| member.region == context.settings.node.region);
-    let has_successor = neighbours.any(|it| it.id != raised.me && it.state == MemberState::Up && !it.demoted);
+    let has_successor =
+        neighbours.any(|it| it.id != raised.me && it.state == MemberState::Up && !it.demoted && can_serve(it));
     for node in table.indexes() {
         let Some(demotion) = table.demotion(node) else { continue };
         let id = &table.node(node).id;
