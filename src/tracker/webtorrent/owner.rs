@@ -85,7 +85,8 @@ impl OwnerClient {
         let rank = |node: &NodeIndex| {
             let region = &table.node(*node).region;
             let seed = hasher.hash(region.as_str().as_bytes()) ^ u64::from(partition.0);
-            (table.is_slow_region(region), hasher.hash(&seed.to_le_bytes()))
+            let is_slow = table.is_demoted(*node, partition) || table.is_slow_region(region);
+            (is_slow, hasher.hash(&seed.to_le_bytes()))
         };
         let usable = |node: &NodeIndex| *node == table.me() || self.can_call(&routes, *node);
         let Some(node) = table.candidates(partition).iter().copied().filter(usable).min_by_key(rank) else {
