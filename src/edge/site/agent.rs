@@ -33,6 +33,8 @@ use crate::webhook::{Subject, Webhook};
 
 /// Maximum wait for `/readyz`. An isolated node never becomes ready, but can still serve clients.
 const READINESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a demotion is assumed to last while the admin API does not respond.
+const DEMOTION_TTL: Duration = Duration::from_secs(60);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Failure to start the site agent.
@@ -75,12 +77,12 @@ pub async fn run(
     notify_ready("checking the tracker");
 
     let mut health = Health::new(settings.health_policy());
-    let admin = ApiClient::new(&settings.admin, None).with_timeout(settings.check.timeout);
+    let mut demotion = DemotionCheck::new(settings);
     let mut readiness = ReadinessGate::new(settings, clock.uptime());
     let (mut previous, mut bird_failing) = (None, false);
     while !shutdown.is_cancelled() {
-        let (check, demotion) = tokio::join!(checker.check(&settings.node, &*clock), check_demotion(&admin));
-        let check = check.and(demotion);
+        let results = tokio::join!(checker.check(&settings.node, &*clock), demotion.check(clock.uptime()));
+        let check = results.0.and(results.1);
         let now = clock.uptime();
         if readiness.observe(check.is_ok(), &mut health, now).await {
             match &check {
@@ -135,11 +137,33 @@ pub async fn run(
 /// Fails if the tracker is demoted and a healthy node can take its clients. A slow tracker passes the other checks.
 ///
 /// `/readyz` would tell too, but sends announces, which a drain waits to see the end of.
-async fn check_demotion(admin: &ApiClient) -> Result<(), CheckError> {
-    // The tracker may serve clients although its admin API does not respond.
-    let Ok(status) = admin.cluster().await else { return Ok(()) };
-    let demotion = status.conditions.iter().find(|it| it.is_demotion_of(&status.node) && it.unready);
-    demotion.map_or(Ok(()), |condition| Err(CheckError::Failed(condition.cause.clone())))
+struct DemotionCheck {
+    client: ApiClient,
+    /// The cause of the demotion in the last response, if it had one.
+    cause: Option<String>,
+    /// The uptime at which that response is too old to use.
+    expires: Duration,
+}
+
+impl DemotionCheck {
+    fn new(settings: &EdgeSettings) -> Self {
+        let client = ApiClient::new(&settings.admin, None).with_timeout(settings.check.timeout);
+        Self { client, cause: None, expires: Duration::ZERO }
+    }
+
+    /// Repeats the last result if there is no response, because a demoted tracker is often too slow for one.
+    async fn check(&mut self, now: Duration) -> Result<(), CheckError> {
+        if let Ok(status) = self.client.cluster().await {
+            let demotion = status.conditions.iter().find(|it| it.is_demotion_of(&status.node) && it.unready);
+            self.cause = demotion.map(|condition| condition.cause.clone());
+            self.expires = now + DEMOTION_TTL;
+        }
+        match &self.cause {
+            Some(cause) if now < self.expires => Err(CheckError::Failed(cause.clone())),
+            // The tracker may serve clients although its admin API does not respond.
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Logs a changed routing decision and, unless it is the first since startup, notifies operators.
@@ -239,6 +263,17 @@ async fn get_metrics(State(status): State<Arc<Mutex<AgentStatus>>>, headers: Hea
 mod tests {
     use super::*;
     use crate::site::HealthPolicy;
+
+    #[tokio::test]
+    async fn demotion_outlasts_missing_responses_until_it_expires() {
+        // Nothing listens on this port.
+        let client = ApiClient::new("127.0.0.1:1", None);
+        let mut demotion = DemotionCheck { client, cause: Some("late".into()), expires: DEMOTION_TTL };
+        for now in [Duration::ZERO, DEMOTION_TTL / 2] {
+            assert_eq!(demotion.check(now).await, Err(CheckError::Failed("late".into())));
+        }
+        assert_eq!(demotion.check(DEMOTION_TTL).await, Ok(()));
+    }
 
     #[tokio::test]
     async fn unready_tracker_becomes_healthy_after_timeout() {
