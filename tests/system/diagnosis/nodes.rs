@@ -185,5 +185,8 @@ fn routine_maintenance_raises_nothing() {
     let is_noise = |line: &str| !is_full_scale() && (line.contains("starved") || line.contains("often late"));
     let raised = logs.lines().filter(|line| line.contains("condition_raised") && !is_noise(line));
     assert_eq!(raised.collect::<Vec<_>>(), [""; 0]);
+    if is_full_scale() {
+        assert_eq!(logs.lines().find(|line| line.contains("node_demoted")), None);
+    }
     routine.blames_only(&site, "eu-1", &[]);
 }
