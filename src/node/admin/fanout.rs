@@ -56,8 +56,9 @@ impl Request for ReportRequest {
 }
 
 impl ReportRequest {
-    fn has_effects(&self) -> bool {
-        matches!(self, Self::Watch { .. })
+    /// Whether callers repeat the request, so that a reply of a few seconds ago will do.
+    fn is_periodic(&self) -> bool {
+        matches!(self, Self::Node | Self::Events | Self::Swarms | Self::History)
     }
 }
 
@@ -86,7 +87,7 @@ pub(super) enum ReportError {
     UnexpectedReply,
 }
 
-/// Requests a report from all other members concurrently, except those that have left. The report of a
+/// Requests a report from all other members concurrently, except those that have left. A periodic report of a
 /// suspected or demoted member may be a few seconds old.
 pub(super) async fn query_members<T: DeserializeOwned>(
     context: &Context,
@@ -127,7 +128,7 @@ async fn query<T: DeserializeOwned>(
     let patience = timeout(&link);
     // A slow node that has died must not seem to respond.
     let is_slow = (member.demoted || link.is_suspected()) && link.is_connected(Class::Bulk);
-    let reply = if is_slow && !request.has_effects() {
+    let reply = if is_slow && request.is_periodic() {
         let key = (link.target().clone(), request.clone());
         let refresh = fetch(link, request.clone(), MAX_REMOTE_TIMEOUT, context.clock.clone());
         context.last_replies.get(key, context.clock.uptime(), patience, refresh).await?

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_cluster::link::RemoteNode;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::fanout::{Reply, ReportError, ReportRequest};
@@ -17,19 +18,24 @@ const MAX_REPLIES: usize = 32;
 
 type Key = (RemoteNode, ReportRequest);
 
-/// The last replies of slow nodes, oldest first.
-#[derive(Clone, Default)]
-pub struct LastReplies(Arc<Mutex<VecDeque<Entry>>>);
+/// The result of a fetch; `None` until it ends.
+type Outcome = Option<Result<Reply, ReportError>>;
 
-struct Entry {
-    key: Key,
-    reply: Reply,
-    is_refreshing: bool,
+/// The last replies of slow nodes.
+#[derive(Clone, Default)]
+pub struct LastReplies(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    /// Oldest first.
+    replies: VecDeque<(Key, Reply)>,
+    /// At most one for each key.
+    fetches: Vec<(Key, watch::Receiver<Outcome>)>,
 }
 
 impl LastReplies {
-    /// Returns a recent reply while `fetch` replaces it in the background. Without one, waits for `fetch` for at most
-    /// `patience`; a later reply still serves the next query.
+    /// Returns a recent reply while `fetch` replaces it in the background. Without one, waits for at most `patience`; a
+    /// later reply still serves the next query. A fetch that is already in flight takes the place of `fetch`.
     pub(super) async fn get(
         &self,
         key: Key,
@@ -37,41 +43,54 @@ impl LastReplies {
         patience: Duration,
         fetch: impl Future<Output = Result<Reply, ReportError>> + Send + 'static,
     ) -> Result<Reply, ReportError> {
-        let refresh = self.clone().refresh(key.clone(), fetch);
-        {
-            let mut entries = self.0.lock();
-            entries.retain(|entry| now < entry.reply.received + MAX_AGE);
-            if let Some(entry) = entries.iter_mut().find(|entry| entry.key == key) {
-                if !entry.is_refreshing {
-                    entry.is_refreshing = true;
-                    tokio::spawn(refresh);
-                }
-                return Ok(entry.reply.clone());
-            }
+        let mut outcome = self.refresh(&key, fetch);
+        if let Some(reply) = self.recent(&key, now) {
+            return Ok(reply);
         }
-        match timeout(patience, tokio::spawn(refresh)).await {
-            Ok(Ok(result)) => result,
+        match timeout(patience, outcome.wait_for(Option::is_some)).await {
+            Ok(Ok(result)) => result.clone().unwrap_or(Err(ReportError::Unreachable)),
             _ => Err(ReportError::Unreachable),
         }
     }
 
-    async fn refresh(
-        self,
-        key: Key,
-        fetch: impl Future<Output = Result<Reply, ReportError>>,
-    ) -> Result<Reply, ReportError> {
-        let result = fetch.await;
-        let mut entries = self.0.lock();
-        if let Ok(reply) = &result {
-            entries.retain(|entry| entry.key != key);
-            if entries.len() >= MAX_REPLIES {
-                entries.pop_front();
-            }
-            entries.push_back(Entry { key, reply: reply.clone(), is_refreshing: false });
-        } else if let Some(entry) = entries.iter_mut().find(|entry| entry.key == key) {
-            entry.is_refreshing = false;
+    fn recent(&self, key: &Key, now: Duration) -> Option<Reply> {
+        let mut state = self.0.lock();
+        state.replies.retain(|(_, reply)| now < reply.received + MAX_AGE);
+        state.replies.iter().find(|(other, _)| other == key).map(|(_, reply)| reply.clone())
+    }
+
+    /// Starts `fetch`, unless one for the same key is in flight.
+    fn refresh(
+        &self,
+        key: &Key,
+        fetch: impl Future<Output = Result<Reply, ReportError>> + Send + 'static,
+    ) -> watch::Receiver<Outcome> {
+        let mut state = self.0.lock();
+        if let Some((_, outcome)) = state.fetches.iter().find(|(other, _)| other == key) {
+            return outcome.clone();
         }
-        result
+        let (sender, outcome) = watch::channel(None);
+        state.fetches.push((key.clone(), outcome.clone()));
+        drop(state);
+        let this = self.clone();
+        let key = key.clone();
+        tokio::spawn(async move {
+            let result = fetch.await;
+            this.finish(key, &result);
+            sender.send_replace(Some(result));
+        });
+        outcome
+    }
+
+    fn finish(&self, key: Key, result: &Result<Reply, ReportError>) {
+        let mut state = self.0.lock();
+        state.fetches.retain(|(other, _)| *other != key);
+        let Ok(reply) = result else { return };
+        state.replies.retain(|(other, _)| *other != key);
+        if state.replies.len() >= MAX_REPLIES {
+            state.replies.pop_front();
+        }
+        state.replies.push_back((key, reply.clone()));
     }
 }
 
@@ -108,5 +127,14 @@ mod tests {
         assert_eq!(query(&replies, 3).await, Some(1));
         sleep(2 * LATENCY).await;
         assert_eq!(query(&replies, 9).await, None, "the last reply is too old");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn queries_without_a_reply_share_one_fetch() {
+        let replies = LastReplies::default();
+        assert_eq!(query(&replies, 0).await, None);
+        assert_eq!(query(&replies, 1).await, Some(0), "the first fetch ends during the second wait");
+        sleep(2 * LATENCY).await;
+        assert_eq!(query(&replies, 2).await, Some(0), "the second query fetched nothing");
     }
 }
