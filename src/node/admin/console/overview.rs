@@ -166,7 +166,7 @@ fn cells(node: &NodeRow, report: &NodeSummary) -> [String; COLUMNS.len()] {
 
 /// Returns the state of a node, unless it is up and nothing is wrong.
 pub(super) fn problem(report: &NodesReport, node: &NodeRow) -> Option<&'static str> {
-    let is_demoted = report.conditions.iter().any(|it| it.name == "demoted" && it.subject == node.id);
+    let is_demoted = report.conditions.iter().any(|it| it.is_demotion_of(&node.id));
     // A demoted node is often too slow to report, which is the lesser news.
     if is_demoted && node.state == MemberState::Up {
         return Some("demoted");
