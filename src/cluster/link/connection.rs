@@ -175,13 +175,15 @@ impl<R: Role> Connection<'_, R> {
         self.outgoing.awake();
         loop {
             let more = self.read(cx)?;
-            let blocked = self.write(cx, writing)?;
-            self.role.sent();
             if !more {
                 // Timers run after the socket is drained, so that a slow local reader does not cause timeouts.
                 self.tick(cx, timer.as_mut())?;
             }
-            if !more && self.outgoing.sleep(cx.waker(), blocked).ok_or(CloseReason::Local)? {
+            let blocked = self.write(cx, writing)?;
+            self.role.sent();
+            // What was written may need an earlier tick.
+            let is_due = self.poll_timer(cx, timer.as_mut()).is_ready();
+            if !more && !is_due && self.outgoing.sleep(cx.waker(), blocked).ok_or(CloseReason::Local)? {
                 return Ok(());
             }
         }
@@ -225,20 +227,23 @@ impl<R: Role> Connection<'_, R> {
         }
     }
 
+    /// Waits until the next tick is due.
+    fn poll_timer(&self, cx: &mut Context<'_>, mut timer: Pin<&mut Sleep>) -> Poll<()> {
+        let at = self.role.tick_at();
+        if at < timer.deadline() {
+            timer.as_mut().reset(at);
+        }
+        timer.poll(cx)
+    }
+
     fn tick(&mut self, cx: &mut Context<'_>, mut timer: Pin<&mut Sleep>) -> Result<(), CloseReason> {
-        loop {
-            let at = self.role.tick_at();
-            if at < timer.deadline() {
-                timer.as_mut().reset(at);
-            }
-            if timer.as_mut().poll(cx).is_pending() {
-                return Ok(());
-            }
+        while self.poll_timer(cx, timer.as_mut()).is_ready() {
             let now = Instant::now();
             self.role.tick(now)?;
             // A tick that is immediately due again would starve I/O.
             timer.as_mut().reset(self.role.tick_at().max(now + std::time::Duration::from_millis(1)));
         }
+        Ok(())
     }
 
     /// Writes queued frames. Returns whether the socket would block.

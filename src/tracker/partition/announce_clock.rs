@@ -20,8 +20,7 @@ impl AnnounceClock {
     /// Makes later times exceed `time`. `wall_millis` is the Unix time.
     #[inline]
     pub(crate) fn observe(&self, time: HlcTime, wall_millis: u64) {
-        // An owner is rarely ahead of the wall clock, so this is seldom written.
-        if time.millis() > wall_millis && time.to_bits() <= limit(wall_millis) {
+        if time.millis() >= wall_millis && time.to_bits() <= limit(wall_millis) {
             self.observed.fetch_max(time.to_bits(), Relaxed);
         }
     }
