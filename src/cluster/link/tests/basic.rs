@@ -17,7 +17,7 @@ async fn all_classes_carry_requests() {
             Ok(TrackerReply::Announces(ByteBuf::from(long)))
         );
     }
-    assert_eq!(link.version(), 4);
+    assert_eq!(link.version(), VERSIONS[1]);
     assert_eq!(b.links.inbound().connections, 3);
     let status = &a.links.status()[0];
     assert_eq!((status.state, status.request.in_flight, status.request.queued_bytes), (LinkState::Up, 0, 0));

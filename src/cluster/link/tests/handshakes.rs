@@ -28,8 +28,8 @@ async fn incompatible_nodes_report_reason() {
     assert_rejected(Hello { replicas: 3, ..b.clone() }, "b", "3 and 2 replicas").await;
     assert_rejected(Hello { peer_ttl: 60, ..b.clone() }, "b", "60 s and 2400 s").await;
     assert_rejected(Hello { secret: 2, ..b.clone() }, "b", "different secrets; give both the same file").await;
-    assert_rejected(Hello { versions: [5, 6], ..b.clone() }, "b", "5-6 and 4-4; upgrade the older node").await;
-    assert_rejected(Hello { versions: [2, 3], ..b.clone() }, "b", "2-3 and 4-4; upgrade the older node").await;
+    assert_rejected(Hello { versions: [6, 7], ..b.clone() }, "b", "6-7 and 5-5; upgrade the older node").await;
+    assert_rejected(Hello { versions: [2, 3], ..b.clone() }, "b", "2-3 and 5-5; upgrade the older node").await;
     assert_rejected(Hello { incarnation: 2, ..b.clone() }, "b", "has incarnation 2, expected 1").await;
     assert_rejected(b.clone(), "c", "\"b\", expected \"c\"").await;
     assert_rejected(hello("a"), "b", "duplicate node id \"a\"").await;
