@@ -50,9 +50,10 @@ use std::time::Duration;
 
 use tidings_cluster::link::VERSIONS;
 use tidings_testkit::figures::choose;
-use tidings_testkit::sim::invariants;
-use tidings_testkit::sim::plan::{Event, NodeSpec, Plan, Profile, WARMUP_PERIOD};
+use tidings_testkit::sim::invariants::{self, stable_ownership};
+use tidings_testkit::sim::plan::{Event, NodeSpec, PROBATION, Plan, Profile, RETURN_PERIOD, WARMUP_PERIOD};
 use tidings_testkit::sim::run::{RunReport, run};
+use tidings_testkit::sim::sickness::{Flow, Scope, Sickness, Symptom};
 
 /// Default number of seeds in a sweep, which includes every profile but `SickStorm`.
 const DEFAULT_SEEDS: u64 = 20;
@@ -181,6 +182,23 @@ fn same_seed_produces_same_trace() {
         assert!(differs.is_none(), "seed {seed}: {differs:?}");
         assert_eq!(first.trace.len(), again.trace.len(), "seed {seed}");
     }
+}
+
+/// Few seeds have a sickness so clear that it must cause a demotion.
+#[test]
+#[ignore = "slow"]
+fn distant_node_is_demoted_and_restored() {
+    let symptom = Symptom::Slow(Duration::from_millis(200));
+    let sickness = Sickness { scope: Scope::Node(0), flow: Flow::Both, symptom };
+    let time = Duration::from_secs(20);
+    let report = simulate(Plan {
+        events: vec![(WARMUP_PERIOD, Event::Sick { sickness, time })],
+        faults_end: WARMUP_PERIOD + time,
+        end: WARMUP_PERIOD + time + PROBATION + RETURN_PERIOD,
+        ..Plan::of(2, Profile::Sick)
+    });
+    assert!(report.violations.is_empty(), "{:#?}", report.violations);
+    assert!(report.checks.contains_key(stable_ownership::DUE_DEMOTIONS), "{:?}", report.checks);
 }
 
 /// Unlike in generated plans, the isolation lasts until the node has removed the others from its placement and assumed

@@ -23,7 +23,7 @@ pub const QUIET_PERIOD: Duration = Duration::from_secs(8);
 /// Time without lateness after which a suspected node begins to take ownership back. It doubles with each relapse.
 pub const PROBATION: Duration = Duration::from_secs(30);
 /// Time from the end of [`PROBATION`] to the end of a run: four steps of 5 s, and slack for lateness to fade.
-const RETURN_PERIOD: Duration = Duration::from_secs(48);
+pub const RETURN_PERIOD: Duration = Duration::from_secs(48);
 
 /// The fault mix and workload of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

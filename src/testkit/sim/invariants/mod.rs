@@ -44,8 +44,7 @@ pub const ALL: [&str; 16] = [
 ];
 
 /// What must occur in a sweep, lest the invariants hold only because it never did. Counted among the checks.
-pub const OCCURRENCES: [&str; 4] =
-    [super::node::HEDGES, stable_ownership::DEMOTIONS, stable_ownership::DUE_DEMOTIONS, exact_counts::FINAL_COUNTS];
+pub const OCCURRENCES: [&str; 3] = [super::node::HEDGES, stable_ownership::DEMOTIONS, exact_counts::FINAL_COUNTS];
 
 /// What the periodic checks have seen.
 #[derive(Default)]
