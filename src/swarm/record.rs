@@ -233,13 +233,13 @@ impl<F: AddressFamily> Record<F> {
 
     /// Merges two records of one peer. The greater stamp wins. With equal stamps the greater age wins, so replication
     /// never extends a peer's life.
+    ///
+    /// The flag for a counted completion takes no part in that, and survives from either record. A holder that has
+    /// missed the completion would otherwise clear it, and the next record with the flag would count again.
     pub fn merge(self, other: Self, now: Second) -> Self {
-        match self.stamp.cmp(&other.stamp) {
-            std::cmp::Ordering::Less => other,
-            std::cmp::Ordering::Greater => self,
-            std::cmp::Ordering::Equal if self.seen.age(now) >= other.seen.age(now) => self,
-            std::cmp::Ordering::Equal => other,
-        }
+        let rank = |record: &Self| (record.stamp.with_counted(false), record.seen.age(now));
+        let winner = if rank(&self) >= rank(&other) { self } else { other };
+        Self { stamp: winner.stamp.with_counted(self.stamp.counted() || other.stamp.counted()), ..winner }
     }
 }
 

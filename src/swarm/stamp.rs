@@ -94,6 +94,11 @@ impl Stamp {
         self.0 & Self::COUNTED != 0
     }
 
+    /// Sets or clears the flag for a counted completion.
+    pub fn with_counted(self, counted: bool) -> Self {
+        Self(self.0 & !Self::COUNTED | if counted { Self::COUNTED } else { 0 })
+    }
+
     /// Sets or clears the flag that keeps the record from being replicated to other regions.
     pub fn with_region_local(self, local: bool) -> Self {
         Self(self.0 & !Self::REGION_LOCAL | u64::from(local))

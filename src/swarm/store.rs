@@ -209,10 +209,7 @@ impl<F: AddressFamily> Store<F> {
                 key,
             };
         }
-        // Only a new download can complete again. A holder that has missed the stop also keeps the flag of a seeder.
-        let keeps_flag = matches!(role, Role::Stopped | Role::Seeder) || F::LAYOUT.has_user();
-        let before = if keeps_flag { known.filter(|record| !record.expired(now, self.ttl)) } else { alive };
-        let counted = before.is_some_and(|old| old.stamp.counted());
+        let counted = known.is_some_and(|old| old.stamp.counted() && !old.expired(now, self.ttl));
         // aria2 1.36 with `--seed-time=0` reports a finished download only with `stopped`.
         let completes = announce.seeder
             && !counted

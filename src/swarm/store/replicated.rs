@@ -4,8 +4,8 @@
 //! 11 completions. But each completion belongs to one peer, whose record then carries [`super::Stamp::counted`]. Counts
 //! therefore propagate in two ways:
 //!
-//! - A **delta** changes one peer. The receiver increments its count if the new record has the flag and its own record
-//!   does not, just as the origin did. A duplicate, by any path, finds the flag set and has no effect.
+//! - A **delta** changes one peer. The receiver increments its count if the delta has the flag and its own record
+//!   does not, whichever is newer. A record never loses the flag, so a duplicate, by any path, has no effect.
 //! - A **copy** of a swarm (a snapshot or chunk) carries the records and their count. Merging sets the flags without
 //!   incrementing, then takes the greater count. If each side had completions that the other lacked, the result is too
 //!   low, permanently if their deltas are lost. But nothing is counted twice, and all copies converge.
@@ -18,14 +18,14 @@ use tidings_protocol::InfoHash;
 
 use super::{AppliedAnnounce, Store};
 use crate::record::{AddressFamily, Record, Second};
-use crate::stamp::{Role, Stamp};
+use crate::stamp::Role;
 
 /// The outcome of merging a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Merged {
     /// False if the quota prevented storing the record.
     pub kept: bool,
-    /// The record was new, or newer than the stored one.
+    /// The record was new or newer than the stored one, or has added the flag for a counted completion.
     pub changed: bool,
 }
 
@@ -41,11 +41,11 @@ impl<F: AddressFamily> Store<F> {
         self.merge_record(info_hash, record, now, true)
     }
 
-    /// Returns whether a record is new, or newer than the stored one.
+    /// Returns whether merging a record would change the store.
     pub fn lacks(&self, info_hash: &InfoHash, record: &Record<F>, now: Second) -> bool {
         let at = self.find(self.hash.info_hash(info_hash), info_hash);
         let known = at.and_then(|at| self.swarms[at].peers.get(record.key, &self.hash));
-        known.is_none_or(|known| known.expired(now, self.ttl) || record.stamp > known.stamp)
+        known.is_none_or(|known| known.expired(now, self.ttl) || known.merge(*record, now).stamp != known.stamp)
     }
 
     /// Raises a swarm's completed count to at least `completed`. Ignores unknown swarms.
@@ -68,7 +68,7 @@ impl<F: AddressFamily> Store<F> {
         if outcome.was_known || outcome.role != Role::Seeder || self.has_user_completed(Some(at), old.key) {
             return;
         }
-        let stamp = Stamp::new(old.stamp.time(), Role::Seeder, true).with_region_local(old.stamp.is_region_local());
+        let stamp = old.stamp.with_counted(true);
         let record = Record { stamp, ..old };
         // The stored record differs from the replicated one if it is hidden.
         let stored = self.swarms[at].peers.get(old.key, &self.hash);
@@ -91,9 +91,9 @@ impl<F: AddressFamily> Store<F> {
         }
         // The result must not depend on whether an expired record has been swept yet.
         let live = known.filter(|known| !known.expired(now, self.ttl));
-        let changed = live.is_none_or(|live| record.stamp > live.stamp);
-        let completes = delta && changed && record.stamp.counted() && !live.is_some_and(|it| it.stamp.counted());
         let winner = live.map_or(record, |live| live.merge(record, now));
+        let changed = live.is_none_or(|live| winner.stamp != live.stamp);
+        let completes = delta && record.stamp.counted() && !live.is_some_and(|it| it.stamp.counted());
         let at = self.put(hash, info_hash, at, known, winner);
         // Most deltas are fresh, and checking that first saves a cache miss.
         if winner.seen != now && winner.seen.age(now) > self.oldest[at].age(now) {

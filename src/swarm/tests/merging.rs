@@ -110,6 +110,11 @@ proptest! {
     fn expiry_commutes_with_merge(
         log in prop::collection::vec(entry(), 1..150), later in 0u64..u64::from(TTL),
     ) {
+        // A record that is merged before it expires passes its completion flag on, so a peer's records agree on it here.
+        let mut log = log;
+        for Entry { record, .. } in &mut log {
+            record.stamp = record.stamp.with_counted(record.key[3] % 2 == 0);
+        }
         let (now, later) = (Second::new(NOW), Second::new(NOW + later));
         let (mut early, mut late, mut both) = (store::<V4>(), store::<V4>(), store::<V4>());
         for Entry { swarm, record, .. } in &log {

@@ -59,8 +59,7 @@ impl Model {
             return;
         }
         let swarm = self.swarms.entry(swarm).or_default();
-        let stopped = swarm.peers.get(&number).copied().filter(|old| role == Role::Seeder && old.valid(now));
-        let mut counted = alive.or(stopped).is_some_and(|old| old.stamp.counted());
+        let mut counted = swarm.peers.get(&number).is_some_and(|old| old.valid(now) && old.stamp.counted());
         if seeder && !counted && alive.is_some_and(|old| old.stamp.role() != Role::Seeder) {
             swarm.completed += 1;
             counted = true;
@@ -75,14 +74,13 @@ impl Model {
             return;
         }
         let peers = &mut self.swarms.entry(swarm).or_default().peers;
-        let known = peers.get(&number).filter(|known| known.valid(now));
-        let loses = |known: &ModelPeer| (known.stamp, u64::MAX - known.seen) > (record.stamp, u64::MAX - record.seen);
-        if !known.is_some_and(loses) {
-            peers.insert(number, record);
-        }
+        let known = peers.get(&number).copied().filter(|known| known.valid(now));
+        let rank = |peer: &ModelPeer| (peer.stamp.with_counted(false), u64::MAX - peer.seen);
+        let winner = known.filter(|known| rank(known) > rank(&record)).unwrap_or(record);
+        let counted = record.stamp.counted() || known.is_some_and(|known| known.stamp.counted());
+        peers.insert(number, ModelPeer { stamp: winner.stamp.with_counted(counted), ..winner });
     }
 
-    /// The live peers of a swarm.
     pub(crate) fn alive(&self, swarm: u32, now: u64) -> BTreeMap<u32, ModelPeer> {
         let peers = self.swarms.get(&swarm).into_iter().flat_map(|swarm| &swarm.peers);
         peers.filter(|(_, known)| known.alive(now)).map(|(number, known)| (*number, *known)).collect()

@@ -272,6 +272,20 @@ fn announces_that_reach_two_holders_count_once() {
 }
 
 #[test]
+fn completion_counts_once_in_any_order_of_deltas() {
+    // The stop was also applied by a holder that had missed the completion.
+    let deltas = [(2, Role::Seeder, true), (3, Role::Stopped, false), (3, Role::Stopped, true)];
+    for order in [&[0, 1, 2][..], &[0, 2, 1], &[1, 0, 2], &[1, 2, 0], &[2, 1, 0], &[1, 0], &[0, 1, 0]] {
+        let mut node = Tracker::<V4>::new();
+        for (millis, role, counted) in order.iter().map(|at| deltas[*at]) {
+            let stamp = Stamp::new(HlcTime::from_millis(millis), role, counted);
+            node.store.merge_delta(info_hash(0), Record { stamp, seen: node.now(), key: key::<V4>(1) }, node.now());
+        }
+        assert_eq!(node.counts(0), Counts { completed: 1, ..Counts::default() }, "{order:?}");
+    }
+}
+
+#[test]
 fn repeated_stop_keeps_counted_flag() {
     let mut node = Tracker::<V4>::new();
     node.store.keep_all_stops();

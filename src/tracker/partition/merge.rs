@@ -148,13 +148,14 @@ impl<'a> Merger<'a> {
     pub(crate) fn replay<F: StoredFamily>(&mut self, info_hash: &InfoHash, completed: u32, records: &[AgedRecord<F>]) {
         let second = self.second();
         for saved in records {
-            let Some(record) = self.localize(*saved) else { continue };
-            let mut merged = F::store_mut(self.partitions).merge(*info_hash, record, second);
-            if merged.kept && !merged.changed && record.stamp != saved.stamp {
+            let Some(mut record) = self.localize(*saved) else { continue };
+            // Its flag would be merged even if the record lost.
+            let unflagged = Record { stamp: record.stamp.with_counted(false), ..record };
+            if record.stamp != saved.stamp && !F::store(self.partitions).lacks(info_hash, &unflagged, second) {
                 // Restamping has put this record before an earlier one of the same peer.
-                let stamp = self.clamp_stamp(saved.stamp, 0);
-                merged = F::store_mut(self.partitions).merge(*info_hash, Record { stamp, ..record }, second);
+                record.stamp = self.clamp_stamp(saved.stamp, 0);
             }
+            let merged = F::store_mut(self.partitions).merge(*info_hash, record, second);
             self.counts.add(merged.kept, merged.changed);
         }
         F::store_mut(self.partitions).merge_completed(info_hash, completed);

@@ -1,16 +1,11 @@
 //! Exact counts: no reply and no copy counts more completions than peers have reported, however often an announce was
 //! hedged or retried. At the end every copy counts them all, unless a crash, a cut or an overflow has lost deltas.
-//!
-//! Completions travel as a flag in the peer's record, which sets two limits:
-//! - A holder that has no record of a peer stores its stop without the flag, so copies may miss the completion.
-//! - If clock skew lets an earlier announce win, the flag is lost, and the peer may count again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::sim::World;
 use crate::sim::dump::Dump;
-use crate::sim::faults::FaultLog;
 use crate::sim::oracle::{Op, Route, may_be_reordered};
 use crate::sim::plan::info_hash;
 
@@ -56,10 +51,7 @@ fn most(world: &World, swarm: u32) -> Option<u32> {
     if world.plan.has_excess_skew(Duration::ZERO, world.now()) {
         return None;
     }
-    let oracle = world.oracle.lock();
-    let faults = world.faults.lock();
-    let completed = oracle.peers(swarm).filter(|ops| has_completed(ops));
-    Some(completed.map(|ops| 1 + u32::from(may_be_reordered(&world.plan, &faults, ops))).sum())
+    Some(world.oracle.lock().peers(swarm).filter(|ops| has_completed(ops)).count() as u32)
 }
 
 /// A leecher also completes by announcing as a seeder, with any event.
@@ -81,13 +73,10 @@ fn least(world: &World, swarm: u32) -> u32 {
     let oracle = world.oracle.lock();
     let faults = world.faults.lock();
     let ordered = oracle.peers(swarm).filter(|ops| !may_be_reordered(&world.plan, &faults, ops));
-    ordered.filter(|ops| must_count(&faults, ops)).count() as u32
+    ordered.filter(|ops| must_count(ops)).count() as u32
 }
 
-/// Whether a holder has acknowledged a peer's completion, and its later announces all found a record of the peer.
-fn must_count(faults: &FaultLog, ops: &[Op]) -> bool {
-    let reached_holder = |op: &Op| matches!(op.route, Route::Direct | Route::Detour);
-    let Some(at) = ops.iter().position(|op| op.completed && reached_holder(op)) else { return false };
-    let Some(first) = ops.iter().find(|op| op.acked.is_some()) else { return false };
-    ops[at + 1..].iter().all(|op| reached_holder(op) && !first.may_be_unseen_by(op, faults))
+/// Whether a holder has acknowledged a peer's completion.
+fn must_count(ops: &[Op]) -> bool {
+    ops.iter().any(|op| op.completed && matches!(op.route, Route::Direct | Route::Detour))
 }
