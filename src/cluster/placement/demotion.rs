@@ -110,8 +110,8 @@ impl<'a> Electorate<'a> {
             observer.suspicions.iter().map(|(id, it)| (id, *it)).filter(|it| is_linked(it.0)).collect();
         let links = self.links(observer);
         // To a slow node, all others seem slow.
-        let suspects_most = links >= 2 && suspects.len() * 2 > links;
-        if suspects_most { Vec::new() } else { suspects }
+        let suspects_all = links >= 2 && suspects.len() == links;
+        if suspects_all { Vec::new() } else { suspects }
     }
 
     fn outliers(&self) -> Outliers<'a> {
@@ -121,7 +121,16 @@ impl<'a> Electorate<'a> {
                 reports.entry(suspect).or_default().push((&observer.id, suspicion));
             }
         }
-        reports.into_iter().filter_map(|(suspect, reports)| Some((suspect, self.verdict(suspect, &reports)?))).collect()
+        let accusers = |node: &NodeId| reports.get(node).map_or(0, Vec::len);
+        let mut outliers = Outliers::new();
+        for (&suspect, all) in &reports {
+            // A witness that as many nodes suspect may be the slow one.
+            let is_credible =
+                |(witness, _): &(&NodeId, Suspicion)| *witness == suspect || accusers(witness) < all.len();
+            let credible: Vec<_> = all.iter().copied().filter(is_credible).collect();
+            outliers.extend(self.verdict(suspect, &credible).map(|demotion| (suspect, demotion)));
+        }
+        outliers
     }
 
     /// Returns a demotion at the highest level that a quorum of `reports` reaches.

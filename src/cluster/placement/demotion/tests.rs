@@ -35,7 +35,18 @@ fn sick_observer_is_no_witness() {
     assert_eq!(with(node("eu-1", &["eu-3"])), ["eu-3"]);
     assert_eq!(with(Member { alive: false, ..node("eu-1", &["eu-3"]) }), NONE);
     assert_eq!(with(node("eu-1", &["eu-1", "eu-3"])), NONE);
-    assert_eq!(with(node("eu-1", &["eu-3", "eu-4"])), NONE);
+    assert_eq!(with(node("eu-1", &["eu-2", "eu-3", "eu-4"])), NONE);
+}
+
+#[test]
+fn two_healthy_nodes_demote_two_sick_ones_unless_these_blame_them_alike() {
+    let with = |blamed: &[&str]| {
+        let sick = ["eu-3", "eu-4"];
+        demoted(&[node("eu-1", &sick), node("eu-2", &sick), node("eu-3", blamed), node("eu-4", &["eu-1", "eu-2"])])
+    };
+    assert_eq!(with(&[]), ["eu-3", "eu-4"]);
+    assert_eq!(with(&["eu-1", "eu-2", "eu-4"]), ["eu-3", "eu-4"]);
+    assert_eq!(with(&["eu-1", "eu-2"]), NONE);
 }
 
 #[test]
