@@ -11,7 +11,7 @@ use tidings_cluster::rpc::announces::{self, Forwarded, MIN_ANNOUNCE_BYTES, Write
 use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
 use tidings_cluster::{NodeId, NodeIndex};
 use tidings_common::clock::Now;
-use tidings_protocol::Source;
+use tidings_protocol::{Event, Source};
 use tidings_swarm::HlcTime;
 use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{ErrorType, ReplySource, RequestTrace, Tail, TraceContext};
@@ -51,7 +51,7 @@ pub(super) struct Attempt {
     tried: Vec<NodeId>,
     rewrites: u8,
     budget: Budget,
-    /// Uptime from which a later announce of the same client may have overtaken these. Zero after the first holder.
+    /// Uptime from which later announces from this node may have overtaken these. Zero after the first holder.
     overdue_at: Duration,
     /// Uptime at which it was sent.
     sent: Duration,
@@ -207,7 +207,7 @@ impl Attempt {
             let slot = &mut slots[entry.ticket.slot];
             let Some(mut request) = slot.request.take() else { continue };
             if let Write::Superseded(known) = write
-                && self.should_rewrite(slot.time, known, now)
+                && self.should_rewrite(request.announce.event, slot.time, known, now)
             {
                 if let Some((trace, span)) = self.span(&mut entry, &mut request, None) {
                     trace.fail_call(span, ErrorType::Superseded);
@@ -256,11 +256,15 @@ impl Attempt {
     /// Whether an announce with `time` is newer than a record with the time `known`, although the clocks deny it.
     ///
     /// Its client is still waiting, so the record normally stems from an earlier announce. But a client that does not
-    /// wait may have overtaken an overdue one, and then `known` lies between its arrival and now.
-    fn should_rewrite(&self, time: HlcTime, known: HlcTime, now: Now) -> bool {
-        let is_since_arrival =
-            time < known && self.forwarding.cluster.announce_clock.has_passed(known, now.wall_millis);
-        let may_be_overtaken = now.uptime >= self.overdue_at && is_since_arrival;
+    /// wait may have sent a later one, and then `known` lies between the arrival of this one and now.
+    fn should_rewrite(&self, event: Event, time: HlcTime, known: HlcTime, now: Now) -> bool {
+        let clock = &self.forwarding.cluster.announce_clock;
+        let may_be_overtaken = if now.uptime >= self.overdue_at {
+            time < known && clock.has_passed(known, now.wall_millis)
+        } else {
+            // Only one from another node can have been faster. A clock error looks the same, and must not cost a stop.
+            event != Event::Stopped && time.millis() < known.millis() && known.millis() <= now.wall_millis
+        };
         !may_be_overtaken && self.rewrites < MAX_REWRITES && self.budget.remaining(now.uptime).is_some()
     }
 

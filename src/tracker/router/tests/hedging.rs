@@ -157,6 +157,16 @@ async fn overdue_announce_yields_to_one_that_has_overtaken_it() {
 }
 
 #[tokio::test]
+async fn renewal_yields_to_a_stop_that_another_node_has_received_since() {
+    let mut it = Fixture::start(TEST_TIMEOUT).await;
+    let client = it.announce();
+    let (first, reply) = it.b.announce().await;
+    testing::until("a millisecond has passed", || it.router.clock.now().wall_millis > first.time.millis()).await;
+    answer(&reply, 1, Write::Superseded(HlcTime::from_millis(first.time.millis() + 1)));
+    assert_eq!(timeout(TEST_TIMEOUT / 2, client).await.expect("it was sent again").unwrap().counts.seeders, 1);
+}
+
+#[tokio::test]
 async fn overdue_scrape_is_hedged() {
     let mut it = Fixture::start(SOON).await;
     let (owner, _) = Empty::spawn(None, Empty, ()).await.unwrap();
