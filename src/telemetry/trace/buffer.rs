@@ -214,6 +214,7 @@ fn reason(it: &SpanData, is_slow: bool) -> TraceReason {
     if !is_request(it) {
         return match &*it.name {
             name if has_failed && WAITS.contains(&name) => TraceReason::Failed,
+            span::CALL_ANNOUNCES if is_slow => TraceReason::Slow,
             span::CALL_ANNOUNCES if it.span_kind == SpanKind::Server => TraceReason::Part,
             _ => TraceReason::Cluster,
         };
