@@ -236,7 +236,6 @@ fn check_top_and_trace_during_cut(demo: &Demo) {
 #[ignore = "slow"]
 fn console_shows_ownership_leaving_a_slow_node() {
     let demo = Demo::start(TempDir::new().unwrap(), &["--nodes", "3", "--regions", "1", "--rate", "60"]);
-    demo.wait_replicated(1000);
     assert_eq!(demo.act(&["pause", "eu-3", "--slow"])["action"], "eu-3 was slowed down.");
     let status = demo.control(&["status"]);
     assert_eq!(status["slow"], serde_json::json!(["eu-3"]));

@@ -194,10 +194,15 @@ async fn last_node_stays_ready() {
     .await;
     b.stop().await;
     // The links close immediately, but gossip takes seconds to detect the failure.
-    eventually("a reports b as down", async || {
+    eventually("a reports b as gone", async || {
         assert_eq!(readiness(&a).1, "", "the last node must stay ready");
         let (_, status, _) = get(&a, "/api/v1/cluster");
-        status["members"].as_array().unwrap().iter().any(|member| member["state"] == "down")
+        // It has left if a gossip round was quick enough to say so.
+        status["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|member| member["state"] == "down" || member["state"] == "left")
     })
     .await;
     a.stop().await;

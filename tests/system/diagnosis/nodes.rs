@@ -55,8 +55,8 @@ fn distant_node() {
     let mut fault = Fault::planted("node 300 ms away");
     assert_eq!(observer::over_udp(&mut fault, &site, "eu-1", 60), [Seen::Served; 60]);
 
-    let status = fault.is_named(&site, "eu-1", "status", &["demoted (us-1)", "eu-1, eu-2", "late for"]);
-    assert_line(&status, &["us-1 ", " demoted ", ":7072"]);
+    fault.is_named(&site, "eu-1", "status", &["demoted (us-1)", "eu-1, eu-2", "late for"]);
+    wait_for_line(&site, "eu-1", "status", &["us-1 ", " demoted ", ":7072"]);
     let trace = waterfall(&site, "eu-1", "trace --slow --failed", &["Announces", "us-1"]);
     assert_line(&trace, &["tidings.Rpc/Announces", "server.address=us-1"]);
     // Until it learns of its demotion, it may blame its links.

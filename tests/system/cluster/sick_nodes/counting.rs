@@ -37,7 +37,8 @@ fn client(cluster: &Cluster, node: &str) -> Client {
 
 /// Sends an announce to each of the first `swarms` swarms at once. One by one, only the first would be hedged.
 fn announce_at_once(client: &Client, swarms: u32, port: u16, event: u32) {
-    let left = i64::from(event == STARTED);
+    // A leecher that stops with nothing left has completed too.
+    let left = i64::from(event == STARTED || port != DOWNLOADER);
     for swarm in 0..swarms {
         let announce = Announce { info_hash: info_hash(swarm), event, left, ..leecher(port) };
         client.socket.send(&announce.bytes(client.id, swarm)).unwrap();
