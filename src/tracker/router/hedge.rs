@@ -11,11 +11,11 @@ use tokio::time::timeout;
 use super::ClusterRouting;
 
 /// Forwarded requests that pay for one hedge.
-const REQUESTS_PER_HEDGE: u64 = 50;
+const REQUESTS_PER_HEDGE: u64 = 100;
 /// Hedges that can be saved up. Requests bypass a node while it is behind, so a stall costs only those in flight.
-const BURST: u64 = 5_000;
+const BURST: u64 = 1_000;
 
-/// A token bucket that limits hedges to 2 % of the forwarded requests, like gRPC's retry throttling. Starts full.
+/// A token bucket that limits hedges to 1 % of the forwarded requests, like gRPC's retry throttling. Starts full.
 #[derive(Debug, Default)]
 pub struct HedgeBudget {
     /// The requests that have yet to pay for earlier hedges.
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn budget_allows_a_burst_and_then_two_percent() {
+    fn budget_allows_a_burst_and_then_one_percent() {
         let budget = HedgeBudget::default();
         budget.earn(1_000_000);
         assert!((0..BURST).all(|_| budget.try_spend()));
@@ -105,6 +105,6 @@ mod tests {
             budget.earn(1);
             hedges += u32::from(budget.try_spend());
         }
-        assert_eq!(hedges, 200);
+        assert_eq!(hedges, 100);
     }
 }
