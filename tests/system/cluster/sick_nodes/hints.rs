@@ -31,7 +31,7 @@ fn unconfirmed_replies(cluster: &Cluster) -> u64 {
 
 /// Announces peers to every swarm while a node is paused. Returns those that were confirmed in all swarms, if any were.
 fn announce_during_pause() -> Option<(Cluster, Vec<SocketAddr>)> {
-    let mut cluster = Cluster::start(&NODES, &["cluster.ack=replica", "cluster.rebalance_delay=10m"]);
+    let mut cluster = Cluster::start(&NODES, &["cluster.ack=replica", "cluster.rebalance_delay=5m"]);
     cluster.signal(SICK, Signal::STOP);
     // Until then, deltas reach the paused node's socket buffers, and would survive without any hint.
     wait_until("nothing is sent to the paused node", || {
