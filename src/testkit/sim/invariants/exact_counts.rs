@@ -1,11 +1,15 @@
 //! Exact counts: no reply and no copy counts more completions than peers have reported, however often an announce was
 //! hedged or retried. At the end every copy counts them all, unless a crash, a cut or an overflow has lost deltas.
+//!
+//! A completion that overtakes the replication of its peer's start may be missed, because the holder does not know that
+//! the peer was downloading.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::sim::World;
 use crate::sim::dump::Dump;
+use crate::sim::faults::FaultLog;
 use crate::sim::oracle::{Op, Route, may_be_reordered};
 use crate::sim::plan::info_hash;
 
@@ -73,10 +77,12 @@ fn least(world: &World, swarm: u32) -> u32 {
     let oracle = world.oracle.lock();
     let faults = world.faults.lock();
     let ordered = oracle.peers(swarm).filter(|ops| !may_be_reordered(&world.plan, &faults, ops));
-    ordered.filter(|ops| must_count(ops)).count() as u32
+    ordered.filter(|ops| must_count(&faults, ops)).count() as u32
 }
 
-/// Whether a holder has acknowledged a peer's completion.
-fn must_count(ops: &[Op]) -> bool {
-    ops.iter().any(|op| op.completed && matches!(op.route, Route::Direct | Route::Detour))
+/// Whether a holder that knew a peer has acknowledged its completion.
+fn must_count(faults: &FaultLog, ops: &[Op]) -> bool {
+    let Some(first) = ops.iter().find(|op| op.acked.is_some()) else { return false };
+    let reached_holder = |op: &Op| matches!(op.route, Route::Direct | Route::Detour);
+    ops.iter().any(|op| op.completed && reached_holder(op) && !first.may_be_unseen_by(op, faults))
 }

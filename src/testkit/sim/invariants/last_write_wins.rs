@@ -5,6 +5,7 @@
 //! peers that announced while clock skew could reorder stamps.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tidings_swarm::Role;
 
@@ -14,6 +15,8 @@ use crate::sim::dump::Dump;
 use crate::sim::plan::info_hash;
 
 pub const NAME: &str = "last write wins";
+/// The longest that a crashed node stays down, and the time for it to catch up.
+const MAX_DOWNTIME: Duration = Duration::from_secs(15);
 
 pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
     let (oracle, faults) = (world.oracle.lock(), world.faults.lock());
@@ -21,6 +24,13 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
         let Some(last) = ops.last().filter(|last| last.sent < world.plan.end) else { continue };
         let Some(acked) = last.acked else { continue };
         if may_die_with_node(world, &faults, last, acked) || world.plan.has_skew(ops[0].sent, acked) {
+            continue;
+        }
+        // The hints for a replica that was down die with the next node.
+        let crashed = |from, to| faults.crashed(last.region, from, to);
+        if crashed(last.sent.saturating_sub(MAX_DOWNTIME), last.sent) > 0
+            && crashed(last.sent, acked + MAX_DOWNTIME) > 0
+        {
             continue;
         }
         let expected = match last {
