@@ -33,6 +33,13 @@ fn unconfirmed_replies(cluster: &Cluster) -> u64 {
 fn announce_during_pause() -> Option<(Cluster, Vec<SocketAddr>)> {
     let mut cluster = Cluster::start(&NODES, &["cluster.ack=replica", "cluster.rebalance_delay=5m"]);
     cluster.signal(SICK, Signal::STOP);
+    // An idle link would notice the pause no sooner than gossip.
+    for node in HEALTHY {
+        let client = Client::new(cluster.announce(node));
+        for swarm in 0..SWARMS {
+            client.announce(&Announce { info_hash: info_hash(swarm), ..leecher(OBSERVER) });
+        }
+    }
     // Until then, deltas reach the paused node's socket buffers, and would survive without any hint.
     wait_until("nothing is sent to the paused node", || {
         HEALTHY.iter().all(|node| has_given_up_on_sick_node(&cluster, node))
