@@ -136,7 +136,7 @@ impl Router {
         times: BatchTimes,
     ) -> RoutedReply {
         let hash = self.owners.hash(&announce.info_hash);
-        let (reply, receiver) = oneshot::channel();
+        let (reply, mut receiver) = oneshot::channel();
         let was_traced = trace.is_traced();
         let timeout = {
             let snapshot = self.snapshot();
@@ -152,7 +152,13 @@ impl Router {
                 times,
             )
         };
-        let mut routed = receive(receiver, timeout).await.unwrap_or_else(|Unavailable| {
+        let mut received = receive(&mut receiver, timeout).await;
+        if received.is_err() && timeout > OWNER_TIMEOUT {
+            // It was forwarded, and a retry may have gone to a distant node that has only just become a holder.
+            let extension = self.routes().map(|routes| max_extension(&routes, self.owners.partition(hash)));
+            received = receive(&mut receiver, extension.unwrap_or_default()).await;
+        }
+        let mut routed = received.unwrap_or_else(|Unavailable| {
             let has_timed_out = self.clock.uptime().saturating_sub(times.received) >= timeout;
             let reason = if has_timed_out { Reason::Timeout } else { Reason::Lost };
             // An existing trace is still with the announce, and ends with it.

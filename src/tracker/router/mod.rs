@@ -170,13 +170,13 @@ impl Router {
         owner: OwnerIndex,
         visit: impl FnOnce(&mut Partitions, tidings_common::clock::Now) -> T + Send + 'static,
     ) -> Result<T, Unavailable> {
-        let (reply, receiver) = oneshot::channel();
+        let (reply, mut receiver) = oneshot::channel();
         let visit = OwnerMessage::Visit(Box::new(move |partitions, now| {
             // The caller may have timed out.
             let _ = reply.send(visit(partitions, now));
         }));
         self.send(self.owners.load().get(owner.0).ok_or(Unavailable)?, visit)?;
-        receive(receiver, OWNER_TIMEOUT).await
+        receive(&mut receiver, OWNER_TIMEOUT).await
     }
 
     /// Passes a request to the local owner of its partition. An overloaded owner drops it.
@@ -238,7 +238,7 @@ impl ClusterRouting {
 }
 
 /// Waits for a reply. An owner on this thread usually replies after one yield, which avoids creating a timer.
-async fn receive<T>(mut receiver: oneshot::Receiver<T>, limit: Duration) -> Result<T, Unavailable> {
+async fn receive<T>(receiver: &mut oneshot::Receiver<T>, limit: Duration) -> Result<T, Unavailable> {
     yield_once().await;
     match receiver.try_recv() {
         Ok(reply) => return Ok(reply),

@@ -203,8 +203,11 @@ impl Router {
             replies.push((positions, counts));
         }
         let mut counts = vec![Counts::default(); keys.len()];
-        for (positions, reply) in replies {
-            positions.into_iter().zip(receive(reply, OWNER_TIMEOUT).await?).for_each(|(at, swarm)| counts[at] = swarm);
+        for (positions, mut reply) in replies {
+            positions
+                .into_iter()
+                .zip(receive(&mut reply, OWNER_TIMEOUT).await?)
+                .for_each(|(at, swarm)| counts[at] = swarm);
         }
         Ok(counts)
     }
