@@ -14,7 +14,7 @@ use crate::sim::oracle::{Op, Route, may_be_reordered};
 use crate::sim::plan::info_hash;
 
 pub const NAME: &str = "exact counts";
-/// Name under which nonzero counts that had only one permitted value are counted among the checks.
+/// Name under which final counts that had a lower bound are counted among the checks.
 pub const FINAL_COUNTS: &str = "final counts";
 
 /// Checks the completed count in a reply.
@@ -39,7 +39,7 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
             let counts = copy.counts.iter().filter(|((of, _), _)| *of == info_hash(swarm));
             let count: u32 = counts.map(|(_, counts)| counts.completed).sum();
             world.checked(NAME);
-            if least == most && most > 0 {
+            if least > 0 {
                 world.checked(FINAL_COUNTS);
             }
             if !(least..=most).contains(&count) {
