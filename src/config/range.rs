@@ -110,6 +110,7 @@ pub(super) static RANGES: &[Range] = &[
     range!(announce.peer_ttl, WholeSeconds, 1, 32_000),
     range!(announce.threads, Count, 0, 1024),
     range!(announce.batch_delay, Millis, 0, 10),
+    range!(announce.webtorrent_interval, WholeSeconds, 1, 3600),
     range!(limits.max_udp_reply_size, Bytes, 256, 65_507),
     range!(limits.max_in_flight, Count, 16, 1_048_576),
     range!(limits.max_swarms, Count, 0, 1_000_000_000),

@@ -180,6 +180,15 @@ pub struct Announce {
     /// Serve WebTorrent (`ws://` and `wss://`) on the HTTP listeners. Each client keeps a connection open, which counts
     /// towards `limits.max_http_connections`. Not available in private mode.
     pub webtorrent: bool,
+    /// Time between the announces of a WebTorrent client, with a jitter of 10 %. Peers meet only when one of them
+    /// announces. libtorrent waits at least a minute.
+    #[serde(with = "humantime_serde")]
+    pub webtorrent_interval: Duration,
+    /// Origins of the web pages that may use WebTorrent; if empty, all may. A host that begins with `*.` stands for its
+    /// subdomains. Only browsers name an origin, so other clients are always served.
+    ///
+    /// Example: `["https://example.org", "https://*.example.org"]`
+    pub webtorrent_origins: Vec<String>,
     /// Publish cluster-wide statistics at `/stats` and `/stats.json`: torrents, peers, announces and client software.
     pub public_stats: bool,
     /// Return every swarm for an HTTP scrape without an info hash. Expensive with many swarms.
@@ -227,6 +236,8 @@ impl Default for Announce {
             proxy_protocol: false,
             http_socket: None,
             webtorrent: false,
+            webtorrent_interval: Duration::from_mins(2),
+            webtorrent_origins: Vec::new(),
             public_stats: false,
             full_scrape: false,
             full_scrape_dir: None,
@@ -251,6 +262,11 @@ impl Announce {
     /// Returns `min_interval` in seconds, as sent to clients.
     pub fn min_interval_secs(&self) -> u32 {
         saturating_secs(self.min_interval)
+    }
+
+    /// Returns `webtorrent_interval` in seconds, as sent to clients.
+    pub fn webtorrent_interval_secs(&self) -> u32 {
+        saturating_secs(self.webtorrent_interval)
     }
 
     /// Returns `peer_ttl` in seconds, as used by the store. Exact for validated settings.

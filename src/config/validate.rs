@@ -111,6 +111,14 @@ impl Settings {
             ["announce.proxy_header"],
             "announce.proxy_header cannot be {header:?}: expected an HTTP header name, such as x-forwarded-for"
         );
+        for origin in &announce.webtorrent_origins {
+            ensure!(
+                super::origins::is_valid(origin),
+                ["announce.webtorrent_origins"],
+                "announce.webtorrent_origins cannot contain {origin:?}: expected the origin of a web page in ASCII, \
+                 without a path or a default port, such as https://example.org or https://*.example.org"
+            );
+        }
         Ok(())
     }
 
