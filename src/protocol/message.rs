@@ -78,6 +78,7 @@ messages! {
 
     // WebTorrent.
     WebTorrentOff => "this tracker does not serve WebTorrent",
+    DeniedOrigin => "this tracker does not serve this web site",
     BadHandshake => "invalid WebSocket handshake",
     Unintelligible => "expected a JSON announce or scrape, with an info_hash of 20 characters",
     BadField => "invalid request: check the types, that ids have 20 characters and SDPs at most 8192 bytes",

@@ -31,6 +31,8 @@ pub enum Refusal {
     ForeignConnectionId,
     UntrustedProxyHeader,
     WebTorrentOff,
+    /// The page that opens the WebSocket is missing from `announce.webtorrent_origins`.
+    DeniedOrigin,
     UpgradeStripped,
     TlsOff,
     FullScrapeDisabled,
@@ -106,6 +108,7 @@ impl Refusal {
             Self::DeniedTorrent => TrackerMessage::DeniedTorrent,
             Self::UntrustedProxyHeader => TrackerMessage::UntrustedProxyHeader,
             Self::WebTorrentOff => TrackerMessage::WebTorrentOff,
+            Self::DeniedOrigin => TrackerMessage::DeniedOrigin,
             Self::UpgradeStripped => TrackerMessage::UpgradeStripped,
             Self::TlsOff => TrackerMessage::TlsOff,
             Self::FullScrapeDisabled => TrackerMessage::FullScrapeDisabled,
@@ -181,6 +184,7 @@ impl Refusal {
             Self::ForeignConnectionId => Reason::ForeignConnectionId,
             Self::UntrustedProxyHeader => Reason::UntrustedProxyHeader,
             Self::WebTorrentOff => Reason::WebTorrentOff,
+            Self::DeniedOrigin => Reason::DeniedOrigin,
             Self::UpgradeStripped => Reason::UpgradeStripped,
             Self::TlsOff => Reason::TlsOff,
             // Clients can cause the second at will, so it must not count against availability.

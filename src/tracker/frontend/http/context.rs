@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::header::{HeaderName, HeaderValue, InvalidHeaderName};
-use tidings_config::Settings;
+use tidings_config::{AllowedOrigins, Settings};
 use tidings_protocol::ExternalAddrs;
 use tidings_telemetry::trace::Traces;
 use tokio::sync::mpsc;
@@ -54,6 +54,8 @@ pub struct HttpOptions {
     /// The setting `announce.batch_delay`.
     pub batch_delay: Duration,
     pub proxies: ProxyRules,
+    /// The web pages that may open WebSockets.
+    pub origins: AllowedOrigins,
     pub external: ExternalAddrs,
     /// Node id and region, reported on request.
     pub answered_by: [HeaderValue; 2],
@@ -84,6 +86,7 @@ impl HttpOptions {
                 header: HeaderName::from_bytes(announce.proxy_header.as_bytes())?,
                 proxy_protocol: announce.proxy_protocol,
             },
+            origins: AllowedOrigins::new(&announce.webtorrent_origins),
             external: ExternalAddrs { ipv4: announce.external_ipv4, ipv6: announce.external_ipv6 },
             answered_by: [name(&node.id), name(&node.region)],
         })

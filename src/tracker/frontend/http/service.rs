@@ -191,10 +191,8 @@ impl Session {
             yield_once().await;
         }
         let sender = self.sender_of(request, client.ok());
-        if request.method() == Method::GET
-            && (action == Action::Announce || request.uri().path() == "/")
-            && websocket::is_wanted(headers)
-        {
+        // At any path: PeerTube uses `/tracker/socket`.
+        if request.method() == Method::GET && websocket::is_wanted(headers) {
             return Ok(self.upgrade(request, sender, client.err()).unwrap_or_else(refusal_page));
         }
         let query = request.uri().query().unwrap_or_default();
@@ -300,13 +298,17 @@ impl Session {
         let Some(accept) = websocket::accept_key(headers).filter(|_| is_well_formed) else {
             return refuse(BAD_UPGRADE);
         };
+        let origin = headers.get(ORIGIN);
+        if origin.is_some_and(|origin| !self.context.options.origins.allows(origin.as_bytes())) {
+            return refuse(Refusal::DeniedOrigin);
+        }
         gate.serve(&sender, Action::Connect)?;
         let client = webtorrent::Client {
             caller: sender.caller,
             address: sender.address,
             host: self.context.access.host(sender.caller.ip),
             user_agent: headers.get(USER_AGENT).map(|agent| agent.as_bytes().into()),
-            is_browser: headers.contains_key(ORIGIN),
+            is_browser: origin.is_some(),
             parent: sender.parent,
         };
         let session = WebTorrentSession::open(tracker.clone(), self.context.access.clone(), client);
@@ -419,7 +421,7 @@ fn refusal_page(refusal: Refusal) -> Response<ReplyBody> {
     *response.status_mut() = match refusal {
         NOT_FOUND => StatusCode::NOT_FOUND,
         WRONG_METHOD => StatusCode::METHOD_NOT_ALLOWED,
-        Refusal::BlockedNetwork => StatusCode::FORBIDDEN,
+        Refusal::BlockedNetwork | Refusal::DeniedOrigin => StatusCode::FORBIDDEN,
         // A server declines an upgrade by ignoring it (RFC 9110 §7.8).
         Refusal::WebTorrentOff => StatusCode::OK,
         _ if refusal.is_flood_control() => StatusCode::TOO_MANY_REQUESTS,
