@@ -8,7 +8,7 @@ use crate::NodeId;
 use crate::rpc::{self, FrameError, RejectReason};
 
 /// Lowest and highest RPC protocol version that this build supports.
-pub const VERSIONS: [u16; 2] = [7, 7];
+pub const VERSIONS: [u16; 2] = [8, 8];
 
 /// Identity and address of the node at the other end of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]

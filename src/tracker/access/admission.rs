@@ -54,6 +54,12 @@ impl<'a> Admission<'a> {
         if !is_allowed && !self.access.exempt.contains(ip) && !health_check::is_reserved(info_hash) {
             return Err(Refusal::TorrentRateLimit);
         }
+        self.check_lists(info_hash, raw)
+    }
+
+    /// Applies the lists of torrents and client software, which costs the client nothing.
+    #[inline(always)]
+    pub(crate) fn check_lists(&self, info_hash: &InfoHash, raw: RawAnnounce<'_>) -> Result<(), Refusal> {
         if !self.lists.permits_peer_id(|| raw.peer_id())
             || raw.user_agent().is_some_and(|agent| !self.lists.permits_user_agent(agent))
         {

@@ -23,6 +23,8 @@ pub struct Emergency {
     end: AtomicI64,
     /// Normal mode, then emergency mode.
     intervals: [AnnounceIntervals; 2],
+    /// The same for WebRTC peers.
+    webtorrent_intervals: [AnnounceIntervals; 2],
     /// Normal mode, then emergency mode, in seconds.
     peer_ttls: [u16; 2],
     /// GCRA emission interval of the node-wide rate limit, in nanoseconds; 0 if unlimited.
@@ -41,12 +43,15 @@ impl Emergency {
         let extra = ((longer - announce.interval_secs()) * 11 * 4).div_ceil(10 * 3);
         let longer_ttl = (u32::from(announce.peer_ttl_secs()) + extra).min(MAX_TTL) as u16;
         let peer_ttls = [announce.peer_ttl_secs(), longer_ttl.max(announce.peer_ttl_secs())];
+        let webtorrent = announce.webtorrent_interval_secs();
+        let webtorrent_longer = (webtorrent * longer / announce.interval_secs()).min(longer.max(webtorrent));
         Self {
             end: AtomicI64::new(i64::MIN),
             intervals: [
                 AnnounceIntervals::new(announce.interval_secs(), announce.min_interval_secs(), peer_ttls[0]),
                 AnnounceIntervals::new(longer, announce.min_interval_secs(), peer_ttls[1]).in_emergency(),
             ],
+            webtorrent_intervals: [webtorrent, webtorrent_longer].map(AnnounceIntervals::fixed),
             peer_ttls,
             cost: 1_000_000_000u64.checked_div(emergency.max_requests_per_second.into()).unwrap_or_default(),
             used: AtomicU64::new(0),
@@ -74,6 +79,11 @@ impl Emergency {
     #[inline]
     pub fn intervals(&self, uptime: Duration) -> AnnounceIntervals {
         self.intervals[usize::from(self.is_on(uptime))]
+    }
+
+    /// The same for WebRTC peers. Emergency mode lengthens them by the same factor.
+    pub(crate) fn webtorrent_intervals(&self, uptime: Duration) -> AnnounceIntervals {
+        self.webtorrent_intervals[usize::from(self.is_on(uptime))]
     }
 
     /// Peer TTL in seconds. It stays extended for one more TTL after emergency mode, because clients keep the long
@@ -137,6 +147,13 @@ mod tests {
         );
         assert_eq!((emergency.intervals(at(100)).normal, emergency.remaining(at(101))), (1800, at(0)));
         assert_eq!([6339, 6340].map(|second| emergency.peer_ttl(at(second))), [6240, 3600]);
+    }
+
+    #[test]
+    fn extends_the_webtorrent_interval_by_the_same_factor() {
+        let emergency = Emergency::new(&Settings::default());
+        end(&emergency, 100, 10);
+        assert_eq!([99, 100].map(|second| emergency.webtorrent_intervals(at(second)).normal), [240, 120]);
     }
 
     #[test]

@@ -87,6 +87,11 @@ impl AnnounceIntervals {
         Self { normal, stale: (normal * 2).min(max).min(MAX_INTERVAL).max(normal), basis: IntervalReason::Normal }
     }
 
+    /// For a protocol without stale replies.
+    pub(super) fn fixed(normal: u32) -> Self {
+        Self { normal, stale: normal, basis: IntervalReason::Normal }
+    }
+
     pub(super) fn in_emergency(self) -> Self {
         Self { basis: IntervalReason::Emergency, ..self }
     }

@@ -41,6 +41,10 @@ impl Pool {
         if share.used() < share.capacity() / 4 * 3 { Reason::OverShare } else { Reason::Overloaded }
     }
 
+    pub(crate) fn capacity(&self) -> usize {
+        self.0.lock().capacity()
+    }
+
     pub(crate) fn used(&self) -> usize {
         self.0.lock().used()
     }

@@ -7,6 +7,7 @@
 mod inbox;
 mod outbox;
 mod owner;
+mod peers;
 mod pending_offers;
 mod quota;
 mod registry;
@@ -35,7 +36,7 @@ use crate::router::Router;
 /// Bytes in all inboxes together, for each connection that the node allows.
 const INBOX_BYTES_PER_CONNECTION: usize = 1 << 10;
 /// The same for the offers that wait for an answer.
-const PENDING_OFFERS_PER_CONNECTION: usize = 4;
+const PENDING_OFFERS_PER_CONNECTION: usize = 16;
 /// A lower limit on connections does not shrink those pools, since one socket can have many peers.
 const MIN_CONNECTIONS: usize = 16_384;
 /// Calls to owners that this node's sockets may have in flight. A prefix can use half: a quarter of a default mailbox.

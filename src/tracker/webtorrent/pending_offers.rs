@@ -11,8 +11,12 @@ use crate::access::Full;
 use crate::access::{Charge, Pool};
 use crate::partition::{HostHash, PeerKey, SocketId};
 
-/// libtorrent 2.1.1 no longer connects after a later answer.
-const TTL: Duration = Duration::from_secs(15);
+/// The longest that a client waits for an answer: Trystero 0.25 does for this long, and WebTorrent 3.0 for 50 s.
+const TTL: Duration = Duration::from_mins(2);
+/// Age up to which an offer is kept whatever else its host has pending. Trystero may take 17 s to answer.
+const MIN_TTL: Duration = Duration::from_secs(20);
+/// Older offers leave each host one part in this many of the pool, so that they do not crowd out its new ones.
+const RESERVE_DIVISOR: usize = 8;
 
 /// A peer of this socket, and another that has made it an offer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -33,8 +37,16 @@ pub(super) struct Origin {
 struct Unanswered {
     origin: Origin,
     count: u16,
-    expires: Duration,
+    /// When the latest was delivered.
+    delivered: Duration,
+    host: HostHash,
     _charge: Charge,
+}
+
+impl Unanswered {
+    fn is_open(&self, now: Duration) -> bool {
+        now <= self.delivered + TTL
+    }
 }
 
 /// The unanswered offers of one socket. All times are uptimes.
@@ -52,21 +64,27 @@ impl PendingOffers {
     /// Permits one more answer to an offer from `host`.
     pub(super) fn add(&mut self, pair: Pair, origin: Origin, host: HostHash, now: Duration) -> Result<(), Full> {
         let charge = self.pool.charge(host, 1)?;
-        let earlier = self.by_pair.get(&pair).filter(|known| known.expires > now).map_or(0, |known| known.count);
+        let earlier = self.by_pair.get(&pair).filter(|known| known.is_open(now)).map_or(0, |known| known.count);
         let count = earlier.saturating_add(1);
-        self.by_pair.insert(pair, Unanswered { origin, count, expires: now + TTL, _charge: charge });
+        self.by_pair.insert(pair, Unanswered { origin, count, delivered: now, host, _charge: charge });
         Ok(())
     }
 
     /// Uses up the permission for one answer, if there is one.
     pub(super) fn take(&mut self, pair: &Pair, now: Duration) -> Option<Origin> {
-        let known = self.by_pair.get_mut(pair).filter(|known| known.expires > now)?;
+        let known = self.by_pair.get_mut(pair).filter(|known| known.is_open(now))?;
         known.count -= 1;
         if known.count > 0 { Some(known.origin.clone()) } else { self.by_pair.remove(pair).map(|known| known.origin) }
     }
 
     pub(super) fn expire(&mut self, now: Duration) {
-        self.by_pair.retain(|_, known| known.expires > now);
+        if self.by_pair.capacity() == 0 {
+            return;
+        }
+        let reserve = self.pool.capacity() / RESERVE_DIVISOR;
+        self.by_pair.retain(|_, known| {
+            now < known.delivered + MIN_TTL || (known.is_open(now) && self.pool.has_room(known.host, reserve))
+        });
         self.by_pair.shrink_to(2 * self.by_pair.len());
     }
 }
@@ -93,9 +111,9 @@ mod tests {
         for number in [1, 1, 2] {
             offers.add(pair(number), origin(), HONEST, Duration::ZERO).unwrap();
         }
-        let taken = [1, 1, 1, 3].map(|number| offers.take(&pair(number), TTL / 2).is_some());
+        let taken = [1, 1, 1, 3].map(|number| offers.take(&pair(number), TTL).is_some());
         assert_eq!(taken, [true, true, false, false]);
-        assert!(offers.take(&pair(2), TTL).is_none());
+        assert!(offers.take(&pair(2), TTL + Duration::from_secs(1)).is_none());
     }
 
     #[test]
@@ -110,7 +128,24 @@ mod tests {
         };
         assert_eq!(flood(&mut offers, Duration::ZERO), 50);
         assert_eq!(offers.add(pair(100), origin(), HONEST, Duration::ZERO), Ok(()));
-        offers.expire(TTL);
-        assert_eq!(flood(&mut offers, TTL), 50);
+        offers.expire(2 * TTL);
+        assert_eq!(flood(&mut offers, 2 * TTL), 50);
+    }
+
+    #[test]
+    fn old_offers_give_way_only_to_those_of_their_own_host() {
+        let mut offers = PendingOffers::new(Pool::new(800));
+        let busy = HostHash { prefix: 1, id: 1 };
+        let mut numbers = 1..;
+        let mut fill = |offers: &mut PendingOffers, now| {
+            numbers.by_ref().take_while(|number| offers.add(pair(*number), origin(), busy, now).is_ok()).count()
+        };
+        offers.add(pair(0), origin(), HONEST, Duration::ZERO).unwrap();
+        for round in 0..6 {
+            offers.expire(round * MIN_TTL);
+            let accepted = fill(&mut offers, round * MIN_TTL);
+            assert!(accepted >= 800 / RESERVE_DIVISOR, "{accepted} in round {round}");
+        }
+        assert!(offers.take(&pair(0), TTL).is_some());
     }
 }

@@ -3,7 +3,7 @@
 //! Whatever goes wrong between this node and an owner, the remedy is the same: a new lease, with all peers of the
 //! partition.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use super::owner::{Call, IsBroken, OwnerClient, WebTorrentOwner};
 use super::succession::{Succession, Tenancy};
 use crate::outcomes::{Outcomes, TraceSlot};
-use crate::partition::{Command, PeerKey, Recipient, Registration, SocketId, Verdict};
+use crate::partition::{Command, Offers, PeerKey, Recipient, Registration, SETTLE_TIME, SocketId, Verdict};
 use crate::router::{OWNER_TIMEOUT, Router};
 
 /// Interval between renewals, and the shortest life of a lease with an unchanged owner.
@@ -41,10 +41,9 @@ pub(super) struct Selection {
     pub(super) recipients: Vec<Recipient>,
     pub(super) source: Source,
     pub(super) from: ReplySource,
+    /// Another socket of the same host has the peer id, so this one's offers go nowhere.
+    is_standby: bool,
 }
-
-/// Another socket has this peer id in this swarm.
-pub(super) struct PeerIdInUse;
 
 pub(super) struct WebTorrentRegistry {
     owners: OwnerClient,
@@ -56,17 +55,23 @@ pub(super) struct WebTorrentRegistry {
 
 struct LocalPartition {
     partition: Partition,
-    peers: HashMap<PeerKey, LocalPeer>,
+    /// Only the owner decides between the sockets that claim one peer id.
+    peers: BTreeMap<(PeerKey, SocketId), LocalPeer>,
     owners: Succession<WebTorrentOwner, Lease>,
 }
 
-struct LocalPeer {
+/// A peer of one of this node's sockets.
+pub(super) struct LocalPeer {
     registration: Registration,
-    /// Whether an owner has accepted one of its announces.
+    /// Whether an owner has given it its peer id.
     is_accepted: bool,
 }
 
 impl LocalPeer {
+    pub(super) fn key(&self) -> PeerKey {
+        self.registration.key
+    }
+
     /// Returns the registration for a new lease. Of two rivals, the owner keeps the older, so a peer that no owner has
     /// accepted claims no age: on a node whose clock is behind, it could displace the peer whose id it has copied.
     fn claim(&self) -> Registration {
@@ -97,6 +102,18 @@ impl Lease {
 }
 
 impl Selection {
+    fn new((owner, verdict): (WebTorrentOwner, Verdict)) -> Result<Self, Reason> {
+        let is_standby = matches!(verdict, Verdict::Standby { .. });
+        let (counts, recipients) = match verdict {
+            Verdict::Swarm { counts, recipients } => (counts, recipients),
+            Verdict::Standby { counts } => (counts, Vec::new()),
+            Verdict::PeerIdInUse => return Err(Reason::PeerIdInUse),
+            Verdict::Done | Verdict::Settling(_) | Verdict::UnknownLease => return Err(Reason::Lost),
+        };
+        let from = if owner.node().is_some() { ReplySource::Remote } else { ReplySource::Local };
+        Ok(Self { counts: counts.into(), recipients, source: owner.source(), from, is_standby })
+    }
+
     /// Adds what another owner of the same swarm has selected, up to `wanted` recipients in all.
     fn merge(&mut self, other: Self, wanted: usize) {
         let size = |counts: &Counts| counts.seeders + counts.leechers;
@@ -108,6 +125,10 @@ impl Selection {
                 self.recipients.push(recipient);
             }
         }
+        if other.is_standby {
+            self.is_standby = true;
+            self.recipients.clear();
+        }
     }
 }
 
@@ -115,7 +136,7 @@ impl WebTorrentRegistry {
     pub(super) fn new(me: NodeId, router: Router, outcomes: Arc<Outcomes>, random: fn() -> u64) -> Self {
         let empty = |partition| LocalPartition {
             partition,
-            peers: HashMap::new(),
+            peers: BTreeMap::new(),
             owners: Succession::new(WebTorrentOwner::Here),
         };
         let partitions = router.owners().partitions().iter().map(empty).map(Mutex::new).collect();
@@ -141,28 +162,53 @@ impl WebTorrentRegistry {
     }
 
     /// Adds or updates a peer. [`Self::announce`] must follow.
-    pub(super) fn insert(&self, peer: Registration) -> Result<(), PeerIdInUse> {
+    pub(super) fn insert(&self, peer: Registration) {
         let mut local = self.lock(self.partition_of(peer.key.info_hash));
-        let known = local.peers.entry(peer.key).or_insert(LocalPeer { registration: peer, is_accepted: false });
-        let known = &mut known.registration;
-        if known.socket != peer.socket {
-            return Err(PeerIdInUse);
-        }
+        let new = LocalPeer { registration: peer, is_accepted: false };
+        let known = &mut local.peers.entry((peer.key, peer.socket)).or_insert(new).registration;
         known.seeder = peer.seeder;
         known.answering = peer.answering;
-        Ok(())
     }
 
-    /// Removes peers that a socket has inserted.
-    pub(super) fn remove(&self, keys: impl IntoIterator<Item = PeerKey>) {
-        let mut keys: Vec<_> = keys.into_iter().map(|key| (self.partition_of(key.info_hash), key)).collect();
-        keys.sort_unstable_by_key(|(partition, _)| partition.0);
-        for batch in keys.chunk_by(|one, other| one.0 == other.0).flat_map(|group| group.chunks(MAX_BATCH)) {
-            let mut local = self.lock(batch[0].0);
-            let peers: Vec<_> =
-                batch.iter().filter_map(|(_, key)| local.peers.remove(key)).map(|peer| peer.registration).collect();
-            self.send_under_leases(&local, |lease| Command::Remove { lease, peers: peers.clone() });
+    /// Removes peers of a socket, and returns those that were there.
+    pub(super) fn remove(&self, socket: SocketId, keys: impl IntoIterator<Item = PeerKey>) -> Vec<LocalPeer> {
+        let mut removed = Vec::new();
+        for (partition, keys) in self.batches(keys, |key| *key) {
+            let mut local = self.lock(partition);
+            let batch: Vec<_> = keys.into_iter().filter_map(|key| local.peers.remove(&(key, socket))).collect();
+            let peers = || batch.iter().map(LocalPeer::claim).collect();
+            if !batch.is_empty() {
+                self.send_under_leases(&local, |lease| Command::Remove { lease, peers: peers() });
+            }
+            removed.extend(batch);
         }
+        removed
+    }
+
+    /// Undoes [`Self::remove`]. The peers keep their age, and so regain their ids.
+    pub(super) fn restore(&self, peers: impl IntoIterator<Item = LocalPeer>) {
+        for (partition, batch) in self.batches(peers, LocalPeer::key) {
+            let mut local = self.lock(partition);
+            let peers = || batch.iter().map(LocalPeer::claim).collect();
+            self.send_under_leases(&local, |lease| Command::Add { lease, peers: peers() });
+            local.peers.extend(batch.into_iter().map(|peer| ((peer.key(), peer.registration.socket), peer)));
+            // The partition may have had no lease.
+            self.refresh(&mut local);
+        }
+    }
+
+    /// Divides peers into batches that fit into one command each.
+    fn batches<T>(&self, peers: impl IntoIterator<Item = T>, key: impl Fn(&T) -> PeerKey) -> Vec<(Partition, Vec<T>)> {
+        let mut peers: Vec<_> = peers.into_iter().map(|peer| (self.partition_of(key(&peer).info_hash), peer)).collect();
+        peers.sort_by_key(|(partition, _)| partition.0);
+        let mut batches: Vec<(Partition, Vec<T>)> = Vec::new();
+        for (partition, peer) in peers {
+            match batches.last_mut() {
+                Some((last, batch)) if *last == partition && batch.len() < MAX_BATCH => batch.push(peer),
+                _ => batches.push((partition, vec![peer])),
+            }
+        }
+        batches
     }
 
     fn send_under_leases(&self, local: &LocalPartition, command: impl Fn(u64) -> Command) {
@@ -179,12 +225,12 @@ impl WebTorrentRegistry {
         &self,
         key: PeerKey,
         socket: SocketId,
-        offers: u8,
+        offers: Offers,
         trace: &mut TraceSlot,
     ) -> Result<Selection, Reason> {
         let partition = self.partition_of(key.info_hash);
-        let command = |local: &LocalPartition, lease: Option<&Lease>| match (lease, local.peers.get(&key)) {
-            (Some(lease), Some(peer)) if peer.registration.socket == socket => {
+        let command = |local: &LocalPartition, lease: Option<&Lease>| match (lease, local.peers.get(&(key, socket))) {
+            (Some(lease), Some(peer)) => {
                 (Command::Announce { lease: lease.id, peer: peer.registration, offers }, lease.call())
             }
             _ => (Command::Count { info_hash: key.info_hash }, Call::default()),
@@ -196,19 +242,18 @@ impl WebTorrentRegistry {
                 pause(RENEW_INTERVAL, trace).await;
             }
             // Until the owner has settled, offers find too few peers, and a peer id that is in use may look free.
-            if offers > 0 || self.is_unaccepted(key) {
+            if offers.count > 0 || self.is_unaccepted(key, socket) {
                 pause(self.time_to_settle(partition), trace).await;
             }
-            result = self.call_owners(partition, command, offers.into(), trace).await;
+            result = self.call_owners(partition, command, offers.count.into(), trace).await;
             if matches!(result, Ok(_) | Err(Reason::PeerIdInUse)) {
                 break;
             }
         }
-        if result.is_ok()
-            && let Some(peer) = self.lock(partition).peers.get_mut(&key)
-            && peer.registration.socket == socket
+        if let Ok(selection) = &result
+            && let Some(peer) = self.lock(partition).peers.get_mut(&(key, socket))
         {
-            peer.is_accepted = true;
+            peer.is_accepted = !selection.is_standby;
         }
         result
     }
@@ -230,9 +275,6 @@ impl WebTorrentRegistry {
         for partitions in self.partitions.chunks(PARTITIONS_PER_TURN) {
             for partition in partitions {
                 let mut local = partition.lock();
-                if local.peers.is_empty() {
-                    local.peers.shrink_to_fit();
-                }
                 self.refresh(&mut local);
                 self.send_under_leases(&local, |lease| Command::Renew { lease });
             }
@@ -240,8 +282,8 @@ impl WebTorrentRegistry {
         }
     }
 
-    fn is_unaccepted(&self, key: PeerKey) -> bool {
-        self.lock(self.partition_of(key.info_hash)).peers.get(&key).is_some_and(|peer| !peer.is_accepted)
+    fn is_unaccepted(&self, key: PeerKey, socket: SocketId) -> bool {
+        self.lock(self.partition_of(key.info_hash)).peers.get(&(key, socket)).is_some_and(|peer| !peer.is_accepted)
     }
 
     fn time_to_settle(&self, partition: Partition) -> Duration {
@@ -270,8 +312,11 @@ impl WebTorrentRegistry {
             } else if tenancy.lease.as_ref().is_none_or(is_spent) {
                 let lease = Lease { id: (self.random)(), began: now, is_broken: IsBroken::default() };
                 let peers: Vec<Registration> = local.peers.values().map(LocalPeer::claim).collect();
-                for batch in peers.chunks(MAX_BATCH) {
-                    let command = Command::Register { lease: lease.id, peers: batch.to_vec() };
+                for (at, batch) in peers.chunks(MAX_BATCH).enumerate() {
+                    let command = match at {
+                        0 => Command::Register { lease: lease.id, peers: batch.to_vec() },
+                        _ => Command::Add { lease: lease.id, peers: batch.to_vec() },
+                    };
                     self.owners.send(&tenancy.owner, local.partition, command, lease.call());
                 }
                 tenancy.lease = Some(lease);
@@ -292,23 +337,28 @@ impl WebTorrentRegistry {
             let (command, call) = command(local, tenancy.lease.as_ref());
             self.send(&tenancy.owner, partition, command, call, trace)
         };
-        let to_current = {
+        let send_to_current = |trace: &mut TraceSlot| {
             let mut local = self.lock(partition);
             self.refresh(&mut local);
             send(&local, local.owners.current(), trace)
         };
-        let mut selection = self.receive(to_current, trace).await?;
+        let mut reply = self.receive(send_to_current(trace), trace).await;
+        if let Ok((_, Verdict::Settling(remaining))) = reply {
+            pause(remaining.min(SETTLE_TIME), trace).await;
+            reply = self.receive(send_to_current(trace), trace).await;
+        }
+        let mut selection = reply.and_then(Selection::new)?;
 
         let mut to_former = {
             let local = self.lock(partition);
-            let Some(former) = local.owners.former() else { return Ok(selection) };
+            let Some(former) = local.owners.former().filter(|_| !selection.is_standby) else { return Ok(selection) };
             send(&local, former, trace)
         };
         let hedge_delay = self.owners.hedge_delay_if_slow(&to_former.owner, partition);
         if let Some(hedge_delay) = hedge_delay {
             to_former.patience = to_former.patience.min(hedge_delay);
         }
-        match self.receive(to_former, trace).await {
+        match self.receive(to_former, trace).await.and_then(Selection::new) {
             Ok(other) => selection.merge(other, wanted),
             Err(Reason::PeerIdInUse) => return Err(Reason::PeerIdInUse),
             // The former owner may be the only one that knows other peers.
@@ -338,7 +388,7 @@ impl WebTorrentRegistry {
         Sent { owner: owner.clone(), verdict, patience: self.owners.timeout(owner) + OWNER_TIMEOUT }
     }
 
-    async fn receive(&self, sent: Sent, trace: &mut TraceSlot) -> Result<Selection, Reason> {
+    async fn receive(&self, sent: Sent, trace: &mut TraceSlot) -> Result<(WebTorrentOwner, Verdict), Reason> {
         let Sent { owner, verdict, patience } = sent;
         let verdict = match timeout(patience, verdict).await {
             Ok(Ok(verdict)) => verdict,
@@ -352,12 +402,7 @@ impl WebTorrentRegistry {
             }
         }
         match verdict {
-            Ok(Verdict::Swarm { counts, recipients }) => {
-                let from = if owner.node().is_some() { ReplySource::Remote } else { ReplySource::Local };
-                Ok(Selection { counts: counts.into(), recipients, source: owner.source(), from })
-            }
-            Ok(Verdict::PeerIdInUse) => Err(Reason::PeerIdInUse),
-            Ok(Verdict::Done | Verdict::UnknownLease) => Err(Reason::Lost),
+            Ok(verdict) => Ok((owner, verdict)),
             Err(ErrorType::Request(reason)) => Err(reason),
             Err(_) => Err(Reason::Timeout),
         }

@@ -11,7 +11,7 @@ use super::WebTorrent;
 use super::relay::{Signal, SignalKind};
 use crate::gate::Exchange;
 use crate::outcomes::TraceSlot;
-use crate::partition::{HostHash, PeerKey, Recipient, SocketId};
+use crate::partition::{Cause, HostHash, Offers, PeerKey, Recipient, SocketId};
 
 /// Swarms of one scrape that wait for their owners at a time. More could crowd announces out of a mailbox.
 pub(super) const MAX_COUNTS_IN_FLIGHT: usize = 4;
@@ -28,12 +28,14 @@ impl WebTorrent {
         self: Arc<Self>,
         mut exchange: Exchange,
         announce: Announce,
+        cause: Cause,
         socket: SocketId,
         host: HostHash,
     ) -> (Exchange, Response) {
         let Announce { info_hash, peer_id, offers, .. } = announce;
         let key = PeerKey { info_hash, peer_id };
-        let selection = match self.registry.announce(key, socket, offers.len() as u8, &mut exchange.trace).await {
+        let summary = Offers { count: offers.len() as u8, cause };
+        let selection = match self.registry.announce(key, socket, summary, &mut exchange.trace).await {
             Ok(selection) => selection,
             Err(reason) => return (exchange, Response::Announce { key, result: Err(reason) }),
         };

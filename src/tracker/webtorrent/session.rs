@@ -1,6 +1,5 @@
 //! The protocol state of one WebSocket. It performs no I/O.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -11,22 +10,23 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tidings_config::MAX_SCRAPE_HASHES;
 use tidings_protocol::webtorrent::{self, Announce, Answer, Id, ParseError, Relayed};
-use tidings_protocol::{Counts, Event, Host, InfoHash, PeerAddr, Source, TrackerMessage, health_check};
+use tidings_protocol::{Event, Host, InfoHash, PeerAddr, Source, TrackerMessage, health_check};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{Caller, Parent};
 
 use super::inbox::{Arrival, Inbox};
 use super::outbox::WebTorrentOutbox;
+use super::peers::{Peer, Peers, SHORT_INTERVAL};
 use super::pending_offers::{Origin, Pair, PendingOffers};
 use super::quota::{Limit, Member, PEER_BYTES};
-use super::registry::PeerIdInUse;
+use super::registry::LocalPeer;
 use super::relay::{Signal, SignalKind};
 use super::requests::{MAX_COUNTS_IN_FLIGHT, Response};
 use super::{MAX_CALLS, WebTorrent};
 use crate::access::Charge;
 use crate::access::{Access, Freshness, RawAnnounce, Refusal};
 use crate::gate::{Address, Exchange, Gate, Operation, Sender};
-use crate::partition::{ANSWERS_PER_ANNOUNCE, Answering, HostHash, PeerKey, Registration, SocketId};
+use crate::partition::{ANSWERS_PER_ANNOUNCE, Answering, Cause, HostHash, PeerKey, Registration, SocketId};
 
 /// Maximum peers per socket.
 const MAX_PEERS: usize = 10_000;
@@ -38,10 +38,8 @@ const MAX_IN_FLIGHT: usize = 32;
 const RESERVED_CALLS: usize = MAX_CALLS / 16;
 /// Estimated memory of a request that waits for owners, without its offers, in bytes.
 const REQUEST_BYTES: usize = 4096;
-/// Ratio of `announce.interval` to the interval of WebRTC peers, which meet others only when either announces.
-const INTERVAL_DIVISOR: u32 = 6;
-/// The shortest interval that libtorrent 2.1.1 honours, in seconds.
-const SHORT_INTERVAL: u32 = 60;
+/// Time without an announce after which a socket without peers is closed. A client may be about to add a torrent.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
 /// Shortest time between two searches for expired peers and offers.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -71,44 +69,17 @@ pub(crate) struct WebTorrentSession {
     /// Whether the socket has taken all messages since the last [`Self::advance`].
     is_drained: bool,
     outbox: WebTorrentOutbox,
-    peers: BTreeMap<PeerKey, Peer>,
+    peers: Peers,
+    /// The peers that are out of their swarms because the client is silent.
+    suspended: Vec<LocalPeer>,
     offers: PendingOffers,
+    /// The uptime of the last announce, or else of the upgrade.
+    last_announce: Duration,
     /// An uptime.
     next_expiry: Duration,
     /// Each request also yields its part of `in_flight_bytes`.
     in_flight: FuturesUnordered<BoxFuture<'static, ((Exchange, Response), usize)>>,
     in_flight_bytes: usize,
-}
-
-/// A peer of this socket. Times are uptimes.
-struct Peer {
-    /// From the last reply, for replies that the client has not asked for.
-    counts: Counts,
-    seeder: bool,
-    /// Offers since its last announce.
-    offers: u8,
-    /// Whether it has been told to announce early. Each repetition would postpone that announce.
-    is_hurried: bool,
-    announced: Duration,
-    /// Seconds from then until its next announce.
-    interval: u32,
-}
-
-impl Peer {
-    fn next_announce(&self) -> Duration {
-        self.announced + Duration::from_secs(self.interval.into())
-    }
-
-    /// libtorrent never sends `stopped`, so a removed torrent shows only by its missing announces.
-    fn expires(&self) -> Duration {
-        self.next_announce() + Duration::from_secs(u64::from(self.interval + SHORT_INTERVAL))
-    }
-}
-
-/// Why a peer is not stored.
-enum Exclusion {
-    Limit(Limit),
-    PeerIdInUse,
 }
 
 impl WebTorrentSession {
@@ -117,6 +88,7 @@ impl WebTorrentSession {
         let (socket, inbox) = tracker.relay.open(client.caller, host_hash);
         let offers = PendingOffers::new(tracker.pending_offers.clone());
         Self {
+            last_announce: tracker.outcomes.now(),
             tracker,
             access,
             client,
@@ -125,7 +97,8 @@ impl WebTorrentSession {
             inbox,
             is_drained: true,
             outbox: WebTorrentOutbox::default(),
-            peers: BTreeMap::new(),
+            peers: Peers::default(),
+            suspended: Vec::new(),
             offers,
             next_expiry: Duration::ZERO,
             in_flight: FuturesUnordered::new(),
@@ -139,6 +112,22 @@ impl WebTorrentSession {
 
     pub(crate) fn has_peers(&self) -> bool {
         !self.peers.is_empty()
+    }
+
+    /// Whether the socket has no use any more. Closing it also makes a client whose peers have expired announce again.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.has_peers() && self.tracker.outcomes.now() >= self.last_announce + IDLE_TIMEOUT
+    }
+
+    /// Takes the peers out of their swarms, so that they get no offers, until [`Self::resume`].
+    pub(crate) fn suspend(&mut self) {
+        self.suspended.extend(self.tracker.registry.remove(self.socket, self.peers.keys()));
+    }
+
+    /// Puts the suspended peers back, unless they have expired. Call it before passing on a message.
+    pub(crate) fn resume(&mut self) {
+        let suspended = std::mem::take(&mut self.suspended);
+        self.tracker.registry.restore(suspended.into_iter().filter(|peer| self.peers.get(&peer.key()).is_some()));
     }
 
     /// Charges a ping or a pong.
@@ -204,22 +193,21 @@ impl WebTorrentSession {
         }
     }
 
-    /// Removes the peers that no longer announce, unanswered offers and unread signals.
+    /// Removes the peers that neither announce nor answer, unanswered offers and unread signals.
     fn expire(&mut self, now: Duration) {
         self.next_expiry = now + EXPIRY_INTERVAL;
         self.offers.expire(now);
         for arrival in self.inbox.take_stale() {
             self.tracker.relay.record(arrival.signal.kind, self.client.caller, Reason::QueueFull, arrival.trace);
         }
-        let expired = self.peers.iter().filter(|(_, peer)| peer.expires() <= now).map(|(key, _)| *key).collect();
-        self.remove(expired);
+        self.remove(self.peers.expired(now));
     }
 
     /// Ends the session, and returns the messages that bring the client back early. libtorrent 2.1.1 would otherwise
     /// reconnect only for its next regular announce.
     pub(crate) fn into_farewell(self) -> Vec<String> {
         let reply =
-            |(key, peer): (&PeerKey, &Peer)| webtorrent::announce_reply(key.info_hash, &peer.counts, SHORT_INTERVAL);
+            |(key, peer): (PeerKey, &Peer)| webtorrent::announce_reply(key.info_hash, &peer.counts, SHORT_INTERVAL);
         self.peers.iter().map(reply).collect()
     }
 
@@ -240,8 +228,7 @@ impl WebTorrentSession {
     /// Returns the announce interval in seconds.
     fn interval(&self, now: Duration) -> u32 {
         let random = (self.tracker.random)() as u32;
-        let interval = self.access.emergency().intervals(now).choose(Freshness::Fresh, random);
-        (interval / INTERVAL_DIVISOR).max(SHORT_INTERVAL)
+        self.access.emergency().webtorrent_intervals(now).choose(Freshness::Fresh, random)
     }
 
     fn refuse(&mut self, error: &ParseError, now: Duration) -> Result<(), Unintelligible> {
@@ -267,6 +254,7 @@ impl WebTorrentSession {
         let Announce { info_hash, peer_id, event, seeder, .. } = announce;
         let key = PeerKey { info_hash, peer_id };
         let ip = self.client.caller.ip;
+        self.last_announce = now;
         // Anyone may use these swarms, even with an allow list.
         if health_check::is_reserved(&info_hash.into()) {
             announce.offers.clear();
@@ -293,20 +281,17 @@ impl WebTorrentSession {
         let Ok(calls) = self.tracker.calls.charge(self.host_hash, 1) else {
             return self.respond(exchange, Response::Announce { key, result: Err(self.tracker.calls.shortage()) });
         };
-        let stored = if event == Event::Stopped { Ok(()) } else { self.store(&announce, interval, now) };
+        let stored = if event == Event::Stopped { Ok(Cause::Schedule) } else { self.store(&announce, interval, now) };
         match stored {
-            Ok(()) => {
+            Ok(cause) => {
                 let offer_bytes = announce.offers.iter().map(|offer| size_of_val(offer) + offer.sdp.0.capacity()).sum();
                 self.start(
-                    self.tracker.clone().announce(exchange, announce, self.socket, self.host_hash),
+                    self.tracker.clone().announce(exchange, announce, cause, self.socket, self.host_hash),
                     calls,
                     offer_bytes,
                 );
             }
-            Err(Exclusion::PeerIdInUse) => {
-                self.respond(exchange, Response::Announce { key, result: Err(Reason::PeerIdInUse) });
-            }
-            Err(Exclusion::Limit(limit)) => {
+            Err(limit) => {
                 let (reason, message) = match limit {
                     Limit::Host => (Reason::TooManyPeers, TrackerMessage::TooManyPeers),
                     Limit::Node => (Reason::NodeFull, TrackerMessage::NodeFull),
@@ -332,45 +317,36 @@ impl WebTorrentSession {
         })));
     }
 
-    fn store(&mut self, announce: &Announce, interval: u32, now: Duration) -> Result<(), Exclusion> {
+    fn store(&mut self, announce: &Announce, interval: u32, now: Duration) -> Result<Cause, Limit> {
         let Announce { info_hash, peer_id, seeder, .. } = *announce;
         let key = PeerKey { info_hash, peer_id };
         let member = Member { host: self.client.host, info_hash, seeder };
-        let counts = if let Some(known) = self.peers.get(&key) {
+        if let Some(known) = self.peers.get(&key) {
             if known.seeder != seeder {
-                self.tracker.quota.change_role(member).map_err(Exclusion::Limit)?;
+                self.tracker.quota.change_role(member)?;
             }
-            known.counts
         } else {
             self.make_room_in_swarm(info_hash);
             if self.peers.len() >= MAX_PEERS {
-                return Err(Exclusion::Limit(Limit::Host));
+                return Err(Limit::Host);
             }
-            self.tracker.quota.add_peer(member).map_err(Exclusion::Limit)?;
-            Counts::default()
-        };
+            self.tracker.quota.add_peer(member)?;
+        }
         // libtorrent makes as many offers as it answers. Other programs make fewer.
         let is_libtorrent = !self.client.is_browser && announce.offers.len() == usize::from(ANSWERS_PER_ANNOUNCE);
         let answering = if is_libtorrent { Answering::PerAnnounce } else { Answering::Always };
         let since = self.tracker.outcomes.clock().now().wall_millis;
         let registration = Registration { key, socket: self.socket, host: self.host_hash, seeder, answering, since };
-        if let Err(PeerIdInUse) = self.tracker.registry.insert(registration) {
-            // Only a new peer can meet a rival.
-            self.tracker.quota.remove_peer(member);
-            return Err(Exclusion::PeerIdInUse);
-        }
-        self.peers.insert(key, Peer { counts, seeder, offers: 0, is_hurried: false, announced: now, interval });
-        Ok(())
+        self.tracker.registry.insert(registration);
+        Ok(self.peers.announce(announce, interval, now))
     }
 
-    /// libtorrent takes a new peer id whenever a torrent is added again, so the peer that announced first gives way.
+    /// libtorrent takes a new peer id whenever a torrent is added again, so the peer that was renewed first gives way.
     fn make_room_in_swarm(&mut self, info_hash: Id) {
-        let with_id = |byte| PeerKey { info_hash, peer_id: Id([byte; 20]) };
-        let own = self.peers.range(with_id(u8::MIN)..=with_id(u8::MAX));
-        if own.clone().count() >= MAX_SWARM_PEERS
-            && let Some((oldest, _)) = own.min_by_key(|(_, peer)| peer.announced)
+        if self.peers.in_swarm(info_hash).count() >= MAX_SWARM_PEERS
+            && let Some((oldest, _)) = self.peers.in_swarm(info_hash).min_by_key(|(_, renewed)| *renewed)
         {
-            self.remove(vec![*oldest]);
+            self.remove(vec![oldest]);
         }
     }
 
@@ -382,16 +358,24 @@ impl WebTorrentSession {
             self.tracker.quota.remove_peer(Member { host: self.client.host, info_hash: key.info_hash, seeder });
             removed.push(key);
         }
-        self.tracker.registry.remove(removed);
+        self.tracker.registry.remove(self.socket, removed);
     }
 
     fn answer(&mut self, answer: &Answer, now: Duration) {
         let Ok(mut exchange) = self.gate(now).admit(&self.sender(), Operation::Other(Action::Other)) else { return };
         let Answer { info_hash, peer_id, to_peer_id, .. } = *answer;
         let pair = Pair { own: PeerKey { info_hash, peer_id }, offerer: to_peer_id };
-        let Some(origin) = self.offers.take(&pair, now).filter(|_| self.peers.contains_key(&pair.own)) else {
+        let (Some(origin), Some(peer)) = (self.offers.take(&pair, now), self.peers.get_mut(&pair.own)) else {
             return exchange.refuse(Reason::UnexpectedAnswer);
         };
+        peer.renew(now);
+        // The peer may never announce again, and must not outlive a ban for that.
+        let raw = RawAnnounce::WebSocket { peer_id: &peer_id.0, user_agent: self.client.user_agent.as_deref() };
+        let verdict = self.gate(now).admission().check_lists(&info_hash.into(), raw);
+        if let Err(refusal) = verdict {
+            self.remove(vec![pair.own]);
+            return exchange.refuse(refusal.reason());
+        }
         let signal = Signal {
             kind: SignalKind::Answer,
             to: PeerKey { info_hash, peer_id: to_peer_id },
@@ -479,6 +463,7 @@ impl WebTorrentSession {
     fn pass_on(&mut self, signal: Signal, origin: Origin, now: Duration) -> Reason {
         let Some(peer) = self.peers.get_mut(&signal.to) else { return Reason::RecipientGone };
         if signal.kind == SignalKind::Answer {
+            peer.is_answered = true;
             self.outbox.push(signal.text);
             return Reason::Served;
         }
@@ -502,6 +487,6 @@ impl WebTorrentSession {
 impl Drop for WebTorrentSession {
     fn drop(&mut self) {
         self.tracker.relay.close(self.socket);
-        self.remove(self.peers.keys().copied().collect());
+        self.remove(self.peers.keys());
     }
 }

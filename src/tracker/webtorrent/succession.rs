@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-/// Time for all nodes to notice a failed owner and register their peers with the next. An announce waits for it, because
-/// its offers would otherwise find nobody, and the client sends no more for a whole interval.
-const SETTLE_TIME: Duration = Duration::from_millis(2500);
+use crate::partition::SETTLE_TIME;
+
 /// Time for which a former owner that still works is used beside the new one. Nodes learn of such a move by gossip,
 /// which is slower than noticing a failure.
 const OVERLAP: Duration = Duration::from_secs(20);

@@ -33,8 +33,8 @@ async fn incompatible_nodes_report_reason() {
     for site in [Label { id: SiteId(2), ..b.site }, Label { mode: Mode::Private, ..b.site }] {
         assert_rejected(Hello { site, ..b.clone() }, "b", "the nodes belong to the").await;
     }
-    assert_rejected(Hello { versions: [8, 9], ..b.clone() }, "b", "8-9 and 7-7; upgrade the older node").await;
-    assert_rejected(Hello { versions: [2, 3], ..b.clone() }, "b", "2-3 and 7-7; upgrade the older node").await;
+    assert_rejected(Hello { versions: [9, 10], ..b.clone() }, "b", "9-10 and 8-8; upgrade the older node").await;
+    assert_rejected(Hello { versions: [2, 3], ..b.clone() }, "b", "2-3 and 8-8; upgrade the older node").await;
     assert_rejected(Hello { incarnation: 2, ..b.clone() }, "b", "has incarnation 2, expected 1").await;
     assert_rejected(b.clone(), "c", "\"b\", expected \"c\"").await;
     assert_rejected(hello("a"), "b", "duplicate node id \"a\"").await;
@@ -46,7 +46,7 @@ async fn negotiates_highest_common_version() {
         config.hello.versions = versions;
         config
     };
-    let a = Node::start(versions(config("a"), [1, 7])).await;
+    let a = Node::start(versions(config("a"), [1, 8])).await;
     let b = Node::start(versions(config("b"), [2, 3])).await;
     let (there, back) = (up(&a.links, b.target("b")).await, up(&b.links, a.target("a")).await);
     assert_eq!((there.version(), back.version()), (3, 3));

@@ -13,6 +13,7 @@ mod forwarded;
 mod frames;
 mod handshake;
 mod holdings;
+mod keepalive;
 mod late_end;
 mod listener;
 mod metered;

@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::activity::Activity;
 use super::connections::{Connection, Memory};
 use super::frames::Frames;
+use super::keepalive::{Keepalive, PING_INTERVAL, Presence};
 use super::metered::PREPAID_WRITE_BYTES;
 use crate::webtorrent::WebTorrentSession;
 
@@ -35,12 +36,6 @@ const WRITE_BUFFER_BYTES: usize = 3 << 10;
 const MAX_WRITE_BUFFER_BYTES: usize = 128 << 10;
 /// Messages that are read before other tasks get a turn.
 const MESSAGES_PER_TURN: usize = 16;
-/// Silence after which a client is pinged. It also keeps proxies from closing the socket; nginx waits for 60 s.
-const PING_AFTER: Duration = Duration::from_secs(30);
-/// The same for a client that is sent an offer, so that a dead one wastes few of them.
-const PING_WITH_OFFER_AFTER: Duration = Duration::from_secs(5);
-/// Time after a ping within which the client must send anything at all.
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Silence after which a lost connection may be the work of an idle timeout.
 const CUT_AFTER: Duration = Duration::from_secs(3);
 /// Time for the last messages and the closing handshake. Less than the listener waits at shutdown.
@@ -69,8 +64,10 @@ pub(super) enum End {
     Disconnected,
     /// The connection of a client with peers was lost after [`CUT_AFTER`] of silence.
     Cut,
-    /// The client has not answered a ping.
+    /// The client has stopped answering pings.
     TimedOut,
+    /// The socket has no peers, and its client announces none.
+    Idle,
     /// The client has broken the protocol.
     Violation(CloseCode),
     /// The client is blocked or over its rate limit.
@@ -78,23 +75,14 @@ pub(super) enum End {
     Shutdown,
 }
 
-/// Where a socket stands in the search for dead clients.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Ping {
-    Unneeded,
-    Unsent,
-    Sent,
-}
-
 struct Socket<'a, S> {
     stream: WebSocketStream<S>,
     session: WebTorrentSession,
     activity: &'a Activity,
     memory: Memory,
-    ping: Ping,
-    /// The answer to a ping is free, or the neighbours of a client could get it closed.
-    owes_pong: bool,
-    /// Fires at the end of a ping's timeout, or else at least once in [`PING_AFTER`].
+    keepalive: Keepalive,
+    presence: Presence,
+    /// Fires when the keepalive is due, which is at least once in [`PING_INTERVAL`].
     timer: Pin<&'a mut Sleep>,
 }
 
@@ -126,9 +114,9 @@ pub(super) async fn serve(
         session,
         activity,
         memory,
-        ping: Ping::Unneeded,
-        owes_pong: false,
-        timer: pin!(sleep(PING_AFTER)),
+        keepalive: Keepalive::default(),
+        presence: Presence::Present,
+        timer: pin!(sleep(PING_INTERVAL)),
     };
     let end = shutdown.run_until_cancelled(poll_fn(|cx| socket.poll(cx))).await.unwrap_or(End::Shutdown);
     // Boxed, so that an open socket does not need the memory.
@@ -144,17 +132,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
             Err(end) => return Poll::Ready(end),
         };
         let has_offer = self.session.advance(cx);
-        if has_offer && self.ping == Ping::Unneeded && self.activity.last().elapsed() >= PING_WITH_OFFER_AFTER {
-            self.start_ping();
+        if has_offer && self.keepalive.ping_before_offer(self.activity.last(), Instant::now()) {
+            self.update_presence();
         }
         while self.timer.as_mut().poll(cx).is_ready() {
-            if self.ping != Ping::Unneeded {
+            self.update_presence();
+            if self.presence == Presence::Gone {
                 return Poll::Ready(End::TimedOut);
             }
-            match self.activity.last() + PING_AFTER {
-                due if due > Instant::now() => self.timer.as_mut().reset(due),
-                _ => self.start_ping(),
-            }
+        }
+        if self.session.is_idle() {
+            return Poll::Ready(End::Idle);
         }
         if let Poll::Ready(Err(_)) = self.poll_write(cx) {
             return Poll::Ready(self.lost());
@@ -166,9 +154,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
         Poll::Pending
     }
 
-    fn start_ping(&mut self) {
-        self.ping = Ping::Unsent;
-        self.timer.as_mut().reset(Instant::now() + PING_TIMEOUT);
+    fn update_presence(&mut self) {
+        let (presence, next) = self.keepalive.advance(self.activity.last(), Instant::now());
+        self.timer.as_mut().reset(next);
+        if self.presence == Presence::Present && presence != Presence::Present {
+            self.session.suspend();
+        }
+        self.presence = presence;
+    }
+
+    fn hear(&mut self) {
+        self.keepalive.hear();
+        if self.presence != Presence::Present {
+            self.presence = Presence::Present;
+            self.session.resume();
+        }
     }
 
     /// Returns whether it has stopped before the socket was drained.
@@ -176,7 +176,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
         for _ in 0..MESSAGES_PER_TURN {
             if !self.session.is_ready() {
                 // A pong may be among the messages that wait.
-                self.ping = Ping::Unneeded;
+                self.hear();
                 break;
             }
             let message = match self.stream.poll_next_unpin(cx) {
@@ -186,14 +186,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
                 Poll::Ready(Some(Ok(message))) => message,
                 Poll::Ready(Some(Err(error))) => return Err(self.classify(&error)),
             };
-            self.ping = Ping::Unneeded;
+            self.hear();
             if message.is_text() || message.is_binary() {
                 self.activity.count_message();
                 let text = message.into_text().map_err(|error| self.classify(&error))?;
                 self.session.receive(&text).map_err(|_| End::Violation(CloseCode::Invalid))?;
             } else {
                 self.activity.touch();
-                let is_owed = message.is_pong() && std::mem::take(&mut self.owes_pong);
+                let is_owed = message.is_pong() && self.keepalive.take_pong();
                 if !is_owed {
                     self.session.admit_frame().map_err(|_| End::Refused)?;
                 }
@@ -204,6 +204,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
 
     /// Returns the end of a connection that broke without a close frame.
     fn lost(&self) -> End {
+        if self.presence != Presence::Present {
+            return End::TimedOut;
+        }
         let was_idle = self.activity.last().elapsed() >= CUT_AFTER;
         if was_idle && self.session.has_peers() { End::Cut } else { End::Disconnected }
     }
@@ -223,9 +226,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         loop {
             ready!(self.stream.poll_ready_unpin(cx))?;
-            let message = if self.ping == Ping::Unsent {
-                self.ping = Ping::Sent;
-                self.owes_pong = true;
+            let message = if self.keepalive.take_ping() {
                 Message::Ping(Default::default())
             } else if let Some(text) = self.session.next_message() {
                 Message::text(text)
@@ -249,6 +250,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
             End::Violation(code) => {
                 drop(session);
                 code
+            }
+            End::Idle => {
+                drop(session);
+                CloseCode::Normal
             }
             End::Refused => {
                 drop(session);

@@ -32,7 +32,7 @@ use super::reply::{PendingAcks, ReplyContext, ReplyData, ReplyWriter, trace_slow
 use super::supervisor::OwnerThread;
 use super::sweep::Sweep;
 use super::torrent_count::TorrentCount;
-use super::webrtc::{WebRtcRequest, WebRtcSwarms};
+use super::webrtc::{SETTLE_TIME, WebRtcRequest, WebRtcSwarms};
 use crate::access::{Bans, Emergency, Freshness};
 use crate::net::outbox::Outbox;
 use crate::outcomes::{Outcomes, served_from};
@@ -186,11 +186,14 @@ impl OwnerState {
             map_stores!(&mut partitions, |store| store.keep_in_region());
         }
         let sweep = Sweep::new(common.clock.uptime());
+        // A standalone node registers all its peers before its next announce.
+        let settle_time = if common.replication.is_some() { SETTLE_TIME } else { Duration::ZERO };
+        let webrtc = WebRtcSwarms::new(common.clock.uptime() + settle_time);
         Box::new(Self {
             common,
             status,
             partitions,
-            webrtc: WebRtcSwarms::default(),
+            webrtc,
             random: SmallRng::seed_from_u64(seed),
             randoms: Vec::new(),
             peers: Vec::new(),

@@ -28,6 +28,6 @@ pub use partitions::Partitions;
 pub(crate) use reply::{PartialReplies, ReplyData, ReplyWriter};
 pub use supervisor::{OwnerThread, Supervisor, SupervisorArguments, SupervisorMessage};
 pub(crate) use webrtc::{
-    ANSWERS_PER_ANNOUNCE, Answering, Command, HostHash, PeerKey, Recipient, Registration, SocketId, Verdict,
-    WebRtcRequest,
+    ANSWERS_PER_ANNOUNCE, Answering, Cause, Command, HostHash, Offers, PeerKey, Recipient, Registration, SETTLE_TIME,
+    SocketId, Verdict, WebRtcRequest,
 };

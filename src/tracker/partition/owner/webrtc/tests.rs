@@ -1,3 +1,6 @@
+use tidings_protocol::Counts;
+
+use super::swarm::{OFFER_PERIOD, OFFERS_PER_PERIOD};
 use super::*;
 
 const HASH: Id = Id([1; 20]);
@@ -23,13 +26,21 @@ fn at(prefix: u64, host: u8, peer: Registration) -> Registration {
     Registration { host: HostHash { prefix, id: prefix << 8 | u64::from(host) }, ..peer }
 }
 
+fn scheduled(count: u8) -> Offers {
+    Offers { count, cause: Cause::Schedule }
+}
+
+fn browser(peer: Registration) -> Registration {
+    Registration { answering: Answering::Always, ..peer }
+}
+
 fn seeder(number: u8) -> Registration {
     Registration { seeder: true, ..leecher(number) }
 }
 
 impl Fixture {
     fn new() -> Self {
-        let mut it = Self { swarms: WebRtcSwarms::default(), now: Duration::ZERO, random: 0 };
+        let mut it = Self { swarms: WebRtcSwarms::new(Duration::ZERO), now: Duration::ZERO, random: 0 };
         it.register("a", LEASE, &[]);
         it.register("b", LEASE, &[]);
         it
@@ -41,12 +52,23 @@ impl Fixture {
     }
 
     fn register(&mut self, node: &str, lease: u64, peers: &[Registration]) {
-        self.apply(node, Command::Register { lease, peers: peers.to_vec() });
+        if matches!(self.apply(node, Command::Add { lease, peers: peers.to_vec() }), Verdict::UnknownLease) {
+            self.apply(node, Command::Register { lease, peers: peers.to_vec() });
+        }
+    }
+
+    /// Lets time pass for an owner that is running.
+    fn wait(&mut self, time: Duration) {
+        let end = self.now + time;
+        while self.now < end {
+            self.now += EXPIRY_INTERVAL;
+            self.swarms.expire(self.now);
+        }
     }
 
     /// Announces at node `a`, and returns the numbers of the selected peers with their nodes.
     fn announce(&mut self, peer: Registration, offers: u8) -> Vec<(u8, String)> {
-        let verdict = self.apply("a", Command::Announce { lease: LEASE, peer, offers });
+        let verdict = self.apply("a", Command::Announce { lease: LEASE, peer, offers: scheduled(offers) });
         let Verdict::Swarm { recipients, .. } = verdict else { panic!("{verdict:?}") };
         let mut selected: Vec<_> = recipients.iter().map(|it| (it.peer_id.0[0], it.node.to_string())).collect();
         selected.sort();
@@ -62,13 +84,42 @@ impl Fixture {
 }
 
 #[test]
-fn selects_other_peers_but_no_seeders_for_a_seeder() {
+fn seeder_gets_leechers_first_and_then_seeders() {
     let mut it = Fixture::new();
     it.register("b", LEASE, &[seeder(1), leecher(2)]);
     assert_eq!(it.announce(leecher(3), 10), [(1, "b".into()), (2, "b".into())]);
     assert_eq!(it.announce(leecher(3), 1).len(), 1);
-    assert_eq!(it.announce(seeder(3), 10), [(2, "b".into())]);
+    for _ in 0..3 {
+        assert_eq!(it.announce(seeder(3), 1), [(2, "b".into())]);
+    }
+    assert_eq!(it.announce(seeder(3), 10), [(1, "b".into()), (2, "b".into())]);
     assert_eq!(it.counts(), [2, 1, 1]);
+}
+
+#[test]
+fn leechers_of_one_prefix_leave_half_of_the_offers_to_a_room_of_seeders() {
+    let mut it = Fixture::new();
+    it.register("a", LEASE, &[1, 2, 3, 4, 5].map(seeder).map(browser));
+    it.register("b", LEASE, &(100..200).map(|number| at(HOSTILE, number, leecher(number))).collect::<Vec<_>>());
+    let selected = it.announce(seeder(9), 6);
+    assert_eq!(selected.iter().filter(|(_, node)| node == "a").count(), 3, "{selected:?}");
+}
+
+#[test]
+fn seeders_leave_half_of_the_answers_of_libtorrent_to_leechers() {
+    let mut it = Fixture::new();
+    it.announce(seeder(1), 0);
+    let offers = (2..30).flat_map(|number| it.announce(seeder(number), 20)).filter(|(number, _)| *number == 1).count();
+    assert_eq!(offers, 5);
+}
+
+#[test]
+fn seeder_that_replaces_an_answered_offer_gets_only_leechers() {
+    let mut it = Fixture::new();
+    it.announce(browser(seeder(1)), 0);
+    let offers = Offers { count: 1, cause: Cause::Answer };
+    let verdict = it.apply("a", Command::Announce { lease: LEASE, peer: seeder(2), offers });
+    assert!(matches!(&verdict, Verdict::Swarm { recipients, .. } if recipients.is_empty()), "{verdict:?}");
 }
 
 #[test]
@@ -140,7 +191,7 @@ fn prefix_uses_at_most_half_of_the_answers_until_the_peer_announces() {
 #[test]
 fn share_of_a_browser_returns_after_a_period() {
     let mut it = Fixture::new();
-    it.announce(Registration { answering: Answering::Always, ..seeder(1) }, 0);
+    it.announce(browser(seeder(1)), 0);
     for _ in 0..2 {
         let offers: usize = (0..OFFERS_PER_PERIOD).map(|_| it.announce(leecher(2), 1).len()).sum();
         assert_eq!(offers, OFFERS_PER_PERIOD / 3);
@@ -164,14 +215,58 @@ fn peer_id_belongs_to_its_first_socket() {
     let mut it = Fixture::new();
     it.announce(seeder(1), 0);
     for (node, socket) in [("a", 2), ("b", 1), ("b", 2)] {
-        let peer = Registration { socket: SocketId(socket), since: 200, ..leecher(1) };
-        assert!(matches!(it.apply(node, Command::Announce { lease: LEASE, peer, offers: 1 }), Verdict::PeerIdInUse));
+        let peer = Registration { socket: SocketId(socket), since: 200, ..at(HOSTILE, 1, leecher(1)) };
+        let verdict = it.apply(node, Command::Announce { lease: LEASE, peer, offers: scheduled(1) });
+        assert!(matches!(verdict, Verdict::PeerIdInUse));
         it.apply(node, Command::Remove { lease: LEASE, peers: vec![peer] });
         it.register(node, LEASE, &[peer]);
         assert_eq!(it.counts(), [1, 0, 0]);
+        it.apply(node, Command::Remove { lease: LEASE, peers: vec![peer] });
     }
     it.apply("a", Command::Remove { lease: LEASE, peers: vec![seeder(1)] });
     assert_eq!(it.counts(), [0, 0, 0]);
+}
+
+#[test]
+fn second_socket_of_a_host_stands_by_until_the_first_is_gone() {
+    let mut it = Fixture::new();
+    it.announce(seeder(1), 0);
+    // Its node's clock is behind.
+    let peer = Registration { since: 0, ..seeder(1) };
+    let verdict = it.apply("b", Command::Announce { lease: LEASE, peer, offers: scheduled(1) });
+    assert!(matches!(verdict, Verdict::Standby { .. }), "{verdict:?}");
+    assert_eq!(it.announce(leecher(2), 5), [(1, "a".into())]);
+
+    it.apply("a", Command::Remove { lease: LEASE, peers: vec![seeder(1)] });
+    assert_eq!(it.announce(leecher(2), 5), [(1, "b".into())]);
+    it.register("a", LEASE, &[seeder(1)]);
+    assert_eq!(it.announce(leecher(2), 5), [(1, "a".into())]);
+    it.register("a", LEASE + 1, &[]);
+    assert_eq!(it.counts(), [1, 0, 0]);
+    it.register("b", LEASE + 1, &[]);
+    assert_eq!(it.counts(), [0, 0, 0]);
+}
+
+#[test]
+fn restarted_owner_selects_nobody_until_all_nodes_have_registered() {
+    let mut it = Fixture::new();
+    it.swarms = WebRtcSwarms::new(SETTLE_TIME);
+    assert!(matches!(it.apply("b", Command::Add { lease: LEASE, peers: vec![seeder(1)] }), Verdict::UnknownLease));
+    it.register("a", LEASE, &[]);
+    let verdict = it.apply("a", Command::Announce { lease: LEASE, peer: leecher(2), offers: scheduled(1) });
+    assert!(matches!(verdict, Verdict::Settling(SETTLE_TIME)), "{verdict:?}");
+    it.register("b", LEASE, &[seeder(1)]);
+    it.wait(SETTLE_TIME);
+    assert_eq!(it.announce(leecher(2), 1), [(1, "b".into())]);
+}
+
+#[test]
+fn leases_outlast_a_stall_of_their_owner() {
+    let mut it = Fixture::new();
+    it.register("b", LEASE, &[seeder(1)]);
+    it.now += 3 * LEASE_TTL;
+    it.wait(LEASE_TTL);
+    assert_eq!(it.counts(), [1, 0, 0]);
 }
 
 #[test]
@@ -198,13 +293,12 @@ fn peers_end_with_their_lease() {
     let mut it = Fixture::new();
     it.register("a", LEASE, &[leecher(1)]);
     it.register("b", LEASE, &[seeder(2)]);
-    it.now = LEASE_TTL;
+    it.wait(LEASE_TTL);
     it.apply("a", Command::Renew { lease: LEASE });
-    it.swarms.expire(it.now);
     assert_eq!(it.counts(), [1, 1, 0]);
-    it.swarms.expire(LEASE_TTL + EXPIRY_INTERVAL);
+    it.wait(EXPIRY_INTERVAL);
     assert_eq!(it.counts(), [0, 1, 0]);
     assert!(matches!(it.apply("b", Command::Renew { lease: LEASE }), Verdict::UnknownLease));
-    it.swarms.expire(3 * LEASE_TTL);
+    it.wait(LEASE_TTL);
     assert!(it.swarms.partitions.is_empty());
 }

@@ -1,0 +1,299 @@
+//! One WebRTC swarm: which socket has each peer id, and who gets whose offers.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use tidings_cluster::NodeId;
+use tidings_protocol::Counts;
+use tidings_protocol::webtorrent::Id;
+
+use super::candidates::{self, Candidates};
+use super::{ANSWERS_PER_ANNOUNCE, Answering, Cause, HostHash, Offers, PeerKey, Recipient, Registration, SocketId};
+use crate::access::Share;
+
+/// The offers that hosts share in [`OFFER_PERIOD`] at a peer that answers all. The half that one prefix can use stays
+/// below the 500 connections of a browser, which gives each up after 25 s.
+pub(super) const OFFERS_PER_PERIOD: usize = 150;
+pub(super) const OFFER_PERIOD: Duration = Duration::from_secs(5);
+/// Maximum peers that one selection looks at, among the leechers and again among all.
+const MAX_EXAMINED: usize = 128;
+
+/// When the [`OFFER_PERIOD`] of each peer ends, earliest first.
+pub(super) type Periods = VecDeque<(Duration, PeerKey)>;
+
+#[derive(Default)]
+pub(super) struct Swarm {
+    peers: HashMap<Id, Peer>,
+    everyone: Candidates,
+    leechers: Candidates,
+    seeders: u32,
+    completed: u32,
+}
+
+/// A socket that has announced a peer id.
+pub(super) struct Claim {
+    pub(super) node: NodeId,
+    pub(super) socket: SocketId,
+    host: HostHash,
+    since: u64,
+    seeder: bool,
+    answering: Answering,
+}
+
+/// What has become of the claim of an announce.
+pub(super) enum Standing {
+    Active,
+    Standby,
+    Refused,
+}
+
+struct Peer {
+    /// The only socket that gets and makes the peer's offers.
+    active: Claim,
+    /// The oldest of these takes over when the active socket is gone.
+    standbys: Vec<Claim>,
+    /// Offers for which it was selected since its last announce.
+    offers: u8,
+    /// Which other hosts have made them. It begins anew when it is full, and with each announce or period.
+    offerers: Option<Box<Share>>,
+}
+
+impl Claim {
+    pub(super) fn new(node: &NodeId, peer: &Registration) -> Self {
+        let Registration { socket, host, since, seeder, answering, .. } = *peer;
+        Self { node: node.clone(), socket, host, since, seeder, answering }
+    }
+
+    fn is_same_socket(&self, other: &Self) -> bool {
+        self.socket == other.socket && self.node == other.node
+    }
+}
+
+impl Swarm {
+    pub(super) fn is_empty(&self) -> bool {
+        self.peers.is_empty()
+    }
+
+    pub(super) fn counts(&self) -> Counts {
+        let leechers = self.peers.len() as u32 - self.seeders;
+        Counts { seeders: self.seeders, leechers, partial_seeds: 0, completed: self.completed }
+    }
+
+    /// Applies an announce, which never displaces another socket.
+    pub(super) fn announce(&mut self, peer_id: Id, claim: Claim) -> Standing {
+        match self.peers.get_mut(&peer_id) {
+            Some(peer) if !peer.active.is_same_socket(&claim) => {
+                if peer.active.host != claim.host {
+                    return Standing::Refused;
+                }
+                peer.add_standby(Claim { since: u64::MAX, ..claim });
+                return Standing::Standby;
+            }
+            Some(peer) if claim.seeder && !peer.active.seeder => self.completed = self.completed.saturating_add(1),
+            _ => {}
+        }
+        self.activate(peer_id, claim);
+        Standing::Active
+    }
+
+    /// Adds a claim that was made earlier. The oldest wins, so that an impostor does not gain a peer id because its node
+    /// is quicker to notice a new owner.
+    pub(super) fn register(&mut self, peer_id: Id, claim: Claim) {
+        match self.peers.get_mut(&peer_id) {
+            Some(peer) if !peer.active.is_same_socket(&claim) && peer.active.since <= claim.since => {
+                peer.add_standby(claim);
+            }
+            _ => self.activate(peer_id, claim),
+        }
+    }
+
+    /// Makes a claim the active one. That of another socket becomes a standby.
+    fn activate(&mut self, peer_id: Id, claim: Claim) {
+        if let Some(peer) = self.peers.get_mut(&peer_id)
+            && peer.active.is_same_socket(&claim)
+            && peer.active.seeder == claim.seeder
+        {
+            peer.active = claim;
+            peer.offers = 0;
+            peer.offerers = None;
+            return;
+        }
+        let mut standbys = self.take(peer_id);
+        standbys.retain(|other| !other.is_same_socket(&claim));
+        self.insert(peer_id, claim, standbys);
+    }
+
+    /// Removes the claims to a peer id that have ended.
+    pub(super) fn release(&mut self, peer_id: Id, has_ended: impl Fn(&Claim) -> bool) {
+        let Some(peer) = self.peers.get_mut(&peer_id) else { return };
+        peer.standbys.retain(|claim| !has_ended(claim));
+        peer.standbys.shrink_to_fit();
+        if !has_ended(&peer.active) {
+            return;
+        }
+        let mut standbys = std::mem::take(&mut peer.standbys);
+        self.take(peer_id);
+        if let Some(oldest) = (0..standbys.len()).min_by_key(|at| standbys[*at].since) {
+            let successor = standbys.remove(oldest);
+            self.insert(peer_id, successor, standbys);
+        }
+    }
+
+    /// The same for all peer ids.
+    pub(super) fn release_all(&mut self, has_ended: impl Fn(&Claim) -> bool) {
+        let is_affected = |peer: &Peer| has_ended(&peer.active) || peer.standbys.iter().any(&has_ended);
+        let affected = self.peers.iter().filter(|(_, peer)| is_affected(peer));
+        let mut peer_ids: Vec<Id> = affected.map(|(peer_id, _)| *peer_id).collect();
+        // The order of removals affects later selections, which must depend only on the injected randomness.
+        peer_ids.sort_unstable();
+        for peer_id in peer_ids {
+            self.release(peer_id, &has_ended);
+        }
+    }
+
+    /// The swarm must not have the peer id.
+    fn insert(&mut self, peer_id: Id, active: Claim, mut standbys: Vec<Claim>) {
+        self.everyone.insert(active.host, peer_id);
+        if active.seeder {
+            self.seeders += 1;
+        } else {
+            self.leechers.insert(active.host, peer_id);
+        }
+        standbys.shrink_to_fit();
+        self.peers.insert(peer_id, Peer { active, standbys, offers: 0, offerers: None });
+    }
+
+    /// Removes a peer, and returns all its claims.
+    fn take(&mut self, peer_id: Id) -> Vec<Claim> {
+        let Some(Peer { active, mut standbys, .. }) = self.peers.remove(&peer_id) else { return Vec::new() };
+        if candidates::is_sparse(self.peers.len(), self.peers.capacity()) {
+            self.peers.shrink_to_fit();
+        }
+        self.everyone.remove(active.host, peer_id);
+        if active.seeder {
+            self.seeders -= 1;
+        } else {
+            self.leechers.remove(active.host, peer_id);
+        }
+        standbys.insert(0, active);
+        standbys
+    }
+
+    /// Selects another peer for each offer, as far as there are any that accept it.
+    pub(super) fn select(&self, offerer: &Registration, offers: Offers, random: u64) -> Vec<Id> {
+        let wanted = usize::from(offers.count);
+        let shortlist = self.shortlist(offerer, offers, random);
+        let mut ranked = Vec::with_capacity(shortlist.len());
+        for (at, (peer_id, peer)) in shortlist.iter().enumerate() {
+            let prefix = peer.active.host.prefix;
+            let earlier_turns = shortlist[..at].iter().filter(|(_, other)| other.active.host.prefix == prefix).count();
+            // Any peer can claim to leech, or announce often enough never to be exhausted. So the first gains its prefix
+            // at most half of the offers, and the second no further turn.
+            let has_had_half = 2 * earlier_turns >= wanted;
+            let is_fellow_seeder = offerer.seeder && peer.active.seeder;
+            ranked.push(((has_had_half, is_fellow_seeder, earlier_turns > 0, peer.is_exhausted()), *peer_id));
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().take(wanted).map(|(_, peer_id)| peer_id).collect()
+    }
+
+    /// Returns peers that accept an offer from this one, in turns. For a seeder, the leechers come first.
+    fn shortlist(&self, offerer: &Registration, offers: Offers, random: u64) -> Vec<(Id, &Peer)> {
+        let accepting = |candidates| self.accepting(candidates, offerer, random);
+        // Twice as many, so that those that no longer answer can be passed over.
+        let length = 2 * usize::from(offers.count);
+        if !offerer.seeder {
+            return accepting(&self.everyone).take(length).collect();
+        }
+        let mut shortlist: Vec<_> = accepting(&self.leechers).take(length).collect();
+        // Clients such as Bugout join a room by seeding it. But two seeders that announce again after each answer would
+        // never stop.
+        if offers.cause == Cause::Schedule {
+            shortlist.extend(accepting(&self.everyone).filter(|(_, peer)| peer.welcomes_seeders()).take(length));
+        }
+        shortlist
+    }
+
+    fn accepting<'a>(
+        &'a self,
+        candidates: &'a Candidates,
+        offerer: &Registration,
+        random: u64,
+    ) -> impl Iterator<Item = (Id, &'a Peer)> + use<'a> {
+        let host = offerer.host;
+        let examined = candidates.in_turns(offerer.key.peer_id, random).take(MAX_EXAMINED);
+        let peers = examined.filter_map(|peer_id| Some((peer_id, self.peers.get(&peer_id)?)));
+        peers.filter(move |(_, peer)| peer.accepts(host))
+    }
+
+    /// Charges the offerer's host for one offer to each selected peer.
+    pub(super) fn charge(
+        &mut self,
+        offerer: &Registration,
+        selected: Vec<Id>,
+        periods: &mut Periods,
+        now: Duration,
+    ) -> Vec<Recipient> {
+        let mut recipients = Vec::with_capacity(selected.len());
+        for peer_id in selected {
+            let Some(peer) = self.peers.get_mut(&peer_id) else { continue };
+            peer.offers = peer.offers.saturating_add(1);
+            if peer.active.host != offerer.host {
+                if peer.offerers.is_none() && peer.active.answering == Answering::Always {
+                    periods.push_back((now + OFFER_PERIOD, PeerKey { peer_id, ..offerer.key }));
+                }
+                peer.charge(offerer.host);
+            }
+            let uses_up_share = peer.active.answering == Answering::PerAnnounce && !peer.accepts(offerer.host);
+            let Claim { node, socket, .. } = &peer.active;
+            recipients.push(Recipient { peer_id, node: node.clone(), socket: *socket, uses_up_share });
+        }
+        recipients
+    }
+
+    /// Gives all hosts their shares of a peer's offers back.
+    pub(super) fn end_period(&mut self, peer_id: Id) {
+        if let Some(peer) = self.peers.get_mut(&peer_id)
+            && peer.active.answering == Answering::Always
+        {
+            peer.offerers = None;
+        }
+    }
+}
+
+impl Peer {
+    fn add_standby(&mut self, claim: Claim) {
+        if let Some(known) = self.standbys.iter_mut().find(|known| known.is_same_socket(&claim)) {
+            *known = claim;
+        } else {
+            self.standbys.reserve_exact(1);
+            self.standbys.push(claim);
+        }
+    }
+
+    fn is_exhausted(&self) -> bool {
+        self.active.answering == Answering::PerAnnounce && self.offers >= ANSWERS_PER_ANNOUNCE
+    }
+
+    /// Whether it is a seeder that may get the offer of another. One with few answers keeps half of them for leechers.
+    fn welcomes_seeders(&self) -> bool {
+        self.active.seeder && (self.active.answering == Answering::Always || self.offers < ANSWERS_PER_ANNOUNCE / 2)
+    }
+
+    /// Whether `host` has room for an offer. The peer's own host is never charged, so a swarm on one host has no limit.
+    fn accepts(&self, host: HostHash) -> bool {
+        host == self.active.host || self.offerers.as_ref().is_none_or(|offerers| offerers.has_room(host.into(), 1))
+    }
+
+    fn charge(&mut self, host: HostHash) {
+        let capacity = match self.active.answering {
+            Answering::PerAnnounce => ANSWERS_PER_ANNOUNCE.into(),
+            Answering::Always => OFFERS_PER_PERIOD,
+        };
+        let offerers = self.offerers.get_or_insert_with(|| Box::new(Share::new(capacity)));
+        // The peer may answer more than it is thought to, so a full share must not shut out newcomers.
+        if offerers.try_take(host.into(), 1).is_ok() && offerers.used() == capacity {
+            self.offerers = None;
+        }
+    }
+}

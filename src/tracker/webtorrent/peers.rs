@@ -1,0 +1,173 @@
+//! The peers of one socket, and how long each lives.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidings_protocol::webtorrent::{Announce, Id};
+use tidings_protocol::{Counts, Event};
+
+use crate::partition::{Cause, PeerKey};
+
+/// The shortest interval that libtorrent 2.1.1 honours, in seconds.
+pub(super) const SHORT_INTERVAL: u32 = 60;
+
+/// All times are uptimes.
+#[derive(Default)]
+pub(super) struct Peers {
+    by_key: BTreeMap<PeerKey, Peer>,
+    /// Whether the client has announced a peer again by itself. Only then does a missing announce mean that it has
+    /// dropped one torrent and kept the others.
+    follows_interval: bool,
+}
+
+pub(super) struct Peer {
+    /// From the last reply, for replies that the client has not asked for.
+    pub(super) counts: Counts,
+    pub(super) seeder: bool,
+    /// Offers since its last announce.
+    pub(super) offers: u8,
+    /// Whether it has been told to announce early. Each repetition would postpone that announce.
+    pub(super) is_hurried: bool,
+    /// Whether it has been sent an answer since its last announce.
+    pub(super) is_answered: bool,
+    /// Seconds from its last announce until the next.
+    pub(super) interval: u32,
+    announced: Duration,
+    /// Its last announce or answer.
+    renewed: Duration,
+}
+
+impl Peer {
+    pub(super) fn next_announce(&self) -> Duration {
+        self.announced + seconds(self.interval)
+    }
+
+    pub(super) fn renew(&mut self, now: Duration) {
+        self.renewed = now;
+    }
+
+    /// libtorrent never sends `stopped`, so a removed torrent shows only by its missing announces and answers.
+    fn has_expired(&self, now: Duration) -> bool {
+        now >= self.renewed + seconds(2 * self.interval.max(SHORT_INTERVAL) + SHORT_INTERVAL)
+    }
+}
+
+impl Peers {
+    pub(super) fn len(&self) -> usize {
+        self.by_key.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_key.is_empty()
+    }
+
+    pub(super) fn get(&self, key: &PeerKey) -> Option<&Peer> {
+        self.by_key.get(key)
+    }
+
+    pub(super) fn get_mut(&mut self, key: &PeerKey) -> Option<&mut Peer> {
+        self.by_key.get_mut(key)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (PeerKey, &Peer)> {
+        self.by_key.iter().map(|(key, peer)| (*key, peer))
+    }
+
+    pub(super) fn keys(&self) -> Vec<PeerKey> {
+        self.by_key.keys().copied().collect()
+    }
+
+    pub(super) fn remove(&mut self, key: &PeerKey) -> Option<Peer> {
+        self.by_key.remove(key)
+    }
+
+    /// Adds or renews a peer, which is told to return after `interval` seconds.
+    pub(super) fn announce(&mut self, announce: &Announce, interval: u32, now: Duration) -> Cause {
+        let Announce { info_hash, peer_id, seeder, event, .. } = *announce;
+        let key = PeerKey { info_hash, peer_id };
+        let known = self.by_key.get(&key);
+        let is_prompted = |peer: &Peer| peer.is_answered && now < peer.announced + seconds(peer.interval / 2);
+        let cause =
+            if announce.offers.len() == 1 && known.is_some_and(is_prompted) { Cause::Answer } else { Cause::Schedule };
+        self.follows_interval |= known.is_some() && cause == Cause::Schedule && event == Event::None;
+        let peer = Peer {
+            counts: known.map(|peer| peer.counts).unwrap_or_default(),
+            seeder,
+            offers: 0,
+            is_hurried: false,
+            is_answered: false,
+            interval,
+            announced: now,
+            renewed: now,
+        };
+        self.by_key.insert(key, peer);
+        cause
+    }
+
+    /// Returns the peers in a swarm, with the time of their last announce or answer.
+    pub(super) fn in_swarm(&self, info_hash: Id) -> impl Iterator<Item = (PeerKey, Duration)> {
+        let with_id = |byte| PeerKey { info_hash, peer_id: Id([byte; 20]) };
+        self.by_key.range(with_id(u8::MIN)..=with_id(u8::MAX)).map(|(key, peer)| (*key, peer.renewed))
+    }
+
+    /// Returns the peers that must be removed.
+    ///
+    /// anacrolix/torrent 1.61 ignores the interval, and announces all its torrents only on a new socket. The peers of
+    /// such a client expire together, which closes its socket.
+    pub(super) fn expired(&self, now: Duration) -> Vec<PeerKey> {
+        let expired: Vec<_> = self.iter().filter(|(_, peer)| peer.has_expired(now)).map(|(key, _)| key).collect();
+        if self.follows_interval || expired.len() == self.len() { expired } else { Vec::new() }
+    }
+}
+
+fn seconds(count: u32) -> Duration {
+    Duration::from_secs(count.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use tidings_protocol::webtorrent::{Offer, Sdp};
+
+    use super::*;
+
+    const INTERVAL: u32 = 120;
+
+    fn key(torrent: u8) -> PeerKey {
+        PeerKey { info_hash: Id([torrent; 20]), peer_id: Id([0; 20]) }
+    }
+
+    fn announce(peers: &mut Peers, torrent: u8, offers: usize, second: u32) -> Cause {
+        let PeerKey { info_hash, peer_id } = key(torrent);
+        let offers = (0..offers).map(|_| Offer { offer_id: peer_id, sdp: Sdp(String::new()) }).collect();
+        let announce = Announce { info_hash, peer_id, event: Event::None, seeder: true, offers };
+        peers.announce(&announce, INTERVAL, seconds(second))
+    }
+
+    fn with_two_torrents(offers: usize) -> Peers {
+        let mut peers = Peers::default();
+        announce(&mut peers, 1, offers, 0);
+        announce(&mut peers, 2, offers, 0);
+        peers
+    }
+
+    #[test]
+    fn client_that_follows_the_interval_loses_only_what_it_has_dropped() {
+        for offers in [1, 10] {
+            let mut peers = with_two_torrents(offers);
+            peers.get_mut(&key(1)).unwrap().is_answered = true;
+            assert_eq!(announce(&mut peers, 1, offers, INTERVAL), Cause::Schedule);
+            assert_eq!(peers.expired(seconds(299)), []);
+            assert_eq!(peers.expired(seconds(300)), [key(2)]);
+        }
+    }
+
+    #[test]
+    fn peers_of_any_other_client_expire_together() {
+        let mut peers = with_two_torrents(1);
+        peers.get_mut(&key(1)).unwrap().is_answered = true;
+        assert_eq!(announce(&mut peers, 1, 1, 5), Cause::Answer);
+        peers.get_mut(&key(1)).unwrap().renew(seconds(200));
+        assert_eq!(peers.expired(seconds(499)), []);
+        assert_eq!(peers.expired(seconds(500)), [key(1), key(2)]);
+    }
+}
