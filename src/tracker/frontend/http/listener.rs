@@ -1,4 +1,4 @@
-//! Abstraction over TCP and Unix listeners.
+//! Abstraction over TCP, Unix and in-memory listeners.
 
 use std::io;
 use std::net::{IpAddr, TcpListener};
@@ -7,7 +7,9 @@ use std::pin::Pin;
 
 use socket2::{SockAddr, Socket};
 use tidings_common::coalescing::Coalescing;
+use tokio::io::DuplexStream;
 use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -111,6 +113,15 @@ impl Listener for UnixListener {
     async fn accept(&mut self) -> io::Result<(UnixStream, Option<IpAddr>)> {
         let (stream, _) = Self::accept(&*self).await?;
         Ok((stream, None))
+    }
+}
+
+impl Listener for mpsc::Receiver<(DuplexStream, IpAddr)> {
+    type Stream = DuplexStream;
+
+    async fn accept(&mut self) -> io::Result<(DuplexStream, Option<IpAddr>)> {
+        let Some((stream, remote)) = self.recv().await else { return std::future::pending().await };
+        Ok((stream, Some(remote)))
     }
 }
 

@@ -31,7 +31,7 @@ mod turns;
 mod websocket;
 
 use std::io;
-use std::net::TcpListener;
+use std::net::{IpAddr, TcpListener};
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 
@@ -49,6 +49,8 @@ use tidings_common::clock::Pauses;
 use tidings_common::coalescing::{Coalescing, Queue};
 use tidings_telemetry::outcome::{Action, Reason};
 pub use tls::{LoadedCertificate, Tls, TlsError};
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::net::bind::TCP_BACKLOG;
@@ -103,4 +105,14 @@ pub async fn serve(
         }
     }
     Ok(())
+}
+
+/// Like [`serve`], for simulations: each connection is a stream in memory, with the address of its client.
+pub async fn serve_in_memory(
+    connections: mpsc::Receiver<(DuplexStream, IpAddr)>,
+    context: Arc<HttpContext>,
+    pauses: Arc<Pauses>,
+    shutdown: CancellationToken,
+) {
+    accept::run(connections, Protocols::new(context, pauses, false), shutdown).await;
 }

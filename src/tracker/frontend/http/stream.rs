@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use socket2::Socket;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::net::{Retransmissions, retransmissions};
@@ -35,8 +35,7 @@ pub(super) trait Accepted: AsyncRead + AsyncWrite + Unpin + Send + 'static {
 
 impl Accepted for UnixStream {}
 
-#[cfg(test)]
-impl Accepted for tokio::io::DuplexStream {}
+impl Accepted for DuplexStream {}
 
 pub(super) struct LazyStream {
     /// The non-blocking socket, until it is registered.
