@@ -25,6 +25,10 @@ pub static APPLY_LATE: Fault = Fault::new();
 pub static RESTAMP_DUPLICATES: Fault = Fault::new();
 /// A holder counts a `completed` again if it has already received its record from another holder.
 pub static COUNT_HEDGES_TWICE: Fault = Fault::new();
+/// An owner keeps the WebTorrent peers of a lease that is no longer renewed.
+pub static ENDLESS_LEASES: Fault = Fault::new();
+/// A node does not register its WebTorrent peers again with an owner that has lost them.
+pub static KEEP_BROKEN_LEASES: Fault = Fault::new();
 
 /// Large replication batches are discarded but counted as delivered.
 pub static LOSE_LARGE_BATCHES: Fault = Fault::new();

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tidings_cluster::NodeId;
+use tidings_common::faults;
 use tidings_protocol::webtorrent::Id;
 use tidings_protocol::{Counts, Source};
 use tidings_swarm::Partition;
@@ -305,7 +306,11 @@ impl WebTorrentRegistry {
 
         for tenancy in local.owners.tenancies_mut() {
             // The wait keeps the failures of an overloaded owner from multiplying its load.
-            let is_spent = |lease: &Lease| lease.is_broken.load(Relaxed) && now >= lease.began + RENEW_INTERVAL;
+            let is_spent = |lease: &Lease| {
+                lease.is_broken.load(Relaxed)
+                    && now >= lease.began + RENEW_INTERVAL
+                    && !faults::KEEP_BROKEN_LEASES.is_on()
+            };
             if local.peers.is_empty() {
                 // It ends at the owner too, along with any peer whose removal was lost.
                 tenancy.lease = None;

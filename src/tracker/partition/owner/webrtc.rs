@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tidings_cluster::NodeId;
+use tidings_common::faults;
 use tidings_protocol::Host;
 use tidings_protocol::webtorrent::Id;
 use tidings_swarm::{KeyedHash, Partition};
@@ -255,7 +256,7 @@ impl WebRtcSwarms {
         let Some(delay) = now.checked_sub(self.next_expiry) else { return };
         self.next_expiry = now + EXPIRY_INTERVAL;
         self.partitions.retain(|_, leases| {
-            if delay > MAX_EXPIRY_DELAY {
+            if delay > MAX_EXPIRY_DELAY || faults::ENDLESS_LEASES.is_on() {
                 for lease in leases.by_node.values_mut() {
                     lease.renewed = now;
                 }
