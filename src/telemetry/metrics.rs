@@ -112,8 +112,10 @@ pub const HTTP_CONNECTION_PANICS: Metric =
 
 pub const WEBTORRENT_SOCKETS: Metric =
     gauge("tidings_webtorrent_sockets", &[], "Open WebSockets. They also count as HTTP connections.");
+pub const WEBTORRENT_SWARMS: Metric =
+    gauge("tidings_webtorrent_swarms", &[], "WebRTC swarms that this node owns. Each swarm counts on one node.");
 pub const WEBTORRENT_PEERS: Metric =
-    gauge("tidings_webtorrent_peers", &[], "WebRTC peers on this node's sockets. Each peer counts on one node.");
+    gauge("tidings_webtorrent_peers", &[], "WebRTC peers on this node's sockets. A peer counts once for each socket that it has.");
 
 pub const SWARMS: Metric =
     gauge("tidings_swarms", &["family"], "Swarms stored, including swarms that contain only tombstones.");

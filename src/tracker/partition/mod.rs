@@ -23,8 +23,8 @@ pub(crate) use owner::{
     SETTLE_TIME, SocketId, Verdict, WebRtcRequest,
 };
 pub use owner::{
-    OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, Supervisor, SupervisorArguments,
-    SupervisorMessage, UdpClient,
+    MAX_LARGEST_SWARMS, OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, Supervisor,
+    SupervisorArguments, SupervisorMessage, SwarmSize, UdpClient, WebRtcTotals,
 };
 pub use replication::{Replication, Route, Routes, SharedRoutes};
 

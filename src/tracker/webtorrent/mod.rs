@@ -31,6 +31,7 @@ use self::registry::{RENEW_INTERVAL, WebTorrentRegistry};
 use self::relay::Relay;
 use crate::access::Pool;
 use crate::outcomes::{Outcomes, TraceSlot};
+use crate::partition::WebRtcTotals;
 use crate::router::Router;
 
 /// Bytes in all inboxes together, for each connection that the node allows.
@@ -88,6 +89,11 @@ impl WebTorrent {
     pub async fn swarm_status(&self, info_hash: InfoHash) -> SwarmStatus {
         let selection = self.registry.count(info_hash.into(), &mut TraceSlot::Missed).await;
         SwarmStatus { owner: self.registry.owner_of(info_hash.into()), counts: selection.ok().map(|it| it.counts) }
+    }
+
+    /// Returns the totals of the swarms that this node owns, without waiting for an actor.
+    pub fn owned(&self) -> WebRtcTotals {
+        self.registry.owned()
     }
 
     /// Returns the number of open WebSockets.

@@ -24,7 +24,9 @@ use tokio::time::{sleep, timeout};
 use super::owner::{Call, IsBroken, OwnerClient, WebTorrentOwner};
 use super::succession::{Succession, Tenancy};
 use crate::outcomes::{Outcomes, TraceSlot};
-use crate::partition::{Command, Offers, PeerKey, Recipient, Registration, SETTLE_TIME, SocketId, Verdict};
+use crate::partition::{
+    Command, Offers, PeerKey, Recipient, Registration, SETTLE_TIME, SocketId, Verdict, WebRtcTotals,
+};
 use crate::router::{OWNER_TIMEOUT, Router};
 
 /// Interval between renewals, and the shortest life of a lease with an unchanged owner.
@@ -160,6 +162,22 @@ impl WebTorrentRegistry {
     pub(super) fn owner_of(&self, info_hash: Id) -> NodeId {
         let owner = self.owners.choose(self.partition_of(info_hash));
         owner.node().map_or(&self.owners.me, |node| &node.id).clone()
+    }
+
+    /// Returns the totals of the swarms that this node owns.
+    pub(super) fn owned(&self) -> WebRtcTotals {
+        let mut owned = WebRtcTotals::default();
+        for owner in self.owners.router.owners().load().iter() {
+            // A copy, so that the owner's tick does not wait for the choices.
+            let published = owner.status().webrtc.lock().clone();
+            for (partition, totals) in published {
+                // A former owner keeps its swarms for a while, but its successor counts them.
+                if self.owners.choose(Partition(partition)) == WebTorrentOwner::Here {
+                    owned.add(&totals);
+                }
+            }
+        }
+        owned
     }
 
     /// Adds or updates a peer. [`Self::announce`] must follow.

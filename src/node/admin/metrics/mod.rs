@@ -177,6 +177,7 @@ fn http_connections(out: &mut Exposition, counts: &HttpMetrics, limit: usize) {
 
 fn webtorrent(out: &mut Exposition, tracker: &WebTorrent) {
     out.single(&metric::WEBTORRENT_SOCKETS, tracker.sockets() as f64);
+    out.single(&metric::WEBTORRENT_SWARMS, tracker.owned().swarms as f64);
     out.single(&metric::WEBTORRENT_PEERS, tracker.peers() as f64);
 }
 

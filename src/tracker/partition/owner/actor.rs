@@ -239,6 +239,7 @@ impl OwnerState {
         self.sweep.tick(&mut self.partitions, now);
         let is_filtered = hiding::advance(&mut self.partitions);
         self.webrtc.expire(now.uptime);
+        self.webrtc.publish(&mut self.status.webrtc.lock());
         self.status.torrents.store(self.torrents.get(&self.partitions, now.uptime), Relaxed);
         // Expiry, the replay of a backlog and hiding advance by the tick.
         if self.has_unpublished_totals() || self.backlog.is_pending() || !is_filtered {

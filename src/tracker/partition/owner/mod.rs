@@ -31,3 +31,4 @@ pub(crate) use webrtc::{
     ANSWERS_PER_ANNOUNCE, Answering, Cause, Command, HostHash, Offers, PeerKey, Recipient, Registration, SETTLE_TIME,
     SocketId, Verdict, WebRtcRequest,
 };
+pub use webrtc::{MAX_LARGEST_SWARMS, SwarmSize, WebRtcTotals};

@@ -5,6 +5,7 @@
 
 mod candidates;
 mod swarm;
+mod totals;
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -17,6 +18,8 @@ use tidings_protocol::webtorrent::Id;
 use tidings_swarm::{KeyedHash, Partition};
 
 use self::swarm::{Claim, Periods, Standing, Swarm};
+use self::totals::Sizes;
+pub use self::totals::{MAX_LARGEST_SWARMS, SwarmSize, WebRtcTotals};
 
 /// Time without a renewal after which a lease ends.
 const LEASE_TTL: Duration = Duration::from_secs(4);
@@ -179,6 +182,7 @@ pub(super) struct WebRtcSwarms {
 struct Leases {
     by_node: BTreeMap<NodeId, Lease>,
     swarms: HashMap<Id, Swarm>,
+    sizes: Sizes,
     periods: Periods,
 }
 
@@ -231,7 +235,10 @@ impl WebRtcSwarms {
             Command::Renew { .. } => Verdict::Done,
             Command::Announce { peer, offers, .. } => {
                 let swarm = leases.swarms.entry(peer.key.info_hash).or_default();
-                match swarm.announce(peer.key.peer_id, Claim::new(from, &peer)) {
+                let before = swarm.counts();
+                let standing = swarm.announce(peer.key.peer_id, Claim::new(from, &peer));
+                leases.sizes.update(peer.key.info_hash, before, swarm.counts());
+                match standing {
                     Standing::Active => {
                         let selected = swarm.select(&peer, offers, random);
                         let recipients = swarm.charge(&peer, selected, &mut leases.periods, now);
@@ -270,6 +277,18 @@ impl WebRtcSwarms {
             !leases.by_node.is_empty()
         });
     }
+
+    /// Brings the totals by partition up to date. Only this method may change them.
+    pub(super) fn publish(&mut self, published: &mut BTreeMap<u16, WebRtcTotals>) {
+        for (partition, leases) in &mut self.partitions {
+            if let Some(totals) = leases.sizes.take_changed() {
+                published.insert(*partition, totals);
+            }
+        }
+        if published.len() > self.partitions.len() {
+            published.retain(|partition, _| self.partitions.contains_key(partition));
+        }
+    }
 }
 
 impl Leases {
@@ -288,13 +307,18 @@ impl Leases {
 
     fn add(&mut self, node: &NodeId, peers: &[Registration]) {
         for peer in peers {
-            self.swarms.entry(peer.key.info_hash).or_default().register(peer.key.peer_id, Claim::new(node, peer));
+            let swarm = self.swarms.entry(peer.key.info_hash).or_default();
+            let before = swarm.counts();
+            swarm.register(peer.key.peer_id, Claim::new(node, peer));
+            self.sizes.update(peer.key.info_hash, before, swarm.counts());
         }
     }
 
     fn remove(&mut self, node: &NodeId, peer: &Registration) {
         let Some(swarm) = self.swarms.get_mut(&peer.key.info_hash) else { return };
+        let before = swarm.counts();
         swarm.release(peer.key.peer_id, |claim| claim.node == *node && claim.socket == peer.socket);
+        self.sizes.update(peer.key.info_hash, before, swarm.counts());
         if swarm.is_empty() {
             self.swarms.remove(&peer.key.info_hash);
         }
@@ -304,8 +328,10 @@ impl Leases {
     }
 
     fn remove_peers_of(&mut self, node: &NodeId) {
-        self.swarms.retain(|_, swarm| {
+        self.swarms.retain(|info_hash, swarm| {
+            let before = swarm.counts();
             swarm.release_all(|claim| claim.node == *node);
+            self.sizes.update(*info_hash, before, swarm.counts());
             !swarm.is_empty()
         });
     }
