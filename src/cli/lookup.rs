@@ -17,10 +17,14 @@ Asks all nodes which lists and rules apply, and what they have refused in the la
 announce gets, which peers are withheld and why. For a client or user, lists its swarms. Give both to see what that
 client gets. Addresses, users and --trace need the API token.
 
+With announce.webtorrent, an info hash may also be the 20 characters that a WebTorrent client sends. Put -- before one
+that starts with a hyphen.
+
 A wrong passkey names no user, so look up the client's address or the torrent instead.
 
 Examples:
   tidings lookup 5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed
+  tidings lookup 'UQV+J5MkDFsukboZoy10'
   tidings lookup 203.0.113.7
   tidings lookup 5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed 203.0.113.7
   tidings lookup ann --trace --for 30m

@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use data_encoding::BASE32;
 use serde::Deserialize;
-use tidings_api::{Holder, LookupReport, Problem, SubjectKind, Verdict};
+use tidings_api::{Answer, Holder, LookupReport, Problem, SubjectKind, Verdict};
 use tidings_protocol::{Counts, InfoHash};
 use tidings_tracker::outcomes::Subject;
 use tidings_tracker::webtorrent::SwarmStatus;
@@ -93,20 +93,27 @@ pub(super) struct NamedSubject {
 }
 
 impl NamedSubject {
-    pub(super) fn parse(context: &Context, text: &str) -> Result<Self, LookupError> {
-        let text = text.trim();
+    fn torrent(info_hash: InfoHash) -> Self {
+        Self { subject: Subject::Torrent(info_hash.0), kind: SubjectKind::Torrent, name: info_hash.to_string() }
+    }
+
+    pub(super) fn parse(context: &Context, untrimmed: &str) -> Result<Self, LookupError> {
+        let text = untrimmed.trim();
         if let Some(info_hash) = info_hash(text) {
-            return Ok(Self {
-                subject: Subject::Torrent(info_hash.0),
-                kind: SubjectKind::Torrent,
-                name: info_hash.to_string(),
-            });
+            return Ok(Self::torrent(info_hash));
         }
         if let Ok(ip) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
             let ip = ip.to_canonical();
             return Ok(Self { subject: Subject::Client(ip), kind: SubjectKind::Client, name: ip.to_string() });
         }
-        let private = context.http.private.as_ref().ok_or(LookupError::Subject)?;
+        // Any 20 characters would do, so this comes last, and never where they could name a user.
+        let Some(private) = &context.http.private else {
+            if context.http.webtorrent.is_none() {
+                return Err(LookupError::Subject);
+            }
+            let info_hash = webtorrent_hash(untrimmed).or_else(|| webtorrent_hash(text));
+            return info_hash.map(Self::torrent).ok_or(LookupError::Subject);
+        };
         let (id, user) = private.find_user(text).map_err(|_| LookupError::UnknownUser)?;
         Ok(Self { subject: Subject::User(id), kind: SubjectKind::User, name: user.name.to_string() })
     }
@@ -123,6 +130,12 @@ fn info_hash(text: &str) -> Option<InfoHash> {
     let hex = in_magnet("urn:btih:").or_else(|| in_magnet("urn:btmh:1220")).unwrap_or(text);
     let is_v2 = hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
     (if is_v2 { &hex[..40] } else { hex }).parse().ok()
+}
+
+/// Parses an info hash as WebTorrent clients send it: 20 characters, each with one byte as its code point.
+fn webtorrent_hash(text: &str) -> Option<InfoHash> {
+    let bytes: Vec<u8> = text.chars().map(u8::try_from).collect::<Result<_, _>>().ok()?;
+    bytes.try_into().ok().map(InfoHash)
 }
 
 /// Returns the main subject and, if there are two, the torrent.
@@ -211,7 +224,7 @@ pub(in crate::admin) async fn find(
     if let Some(info_hash) = torrent {
         add_holders(&mut report, context, &info_hash, &parts);
         answers::merge(&mut report, &parts);
-        report.notes.extend(webrtc_note(context, info_hash).await);
+        add_webrtc_swarm(&mut report, context, info_hash).await;
     }
     add_client(&mut report, context, subject, &parts);
     Ok(report)
@@ -272,23 +285,41 @@ fn add_holders(report: &mut LookupReport, context: &Context, info_hash: &InfoHas
     }
 }
 
-/// Describes the torrent's WebRTC swarm, unless it is empty or WebTorrent is off.
-async fn webrtc_note(context: &Context, info_hash: InfoHash) -> Option<String> {
-    let SwarmStatus { owner, counts } = context.http.webtorrent.as_ref()?.swarm_status(info_hash).await;
+/// Describes the torrent's WebRTC swarm, unless it is empty or WebTorrent is off. `report` must have its answers.
+async fn add_webrtc_swarm(report: &mut LookupReport, context: &Context, info_hash: InfoHash) {
+    let Some(tracker) = &context.http.webtorrent else { return };
+    let SwarmStatus { owner, counts } = tracker.swarm_status(info_hash).await;
     let Some(Counts { seeders, leechers, .. }) = counts else {
-        return Some(format!("{owner}, which owns the separate WebTorrent swarm, did not respond"));
+        report.notes.push(format!("{owner}, which owns the separate WebTorrent swarm, did not respond"));
+        return;
     };
-    (seeders + leechers > 0).then(|| {
-        format!(
-            "{owner} owns a separate WebTorrent swarm, with {seeders} seeding and {leechers} leeching; its peers meet \
-             only each other, and are in no answer or count here"
-        )
-    })
+    if seeders + leechers == 0 {
+        return;
+    }
+    report.notes.push(format!(
+        "{owner} owns a separate WebTorrent swarm, with {seeders} seeding and {leechers} leeching; its peers meet only \
+         each other, and are in no answer or count here"
+    ));
+    // Such answers would say that the swarm has no peers.
+    let is_empty = |answer: &Answer| answer.peers == 0 && answer.refusal.is_none();
+    if !report.answers.is_empty() && report.answers.iter().all(is_empty) {
+        report.answers.clear();
+        report.notes.push("all peers of the torrent use WebTorrent, so UDP and HTTP clients get none".into());
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn webtorrent_hash_has_twenty_characters_of_one_byte() {
+        assert_eq!(webtorrent_hash("UQV+J5MkDFsukboZoy10"), Some(InfoHash(*b"UQV+J5MkDFsukboZoy10")));
+        assert_eq!(webtorrent_hash(&"ÿ".repeat(20)), Some(InfoHash([0xff; 20])));
+        for text in ["a".repeat(19), "a".repeat(21), "ÿ".repeat(10), "Ā".repeat(20)] {
+            assert_eq!(webtorrent_hash(&text), None, "{text}");
+        }
+    }
 
     #[test]
     fn finds_the_info_hash_in_what_users_paste() {
