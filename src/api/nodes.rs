@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{ClientProgram, Condition, MemberState, RecentChange, SiteReport, Transfer};
+use crate::{ClientProgram, Condition, MemberState, RecentChange, SiteReport, Transfer, WebTorrentSummary};
 
 /// Response of `GET /api/v1/nodes`, which one node collects from all others.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
@@ -96,6 +96,9 @@ pub struct NodeSummary {
     pub peers: u64,
     /// Number of peers that are seeders.
     pub seeders: u64,
+    /// WebTorrent, which the four numbers above leave out; absent if it is off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub webtorrent: Option<WebTorrentSummary>,
     /// The conditions that the node has raised, errors first.
     pub conditions: Vec<Condition>,
     /// Requests of the last minute that were not served, by reason, most frequent first.
@@ -124,6 +127,18 @@ pub struct NodeSummary {
     pub links: Vec<LinkSummary>,
     /// How clients reach the node.
     pub listeners: Option<Listeners>,
+}
+
+impl NodeSummary {
+    /// Returns the number of swarms, including the WebRTC swarms that the node owns.
+    pub fn all_swarms(&self) -> u64 {
+        self.swarms + self.webtorrent.as_ref().map_or(0, |webtorrent| webtorrent.swarms)
+    }
+
+    /// Returns the number of peers in [`Self::all_swarms`].
+    pub fn all_peers(&self) -> u64 {
+        self.peers + self.webtorrent.as_ref().map_or(0, |webtorrent| webtorrent.peers)
+    }
 }
 
 /// The client-facing listeners of a node.

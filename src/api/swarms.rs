@@ -6,8 +6,11 @@ use utoipa::ToSchema;
 /// Response of `GET /api/v1/swarms`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct SwarmsReport {
-    /// Up to 20 swarms with the highest announce rates, busiest first.
+    /// Up to 20 swarms with the highest rates of UDP and HTTP announces, busiest first.
     pub swarms: Vec<BusySwarm>,
+    /// The totals of all nodes; absent if WebTorrent is off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub webtorrent: Option<WebTorrentSummary>,
     /// Ids of the nodes that did not respond.
     pub missing: Vec<String>,
 }
@@ -22,6 +25,35 @@ pub struct BusySwarm {
     /// Seeders in both address families; the maximum over all nodes.
     pub seeders: u64,
     /// Leechers in both address families; the maximum over all nodes.
+    pub leechers: u64,
+}
+
+/// WebSockets and WebRTC swarms. A node reports its own sockets, and the swarms that it owns.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(default)]
+pub struct WebTorrentSummary {
+    /// Number of open WebSockets.
+    pub sockets: u64,
+    /// Number of swarms.
+    pub swarms: u64,
+    /// Number of peers in those swarms. A peer with several sockets counts once.
+    pub peers: u64,
+    /// Number of peers that are seeders.
+    pub seeders: u64,
+    /// Up to 10 swarms with the most peers, largest first.
+    pub largest: Vec<WebTorrentSwarm>,
+}
+
+/// The WebRTC peers of a torrent. With data residency, each region has a swarm of its own.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct WebTorrentSwarm {
+    /// Info hash as 40 hex digits.
+    pub info_hash: String,
+    /// Id of the owning node.
+    pub owner: String,
+    /// Peers that have the whole torrent.
+    pub seeders: u64,
+    /// Incomplete peers.
     pub leechers: u64,
 }
 
@@ -42,6 +74,9 @@ pub struct SwarmReport {
     pub ipv4: SwarmPeers,
     /// IPv6 peers stored on this node.
     pub ipv6: SwarmPeers,
+    /// The torrent's WebRTC swarm; absent if it has no peers, or if its owner did not respond.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub webtorrent: Option<WebTorrentSwarm>,
 }
 
 /// The nodes that hold a partition in one region.

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use maud::{DOCTYPE, html};
+use maud::{DOCTYPE, Markup, html};
 use serde::Serialize;
-use tidings_api::NodesReport;
+use tidings_api::{NodesReport, WebTorrentSummary};
 use tidings_tracker::frontend::http::StatisticsPages;
 
 use crate::admin::{ClusterTotals, Context, TtlCache, gather_nodes};
@@ -31,6 +31,20 @@ struct Statistics {
     uptime_seconds: u64,
     /// Fraction of announces by client program, from 0 to 1.
     programs: BTreeMap<String, f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    webtorrent: Option<WebTorrentStatistics>,
+}
+
+/// The part of WebTorrent in the totals.
+#[derive(Debug, PartialEq, Serialize)]
+struct WebTorrentStatistics {
+    sockets: u64,
+    swarms: u64,
+    peers: u64,
+    seeders: u64,
+    leechers: u64,
+    /// The number of peers in each. An info hash would let anybody join the swarm.
+    largest_swarms: Vec<u64>,
 }
 
 /// Returns a provider of the pages, which renders them at most once every ten seconds.
@@ -51,7 +65,7 @@ pub(crate) fn statistics(context: &Arc<Context>) -> impl Fn() -> BoxFuture<'stat
 impl Statistics {
     fn new(report: &NodesReport, replicas: u64) -> Self {
         let reports = || report.nodes.iter().filter_map(|node| node.report.as_ref());
-        let ClusterTotals { torrents, peers, seeders } = ClusterTotals::new(report, replicas);
+        let ClusterTotals { torrents, peers, seeders, webtorrent } = ClusterTotals::new(report, replicas);
         let mut announces: BTreeMap<&str, u64> = BTreeMap::new();
         for program in reports().flat_map(|report| &report.programs) {
             *announces.entry(&program.program).or_default() += program.announces;
@@ -67,6 +81,7 @@ impl Statistics {
             peers,
             seeders,
             leechers: peers - seeders,
+            webtorrent: webtorrent.as_ref().map(WebTorrentStatistics::new),
         }
     }
 
@@ -92,7 +107,11 @@ impl Statistics {
                 }
                 body {
                     h1 { "Tracker statistics" }
-                    table { @for (name, value) in &rows { tr { th scope="row" { (name) } td { (value) } } } }
+                    (table(&rows))
+                    @if let Some(webtorrent) = &self.webtorrent {
+                        h2 { "WebTorrent" }
+                        (webtorrent.table())
+                    }
                     @if !programs.is_empty() {
                         h2 { "Clients" }
                         table {
@@ -111,6 +130,33 @@ impl Statistics {
         let json = serde_json::to_vec_pretty(self).unwrap_or_default();
         StatisticsPages { json: json.into(), html: page.into_string().into() }
     }
+}
+
+impl WebTorrentStatistics {
+    fn new(summary: &WebTorrentSummary) -> Self {
+        let WebTorrentSummary { sockets, swarms, peers, seeders, .. } = *summary;
+        let largest_swarms = summary.largest.iter().map(|swarm| swarm.seeders + swarm.leechers).collect();
+        Self { sockets, swarms, peers, seeders, leechers: peers - seeders, largest_swarms }
+    }
+
+    fn table(&self) -> Markup {
+        let mut rows = vec![
+            ("Sockets", self.sockets.to_string()),
+            ("Swarms", self.swarms.to_string()),
+            ("Peers", self.peers.to_string()),
+            ("Seeders", self.seeders.to_string()),
+            ("Leechers", self.leechers.to_string()),
+        ];
+        if !self.largest_swarms.is_empty() {
+            let sizes: Vec<String> = self.largest_swarms.iter().map(u64::to_string).collect();
+            rows.push(("Peers in the largest swarms", sizes.join(", ")));
+        }
+        table(&rows)
+    }
+}
+
+fn table(rows: &[(&str, String)]) -> Markup {
+    html! { table { @for (name, value) in rows { tr { th scope="row" { (name) } td { (value) } } } } }
 }
 
 #[cfg(test)]
@@ -158,6 +204,7 @@ mod tests {
             announces_per_second: 50.0,
             uptime_seconds: 140,
             programs: [("eu".into(), 0.8), ("us".into(), 0.2)].into(),
+            webtorrent: None,
         };
         assert_eq!(statistics, expected);
         let page = String::from_utf8(statistics.pages().html.to_vec()).unwrap();

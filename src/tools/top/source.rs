@@ -105,7 +105,8 @@ fn apply_summary(node: &mut NodeView, summary: &NodeSummary) {
     node.errors_per_second = Some(load.errors_per_second);
     node.stale_per_second = Some(load.stale_per_second);
     (node.p50_millis, node.p99_millis) = (load.p50_millis, load.p99_millis);
-    (node.swarms, node.peers) = (Some(summary.swarms), Some(summary.peers));
+    node.swarms = Some(summary.all_swarms());
+    node.peers = Some(summary.all_peers());
     node.unreplicated_replies = Some(summary.unreplicated_replies);
     node.memory_bytes = summary.memory_bytes;
     (node.owned, node.held) = (Some(summary.owned), Some(summary.held));

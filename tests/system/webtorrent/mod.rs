@@ -2,6 +2,7 @@
 
 mod clients;
 mod failover;
+mod statistics;
 
 use std::time::Duration;
 

@@ -23,6 +23,7 @@ mod swarm;
 pub(super) mod swarms;
 pub(super) mod traces;
 pub(super) mod watches;
+mod webtorrent;
 mod workers;
 
 use std::sync::Arc;

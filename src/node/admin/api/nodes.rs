@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
-use tidings_api::{MemberState, NodeRow, NodeSummary, NodesReport, ReportStatus};
+use tidings_api::{MemberState, NodeRow, NodeSummary, NodesReport, ReportStatus, WebTorrentSummary};
 
 use super::summary::{self, millis};
+use super::webtorrent;
 use crate::admin::context::Context;
 use crate::admin::fanout::{self, MemberReport, ReportError, ReportRequest};
 use crate::admin::health;
@@ -56,15 +57,18 @@ fn remote_row(MemberReport { member, report }: MemberReport<NodeSummary>) -> Nod
 }
 
 /// The numbers of distinct torrents and peers in a cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClusterTotals {
     pub torrents: u64,
     pub peers: u64,
     pub seeders: u64,
+    /// The part of WebTorrent in the numbers above; `None` if it is off.
+    pub webtorrent: Option<WebTorrentSummary>,
 }
 
 impl ClusterTotals {
-    /// Takes the totals of the largest region. `replicas` is `cluster.replicas_per_region`.
+    /// Takes the totals of the largest region, and adds WebTorrent, which is not replicated. `replicas`
+    /// is `cluster.replicas_per_region`.
     pub(crate) fn new(report: &NodesReport, replicas: u64) -> Self {
         let reports = || report.nodes.iter().filter_map(|node| Some((node, node.report.as_ref()?)));
         let mut totals = Self::default();
@@ -85,6 +89,12 @@ impl ClusterTotals {
                 totals.peers = peers;
                 totals.seeders = sum(|report| report.seeders).min(peers);
             }
+        }
+        totals.webtorrent = webtorrent::sum(reports().filter_map(|(_, report)| report.webtorrent.as_ref()));
+        if let Some(webtorrent) = &totals.webtorrent {
+            totals.torrents += webtorrent.swarms;
+            totals.peers += webtorrent.peers;
+            totals.seeders += webtorrent.seeders;
         }
         totals
     }

@@ -14,7 +14,7 @@ use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::{process, slo};
 use tidings_tracker::net::families;
 
-use super::clients;
+use super::{clients, webtorrent};
 use crate::admin::context::{ClusterView, Context};
 use crate::admin::load::{LOAD_WINDOW, MINUTE};
 use crate::admin::{health, metrics};
@@ -46,6 +46,7 @@ pub(in crate::admin) fn local(context: &Context) -> NodeSummary {
         swarms: sum(|totals| totals.swarms),
         torrents: context.router.owners().load().iter().map(|it| it.status().torrents.load(Relaxed) as u64).sum(),
         seeders: sum(|totals| totals.seeders),
+        webtorrent: webtorrent::local(context),
         conditions: health::conditions(context),
         unserved: context.load.load(MINUTE).requests.unserved().into_iter().map(unserved).collect(),
         changes: changes(context),

@@ -7,12 +7,13 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::future::join_all;
-use tidings_api::{Problem, RegionCounts, RegionHolders, SwarmPeers, SwarmReport};
+use tidings_api::{Problem, RegionCounts, RegionHolders, SwarmPeers, SwarmReport, WebTorrentSwarm};
 use tidings_cluster::RoutingTable;
 use tidings_protocol::{Counts, InfoHash, InfoHashError};
 use tidings_swarm::{AddressFamily, Partition, Record, Role, Second, Store, SwarmKey};
 use tidings_tracker::partition::Partitions;
 use tidings_tracker::router::Unavailable;
+use tidings_tracker::webtorrent::SwarmStatus;
 
 use crate::admin::context::Context;
 use crate::admin::fanout;
@@ -83,10 +84,32 @@ async fn find(context: &Context, hex: &str) -> Result<SwarmReport, SwarmError> {
     let table = context.router.routes().map(|routes| holders(&routes.table, partition));
     let (held_here, mut regions) = table.unwrap_or((true, Vec::new()));
     join_all(regions.iter_mut().map(|region| fill_counts(region, context, &info_hash, counts))).await;
-    if !known && regions.iter().all(is_empty) {
+    let webtorrent = webrtc_swarm(context, info_hash).await;
+    if !known && webtorrent.is_none() && regions.iter().all(is_empty) {
         return Err(SwarmError::Unknown);
     }
-    Ok(SwarmReport { info_hash: info_hash.to_string(), partition: partition.0, owner, held_here, regions, ipv4, ipv6 })
+    Ok(SwarmReport {
+        info_hash: info_hash.to_string(),
+        partition: partition.0,
+        owner,
+        held_here,
+        regions,
+        ipv4,
+        ipv6,
+        webtorrent,
+    })
+}
+
+/// Asks the owner of the torrent's WebRTC swarm. Returns `None` unless it reports peers.
+async fn webrtc_swarm(context: &Context, info_hash: InfoHash) -> Option<WebTorrentSwarm> {
+    let SwarmStatus { owner, counts } = context.http.webtorrent.as_ref()?.swarm_status(info_hash).await;
+    let counts = counts.filter(|counts| counts.seeders + counts.leechers > 0)?;
+    Some(WebTorrentSwarm {
+        info_hash: info_hash.to_string(),
+        owner: owner.to_string(),
+        seeders: counts.seeders.into(),
+        leechers: counts.leechers.into(),
+    })
 }
 
 /// Fetches the counts from the region's owner, or takes them from `local` if that is this node.

@@ -1,4 +1,4 @@
-//! `/api/v1/swarms`: the busiest swarms of the cluster.
+//! `/api/v1/swarms`: the busiest swarms of the cluster, and its largest WebRTC swarms.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,11 +7,12 @@ use axum::extract::State;
 use axum::response::Response;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
-use tidings_api::{BusySwarm, SwarmsReport};
+use tidings_api::{BusySwarm, SwarmsReport, WebTorrentSummary};
 use tidings_swarm::SwarmKey;
 use tidings_tracker::partition::{OwnerIndex, Partitions};
 use tokio::time::timeout;
 
+use super::webtorrent;
 use crate::admin::context::Context;
 use crate::admin::fanout::{self, MemberReport, ReportError, ReportRequest};
 use crate::admin::response::ok;
@@ -19,7 +20,7 @@ use crate::admin::state::AdminState;
 
 const MAX_SWARMS: usize = 20;
 
-/// List the swarms with the highest announce rates across all nodes.
+/// List the swarms with the highest announce rates across all nodes, and the largest WebTorrent swarms.
 #[utoipa::path(get, path = "/api/v1/swarms", responses((status = OK, body = SwarmsReport)))]
 pub(super) async fn list_swarms(State(state): State<Arc<AdminState>>) -> Response {
     ok(&*state.swarms().await)
@@ -30,6 +31,7 @@ pub(super) async fn list_swarms(State(state): State<Arc<AdminState>>) -> Respons
 #[serde(default)]
 pub(in crate::admin) struct LocalSwarms {
     swarms: Vec<BusySwarm>,
+    webtorrent: Option<WebTorrentSummary>,
 }
 
 impl LocalSwarms {
@@ -44,7 +46,7 @@ impl LocalSwarms {
             })
         });
         let swarms = timeout(fanout::LOCAL_TIMEOUT, try_join_all(requests)).await.ok()?.ok()?;
-        Some(Self { swarms: merged(swarms.into_iter().flatten().collect()) })
+        Some(Self { swarms: merged(swarms.into_iter().flatten().collect()), webtorrent: webtorrent::local(context) })
     }
 }
 
@@ -52,16 +54,18 @@ pub(in crate::admin) async fn gather(context: &Context) -> SwarmsReport {
     let (own, others) =
         tokio::join!(LocalSwarms::find(context), fanout::query_members::<LocalSwarms>(context, ReportRequest::Swarms));
     let mut missing: Vec<_> = own.is_none().then(|| context.settings.node.id.clone()).into_iter().collect();
-    let mut all = own.unwrap_or_default().swarms;
+    let mut parts = Vec::from_iter(own);
     for MemberReport { member, report } in others {
         match report {
-            Ok((LocalSwarms { swarms }, _)) => all.extend(swarms),
+            Ok((part, _)) => parts.push(part),
             // Gateway nodes hold no swarms.
             Err(ReportError::NotLinked) => {}
             Err(_) => missing.push(member.id),
         }
     }
-    SwarmsReport { swarms: merged(all), missing }
+    let webtorrent = webtorrent::sum(parts.iter().filter_map(|part| part.webtorrent.as_ref()));
+    let swarms = merged(parts.into_iter().flat_map(|part| part.swarms).collect());
+    SwarmsReport { swarms, webtorrent, missing }
 }
 
 fn busy_swarm(partitions: &Partitions, key: &SwarmKey, announces_per_second: f64) -> BusySwarm {

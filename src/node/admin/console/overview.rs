@@ -20,7 +20,7 @@ pub(super) fn content(context: &Context, host: &str, report: &NodesReport, histo
             ul.urls aria-label="Announce URLs" { @for url in announce_urls(context, host) { li { code { (url) } } } }
         }
         (conditions::list(report))
-        (tiles(report, totals))
+        (tiles(report, &totals))
         (unserved(report))
         div.panels {
             @if region_map::is_shown(report) { section.regions { h2 { "Regions" } (region_map::content(report)) } }
@@ -83,7 +83,7 @@ fn unserved(report: &NodesReport) -> Markup {
     }
 }
 
-fn tiles(report: &NodesReport, totals: ClusterTotals) -> Markup {
+fn tiles(report: &NodesReport, totals: &ClusterTotals) -> Markup {
     let reports = || report.nodes.iter().filter_map(|node| node.report.as_ref());
     let sum = |rate: fn(&NodeSummary) -> f64| number(reports().map(rate).sum());
     let up = report.nodes.iter().filter(|node| is_healthy(node)).count();
@@ -93,6 +93,9 @@ fn tiles(report: &NodesReport, totals: ClusterTotals) -> Markup {
             div { dt { "Nodes up" } dd { (up) " of " (report.nodes.len()) } }
             div { dt { "Torrents" } dd { (count(totals.torrents)) } }
             div { dt { "Peers" } dd { (count(totals.peers)) } }
+            @if let Some(webtorrent) = &totals.webtorrent {
+                div { dt { "WebSockets" } dd { (count(webtorrent.sockets)) } }
+            }
             div { dt { "Announces/s" } dd { (sum(|report| report.load.announces_per_second)) } }
             div { dt { "Refused/s" } dd { (sum(|report| report.load.refused_per_second)) } }
             div { dt { "Errors/s" } dd { (sum(|report| report.load.errors_per_second)) } }
@@ -154,8 +157,8 @@ fn cells(node: &NodeRow, report: &NodeSummary) -> [String; COLUMNS.len()] {
         millis(load.p50_millis),
         millis(load.p99_millis),
         number(load.errors_per_second),
-        count(report.swarms),
-        count(report.peers),
+        count(report.all_swarms()),
+        count(report.all_peers()),
         count(report.owned),
         format!("{} of {}", count(report.held), count(report.assigned)),
         report.version.clone(),

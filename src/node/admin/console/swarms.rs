@@ -1,7 +1,7 @@
-//! The swarms page: the busiest swarms, each with a link to its lookup.
+//! The swarms page: the busiest swarms and the largest WebRTC swarms, each with a link to its lookup.
 
 use maud::{Markup, html};
-use tidings_api::SwarmsReport;
+use tidings_api::{SwarmsReport, WebTorrentSummary};
 
 use super::format::{count, number, table_head};
 use super::lookup;
@@ -12,6 +12,38 @@ pub(super) fn content(busiest: &SwarmsReport) -> Markup {
         h1 { "Swarms" }
         (lookup::form(&LookupQuery::default()))
         (busiest_swarms(busiest))
+        @if let Some(summary) = &busiest.webtorrent { (webtorrent(summary)) }
+    }
+}
+
+fn webtorrent(summary: &WebTorrentSummary) -> Markup {
+    html! {
+        h2 { "WebTorrent" }
+        p.muted { "These swarms are separate from those of UDP and HTTP peers, and are not among the busiest swarms." }
+        dl.tiles {
+            div { dt { "Sockets" } dd { (count(summary.sockets)) } }
+            div { dt { "Swarms" } dd { (count(summary.swarms)) } }
+            div { dt { "Peers" } dd { (count(summary.peers)) } }
+            div { dt { "Seeders" } dd { (count(summary.seeders)) } }
+        }
+        @if !summary.largest.is_empty() {
+            table.cards {
+                caption.skip { "WebTorrent swarms by size" }
+                (table_head(&["Largest swarms", "Owner", "Seeders", "Leechers"]))
+                tbody {
+                    @for swarm in &summary.largest {
+                        tr {
+                            th scope="row" {
+                                a href={ "/console/lookup?subject=" (swarm.info_hash) } { code { (swarm.info_hash) } }
+                            }
+                            td data-label="Owner" { (swarm.owner) }
+                            td data-label="Seeders" { (count(swarm.seeders)) }
+                            td data-label="Leechers" { (count(swarm.leechers)) }
+                        }
+                    }
+                }
+            }
+        }
     }
 }
 
