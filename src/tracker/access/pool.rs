@@ -41,8 +41,11 @@ impl Pool {
         if share.used() < share.capacity() / 4 * 3 { Reason::OverShare } else { Reason::Overloaded }
     }
 
-    pub(crate) fn capacity(&self) -> usize {
-        self.0.lock().capacity()
+    /// Whether a host can keep what it no longer needs urgently: an eighth of the pool is free, and besides that four
+    /// times what its prefix holds.
+    pub(crate) fn has_plenty(&self, host: impl Into<Host>) -> bool {
+        let share = self.0.lock();
+        share.capacity() / 8 + 4 * share.held_by_prefix(host.into()) <= share.capacity() - share.used()
     }
 
     pub(crate) fn used(&self) -> usize {

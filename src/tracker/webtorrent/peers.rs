@@ -10,6 +10,10 @@ use crate::partition::{Cause, PeerKey};
 
 /// The shortest interval that libtorrent 2.1.1 honours, in seconds.
 pub(super) const SHORT_INTERVAL: u32 = 60;
+/// Time for a client to gather its addresses for the offer that replaces an answered one.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(30);
+/// Time for which the other peers of a socket can keep one alive that neither announces nor answers.
+const MAX_DORMANCY: Duration = Duration::from_hours(1);
 
 /// All times are uptimes.
 #[derive(Default)]
@@ -28,8 +32,8 @@ pub(super) struct Peer {
     pub(super) offers: u8,
     /// Whether it has been told to announce early. Each repetition would postpone that announce.
     pub(super) is_hurried: bool,
-    /// Whether it has been sent an answer since its last announce.
-    pub(super) is_answered: bool,
+    /// When it was last sent an answer, if that was after its last announce.
+    pub(super) answered: Option<Duration>,
     /// Seconds from its last announce until the next.
     pub(super) interval: u32,
     announced: Duration,
@@ -86,7 +90,7 @@ impl Peers {
         let Announce { info_hash, peer_id, seeder, event, .. } = *announce;
         let key = PeerKey { info_hash, peer_id };
         let known = self.by_key.get(&key);
-        let is_prompted = |peer: &Peer| peer.is_answered && now < peer.announced + seconds(peer.interval / 2);
+        let is_prompted = |peer: &Peer| peer.answered.is_some_and(|answered| now < answered + REPLACEMENT_TIME);
         let cause =
             if announce.offers.len() == 1 && known.is_some_and(is_prompted) { Cause::Answer } else { Cause::Schedule };
         self.follows_interval |= known.is_some() && cause == Cause::Schedule && event == Event::None;
@@ -95,7 +99,7 @@ impl Peers {
             seeder,
             offers: 0,
             is_hurried: false,
-            is_answered: false,
+            answered: None,
             interval,
             announced: now,
             renewed: now,
@@ -116,7 +120,12 @@ impl Peers {
     /// such a client expire together, which closes its socket.
     pub(super) fn expired(&self, now: Duration) -> Vec<PeerKey> {
         let expired: Vec<_> = self.iter().filter(|(_, peer)| peer.has_expired(now)).map(|(key, _)| key).collect();
-        if self.follows_interval || expired.len() == self.len() { expired } else { Vec::new() }
+        if self.follows_interval || expired.len() == self.len() {
+            return expired;
+        }
+        // It does not say when it drops a torrent either, so it must list them anew from time to time.
+        let is_due = expired.iter().filter_map(|key| self.get(key)).any(|peer| now >= peer.renewed + MAX_DORMANCY);
+        if is_due { self.keys() } else { Vec::new() }
     }
 }
 
@@ -154,7 +163,7 @@ mod tests {
     fn client_that_follows_the_interval_loses_only_what_it_has_dropped() {
         for offers in [1, 10] {
             let mut peers = with_two_torrents(offers);
-            peers.get_mut(&key(1)).unwrap().is_answered = true;
+            peers.get_mut(&key(1)).unwrap().answered = Some(seconds(1));
             assert_eq!(announce(&mut peers, 1, offers, INTERVAL), Cause::Schedule);
             assert_eq!(peers.expired(seconds(299)), []);
             assert_eq!(peers.expired(seconds(300)), [key(2)]);
@@ -164,10 +173,13 @@ mod tests {
     #[test]
     fn peers_of_any_other_client_expire_together() {
         let mut peers = with_two_torrents(1);
-        peers.get_mut(&key(1)).unwrap().is_answered = true;
-        assert_eq!(announce(&mut peers, 1, 1, 5), Cause::Answer);
+        peers.get_mut(&key(1)).unwrap().answered = Some(seconds(110));
+        assert_eq!(announce(&mut peers, 1, 1, 115), Cause::Answer);
         peers.get_mut(&key(1)).unwrap().renew(seconds(200));
         assert_eq!(peers.expired(seconds(499)), []);
         assert_eq!(peers.expired(seconds(500)), [key(1), key(2)]);
+        peers.get_mut(&key(1)).unwrap().renew(seconds(3500));
+        assert_eq!(peers.expired(seconds(3599)), []);
+        assert_eq!(peers.expired(MAX_DORMANCY), [key(1), key(2)]);
     }
 }

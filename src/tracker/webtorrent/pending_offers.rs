@@ -13,10 +13,8 @@ use crate::partition::{HostHash, PeerKey, SocketId};
 
 /// The longest that a client waits for an answer: Trystero 0.25 does for this long, and WebTorrent 3.0 for 50 s.
 const TTL: Duration = Duration::from_mins(2);
-/// Age up to which an offer is kept whatever else its host has pending. Trystero may take 17 s to answer.
+/// Older offers are kept only while they do not crowd out new ones. Trystero may take 17 s to answer.
 const MIN_TTL: Duration = Duration::from_secs(20);
-/// Older offers leave each host one part in this many of the pool, so that they do not crowd out its new ones.
-const RESERVE_DIVISOR: usize = 8;
 
 /// A peer of this socket, and another that has made it an offer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -78,12 +76,8 @@ impl PendingOffers {
     }
 
     pub(super) fn expire(&mut self, now: Duration) {
-        if self.by_pair.capacity() == 0 {
-            return;
-        }
-        let reserve = self.pool.capacity() / RESERVE_DIVISOR;
         self.by_pair.retain(|_, known| {
-            now < known.delivered + MIN_TTL || (known.is_open(now) && self.pool.has_room(known.host, reserve))
+            now < known.delivered + MIN_TTL || (known.is_open(now) && self.pool.has_plenty(known.host))
         });
         self.by_pair.shrink_to(2 * self.by_pair.len());
     }
@@ -144,8 +138,20 @@ mod tests {
         for round in 0..6 {
             offers.expire(round * MIN_TTL);
             let accepted = fill(&mut offers, round * MIN_TTL);
-            assert!(accepted >= 800 / RESERVE_DIVISOR, "{accepted} in round {round}");
+            assert!(accepted >= 100, "{accepted} in round {round}");
         }
+        assert!(offers.take(&pair(0), TTL).is_some());
+    }
+
+    #[test]
+    fn old_offer_survives_the_floods_of_two_prefixes() {
+        let mut offers = PendingOffers::new(Pool::new(800));
+        offers.add(pair(0), origin(), HONEST, Duration::ZERO).unwrap();
+        for number in 1..2000 {
+            let hostile = HostHash { prefix: 10 + number as u64 / 1000, id: number as u64 };
+            let _ = offers.add(pair(number), origin(), hostile, TTL / 2);
+        }
+        offers.expire(TTL / 2);
         assert!(offers.take(&pair(0), TTL).is_some());
     }
 }

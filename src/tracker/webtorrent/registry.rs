@@ -269,12 +269,17 @@ impl WebTorrentRegistry {
                 break;
             }
         }
-        if let Ok(selection) = &result
-            && let Some(peer) = self.lock(partition).peers.get_mut(&(key, socket))
-        {
-            peer.is_accepted = !selection.is_standby;
+        if let Ok(selection) = &result {
+            self.set_accepted(key, socket, !selection.is_standby);
         }
         result
+    }
+
+    /// Records whether an owner has given a socket its peer id.
+    pub(super) fn set_accepted(&self, key: PeerKey, socket: SocketId, is_accepted: bool) {
+        if let Some(peer) = self.lock(self.partition_of(key.info_hash)).peers.get_mut(&(key, socket)) {
+            peer.is_accepted = is_accepted;
+        }
     }
 
     /// Fetches the counts of a swarm.

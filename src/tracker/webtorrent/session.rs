@@ -38,8 +38,8 @@ const MAX_IN_FLIGHT: usize = 32;
 const RESERVED_CALLS: usize = MAX_CALLS / 16;
 /// Estimated memory of a request that waits for owners, without its offers, in bytes.
 const REQUEST_BYTES: usize = 4096;
-/// Time without an announce after which a socket without peers is closed. A client may be about to add a torrent.
-const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
+/// Time for a new socket to announce.
+const FIRST_ANNOUNCE_TIMEOUT: Duration = Duration::from_mins(2);
 /// Shortest time between two searches for expired peers and offers.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -73,8 +73,8 @@ pub(crate) struct WebTorrentSession {
     /// The peers that are out of their swarms because the client is silent.
     suspended: Vec<LocalPeer>,
     offers: PendingOffers,
-    /// The uptime of the last announce, or else of the upgrade.
-    last_announce: Duration,
+    /// The uptime until which the socket stays open without peers. A client may retry, or be about to add a torrent.
+    idle_deadline: Duration,
     /// An uptime.
     next_expiry: Duration,
     /// Each request also yields its part of `in_flight_bytes`.
@@ -88,7 +88,7 @@ impl WebTorrentSession {
         let (socket, inbox) = tracker.relay.open(client.caller, host_hash);
         let offers = PendingOffers::new(tracker.pending_offers.clone());
         Self {
-            last_announce: tracker.outcomes.now(),
+            idle_deadline: tracker.outcomes.now() + FIRST_ANNOUNCE_TIMEOUT,
             tracker,
             access,
             client,
@@ -116,7 +116,7 @@ impl WebTorrentSession {
 
     /// Whether the socket has no use any more. Closing it also makes a client whose peers have expired announce again.
     pub(crate) fn is_idle(&self) -> bool {
-        !self.has_peers() && self.tracker.outcomes.now() >= self.last_announce + IDLE_TIMEOUT
+        !self.has_peers() && self.tracker.outcomes.now() >= self.idle_deadline
     }
 
     /// Takes the peers out of their swarms, so that they get no offers, until [`Self::resume`].
@@ -203,9 +203,9 @@ impl WebTorrentSession {
         self.remove(self.peers.expired(now));
     }
 
-    /// Ends the session, and returns the messages that bring the client back early. libtorrent 2.1.1 would otherwise
+    /// Returns the last messages before a restart, which bring the client back early. libtorrent 2.1.1 would otherwise
     /// reconnect only for its next regular announce.
-    pub(crate) fn into_farewell(self) -> Vec<String> {
+    pub(crate) fn farewell(&self) -> Vec<String> {
         let reply =
             |(key, peer): (PeerKey, &Peer)| webtorrent::announce_reply(key.info_hash, &peer.counts, SHORT_INTERVAL);
         self.peers.iter().map(reply).collect()
@@ -254,7 +254,6 @@ impl WebTorrentSession {
         let Announce { info_hash, peer_id, event, seeder, .. } = announce;
         let key = PeerKey { info_hash, peer_id };
         let ip = self.client.caller.ip;
-        self.last_announce = now;
         // Anyone may use these swarms, even with an allow list.
         if health_check::is_reserved(&info_hash.into()) {
             announce.offers.clear();
@@ -271,6 +270,7 @@ impl WebTorrentSession {
             self.remove(vec![key]);
         }
         let interval = self.interval(now);
+        self.idle_deadline = now + Duration::from_secs((interval + SHORT_INTERVAL).into());
         let mut exchange = match admitted {
             Ok(exchange) => exchange,
             Err(refusal) => {
@@ -463,7 +463,7 @@ impl WebTorrentSession {
     fn pass_on(&mut self, signal: Signal, origin: Origin, now: Duration) -> Reason {
         let Some(peer) = self.peers.get_mut(&signal.to) else { return Reason::RecipientGone };
         if signal.kind == SignalKind::Answer {
-            peer.is_answered = true;
+            peer.answered = Some(now);
             self.outbox.push(signal.text);
             return Reason::Served;
         }
@@ -472,6 +472,10 @@ impl WebTorrentSession {
             return Reason::QueueFull;
         }
         self.outbox.push(signal.text);
+        if peer.offers == 0 {
+            // Nothing else tells a standby that it has taken over.
+            self.tracker.registry.set_accepted(signal.to, self.socket, true);
+        }
         peer.offers = peer.offers.saturating_add(1);
         // Until its next announce, a lone libtorrent seeder would be lost to all newcomers, or to those of this host.
         let is_exhausted = peer.offers > ANSWERS_PER_ANNOUNCE || signal.uses_up_share;

@@ -240,32 +240,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {
 
     async fn close(self, end: End) -> Result<(), Error> {
         let Self { mut stream, session, .. } = self;
+        let farewell = if end == End::Shutdown { session.farewell() } else { Vec::new() };
+        drop(session);
         let code = match end {
-            End::Shutdown => {
-                for message in session.into_farewell() {
-                    stream.feed(Message::text(message)).await?;
-                }
-                CloseCode::Restart
-            }
-            End::Violation(code) => {
-                drop(session);
-                code
-            }
-            End::Idle => {
-                drop(session);
-                CloseCode::Normal
-            }
-            End::Refused => {
-                drop(session);
-                CloseCode::Policy
-            }
-            End::Disconnected => {
-                drop(session);
-                // Answers the client's close frame, if there was one.
-                return stream.flush().await;
-            }
+            End::Shutdown => CloseCode::Restart,
+            End::Violation(code) => code,
+            End::Idle => CloseCode::Normal,
+            End::Refused => CloseCode::Policy,
+            // Answers the client's close frame, if there was one.
+            End::Disconnected => return stream.flush().await,
             End::Cut | End::TimedOut => return Ok(()),
         };
+        for message in farewell {
+            stream.feed(Message::text(message)).await?;
+        }
         let reason = match code {
             CloseCode::Invalid => TrackerMessage::Unintelligible.text(),
             CloseCode::Policy => TrackerMessage::SocketRateLimit.text(),

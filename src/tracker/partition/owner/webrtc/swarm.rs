@@ -1,6 +1,7 @@
 //! One WebRTC swarm: which socket has each peer id, and who gets whose offers.
 
 use std::collections::{HashMap, VecDeque};
+use std::iter::once;
 use std::time::Duration;
 
 use tidings_cluster::NodeId;
@@ -45,6 +46,20 @@ pub(super) enum Standing {
     Active,
     Standby,
     Refused,
+}
+
+/// Why a peer is passed over for an offer, the weightiest reason first.
+///
+/// Any peer can claim to leech, or announce often enough never to be exhausted, so neither gains much for its network.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// Its prefix has had half of the offers.
+    is_prefix_sated: bool,
+    is_host_served: bool,
+    /// It seeds, and so does the offerer.
+    is_fellow_seeder: bool,
+    is_prefix_served: bool,
+    is_exhausted: bool,
 }
 
 struct Peer {
@@ -97,7 +112,7 @@ impl Swarm {
     }
 
     /// Adds a claim that was made earlier. The oldest wins, so that an impostor does not gain a peer id because its node
-    /// is quicker to notice a new owner.
+    /// is quicker to notice a new owner. The other stands by even if it is of another host, because its node is not told.
     pub(super) fn register(&mut self, peer_id: Id, claim: Claim) {
         match self.peers.get_mut(&peer_id) {
             Some(peer) if !peer.active.is_same_socket(&claim) && peer.active.since <= claim.since => {
@@ -118,9 +133,11 @@ impl Swarm {
             peer.offerers = None;
             return;
         }
-        let mut standbys = self.take(peer_id);
-        standbys.retain(|other| !other.is_same_socket(&claim));
-        self.insert(peer_id, claim, standbys);
+        let mut others = Vec::new();
+        if let Some(Peer { active, standbys, .. }) = self.take(peer_id) {
+            others.extend(once(active).chain(standbys).filter(|other| !other.is_same_socket(&claim)));
+        }
+        self.insert(peer_id, claim, others);
     }
 
     /// Removes the claims to a peer id that have ended.
@@ -128,12 +145,10 @@ impl Swarm {
         let Some(peer) = self.peers.get_mut(&peer_id) else { return };
         peer.standbys.retain(|claim| !has_ended(claim));
         peer.standbys.shrink_to_fit();
-        if !has_ended(&peer.active) {
-            return;
-        }
-        let mut standbys = std::mem::take(&mut peer.standbys);
-        self.take(peer_id);
-        if let Some(oldest) = (0..standbys.len()).min_by_key(|at| standbys[*at].since) {
+        if has_ended(&peer.active)
+            && let Some(Peer { mut standbys, .. }) = self.take(peer_id)
+            && let Some(oldest) = (0..standbys.len()).min_by_key(|at| standbys[*at].since)
+        {
             let successor = standbys.remove(oldest);
             self.insert(peer_id, successor, standbys);
         }
@@ -163,9 +178,9 @@ impl Swarm {
         self.peers.insert(peer_id, Peer { active, standbys, offers: 0, offerers: None });
     }
 
-    /// Removes a peer, and returns all its claims.
-    fn take(&mut self, peer_id: Id) -> Vec<Claim> {
-        let Some(Peer { active, mut standbys, .. }) = self.peers.remove(&peer_id) else { return Vec::new() };
+    fn take(&mut self, peer_id: Id) -> Option<Peer> {
+        let peer = self.peers.remove(&peer_id)?;
+        let active = &peer.active;
         if candidates::is_sparse(self.peers.len(), self.peers.capacity()) {
             self.peers.shrink_to_fit();
         }
@@ -175,8 +190,7 @@ impl Swarm {
         } else {
             self.leechers.remove(active.host, peer_id);
         }
-        standbys.insert(0, active);
-        standbys
+        Some(peer)
     }
 
     /// Selects another peer for each offer, as far as there are any that accept it.
@@ -185,13 +199,17 @@ impl Swarm {
         let shortlist = self.shortlist(offerer, offers, random);
         let mut ranked = Vec::with_capacity(shortlist.len());
         for (at, (peer_id, peer)) in shortlist.iter().enumerate() {
-            let prefix = peer.active.host.prefix;
-            let earlier_turns = shortlist[..at].iter().filter(|(_, other)| other.active.host.prefix == prefix).count();
-            // Any peer can claim to leech, or announce often enough never to be exhausted. So the first gains its prefix
-            // at most half of the offers, and the second no further turn.
-            let has_had_half = 2 * earlier_turns >= wanted;
-            let is_fellow_seeder = offerer.seeder && peer.active.seeder;
-            ranked.push(((has_had_half, is_fellow_seeder, earlier_turns > 0, peer.is_exhausted()), *peer_id));
+            let host = peer.active.host;
+            let earlier = shortlist[..at].iter().map(|(_, other)| other.active.host);
+            let of_prefix = earlier.clone().filter(|other| other.prefix == host.prefix).count();
+            let rank = Rank {
+                is_prefix_sated: 2 * of_prefix >= wanted,
+                is_host_served: earlier.clone().any(|other| other == host),
+                is_fellow_seeder: offerer.seeder && peer.active.seeder,
+                is_prefix_served: of_prefix > 0,
+                is_exhausted: peer.is_exhausted(),
+            };
+            ranked.push((rank, *peer_id));
         }
         ranked.sort_by_key(|(rank, _)| *rank);
         ranked.into_iter().take(wanted).map(|(_, peer_id)| peer_id).collect()
@@ -199,31 +217,32 @@ impl Swarm {
 
     /// Returns peers that accept an offer from this one, in turns. For a seeder, the leechers come first.
     fn shortlist(&self, offerer: &Registration, offers: Offers, random: u64) -> Vec<(Id, &Peer)> {
-        let accepting = |candidates| self.accepting(candidates, offerer, random);
+        let examine = |candidates| self.examine(candidates, offerer.key.peer_id, random);
+        let accepts = |(_, peer): &(Id, &Peer)| peer.accepts(offerer.host);
         // Twice as many, so that those that no longer answer can be passed over.
         let length = 2 * usize::from(offers.count);
         if !offerer.seeder {
-            return accepting(&self.everyone).take(length).collect();
+            return examine(&self.everyone).filter(accepts).take(length).collect();
         }
-        let mut shortlist: Vec<_> = accepting(&self.leechers).take(length).collect();
+        let mut shortlist: Vec<_> = examine(&self.leechers).filter(accepts).take(length).collect();
         // Clients such as Bugout join a room by seeding it. But two seeders that announce again after each answer would
         // never stop.
-        if offers.cause == Cause::Schedule {
-            shortlist.extend(accepting(&self.everyone).filter(|(_, peer)| peer.welcomes_seeders()).take(length));
+        if self.seeders > 1 && offers.cause == Cause::Schedule {
+            let seeders = examine(&self.everyone).filter(|(_, peer)| peer.welcomes_seeders());
+            shortlist.extend(seeders.filter(accepts).take(offers.count.into()));
         }
         shortlist
     }
 
-    fn accepting<'a>(
+    /// Returns the first few peers but `except`, in turns.
+    fn examine<'a>(
         &'a self,
         candidates: &'a Candidates,
-        offerer: &Registration,
+        except: Id,
         random: u64,
-    ) -> impl Iterator<Item = (Id, &'a Peer)> + use<'a> {
-        let host = offerer.host;
-        let examined = candidates.in_turns(offerer.key.peer_id, random).take(MAX_EXAMINED);
-        let peers = examined.filter_map(|peer_id| Some((peer_id, self.peers.get(&peer_id)?)));
-        peers.filter(move |(_, peer)| peer.accepts(host))
+    ) -> impl Iterator<Item = (Id, &'a Peer)> {
+        let examined = candidates.in_turns(except, random).take(MAX_EXAMINED);
+        examined.filter_map(|peer_id| Some((peer_id, self.peers.get(&peer_id)?)))
     }
 
     /// Charges the offerer's host for one offer to each selected peer.

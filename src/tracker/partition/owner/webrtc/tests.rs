@@ -106,6 +106,16 @@ fn leechers_of_one_prefix_leave_half_of_the_offers_to_a_room_of_seeders() {
 }
 
 #[test]
+fn leechers_of_a_dual_stack_host_get_two_offers_in_a_room_of_seeders() {
+    let mut it = Fixture::new();
+    it.register("a", LEASE, &[1, 2, 3, 4, 5].map(seeder).map(browser));
+    let hostile = (100..108).map(|number| at(HOSTILE + u64::from(number % 2), 1, leecher(number)));
+    it.register("b", LEASE, &hostile.collect::<Vec<_>>());
+    let selected = it.announce(seeder(9), 5);
+    assert_eq!(selected.iter().filter(|(_, node)| node == "b").count(), 2, "{selected:?}");
+}
+
+#[test]
 fn seeders_leave_half_of_the_answers_of_libtorrent_to_leechers() {
     let mut it = Fixture::new();
     it.announce(seeder(1), 0);
