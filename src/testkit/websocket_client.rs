@@ -1,10 +1,11 @@
 //! A blocking WebTorrent client that shares no code with the tracker's parser.
 
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use socket2::{Domain, Socket, Type};
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{self, ClientRequestBuilder, Error, HandshakeError, Message, WebSocket};
 
@@ -44,15 +45,31 @@ impl Client {
         Self::connect_with(addr, &[]).unwrap()
     }
 
+    /// Connects from another address of this machine, and so as another host.
+    pub fn connect_from(source: IpAddr, addr: SocketAddr) -> Self {
+        let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None).unwrap();
+        socket.bind(&SocketAddr::new(source, 0).into()).unwrap();
+        socket.connect(&addr.into()).unwrap();
+        Self::upgrade(socket.into(), "/announce", &[]).unwrap()
+    }
+
     /// Connects with further request headers.
     ///
     /// # Errors
     /// Returns the status with which the upgrade was refused.
     pub fn connect_with(addr: SocketAddr, headers: &[(&str, &str)]) -> Result<Self, u16> {
-        let stream = TcpStream::connect(addr).unwrap();
+        Self::upgrade(TcpStream::connect(addr).unwrap(), "/announce", headers)
+    }
+
+    /// Asks for a WebSocket at `path`, which may have a query.
+    ///
+    /// # Errors
+    /// Returns the status with which the upgrade was refused.
+    pub fn upgrade(stream: TcpStream, path: &str, headers: &[(&str, &str)]) -> Result<Self, u16> {
+        let addr = stream.peer_addr().unwrap();
         stream.set_nodelay(true).unwrap();
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-        let mut request = ClientRequestBuilder::new(format!("ws://{addr}/announce").parse().unwrap());
+        let mut request = ClientRequestBuilder::new(format!("ws://{addr}{path}").parse().unwrap());
         for (name, value) in headers {
             request = request.with_header(*name, *value);
         }

@@ -90,7 +90,7 @@ fn peers_exchange_an_offer_and_its_answer() {
     let mut leecher = Client::connect(tracker.http[1]);
     let reply = leecher.request(&with(announce("t", "leecher", 1, 5), "left", Value::Null));
     assert_eq!((&reply["complete"], &reply["incomplete"]), (&json!(1), &json!(1)));
-    assert!((270..=330).contains(&reply["interval"].as_u64().unwrap()), "{reply}");
+    assert!((108..=132).contains(&reply["interval"].as_u64().unwrap()), "{reply}");
 
     let relayed = |kind: &str, peer| {
         let description = json!({"type": kind, "sdp": SDP});
@@ -149,7 +149,8 @@ fn peer_leaves_when_it_stops_or_its_socket_closes() {
 fn nobody_acts_as_another_peer() {
     let tracker = start(&[]);
     let mut seeder = join(&tracker, "seeder", 0);
-    let mut impostor = Client::connect(tracker.http[0]);
+    // Its address is of the other family, so it is another host.
+    let mut impostor = Client::connect(tracker.http[1]);
     assert_refused(&impostor.request(&announce("t", "seeder", 1, 1)), "t", "peer id");
     impostor.request(&with(announce("t", "seeder", 0, 0), "event", json!("stopped")));
     assert_eq!(impostor.scrape("t"), [1, 0]);
@@ -167,6 +168,35 @@ fn nobody_acts_as_another_peer() {
     assert_eq!(leecher.receive()["peer_id"], id("seeder"));
     assert_eq!(leecher.receive_within(QUIET), None);
     assert_eq!(impostor.receive_within(QUIET), None);
+}
+
+#[test]
+fn standby_does_not_act_as_the_active_socket() {
+    let tracker = start(&[]);
+    let mut active = join(&tracker, "seeder", 0);
+    let mut leecher = join(&tracker, "leecher", 1);
+    let mut standby = Client::connect(tracker.http[0]);
+    let reply = standby.request(&announce("t", "seeder", 1, 5));
+    assert_eq!((&reply["complete"], &reply["incomplete"]), (&json!(1), &json!(1)), "its role counts: {reply}");
+    assert_eq!(leecher.receive_within(QUIET), None, "its offers are relayed");
+
+    leecher.request(&announce("t", "leecher", 1, 5));
+    let offer = active.receive();
+    standby.send(&answer(&offer, "seeder"));
+    wait_until("its answer is refused", || requests(&tracker, "unexpected_answer") == 1.0);
+    active.send(&answer(&offer, "seeder"));
+    assert_eq!(leecher.receive()["peer_id"], id("seeder"));
+    assert_eq!(leecher.receive_within(QUIET), None);
+
+    active.request(&announce("t", "seeder", 0, 1));
+    let offer = leecher.receive();
+    leecher.send(&answer(&offer, "leecher"));
+    assert_eq!(active.receive()["answer"]["sdp"], SDP);
+    assert_eq!(standby.receive_within(QUIET), None, "it gets offers or answers");
+
+    standby.request(&with(announce("t", "seeder", 0, 0), "event", json!("stopped")));
+    assert_eq!(leecher.request(&announce("t", "leecher", 1, 5))["complete"], 1);
+    assert_eq!(active.receive()["offer"]["sdp"], SDP);
 }
 
 #[test]
@@ -483,6 +513,15 @@ fn probe_passes_and_explains_when_it_is_off() {
     assert!(requests(&off, "webtorrent_off") > 0.0);
     let is_about_sockets = |name: &str| name.contains("websocket") || name.contains("tidings_webtorrent");
     assert!(!off.metrics().samples().any(|(name, _)| is_about_sockets(name) && !name.contains("webtorrent_off")));
+}
+
+#[test]
+fn origin_that_no_browser_sends_is_a_settings_error() {
+    let origins = r#"--set=announce.webtorrent_origins=["https://example.org", "example.net"]"#;
+    let output = command(None).args(["serve", "--set=announce.webtorrent=true", origins]).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{error}");
+    assert!(error.contains(r#"announce.webtorrent_origins cannot contain "example.net""#), "{error}");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Owners fail and partitions move, while the sockets at other nodes stay open.
 
+use std::net::Ipv4Addr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -17,6 +18,11 @@ use crate::cluster::admission::{FaketimeFiles, clock_offset};
 const BOUND: Duration = Duration::from_secs(5);
 /// Longer than nodes use the former owners from the start of the cluster. They do not report when that ends.
 const STARTUP_OVERLAP: Duration = Duration::from_secs(21);
+
+/// Connects from another host than [`connect`], whose peer ids it therefore may not use.
+fn connect_stranger(cluster: &Cluster, node: &str) -> Client {
+    Client::connect_from(Ipv4Addr::new(127, 0, 0, 2).into(), cluster.announce(node))
+}
 
 #[test]
 #[ignore = "needs root"]
@@ -59,7 +65,7 @@ fn peers_go_with_their_node_and_keep_their_ids_until_then() {
     let mut cluster = Cluster::start(&["eu-1", "eu-2", "us-1"], &[ENABLED]);
     let _seeder = seed(&cluster, "eu-2");
     wait_for_seeders(&cluster, "us-1");
-    let mut other = connect(&cluster, "us-1");
+    let mut other = connect_stranger(&cluster, "us-1");
     for torrent in torrents() {
         let reply = other.request(&announce(&torrent, "seeder", 1, 1));
         assert!(reply["failure reason"].as_str().is_some_and(|reason| reason.contains("peer id")), "{reply}");
@@ -102,7 +108,7 @@ fn node_whose_clock_is_behind_takes_no_peer_id_over() {
     cluster.wait_ready();
     let _seeder = seed(&cluster, "eu-1");
     wait_for_seeders(&cluster, "eu-2");
-    let mut impostor = connect(&cluster, "eu-2");
+    let mut impostor = connect_stranger(&cluster, "eu-2");
     let copy_ids = |impostor: &mut Client| {
         for torrent in torrents() {
             impostor.send(&announce(&torrent, "seeder", 1, 0));
