@@ -1,8 +1,12 @@
 //! WebTorrent across nodes and regions.
 
+mod addresses;
+mod audience;
 mod clients;
 mod failover;
+mod rules;
 mod statistics;
+mod stream;
 
 use std::time::Duration;
 

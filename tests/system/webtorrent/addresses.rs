@@ -1,0 +1,69 @@
+//! A node keeps its id and changes its address, while it owns swarms or has their sockets.
+
+use std::net::SocketAddr;
+
+use rustix::process::Signal;
+use tidings_testkit::cluster::Cluster;
+use tidings_testkit::network::{Namespaces, Network};
+use tidings_testkit::wait::wait_until;
+
+use super::{ENABLED, connect, meet, seed, wait_for_seeders};
+
+/// Waits until `eu-1` knows that `us-1` has this RPC address, and both are ready.
+fn wait_for_address(cluster: &Cluster, addr: &str) {
+    wait_until("eu-1 lists the address", || cluster.status("eu-1").to_string().contains(addr));
+    cluster.wait_ready();
+}
+
+#[test]
+#[ignore = "slow"]
+fn peers_meet_across_a_node_that_restarts_at_another_address() {
+    let mut cluster = Cluster::start(&["eu-1", "us-1"], &[ENABLED]);
+    let mut seeder = seed(&cluster, "eu-1");
+    wait_for_seeders(&cluster, "us-1");
+
+    cluster.signal("us-1", Signal::KILL);
+    let [gossip, rpc] = [7071, 7072].map(|port| SocketAddr::from((cluster.network.ip("us-3"), port)));
+    cluster.start_node_with("us-1", &[format!("cluster.gossip_listen={gossip}"), format!("cluster.rpc_listen={rpc}")]);
+    wait_for_address(&cluster, &rpc.to_string());
+    wait_for_seeders(&cluster, "us-1");
+    meet(connect(&cluster, "us-1"), "newcomer", &mut seeder);
+}
+
+/// A running node follows `cluster.advertise_host` once no other reaches it. Its incarnation stays the same.
+fn meet_after_renumbering(seeder_node: &str, newcomer_node: &str) {
+    let mut cluster = Cluster::new(Network::Namespaces(Namespaces::new(&["eu", "us"])), &[ENABLED]);
+    cluster.network.namespaces().region("us").set_hosts(&[("10.77.2.2", "us-1.example.org")]);
+    let settings = [
+        "cluster.gossip_listen=0.0.0.0:7071",
+        "cluster.rpc_listen=0.0.0.0:7072",
+        "cluster.advertise_host=us-1.example.org",
+        "cluster.seeds=['10.77.1.1:7071']",
+    ];
+    cluster.start_node("eu-1");
+    cluster.start_node_with("us-1", &settings.map(str::to_owned));
+    wait_for_address(&cluster, "10.77.2.2:7072");
+    let mut seeder = seed(&cluster, seeder_node);
+    wait_for_seeders(&cluster, newcomer_node);
+
+    // Clients use a third address, so their sockets stay open.
+    let host = cluster.network.namespaces().region("us");
+    host.set_hosts(&[("10.77.2.3", "us-1.example.org")]);
+    host.ip(&["addr", "del", "10.77.2.2/16", "dev", "up0"]);
+    wait_for_address(&cluster, "10.77.2.3:7072");
+    assert_eq!(cluster.count_log_lines("us-1", "advertised_address_changed"), 1);
+    wait_for_seeders(&cluster, newcomer_node);
+    meet(connect(&cluster, newcomer_node), "newcomer", &mut seeder);
+}
+
+#[test]
+#[ignore = "needs root, ip"]
+fn newcomer_at_a_renumbered_node_meets_a_seeder_elsewhere() {
+    meet_after_renumbering("eu-1", "us-1");
+}
+
+#[test]
+#[ignore = "needs root, ip"]
+fn seeder_at_a_renumbered_node_meets_a_newcomer_elsewhere() {
+    meet_after_renumbering("us-1", "eu-1");
+}

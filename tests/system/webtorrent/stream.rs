@@ -1,0 +1,256 @@
+//! A live stream over three nodes, behind an nginx that is configured as the guide shows.
+
+use std::fs;
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use parking_lot::MutexGuard;
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use rustls::{ClientConfig, RootCertStore};
+use tidings_testkit::cluster::Cluster;
+use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::wait::{WAIT_TIMEOUT, assert_converges};
+use tidings_testkit::websocket_client::Client;
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinHandle;
+
+use super::ENABLED;
+use super::audience::{Audience, INFO_HASH, State, TRACKER_NAME};
+use crate::real_clients::process::{Process, wait_until};
+
+const GUIDE: &str = include_str!("../../../docs/guide/webtorrent.md");
+const NODES: [&str; 3] = ["eu-1", "eu-2", "eu-3"];
+const ONE_URL: &[&str] = &["/tracker/socket"];
+const TWO_URLS: &[&str] = &["/tracker/a", "/tracker/b"];
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// Each time, one viewer leaves and another arrives.
+const TURNOVER_INTERVAL: Duration = Duration::from_secs(1);
+
+struct Stream {
+    /// Dropped first, so that the viewers do not see the rest end.
+    runtime: Runtime,
+    audience: Arc<Audience>,
+    _nginx: Process,
+    cluster: Cluster,
+}
+
+impl Stream {
+    /// `speed` divides the time that viewers wait before they reconnect.
+    fn start(paths: &'static [&'static str], speed: u32, settings: &[&str]) -> Self {
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+        let behind_nginx = [ENABLED, "announce.trusted_proxies=[\"127.0.0.1\"]"];
+        let cluster = Cluster::start(&NODES, &[&behind_nginx, settings].concat());
+
+        let directory = cluster.dir.path();
+        let pair = rcgen::generate_simple_self_signed([TRACKER_NAME.to_owned()]).unwrap();
+        fs::write(directory.join("cert.pem"), pair.cert.pem()).unwrap();
+        fs::write(directory.join("key.pem"), pair.signing_key.serialize_pem()).unwrap();
+        let proxy = SocketAddr::from((cluster.network.ip("eu-200"), 8443));
+        fs::write(directory.join("nginx.conf"), nginx_config(&cluster, proxy)).unwrap();
+        let mut command = cluster.network.command("eu", Path::new("nginx"));
+        command.args(["-g", "daemon off; master_process off; pid nginx.pid;", "-e", "stderr", "-c", "nginx.conf"]);
+        command.arg("-p").arg(directory);
+        let nginx = Process::start("nginx", command, directory);
+        wait_until("nginx listens", || TcpStream::connect(proxy).is_ok(), &[&nginx]);
+
+        let mut roots = RootCertStore::empty();
+        roots.add(pair.cert.der().clone()).unwrap();
+        let tls = ClientConfig::builder_with_provider(tidings_common::tls::client_provider());
+        let tls = tls.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+        let tls = Arc::new(tls.with_no_client_auth()).into();
+        let audience = Arc::new(Audience { proxy, tls, paths, speed, state: Default::default() });
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let stream = Self { runtime, audience, _nginx: nginx, cluster };
+        stream.repeat(SAMPLE_INTERVAL, |audience| audience.state.lock().check_connected());
+        stream
+    }
+
+    /// Calls `action` in the background, until the task is aborted.
+    fn repeat(&self, interval: Duration, action: fn(&Arc<Audience>)) -> JoinHandle<()> {
+        let audience = self.audience.clone();
+        self.runtime.spawn(async move {
+            loop {
+                tokio::time::sleep(interval).await;
+                action(&audience);
+            }
+        })
+    }
+
+    /// Fails if anything has gone wrong so far.
+    #[track_caller]
+    fn state(&self) -> MutexGuard<'_, State> {
+        let state = self.audience.state.lock();
+        let errors = &state.errors;
+        assert!(errors.is_empty(), "{} errors: {:#?}", errors.len(), &errors[..errors.len().min(10)]);
+        state
+    }
+
+    /// Lets viewers arrive, 100 a second, and waits until each has all its sockets.
+    fn fill(&self, viewers: usize) {
+        let _context = self.runtime.enter();
+        for _ in 0..viewers {
+            self.audience.arrive();
+            sleep(Duration::from_millis(10));
+        }
+        assert_converges("viewers that lack a socket", 0, || self.count_lacking());
+    }
+
+    fn count_lacking(&self) -> usize {
+        self.state().viewers.values().filter(|viewer| viewer.sockets < self.audience.paths.len()).count()
+    }
+
+    /// Lets the stream run.
+    #[track_caller]
+    fn watch(&self, time: Duration) {
+        sleep(time);
+        drop(self.state());
+    }
+
+    fn stop(&mut self, node: &str, signal: Signal) {
+        let sockets = self.cluster.metric(node, "tidings_webtorrent_sockets", &[]);
+        println!("{signal:?} to {node}, which has {sockets} sockets, after {} arrivals", self.state().arrivals);
+        assert!(sockets > 0.0, "{node} has no viewers to lose");
+        self.cluster.signal(node, signal);
+        if signal != Signal::KILL {
+            assert!(self.cluster.wait_for_exit(node).success());
+        }
+    }
+
+    fn start_again(&mut self, node: &str) {
+        self.cluster.start_node(node);
+        self.cluster.wait_ready();
+    }
+
+    /// Expects every node to count exactly these viewers.
+    fn assert_counts(&self, viewers: usize) {
+        for node in NODES {
+            let headers = [("x-forwarded-for", "192.0.2.1")];
+            let mut observer = Client::connect_with(self.cluster.announce(node), &headers).unwrap();
+            assert_converges(&format!("the swarm at {node}"), [0, viewers as u64], || observer.scrape(INFO_HASH));
+        }
+    }
+}
+
+/// Returns the guide's configuration and its addition for two URLs, with the addresses and directory of this cluster.
+fn nginx_config(cluster: &Cluster, proxy: SocketAddr) -> String {
+    let blocks: Vec<&str> = GUIDE.split("```nginx\n").skip(1).map(|rest| rest.split_once("```").unwrap().0).collect();
+    let [complete, addition] = blocks[..] else { panic!("the guide has {} nginx blocks", blocks.len()) };
+    let (upstreams, locations) = addition.split_once("# In the server block:").unwrap();
+    // The default paths need root.
+    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};"));
+    let mut edits = vec![
+        ("http {".to_owned(), format!("http {{ access_log off; {}\n{upstreams}", paths.concat())),
+        ("server {".to_owned(), format!("server {{{locations}")),
+        ("listen 443".to_owned(), format!("listen {proxy}")),
+        ("/etc/ssl/tracker".to_owned(), cluster.dir.path().display().to_string()),
+    ];
+    for (number, node) in (1..).zip(NODES) {
+        edits.push((format!("10.0.0.{number}:6969"), cluster.announce(node).to_string()));
+    }
+    let mut config = complete.to_owned();
+    for (from, to) in edits {
+        assert!(config.contains(&from), "the guide lacks {from:?}");
+        config = config.replace(&from, &to);
+    }
+    config
+}
+
+#[test]
+#[ignore = "needs nginx"]
+fn viewers_stay_one_swarm_through_a_rolling_restart_and_a_kill() {
+    let viewers = choose(300, 2000);
+    let speed = choose(10, 1);
+    let mut stream = Stream::start(ONE_URL, speed, choose(&["announce.webtorrent_interval=12s"], &[]));
+    let seconds = |at_full_scale| Duration::from_secs(at_full_scale) / speed;
+    stream.fill(viewers);
+    let turnover = stream.repeat(TURNOVER_INTERVAL, |audience| {
+        audience.state.lock().remove_one();
+        audience.arrive();
+    });
+
+    // Far quicker than viewers return, so that most of them are without a tracker at once.
+    for node in NODES {
+        stream.watch(seconds(20));
+        stream.stop(node, Signal::TERM);
+        stream.start_again(node);
+    }
+    stream.watch(seconds(50));
+    stream.stop("eu-3", Signal::KILL);
+    stream.watch(seconds(60));
+    stream.start_again("eu-3");
+    let deadline = Instant::now() + seconds(310) + WAIT_TIMEOUT;
+    while stream.count_lacking() > 0 {
+        assert!(Instant::now() < deadline, "{} viewers have not returned", stream.count_lacking());
+        sleep(SAMPLE_INTERVAL);
+    }
+
+    turnover.abort();
+    stream.runtime.block_on(turnover).unwrap_err();
+    assert_converges("viewers that lack a socket", 0, || stream.count_lacking());
+    stream.assert_counts(viewers);
+    for gauge in ["tidings_webtorrent_sockets", "tidings_webtorrent_peers"] {
+        let total = || NODES.iter().map(|node| stream.cluster.metric(node, gauge, &[])).sum::<f64>();
+        assert_converges(gauge, viewers as f64, total);
+    }
+
+    let mut state = stream.state();
+    assert!(state.outages.len() > viewers / 2, "only {} sockets were lost and replaced", state.outages.len());
+    state.outages.sort_unstable();
+    let figures = Figures::default();
+    figures.note("viewers at a time, and in all", format!("{viewers}, {}", state.arrivals));
+    figures.note("offers answered", format!("{} of {}", state.answers, state.offers_sent));
+    figures.note("longest time to a newcomer's first connection", format!("{:.1?}", state.longest_join));
+    figures.note("newcomers that lost their socket before that", state.stranded);
+    figures.note("sockets lost and replaced", state.outages.len());
+    figures.note("median time without a tracker", format!("{:.0?}", state.outages[state.outages.len() / 2]));
+    figures.note("longest time without a tracker", format!("{:.0?}", state.outages.last().unwrap()));
+}
+
+/// Stops a node that has one of the two sockets of each viewer, and bounds the time in which a viewer gets no offer.
+fn check_two_urls(signal: Signal, bound: Duration) {
+    const VIEWERS: usize = 60;
+    // Each viewer gets about five offers a second. Those that lose a socket take up to five minutes to replace it.
+    let mut stream = Stream::start(TWO_URLS, 1, &["announce.webtorrent_interval=1s"]);
+    stream.fill(VIEWERS);
+    let sockets = NODES.map(|node| stream.cluster.metric(node, "tidings_webtorrent_sockets", &[]) as usize);
+    assert_eq!(sockets, [VIEWERS, VIEWERS, 0]);
+    let wait_for_offers = |stream: &Stream| {
+        let began = Instant::now();
+        assert_converges("viewers without a new offer", 0, || {
+            stream.state().viewers.values().filter(|viewer| viewer.offered.last() < Some(&began)).count()
+        });
+    };
+    wait_for_offers(&stream);
+
+    let began = Instant::now();
+    stream.state().smallest_swarm = None;
+    stream.stop("eu-1", signal);
+    wait_for_offers(&stream);
+    stream.start_again("eu-1");
+    wait_for_offers(&stream);
+    stream.assert_counts(VIEWERS);
+
+    let state = stream.state();
+    assert_eq!(state.smallest_swarm, Some(VIEWERS as u64), "viewers were missing from the swarm");
+    let gaps = state.viewers.values().flat_map(|viewer| viewer.offered.windows(2));
+    let longest = gaps.filter(|pair| pair[1] > began).map(|pair| pair[1] - pair[0]).max().unwrap();
+    let mut figures = Figures::default();
+    figures.within("longest time between two offers to a viewer", longest, bound);
+    figures.assert_passed();
+}
+
+#[test]
+#[ignore = "needs nginx"]
+fn viewers_with_two_urls_get_offers_throughout_a_restart() {
+    check_two_urls(Signal::TERM, Duration::from_secs(6));
+}
+
+#[test]
+#[ignore = "needs nginx"]
+fn viewers_with_two_urls_get_offers_soon_after_a_kill() {
+    check_two_urls(Signal::KILL, Duration::from_secs(10));
+}
