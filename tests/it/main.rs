@@ -1,7 +1,5 @@
 //! Integration tests: one node or a small cluster on loopback.
 
-#![expect(clippy::disallowed_methods, reason = "these tests run in real time")]
-
 mod access;
 mod admin;
 mod announce;

@@ -1,14 +1,13 @@
 //! WebTorrent on one node, with default settings unless a test names others.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tidings_testkit::binary::command;
-use tidings_testkit::figures::Figures;
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
-use tidings_testkit::wait::{WAIT_TIMEOUT, wait_until};
+use tidings_testkit::wait::wait_until;
 use tidings_testkit::websocket_client::{Client, SDP, announce, answer, id};
 use tokio_tungstenite::tungstenite::Message;
 
@@ -420,44 +419,6 @@ fn exhausted_seeder_is_asked_to_announce_early_unless_it_is_a_browser() {
     }
     assert_eq!(seeder.receive()["interval"], 60);
     assert_eq!(browser.receive_within(QUIET), None);
-}
-
-#[test]
-#[ignore = "slow"]
-fn silent_client_is_dropped_soon_after_an_offer() {
-    let tracker = start(&[]);
-    let mut silent = join(&tracker, "silent", 0);
-    let mut leecher = Client::connect(tracker.http[0]);
-    // Longer than the silence after which an offer comes with a ping.
-    std::thread::sleep(Duration::from_secs(6));
-    let began = Instant::now();
-    leecher.request(&announce("t", "leecher", 1, 1));
-    // The client would send its pong only with the next read.
-    assert!(silent.0.read().unwrap().is_ping(), "no ping precedes the offer");
-    wait_until("the silent peer is gone", || leecher.scrape("t") == [0, 1]);
-    let mut figures = Figures::default();
-    // Without the offer, it would have had 34 s more.
-    figures.within("time to drop a silent client", began.elapsed(), Duration::from_secs(25));
-    figures.assert_passed();
-}
-
-#[test]
-#[ignore = "acceptance"]
-fn peer_that_stops_announcing_expires_on_a_busy_socket() {
-    // The shortest interval, so that a peer expires after three minutes.
-    let tracker = start(&["announce.interval=5m", "announce.min_interval=1m"]);
-    let mut client = join(&tracker, "p", 0);
-    let began = Instant::now();
-    while client.scrape("t") == [1, 0] {
-        assert!(began.elapsed() < Duration::from_mins(3) + WAIT_TIMEOUT, "the peer has not expired");
-        assert_eq!(client.request(&announce("u", "p", 0, 0))["complete"], 1);
-        std::thread::sleep(Duration::from_secs(2));
-    }
-    assert!(began.elapsed() > Duration::from_secs(175), "{:?}", began.elapsed());
-    assert_eq!(client.scrape("u"), [1, 0]);
-    let mut figures = Figures::default();
-    figures.within("time until the peer expires", began.elapsed(), Duration::from_secs(200));
-    figures.assert_passed();
 }
 
 #[test]

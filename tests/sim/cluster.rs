@@ -25,15 +25,22 @@
 //! pause, so that duplicates arrive after later announces. Sickness excuses replication lag, but no loss, resurrection
 //! or double count. The trace shows hedges, suspicions and demotions.
 //!
+//! **WebTorrent.** In three of eleven seeds, nodes also serve WebSockets, with the real HTTP frontend on streams in
+//! memory. Sixteen browsers at all nodes join, complete and stop torrents, leave, go offline and return, open standby
+//! sockets, and reconnect when their node dies. With the node and network faults, owner actors then panic too. No offer
+//! or answer may ever reach the wrong peer. 40 s after the last fault, every node must count and reach exactly the live
+//! peers. `webtorrent_sweep.rs` has WebTorrent in every seed, and `webtorrent.rs` tests its timers.
+//!
 //! **Determinism.** A run uses one thread, virtual time and seeded randomness. chitchat uses system randomness, so most
 //! runs replace it with scripted gossip; the few runs that use it are not reproducible. The membership view, links,
 //! manager, owners and router are always production code, running over turmoil's TCP.
 //!
-//! **Limitations.** Threads, files, TLS and frontends are tested elsewhere. Nothing is retransmitted after a cut, so
+//! **Limitations.** Threads, files, TLS and the BitTorrent frontends are tested elsewhere. Nothing is retransmitted after a cut, so
 //! the connection stays broken until the link detects it. Otherwise a segment is lost at most twice, and a SYN never.
 //! Only stream payload uses bandwidth. A stall delays a node's messages in both directions, but its timers keep running.
 //! A sickness does not delay clients. Messages take whole steps of 20 ms, so `cluster.hedge_delay` is raised until no
-//! healthy reply is overdue, and the mildest sicknesses go unnoticed.
+//! healthy reply is overdue, and the mildest sicknesses go unnoticed. WebSockets take one step to any region, lose
+//! nothing, and end at once when their node crashes.
 //!
 //! **Clocks.** Skew of up to a minute (`MAX_SKEW`) is tolerated. The `Regions` profile covers it, and adds a node with
 //! a larger skew that must not join. The `Clocks` profile has jumps of up to five minutes. It requires availability
@@ -65,7 +72,7 @@ const REGRESSIONS: &str = include_str!("regression_seeds.txt");
 fn simulate(plan: Plan) -> RunReport {
     let seed = plan.seed;
     let ran = catch_unwind(AssertUnwindSafe(|| run(plan, |_| {})));
-    ran.unwrap_or_else(|_| panic!("seed {seed} panicked; rerun seed_sweep with SIM_SEED={seed} for the trace"))
+    ran.unwrap_or_else(|_| panic!("seed {seed} panicked; rerun the sweep with SIM_SEED={seed} for the trace"))
 }
 
 fn env(name: &str) -> Option<u64> {
@@ -73,13 +80,13 @@ fn env(name: &str) -> Option<u64> {
 }
 
 /// Runs seeds in parallel and asserts that all pass. Returns the number of evaluations of each invariant.
-fn run_all(seeds: &[u64]) -> BTreeMap<&'static str, u64> {
+fn run_all(seeds: &[u64], plan: fn(u64) -> Plan) -> BTreeMap<&'static str, u64> {
     assert!(!seeds.is_empty(), "no seeds to run");
     let next = AtomicUsize::new(0);
     let run_some = || {
         let mut ran = Vec::new();
         while let Some(seed) = seeds.get(next.fetch_add(1, Relaxed)) {
-            ran.push((*seed, RunReport { trace: Vec::new(), ..simulate(Plan::new(*seed)) }));
+            ran.push((*seed, RunReport { trace: Vec::new(), ..simulate(plan(*seed)) }));
         }
         ran
     };
@@ -93,7 +100,7 @@ fn run_all(seeds: &[u64]) -> BTreeMap<&'static str, u64> {
     for (seed, report) in &ran {
         report.checks.iter().for_each(|(name, count)| *checks.entry(*name).or_insert(0) += count);
         if let Some(first) = report.violations.first() {
-            let (profile, others) = (Plan::new(*seed).profile, report.violations.len() - 1);
+            let (profile, others) = (plan(*seed).profile, report.violations.len() - 1);
             println!("seed {seed} ({profile:?}): {}: {} ({others} more)", first.invariant, first.message);
             failed.push(seed);
         }
@@ -137,14 +144,13 @@ fn converges_after_stalls_and_queue_overflows() {
 #[test]
 #[ignore = "slow"]
 fn first_seeds_uphold_invariants() {
-    run_all(&Vec::from_iter(0..SMOKE_SEEDS));
+    run_all(&Vec::from_iter(0..SMOKE_SEEDS), Plan::new);
 }
 
-#[test]
-#[ignore = "slow"]
-fn seed_sweep_upholds_invariants() {
+/// Runs `count` seeds, unless the environment selects others. Each of `expected` must be among their checks.
+pub fn sweep(plan: fn(u64) -> Plan, count: u64, expected: &[&str]) {
     if let Some(seed) = env("SIM_SEED") {
-        let plan = Plan::new(seed);
+        let plan = plan(seed);
         println!("{plan:#?}");
         init_logging();
         let report = simulate(plan);
@@ -153,11 +159,11 @@ fn seed_sweep_upholds_invariants() {
         return;
     }
     let first = env("SIM_FIRST").unwrap_or(SMOKE_SEEDS);
-    let seeds: Vec<_> = (first..first + env("SIM_SEEDS").unwrap_or(choose(DEFAULT_SEEDS, 1000))).collect();
-    let checks = run_all(&seeds);
+    let seeds: Vec<_> = (first..first + env("SIM_SEEDS").unwrap_or(count)).collect();
+    let checks = run_all(&seeds, plan);
     // A shorter manual sweep may not include every profile.
-    if seeds.len() as u64 >= DEFAULT_SEEDS {
-        for name in invariants::ALL.into_iter().chain(invariants::OCCURRENCES) {
+    if seeds.len() as u64 >= count.min(DEFAULT_SEEDS) {
+        for name in expected {
             assert!(checks.contains_key(name), "{name} was never checked");
         }
     }
@@ -165,10 +171,17 @@ fn seed_sweep_upholds_invariants() {
 
 #[test]
 #[ignore = "slow"]
+fn seed_sweep_upholds_invariants() {
+    let expected = [&invariants::ALL[..], &invariants::OCCURRENCES].concat();
+    sweep(Plan::new, choose(DEFAULT_SEEDS, 1000), &expected);
+}
+
+#[test]
+#[ignore = "slow"]
 fn regression_seeds_uphold_invariants() {
     let lines = REGRESSIONS.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     let seeds: Vec<_> = lines.filter(|line| !line.is_empty()).map(|seed| seed.parse().expect("a seed")).collect();
-    run_all(&seeds);
+    run_all(&seeds, Plan::new);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use tidings_common::faults::{self, Fault};
 use tidings_config::Ack;
 use tidings_testkit::sim::invariants::{
     convergence, durability, exact_counts, exact_digests, fencing, last_write_wins, no_resurrection,
-    no_spurious_repair, stable_links,
+    no_spurious_repair, reachable_peers, stable_links,
 };
 use tidings_testkit::sim::plan::{Plan, Profile};
 use tidings_testkit::sim::run::run;
@@ -17,12 +17,12 @@ use tidings_testkit::sim::sickness::{Flow, Scope, Sickness, Symptom};
 use tidings_testkit::sim::wan::Path;
 
 /// Returns the number of seeds that violate each invariant.
-fn violations(fault: &Fault, on: bool, profile: Profile, seeds: &[u64]) -> BTreeMap<&'static str, usize> {
+fn violations(fault: &Fault, on: bool, plans: &[Plan]) -> BTreeMap<&'static str, usize> {
     let mut violations = BTreeMap::new();
-    for seed in seeds {
+    for plan in plans {
         fault.set(on);
         // One-shot faults disable themselves, so re-enable them every second.
-        let report = run(Plan::of(*seed, profile), |_| fault.set(on));
+        let report = run(plan.clone(), |_| fault.set(on));
         fault.set(false);
         let mut names: Vec<_> = report.violations.iter().map(|violation| violation.invariant).collect();
         names.sort_unstable();
@@ -33,9 +33,14 @@ fn violations(fault: &Fault, on: bool, profile: Profile, seeds: &[u64]) -> BTree
 }
 
 fn assert_detected(fault: &Fault, invariant: &str, profile: Profile, seeds: &[u64]) {
-    let with = violations(fault, true, profile, seeds);
-    println!("violations with the bug: {with:?} of {} seeds", seeds.len());
-    let without = violations(fault, false, profile, seeds);
+    let plans: Vec<_> = seeds.iter().map(|seed| Plan::of(*seed, profile)).collect();
+    assert_detected_in(fault, invariant, &plans);
+}
+
+fn assert_detected_in(fault: &Fault, invariant: &str, plans: &[Plan]) {
+    let with = violations(fault, true, plans);
+    println!("violations with the bug: {with:?} of {} seeds", plans.len());
+    let without = violations(fault, false, plans);
     assert!(with.contains_key(invariant), "{invariant} did not detect the bug: {with:?}");
     assert!(without.is_empty(), "violations without the bug: {without:?}");
 }
@@ -122,6 +127,20 @@ fn fixed_timeouts_violate_stable_links() {
 fn seeds_at_400_ms() -> Vec<u64> {
     let is_worst = |wan: Path| wan.latency.as_millis() == 200 && wan.loss == 0.01;
     (0..1_000).filter(|seed| is_worst(Plan::of(*seed, Profile::Wan).wan)).take(2).collect()
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn endless_leases_violate_reachable_peers() {
+    let plans = [0, 1].map(|seed| Plan::of(seed, Profile::Nodes).with_webtorrent());
+    assert_detected_in(&faults::ENDLESS_LEASES, reachable_peers::NAME, &plans);
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn kept_broken_leases_violate_reachable_peers() {
+    let plans = [0, 1].map(|seed| Plan::of(seed, Profile::Network).with_webtorrent());
+    assert_detected_in(&faults::KEEP_BROKEN_LEASES, reachable_peers::NAME, &plans);
 }
 
 /// Exactly one rebuild shows that the corruption was found, and that later comparisons no longer find it.

@@ -8,3 +8,5 @@ mod link;
 mod model;
 mod repair_bugs;
 mod sizing;
+mod webtorrent;
+mod webtorrent_sweep;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use tidings_tracker::partition::OwnerIndex;
 use turmoil::Sim;
 
 use super::faults::{Crash, NetFault, Spell, Stall};
@@ -13,6 +14,9 @@ use super::{NodeState, World};
 
 /// Time after a stall for held messages to reach the node's queues. Exceeds the latency of the slowest link.
 const DELIVERY_DELAY: Duration = Duration::from_millis(600);
+
+/// Name under which the failures of owner actors are counted among the checks.
+pub const OWNER_FAILURES: &str = "owner failures";
 
 /// A fault that is currently in effect.
 enum ActiveFault {
@@ -127,6 +131,7 @@ impl Chaos {
                 self.world.faults.lock().crashes.push(Crash { node, region, at: now });
                 (down, ActiveFault::Down(node, silent), None)
             }
+            Event::FailOwner { node, owner } => return self.fail_owner(node, owner),
             Event::Join { region, clock } => return self.join(sim, region, clock),
             Event::Leave { node } => {
                 let nodes = self.world.nodes.lock();
@@ -173,6 +178,16 @@ impl Chaos {
             ActiveFault::Sick => self.world.trace("sickness ends"),
             _ => self.world.trace("network fault ends"),
         }
+    }
+
+    fn fail_owner(&self, node: usize, owner: usize) {
+        let Some(running) = self.world.nodes.lock()[&node].running.clone() else { return };
+        let _ = running.commands.send(Command::FailOwner(OwnerIndex(owner)));
+        // It loses records as a crash does.
+        let crash = Crash { node, region: self.world.plan.nodes[node].region, at: self.world.now() };
+        self.world.faults.lock().crashes.push(crash);
+        self.world.checked(OWNER_FAILURES);
+        self.world.trace(format!("owner {owner} of {} fails", plan::name(node)));
     }
 
     fn join(&self, sim: &mut Sim<'_>, region: usize, clock: i64) {

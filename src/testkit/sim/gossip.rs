@@ -115,7 +115,8 @@ pub async fn start(
                 _ = rounds.tick() => round = true,
             }
             let now = world.now();
-            let own = script.own.lock().clone();
+            let mut own = script.own.lock().clone();
+            own.me.link.set_port(world.link_port(node));
             if round {
                 heartbeat += 1;
                 let mut message: GossipMessage =

@@ -18,6 +18,7 @@ pub mod sickness;
 pub mod sizing;
 mod tickets;
 pub mod wan;
+pub mod webtorrent;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -94,6 +95,10 @@ pub struct NodeState {
     /// Current wall clock offset in milliseconds.
     pub offset: Arc<AtomicI64>,
     pub running: Option<Running>,
+    /// The port that the node advertises for links, and the only one that leads to it.
+    link_port: u16,
+    /// `None` until the node first serves WebSockets.
+    listener: Option<webtorrent::Listener>,
     /// Nonces of the announces received directly from clients.
     pub nonces: BTreeSet<u16>,
     pub restarts: u64,
@@ -113,6 +118,10 @@ pub struct Running {
 }
 
 impl Running {
+    fn owner_restarts(&self) -> u64 {
+        self.owners.restarts.load(Relaxed)
+    }
+
     /// Returns the link to a node, and the number of batches resent on it.
     fn remote(&self, name: &str) -> Option<(Arc<Link>, u64)> {
         let routes = self.routes.load();
@@ -152,6 +161,10 @@ impl World {
     /// Whether the process of a node is not paused.
     pub fn runs(&self, node: usize) -> bool {
         self.nodes.lock().get(&node).is_none_or(|node| node.paused_until <= self.now())
+    }
+
+    fn link_port(&self, node: usize) -> u16 {
+        self.nodes.lock()[&node].link_port
     }
 
     fn node_at(&self, ip: IpAddr) -> Option<usize> {
@@ -244,6 +257,8 @@ impl NodeState {
             clock: spec.clock,
             offset: Arc::new(spec.clock.into()),
             running: None,
+            link_port: net::PORT,
+            listener: None,
             nonces: BTreeSet::new(),
             restarts: 0,
             distant_forwards: Vec::new(),

@@ -56,7 +56,10 @@ impl Net for SimNet {
     fn connect(&self, addr: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let net = self.clone();
         Box::pin(async move {
-            let stream = TcpStream::connect(addr).await?;
+            if net.world.node_at(addr.ip()).is_some_and(|node| net.world.link_port(node) != addr.port()) {
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
+            let stream = TcpStream::connect((addr.ip(), PORT)).await?;
             Ok(net.wrap(stream, addr, false))
         })
     }

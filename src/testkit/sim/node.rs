@@ -1,4 +1,4 @@
-//! A simulated node: the parts of `tidings_node::server::Node`, without threads, files and frontends.
+//! A simulated node: the parts of `tidings_node::server::Node`, without threads, files and real sockets.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use tidings_protocol::InfoHash;
 use tidings_telemetry::event_loop::TICK_INTERVAL;
 use tidings_telemetry::trace::Traces;
 use tidings_tracker::frontend::udp::Arrivals;
-use tidings_tracker::partition::{OwnerThread, Owners};
+use tidings_tracker::partition::{ManagerMessage, OwnerIndex, OwnerThread, Owners};
 use tidings_tracker::router::Router;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{interval, sleep};
@@ -32,9 +32,10 @@ use super::oracle::Route;
 use super::plan::{self, Plan, TTL};
 use super::run::STEP;
 use super::tickets::{self, Payload, TicketTransport};
-use super::{Running, SimClock, World, accounting, gossip};
+use super::{Running, SimClock, World, accounting, gossip, webtorrent};
 
-const OWNERS: usize = 2;
+/// Owner actors per node.
+pub const OWNERS: usize = 2;
 /// Maximum requests in flight per owner.
 pub const MAX_IN_FLIGHT: usize = 512;
 /// Delays are rounded up to steps, so a round trip takes up to 80 ms even inside a region.
@@ -47,6 +48,7 @@ pub const PORT: u16 = 6969;
 /// A command from the driver to a node.
 pub enum Command {
     Dump(Arc<Mutex<Option<Dump>>>),
+    FailOwner(OwnerIndex),
     Leave,
 }
 
@@ -131,9 +133,14 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let seed = world.plan.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (node as u64) << 32 ^ restarts;
     let clock: Arc<dyn Clock> = Arc::new(SimClock::new(&world, offset));
     let me = identity(&settings, node, region, ip, versions(&world, restarts), &*clock);
-    let core = Core::new(&settings, &[7; 16], Some(&me), clock.clone(), Traces::off());
+    let mut core = Core::new(&settings, &[7; 16], Some(&me), clock.clone(), Traces::off());
+    if world.plan.webtorrent {
+        webtorrent::enable(&mut core, &settings, me.id.clone());
+    }
     world.event_queues.lock().extend(core.common.events.clone());
-    let _supervisor = core.start_owners(vec![OwnerThread::current()], OWNERS, seed, Arc::new(|_| {})).await?;
+    let (restarted, restarted_owners) = mpsc::unbounded_channel();
+    let on_restart = Arc::new(move |owner| _ = restarted.send(owner));
+    let _supervisor = core.start_owners(vec![OwnerThread::current()], OWNERS, seed, on_restart).await?;
     let (router, routes) = (core.router.clone(), core.routes.clone().expect("a node of a cluster has routes"));
     let owners = router.owners().clone();
     let frontend = Frontend::new(&world, node, &core);
@@ -158,6 +165,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
         sealed: None,
     };
     let cluster = Cluster::start(&settings, &core, parts).await?;
+    refill_owners(&cluster, restarted_owners);
     let ledger = world.plan.accounting.then(|| accounting::start(&world, node, &core, &cluster, seed));
     let _accounting = futures_util::future::OptionFuture::from(ledger).await;
     let (commands, mut received) = mpsc::unbounded_channel();
@@ -171,6 +179,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     cluster.wait_until_joined().await?;
     world.trace(format!("{} serves", plan::name(node)));
     world.nodes.lock().get_mut(&node).expect("registered").serving = Some(world.now());
+    let websockets = webtorrent::serve(&world, node, &core, &settings, frontend.pauses.clone());
     let (stop, stopped) = oneshot::channel();
     let serving = tokio::spawn(frontend.serve(stopped));
 
@@ -186,6 +195,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
             biased;
             command = received.recv() => match command {
                 Some(Command::Dump(to)) => *to.lock() = dump::take(&owners, &routes, &cluster, &world.plan).await,
+                Some(Command::FailOwner(owner)) => fail_owner(&router, owner).await,
                 Some(Command::Leave) => leaving = Some(cluster.leave().boxed()),
                 None => return Ok(()),
             },
@@ -195,9 +205,25 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     drop(leaving);
     world.nodes.lock().get_mut(&node).expect("registered").serving = None;
     let _ = stop.send(());
+    websockets.stop().await;
     let _ = serving.await;
     end(&world, node, cluster).await;
     Ok(())
+}
+
+/// Makes an owner actor panic, without a message on standard error.
+async fn fail_owner(router: &Router, owner: OwnerIndex) {
+    let _ = router.visit_owner::<()>(owner, |_, _| std::panic::resume_unwind(Box::new("on purpose"))).await;
+}
+
+/// Has the partition manager refill each owner that has restarted. There are no snapshots.
+fn refill_owners(cluster: &Cluster, mut restarted: mpsc::UnboundedReceiver<OwnerIndex>) {
+    let manager = cluster.manager().clone();
+    tokio::spawn(async move {
+        while let Some(owner) = restarted.recv().await {
+            let _ = manager.cast(ManagerMessage::Replaced(owner, None));
+        }
+    });
 }
 
 /// Stops a node that has handed over its partitions.

@@ -9,6 +9,7 @@ use tidings_config::Ack;
 use tidings_protocol::{InfoHash, PeerAddr};
 use tidings_swarm::MAX_SKEW;
 
+use super::node::OWNERS;
 use super::run::STEP;
 use super::sickness::{Scope, Sickness};
 use super::wan::Path;
@@ -71,6 +72,8 @@ pub struct Burst {
 pub enum Event {
     /// A node crashes and restarts. If `silent`, its host fails too, so its connections are not closed.
     Crash { node: usize, down: Duration, silent: bool },
+    /// An owner actor panics, and restarts without its swarms.
+    FailOwner { node: usize, owner: usize },
     /// All messages to and from a node are delayed until the stall ends.
     Stall { node: usize, time: Duration },
     /// All messages from one node to another are lost.
@@ -98,6 +101,8 @@ pub struct Plan {
     pub chitchat: bool,
     /// Whether the nodes also run accounting, with clients of its own.
     pub accounting: bool,
+    /// Whether the nodes also serve WebTorrent, with clients of its own.
+    pub webtorrent: bool,
     /// Protocol version range that nodes switch to when they restart.
     pub upgrade: Option<[u16; 2]>,
     pub regions: usize,
@@ -125,7 +130,7 @@ const fn secs(seconds: u64) -> Duration {
 }
 
 impl Plan {
-    /// Generates a plan with scripted gossip. The seed also selects the profile.
+    /// Generates a plan with scripted gossip. The seed also selects the profile, and whether WebTorrent is on.
     pub fn new(seed: u64) -> Self {
         let profile = match seed % 20 {
             2 | 10 | 11 | 14 => Profile::Sick,
@@ -142,7 +147,28 @@ impl Plan {
                 _ => Profile::Clocks,
             },
         };
-        Self::of(seed, profile)
+        let plan = Self::of(seed, profile);
+        // Further traffic changes the timing of a run, so these classes spare the regression seeds that had none.
+        if matches!(seed % 11, 3 | 6 | 9) { plan.with_webtorrent() } else { plan }
+    }
+
+    /// Turns WebTorrent on. The profiles with crashes of several nodes also get failures of owner actors.
+    pub fn with_webtorrent(mut self) -> Self {
+        if self.webtorrent {
+            return self;
+        }
+        self.webtorrent = true;
+        if matches!(self.profile, Profile::Nodes | Profile::Network | Profile::Storm | Profile::SickStorm) {
+            // A generator of its own leaves the other events as they are.
+            let mut random = SmallRng::seed_from_u64(self.seed ^ 0xfa11);
+            for _ in 0..random.random_range(1..4) {
+                let at = random.random_range(WARMUP_PERIOD..self.faults_end);
+                let node = random.random_range(0..self.nodes.len());
+                self.events.push((at, Event::FailOwner { node, owner: random.random_range(0..OWNERS) }));
+            }
+            self.events.sort_by_key(|(at, _)| *at);
+        }
+        self
     }
 
     /// Generates a plan with the given profile.
@@ -173,6 +199,7 @@ impl Plan {
             profile,
             chitchat: false,
             accounting: false,
+            webtorrent: false,
             upgrade: None,
             regions,
             nodes,

@@ -11,7 +11,8 @@ use super::chaos::{self, Chaos, client_name};
 use super::dump::Dump;
 use super::node::Command;
 use super::plan::Plan;
-use super::{EPOCH, Violation, World, clients, invariants};
+use super::webtorrent::browsers::Browsers;
+use super::{EPOCH, Violation, World, clients, invariants, webtorrent};
 
 /// Length of a simulation step. Timers within a host are exact; message delays are rounded up to a step.
 pub const STEP: Duration = Duration::from_millis(20);
@@ -29,6 +30,7 @@ pub struct RunReport {
 /// Builds a simulation with the hosts of all nodes and clients.
 pub fn hosts(world: &Arc<World>) -> Sim<'static> {
     let plan = &world.plan;
+    webtorrent::seed(plan.seed);
     let mut sim = Builder::new()
         .rng_seed(plan.seed)
         .epoch(UNIX_EPOCH + Duration::from_millis(EPOCH))
@@ -57,6 +59,7 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
     let mut chaos = Chaos::new(&world);
     let (mut steps, mut dumps) = (0, None);
     let mut history = invariants::History::default();
+    let mut browsers = plan.webtorrent.then(|| Browsers::new(&world));
     loop {
         let now = sim.elapsed();
         *world.time.lock() = now;
@@ -75,6 +78,10 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
         }
         if dumps.is_none() && now >= plan.end {
             dumps = Some(request_dumps(&world));
+        }
+        browsers.take_if(Browsers::step);
+        if browsers.is_some() {
+            continue;
         }
         let final_reads_done = world.oracle.lock().final_reads_done == plan.regions;
         if now >= plan.end + Duration::from_secs(1) && final_reads_done || now >= plan.end + Duration::from_secs(60) {

@@ -12,6 +12,8 @@ pub mod last_write_wins;
 pub mod no_resurrection;
 pub mod no_spurious_repair;
 pub mod one_event;
+pub mod reachable_peers;
+pub mod signal_delivery;
 pub mod single_hop;
 pub mod stable_links;
 pub mod stable_ownership;
@@ -24,7 +26,7 @@ use super::dump::Dump;
 use super::plan::Profile;
 
 /// The names of all invariants.
-pub const ALL: [&str; 16] = [
+pub const ALL: [&str; 18] = [
     availability::NAME,
     bounded_queues::NAME,
     convergence::NAME,
@@ -37,6 +39,8 @@ pub const ALL: [&str; 16] = [
     no_resurrection::NAME,
     no_spurious_repair::NAME,
     one_event::NAME,
+    reachable_peers::NAME,
+    signal_delivery::NAME,
     single_hop::NAME,
     stable_links::NAME,
     stable_ownership::NAME,
@@ -88,7 +92,11 @@ fn check_coverage(world: &World) {
         Profile::Wan => stable_links::NAME,
         _ => expiry::NAME,
     };
-    for name in [availability::NAME, bounded_queues::NAME, convergence::NAME, durability::NAME, by_profile] {
+    let mut names = vec![availability::NAME, bounded_queues::NAME, convergence::NAME, durability::NAME, by_profile];
+    if world.plan.webtorrent {
+        names.extend([reachable_peers::NAME, signal_delivery::NAME]);
+    }
+    for name in names {
         if !checks.contains_key(name) {
             world.violated("coverage", format!("{name} was never checked"));
         }

@@ -1,0 +1,67 @@
+//! WebTorrent in the simulation. Nodes run the real HTTP frontend on streams in memory.
+//!
+//! Clients belong to no host, so that they outlive the nodes. The driver moves their bytes between two steps.
+
+pub mod browsers;
+pub mod script;
+pub mod socket;
+
+use std::cell::RefCell;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use tidings_cluster::NodeId;
+use tidings_common::clock::Pauses;
+use tidings_config::Settings;
+use tidings_node::server::Core;
+use tidings_node::server::frontends::http_context;
+use tidings_tracker::access::{Access, FileLists};
+use tidings_tracker::frontend::http::{HttpOptions, serve_in_memory};
+use tidings_tracker::webtorrent::WebTorrent;
+use tidings_tracker::workers::Workers;
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc;
+
+use super::World;
+
+/// Connections that a node has yet to accept.
+const BACKLOG: usize = 256;
+
+/// Takes new connections to a node, each with the address of its client.
+pub type Listener = mpsc::Sender<(DuplexStream, IpAddr)>;
+
+thread_local! {
+    /// Shared by all nodes of a run, because [`WebTorrent`] takes a function without state.
+    static RANDOM: RefCell<SmallRng> = RefCell::new(SmallRng::seed_from_u64(0));
+}
+
+/// Seeds the nodes of the run on this thread.
+pub(super) fn seed(seed: u64) {
+    RANDOM.set(SmallRng::seed_from_u64(seed ^ 0x77eb));
+}
+
+/// Turns WebTorrent on, with seeded randomness. It must precede the start of the cluster.
+pub(super) fn enable(core: &mut Core, settings: &Settings, me: NodeId) {
+    let mut limits = settings.limits.clone();
+    limits.fit_into(u64::MAX);
+    let random = || RANDOM.with_borrow_mut(|random| random.random());
+    let webtorrent = WebTorrent::new(me, core.router.clone(), core.common.outcomes.clone(), &limits, random);
+    core.webtorrent = Some(Arc::new(webtorrent));
+}
+
+/// Serves WebSockets until the returned workers stop, unless WebTorrent is off.
+pub(super) fn serve(world: &World, node: usize, core: &Core, settings: &Settings, pauses: Arc<Pauses>) -> Workers {
+    let workers = core.workers.group();
+    let Some(webtorrent) = core.webtorrent.clone() else { return workers };
+    workers.spawn("webtorrent-leases", webtorrent, WebTorrent::run);
+
+    let access = Arc::new(Access::new(FileLists::default(), settings, 7, core.common.emergency.clone()));
+    let options = HttpOptions::new(settings).expect("the default header is valid");
+    let context = Arc::new(http_context(options, core, access, None, None, false));
+    let (listener, connections) = mpsc::channel(BACKLOG);
+    workers.spawn_graceful("http", |stop| serve_in_memory(connections, context, pauses, stop));
+    world.nodes.lock().get_mut(&node).expect("registered").listener = Some(listener);
+    workers
+}
