@@ -128,7 +128,7 @@ impl Selection {
                 self.recipients.push(recipient);
             }
         }
-        if other.is_standby {
+        if self.is_standby || other.is_standby {
             self.is_standby = true;
             self.recipients.clear();
         }
@@ -269,8 +269,15 @@ impl WebTorrentRegistry {
                 break;
             }
         }
-        if let Ok(selection) = &result {
-            self.set_accepted(key, socket, !selection.is_standby);
+        match &result {
+            Ok(selection) => self.set_accepted(key, socket, !selection.is_standby),
+            Err(Reason::PeerIdInUse) => {}
+            // The former owner may not have been asked. It must not lack the peer if it returns.
+            Err(_) => {
+                if let Some(Tenancy { lease: Some(lease), .. }) = self.lock(partition).owners.former() {
+                    lease.is_broken.store(true, Relaxed);
+                }
+            }
         }
         result
     }
@@ -379,7 +386,7 @@ impl WebTorrentRegistry {
 
         let mut to_former = {
             let local = self.lock(partition);
-            let Some(former) = local.owners.former().filter(|_| !selection.is_standby) else { return Ok(selection) };
+            let Some(former) = local.owners.former() else { return Ok(selection) };
             send(&local, former, trace)
         };
         let hedge_delay = self.owners.hedge_delay_if_slow(&to_former.owner, partition);

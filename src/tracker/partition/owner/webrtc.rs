@@ -206,6 +206,7 @@ impl WebRtcSwarms {
         now: Duration,
         random: u64,
     ) -> Verdict {
+        let time_to_settle = self.settled_at.saturating_sub(now);
         let leases = self.partitions.entry(partition.0).or_default();
         match command {
             Command::Add { lease, .. }
@@ -216,9 +217,7 @@ impl WebRtcSwarms {
             {
                 Verdict::UnknownLease
             }
-            Command::Announce { .. } | Command::Count { .. } if now < self.settled_at => {
-                Verdict::Settling(self.settled_at.saturating_sub(now))
-            }
+            Command::Count { .. } if !time_to_settle.is_zero() => Verdict::Settling(time_to_settle),
             Command::Count { info_hash } => {
                 let counts = leases.swarms.get(&info_hash).map(Swarm::counts).unwrap_or_default();
                 Verdict::Swarm { counts: counts.into(), recipients: Vec::new() }
@@ -239,6 +238,7 @@ impl WebRtcSwarms {
                 let standing = swarm.announce(peer.key.peer_id, Claim::new(from, &peer));
                 leases.sizes.update(peer.key.info_hash, before, swarm.counts());
                 match standing {
+                    _ if !time_to_settle.is_zero() => Verdict::Settling(time_to_settle),
                     Standing::Active => {
                         let selected = swarm.select(&peer, offers, random);
                         let recipients = swarm.charge(&peer, selected, &mut leases.periods, now);
