@@ -398,6 +398,28 @@ fn standby_gets_offers_5_s_after_a_crash() {
     }
 }
 
+/// The first node has just taken its swarms back, and their former owners return.
+#[test]
+#[ignore = "slow"]
+fn standby_gets_offers_in_a_crash_loop() {
+    for regions in CLUSTERS {
+        let script = &mut Script::start(regions);
+        script.apply(Event::Crash { node: 0, down: secs(4), silent: false });
+        script.advance(secs(14));
+        let active = script.connect(0, Software::Browser);
+        let standby = script.connect_beside(active, regions.len() - 1, Software::Browser);
+        // So that the standby's node has its leases already.
+        let earlier = script.connect(regions.len() - 1, Software::Browser);
+        announce_all(script, earlier, "earlier");
+        announce_all(script, active, "page");
+        announce_all(script, standby, "page");
+        script[earlier].hang_up();
+        script.apply(Event::Crash { node: 0, down: secs(60), silent: false });
+        script.advance(secs(5));
+        assert_has_taken_over(script, standby);
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn standby_gets_offers_at_once_after_a_planned_stop() {
