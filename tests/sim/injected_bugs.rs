@@ -4,6 +4,7 @@
 //! Faults are process-global, so each test needs its own process, as under cargo-nextest.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tidings_common::faults::{self, Fault};
 use tidings_config::Ack;
@@ -11,7 +12,7 @@ use tidings_testkit::sim::invariants::{
     convergence, durability, exact_counts, exact_digests, fencing, last_write_wins, no_resurrection,
     no_spurious_repair, reachable_peers, stable_links,
 };
-use tidings_testkit::sim::plan::{Plan, Profile};
+use tidings_testkit::sim::plan::{Event, Plan, Profile};
 use tidings_testkit::sim::run::run;
 use tidings_testkit::sim::sickness::{Flow, Scope, Sickness, Symptom};
 use tidings_testkit::sim::wan::Path;
@@ -132,15 +133,22 @@ fn seeds_at_400_ms() -> Vec<u64> {
 #[test]
 #[ignore = "needs fault-injection"]
 fn endless_leases_violate_reachable_peers() {
-    let plans = [0, 1].map(|seed| Plan::of(seed, Profile::Nodes).with_webtorrent());
-    assert_detected_in(&faults::ENDLESS_LEASES, reachable_peers::NAME, &plans);
+    let plan = webtorrent_plan(&[Event::Crash { node: 0, down: Duration::from_secs(10), silent: false }]);
+    assert_detected_in(&faults::ENDLESS_LEASES, reachable_peers::NAME, &[plan]);
 }
 
 #[test]
 #[ignore = "needs fault-injection"]
 fn kept_broken_leases_violate_reachable_peers() {
-    let plans = [0, 1].map(|seed| Plan::of(seed, Profile::Network).with_webtorrent());
-    assert_detected_in(&faults::KEEP_BROKEN_LEASES, reachable_peers::NAME, &plans);
+    let plan = webtorrent_plan(&[0, 1, 2].map(|node| Event::FailOwner { node, owner: 0 }));
+    assert_detected_in(&faults::KEEP_BROKEN_LEASES, reachable_peers::NAME, &[plan]);
+}
+
+/// Returns a plan with only these faults. They come late, because new leases would repair their damage.
+fn webtorrent_plan(faults: &[Event]) -> Plan {
+    let plan = Plan::of(0, Profile::Nodes);
+    let at = plan.faults_end - Duration::from_secs(10);
+    Plan { webtorrent: true, events: faults.iter().map(|event| (at, *event)).collect(), ..plan }
 }
 
 /// Exactly one rebuild shows that the corruption was found, and that later comparisons no longer find it.

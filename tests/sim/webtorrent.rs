@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tidings_testkit::figures::choose;
 use tidings_testkit::sim::plan::Event;
 use tidings_testkit::sim::webtorrent::script::{Client, Script};
 use tidings_testkit::sim::webtorrent::socket::{Connectivity, Frame, Software};
@@ -30,7 +31,14 @@ struct Nodes {
     other: usize,
 }
 
-/// Defines a test on one node, and one across two regions. In one of its two runs, a swarm's owner is remote.
+fn run_across_regions(test: fn(&mut Script, Nodes)) {
+    // At full scale, the client under test is both beside its swarm's owner and far from it.
+    for own in 0..choose(1, 2) {
+        test(&mut Script::start(&[0, 1]), Nodes { own, other: 1 - own });
+    }
+}
+
+/// Defines a test on one node, and one across two regions.
 macro_rules! in_each_layout {
     ($($test:ident),* $(,)?) => {$(
         mod $test {
@@ -45,8 +53,7 @@ macro_rules! in_each_layout {
             #[test]
             #[ignore = "slow"]
             fn across_regions() {
-                super::$test(&mut Script::start(&[0, 1]), Nodes { own: 0, other: 1 });
-                super::$test(&mut Script::start(&[0, 1]), Nodes { own: 1, other: 0 });
+                super::run_across_regions(super::$test);
             }
         }
     )*};
@@ -368,14 +375,14 @@ fn open_page(script: &mut Script, last: usize) -> (Client, Client) {
     (active, standby)
 }
 
-/// Asserts that an offer for each torrent that is made now reaches the standby without a wait.
+/// Asserts that an offer for each torrent that is made now reaches the standby within `limit`.
 #[track_caller]
-fn assert_has_taken_over(script: &mut Script, standby: Client) {
+fn assert_has_taken_over(script: &mut Script, standby: Client, limit: Duration) {
     let visitor = script.connect(1, Software::Browser);
     for torrent in TORRENTS {
         script[visitor].send(&announce(torrent, "visitor", 1, 1));
     }
-    script.advance(DELIVERY);
+    script.advance(limit);
     let offers = script[standby].take_messages();
     let offered = |torrent: &&str| offers.iter().any(|offer| offer["info_hash"] == id(torrent));
     assert_eq!(TORRENTS.into_iter().filter(offered).collect::<Vec<_>>(), TORRENTS);
@@ -386,14 +393,16 @@ fn assert_has_taken_over(script: &mut Script, standby: Client) {
 #[test]
 #[ignore = "slow"]
 fn standby_gets_offers_5_s_after_a_crash() {
-    for silent in [false, true] {
+    // A node without calls in flight takes 3.5 s to give up on a silent host. The new owner of that host's swarms has
+    // then settled 6 s after the crash.
+    for (silent, limit) in [(false, DELIVERY), (true, secs(1) + DELIVERY)] {
         for regions in CLUSTERS {
             let script = &mut Script::start(regions);
             let (active, standby) = open_page(script, regions.len() - 1);
             script.apply(Event::Crash { node: 0, down: secs(60), silent });
             script.advance(secs(5));
             assert!(!script[active].is_open());
-            assert_has_taken_over(script, standby);
+            assert_has_taken_over(script, standby, limit);
         }
     }
 }
@@ -431,6 +440,6 @@ fn standby_gets_offers_at_once_after_a_planned_stop() {
         assert_ends(script, active, began, 0..=30, Some(1012));
         // The removals travel to the other region.
         script.advance(Duration::from_millis(100));
-        assert_has_taken_over(script, standby);
+        assert_has_taken_over(script, standby, DELIVERY);
     }
 }
