@@ -491,6 +491,13 @@ impl Plan {
             .any(|&(at, event)| matches!(event, Event::Slow { time, .. } if at <= to && at + time >= from))
     }
 
+    /// Whether an owner actor of a node fails between two times.
+    pub fn has_owner_failure(&self, node: usize, from: Duration, to: Duration) -> bool {
+        self.events.iter().any(|&(at, event)| {
+            matches!(event, Event::FailOwner { node: other, .. } if other == node) && (from..=to).contains(&at)
+        })
+    }
+
     /// Whether clock skew can affect stamps issued between two times.
     pub fn has_skew(&self, from: Duration, to: Duration) -> bool {
         self.nodes.iter().any(|node| node.clock != 0)

@@ -2,7 +2,7 @@
 //! that tries all nodes of its region gets a response if any of them is running.
 //!
 //! Only while the node forwards to another region, or over slowed links, may each of its two attempts take longer, by
-//! the allowance of the link.
+//! the allowance of the link. It may reject the requests that meet the restart of one of its own owner actors.
 
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ pub const NAME: &str = "availability";
 const MAX_LATENCY: Duration = Duration::from_millis(600 + 40);
 /// Time after a pause during which a node may drop announces as possibly outdated, plus rounding to simulation steps.
 const RESUME_WINDOW: Duration = Duration::from_millis(1_000 + 60);
+/// Time for an owner actor to restart, plus rounding to simulation steps.
+const RESTART_WINDOW: Duration = Duration::from_millis(20 + 40);
 
 /// Time for which a slowdown affects the measured round trip: the last delayed pong, then the next ping.
 const REMEASURE_PERIOD: Duration = Duration::from_secs(2);
@@ -62,7 +64,8 @@ pub fn check_response(world: &World, node: usize, start_time: Duration, ok: bool
     let took = world.now().saturating_sub(start_time);
     // Only bursts can legitimately exceed `limits.max_in_flight`.
     let may_reject = shed && !world.plan.bursts.is_empty();
-    if !ok && !may_reject {
+    let may_be_lost = world.plan.has_owner_failure(node, start_time.saturating_sub(RESTART_WINDOW), world.now());
+    if !ok && !may_reject && !may_be_lost {
         world.violated(NAME, format!("{} rejected a request", name(node)));
     } else if took > max_latency(world, node, start_time, start_time + MAX_LATENCY) {
         world.violated(NAME, format!("{} took {took:?} to respond", name(node)));

@@ -19,6 +19,8 @@ pub const NAME: &str = "stable links";
 const CONNECT_PERIOD: Duration = Duration::from_secs(8);
 /// Time allowed for a circuit breaker to close after a slowdown.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(1);
+/// Time allowed for a node to learn that an owner actor of another has failed with its deltas.
+const RESEND_PERIOD: Duration = Duration::from_secs(2);
 
 /// Time allowed after a sickness for its last packets to arrive, and for gossip to catch up.
 const CONVALESCENCE: Duration = Duration::from_secs(5);
@@ -45,7 +47,7 @@ pub fn check(world: &World, history: &mut History) {
                 continue;
             }
             let ends = [Endpoint { node: from, region: node.region }, Endpoint { node: to, region: other.region }];
-            if is_sick(world, ends) || may_close_dead_connection(world, [node, other]) {
+            if is_sick(world, ends) || may_close_dead_connection(world, [node, other]) || may_resend(world, to) {
                 continue;
             }
             world.checked(NAME);
@@ -68,6 +70,12 @@ fn is_sick(world: &World, [one, other]: [Endpoint; 2]) -> bool {
     let now = world.now();
     let faults = world.faults.lock();
     faults.spells(now.saturating_sub(CONVALESCENCE), now).any(|spell| spell.sickness.is_between(one, other))
+}
+
+/// The deltas that reach an owner actor while it restarts must be sent again.
+fn may_resend(world: &World, to: usize) -> bool {
+    let now = world.now();
+    world.plan.has_owner_failure(to, now.saturating_sub(RESEND_PERIOD), now)
 }
 
 /// turmoil does not retransmit, so even a brief cut kills the connections that sent during it. A distant link waits
