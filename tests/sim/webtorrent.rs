@@ -425,7 +425,7 @@ fn standby_gets_offers_in_a_crash_loop() {
         script[earlier].hang_up();
         script.apply(Event::Crash { node: 0, down: secs(60), silent: false });
         script.advance(secs(5));
-        assert_has_taken_over(script, standby);
+        assert_has_taken_over(script, standby, DELIVERY);
     }
 }
 
