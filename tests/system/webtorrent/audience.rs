@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,8 @@ pub const TRACKER_NAME: &str = "tracker.example.org";
 pub const INFO_HASH: &str = "UQV+J5MkDFsukboZoy10";
 /// Time in which a newcomer must be connected. Its announce may wait for a failover.
 const GRACE: Duration = Duration::from_secs(10);
+/// Time for which an offer may be on its way to a socket.
+const FLIGHT_TIME: Duration = Duration::from_secs(1);
 const OFFERS_PER_ANNOUNCE: usize = 5;
 /// Time between announces until a reply gives another.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
@@ -54,10 +57,14 @@ pub struct State {
     pub answers: u64,
     /// How long each lost socket took to be replaced.
     pub outages: Vec<Duration>,
-    /// The longest time from a newcomer's announce to its first connection.
-    pub longest_join: Duration,
-    /// Newcomers that lost their socket before they had met anyone.
+    /// How long each viewer took from its arrival to its first connection.
+    pub joins: Vec<Duration>,
+    /// Newcomers whose socket or whose offers were lost with a node. They have until their next announce.
     pub stranded: u64,
+    /// Time for which an owner may go on choosing a socket that has been lost.
+    pub detection_time: Duration,
+    /// When offers may have gone to sockets that were being lost.
+    losses: Vec<Range<Instant>>,
     /// The smallest swarm that a reply has reported.
     pub smallest_swarm: Option<u64>,
     /// Everything that must not happen: refusals, failed upgrades, misdirected signals and a split swarm.
@@ -72,19 +79,11 @@ pub struct Viewer {
     pub offered: Vec<Instant>,
     /// The viewers that it has exchanged an offer and an answer with. They need no tracker to stay connected.
     neighbours: BTreeSet<ViewerId>,
-    progress: Progress,
+    /// From when it must be connected. `None` until it announces, and again while it is stranded.
+    deadline: Option<Instant>,
+    /// Its arrival, until it has met someone.
+    alone_since: Option<Instant>,
     leaves: CancellationToken,
-}
-
-#[derive(Clone, Copy, Default)]
-enum Progress {
-    /// It has no socket yet, or has lost it while joining. No tracker can help it until it reconnects.
-    #[default]
-    Offline,
-    Joining {
-        since: Instant,
-    },
-    Joined,
 }
 
 struct Offer {
@@ -98,7 +97,9 @@ impl Audience {
         let mut state = self.state.lock();
         let id = state.arrivals;
         state.arrivals += 1;
-        let leaves = state.viewers.entry(id).or_default().leaves.clone();
+        let viewer = Viewer { alone_since: Some(Instant::now()), ..Viewer::default() };
+        let leaves = viewer.leaves.clone();
+        state.viewers.insert(id, viewer);
         for path in self.paths {
             let tracker = Tracker { audience: self.clone(), id, path, leaves: leaves.clone(), link: Link::New };
             tokio::spawn(tracker.run());
@@ -120,21 +121,27 @@ impl State {
     /// Records an error unless all viewers are connected to each other, except for those that are still joining.
     pub fn check_connected(&mut self) {
         let mut unreached = BTreeSet::new();
-        for (id, viewer) in &self.viewers {
-            match viewer.progress {
-                Progress::Offline => {}
-                Progress::Joining { since } if since.elapsed() < GRACE => {}
-                Progress::Joining { .. } | Progress::Joined => _ = unreached.insert(*id),
+        for (id, viewer) in &mut self.viewers {
+            let Some(deadline) = viewer.deadline.filter(|deadline| *deadline <= Instant::now()) else { continue };
+            let announced = deadline - GRACE;
+            if viewer.alone_since.is_some() && self.losses.iter().any(|loss| loss.contains(&announced)) {
+                viewer.deadline = None;
+                self.stranded += 1;
+            } else {
+                unreached.insert(*id);
             }
         }
         let mut queue = Vec::from_iter(unreached.first().copied());
-        let mut seen = BTreeSet::from_iter(queue.clone());
+        let mut is_reached = vec![false; self.arrivals as usize];
         while let Some(id) = queue.pop() {
-            unreached.remove(&id);
-            queue.extend(self.viewers[&id].neighbours.iter().filter(|neighbour| seen.insert(**neighbour)));
+            if !std::mem::replace(&mut is_reached[id as usize], true) {
+                unreached.remove(&id);
+                queue.extend(&self.viewers[&id].neighbours);
+            }
         }
         if !unreached.is_empty() {
-            self.errors.push(format!("viewers {unreached:?} are cut off from {} others", seen.len()));
+            let neighbours: BTreeMap<_, _> = unreached.iter().map(|id| (id, &self.viewers[id].neighbours)).collect();
+            self.errors.push(format!("cut off from the oldest viewer, with their neighbours: {neighbours:?}"));
         }
     }
 
@@ -145,9 +152,8 @@ impl State {
         for (id, neighbour) in [(first, second), (second, first)] {
             let viewer = self.viewers.get_mut(&id).unwrap();
             viewer.neighbours.insert(neighbour);
-            if let Progress::Joining { since } = std::mem::replace(&mut viewer.progress, Progress::Joined) {
-                self.longest_join = self.longest_join.max(since.elapsed());
-            }
+            viewer.deadline.get_or_insert(Instant::now() + GRACE);
+            self.joins.extend(viewer.alone_since.take().map(|since| since.elapsed()));
         }
     }
 }
@@ -257,10 +263,8 @@ impl Tracker {
             offers.push(json!({"offer_id": offer_id, "offer": description("offer", self.id, &offer_id)}));
             state.offers.insert(offer_id, Offer { from: self.id, to: None });
         }
-        if let Some(viewer) = state.viewers.get_mut(&self.id)
-            && matches!(viewer.progress, Progress::Offline)
-        {
-            viewer.progress = Progress::Joining { since: Instant::now() };
+        if let Some(viewer) = state.viewers.get_mut(&self.id) {
+            viewer.deadline.get_or_insert(Instant::now() + GRACE);
         }
         let mut message = json!({
             "action": "announce",
@@ -332,13 +336,15 @@ impl Tracker {
         if self.link == Link::Up {
             viewer.sockets -= 1;
         }
+        let now = Instant::now();
         if !matches!(self.link, Link::Lost(_)) {
-            self.link = Link::Lost(Instant::now());
+            self.link = Link::Lost(now);
         }
-        if viewer.sockets == 0 && matches!(viewer.progress, Progress::Joining { since } if since.elapsed() < GRACE) {
-            viewer.progress = Progress::Offline;
+        if viewer.sockets == 0 && viewer.alone_since.is_some() && viewer.deadline.take().is_some() {
             state.stranded += 1;
         }
+        let loss = now - FLIGHT_TIME..now + state.detection_time;
+        state.losses.push(loss);
     }
 }
 

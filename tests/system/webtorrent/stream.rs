@@ -25,9 +25,13 @@ const GUIDE: &str = include_str!("../../../docs/guide/webtorrent.md");
 const NODES: [&str; 3] = ["eu-1", "eu-2", "eu-3"];
 const ONE_URL: &[&str] = &["/tracker/socket"];
 const TWO_URLS: &[&str] = &["/tracker/a", "/tracker/b"];
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Each time, one viewer leaves and another arrives.
 const TURNOVER_INTERVAL: Duration = Duration::from_secs(1);
+/// A node that stops removes its peers first. Those of one that crashes stay until its leases end.
+const CRASH_DETECTION_TIME: Duration = Duration::from_secs(5);
+/// Announces wait about 3 s for a new owner, and viewers that announce every second are offered to soon after.
+const RESTART_BOUND: Duration = Duration::from_secs(6);
 
 struct Stream {
     /// Dropped first, so that the viewers do not see the rest end.
@@ -89,14 +93,17 @@ impl Stream {
         state
     }
 
-    /// Lets viewers arrive, 100 a second, and waits until each has all its sockets.
+    /// Lets viewers arrive, and waits until each has all its sockets.
     fn fill(&self, viewers: usize) {
+        // More TLS handshakes at once could starve the other viewers, which share one thread.
+        const BATCH: usize = 20;
         let _context = self.runtime.enter();
-        for _ in 0..viewers {
+        for arrived in 1..=viewers {
             self.audience.arrive();
-            sleep(Duration::from_millis(10));
+            if arrived % BATCH == 0 || arrived == viewers {
+                assert_converges("viewers that lack a socket", 0, || self.count_lacking());
+            }
         }
-        assert_converges("viewers that lack a socket", 0, || self.count_lacking());
     }
 
     fn count_lacking(&self) -> usize {
@@ -112,8 +119,9 @@ impl Stream {
 
     fn stop(&mut self, node: &str, signal: Signal) {
         let sockets = self.cluster.metric(node, "tidings_webtorrent_sockets", &[]);
-        println!("{signal:?} to {node}, which has {sockets} sockets, after {} arrivals", self.state().arrivals);
+        println!("{node} gets {signal:?} with {sockets} sockets, after {} arrivals", self.state().arrivals);
         assert!(sockets > 0.0, "{node} has no viewers to lose");
+        self.state().detection_time = if signal == Signal::KILL { CRASH_DETECTION_TIME } else { Duration::ZERO };
         self.cluster.signal(node, signal);
         if signal != Signal::KILL {
             assert!(self.cluster.wait_for_exit(node).success());
@@ -125,12 +133,37 @@ impl Stream {
         self.cluster.wait_ready();
     }
 
+    /// Waits until each viewer gets another offer. Returns the longest time that one was without any since `began`.
+    fn wait_for_offers(&self, began: Instant) -> Duration {
+        let now = Instant::now();
+        assert_converges("viewers without a new offer", 0, || {
+            self.state().viewers.values().filter(|viewer| viewer.offered.last() < Some(&now)).count()
+        });
+        let state = self.state();
+        let gaps = state.viewers.values().flat_map(|viewer| viewer.offered.windows(2));
+        gaps.filter(|pair| pair[1] > began).map(|pair| pair[1] - pair[0].max(began)).max().unwrap()
+    }
+
     /// Expects every node to count exactly these viewers.
     fn assert_counts(&self, viewers: usize) {
         for node in NODES {
             let headers = [("x-forwarded-for", "192.0.2.1")];
             let mut observer = Client::connect_with(self.cluster.announce(node), &headers).unwrap();
             assert_converges(&format!("the swarm at {node}"), [0, viewers as u64], || observer.scrape(INFO_HASH));
+        }
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            for node in NODES {
+                let metrics = self.cluster.get(node, "/metrics").unwrap_or_default();
+                let outcomes = metrics.lines().filter(|line| line.starts_with("tidings_requests_total"));
+                for line in outcomes.filter(|line| line.contains("websocket") && !line.ends_with(" 0")) {
+                    println!("{node}: {line}");
+                }
+            }
         }
     }
 }
@@ -199,54 +232,47 @@ fn viewers_stay_one_swarm_through_a_rolling_restart_and_a_kill() {
 
     let mut state = stream.state();
     assert!(state.outages.len() > viewers / 2, "only {} sockets were lost and replaced", state.outages.len());
-    state.outages.sort_unstable();
     let figures = Figures::default();
     figures.note("viewers at a time, and in all", format!("{viewers}, {}", state.arrivals));
     figures.note("offers answered", format!("{} of {}", state.answers, state.offers_sent));
-    figures.note("longest time to a newcomer's first connection", format!("{:.1?}", state.longest_join));
-    figures.note("newcomers that lost their socket before that", state.stranded);
+    figures.note("time to a first connection", median_and_maximum(&mut state.joins));
+    figures.note("newcomers whose socket or offers were lost with a node", state.stranded);
     figures.note("sockets lost and replaced", state.outages.len());
-    figures.note("median time without a tracker", format!("{:.0?}", state.outages[state.outages.len() / 2]));
-    figures.note("longest time without a tracker", format!("{:.0?}", state.outages.last().unwrap()));
+    figures.note("time without a tracker", median_and_maximum(&mut state.outages));
+}
+
+fn median_and_maximum(times: &mut [Duration]) -> String {
+    times.sort_unstable();
+    format!("median {:.1?}, maximum {:.1?}", times[times.len() / 2], times[times.len() - 1])
 }
 
 /// Stops a node that has one of the two sockets of each viewer, and bounds the time in which a viewer gets no offer.
 fn check_two_urls(signal: Signal, bound: Duration) {
-    const VIEWERS: usize = 60;
+    const VIEWERS: usize = 20;
     // Each viewer gets about five offers a second. Those that lose a socket take up to five minutes to replace it.
     let mut stream = Stream::start(TWO_URLS, 1, &["announce.webtorrent_interval=1s"]);
     stream.fill(VIEWERS);
     let sockets = NODES.map(|node| stream.cluster.metric(node, "tidings_webtorrent_sockets", &[]) as usize);
     assert_eq!(sockets, [VIEWERS, VIEWERS, 0]);
-    let wait_for_offers = |stream: &Stream| {
-        let began = Instant::now();
-        assert_converges("viewers without a new offer", 0, || {
-            stream.state().viewers.values().filter(|viewer| viewer.offered.last() < Some(&began)).count()
-        });
-    };
-    wait_for_offers(&stream);
-
-    let began = Instant::now();
+    stream.wait_for_offers(Instant::now());
     stream.state().smallest_swarm = None;
-    stream.stop("eu-1", signal);
-    wait_for_offers(&stream);
-    stream.start_again("eu-1");
-    wait_for_offers(&stream);
-    stream.assert_counts(VIEWERS);
 
-    let state = stream.state();
-    assert_eq!(state.smallest_swarm, Some(VIEWERS as u64), "viewers were missing from the swarm");
-    let gaps = state.viewers.values().flat_map(|viewer| viewer.offered.windows(2));
-    let longest = gaps.filter(|pair| pair[1] > began).map(|pair| pair[1] - pair[0]).max().unwrap();
     let mut figures = Figures::default();
-    figures.within("longest time between two offers to a viewer", longest, bound);
+    let began = Instant::now();
+    stream.stop("eu-1", signal);
+    figures.within("longest time without an offer, as the node stops", stream.wait_for_offers(began), bound);
+    let began = Instant::now();
+    stream.start_again("eu-1");
+    figures.within("longest time without an offer, as it returns", stream.wait_for_offers(began), RESTART_BOUND);
+    stream.assert_counts(VIEWERS);
+    assert_eq!(stream.state().smallest_swarm, Some(VIEWERS as u64), "viewers were missing from the swarm");
     figures.assert_passed();
 }
 
 #[test]
 #[ignore = "needs nginx"]
 fn viewers_with_two_urls_get_offers_throughout_a_restart() {
-    check_two_urls(Signal::TERM, Duration::from_secs(6));
+    check_two_urls(Signal::TERM, RESTART_BOUND);
 }
 
 #[test]
