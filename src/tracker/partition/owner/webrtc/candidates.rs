@@ -47,10 +47,10 @@ impl Candidates {
     pub(super) fn in_turns(&self, except: Id, random: u64) -> impl Iterator<Item = Id> {
         // Each level has its own bits, or some peers would never come first.
         let [first_prefix, first_host, first_peer] = [0, 21, 42].map(|shift| random >> shift);
-        let prefixes = rotation(self.0.len(), first_prefix).map(move |at| &self.0[at]);
-        let hosts = take_turns(prefixes.map(move |hosts| rotation(hosts.len(), first_host).map(move |at| &hosts[at])));
+        let prefixes = scattered(self.0.len(), first_prefix).map(move |at| &self.0[at]);
+        let hosts = take_turns(prefixes.map(move |hosts| scattered(hosts.len(), first_host).map(move |at| &hosts[at])));
         take_turns(hosts.map(move |peers| {
-            rotation(peers.len(), first_peer).map(move |at| peers[at]).filter(move |peer_id| *peer_id != except)
+            scattered(peers.len(), first_peer).map(move |at| peers[at]).filter(move |peer_id| *peer_id != except)
         }))
     }
 }
@@ -61,9 +61,20 @@ pub(super) fn is_sparse(len: usize, capacity: usize) -> bool {
 }
 
 /// Returns all indexes below `len`, beginning at a random one.
-fn rotation(len: usize, random: u64) -> impl Iterator<Item = usize> {
+///
+/// Neighbours have often been registered by one node, and a newcomer must not lose all its offers with that node.
+fn scattered(len: usize, random: u64) -> impl Iterator<Item = usize> {
     let first = random.checked_rem(len as u64).unwrap_or(0) as usize;
-    (first..len).chain(0..first)
+    // Near the golden ratio, which spreads any few steps evenly, and coprime, so that each index comes once.
+    let mut stride = (len * 618 / 1000).max(1);
+    while gcd(len, stride) > 1 {
+        stride += 1;
+    }
+    (0..len).map(move |step| (first + step * stride) % len)
+}
+
+fn gcd(a: usize, b: usize) -> usize {
+    if b == 0 { a } else { gcd(b, a % b) }
 }
 
 /// Takes one item from each group, round-robin. It touches only the groups that it reaches.

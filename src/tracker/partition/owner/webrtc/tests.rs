@@ -133,6 +133,17 @@ fn seeder_that_replaces_an_answered_offer_gets_only_leechers() {
 }
 
 #[test]
+fn offers_are_spread_over_nodes_that_have_registered_in_turn() {
+    let mut it = Fixture::new();
+    it.register("a", LEASE, &(1..=100).map(leecher).map(browser).collect::<Vec<_>>());
+    it.register("b", LEASE, &(101..=200).map(leecher).map(browser).collect::<Vec<_>>());
+    for _ in 0..100 {
+        let selected = it.announce(leecher(255), 5);
+        assert!(selected.iter().any(|(_, node)| *node != selected[0].1), "{selected:?}");
+    }
+}
+
+#[test]
 fn prefers_peers_that_still_answer() {
     let mut it = Fixture::new();
     // Each offer comes from another prefix.
