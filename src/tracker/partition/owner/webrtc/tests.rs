@@ -86,7 +86,7 @@ impl Fixture {
 #[test]
 fn seeder_gets_leechers_first_and_then_seeders() {
     let mut it = Fixture::new();
-    it.register("b", LEASE, &[seeder(1), leecher(2)]);
+    it.register("b", LEASE, &[seeder(1), leecher(2)].map(browser));
     assert_eq!(it.announce(leecher(3), 10), [(1, "b".into()), (2, "b".into())]);
     assert_eq!(it.announce(leecher(3), 1).len(), 1);
     for _ in 0..3 {
