@@ -66,14 +66,13 @@ pub fn webtorrent(message: &[u8]) {
     match webtorrent::parse_request(message) {
         Ok(webtorrent::Request::Announce(announce)) => {
             assert!(announce.offers.len() <= webtorrent::MAX_OFFERS);
-            let relayed = webtorrent::Relayed::new(announce.info_hash, announce.peer_id);
-            for offer in &announce.offers {
-                check(relayed.offer(offer), "offer", &offer.sdp);
+            let webtorrent::Announce { info_hash, peer_id, .. } = announce;
+            for webtorrent::Offer { offer_id, sdp } in announce.offers {
+                check(webtorrent::Relayed { info_hash, peer_id, offer_id, sdp: &sdp.0 }.offer(), "offer", &sdp);
             }
         }
-        Ok(webtorrent::Request::Answer(answer)) => {
-            let relayed = webtorrent::Relayed::new(answer.info_hash, answer.peer_id);
-            check(relayed.answer(answer.offer_id, &answer.sdp), "answer", &answer.sdp);
+        Ok(webtorrent::Request::Answer(webtorrent::Answer { info_hash, peer_id, offer_id, sdp, .. })) => {
+            check(webtorrent::Relayed { info_hash, peer_id, offer_id, sdp: &sdp.0 }.answer(), "answer", &sdp);
         }
         Ok(webtorrent::Request::Scrape(_)) | Err(_) => {}
     }

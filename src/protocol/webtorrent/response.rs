@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::id::Id;
-use super::request::{Offer, Sdp};
 use crate::{Counts, TrackerMessage};
 
 #[derive(Serialize)]
@@ -59,31 +58,43 @@ pub fn announce_failure(info_hash: Id, reason: TrackerMessage, interval: u32) ->
     to_json(&Failure { info_hash, interval, reason: reason.text() })
 }
 
-/// Writes the messages that pass on the offers or the answer of one peer. Their common start is encoded only once.
-pub struct Relayed {
-    start: String,
+/// An offer or an answer, as its recipient gets it.
+#[derive(Clone, Copy)]
+pub struct Relayed<'a> {
+    /// The torrent.
+    pub info_hash: Id,
+    /// The sender.
+    pub peer_id: Id,
+    /// Chosen by the peer that has made the offer.
+    pub offer_id: Id,
+    /// The sender's session description.
+    pub sdp: &'a str,
 }
 
-impl Relayed {
-    /// `peer_id` is that of the sender.
-    pub fn new(info_hash: Id, peer_id: Id) -> Self {
-        let info_hash = to_json(&info_hash);
-        let peer_id = to_json(&peer_id);
-        Self { start: format!(r#"{{"action":"announce","info_hash":{info_hash},"peer_id":{peer_id},"offer_id":"#) }
-    }
-
+impl Relayed<'_> {
     /// Returns the message that passes on an offer.
-    pub fn offer(&self, offer: &Offer) -> String {
-        self.message(offer.offer_id, r#","offer":{"type":"offer","sdp":"#, &offer.sdp)
+    pub fn offer(self) -> String {
+        self.message(r#","offer":{"type":"offer","sdp":"#)
     }
 
-    /// Returns the message that passes on the answer to the offer `offer_id`.
-    pub fn answer(&self, offer_id: Id, sdp: &Sdp) -> String {
-        self.message(offer_id, r#","answer":{"type":"answer","sdp":"#, sdp)
+    /// Returns the message that passes on an answer.
+    pub fn answer(self) -> String {
+        self.message(r#","answer":{"type":"answer","sdp":"#)
     }
 
-    fn message(&self, offer_id: Id, middle: &str, sdp: &Sdp) -> String {
-        [&self.start, &to_json(&offer_id), middle, &to_json(&sdp.0), "}}"].concat()
+    fn message(self, before_sdp: &str) -> String {
+        let parts: [&str; 9] = [
+            r#"{"action":"announce","info_hash":"#,
+            &to_json(&self.info_hash),
+            r#","peer_id":"#,
+            &to_json(&self.peer_id),
+            r#","offer_id":"#,
+            &to_json(&self.offer_id),
+            before_sdp,
+            &to_json(&self.sdp),
+            "}}",
+        ];
+        parts.concat()
     }
 }
 

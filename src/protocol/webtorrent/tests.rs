@@ -101,9 +101,12 @@ fn replies_have_an_interval_and_relayed_messages_have_none() {
         json!({"action": "announce", "info_hash": HASH, "peer_id": PEER, "offer_id": PEER, kind: description})
     };
     let offered = announce(json!({"offers": offers(1, json!("v=0\r\n"))}));
-    assert_eq!(value(&Relayed::new(hash(), offered.peer_id).offer(&offered.offers[0])), relayed("offer"));
+    let Offer { offer_id, sdp } = &offered.offers[0];
+    let text = Relayed { info_hash: hash(), peer_id: offered.peer_id, offer_id: *offer_id, sdp: &sdp.0 }.offer();
+    assert_eq!(value(&text), relayed("offer"));
     let answered = parse(json!({"answer": {"sdp": "v=0\r\n"}, "offer_id": PEER, "to_peer_id": HASH}));
     let Ok(Request::Answer(answer)) = answered else { panic!("{answered:?}") };
-    let text = Relayed::new(answer.info_hash, answer.peer_id).answer(answer.offer_id, &answer.sdp);
+    let Answer { info_hash, peer_id, offer_id, sdp, .. } = answer;
+    let text = Relayed { info_hash, peer_id, offer_id, sdp: &sdp.0 }.answer();
     assert_eq!(value(&text), relayed("answer"));
 }

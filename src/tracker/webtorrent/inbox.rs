@@ -143,7 +143,8 @@ mod tests {
             from_socket: SocketId(2),
             from_host,
             uses_up_share: false,
-            text: "a".repeat(MAX_SDP_BYTES),
+            offer_id: Id([4; 20]),
+            sdp: "a".repeat(MAX_SDP_BYTES),
         };
         inbox.push(Arrival { signal, from_node: "a".into(), trace: None }).is_ok()
     }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{Class, Completion, LinkError};
 use tidings_protocol::Family;
-use tidings_protocol::webtorrent::Id;
+use tidings_protocol::webtorrent::{Id, Relayed};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::{key, span};
 use tidings_telemetry::trace::{Caller, ErrorType, RequestTrace, TraceContext, Transport};
@@ -56,14 +56,29 @@ pub struct Signal {
     pub(super) from_host: HostHash,
     /// See [`Recipient`](crate::partition::Recipient).
     pub(super) uses_up_share: bool,
-    /// The message for the client. It contains addresses, so it must never be logged or stored.
-    pub(super) text: String,
+    pub(super) offer_id: Id,
+    /// It contains addresses, so it must never be logged or stored.
+    pub(super) sdp: String,
 }
 
 impl Signal {
     /// Returns the bytes that it takes in a queue.
     pub(super) fn size(&self) -> usize {
-        size_of::<(Arrival, Charge)>() + self.text.len()
+        size_of::<(Arrival, Charge)>() + self.sdp.capacity()
+    }
+
+    /// Returns the message for the recipient. It is encoded last, so that a dropped signal costs little.
+    pub(super) fn message(&self) -> String {
+        let relayed = Relayed {
+            info_hash: self.to.info_hash,
+            peer_id: self.from_peer_id,
+            offer_id: self.offer_id,
+            sdp: &self.sdp,
+        };
+        match self.kind {
+            SignalKind::Offer => relayed.offer(),
+            SignalKind::Answer => relayed.answer(),
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tidings_protocol::webtorrent::{Announce, Id, Relayed};
+use tidings_protocol::webtorrent::{Announce, Id};
 use tidings_protocol::{Counts, Source};
 use tidings_telemetry::outcome::Reason;
 
@@ -42,8 +42,7 @@ impl WebTorrent {
         if let Some(trace) = exchange.trace.get() {
             trace.answered(selection.recipients.len(), selection.from);
         }
-        let relayed = Relayed::new(info_hash, peer_id);
-        let signals = selection.recipients.into_iter().zip(&offers).map(|(recipient, offer)| {
+        let signals = selection.recipients.into_iter().zip(offers).map(|(recipient, offer)| {
             let Recipient { peer_id: to_peer_id, node, socket: to_socket, uses_up_share } = recipient;
             let signal = Signal {
                 kind: SignalKind::Offer,
@@ -53,7 +52,8 @@ impl WebTorrent {
                 from_socket: socket,
                 from_host: host,
                 uses_up_share,
-                text: relayed.offer(offer),
+                offer_id: offer.offer_id,
+                sdp: offer.sdp.0,
             };
             (node, signal)
         });

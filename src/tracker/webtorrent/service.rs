@@ -29,7 +29,7 @@ impl Request for WebTorrentRequest {
     fn size_hint(&self) -> usize {
         match self {
             Self::Owner { .. } => 0,
-            Self::Relay(signals) => signals.iter().map(|signal| signal.text.len()).sum(),
+            Self::Relay(signals) => signals.iter().map(Signal::size).sum(),
         }
     }
 }

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tidings_config::MAX_SCRAPE_HASHES;
-use tidings_protocol::webtorrent::{self, Announce, Answer, Id, ParseError, Relayed};
+use tidings_protocol::webtorrent::{self, Announce, Answer, Id, ParseError};
 use tidings_protocol::{Event, Host, InfoHash, PeerAddr, Source, TrackerMessage, health_check};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{Caller, Parent};
@@ -153,7 +153,7 @@ impl WebTorrentSession {
         let now = self.tracker.outcomes.now();
         match webtorrent::parse_request(message) {
             Ok(webtorrent::Request::Announce(announce)) => self.announce(announce, now),
-            Ok(webtorrent::Request::Answer(answer)) => self.answer(&answer, now),
+            Ok(webtorrent::Request::Answer(answer)) => self.answer(answer, now),
             Ok(webtorrent::Request::Scrape(info_hashes)) => self.scrape(info_hashes, now),
             Err(error) => return self.refuse(&error, now),
         }
@@ -188,7 +188,7 @@ impl WebTorrentSession {
             let kind = signal.kind;
             let origin =
                 Origin { node: from_node, socket: signal.from_socket, trace: trace.as_ref().map(|it| it.context()) };
-            let reason = self.pass_on(signal, origin, self.tracker.outcomes.now());
+            let reason = self.pass_on(&signal, origin, self.tracker.outcomes.now());
             self.tracker.relay.record(kind, self.client.caller, reason, trace);
         }
     }
@@ -361,9 +361,9 @@ impl WebTorrentSession {
         self.tracker.registry.remove(self.socket, removed);
     }
 
-    fn answer(&mut self, answer: &Answer, now: Duration) {
+    fn answer(&mut self, answer: Answer, now: Duration) {
         let Ok(mut exchange) = self.gate(now).admit(&self.sender(), Operation::Other(Action::Other)) else { return };
-        let Answer { info_hash, peer_id, to_peer_id, .. } = *answer;
+        let Answer { info_hash, peer_id, to_peer_id, offer_id, sdp } = answer;
         let pair = Pair { own: PeerKey { info_hash, peer_id }, offerer: to_peer_id };
         let (Some(origin), Some(peer)) = (self.offers.take(&pair, now), self.peers.get_mut(&pair.own)) else {
             return exchange.refuse(Reason::UnexpectedAnswer);
@@ -384,7 +384,8 @@ impl WebTorrentSession {
             from_socket: self.socket,
             from_host: self.host_hash,
             uses_up_share: false,
-            text: Relayed::new(info_hash, peer_id).answer(answer.offer_id, &answer.sdp),
+            offer_id,
+            sdp: sdp.0,
         };
         self.tracker.relay.send(self.client.caller, [(origin.node, signal)], origin.trace);
         exchange.finish();
@@ -460,18 +461,18 @@ impl WebTorrentSession {
     }
 
     /// Moves a signal to the outbox, which is empty. Returns what has become of it.
-    fn pass_on(&mut self, signal: Signal, origin: Origin, now: Duration) -> Reason {
+    fn pass_on(&mut self, signal: &Signal, origin: Origin, now: Duration) -> Reason {
         let Some(peer) = self.peers.get_mut(&signal.to) else { return Reason::RecipientGone };
         if signal.kind == SignalKind::Answer {
             peer.answered = Some(now);
-            self.outbox.push(signal.text);
+            self.outbox.push(signal.message());
             return Reason::Served;
         }
         let pair = Pair { own: signal.to, offerer: signal.from_peer_id };
         if self.offers.add(pair, origin, signal.from_host, now).is_err() {
             return Reason::QueueFull;
         }
-        self.outbox.push(signal.text);
+        self.outbox.push(signal.message());
         if peer.offers == 0 {
             // Nothing else tells a standby that it has taken over.
             self.tracker.registry.set_accepted(signal.to, self.socket, true);
