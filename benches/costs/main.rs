@@ -17,6 +17,7 @@ mod processes;
 mod refusals;
 mod site;
 mod traces;
+mod viewers;
 mod webtorrent;
 
 use std::num::NonZeroUsize;

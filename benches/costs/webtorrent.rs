@@ -20,6 +20,7 @@ use tidings_testkit::wait::wait_until;
 use tidings_testkit::websocket_client::{Client, announce};
 
 use crate::processes::pin;
+use crate::viewers;
 
 const ENABLED: &str = "announce.webtorrent=true";
 /// All load comes from one host.
@@ -133,9 +134,11 @@ pub fn prepare() -> Result<()> {
 
 pub fn run(rounds: usize) {
     measure_responses(rounds);
+    measure_answered_offers(rounds);
     measure_idle_sockets();
 }
 
+/// aquatic's load tester asks for more than any tracker can deliver, so what is dropped shapes its mix of responses.
 fn measure_responses(rounds: usize) {
     let workspace = Workspace::new();
     let mut cluster = Cluster::new(Network::loopback(), &[&[ENABLED, "announce.threads=1"], &ONE_HOST[..]].concat());
@@ -171,6 +174,20 @@ fn measure_responses(rounds: usize) {
     };
     compare("responses", |work| work.responses);
     compare("offers", |work| work.offers);
+}
+
+fn measure_answered_offers(rounds: usize) {
+    let workspace = Workspace::new();
+    let measure =
+        |it: Server| viewers::run(it.addr, Duration::from_secs(4), || it.process.scheduled_seconds().unwrap());
+    let mut ratios = Vec::new();
+    for _ in 0..rounds {
+        let aquatic = measure(workspace.aquatic(false));
+        let tidings = measure(workspace.tidings());
+        println!("answered offers per CPU second: {tidings:.0}, aquatic_ws {aquatic:.0}");
+        ratios.push(tidings / aquatic);
+    }
+    println!("answered offers per CPU second: {:.2} × aquatic_ws", median::<f64>(ratios));
 }
 
 fn measure_idle_sockets() {
