@@ -123,14 +123,14 @@ impl Selection {
         if size(&other.counts) > size(&self.counts) {
             self.counts = other.counts;
         }
+        // Only the current owner decides. The two may have chosen different sockets, which would silence both.
+        if self.is_standby {
+            return;
+        }
         for recipient in other.recipients {
             if self.recipients.len() < wanted && self.recipients.iter().all(|it| it.peer_id != recipient.peer_id) {
                 self.recipients.push(recipient);
             }
-        }
-        if self.is_standby || other.is_standby {
-            self.is_standby = true;
-            self.recipients.clear();
         }
     }
 }

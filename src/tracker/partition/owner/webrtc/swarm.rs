@@ -65,7 +65,7 @@ struct Rank {
 struct Peer {
     /// The only socket that gets and makes the peer's offers.
     active: Claim,
-    /// The oldest of these takes over when the active socket is gone.
+    /// One of these takes over when the active socket is gone: the oldest of its host, or else the oldest.
     standbys: Vec<Claim>,
     /// Offers for which it was selected since its last announce.
     offers: u8,
@@ -111,8 +111,9 @@ impl Swarm {
         Standing::Active
     }
 
-    /// Adds a claim that was made earlier. The oldest wins, so that an impostor does not gain a peer id because its node
-    /// is quicker to notice a new owner. The other stands by even if it is of another host, because its node is not told.
+    /// Adds a claim that was made earlier. The oldest wins, so that an impostor does not gain a peer id because its
+    /// node is quicker to notice a new owner. The other stands by even if it is of another host, because its node is
+    /// not told.
     pub(super) fn register(&mut self, peer_id: Id, claim: Claim) {
         match self.peers.get_mut(&peer_id) {
             Some(peer) if !peer.active.is_same_socket(&claim) && peer.active.since <= claim.since => {
@@ -146,10 +147,11 @@ impl Swarm {
         peer.standbys.retain(|claim| !has_ended(claim));
         peer.standbys.shrink_to_fit();
         if has_ended(&peer.active)
-            && let Some(Peer { mut standbys, .. }) = self.take(peer_id)
-            && let Some(oldest) = (0..standbys.len()).min_by_key(|at| standbys[*at].since)
+            && let Some(Peer { active: ended, mut standbys, .. }) = self.take(peer_id)
+            && let Some(next) =
+                (0..standbys.len()).min_by_key(|at| (standbys[*at].host != ended.host, standbys[*at].since))
         {
-            let successor = standbys.remove(oldest);
+            let successor = standbys.remove(next);
             self.insert(peer_id, successor, standbys);
         }
     }

@@ -269,6 +269,16 @@ fn second_socket_of_a_host_stands_by_until_the_first_is_gone() {
 }
 
 #[test]
+fn standby_of_the_same_host_comes_before_a_displaced_impostor() {
+    let mut it = Fixture::new();
+    let impostor = Registration { socket: SocketId(9), since: 200, ..at(HOSTILE, 1, seeder(1)) };
+    it.register("a", LEASE, &[impostor, seeder(1)]);
+    it.apply("b", Command::Announce { lease: LEASE, peer: seeder(1), offers: scheduled(0) });
+    it.apply("a", Command::Remove { lease: LEASE, peers: vec![seeder(1)] });
+    assert_eq!(it.announce(leecher(2), 5), [(1, "b".into())]);
+}
+
+#[test]
 fn restarted_owner_selects_nobody_until_all_nodes_have_registered() {
     let mut it = Fixture::new();
     it.swarms = WebRtcSwarms::new(SETTLE_TIME);
