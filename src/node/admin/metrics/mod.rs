@@ -177,7 +177,10 @@ fn http_connections(out: &mut Exposition, counts: &HttpMetrics, limit: usize) {
 
 fn webtorrent(out: &mut Exposition, tracker: &WebTorrent) {
     out.single(&metric::WEBTORRENT_SOCKETS, tracker.sockets() as f64);
-    out.single(&metric::WEBTORRENT_SWARMS, tracker.owned().swarms as f64);
+    let owned = tracker.owned();
+    let largest = owned.largest.first().map_or(0, |swarm| swarm.seeders + swarm.leechers());
+    out.single(&metric::WEBTORRENT_SWARMS, owned.swarms as f64);
+    out.single(&metric::WEBTORRENT_LARGEST_SWARM, f64::from(largest));
     out.single(&metric::WEBTORRENT_PEERS, tracker.peers() as f64);
 }
 
