@@ -171,7 +171,7 @@ reasons! {
     NoRequest, "no_request", Invalid, Noise, "the connection was closed or timed out before its first request";
     ReplyUndelivered, "reply_undelivered", Invalid, Fault, "the connection ended with a reply that the client had not read or acknowledged, as happens if large packets are lost (MTU)";
     SocketCut, "socket_cut", Invalid, Fault, "a quiet WebSocket with peers ended without a close frame, as happens if a proxy, load balancer or NAT has an idle timeout below the 25 s between pings";
-    PingTimeout, "ping_timeout", Invalid, Noise, "the WebSocket was closed because its client did not answer pings for two minutes";
+    PingTimeout, "ping_timeout", Invalid, Noise, "the client of a WebSocket stopped answering pings, and did not return within two minutes or before its connection broke";
     RecipientGone, "recipient_gone", Invalid, Noise, "a WebRTC offer or answer was dropped: its recipient had closed its socket or left the swarm";
     ConnectUnsent, "connect_unsent", Invalid, Noise, "the kernel did not send the reply to a UDP connect: a route is missing, a firewall rule or a full conntrack table is in the way, or its source is forged";
     BadParameter, "bad_parameter", Invalid, Policy, "a tracker client sent an invalid parameter, such as its info_hash or port; traces show which, and the client software";

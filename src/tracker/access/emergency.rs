@@ -81,7 +81,7 @@ impl Emergency {
         self.intervals[usize::from(self.is_on(uptime))]
     }
 
-    /// The same for WebRTC peers. Emergency mode lengthens them by the same factor.
+    /// The same for WebRTC peers. Emergency mode lengthens them by the same factor, up to `emergency.interval`.
     pub(crate) fn webtorrent_intervals(&self, uptime: Duration) -> AnnounceIntervals {
         self.webtorrent_intervals[usize::from(self.is_on(uptime))]
     }

@@ -11,7 +11,7 @@ pub(super) const PING_INTERVAL: Duration = Duration::from_secs(25);
 const PING_WITH_OFFER_AFTER: Duration = Duration::from_secs(5);
 /// Time after an unanswered ping at which the client counts as silent.
 const SILENT_AFTER: Duration = Duration::from_secs(10);
-/// Time after an unanswered ping at which the socket is closed. WebTorrent 3.0 takes up to five minutes to open another.
+/// Time after an unanswered ping at which the socket is closed. WebTorrent 3.0 takes minutes to open another.
 const CLOSE_AFTER: Duration = Duration::from_mins(2);
 
 /// Any frame answers a ping.
