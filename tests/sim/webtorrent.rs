@@ -392,7 +392,7 @@ fn assert_has_taken_over(script: &mut Script, standby: Client, limit: Duration) 
 
 #[test]
 #[ignore = "slow"]
-fn standby_gets_offers_5_s_after_a_crash() {
+fn standby_gets_offers_seconds_after_a_crash() {
     // A node without calls in flight takes 3.5 s to give up on a silent host. The new owner of that host's swarms has
     // then settled 6 s after the crash.
     for (silent, limit) in [(false, DELIVERY), (true, secs(1) + DELIVERY)] {

@@ -37,6 +37,8 @@ struct Stream {
     /// Dropped first, so that the viewers do not see the rest end.
     runtime: Runtime,
     audience: Arc<Audience>,
+    /// Checks that the viewers form one swarm.
+    sampler: JoinHandle<()>,
     _nginx: Process,
     cluster: Cluster,
 }
@@ -68,25 +70,14 @@ impl Stream {
         let tls = Arc::new(tls.with_no_client_auth()).into();
         let audience = Arc::new(Audience { proxy, tls, paths, speed, state: Default::default() });
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let stream = Self { runtime, audience, _nginx: nginx, cluster };
-        stream.repeat(SAMPLE_INTERVAL, |audience| audience.state.lock().check_connected());
-        stream
-    }
-
-    /// Calls `action` in the background, until the task is aborted.
-    fn repeat(&self, interval: Duration, action: fn(&Arc<Audience>)) -> JoinHandle<()> {
-        let audience = self.audience.clone();
-        self.runtime.spawn(async move {
-            loop {
-                tokio::time::sleep(interval).await;
-                action(&audience);
-            }
-        })
+        let sampler = repeat(&runtime, &audience, SAMPLE_INTERVAL, |audience| audience.state.lock().check_connected());
+        Self { runtime, audience, sampler, _nginx: nginx, cluster }
     }
 
     /// Fails if anything has gone wrong so far.
     #[track_caller]
     fn state(&self) -> MutexGuard<'_, State> {
+        assert!(!self.sampler.is_finished(), "the sampler has failed");
         let state = self.audience.state.lock();
         let errors = &state.errors;
         assert!(errors.is_empty(), "{} errors: {:#?}", errors.len(), &errors[..errors.len().min(10)]);
@@ -168,6 +159,22 @@ impl Drop for Stream {
     }
 }
 
+/// Calls `action` in the background, until the task is aborted.
+fn repeat(
+    runtime: &Runtime,
+    audience: &Arc<Audience>,
+    interval: Duration,
+    action: fn(&Arc<Audience>),
+) -> JoinHandle<()> {
+    let audience = audience.clone();
+    runtime.spawn(async move {
+        loop {
+            tokio::time::sleep(interval).await;
+            action(&audience);
+        }
+    })
+}
+
 /// Returns the guide's configuration and its addition for two URLs, with the addresses and directory of this cluster.
 fn nginx_config(cluster: &Cluster, proxy: SocketAddr) -> String {
     let blocks: Vec<&str> = GUIDE.split("```nginx\n").skip(1).map(|rest| rest.split_once("```").unwrap().0).collect();
@@ -200,7 +207,7 @@ fn viewers_stay_one_swarm_through_a_rolling_restart_and_a_kill() {
     let mut stream = Stream::start(ONE_URL, speed, choose(&["announce.webtorrent_interval=12s"], &[]));
     let seconds = |at_full_scale| Duration::from_secs(at_full_scale) / speed;
     stream.fill(viewers);
-    let turnover = stream.repeat(TURNOVER_INTERVAL, |audience| {
+    let turnover = repeat(&stream.runtime, &stream.audience, TURNOVER_INTERVAL, |audience| {
         audience.state.lock().remove_one();
         audience.arrive();
     });
