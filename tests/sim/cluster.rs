@@ -100,7 +100,8 @@ fn run_all(seeds: &[u64], plan: fn(u64) -> Plan) -> BTreeMap<&'static str, u64> 
     for (seed, report) in &ran {
         report.checks.iter().for_each(|(name, count)| *checks.entry(*name).or_insert(0) += count);
         if let Some(first) = report.violations.first() {
-            let (profile, others) = (plan(*seed).profile, report.violations.len() - 1);
+            let profile = plan(*seed).profile;
+            let others = report.violations.len() - 1;
             println!("seed {seed} ({profile:?}): {}: {} ({others} more)", first.invariant, first.message);
             failed.push(seed);
         }
