@@ -35,7 +35,7 @@ struct Statistics {
     webtorrent: Option<WebTorrentStatistics>,
 }
 
-/// The part of WebTorrent in the totals.
+/// WebTorrent's share of the totals.
 #[derive(Debug, PartialEq, Serialize)]
 struct WebTorrentStatistics {
     sockets: u64,

@@ -28,9 +28,9 @@ const LEASE_TTL: Duration = Duration::from_secs(4);
 pub(crate) const SETTLE_TIME: Duration = Duration::from_millis(2500);
 /// libtorrent 2.1.1 answers this many offers after each announce of its own, and ignores the rest.
 pub(crate) const ANSWERS_PER_ANNOUNCE: u8 = 10;
-/// Interval between searches for ended leases.
+/// Interval between expiry passes over the leases.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
-/// A search that is later than this means that the owner has stalled, and that renewals are waiting for it.
+/// Delay of an expiry pass beyond which the owner counts as stalled, with renewals still in its mailbox.
 const MAX_EXPIRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Identifies a WebSocket within its node.

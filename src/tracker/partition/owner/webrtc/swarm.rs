@@ -195,7 +195,7 @@ impl Swarm {
         Some(peer)
     }
 
-    /// Selects another peer for each offer, as far as there are any that accept it.
+    /// Selects up to one recipient for each offer.
     pub(super) fn select(&self, offerer: &Registration, offers: Offers, random: u64) -> Vec<Id> {
         let wanted = usize::from(offers.count);
         let shortlist = self.shortlist(offerer, offers, random);
