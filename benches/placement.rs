@@ -66,7 +66,8 @@ fn imbalance(placement: &Placement, region: &Region, ring: &StableMembers, copie
 
 /// Fraction of all copies that moved to another node.
 fn moved(before: &Placement, after: &Placement, region: &Region) -> f64 {
-    let (mut all, mut new) = (0u32, 0u32);
+    let mut all = 0u32;
+    let mut new = 0u32;
     for partition in after.partitions().iter() {
         for id in after.list(region, partition) {
             all += 1;
@@ -118,7 +119,8 @@ fn row(nodes: usize, partitions: u16, sets: u32) {
     let [mut copies, mut owned, mut join, mut leave] = [const { Samples(Vec::new()) }; 4];
     let mut times = Vec::new();
     for set in 0..sets {
-        let (before, after) = (ring(set, "eu", nodes), ring(set, "eu", nodes + 1));
+        let before = ring(set, "eu", nodes);
+        let after = ring(set, "eu", nodes + 1);
         let (time, assigned) = timed(|| Placement::compute(&before, PartitionCount::new(partitions), REPLICAS));
         times.push(time);
         let joined = Placement::compute(&after, PartitionCount::new(partitions), REPLICAS);

@@ -67,7 +67,8 @@ impl Tracker {
     }
 
     fn announce(&mut self, announce: &Announce, random: u64, out: &mut Vec<u8>) {
-        let (now, time) = (Second::new(self.now), self.clock.tick(self.now * 1000));
+        let now = Second::new(self.now);
+        let time = self.clock.tick(self.now * 1000);
         let hash = self.hash.info_hash(&announce.info_hash);
         let Some(key) = V4::key(announce.peer) else { return };
         let outcome = self.store.announce(hash, announce, key, now, time);
@@ -96,7 +97,8 @@ fn announce(swarm: u32, peer: u32) -> Announce {
 
 /// Fills a tracker and returns it with the announces of its peers, shuffled.
 fn million_swarms(swarm_of: impl Fn(&mut Random) -> u32) -> (Tracker, Vec<Announce>) {
-    let (mut tracker, mut random) = (Tracker::new(), Random(1));
+    let mut tracker = Tracker::new();
+    let mut random = Random(1);
     let mut announces: Vec<_> = (0..PEERS).map(|peer| announce(swarm_of(&mut random), peer)).collect();
     let mut out = Vec::new();
     for announce in &announces {
@@ -144,7 +146,8 @@ fn select(criterion: &mut Criterion) {
     let key = V4::key(requester.peer).unwrap();
     let hash = tracker.hash.info_hash(&requester.info_hash);
     let outcome = tracker.store.announce(hash, &requester, key, Second::new(0), tracker.clock.tick(0));
-    let (mut out, mut random) = (Vec::with_capacity(50 * 6), Random(3));
+    let mut out = Vec::with_capacity(50 * 6);
+    let mut random = Random(3);
     criterion.bench_function("select 50 of 10,000 peers", |bencher| {
         bencher.iter(|| {
             out.clear();
@@ -186,7 +189,8 @@ fn stalls(criterion: &mut Criterion) {
 
 fn longest_stall(measure_sweep: bool) -> Duration {
     let mut tracker = Tracker::new();
-    let (mut longest, mut out) = (Duration::ZERO, Vec::new());
+    let mut longest = Duration::ZERO;
+    let mut out = Vec::new();
     for number in 0..1_000_000 {
         let announce = Announce { num_want: 0, ..announce(0, number) };
         let start = Instant::now();

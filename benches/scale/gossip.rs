@@ -158,9 +158,11 @@ async fn measure(nodes: usize, partitions: u16) -> String {
     let start = began.elapsed();
 
     sleep(Duration::from_secs(5)).await;
-    let (before, real) = (cluster.transport.statistics(), Instant::now());
+    let before = cluster.transport.statistics();
+    let real = Instant::now();
     sleep(TRAFFIC_WINDOW).await;
-    let (after, real) = (cluster.transport.statistics(), real.elapsed());
+    let after = cluster.transport.statistics();
+    let real = real.elapsed();
     let datagrams = after.num_messages_total - before.num_messages_total;
     let bytes = after.num_bytes_total - before.num_bytes_total + datagrams * ENVELOPE;
     let rate = bytes as f64 / TRAFFIC_WINDOW.as_secs_f64() / nodes as f64 / 1024.0;

@@ -135,7 +135,8 @@ impl<'de, const N: usize> Deserialize<'de> for Hex<N> {
 /// The value of each ASCII digit, and 255 for other bytes. The `hex` crate branches on every digit, which costs more
 /// than the rest of an event when the digits are random.
 const DIGIT_VALUES: [u8; 256] = {
-    let (mut values, mut byte) = ([u8::MAX; 256], 0);
+    let mut values = [u8::MAX; 256];
+    let mut byte = 0;
     while byte < 256 {
         if let Some(value) = (byte as u8 as char).to_digit(16) {
             values[byte] = value as u8;

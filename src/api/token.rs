@@ -93,7 +93,8 @@ impl Token {
     /// The comparison takes the same time wherever the first difference is.
     pub fn verify(&self, authorization: &[u8]) -> bool {
         let Some(space) = authorization.iter().position(|byte| *byte == b' ') else { return false };
-        let (scheme, value) = (&authorization[..space], &authorization[space + 1..]);
+        let scheme = &authorization[..space];
+        let value = &authorization[space + 1..];
         if scheme.eq_ignore_ascii_case(b"Bearer") {
             return self.equals(value);
         }

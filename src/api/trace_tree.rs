@@ -116,7 +116,8 @@ impl<'a> TreeBuilder<'a> {
     fn new(spans: &'a [NodeSpan], trace: &'a str) -> Self {
         let own = || spans.iter().enumerate().filter(|(_, span)| span.record.trace == trace);
         let by_id: HashMap<_, _> = own().map(|(index, span)| (span.record.span.as_str(), index)).collect();
-        let (mut children, mut roots) = (HashMap::<_, Vec<_>>::new(), Vec::new());
+        let mut children = HashMap::<_, Vec<_>>::new();
+        let mut roots = Vec::new();
         // Only a faulty node sends duplicate ids. The last span wins.
         for (index, span) in own().filter(|(index, span)| by_id.get(span.record.span.as_str()) == Some(index)) {
             match span.record.parent.as_deref().filter(|parent| by_id.contains_key(parent)) {

@@ -185,7 +185,9 @@ impl Args {
 
     /// Prints new traces until standard output is closed.
     async fn follow(&self, node: &AdminTarget, query: &str) -> Result<(), Failure> {
-        let (mut seen, mut ticks, mut head) = (SeenTraces::default(), interval(FOLLOW_INTERVAL), !self.common.json);
+        let mut seen = SeenTraces::default();
+        let mut ticks = interval(FOLLOW_INTERVAL);
+        let mut head = !self.common.json;
         let mut connected = false;
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

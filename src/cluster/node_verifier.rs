@@ -139,7 +139,8 @@ impl NodeVerifier {
             let at = time(now, Duration::from_secs(later));
             self.chain.verify_server_cert(&self.own, &[], &name, &[], at).is_ok()
         };
-        let (mut good, mut bad) = (0, MAX_VALIDITY_SECS);
+        let mut good = 0;
+        let mut bad = MAX_VALIDITY_SECS;
         while good + 1 < bad {
             let middle = good.midpoint(bad);
             if valid(middle) { good = middle } else { bad = middle }

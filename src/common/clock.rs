@@ -142,7 +142,9 @@ mod tests {
             let text = std::fs::read_to_string("/proc/uptime").unwrap();
             text.split(' ').next().unwrap().parse::<f64>().unwrap()
         };
-        let (before, read, after) = (kernel(), since_boot().as_secs_f64(), kernel());
+        let before = kernel();
+        let read = since_boot().as_secs_f64();
+        let after = kernel();
         // The kernel rounds to hundredths.
         assert!((before..after + 0.011).contains(&read), "{before} {read} {after}");
     }

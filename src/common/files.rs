@@ -137,7 +137,8 @@ mod tests {
     #[test]
     fn drop_removes_unpublished_files() {
         let dir = tempfile::tempdir().unwrap();
-        let (a, b) = (dir.path().join("a"), dir.path().join("b"));
+        let a = dir.path().join("a");
+        let b = dir.path().join("b");
         fs::write(&a, "old").unwrap();
         let mut staged = Staged::default();
         staged.file(&a, b"new").unwrap();
@@ -150,7 +151,8 @@ mod tests {
     #[test]
     fn publish_sets_modes_and_replaces_leftovers() {
         let dir = tempfile::tempdir().unwrap();
-        let (a, b) = (dir.path().join("a"), dir.path().join("b"));
+        let a = dir.path().join("a");
+        let b = dir.path().join("b");
         fs::write(dir.path().join("a.new"), "half of a longer text").unwrap();
         fs::create_dir(dir.path().join("b.new")).unwrap();
         fs::write(dir.path().join("b.new/three"), "3").unwrap();
@@ -168,7 +170,8 @@ mod tests {
     #[test]
     fn existing_directory_is_updated_in_place() {
         let dir = tempfile::tempdir().unwrap();
-        let (files, inode) = ([("one", "1"), ("two", "2")], || fs::metadata(dir.path()).unwrap().ino());
+        let files = [("one", "1"), ("two", "2")];
+        let inode = || fs::metadata(dir.path()).unwrap().ino();
         let before = inode();
         fs::write(dir.path().join("one"), "old").unwrap();
         fs::create_dir(dir.path().join("new")).unwrap();

@@ -69,7 +69,8 @@ impl Range {
         if (unit.scale(*min)..=unit.scale(*max)).contains(&value) && !is_fractional {
             return Ok(());
         }
-        let (value, default) = (unit.format(value), unit.format((self.get)(&Settings::default())));
+        let value = unit.format(value);
+        let default = unit.format((self.get)(&Settings::default()));
         let message = format!("{key} cannot be {value}: expected {self}, for example {default}");
         Err(ValidationError::new(std::slice::from_ref(key), message))
     }

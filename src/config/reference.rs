@@ -232,7 +232,8 @@ mod tests {
         assert_eq!(private.validate(), Ok(()));
         (settings.private, settings.unit3d) = Default::default();
         // A node either is the issuer or has one.
-        let (mut issuer, mut member) = (settings.clone(), settings.clone());
+        let mut issuer = settings.clone();
+        let mut member = settings.clone();
         issuer.cluster.keys_dir = issuer.cluster.authority_dir.as_ref().map(|dir| dir.join(&issuer.node.id));
         (issuer.cluster.issuer, member.cluster.authority_dir, member.cluster.join_listen) = (None, None, None);
         assert_eq!([issuer.validate(), member.validate()], [Ok(()), Ok(())]);

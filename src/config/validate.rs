@@ -67,7 +67,8 @@ impl Settings {
     }
 
     fn check_announce(&self) -> Result<(), ValidationError> {
-        let (interval, peer_ttl) = (self.announce.interval_secs(), self.announce.peer_ttl_secs());
+        let interval = self.announce.interval_secs();
+        let peer_ttl = self.announce.peer_ttl_secs();
         let min_interval = self.announce.min_interval_secs();
         let max_numwant = self.announce.max_numwant;
         let announce = &self.announce;
@@ -147,7 +148,8 @@ impl Settings {
     }
 
     fn check_events(&self) -> Result<(), ValidationError> {
-        let (events, region) = (&self.events, &self.node.region);
+        let events = &self.events;
+        let region = &self.node.region;
         let is_topic_byte = |c: u8| c.is_ascii_alphanumeric() || b"._-".contains(&c);
         ensure!(
             (1..=249).contains(&events.kafka_topic.len()) && events.kafka_topic.bytes().all(is_topic_byte),
@@ -334,7 +336,8 @@ impl Settings {
 
     /// Replicas may see a renewal up to a quarter of the TTL late (`Record::renewal_due`).
     fn check_cluster_ttl(&self) -> Result<(), ValidationError> {
-        let (interval, peer_ttl) = (self.announce.interval_secs(), self.announce.peer_ttl_secs());
+        let interval = self.announce.interval_secs();
+        let peer_ttl = self.announce.peer_ttl_secs();
         let min_ttl = min_peer_ttl(interval).saturating_mul(4).div_ceil(3);
         ensure!(
             self.cluster.gossip_listen.is_none() || u32::from(peer_ttl) * 3 / 4 >= interval + interval / 10,
@@ -416,7 +419,8 @@ fn listeners(key: &'static [&'static str; 1], addresses: &[SocketAddr]) -> Vec<L
 fn check_distinct(listeners: &[Listener]) -> Result<(), ValidationError> {
     for (at, (key, address)) in listeners.iter().enumerate() {
         if let Some((other, taken)) = listeners[..at].iter().find(|(_, taken)| clash(*taken, *address)) {
-            let ([key_name], [other_name]) = (key, other);
+            let [key_name] = key;
+            let [other_name] = other;
             return Err(ValidationError::new(
                 *key,
                 format!("{key_name} cannot listen on {address}: {other_name} has {taken}, so use another port"),

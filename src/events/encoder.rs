@@ -59,7 +59,8 @@ impl Encoder {
             IpAddr::V4(ip) => (ip.to_ipv6_mapped().to_bits(), ip.to_ipv6_mapped().to_bits()),
             IpAddr::V6(ip) => (ip.to_bits(), ip.to_bits() >> 64 << 64),
         };
-        let (mut id, mut client) = (self.ids, self.pseudonyms);
+        let mut id = self.ids;
+        let mut client = self.pseudonyms;
         let state = u64::from(peer.port()) << 16 | (kind as u64) << 8 | role as u64;
         id.write([applied.time.to_bits(), state].map(u64::to_le_bytes).as_flattened());
         id.write(&ip.to_le_bytes());

@@ -73,7 +73,8 @@ impl Exporter {
         clock: Arc<dyn Clock>,
         cluster_key: Box<dyn Fn() -> [u8; 16] + Send>,
     ) -> Result<Self, ExportError> {
-        let (events, path) = (&settings.events, settings.events_dir().unwrap_or_default());
+        let events = &settings.events;
+        let path = settings.events_dir().unwrap_or_default();
         let log = Log::open(&path, events.max_size as u64, events.retention);
         let log = log.map_err(|error| ExportError::Dir { path, error })?;
         let forward = |options| Forwarder::new(&options, events.form, &log);
@@ -107,14 +108,16 @@ impl Exporter {
     }
 
     pub(crate) fn step(&mut self) {
-        let (now, metrics) = (self.clock.now(), &self.queue.metrics);
+        let now = self.clock.now();
+        let metrics = &self.queue.metrics;
         self.encoder.set_key(&(self.cluster_key)());
         self.queue.swap(&mut self.announces);
         self.announces.retain(|it| !health_check::is_probe(&it.announce.info_hash));
         if self.log.detect_deletion() {
             tracing::warn!(event = "event_log_deleted", "the current event file was deleted; starting another");
         }
-        let (mut failure, has_events) = (None, !self.announces.is_empty());
+        let mut failure = None;
+        let has_events = !self.announces.is_empty();
         for announces in self.announces.chunks(WRITE_LEN) {
             self.lines.clear();
             for announce in announces {

@@ -32,10 +32,12 @@ enum Reader {
 
 impl FileSource {
     pub(crate) fn open(paths: &[PathBuf], options: &ReadOptions) -> Result<Self, SourceError> {
-        let (since, follow) = (options.since, options.follow);
+        let since = options.since;
+        let follow = options.follow;
         let mut source = Self { inputs: Vec::new(), since, follow, total_bytes: 0, read_bytes: 0 };
         for path in paths {
-            let (failed, name) = (|error| io_error(path, error), path.display().to_string());
+            let failed = |error| io_error(path, error);
+            let name = path.display().to_string();
             let mut next = options.offsets.get(&name).copied().unwrap_or_default();
             let reader = if path.is_dir() {
                 let segments = Segment::list(path).map_err(failed)?;
@@ -81,7 +83,8 @@ impl Reader {
 
 impl Source for FileSource {
     fn read(&mut self, max_events: usize, each: &mut dyn FnMut(Item<'_>)) -> Result<bool, SourceError> {
-        let (mut count, mut is_rewound) = (0, false);
+        let mut count = 0;
+        let mut is_rewound = false;
         // Taking turns keeps one busy directory from starving the others.
         let turns = self.inputs.len().min(1);
         self.inputs.rotate_left(turns);

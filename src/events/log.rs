@@ -92,7 +92,8 @@ impl Log {
             // Tells readers that this is a log.
             files::create(&segment_path(dir, 0))?;
         }
-        let (mut segments, mut end) = (VecDeque::from(Segment::list(dir)?), 0);
+        let mut segments = VecDeque::from(Segment::list(dir)?);
+        let mut end = 0;
         if let Some(last) = segments.back_mut() {
             let mut lines = Lines::open(last)?;
             while lines.advance()? {}

@@ -18,7 +18,8 @@ const HOUR: Duration = Duration::from_hours(1);
 
 fn applied(address: &str) -> Applied {
     let address: std::net::SocketAddr = address.parse().unwrap();
-    let (peer, event) = (PeerAddr::new(address.ip(), address.port()), tidings_protocol::Event::Started);
+    let peer = PeerAddr::new(address.ip(), address.port());
+    let event = tidings_protocol::Event::Started;
     Applied {
         announce: Announce { info_hash: InfoHash([0xab; 20]), peer, event, seeder: false, num_want: 0 },
         time: HlcTime::from_millis(5),
@@ -45,7 +46,8 @@ fn append(log: &mut Log, count: u64, now: u64) {
 
 fn read_all(path: &Path, options: ReadOptions) -> (Vec<u64>, Vec<(u64, u64)>, Offsets) {
     let mut source = Location::Files(vec![path.into()]).open(options, Arc::new(SystemClock::start())).unwrap();
-    let (mut offsets, mut gaps) = (Vec::new(), Vec::new());
+    let mut offsets = Vec::new();
+    let mut gaps = Vec::new();
     let mut each = |item: Item<'_>| match item {
         Item::Event { offset, .. } => offsets.push(offset),
         Item::Gap(gap) => gaps.push((gap.first, gap.last)),
@@ -183,7 +185,9 @@ fn plain_file_may_have_long_blank_and_unterminated_lines() {
 
 #[test]
 fn exporter_skips_probes_and_counts_what_it_drops() {
-    let (dir, queue, mut settings) = (TempDir::new().unwrap(), Arc::new(Queue::default()), Settings::default());
+    let dir = TempDir::new().unwrap();
+    let queue = Arc::new(Queue::default());
+    let mut settings = Settings::default();
     settings.events.dir = Some(dir.path().into());
     let mut exporter =
         Exporter::open(&settings, queue.clone(), Arc::new(SystemClock::start()), Box::new(|| [7; 16])).unwrap();

@@ -107,7 +107,8 @@ mod tests {
     #[test]
     fn each_response_matches_one_request() {
         let mut in_flight = InFlight::new(2, 10);
-        let (a, b) = (in_flight.begin(pending(1, 0)).unwrap(), in_flight.begin(pending(2, 1)).unwrap());
+        let a = in_flight.begin(pending(1, 0)).unwrap();
+        let b = in_flight.begin(pending(2, 1)).unwrap();
         assert_eq!(in_flight.begin(pending(3, 2)), None, "full");
         assert_eq!(in_flight.finish(b).map(|f| f.job), Some(2));
         assert_eq!(in_flight.finish(b), None, "a duplicate response");

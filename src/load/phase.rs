@@ -61,8 +61,10 @@ pub(crate) fn run_phase<'a>(
     let mut pacer = pace.pacer(sockets.core().spec, worker, start);
     let sources = (0..).take_while(|source| sockets.source(*source).is_some()).count();
     sockets.core().ready = if pacer.is_some() { Vec::new() } else { (0..sources).rev().collect() };
-    let (mut events, mut reported) = (Events::with_capacity(1024), Reported::default());
-    let (mut next_source, mut last_send) = (0, start);
+    let mut events = Events::with_capacity(1024);
+    let mut reported = Reported::default();
+    let mut next_source = 0;
+    let mut last_send = start;
     loop {
         let now = sockets.core().now();
         if progress.is_stopped() {

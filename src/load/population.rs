@@ -266,7 +266,8 @@ pub(crate) mod tests {
         let sizes = population.expected();
         assert!(sizes.iter().all(|size| *size >= 1), "every swarm has its first peer");
         // 200,000 draws over a harmonic sum of 7.485: 26,719 for the first rank, a tenth of it for the tenth.
-        let (first, tenth) = (f64::from(sizes[0]), f64::from(sizes[9]));
+        let first = f64::from(sizes[0]);
+        let tenth = f64::from(sizes[9]);
         assert!((first / 26_719.0 - 1.0).abs() < 0.05, "{first}");
         assert!((first / tenth - 10.0).abs() < 1.5, "{first} / {tenth}");
         let uniform = Population::new(&spec(1000, 201_000, 0.0, true));

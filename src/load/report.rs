@@ -40,7 +40,8 @@ impl fmt::Display for PhaseReport {
             writeln!(f, "{:>11}", duration(latency.max()))?;
         }
         let Stats { peers, sent, errors, malformed, io, lost, unsent, late, stray, retries, .. } = t;
-        let (mean, median) = (peers.mean(), peers.value_at_quantile(0.5));
+        let mean = peers.mean();
+        let median = peers.value_at_quantile(0.5);
         writeln!(f, "  peers per reply: mean {mean:.2}, p50 {median}, max {}", peers.max())?;
         writeln!(
             f,

@@ -81,7 +81,8 @@ impl<'a> LoadTest<'a> {
     /// Waits up to `verify_within` for the expected counts. Only scrapes are sent, so no swarm changes.
     #[expect(clippy::disallowed_methods, reason = "waits for other processes in real time")]
     fn wait_for_convergence(&mut self, progress: &Progress) -> Result<(), Error> {
-        let (start, timeout) = (Instant::now(), self.spec.verify_within);
+        let start = Instant::now();
+        let timeout = self.spec.verify_within;
         while start.elapsed() < timeout && !self.has_converged(progress)? {
             std::thread::sleep(SCRAPE_INTERVAL.min(timeout.saturating_sub(start.elapsed())));
         }

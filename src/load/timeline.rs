@@ -107,7 +107,8 @@ mod tests {
 
     #[test]
     fn requests_count_in_their_scheduled_second() {
-        let (mut one, mut other) = (Timeline::default(), Timeline::default());
+        let mut one = Timeline::default();
+        let mut other = Timeline::default();
         one.sent(SECOND - 1);
         // Answered two seconds later, but counted in the first.
         one.succeeded(SECOND - 1, 2 * SECOND);

@@ -125,7 +125,8 @@ impl<'a> Findings<'a> {
     }
 
     pub(crate) fn recall(&self) -> Recall {
-        let (mut known, mut extra) = (0, 0);
+        let mut known = 0;
+        let mut extra = 0;
         for (expected, scraped) in self.expected.iter().zip(&self.scraped) {
             let scraped = scraped.load(Relaxed);
             known += u64::from(scraped.min(*expected));

@@ -58,7 +58,8 @@ impl Workload for MixedLoad<'_> {
             return Some(Job::Scrape { first, count: count as u8 });
         }
         // Prefer the next peer with no announce in flight.
-        let (count, first) = (p.peers_of_source(source), peer / p.sources());
+        let count = p.peers_of_source(source);
+        let first = peer / p.sources();
         let mut peers = (0..count.min(MAX_PEER_PROBES)).map(|at| (first + at) % count * p.sources() + source);
         let peer = peers.find(|peer| !p.set_busy(*peer, true)).unwrap_or(peer);
         let (event, next) = self.step(p.state(peer));
@@ -139,7 +140,8 @@ mod tests {
             (swarms, jobs, hashes)
         };
         assert_eq!(run(1), run(1));
-        let ((swarms, jobs, hashes), (other_swarms, other_jobs, other_hashes)) = (run(1), run(2));
+        let (swarms, jobs, hashes) = run(1);
+        let (other_swarms, other_jobs, other_hashes) = run(2);
         assert!(swarms != other_swarms && jobs != other_jobs && hashes != other_hashes);
         assert_eq!(hashes.iter().collect::<HashSet<_>>().len(), 100);
     }

@@ -49,9 +49,11 @@ struct WebTorrentStatistics {
 
 /// Returns a provider of the pages, which renders them at most once every ten seconds.
 pub(crate) fn statistics(context: &Arc<Context>) -> impl Fn() -> BoxFuture<'static, Arc<StatisticsPages>> + use<> {
-    let (cache, context) = (Arc::new(TtlCache::new(CACHE_TTL)), Arc::downgrade(context));
+    let cache = Arc::new(TtlCache::new(CACHE_TTL));
+    let context = Arc::downgrade(context);
     move || {
-        let (cache, context) = (cache.clone(), context.clone());
+        let cache = cache.clone();
+        let context = context.clone();
         async move {
             let Some(context) = context.upgrade() else { return Arc::default() };
             let replicas = context.settings.cluster.replicas_per_region.into();

@@ -37,7 +37,8 @@ pub fn with_dir<T: Send, E: From<PkiError> + Send>(
 }
 
 fn switch_user(owner: &fs::Metadata) -> io::Result<()> {
-    let (uid, gid) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
+    let uid = Uid::from_raw(owner.uid());
+    let gid = Gid::from_raw(owner.gid());
     set_thread_groups(&[])?;
     set_thread_res_gid(gid, gid, gid)?;
     Ok(set_thread_res_uid(uid, uid, uid)?)

@@ -56,13 +56,15 @@ impl Authority {
     fn with_key(key: KeyPair, now: Duration) -> Result<Self, PkiError> {
         let mut certificate = params();
         set_validity(&mut certificate, now, CA_VALIDITY);
-        let (certificate, text) = (certificate.self_signed(&key)?.pem(), key.serialize_pem());
+        let certificate = certificate.self_signed(&key)?.pem();
+        let text = key.serialize_pem();
         Ok(Self { certificate, key: text, issuer: Issuer::new(params(), key), revocations: Vec::new() })
     }
 
     /// Loads the CA whose private key is `dir/key`. `certificate` is the whole `ca.pem` bundle, as nodes trust it.
     pub(super) fn load(dir: &Path, key: &str) -> Result<Self, PkiError> {
-        let (certificate, path) = (read(&dir.join(CA))?, dir.join(key));
+        let certificate = read(&dir.join(CA))?;
+        let path = dir.join(key);
         let text = read(&path)?;
         let key = KeyPair::from_pem(&text).map_err(|error| PkiError::InvalidCaKey { path, error })?;
         let revoked = read_ledger(&dir.join(REVOKED))?;

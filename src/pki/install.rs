@@ -31,7 +31,8 @@ impl Credentials {
 
     /// Writes the key directory of node `id`, after checking that the node can load it. `key` is PEM-encoded.
     pub fn install(&self, dir: &Path, id: &str, key: &str) -> Result<(), PkiError> {
-        let (files, mut staged) = ([vec![(KEY, key)], self.files()].concat(), Staged::default());
+        let files = [vec![(KEY, key)], self.files()].concat();
+        let mut staged = Staged::default();
         let made = staged.dir(dir, &files).map_err(io_error("write", dir))?;
         KeyDir::load(&made, &NodeId::from(id), &SystemClock::start())?;
         // They may be left over from another cluster.

@@ -130,7 +130,8 @@ pub fn enroll(
 
 /// Returns the expiry, in Unix seconds, of each certificate of a node that is neither expired nor revoked.
 fn valid_certificates(dir: &Path, id: &str) -> Result<Vec<u64>, PkiError> {
-    let (mut issued, revoked) = (read_ledger(&dir.join(ISSUED))?, read_ledger(&dir.join(REVOKED))?);
+    let mut issued = read_ledger(&dir.join(ISSUED))?;
+    let revoked = read_ledger(&dir.join(REVOKED))?;
     issued.retain(|it| it.node.eq_ignore_ascii_case(id) && revoked.iter().all(|other| other.serial != it.serial));
     Ok(issued.iter().map(|it| it.expires).filter(|expires| *expires > now().as_secs()).collect())
 }
@@ -190,7 +191,8 @@ pub fn refresh(
 /// Also records a certificate that the ledger lacks because it was restored from a backup, and revokes that
 /// certificate if the node's others are revoked.
 fn check_unrevoked(dir: &Path, id: &str, certificate: &X509Certificate<'_>) -> Result<(), PkiError> {
-    let (serial, revoked) = (certificate.raw_serial().to_vec(), read_ledger(&dir.join(REVOKED))?);
+    let serial = certificate.raw_serial().to_vec();
+    let revoked = read_ledger(&dir.join(REVOKED))?;
     let not_before = certificate.validity().not_before.timestamp();
     let covers =
         |serial: &[u8]| NodeRevocation::from_serial(serial).is_some_and(|it| it.covers(&id.into(), not_before));
@@ -288,7 +290,8 @@ mod tests {
 
     #[test]
     fn another_host_cannot_repeat_a_join() {
-        let (key, other) = (KeyPair::generate().unwrap(), [10, 0, 0, 2].into());
+        let key = KeyPair::generate().unwrap();
+        let other = [10, 0, 0, 2].into();
         for host in [JoiningHost { source: other, ..HOST }, JoiningHost { local: other, ..HOST }] {
             let (dir, secret) = cluster();
             enroll(dir.path(), &secret, ("b", key.public_key_raw(), host), false, VALIDITY).unwrap();
@@ -370,7 +373,8 @@ mod tests {
     #[test]
     fn unusable_files_are_not_installed() {
         let (dir, _) = cluster();
-        let (own, before) = (dir.path().join("a"), read(&dir.path().join("a/ca.pem")).unwrap());
+        let own = dir.path().join("a");
+        let before = read(&dir.path().join("a/ca.pem")).unwrap();
         let certificate = pin::certificates(&read(&own.join("node.pem")).unwrap()).remove(0);
         let credentials = refresh(dir.path(), "a", &certificate, VALIDITY).unwrap();
         assert!(Credentials { ca: "damaged".into(), ..credentials }.update(&own, "a").is_err());

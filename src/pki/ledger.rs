@@ -30,7 +30,8 @@ impl LedgerEntry {
 
     fn parse(line: &str) -> Option<Self> {
         let mut words = line.split(' ');
-        let (serial, node) = (hex::decode(words.next()?).ok()?, words.next()?.to_owned());
+        let serial = hex::decode(words.next()?).ok()?;
+        let node = words.next()?.to_owned();
         let expires = words.next()?.parse().ok()?;
         Some(Self { serial, node, expires })
     }

@@ -129,7 +129,8 @@ pub(super) fn stage_node(
     validity: Duration,
     staged: &mut Staged,
 ) -> Result<(), PkiError> {
-    let (path, name) = (dir.join(id), NodeId::from(id));
+    let path = dir.join(id);
+    let name = NodeId::from(id);
     let (certificate, key) = authority.issue(&name, now(), validity)?;
     record_issued(dir, id, &certificate)?;
     let mut files: Vec<(&str, &str)> = vec![(CA, &authority.certificate), (KEY, &key)];
@@ -144,7 +145,8 @@ pub(super) fn stage_node(
 /// Replaces a node's certificate and private key, and checks that the node can load them. A revoked node also gets
 /// the shared files, which may have been rotated in the meantime.
 pub(super) fn renew_node(dir: &Path, id: &str, authority: &Authority, validity: Duration) -> Result<(), PkiError> {
-    let (path, name) = (dir.join(id), NodeId::from(id));
+    let path = dir.join(id);
+    let name = NodeId::from(id);
     if !path.join(CERT).is_file() {
         return Err(PkiError::NoCertificate(path));
     }

@@ -108,7 +108,8 @@ impl KeyFile {
 
     /// Writes the file to all [`current_dirs`] and returns their number.
     fn write(&self, dir: &Path, kind: SharedKey) -> Result<usize, PkiError> {
-        let (text, nodes) = (self.to_text(), current_dirs(dir)?);
+        let text = self.to_text();
+        let nodes = current_dirs(dir)?;
         let mut staged = Staged::default();
         for node in &nodes {
             stage(&mut staged, &node.join(kind.file()), &text)?;

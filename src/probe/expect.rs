@@ -127,7 +127,8 @@ mod tests {
 
     fn reply(peers: &[&str]) -> Reply {
         let peers = peers.iter().map(|text| peer(text)).collect();
-        let (seeders, leechers) = (Some(1), Some(1));
+        let seeders = Some(1);
+        let leechers = Some(1);
         Reply { interval: 1800, min_interval: None, seeders, leechers, peers, warning: None, stale: false }
     }
 

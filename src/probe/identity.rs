@@ -45,12 +45,14 @@ pub(crate) fn identities(targets: usize, random: &mut StdRng) -> Vec<Identities>
         ports.push(port);
         let mut peer_id = *b"-TI0000-            ";
         peer_id[8..].copy_from_slice(hex::encode(random.random::<[u8; 6]>()).as_bytes());
-        let (event, num_want) = (Event::Started, NUM_WANT);
+        let event = Event::Started;
+        let num_want = NUM_WANT;
         AnnounceParams { info_hash, peer_id, key: random.random(), event, left, num_want, port }
     };
     let mut all = Vec::with_capacity(targets);
     for _ in 0..targets {
-        let (swarm, shared) = (InfoHash(random.random()), InfoHash(random.random()));
+        let swarm = InfoHash(random.random());
+        let shared = InfoHash(random.random());
         all.push(Identities {
             seeder: next(swarm, 0, random),
             leecher: next(swarm, 1, random),

@@ -42,7 +42,8 @@ struct Member<'a> {
 impl<'a> Member<'a> {
     fn from_probe(probe: &TargetProbe<'a>) -> Self {
         let family = probe.session.as_ref().filter(|_| probe.has_passed()).map(|session| session.family);
-        let (url, identities) = (probe.url, probe.identities);
+        let url = probe.url;
+        let identities = probe.identities;
         Self { url, identities, family, source: Mutex::new(Source::Pending) }
     }
 
@@ -89,7 +90,8 @@ async fn visit(
     at: usize,
     probe: &mut TargetProbe<'_>,
 ) -> Vec<Pair> {
-    let (me, max_leechers) = (&members[at], members.len() as u32);
+    let me = &members[at];
+    let max_leechers = members.len() as u32;
     let mut pending: Vec<usize> = (0..members.len())
         .filter(|other| *other != at && members[*other].family == me.family && me.meets(&members[*other]))
         .collect();
@@ -110,7 +112,8 @@ async fn visit(
         Some(()) => Source::AnnounceResponse(clock.uptime(), session.local_ip()),
         None => Source::Failed,
     };
-    let (mut pairs, mut event) = (Vec::new(), Event::Started);
+    let mut pairs = Vec::new();
+    let mut event = Event::Started;
     loop {
         let mut waiting = Vec::new();
         for from in pending {
@@ -128,11 +131,13 @@ async fn visit(
                 }
                 Source::AnnounceResponse(since, ip) => (since, ip),
             };
-            let (info_hash, port) = (source.identities.source.info_hash, source.identities.source.port);
+            let info_hash = source.identities.source.info_hash;
+            let port = source.identities.source.port;
             let params = AnnounceParams { info_hash, event, ..me.identities.observer };
             let expected = Expected { own_port: params.port, required: Some((port, ip)), ..expected.clone() };
             let found = session.announce(&params).await.and_then(|reply| expected.validate(&reply));
-            let (elapsed, within) = (clock.uptime().saturating_sub(since), spec.limits.replication);
+            let elapsed = clock.uptime().saturating_sub(since);
+            let within = spec.limits.replication;
             match found {
                 Ok(_) if elapsed <= within => pairs.push(Pair { from, to: at, outcome: Ok(elapsed) }),
                 Err(_) if elapsed < within => waiting.push(from),

@@ -93,7 +93,8 @@ impl Round<'_> {
     pub fn json(&self) -> Value {
         let url = |at: usize| self.probes[at].url.to_string();
         let pairs = self.pairs.iter().map(|pair| {
-            let (ok, reason) = (pair.outcome.as_ref().ok(), pair.outcome.as_ref().err());
+            let ok = pair.outcome.as_ref().ok();
+            let reason = pair.outcome.as_ref().err();
             json!({
                 "from": url(pair.from),
                 "to": url(pair.to),

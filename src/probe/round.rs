@@ -59,14 +59,18 @@ impl<'a> Round<'a> {
             report: Report::default(),
             first_id: TransactionId(random.random()),
         });
-        let (probes, now) = (probes.collect(), clock.now());
-        let (start, at_millis) = (now.uptime, now.wall_millis);
+        let probes = probes.collect();
+        let now = clock.now();
+        let start = now.uptime;
+        let at_millis = now.wall_millis;
         Self { spec, clock, start, at_millis, elapsed: Duration::ZERO, trace, probes, pairs: Vec::new() }
     }
 
     /// Runs all phases except `stopped`. Cancel safe, provided that [`Round::stop`] follows.
     pub(crate) async fn run(&mut self) {
-        let (spec, clock, trace) = (self.spec, self.clock, self.trace.as_ref());
+        let spec = self.spec;
+        let clock = self.clock;
+        let trace = self.trace.as_ref();
         join_all(self.probes.iter_mut().map(|probe| probe.check(spec, clock, trace))).await;
         if !spec.independent {
             self.pairs = replication::replicate(spec, clock, &mut self.probes).await;
@@ -80,9 +84,11 @@ impl<'a> Round<'a> {
             self.probes.iter().flat_map(|probe| peers(&probe.identities)).map(|params| params.port).collect();
         let (max_seeders, max_leechers) =
             if self.spec.health_check { (u32::MAX, u32::MAX) } else { (1, self.probes.len() as u32) };
-        let (clock, allow_stale) = (self.clock, self.spec.allow_stale);
+        let clock = self.clock;
+        let allow_stale = self.spec.allow_stale;
         let validate = |params: &AnnounceParams, reply: &Reply| {
-            let (seeders, leechers) = (0..=max_seeders, 0..=max_leechers);
+            let seeders = 0..=max_seeders;
+            let leechers = 0..=max_leechers;
             let allowed = ports.clone();
             let expected = Expected { own_port: params.port, required: None, allowed, seeders, leechers, allow_stale };
             expected.validate(reply).map(|_| ())

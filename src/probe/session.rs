@@ -146,7 +146,8 @@ impl<'a> Session<'a> {
     /// # Errors
     /// Fails if the tracker is unreachable or slow, rejects the request, or fails the handshake.
     pub async fn connect(&mut self) -> Result<(), ProbeError> {
-        let (clock, limits) = (self.clock, self.limits);
+        let clock = self.clock;
+        let limits = self.limits;
         with_limits(clock, limits, async {
             match &mut self.transport {
                 Transport::Udp { client, connection, .. } => {
@@ -178,8 +179,11 @@ impl<'a> Session<'a> {
         if params.event != Event::Stopped && !self.live.iter().any(is_same_peer) {
             self.live.push(*params);
         }
-        let (clock, limits, family) = (self.clock, self.limits, self.family);
-        let (url, nodes) = (self.url, &mut self.nodes);
+        let clock = self.clock;
+        let limits = self.limits;
+        let family = self.family;
+        let url = self.url;
+        let nodes = &mut self.nodes;
         with_limits(clock, limits, async {
             match &mut self.transport {
                 Transport::Udp { client, options, connection } => {
@@ -202,8 +206,10 @@ impl<'a> Session<'a> {
     }
 
     pub(crate) async fn scrape(&mut self, info_hash: InfoHash) -> Result<Counts, ProbeError> {
-        let (clock, limits) = (self.clock, self.limits);
-        let (url, nodes) = (self.url, &mut self.nodes);
+        let clock = self.clock;
+        let limits = self.limits;
+        let url = self.url;
+        let nodes = &mut self.nodes;
         with_limits(clock, limits, async {
             match &mut self.transport {
                 Transport::Udp { client, connection, .. } => {
@@ -241,7 +247,8 @@ impl<'a> Session<'a> {
 
     /// Identifies the serving node over UDP, using a scrape that only Tidings recognizes. HTTP uses response headers.
     pub(crate) async fn identify_node(&mut self) {
-        let (clock, slow) = (self.clock, self.limits.slow);
+        let clock = self.clock;
+        let slow = self.limits.slow;
         let Transport::Udp { client, connection, .. } = &mut self.transport else { return };
         let request = async {
             let id = connection_id(client, connection, clock).await?;

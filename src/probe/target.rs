@@ -81,7 +81,8 @@ impl<'a> TargetProbe<'a> {
 
     /// Runs the phases up to the scrape. Returns `None` at the first failure.
     pub(crate) async fn check(&mut self, spec: &'a Spec, clock: &'a dyn Clock, trace: Option<&Trace>) -> Option<()> {
-        let (url, report) = (self.url, &mut self.report);
+        let url = self.url;
+        let report = &mut self.report;
         let Identities { seeder, leecher, .. } = self.identities;
         let addrs = report.phase(clock, "resolve", resolve(url, spec)).await?;
         if url.host.parse::<IpAddr>().is_ok() {
@@ -90,7 +91,8 @@ impl<'a> TargetProbe<'a> {
         }
         let addr = *addrs.first()?;
         (report.addr, report.others) = (Some(addr), addrs.len() - 1);
-        let (slot, first_id) = (&mut self.session, self.first_id);
+        let slot = &mut self.session;
+        let first_id = self.first_id;
         let connect = async {
             let session = Session::new(spec, clock, url, addr, trace, first_id).await?;
             // Keep the session even if the handshake fails: it holds the expiry time of a rejected certificate.
@@ -109,7 +111,8 @@ impl<'a> TargetProbe<'a> {
         session.identify_node().await;
         report.count_retransmissions(session);
 
-        let (allow_stale, local) = (spec.allow_stale, session.local_ip());
+        let allow_stale = spec.allow_stale;
+        let local = session.local_ip();
         let alone = Expected {
             own_port: seeder.port,
             required: None,

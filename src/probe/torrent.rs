@@ -88,7 +88,8 @@ impl Torrent {
         warnings.extend(unusable.map(|url| format!("{url:?} is not a UDP or HTTP announce URL, or lacks its port")));
 
         let hash = |algorithm| hex::encode(&digest(algorithm, info.buffer()).as_ref()[..20]);
-        let (is_v1, is_v2) = (get(info, "pieces").is_some(), get(info, "file tree").is_some());
+        let is_v1 = get(info, "pieces").is_some();
+        let is_v2 = get(info, "file tree").is_some();
         Ok(Self {
             name: get(info, "name").and_then(text).unwrap_or_default(),
             info_hash: hash(if is_v1 { &SHA1_FOR_LEGACY_USE_ONLY } else { &SHA256 }),
@@ -264,7 +265,8 @@ mod tests {
             Torrent::parse(format!("d8:announce17:udp://a.example:1{list}4:info{info}e").as_bytes()).unwrap()
         };
         let works = |torrent: &Torrent| torrent.outages().iter().map(|outage| outage.works).collect::<Vec<_>>();
-        let (private, more) = ("7:privatei1e", "13:announce-listll17:udp://a.example:1el17:udp://b.example:2ee");
+        let private = "7:privatei1e";
+        let more = "13:announce-listll17:udp://a.example:1el17:udp://b.example:2ee";
         assert_eq!(works(&torrent("", "")), [true]);
         assert_eq!(works(&torrent(private, "")), [false]);
         assert_eq!(works(&torrent(private, more)), [true, true]);

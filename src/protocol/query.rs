@@ -169,7 +169,8 @@ pub(crate) fn pairs(query: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     // Fast path: nearly all queries use only `&`.
     let plain = memchr2(b';', b'?', query).is_none();
     // The unparsed part of the current `&`-separated segment, and the segments after it.
-    let (mut text, mut rest) = (&[][..], query);
+    let mut text = &[][..];
+    let mut rest = query;
     std::iter::from_fn(move || {
         while text.is_empty() {
             (text, rest) = match memchr(b'&', rest) {
@@ -228,9 +229,12 @@ const HEX_DIGITS: [u8; 256] = {
 /// Branchless, unlike [`percent_decode`], whose branches are mispredicted on the random bytes of an info hash.
 fn decode_20(text: &[u8]) -> Option<([u8; 20], usize)> {
     let digit = |at: usize| text.get(at).map_or(u8::MAX, |byte| HEX_DIGITS[usize::from(*byte)]);
-    let (mut decoded, mut at) = ([0; 20], 0);
+    let mut decoded = [0; 20];
+    let mut at = 0;
     for slot in &mut decoded {
-        let (byte, high, low) = (*text.get(at)?, digit(at + 1), digit(at + 2));
+        let byte = *text.get(at)?;
+        let high = digit(at + 1);
+        let low = digit(at + 2);
         let is_escape = (byte == b'%') & (high | low < 16);
         *slot = select_unpredictable(is_escape, high << 4 | low, select_unpredictable(byte == b'+', b' ', byte));
         at += select_unpredictable(is_escape, 3, 1);

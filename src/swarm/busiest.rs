@@ -112,7 +112,9 @@ mod tests {
     #[test]
     fn sampling_ignores_batch_boundaries() {
         for sizes in [&[1][..], &[64], &[3, 0, 40, 1, 17], &[16], &[15, 17]] {
-            let (mut sampler, mut previous, mut counted) = (Sampler::default(), 0, Vec::new());
+            let mut sampler = Sampler::default();
+            let mut previous = 0;
+            let mut counted = Vec::new();
             for size in sizes.iter().cycle().take(200) {
                 counted.extend(sampler.sample(*size).map(|at| previous + at));
                 previous += size;

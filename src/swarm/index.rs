@@ -52,7 +52,8 @@ impl Default for Index {
 impl Index {
     /// Returns the position with this hash that satisfies `matches`.
     pub(crate) fn find(&self, hash: u64, matches: impl FnMut(usize) -> bool) -> Option<usize> {
-        let (mut node, mut level) = (self, 0);
+        let mut node = self;
+        let mut level = 0;
         loop {
             match node {
                 Self::Narrow(table) => return table.find(hash, matches),
@@ -66,7 +67,8 @@ impl Index {
     /// Inserts a position, which must be absent. `hash_of` returns the hash of any indexed position.
     pub(crate) fn insert(&mut self, hash: u64, position: usize, hash_of: impl Fn(usize) -> u64) {
         debug_assert!(position < MAX_POSITIONS);
-        let (mut node, mut level) = (self, 0);
+        let mut node = self;
+        let mut level = 0;
         loop {
             match node {
                 // `relocate` may use the next higher position as scratch space.
@@ -98,7 +100,8 @@ impl Index {
 
     /// Changes an entry's position. `to` may exceed the highest inserted position by at most one.
     pub(crate) fn relocate(&mut self, hash: u64, from: usize, to: usize) {
-        let (mut node, mut level) = (self, 0);
+        let mut node = self;
+        let mut level = 0;
         loop {
             match node {
                 Self::Narrow(table) => return table.relocate(hash, from, to),

@@ -53,7 +53,9 @@ impl<F: AddressFamily> LargeSwarm<F> {
     /// Sorts and indexes the records of a small swarm.
     pub(crate) fn new(mut records: Vec<Record<F>>, hash: &KeyedHash) -> Self {
         records.sort_by_key(|record| class(record.role()));
-        let (mut lengths, mut partial_seeds, mut index) = ([0; 3], 0, Index::default());
+        let mut lengths = [0; 3];
+        let mut partial_seeds = 0;
+        let mut index = Index::default();
         let hash_of = |at: usize| hash.hash(records[at].key.as_ref());
         for (at, record) in records.iter().enumerate() {
             lengths[class(record.role())] += 1;

@@ -210,7 +210,8 @@ impl<F: AddressFamily> Peers<F> {
         }
         let &PeerSelection { requester, role, want, random, .. } = selection;
         // Branchless filter: write every key, but advance only past eligible ones.
-        let (mut keys, mut count) = ([requester; MAX_SMALL], 0);
+        let mut keys = [requester; MAX_SMALL];
+        let mut count = 0;
         for record in self.records() {
             keys[count] = record.key;
             count += usize::from(selection.admits(record) & eligible(role, record.role()));

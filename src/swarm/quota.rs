@@ -31,7 +31,8 @@ impl Quota {
     /// Limits the swarms per node, records per node and records per swarm. Records include tombstones.
     pub fn new(max_swarms: usize, max_records: usize, max_per_swarm: usize) -> Self {
         let max_per_swarm = max_per_swarm.min(MAX_POSITIONS - 1);
-        let (swarms, records) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let swarms = AtomicUsize::new(0);
+        let records = AtomicUsize::new(0);
         Self { max_swarms, max_records, max_per_swarm, swarms, records, hosts: None, local_networks: Arc::default() }
     }
 

@@ -113,7 +113,8 @@ impl AddressFamily for V4 {
 
     fn key_of(peer: PeerAddr, client: Option<UserClient>) -> Option<Self::Key> {
         let (IpAddr::V4(ip), None) = (peer.ip(), client) else { return None };
-        let ([a, b, c, d], [high, low]) = (ip.octets(), peer.port().to_be_bytes());
+        let [a, b, c, d] = ip.octets();
+        let [high, low] = peer.port().to_be_bytes();
         Some([a, b, c, d, high, low])
     }
 

@@ -409,7 +409,8 @@ impl<F: AddressFamily> Store<F> {
         let at = self.swarms.len();
         self.swarms.push(Swarm { info_hash, completed: 0, peers: Peers::one(record) });
         self.oldest.push(record.seen);
-        let (swarms, hash_key) = (&self.swarms, &self.hash);
+        let swarms = &self.swarms;
+        let hash_key = &self.hash;
         self.indexes[partition].insert(hash, at, |at| hash_key.info_hash(&swarms[at].info_hash));
         at
     }

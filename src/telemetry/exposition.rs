@@ -101,7 +101,8 @@ impl Exposition {
                 let _ = write!(text, " {count}");
                 if let Some(exemplar) = exemplar.filter(|_| shows_exemplars) {
                     let Exemplar { trace, duration, at } = exemplar;
-                    let (seconds, at) = (duration.as_secs_f64(), at.as_secs_f64());
+                    let seconds = duration.as_secs_f64();
+                    let at = at.as_secs_f64();
                     let _ = write!(text, " # {{trace_id=\"{trace}\"}} {seconds} {at:.3}");
                 }
                 text.push('\n');
@@ -125,7 +126,8 @@ impl Exposition {
         if samples.peek().is_none() {
             return;
         }
-        let (name, kind) = (self.format.family(metric), metric.kind.label());
+        let name = self.format.family(metric);
+        let kind = metric.kind.label();
         let _ = writeln!(self.text, "# HELP {name} {}\n# TYPE {name} {kind}", metric.help);
         samples.for_each(|sample| write(&mut self.text, sample));
     }

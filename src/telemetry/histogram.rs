@@ -77,7 +77,8 @@ impl HistogramSnapshot {
             return BOUNDS_MICROS.last().map(|it| Duration::from_micros(*it));
         };
         let before = |list: &[u64]| bucket.checked_sub(1).map_or(0, |at| list[at]) as f64;
-        let (lower, less) = (before(&BOUNDS_MICROS), before(&self.up_to));
+        let lower = before(&BOUNDS_MICROS);
+        let less = before(&self.up_to);
         let within = (rank - less) / (self.up_to[bucket] as f64 - less).max(1.0);
         Some(Duration::from_secs_f64((lower + (*upper as f64 - lower) * within.clamp(0.0, 1.0)) / 1e6))
     }

@@ -75,7 +75,8 @@ impl Broker {
         match &mut self.kind {
             Kind::Mock(mock) => mock.broker_up(1).unwrap(),
             Kind::Tansu { storage, dir, process } => {
-                let (url, log) = (format!("tcp://{}", self.address), File::create(dir.path().join("log")).unwrap());
+                let url = format!("tcp://{}", self.address);
+                let log = File::create(dir.path().join("log")).unwrap();
                 let mut command = Command::new("tansu");
                 command.args(["broker", "--listener-url", &url, "--advertised-listener-url", &url]);
                 command.args(["--storage-engine", storage]).current_dir(dir.path());

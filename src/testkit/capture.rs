@@ -40,7 +40,8 @@ impl Capture {
 }
 
 fn read(mut socket: Socket, stopped: &AtomicBool) -> Vec<u8> {
-    let (mut captured, mut frame) = (Vec::new(), vec![0; 1 << 16]);
+    let mut captured = Vec::new();
+    let mut frame = vec![0; 1 << 16];
     while !stopped.load(Relaxed) {
         match socket.read(&mut frame) {
             Ok(length) => captured.extend_from_slice(&frame[..length]),

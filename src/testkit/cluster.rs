@@ -273,7 +273,9 @@ impl Cluster {
 /// Returns a summary of the node's state if it is not ready.
 pub fn readiness(status: Option<Value>, running: usize) -> Result<(), String> {
     let status = status.ok_or("unreachable")?;
-    let (held, assigned, under_replicated) = (&status["held"], &status["assigned"], &status["under_replicated"]);
+    let held = &status["held"];
+    let assigned = &status["assigned"];
+    let under_replicated = &status["under_replicated"];
     let members = status["members"].as_array().ok_or("no member list")?;
     let is_settled = members.iter().all(|member| ["up", "left", "down"].iter().any(|state| member["state"] == *state));
     let up = members.iter().filter(|member| member["state"] == "up").count();

@@ -136,7 +136,8 @@ impl Direction {
 fn run(mut ends: [Tun; 2], state: &Mutex<State>) {
     // A real network does not slow down when its hosts are busy. On Linux, this affects only the calling thread.
     let _ = rustix::process::setpriority_process(None, -15);
-    let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(2));
+    let mut poll = Poll::new().unwrap();
+    let mut events = Events::with_capacity(2);
     for end in &mut ends {
         end.set_nonblocking(true).unwrap();
         poll.registry().register(&mut SourceFd(&end.as_raw_fd()), Token(0), Interest::READABLE).unwrap();
@@ -147,7 +148,9 @@ fn run(mut ends: [Tun; 2], state: &Mutex<State>) {
         if state.is_stopped {
             return;
         }
-        let (wan, is_cut, now) = (state.wan, state.is_cut, Instant::now());
+        let wan = state.wan;
+        let is_cut = state.is_cut;
+        let now = Instant::now();
         for (from, direction) in state.directions.iter_mut().enumerate() {
             while let Ok(length) = ends[from].recv(&mut buffer) {
                 direction.traffic.sent += length as u64;

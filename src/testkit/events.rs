@@ -33,7 +33,8 @@ pub fn count(cluster: &Cluster, nodes: &[&str], metric: &str) -> u64 {
 /// Waits until at least this many events are written, and none awaits the broker. A slow broker only has to progress.
 pub fn wait_for_export(cluster: &Cluster, nodes: &[&str], events: u64) {
     wait_until("the events are written", || count(cluster, nodes, "written_total") >= events);
-    let (mut lowest, mut since) = (u64::MAX, Instant::now());
+    let mut lowest = u64::MAX;
+    let mut since = Instant::now();
     // The gauge is updated after the counter.
     while lowest > 0 {
         std::thread::sleep(Duration::from_millis(300));

@@ -27,7 +27,8 @@ pub struct Figures {
 impl Figures {
     /// Records a value, its bound, and whether the bound is met.
     pub fn check(&mut self, name: &str, value: impl ToString, bound: impl ToString, passed: bool) {
-        let (value, bound) = (value.to_string(), bound.to_string());
+        let value = value.to_string();
+        let bound = bound.to_string();
         println!("FIGURE\t{name}\t{value}\t{bound}\t{}", if passed { "pass" } else { "FAIL" });
         if !passed {
             self.failed.push(format!("{name}: {value} (bound: {bound})"));

@@ -188,7 +188,9 @@ impl Report {
 ///
 /// Retries are reported. They occur only with `--failover`, where a client tries each of its nodes once.
 pub fn check_safety(figures: &mut Figures, reports: &[Report], max_lost: u64) {
-    let (mut expected, mut missing, mut surplus) = (0, 0, 0);
+    let mut expected = 0;
+    let mut missing = 0;
+    let mut surplus = 0;
     for report in reports {
         report.print_errors();
         report.print_recall();
@@ -198,7 +200,8 @@ pub fn check_safety(figures: &mut Figures, reports: &[Report], max_lost: u64) {
         surplus += recall.extra;
     }
     let sum = |count: fn(&Report) -> u64| reports.iter().map(count).sum::<u64>();
-    let (errors, replies) = (sum(Report::errors), sum(Report::responses));
+    let errors = sum(Report::errors);
+    let replies = sum(Report::responses);
     assert!(replies > 0, "the load received no replies");
     let retries = sum(|report| report.0["load"]["retries"].as_u64().unwrap());
     figures.check("client errors", format!("{errors} of {replies}, {retries} retries"), 0, errors == 0);

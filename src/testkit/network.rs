@@ -143,7 +143,8 @@ impl Namespaces {
 
     fn add_line(&mut self, a: &str, b: &str, wan: Wan) {
         let ends = [(a, b), (b, a)].map(|(from, to)| {
-            let (namespace, name) = (&self.regions[from], format!("to-{to}"));
+            let namespace = &self.regions[from];
+            let name = format!("to-{to}");
             let device = namespace.enter(|| Tun::new_named(Interface::new(&name).unwrap()).unwrap());
             // With the default queue of 500 packets, a burst would add loss of its own.
             namespace.ip(&["link", "set", &name, "txqueuelen", "20000", "up"]);
@@ -164,7 +165,9 @@ impl Namespaces {
     pub fn set_wan(&self, a: &str, b: &str, wan: Wan) {
         self.line(a, b).0.set_wan(wan);
         for (from, to) in [(a, b), (b, a)] {
-            let (subnet, octet, algorithm) = (subnet(to), region_octet(from), wan.congestion_control);
+            let subnet = subnet(to);
+            let octet = region_octet(from);
+            let algorithm = wan.congestion_control;
             let route = format!("route replace {subnet} dev to-{to} src 10.77.{octet}.1 congctl lock {algorithm}");
             self.regions[from].ip(&Vec::from_iter(route.split(' ')));
         }

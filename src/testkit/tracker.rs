@@ -57,7 +57,8 @@ impl TrackerProcess {
         let addrs = |word: &str| -> Vec<SocketAddr> {
             after(word).into_iter().flat_map(|list| list.split(", ")).map(|addr| addr.parse().unwrap()).collect()
         };
-        let (udp, http) = (addrs(" on UDP "), addrs(" on TCP "));
+        let udp = addrs(" on UDP ");
+        let http = addrs(" on TCP ");
         let admin = banner.lines().find_map(|line| line.strip_prefix("Admin API at http://")?.split_once('/'));
         let admin = admin.unwrap_or_else(|| panic!("no banner: {banner} {}", fs::read_to_string(&log).unwrap()));
         let admin = admin.0.parse().unwrap();

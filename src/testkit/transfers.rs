@@ -30,7 +30,8 @@ impl Transfers {
             (self.event, self.uploaded, self.downloaded) = (Event::Started, 0, 0);
             return !must_finish;
         }
-        let (up, down) = (random.random_range(0..1 << 28), random.random_range(0..1 << 28).min(self.left));
+        let up = random.random_range(0..1 << 28);
+        let down = random.random_range(0..1 << 28).min(self.left);
         (self.uploaded, self.downloaded, self.left) = (self.uploaded + up, self.downloaded + down, self.left - down);
         self.totals = [self.totals[0] + up, self.totals[1] + down];
         self.event = if must_finish || random.random_bool(0.25) { Event::Stopped } else { Event::None };

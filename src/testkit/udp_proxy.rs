@@ -25,7 +25,8 @@ pub fn forwarder(tracker: SocketAddr) -> SocketAddr {
     let inside = UdpSocket::bind((PROXY_IP, 0)).unwrap();
     inside.connect(tracker).unwrap();
     let addr = outside.local_addr().unwrap();
-    let (to_clients, to_tracker) = (outside.try_clone().unwrap(), inside.try_clone().unwrap());
+    let to_clients = outside.try_clone().unwrap();
+    let to_tracker = inside.try_clone().unwrap();
     thread::spawn(move || {
         let mut buffer = [0; 2048];
         while let Ok((length, client)) = outside.recv_from(&mut buffer) {

@@ -18,7 +18,8 @@ pub fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
 pub fn shutdown_token() -> anyhow::Result<CancellationToken> {
     let token = CancellationToken::new();
     for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
-        let (mut signal, token) = (signal(kind).context("cannot install a signal handler")?, token.clone());
+        let mut signal = signal(kind).context("cannot install a signal handler")?;
+        let token = token.clone();
         tokio::spawn(async move {
             signal.recv().await;
             token.cancel();

@@ -31,7 +31,8 @@ pub struct WorkerRegistry(Arc<Mutex<Vec<WorkerStatus>>>);
 impl WorkerRegistry {
     /// Creates a group of workers that stop together.
     pub fn group(&self) -> Workers {
-        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+        let stop = CancellationToken::new();
+        let tasks = TaskTracker::new();
         Workers { registry: self.clone(), stop, tasks, max_backoff: MAX_BACKOFF }
     }
 
@@ -74,12 +75,15 @@ impl Workers {
         S: Clone + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        let (slot, stop, max_backoff) = (self.registry.register(name), self.stop_token(), self.max_backoff);
+        let slot = self.registry.register(name);
+        let stop = self.stop_token();
+        let max_backoff = self.max_backoff;
         self.spawn_task(async move {
             let mut backoff = MIN_BACKOFF;
             while !stop.is_cancelled() {
                 slot.set_state(WorkerState::Running);
-                let (started, worker) = (Instant::now(), run(state.clone()));
+                let started = Instant::now();
+                let worker = run(state.clone());
                 let error = exit_cause(stop.run_until_cancelled(worker)).await;
                 if stop.is_cancelled() {
                     break;
@@ -100,7 +104,8 @@ impl Workers {
     where
         F: Future + Send + 'static,
     {
-        let (slot, stop) = (self.registry.register(name), self.stop_token());
+        let slot = self.registry.register(name);
+        let stop = self.stop_token();
         let worker = run(stop.clone());
         self.spawn_task(async move {
             let error = exit_cause(worker).await;
@@ -155,7 +160,8 @@ impl StatusSlot {
     }
 
     fn record_failure(&self, state: WorkerState, error: &'static str) {
-        let (worker, restarting) = (&*self.name, state == WorkerState::Restarting);
+        let worker = &*self.name;
+        let restarting = state == WorkerState::Restarting;
         tracing::error!(event = "worker_failed", worker, restarting, "worker {error}; please report this bug");
         let status = &mut self.registry.0.lock()[self.index];
         status.state = state;
@@ -200,7 +206,8 @@ mod tests {
                 panic!("deliberate failure");
             }
         });
-        let (mut previous, mut delays) = (starts.recv().await.unwrap(), Vec::new());
+        let mut previous = starts.recv().await.unwrap();
+        let mut delays = Vec::new();
         for lifetime in lifetimes {
             let start = starts.recv().await.unwrap();
             delays.push((start - previous - *lifetime).as_millis());
@@ -250,8 +257,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stop_waits_for_graceful_shutdown() {
-        let (registry, drain) = (WorkerRegistry::default(), Duration::from_secs(3));
-        let (workers, start) = (registry.group(), Instant::now());
+        let registry = WorkerRegistry::default();
+        let drain = Duration::from_secs(3);
+        let workers = registry.group();
+        let start = Instant::now();
         workers.spawn_graceful("listener", |stop| async move {
             stop.cancelled().await;
             sleep(drain).await;

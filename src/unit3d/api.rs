@@ -154,7 +154,8 @@ impl Adapter {
         match (method.as_str(), resource, id) {
             ("GET", "stats", None) => Ok(self.rates.lock().to_json()),
             ("GET", "torrents" | "users", Some(id)) => {
-                let (id, _slot) = (id.parse().map_err(|_| ApiError::NotFound)?, self.requests.acquire().await);
+                let id = id.parse().map_err(|_| ApiError::NotFound)?;
+                let _slot = self.requests.acquire().await;
                 let mut connection = self.connect().await?;
                 let report = if resource == "users" { connection.user(id).await } else { connection.torrent(id).await };
                 report?.ok_or(ApiError::NotFound)

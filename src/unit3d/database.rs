@@ -132,7 +132,8 @@ impl Connection {
         convert: impl Fn(&Row) -> Option<T>,
     ) -> Result<C> {
         let statement = sqlx::raw_sql(AssertSqlSafe(sql.into()));
-        let (mut rows, mut all) = (sqlx::Executor::fetch(&mut self.0, statement), C::default());
+        let mut rows = sqlx::Executor::fetch(&mut self.0, statement);
+        let mut all = C::default();
         while let Some(row) = timeout(ROW_TIMEOUT, rows.try_next()).await?? {
             all.extend(convert(&Row(row)));
         }

@@ -106,7 +106,8 @@ impl Config {
         let (Some(url_file), Some(key_file)) = (&settings.database_url_file, &settings.api_key_file) else {
             return Ok(None);
         };
-        let (url, key) = (read(url_file)?, read(key_file)?);
+        let url = read(url_file)?;
+        let key = read(key_file)?;
         let database = url.parse::<MySqlConnectOptions>().ok().filter(|it| it.get_database().is_some());
         let database = database.filter(|_| url.starts_with("mysql://") || url.starts_with("mariadb://"));
         // Statements contain client addresses.

@@ -137,7 +137,8 @@ impl Connection {
         );
         let peers: Map<_, _> = self.select(peers, peer).await?;
         let torrent = |row: &Row| {
-            let (download_factor, upload_factor) = (download_factor(row.count(5)), upload_factor(row.flag(6)));
+            let download_factor = download_factor(row.count(5));
+            let upload_factor = upload_factor(row.flag(6));
             let status = SiteTorrent { id, status: row.get(0)?, download_factor, upload_factor }.status();
             Some(json!({
                 "id": id, "status": status, "is_deleted": row.flag(1), "peers": peers,

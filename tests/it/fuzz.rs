@@ -49,7 +49,8 @@ impl Mutation {
                 input.drain(at..end(at, *length));
             }
             Self::Repeat(from, to, length) => {
-                let (from, to) = (place(from), place(to));
+                let from = place(from);
+                let to = place(to);
                 let part = input[from..end(from, *length)].to_vec();
                 input.splice(to..to, part);
             }

@@ -53,7 +53,8 @@ impl Tracker {
     fn start_at(addr: &str, fault: Fault) -> Self {
         let socket = UdpSocket::bind(addr).unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
-        let (addr, stop) = (socket.local_addr().unwrap(), Arc::new(AtomicBool::new(false)));
+        let addr = socket.local_addr().unwrap();
+        let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let thread = std::thread::spawn(move || serve(&socket, fault, &stopped));
         Self { addr, stop, thread: Some(thread) }
@@ -67,7 +68,9 @@ impl Tracker {
 }
 
 fn serve(socket: &UdpSocket, fault: Fault, stop: &AtomicBool) -> (Swarms, usize) {
-    let (mut swarms, mut connects, mut announces) = (Swarms::new(), 0, 0u32);
+    let mut swarms = Swarms::new();
+    let mut connects = 0;
+    let mut announces = 0u32;
     let mut buffer = [0; 2048];
     while !stop.load(Relaxed) {
         let Ok((len, from)) = socket.recv_from(&mut buffer) else { continue };
@@ -83,14 +86,14 @@ fn serve(socket: &UdpSocket, fault: Fault, stop: &AtomicBool) -> (Swarms, usize)
                 let peer = SocketAddr::new(from.ip(), a.port);
                 match fault {
                     Fault::Mute => continue,
-                    Fault::DropsTenth if announces % 10 == 0 => continue,
+                    Fault::DropsTenth if announces.is_multiple_of(10) => continue,
                     Fault::Stalls if announces == 100 => std::thread::sleep(Duration::from_millis(400)),
                     _ => {}
                 }
                 let swarm = swarms.entry(a.info_hash.0).or_default();
                 if a.event == Event::Stopped {
                     swarm.remove(&peer);
-                } else if !(fault == Fault::ForgetsFourth && announces % 4 == 0) {
+                } else if !(fault == Fault::ForgetsFourth && announces.is_multiple_of(4)) {
                     swarm.insert(peer, a.is_seeder());
                 }
                 if fault == Fault::Rejects {

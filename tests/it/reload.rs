@@ -157,7 +157,8 @@ impl Tracker {
         let sealed = self.node.context().cluster.as_ref().unwrap().sealed.as_ref().unwrap();
         let opened = || sealed.counts().opened;
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let (before, rejected_before) = (opened(), sealed.counts().bad_key_or_cluster);
+        let before = opened();
+        let rejected_before = sealed.counts().bad_key_or_cluster;
         socket.send_to(&seal.seal(b"not gossip").unwrap(), self.settings.cluster.gossip_listen.unwrap()).await.unwrap();
         let outcome = || {
             let accepted = opened() > before;

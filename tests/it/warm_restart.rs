@@ -163,7 +163,8 @@ fn is_on_disk(data_dir: &Path, port: u8) -> bool {
 #[tokio::test]
 async fn expired_addresses_leave_the_disk() {
     for (restarts, compaction_fails) in [(false, false), (true, false), (false, true)] {
-        let (dir, clock) = (TempDir::new().unwrap(), ShiftedClock::new(0));
+        let dir = TempDir::new().unwrap();
+        let clock = ShiftedClock::new(0);
         let mut node = Node::start(settings(dir.path()), clock.clone(), None).await.unwrap();
         announce(&node, 2).await;
         snapshot(&node).await;
@@ -187,7 +188,8 @@ async fn expired_addresses_leave_the_disk() {
 
 #[tokio::test]
 async fn failed_compaction_keeps_the_log() {
-    let (dir, clock) = (TempDir::new().unwrap(), ShiftedClock::new(0));
+    let dir = TempDir::new().unwrap();
+    let clock = ShiftedClock::new(0);
     let node = Node::start(settings(dir.path()), clock.clone(), None).await.unwrap();
     announce(&node, 2).await;
     snapshot(&node).await;
@@ -207,7 +209,8 @@ async fn failed_compaction_keeps_the_log() {
 
 #[tokio::test]
 async fn clock_step_while_running_does_not_age_peers() {
-    let (dir, clock) = (TempDir::new().unwrap(), ShiftedClock::new(0));
+    let dir = TempDir::new().unwrap();
+    let clock = ShiftedClock::new(0);
     let node = Node::start(settings(dir.path()), clock.clone(), None).await.unwrap();
     announce(&node, 2).await;
     snapshot(&node).await;
@@ -352,7 +355,8 @@ async fn node_survives_and_counts_disk_errors() {
 #[tokio::test]
 async fn encrypted_snapshots_require_their_key() {
     let dir = TempDir::new().unwrap();
-    let (data, key) = (dir.path().join("data"), dir.path().join("key"));
+    let data = dir.path().join("data");
+    let key = dir.path().join("key");
     fs::write(&key, "5a".repeat(32)).unwrap();
     let mut settings = settings(&data);
     settings.node.snapshot_key_file = Some(key);
@@ -438,7 +442,8 @@ fn writes_follow_changes_across_a_restart() {
     let client = Client::new(first.udp[0]);
     (0..SWARMS).for_each(|swarm| (1..=20).for_each(|port| _ = client.announce(&peer(swarm, port))));
     let files = synced(&first);
-    let (before, is_replaced) = (size(&files), || files.iter().any(|file| file.metadata().unwrap().nlink() == 0));
+    let before = size(&files);
+    let is_replaced = || files.iter().any(|file| file.metadata().unwrap().nlink() == 0);
     assert_eq!((size(&synced(&first)), is_replaced()), (before, false), "an idle node writes nothing");
     first.kill();
 

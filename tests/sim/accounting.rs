@@ -16,7 +16,8 @@ fn simulate(seed: u64, profile: Profile) -> RunReport {
 #[test]
 #[ignore = "slow"]
 fn totals_are_exact_on_every_node() {
-    let (mut failed, mut settled) = (Vec::new(), 0);
+    let mut failed = Vec::new();
+    let mut settled = 0;
     for seed in 0..env_number("SIM_SEEDS", choose(2, 40)) {
         for profile in [Profile::Nodes, Profile::Network, Profile::Storm, Profile::Regions, Profile::Wan] {
             let report = simulate(seed, profile);

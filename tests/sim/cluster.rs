@@ -96,7 +96,8 @@ fn run_all(seeds: &[u64], plan: fn(u64) -> Plan) -> BTreeMap<&'static str, u64> 
         threads.into_iter().flat_map(|thread| thread.join().expect("a seed panicked")).collect()
     });
     ran.sort_by_key(|(seed, _)| *seed);
-    let (mut failed, mut checks) = (Vec::new(), BTreeMap::new());
+    let mut failed = Vec::new();
+    let mut checks = BTreeMap::new();
     for (seed, report) in &ran {
         report.checks.iter().for_each(|(name, count)| *checks.entry(*name).or_insert(0) += count);
         if let Some(first) = report.violations.first() {

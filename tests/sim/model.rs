@@ -32,7 +32,9 @@ async fn transfer(world: &Arc<World>, direction: Direction) -> Transfer {
         world.now().as_secs_f64()
     };
     let read = async {
-        let (mut bytes, mut last, mut stall) = (Vec::new(), 0.0, 0.0_f64);
+        let mut bytes = Vec::new();
+        let mut last = 0.0;
+        let mut stall = 0.0_f64;
         while remote.read_buf(&mut bytes).await.unwrap() > 0 {
             let now = world.now().as_secs_f64();
             (last, stall) = (now, stall.max(now - last));

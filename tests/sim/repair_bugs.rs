@@ -36,11 +36,14 @@ impl Node {
 
     /// Applies an announce and returns its delta.
     fn announce(&self, number: u8, event: Event) -> Vec<u8> {
-        let (now, mut partitions) = (*self.now.lock(), self.partitions.lock());
-        let (info_hash, second) = (InfoHash([number; 20]), Second::new(now.uptime.as_secs()));
+        let now = *self.now.lock();
+        let mut partitions = self.partitions.lock();
+        let info_hash = InfoHash([number; 20]);
+        let second = Second::new(now.uptime.as_secs());
         let peer = PeerAddr::new([10, 0, 0, number].into(), 80);
         let announce = Announce { info_hash, peer, event, seeder: false, num_want: 0 };
-        let (hash, time) = (partitions.v4.hash(&info_hash), self.clock.lock().tick(now.wall_millis));
+        let hash = partitions.v4.hash(&info_hash);
+        let time = self.clock.lock().tick(now.wall_millis);
         let outcome = partitions.v4.announce(hash, &announce, V4::key(peer).unwrap(), second, time);
         let mut batch = RecordBatch::default();
         batch.push_one(&info_hash, &outcome.change.unwrap(), second);
@@ -102,7 +105,8 @@ fn run_pull(from: &Node, to: &Node) -> PullReport {
 fn bugs_take_effect_only_when_enabled() {
     for on in [false, true] {
         // A lost chunk goes unnoticed.
-        let (a, b) = (Node::new(), Node::new());
+        let a = Node::new();
+        let b = Node::new();
         (0..50).for_each(|number| _ = a.announce(number, Event::Started));
         [&a, &b].into_iter().for_each(|node| node.advance(10));
         faults::LOSE_CHUNK.set(on);

@@ -51,7 +51,8 @@ impl<'a> Host<'a> {
 
     /// Returns a `cluster` command with the flags that several hosts need to share a machine.
     pub fn setup(&self, command: &str) -> String {
-        let (Self { id, ip, .. }, data) = (self, self.path("data"));
+        let Self { id, ip, .. } = self;
+        let data = self.path("data");
         let issuer =
             if command.starts_with("init") { format!("--set cluster.join_listen={ip}:7073") } else { String::new() };
         format!(

@@ -33,7 +33,8 @@ fn last_snapshot_time(tracker: &TrackerProcess) -> f64 {
 
 /// Counts the snapshots written until `load` exits, sampling twice per second.
 fn count_snapshots(tracker: &TrackerProcess, load: &mut Child) -> u64 {
-    let (mut count, mut previous) = (0, last_snapshot_time(tracker));
+    let mut count = 0;
+    let mut previous = last_snapshot_time(tracker);
     while load.try_wait().unwrap().is_none() {
         let current = last_snapshot_time(tracker);
         count += u64::from(current > previous);

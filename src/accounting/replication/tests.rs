@@ -188,7 +188,8 @@ async fn pages_cover_each_account_once() {
     testing::until("a second has passed", || node.accounting.now() > since).await;
     announce((1500..6000).step_by(2).collect(), 1).await;
     for (since, expected) in [(LedgerTime::ZERO, 4500), (since, 2250)] {
-        let (mut ids, mut next) = (Vec::new(), Some(AccountId::default()));
+        let mut ids = Vec::new();
+        let mut next = Some(AccountId::default());
         while let Some(from) = next {
             let page = node.accounting.page(from..=AccountId::MAX, since).await.unwrap();
             ids.extend(page.accounts.iter().map(|(id, _)| *id));

@@ -81,7 +81,8 @@ fn report(report: &EmergencyReport, json: bool) -> Result<(), Failure> {
     }
     let text = if report.active {
         let remaining = humantime::format_duration(Duration::from_secs(report.remaining_seconds));
-        let (author, reason) = (report.author.as_deref().unwrap_or("?"), report.reason.as_deref().unwrap_or("?"));
+        let author = report.author.as_deref().unwrap_or("?");
+        let reason = report.reason.as_deref().unwrap_or("?");
         format!("Emergency mode is active for another {remaining}, started by {author}: {reason}")
     } else {
         "Emergency mode is off.".into()

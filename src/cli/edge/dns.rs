@@ -80,7 +80,8 @@ impl DnsArgs {
 }
 
 fn print_results(results: &[ServerResult], verb: &str) -> Result<(), Failure> {
-    let (mut text, mut errors) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut errors = Vec::new();
     for ServerResult { server, result } in results {
         match result {
             Ok(changes) if changes.is_empty() => text += &format!("{server} is up to date.\n"),

@@ -179,7 +179,8 @@ fn run_agent(
 ) -> Result<(), Failure> {
     Logs::from_env().map_err(invalid)?.install(None);
     block_on(async {
-        let (webhook, shutdown) = (Webhook::start(webhook_url).map_err(invalid)?, shutdown_token()?);
+        let webhook = Webhook::start(webhook_url).map_err(invalid)?;
+        let shutdown = shutdown_token()?;
         let result = agent(webhook.clone(), shutdown.clone()).await;
         shutdown.run_until_cancelled(webhook.flush()).await;
         result

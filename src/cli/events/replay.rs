@@ -103,7 +103,8 @@ struct Replay<'a> {
 
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let (location, mut node) = (self.source.location(self.node.config.as_deref())?, self.node.node()?);
+        let location = self.source.location(self.node.config.as_deref())?;
+        let mut node = self.node.node()?;
         node.client = node.client.with_timeout(REQUEST_TIMEOUT);
         let style = ProgressStyle::with_template("{wide_bar} {percent:>3}% {elapsed} {msg}");
         let bar = ProgressBar::new(1000).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
@@ -155,9 +156,11 @@ impl Replay<'_> {
     /// Replays into one incarnation of the node. `target` is its latest response.
     async fn run(&mut self, target: &mut ReplayReport) -> Result<Outcome, Failure> {
         let Args { since, follow, dry_run, rate, checkpoint: path, .. } = self.args;
-        let (incarnation, since_seconds) = (target.incarnation, since.map(|since| since.as_secs()));
+        let incarnation = target.incarnation;
+        let since_seconds = since.map(|since| since.as_secs());
         let source = fingerprint(&self.location).filter(|_| !dry_run);
-        let (node, file) = (self.node.address.clone(), source.as_ref().map(|_| path.as_path()));
+        let node = self.node.address.clone();
+        let file = source.as_ref().map(|_| path.as_path());
         let job = Job { source: source.unwrap_or_default(), node, incarnation, follow: *follow, since_seconds };
         let (mut checkpoint, offsets) = Checkpoint::load(file, job).map_err(|_| {
             Failure::Settings(anyhow!(
@@ -172,9 +175,11 @@ impl Replay<'_> {
         let Some(mut source) = self.open(&options).await? else { return Ok(Outcome::Interrupted) };
         // A tenth of a second's worth at most, so that a low rate is not a series of bursts.
         let batch_len = if *rate == 0 { MAX_REPLAY_BATCH } else { (*rate as usize / 10).clamp(1, MAX_REPLAY_BATCH) };
-        let (mut request, mut saved) = (ReplayRequest { records: Vec::new(), dry_run: *dry_run }, Instant::now());
+        let mut request = ReplayRequest { records: Vec::new(), dry_run: *dry_run };
+        let mut saved = Instant::now();
         loop {
-            let (started, mut gaps) = (Instant::now(), Vec::new());
+            let started = Instant::now();
+            let mut gaps = Vec::new();
             request.records.clear();
             let mut each = |item: Item<'_>| self.collect(item, since, &target.region, &mut request, &mut gaps);
             let is_at_end = source.read(batch_len, &mut each).map_err(anyhow::Error::new)?;
@@ -208,7 +213,8 @@ impl Replay<'_> {
     /// A follower waits for a broker that is down. Returns `None` if interrupted.
     async fn open(&self, options: &ReadOptions) -> Result<Option<Box<dyn Source>>, Failure> {
         loop {
-            let (location, owned) = (self.location.clone(), options.clone());
+            let location = self.location.clone();
+            let owned = options.clone();
             let opened = self.stop.run_until_cancelled(run_blocking(move || open(&location, owned))).await;
             match opened.transpose() {
                 Err(Failure::Run(error)) if options.follow => self.bar.suspend(|| warn(error)),
@@ -254,7 +260,8 @@ impl Replay<'_> {
 
     /// Repeats a request until it succeeds. Returns `None` if interrupted.
     async fn send(&self, request: &ReplayRequest) -> Result<Option<ReplayReport>, Failure> {
-        let (deadline, mut has_warned) = (Instant::now() + RETRY_TIMEOUT, false);
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        let mut has_warned = false;
         let attempts = async {
             loop {
                 let error = match self.node.client.replay(request).await {

@@ -42,9 +42,11 @@ pub(super) struct Args {
 
 impl Args {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let (location, since) = (self.source.location(self.config.as_deref())?, millis_ago(self.since));
+        let location = self.source.location(self.config.as_deref())?;
+        let since = millis_ago(self.since);
         let mut source = open(&location, ReadOptions { since, follow: self.follow, ..ReadOptions::default() })?;
-        let (mut text, mut count) = (String::new(), 0);
+        let mut text = String::new();
+        let mut count = 0;
         loop {
             let mut each = |item: Item<'_>| match item {
                 Item::Event { partition, offset, bytes } => match Event::decode(bytes) {

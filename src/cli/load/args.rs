@@ -273,7 +273,8 @@ impl Args {
     /// Returns the common transport, the `--target` trackers and the `--verify-at` trackers.
     fn targets(&self) -> anyhow::Result<(Transport, Vec<Target>, Vec<Target>)> {
         let parse = |urls: &[String]| urls.iter().map(|url| parse_target(url)).collect::<anyhow::Result<Vec<_>>>();
-        let (targets, verify_at) = (parse(&self.target)?, parse(&self.verify_at)?);
+        let targets = parse(&self.target)?;
+        let verify_at = parse(&self.verify_at)?;
         let transport = targets.first().context("--target is required")?.0;
         for (other, target) in targets.iter().chain(&verify_at) {
             ensure!(*other == transport, "all --target and --verify-at URLs must use the same scheme");

@@ -35,12 +35,14 @@ impl Args {
         let mut test = LoadTest::new(spec, &population)?;
         let mut reports = Vec::new();
         if self.fill {
-            let (length, progress) = (Length::Responses(spec.peers.into()), Progress::default());
+            let length = Length::Responses(spec.peers.into());
+            let progress = Progress::default();
             reports.push(with_progress_bar(visible, "fill", length, &progress, || test.fill(&progress))?);
         }
         let duration = self.load_duration();
         if !duration.is_zero() {
-            let (length, progress) = (Length::Time(duration), Arc::new(Progress::default()));
+            let length = Length::Time(duration);
+            let progress = Arc::new(Progress::default());
             stop_on_interrupt(progress.clone()).context("cannot install the signal handler")?;
             reports.push(with_progress_bar(visible, "load", length, &progress, || test.load(duration, &progress))?);
             progress.stop();
@@ -78,7 +80,9 @@ impl Args {
     /// Returns one message for each condition that causes exit code 1.
     fn failures(&self, PhaseReport { name, stats, recall }: &PhaseReport) -> Vec<String> {
         let mut failures = Vec::new();
-        let (errors, malformed, loss) = (stats.errors.count, stats.malformed.count, stats.loss());
+        let errors = stats.errors.count;
+        let malformed = stats.malformed.count;
+        let loss = stats.loss();
         if errors + malformed > 0 {
             failures.push(format!("{name}: {errors} error and {malformed} malformed responses"));
         }

@@ -39,7 +39,8 @@ pub(super) fn with_progress_bar<T>(
         let (_running, done) = mpsc::channel::<()>();
         scope.spawn(move || {
             while done.recv_timeout(REDRAW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                let (responses, elapsed) = (progress.responses(), bar.elapsed());
+                let responses = progress.responses();
+                let elapsed = bar.elapsed();
                 let is_timed = matches!(length, Length::Time(_));
                 bar.set_position(if is_timed { elapsed.as_millis() as u64 } else { responses });
                 bar.set_message(format!("{responses} responses, {:.0}/s", responses as f64 / elapsed.as_secs_f64()));

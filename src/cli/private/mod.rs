@@ -97,7 +97,8 @@ impl Common {
         limit: usize,
         split: impl Fn(P) -> (Vec<T>, Option<String>),
     ) -> Result<Vec<T>, Failure> {
-        let (mut all, mut query) = (Vec::new(), Some(String::new()));
+        let mut all = Vec::new();
+        let mut query = Some(String::new());
         while let Some(after) = query {
             let (items, next) = split(self.get(&format!("{resource}?limit={limit}{after}"))?);
             all.extend(items);
@@ -136,7 +137,8 @@ fn read_lines<T: DeserializeOwned>(file: &Path, key: impl Fn(&T) -> Option<Strin
     let read = || -> anyhow::Result<Vec<T>> {
         let input: Box<dyn BufRead> =
             if file == "-" { Box::new(io::stdin().lock()) } else { Box::new(BufReader::new(File::open(file)?)) };
-        let (mut items, mut seen) = (Vec::new(), HashMap::new());
+        let mut items = Vec::new();
+        let mut seen = HashMap::new();
         for (line, number) in input.lines().zip(1..) {
             let line = line.with_context(|| format!("line {number}"))?;
             if line.trim().is_empty() {

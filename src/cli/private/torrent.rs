@@ -82,7 +82,8 @@ pub(super) fn resolve(torrent: &str) -> Result<TorrentSpec, Failure> {
 
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let (Self { common, action }, mut saved) = (self, Vec::<TorrentInfo>::new());
+        let Self { common, action } = self;
+        let mut saved = Vec::<TorrentInfo>::new();
         let summary = |verb: &str, rows: usize| format!("{verb} {}.\n", counted(rows, "info hash", "info hashes"));
         match action {
             Action::Add { torrents, id: Some(_), .. } if torrents.len() > 1 => {

@@ -144,8 +144,8 @@ impl Args {
             }
             Action::Show(arg) => {
                 let split = |page: AccountPage| (page.accounts, page.next.map(|id| id.to_string()));
-                let (user, accounts) =
-                    (find(&arg)?, common.get_all(&format!("{}/accounts", arg.resource()), 1000, split)?);
+                let user = find(&arg)?;
+                let accounts = common.get_all(&format!("{}/accounts", arg.resource()), 1000, split)?;
                 common.show(&UserReport { user, accounts }, describe_user)
             }
             Action::Set { user, name, access, factors, uploaded, downloaded } => {
@@ -168,7 +168,8 @@ impl Args {
                 save(spec, "Updated")
             }
             Action::Rotate { user, grace } => {
-                let (id, grace_seconds) = (Some(find(&user)?.id), grace.as_secs());
+                let id = Some(find(&user)?.id);
+                let grace_seconds = grace.as_secs();
                 let verb = match grace_seconds {
                     0 => "Earlier passkeys are revoked. Updated".into(),
                     _ => format!("Earlier passkeys expire within {}. Updated", humantime::format_duration(grace)),
@@ -177,8 +178,8 @@ impl Args {
             }
             Action::Remove(user) => common.show(&common.delete(&user.resource())?, |it| describe_saved(it, "Removed")),
             Action::Import { file } => {
-                let (users, mut saved) =
-                    (read_lines(&file, |it: &UserSpec| Some(format!("ID {}", it.id?)))?, Vec::new());
+                let users = read_lines(&file, |it: &UserSpec| Some(format!("ID {}", it.id?)))?;
+                let mut saved = Vec::new();
                 let result = common.post_all("users", &users, &mut saved);
                 // Generated passkeys cannot be retrieved later, so they are printed even after a failure.
                 if result.is_ok() || !saved.is_empty() {
@@ -226,7 +227,8 @@ fn user_table(users: &[UserInfo]) -> String {
         return "No users. Add one with `tidings private user add NAME`.\n".into();
     }
     let row = |user: &UserInfo| {
-        let ([up, down, ratio, seed_time], flagged) = (cells(&user.totals), user.totals.flagged.to_string());
+        let [up, down, ratio, seed_time] = cells(&user.totals);
+        let flagged = user.totals.flagged.to_string();
         [user.id.to_string(), user.name.clone(), user.access.as_str().into(), up, down, ratio, seed_time, flagged]
     };
     let header = ["ID", "NAME", "ACCESS", "UPLOADED", "DOWNLOADED", "RATIO", "SEED TIME", "FLAGGED"];
@@ -234,7 +236,8 @@ fn user_table(users: &[UserInfo]) -> String {
 }
 
 fn describe_user(UserReport { user, accounts }: &UserReport) -> String {
-    let (totals, [up, down, ratio, seed_time]) = (&user.totals, cells(&user.totals));
+    let totals = &user.totals;
+    let [up, down, ratio, seed_time] = cells(&user.totals);
     let mut text = format!(
         "User:       {} (ID {})\nAccess:     {}\nFactors:    {} (upload / download)\nUploaded:   {up} ({} transferred)\n\
          Downloaded: {down} ({} transferred)\nRatio:      {ratio}\nSeed time:  {seed_time}\n",
@@ -261,8 +264,8 @@ fn describe_user(UserReport { user, accounts }: &UserReport) -> String {
         text += &format!("An earlier passkey is valid until {}.\n", time(at));
     }
     let row = |it: &AccountInfo| {
-        let (torrent, [up, down, _, seed_time]) =
-            (it.info_hash.clone().unwrap_or_else(|| it.torrent.to_string()), cells(&it.totals));
+        let torrent = it.info_hash.clone().unwrap_or_else(|| it.torrent.to_string());
+        let [up, down, _, seed_time] = cells(&it.totals);
         let [completed, last] = [it.completed_at, it.last_announce_at].map(|at| at.map_or("-".into(), time));
         [torrent, up, down, seed_time, completed, last]
     };

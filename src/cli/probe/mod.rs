@@ -184,7 +184,9 @@ impl Args {
 
         let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut rounds, mut failed, mut last_failure) = (0, 0, String::new());
+        let mut rounds = 0;
+        let mut failed = 0;
+        let mut last_failure = String::new();
         while shutdown.run_until_cancelled(ticks.tick()).await.is_some() {
             let Some(round) = Round::execute(spec, &*clock, &mut random, shutdown).await else { break };
             exporter.record(&round);
@@ -228,7 +230,8 @@ impl Args {
         let targets = self.target.iter().map(parse).collect::<anyhow::Result<Vec<TrackerUrl>>>()?;
         ensure!(targets.len() <= MAX_TARGETS, "--target can be given at most {MAX_TARGETS} times");
         let check_range = |flag, value: Duration, min_millis, max_secs| {
-            let (min, max) = (Duration::from_millis(min_millis), Duration::from_secs(max_secs));
+            let min = Duration::from_millis(min_millis);
+            let max = Duration::from_secs(max_secs);
             let text = humantime::format_duration;
             ensure!((min..=max).contains(&value), "{flag} must be between {} and {}", text(min), text(max));
             Ok(())

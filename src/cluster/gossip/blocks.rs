@@ -31,7 +31,8 @@ fn count(message: &[u8]) -> Option<usize> {
         3 => 0,
         _ => return None,
     };
-    let (mut blocks, mut ended) = (0, 0);
+    let mut blocks = 0;
+    let mut ended = 0;
     while ended < streams {
         let (kind, after) = rest.split_first()?;
         rest = match *kind {

@@ -236,7 +236,8 @@ impl KnownClock {
             _ => return,
         };
         if level > self.warned {
-            let (seconds, side) = (self.millis.unsigned_abs() as f64 / 1000.0, side(self.millis));
+            let seconds = self.millis.unsigned_abs() as f64 / 1000.0;
+            let side = side(self.millis);
             if level == SkewLevel::Excessive {
                 tracing::warn!(
                     event = "clock_refused",

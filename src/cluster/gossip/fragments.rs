@@ -56,7 +56,8 @@ impl Reassembler {
         }
         let (&[_, id @ .., index, count], data) =
             payload.split_first_chunk::<HEADER_LEN>().ok_or(OpenError::Malformed)?;
-        let (index, count) = (usize::from(index), usize::from(count));
+        let index = usize::from(index);
+        let count = usize::from(count);
         if index >= count || count > MAX_FRAGMENTS || !(1..=MAX_DATA).contains(&data.len()) {
             return Err(OpenError::Malformed);
         }
@@ -106,7 +107,8 @@ mod tests {
 
     #[test]
     fn lost_fragments_do_not_block_later_messages() {
-        let (mut reassembler, message) = (Reassembler::default(), message(2000));
+        let mut reassembler = Reassembler::default();
+        let message = message(2000);
         for id in 0..=200 {
             assert_eq!(reassembler.push(split(&message, [id; 8]).remove(0)), Ok(None));
         }

@@ -112,7 +112,8 @@ mod tests {
 
     #[test]
     fn parses_keys_in_file_order() {
-        let (one, two) = ("01".repeat(32), "AB".repeat(32));
+        let one = "01".repeat(32);
+        let two = "AB".repeat(32);
         let ring = parse(&format!("# old and new\n\n  {one} # since May\r\n{two}")).unwrap();
         assert_eq!(ring.first(), &[1; 32]);
         assert_eq!(ring.keys(), [[1; 32], [0xab; 32]]);

@@ -245,7 +245,8 @@ impl Seal {
         if sealed.session == self.session {
             return Err(OpenError::Own);
         }
-        let (now, allowed) = (self.clock.now(), MAX_SKEW.as_millis() as u64);
+        let now = self.clock.now();
+        let allowed = MAX_SKEW.as_millis() as u64;
         let difference = now.wall_millis.abs_diff(sealed.wall);
         let is_timely = queued <= MAX_MEASURED_DELAY;
         if difference > allowed && !is_timely {

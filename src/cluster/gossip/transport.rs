@@ -119,7 +119,8 @@ impl Socket for SealedSocket {
         self.codec.send(self.relay_addr, envelope).await?;
         let received = timeout(CODEC_TIMEOUT, self.relay.recv(&mut self.buffer)).await;
         let length = received.context("timed out encoding a message")?.context("loopback receive failed")?;
-        let (to, mut num_bytes_sent) = (self.reachable(to), 0);
+        let to = self.reachable(to);
+        let mut num_bytes_sent = 0;
         for payload in fragments::split(&self.buffer[..length], rand::random()) {
             let datagram = self.seal.seal(&payload).context("cannot seal a gossip datagram")?;
             // Not an error: membership reports unreachable nodes once, instead of once per datagram.

@@ -55,7 +55,8 @@ impl HandshakeLimiter {
 
     /// Returns a permit, or `None` if the connection is rejected, and whether any connection was rejected or evicted.
     pub(super) fn begin(self: &Arc<Self>, address: IpAddr) -> (Option<HandshakePermit>, bool) {
-        let (network, now) = (network(address), Instant::now());
+        let network = network(address);
+        let now = Instant::now();
         let mut state = self.state.lock();
         let evicted = match state.capacity(network, now, self.total, self.per_address) {
             Capacity::Full => return (None, true),

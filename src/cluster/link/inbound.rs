@@ -217,7 +217,8 @@ impl Inbound {
             received_since_check: false,
             ponged_at: Instant::now(),
         };
-        let (outgoing, traffic) = (&connection.outgoing, &self.traffic);
+        let outgoing = &connection.outgoing;
+        let traffic = &self.traffic;
         let connection = Connection { stream, input, limit: frame, outgoing, traffic, role };
         tokio::select! {
             biased;

@@ -106,8 +106,10 @@ impl Links {
         let local_addr = listener.local_addr()?;
         let LinkConfig { hello, security, limits } = config;
         let security = watch::Sender::new(security);
-        let (log_limiter, unauthenticated_log_limiter) = (LogLimiter::new(clock.clone()), LogLimiter::new(clock));
-        let (extra_bulk, extra_deltas) = (Semaphore::new(limits.max_extra), Semaphore::new(limits.max_extra));
+        let log_limiter = LogLimiter::new(clock.clone());
+        let unauthenticated_log_limiter = LogLimiter::new(clock);
+        let extra_bulk = Semaphore::new(limits.max_extra);
+        let extra_deltas = Semaphore::new(limits.max_extra);
         let shared = Arc::new(Shared {
             hello,
             security,
@@ -173,7 +175,8 @@ impl Links {
     fn reconcile(&self, remote: &RemoteNode, before: Option<NodeLinks>) -> NodeLinks {
         // An incarnation changes its address only while it has no link, and a second connection to it would evict this one.
         let matches_target = |running: &RunningLink| {
-            let (link, target) = (&running.link, running.link.target());
+            let link = &running.link;
+            let target = running.link.target();
             target == remote || target.incarnation == remote.incarnation && link.is_connected(Class::Request)
         };
         let (latest, proven) = match before {

@@ -301,7 +301,9 @@ impl Link {
 
     /// Runs an extra connection until it closes, and returns the delay before it may be opened again.
     async fn run_extra(&self, channel: &Channel, shared: &Shared) -> Duration {
-        let (node, class, limits) = (&self.target.id, channel.class, &shared.limits);
+        let node = &self.target.id;
+        let class = channel.class;
+        let limits = &shared.limits;
         let permits = if class == Class::Deltas { &shared.extra_deltas } else { &shared.extra_bulk };
         let Ok(_permit) = permits.try_acquire() else { return limits.max_backoff };
         match self.open(channel, shared).await {
@@ -372,7 +374,8 @@ impl Link {
         self.revoked.store(false, Relaxed);
         let client_side = ClientSide::new(channel, &self.deltas.permanent().pending);
         let _connected = ConnectedGuard::new(channel);
-        let (outgoing, traffic) = (&channel.outgoing, &channel.traffic);
+        let outgoing = &channel.outgoing;
+        let traffic = &channel.traffic;
         let connection = Connection { stream, input, limit: channel.frame, outgoing, traffic, role: client_side };
         let on_revoked = || self.revoked.store(true, Relaxed);
         tokio::select! {

@@ -55,7 +55,9 @@ impl ServerSide<'_> {
         if self.connection.is_full(self.max_in_flight, body.len()) {
             return self.connection.reject(id, RejectReason::Overloaded);
         }
-        let (connection, from, revoked) = (&self.connection, self.from, self.revoked.load(Relaxed));
+        let connection = &self.connection;
+        let from = self.from;
+        let revoked = self.revoked.load(Relaxed);
         self.service.dispatch(IncomingRequest { from, service, connection, revoked, id, body, traces });
     }
 }

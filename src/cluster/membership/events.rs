@@ -22,7 +22,8 @@ pub(crate) enum MemberEvent {
 /// Returns the events between two member lists, sorted by node id.
 pub(crate) fn diff(old: &Members, new: &Members) -> Vec<MemberEvent> {
     let mut events = Vec::new();
-    let (mut before, mut after) = (old.0.iter().peekable(), new.0.iter().peekable());
+    let mut before = old.0.iter().peekable();
+    let mut after = new.0.iter().peekable();
     loop {
         match (before.peek(), after.peek()) {
             (None, None) => return events,

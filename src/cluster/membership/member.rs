@@ -166,7 +166,8 @@ impl PartitionSet {
     /// # Errors
     /// Fails if a range is malformed, out of order or not below `count`.
     pub fn parse(text: &str, count: u16) -> Result<Self, PartitionSetError> {
-        let (mut set, mut next) = (Self::default(), 0);
+        let mut set = Self::default();
+        let mut next = 0;
         for range in text.split(',').filter(|range| !range.is_empty()) {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
             let [first, last]: [u16; 2] =

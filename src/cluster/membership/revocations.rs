@@ -36,7 +36,8 @@ fn select(lists: &[Vec<u8>]) -> Selection<'_> {
     let mut lists: Vec<_> = lists.iter().map(|list| (signed(list), list.as_slice())).collect();
     // Within one second, the longer CRL is the newer.
     lists.sort_by_key(|((at, _), list)| Reverse((*at, list.len())));
-    let (mut remaining, mut authorities) = (MAX_BYTES, BTreeSet::new());
+    let mut remaining = MAX_BYTES;
+    let mut authorities = BTreeSet::new();
     let mut selection = Selection { sent: Vec::new(), missing: 0 };
     for ((_, authority), list) in lists {
         let is_newest = authorities.insert(authority);
@@ -104,9 +105,11 @@ mod tests {
 
     #[test]
     fn newest_crl_is_sent_or_reported() {
-        let (old, new) = (authority(), authority());
+        let old = authority();
+        let new = authority();
         let [long, later, latest] = [(1, 300), (2, 200), (3, 1)].map(|(day, count)| list(&old, day, count));
-        let (other, oversized) = (list(&new, 3, 200), list(&new, 4, 1000));
+        let other = list(&new, 3, 200);
+        let oversized = list(&new, 4, 1000);
         for (lists, sent, missing) in [
             // Later CRLs are shorter because entries have expired.
             (vec![&long, &later, &latest], vec![&latest, &later], 0),

@@ -66,7 +66,8 @@ impl Membership {
             facts_digests: Mutex::default(),
             status: Mutex::new(MembershipStatus { live: 1, last_update: clock.uptime(), ..Default::default() }),
         });
-        let (member_receiver, conflict_receiver) = (members.subscribe(), conflict.subscribe());
+        let member_receiver = members.subscribe();
+        let conflict_receiver = conflict.subscribe();
         let clocks = config.clocks.clone();
         let worker = Worker::new(config, transport, clock, shared.clone(), members, conflict);
         let task = tokio::spawn(worker.run(gossip, stop.clone()));

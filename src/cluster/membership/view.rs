@@ -111,8 +111,9 @@ impl View {
         let mut best = BestObservations::new();
         let mut duplicate = None;
         let mut rejected: HashSet<NodeId> = self.skewed.keys().cloned().collect();
-        let (mut agreeing, mut neighbours, mut others) =
-            (Group::default(), Group::default(), IncompatibleGroups::default());
+        let mut agreeing = Group::default();
+        let mut neighbours = Group::default();
+        let mut others = IncompatibleGroups::default();
         agreeing.add(own);
         neighbours.add(own);
         self.skewed.values().for_each(|reading| others.add_clock(reading));

@@ -145,7 +145,8 @@ fn place(members: &[StableMember], partitions: PartitionCount, replicas: u8) -> 
     let mut table = Vec::with_capacity(usize::from(partitions.get()) * copies);
     let max_held = bounds(&weights, u64::from(partitions.get()), copies as u64);
     let max_owned = bounds(&weights, u64::from(partitions.get()), 1);
-    let (mut held, mut owned) = (vec![0u64; members.len()], vec![0u64; members.len()]);
+    let mut held = vec![0u64; members.len()];
+    let mut owned = vec![0u64; members.len()];
     let mut start = 0;
     for partition in partitions.iter() {
         let place = ((u128::from(partition.0) << 64) / u128::from(partitions.get())) as u64;
@@ -200,7 +201,8 @@ fn bounds(weights: &[u64], partitions: u64, copies: u64) -> Vec<u64> {
     let mut bounds = vec![partitions; weights.len()];
     let mut by_weight: Vec<usize> = (0..weights.len()).collect();
     by_weight.sort_by_key(|node| std::cmp::Reverse(weights[*node]));
-    let (mut copies, mut total) = (copies, weights.iter().sum::<u64>());
+    let mut copies = copies;
+    let mut total = weights.iter().sum::<u64>();
     for node in by_weight {
         let weight = weights[node];
         if weight * copies >= total {

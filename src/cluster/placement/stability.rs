@@ -153,7 +153,8 @@ impl StableMembership {
     }
 
     fn too_many_dead(&self, uptime: Duration, region: &Region) -> bool {
-        let (mut dead, mut all) = (0, 0);
+        let mut dead = 0;
+        let mut all = 0;
         for known in self.known.values().filter(|known| known.region == *region) {
             // A member removed longer ago no longer belongs to the region.
             if known.counts() || self.rebalance_delay > Self::removed_for(uptime, known) {

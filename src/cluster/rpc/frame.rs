@@ -161,7 +161,8 @@ pub fn parse(input: &[u8], limit: usize) -> Result<Parsed<'_>, FrameError> {
             let (incarnation, body) = body.split_first_chunk().ok_or(FrameError::Body)?;
             let (&service, body) = body.split_first().ok_or(FrameError::Body)?;
             let (body, traces) = if flags & TRACED == 0 { (body, &[][..]) } else { split_traces(body)? };
-            let (incarnation, service) = (u64::from_be_bytes(*incarnation), ServiceId(service));
+            let incarnation = u64::from_be_bytes(*incarnation);
+            let service = ServiceId(service);
             Frame::Request { id, incarnation, service, body, traces }
         }
         REPLY => Frame::Reply { id, last: flags & LAST != 0, body },

@@ -52,7 +52,8 @@ fn range_bounds_are_inclusive_and_representable() {
             };
             toml::from_str(&format!("{} = {value}", range.key)).is_ok_and(|settings| range.check(&settings).is_ok())
         };
-        let (min, max) = (range.min as i64, range.max as i64);
+        let min = range.min as i64;
+        let max = range.max as i64;
         assert_eq!([min - 1, min, max, max + 1].map(accepts), [false, true, true, false], "{}", range.key);
     }
 }

@@ -166,7 +166,8 @@ impl CertificateAgent {
         if self.pending_file().exists() {
             return self.upload_pending().await.map(|()| true);
         }
-        let (now, timeout_secs) = (self.now(), self.settings.timeout.as_secs() as u32);
+        let now = self.now();
+        let timeout_secs = self.settings.timeout.as_secs() as u32;
         let until = now.saturating_add(2 * timeout_secs);
         let lease = Lease::acquire(&self.servers, &self.name, &self.id, now, until).await;
         let Some(lease) = lease.map_err(CertificateError::Lease)? else {
@@ -212,7 +213,8 @@ impl CertificateAgent {
             .await
             .ok_or(CertificateError::Interrupted)?
             .map_err(|_| CertificateError::Timeout { directory: directory.clone(), timeout: settings.timeout })??;
-        let (author, reason) = (self.id.clone(), "ACME renewal".into());
+        let author = self.id.clone();
+        let reason = "ACME renewal".into();
         let request = CertificateRequest { chain: issued.chain, key: issued.key, author, reason };
         Ok(files::replace(&self.pending_file(), &serde_json::to_vec(&request).map_err(io::Error::from)?)?)
     }
@@ -258,7 +260,8 @@ mod tests {
 
     #[test]
     fn notice_changes_daily_near_expiry() {
-        let (now, day) = (1_800_000_000, 86_400);
+        let now = 1_800_000_000;
+        let day = 86_400;
         let notices = [15, 14, 1, 0, -1, -2].map(|days| expiry_notice(i64::from(now) + days * day + 60, now));
         let expected = ["expires in 14d", "expires in 1d", "expires in 0d", "expired 0d ago", "expired 1d ago"];
         assert_eq!(notices[0], "");

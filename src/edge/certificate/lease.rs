@@ -45,7 +45,8 @@ impl<'a> Lease<'a> {
         }))
         .await;
         let mut lease = Self { record, set, servers: Vec::new() };
-        let (mut failure, mut is_taken) = (None, false);
+        let mut failure = None;
+        let mut is_taken = false;
         for taken in taken {
             match taken {
                 Ok(server) => lease.servers.push(server),

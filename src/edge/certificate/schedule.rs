@@ -58,7 +58,9 @@ mod tests {
 
     #[test]
     fn switches_ca_after_one_hour() {
-        let (mut schedule, mut now, mut orders) = (Schedule::default(), Duration::from_secs(5000), 0);
+        let mut schedule = Schedule::default();
+        let mut now = Duration::from_secs(5000);
+        let mut orders = 0;
         assert_eq!((schedule.ca_index(now, 2), schedule.backoff(1.0)), (0, Duration::ZERO));
         let start = now;
         while schedule.ca_index(now, 2) == 0 {

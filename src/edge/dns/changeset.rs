@@ -85,7 +85,8 @@ impl ChangeSet {
         let all = names.into_iter().flat_map(|name| RecordType::ALL.map(|kind| RecordKey { name: name.clone(), kind }));
         let mut change_set = Self::default();
         for record in all {
-            let (from, to) = (current.get(&record).cloned(), desired.get(&record).cloned());
+            let from = current.get(&record).cloned();
+            let to = desired.get(&record).cloned();
             match from {
                 from if from != to => change_set.changes.push(RecordChange { record, from, to }),
                 Some(same) => _ = change_set.unchanged.insert(record, same),
@@ -139,7 +140,8 @@ impl ChangeSet {
             let removed = before.difference(&after).filter(|value| !limits.drained.contains(*value)).count();
             let is_kind = |address: &&IpAddr| address.is_ipv4() == (record.kind == RecordType::A);
             let configured = limits.configured.iter().filter(is_kind).count();
-            let (all, max) = (before.len().max(configured), limits.max_remove_percent);
+            let all = before.len().max(configured);
+            let max = limits.max_remove_percent;
             if removed > (all * max / 100).max(1) {
                 return Err(UnsafeChange::TooMany { name: name.clone(), removed, all, max });
             }
@@ -252,7 +254,8 @@ mod tests {
             records
         };
         let change_set = ChangeSet::new(&records(all[..9].to_vec()), &records(selected));
-        let (marker, drained) = (marker(), BTreeSet::new());
+        let marker = marker();
+        let drained = BTreeSet::new();
         let limits = |configured| SafetyLimits {
             marker: (&marker, "us"),
             max_remove_percent: 30,

@@ -99,7 +99,8 @@ impl PowerDns {
     async fn send(request: RequestBuilder) -> Result<Vec<u8>, DnsError> {
         let exchange = async {
             let mut response = request.send().await.map_err(HttpError::from)?;
-            let (status, mut body) = (response.status(), Vec::new());
+            let status = response.status();
+            let mut body = Vec::new();
             while let Some(chunk) = response.chunk().await.map_err(HttpError::from)? {
                 if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
                     return Err(DnsError::TooLarge);
@@ -162,7 +163,8 @@ impl DnsServer for PowerDns {
     async fn update(&self, change_set: &ChangeSet, _serial: u32) -> Result<(), DnsError> {
         let changed = change_set.changes.iter().map(|RecordChange { record, from, .. }| (record, from.as_ref()));
         let expected = || changed.clone().chain(change_set.unchanged.iter().map(|(record, set)| (record, Some(set))));
-        let (zone, mut rrsets) = (self.zone().await?, Vec::new());
+        let zone = self.zone().await?;
+        let mut rrsets = Vec::new();
         for name in expected().map(|(record, _)| &record.name).collect::<BTreeSet<_>>() {
             let before = read_name(name, &zone.rrsets)?;
             if expected().any(|(record, set)| record.name == *name && before.get(record) != set) {
@@ -218,7 +220,9 @@ fn sets(name: &str, records: &Records) -> Vec<RrSet> {
         changetype: String::new(),
         records: contents.into_iter().map(|content| Content { content, disabled: false }).collect(),
     };
-    let (mut sets, mut lua, mut lua_ttl) = (Vec::new(), Vec::new(), None);
+    let mut sets = Vec::new();
+    let mut lua = Vec::new();
+    let mut lua_ttl = None;
     for kind in RecordType::ALL {
         let mut plain = get(kind);
         if let Some(set) = plain.take_if(|set| !set.weights.is_empty()) {

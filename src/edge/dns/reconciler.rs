@@ -142,7 +142,9 @@ impl Reconciler<'_> {
         apply: bool,
     ) -> Result<ChangeSet, ReconcileError> {
         let Self { settings, max_remove_percent, adopt, .. } = *self;
-        let (names, marker, drained) = (settings.names(), settings.marker_record(), settings.drained(state));
+        let names = settings.names();
+        let marker = settings.marker_record();
+        let drained = settings.drained(state);
         let configured: Vec<_> = settings.addresses().collect();
         let limits = SafetyLimits {
             marker: (&marker, &settings.managed_by),
@@ -205,7 +207,8 @@ struct AddressMonitor {
 impl AddressMonitor {
     async fn check(&mut self, clock: &dyn Clock, webhook: &Webhook) {
         let result = self.checker.check_any(clock).await;
-        let (address, previous) = (self.address, self.health.verdict());
+        let address = self.address;
+        let previous = self.health.verdict();
         if !self.health.observe(result.is_ok(), clock.uptime()) {
             return;
         }

@@ -44,7 +44,9 @@ impl Rfc2136Server {
 
     /// Reads the records of one name.
     async fn read_name(&self, text: &str) -> Result<Records, DnsError> {
-        let (owner, mut records, mut is_alias) = (name(text)?, Records::new(), false);
+        let owner = name(text)?;
+        let mut records = Records::new();
+        let mut is_alias = false;
         for kind in RecordType::ALL {
             let response = self.query(&owner, rtype(kind)).await?;
             if !response.header().aa() && response.header_counts().ancount() == 0 {
@@ -59,7 +61,8 @@ impl Rfc2136Server {
                 }
                 is_alias |= record.rtype() == Rtype::CNAME;
                 if record.rtype() == rtype(kind) {
-                    let (key, ttl) = (RecordKey { name: text.to_owned(), kind }, record.ttl().as_secs());
+                    let key = RecordKey { name: text.to_owned(), kind };
+                    let ttl = record.ttl().as_secs();
                     let set = records.entry(key).or_insert_with(|| RecordSet::new(ttl, []));
                     set.values.insert(decode(kind, record.data().data()).ok_or(DnsError::Malformed)?);
                     set.ttl = set.ttl.min(ttl);
@@ -121,7 +124,8 @@ impl Rfc2136Server {
         let response = self.query(&self.zone, Rtype::SOA).await?;
         let section = response.answer().map_err(|_| DnsError::Malformed)?;
         let record = section.limit_to_in::<Soa<_>>().next().and_then(Result::ok).ok_or(DnsError::Malformed)?;
-        let (soa, ttl) = (record.data(), record.ttl());
+        let soa = record.data();
+        let ttl = record.ttl();
         let [mname, rname] = [soa.mname(), soa.rname()].map(ToName::to_name);
         let soa = Soa::new(mname, rname, soa.serial(), soa.refresh(), soa.retry(), soa.expire(), soa.minimum());
         Ok((soa, ttl))

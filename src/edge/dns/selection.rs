@@ -48,7 +48,8 @@ mod tests {
         let all = ["192.0.2.1", "2001:db8::1", "192.0.2.2", "2001:db8::2"];
         assert_eq!(selected(&all, &["192.0.2.1"], &[]), ["192.0.2.2", "2001:db8::1", "2001:db8::2"]);
         // This host has lost IPv4.
-        let (v4, v6) = (["192.0.2.1", "192.0.2.2"], ["2001:db8::1", "2001:db8::2"]);
+        let v4 = ["192.0.2.1", "192.0.2.2"];
+        let v6 = ["2001:db8::1", "2001:db8::2"];
         assert_eq!(selected(&all, &v4, &[]).len(), 4);
         // The only region with IPv4 is drained.
         assert_eq!(

@@ -28,7 +28,9 @@ pub(super) fn decode(mut data: &[u8]) -> Option<String> {
 
 /// Converts text to RDATA. Returns `None` if an escape is invalid or a string exceeds 255 bytes.
 pub(super) fn encode(text: &str) -> Option<Vec<u8>> {
-    let (mut data, mut start, mut rest) = (vec![0u8], 0, text.as_bytes());
+    let mut data = vec![0u8];
+    let mut start = 0;
+    let mut rest = text.as_bytes();
     loop {
         let (byte, tail) = match rest {
             [] => return Some(data),

@@ -137,7 +137,8 @@ fn whole_lines(mut bytes: Vec<u8>) -> io::Result<String> {
 }
 
 fn verify(text: &str, last: Option<&str>) -> Result<Vec<AuditRecord>, Corruption> {
-    let (mut previous, mut records) = (String::new(), Vec::new());
+    let mut previous = String::new();
+    let mut records = Vec::new();
     let mut has_last = last.is_none_or(str::is_empty);
     for (at, line) in text.lines().enumerate() {
         let record: AuditRecord = serde_json::from_str(line).map_err(|_| Corruption::Malformed(at + 1))?;

@@ -51,7 +51,9 @@ pub(crate) fn evaluate<E>(
     plans: impl IntoIterator<Item = (u64, String)>,
     mut approvals: impl FnMut(&str, &Submission, u64) -> Result<Approvals, E>,
 ) -> Result<(DesiredState, Vec<Evaluation>), E> {
-    let (mut state, mut evaluations, mut seen) = (DesiredState::default(), Vec::new(), HashSet::new());
+    let mut state = DesiredState::default();
+    let mut evaluations = Vec::new();
+    let mut seen = HashSet::new();
     for (published, text) in plans {
         // Nodes store plans as opaque text, so this may be anything.
         let Ok(submission) = serde_json::from_str::<Submission>(&text) else { continue };

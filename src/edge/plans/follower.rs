@@ -82,7 +82,8 @@ impl FollowerHandle {
 
 impl Follower {
     async fn run(self, store: PlanStore) {
-        let (mut store, mut last_error) = (Some(store), None);
+        let mut store = Some(store);
+        let mut last_error = None;
         loop {
             let error = self.sync(&mut store).await.err().map(|error| error_chain(&error));
             if error != last_error
@@ -149,7 +150,8 @@ impl Follower {
         let duration_seconds = (emergency.until.saturating_sub(self.now()) / 1000) as u32;
         let remaining = client.emergency().await.map_err(PlanError::StartEmergency)?.remaining_seconds;
         if duration_seconds > 0 && (remaining == 0 || remaining + EMERGENCY_MARGIN_SECS < duration_seconds.into()) {
-            let (author, reason) = (emergency.author.clone(), emergency.reason.clone());
+            let author = emergency.author.clone();
+            let reason = emergency.reason.clone();
             let request = EmergencyRequest { duration_seconds, author, reason };
             client.set_emergency(&request).await.map_err(PlanError::StartEmergency)?;
         }

@@ -181,7 +181,8 @@ impl DesiredState {
         }
         if plan.emergency > 0 {
             let until = published + u64::from(plan.emergency) * 1000;
-            let (author, reason) = (plan.author.clone(), plan.reason.clone());
+            let author = plan.author.clone();
+            let reason = plan.reason.clone();
             self.emergency = Some(PlannedEmergency { published, until, author, reason });
         }
     }

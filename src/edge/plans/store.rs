@@ -104,7 +104,8 @@ impl PlanStore {
                 changed.push(evaluation);
             }
         }
-        let (audit, started_emergency) = (self.audit.last().to_owned(), self.saved.started_emergency);
+        let audit = self.audit.last().to_owned();
+        let started_emergency = self.saved.started_emergency;
         self.save(SavedState { state: state.at(now), audit, started_emergency })?;
         Ok(changed)
     }
@@ -129,7 +130,8 @@ mod tests {
     #[test]
     fn state_survives_node_with_missing_plans() {
         let dir = tempfile::tempdir().unwrap();
-        let (settings, now) = (settings(dir.path()), 1_800_000_000_000);
+        let settings = settings(dir.path());
+        let now = 1_800_000_000_000;
         let drain = Operation::SetRoutes(Routes::Depreferenced, vec!["eu".into()]);
         let plan = Draft::new(&settings, &drain, "ann".into(), "maintenance".into(), false, now).unwrap().plan;
         let text = serde_json::to_string(&Submission { plan: plan.text(), signatures: Vec::new() }).unwrap();

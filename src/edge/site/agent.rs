@@ -68,7 +68,8 @@ pub async fn run(
     shutdown: &CancellationToken,
 ) -> Result<(), AgentError> {
     let mut checker = Checker::new(settings.targets.clone(), settings.check.timeout, rand::make_rng())?;
-    let (status, tasks) = (Arc::<Mutex<AgentStatus>>::default(), TaskTracker::new());
+    let status = Arc::<Mutex<AgentStatus>>::default();
+    let tasks = TaskTracker::new();
     if let Some(addr) = settings.metrics_listen {
         let listener = TcpListener::bind(addr).await.map_err(|error| AgentError::Listen { addr, error })?;
         tasks.spawn(http::serve(listener, router(status.clone()), CONNECTION_TIMEOUT, shutdown.clone()));
@@ -79,7 +80,8 @@ pub async fn run(
     let mut health = Health::new(settings.health_policy());
     let mut demotion = DemotionCheck::new(settings);
     let mut readiness = ReadinessGate::new(settings, clock.uptime());
-    let (mut previous, mut bird_failing) = (None, false);
+    let mut previous = None;
+    let mut bird_failing = false;
     while !shutdown.is_cancelled() {
         let results = tokio::join!(checker.check(&settings.node, &*clock), demotion.check(clock.uptime()));
         let check = results.0.and(results.1);
@@ -89,13 +91,15 @@ pub async fn run(
                 Ok(()) => tracing::info!(event = "site_healthy", "tracker is healthy"),
                 Err(error) => {
                     readiness = ReadinessGate::new(settings, now);
-                    let (reason, hold_down_seconds) = (error.to_string(), health.hold_down(now).as_secs());
+                    let reason = error.to_string();
+                    let hold_down_seconds = health.hold_down(now).as_secs();
                     tracing::warn!(event = "site_unhealthy", reason, hold_down_seconds, "tracker is unhealthy");
                 }
             }
         }
         let desired = plans.desired_state(clock.now().wall_millis);
-        let (drained_locally, planned_routes) = (settings.drain_file.exists(), desired.site(&settings.node).routes);
+        let drained_locally = settings.drain_file.exists();
+        let planned_routes = desired.site(&settings.node).routes;
         let steering = Steering::new(health.verdict(), drained_locally, planned_routes);
         if steering.drained {
             health.reset_damping();

@@ -50,7 +50,9 @@ impl Bird {
     }
 
     async fn read_reply(&mut self) -> Result<(String, String), BirdError> {
-        let (mut first, mut text, mut read) = (None, String::new(), 0);
+        let mut first = None;
+        let mut text = String::new();
+        let mut read = 0;
         loop {
             let mut line = String::new();
             read += self.0.read_line(&mut line).await?;

@@ -101,7 +101,9 @@ mod tests {
 
     /// Simulates checks until `end` and returns the times of all transitions.
     fn changes(mut passes: impl FnMut(Duration) -> bool, end: Duration) -> Vec<Duration> {
-        let (mut health, mut now, mut changes) = (Health::new(POLICY), Duration::ZERO, Vec::new());
+        let mut health = Health::new(POLICY);
+        let mut now = Duration::ZERO;
+        let mut changes = Vec::new();
         while now < end {
             if health.observe(passes(now), now) {
                 changes.push(now);

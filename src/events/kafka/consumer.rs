@@ -143,7 +143,8 @@ impl KafkaSource {
             return Ok(());
         }
         self.must_reassign = true;
-        let (mut times, mut assignment) = (TopicPartitionList::new(), TopicPartitionList::new());
+        let mut times = TopicPartitionList::new();
+        let mut assignment = TopicPartitionList::new();
         for id in 0..count as i32 {
             times.add_partition_offset(&self.topic, id, Offset::Offset(self.options.since as i64))?;
         }
@@ -202,8 +203,11 @@ impl Partition {
 
 impl Source for KafkaSource {
     fn read(&mut self, max_events: usize, each: &mut dyn FnMut(Item<'_>)) -> Result<bool, SourceError> {
-        let (started, ReadOptions { since, follow, .. }) = (self.clock.uptime(), &self.options);
-        let (since, follow, mut count) = (*since, *follow, 0);
+        let started = self.clock.uptime();
+        let ReadOptions { since, follow, .. } = &self.options;
+        let since = *since;
+        let follow = *follow;
+        let mut count = 0;
         if (self.must_reassign || (follow && started >= self.refreshed + REFRESH_INTERVAL))
             && let Err(error) = self.refresh()
         {
@@ -217,7 +221,8 @@ impl Source for KafkaSource {
             match polled {
                 Ok(message) => {
                     let Some(partition) = self.partitions.get_mut(message.partition() as usize) else { continue };
-                    let (offset, bytes) = (message.offset(), message.payload().unwrap_or_default());
+                    let offset = message.offset();
+                    let bytes = message.payload().unwrap_or_default();
                     partition.report_gap(bytes, since, each);
                     (partition.next, count) = (offset + 1, count + 1);
                     // A busy partition may never be at its end.
@@ -242,7 +247,8 @@ impl Source for KafkaSource {
                 Err(error) => self.warn(&error, each),
             }
         }
-        let (now, is_at_end) = (self.clock.uptime(), self.is_at_end());
+        let now = self.clock.uptime();
+        let is_at_end = self.is_at_end();
         if count > 0 {
             self.progressed = now;
         } else if !follow && !is_at_end && now > self.progressed + STALL_TIMEOUT {

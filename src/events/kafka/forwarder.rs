@@ -176,7 +176,8 @@ impl Forwarder {
         while std::mem::take(&mut reports.lock().callbacks) > 0 {
             producer.poll(Duration::ZERO);
         }
-        let (mut state, mut delivered) = (reports.lock(), 0);
+        let mut state = reports.lock();
+        let mut delivered = 0;
         // Events count once the cursor has passed them, so that resending them does not look like progress.
         while let Some(Step { end, sent, .. }) = state.steps.pop_front_if(|step| step.acknowledged == step.sent) {
             delivered += sent.min(end.saturating_sub(self.acknowledged));
@@ -195,7 +196,8 @@ impl Forwarder {
     }
 
     fn send(&mut self, producer: &BaseProducer<Reports>, log: &Log, metrics: &Metrics) -> Result<(), String> {
-        let (start, mut sent) = (self.tail.next, 0);
+        let start = self.tail.next;
+        let mut sent = 0;
         // librdkafka may still hold events that have left the log.
         let in_flight = (start - self.acknowledged).max(producer.in_flight_count() as u64);
         let end = log.end().min(start + MAX_IN_FLIGHT.saturating_sub(in_flight).min(MAX_STEP));

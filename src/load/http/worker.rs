@@ -46,7 +46,8 @@ pub(crate) struct Worker<'a> {
 impl<'a> Worker<'a> {
     /// Takes the sources whose index is `worker` modulo the worker count. Connections are opened on demand.
     pub(crate) fn new(spec: &'a Spec, population: &'a Population, worker: u32) -> Result<Self, Error> {
-        let (mut sources, mut connections) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut connections = Vec::new();
         for index in (worker..spec.sources).step_by(spec.workers as usize) {
             let first = connections.len();
             let target = index as usize % spec.targets.len();

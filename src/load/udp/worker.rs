@@ -37,7 +37,8 @@ impl<'a> Worker<'a> {
         let mut sources = Vec::new();
         for index in (worker..spec.sources).step_by(spec.workers as usize) {
             let mut source = Source::new(spec, index)?;
-            let (registry, token) = (core.poll.registry(), Token(sources.len()));
+            let registry = core.poll.registry();
+            let token = Token(sources.len());
             registry.register(&mut source.socket, token, Interest::READABLE).map_err(Error::Poll)?;
             sources.push(source);
         }
@@ -249,7 +250,9 @@ impl<'a> Worker<'a> {
 
     /// Retries after a timeout, on the next target if failover is enabled.
     fn retry(&mut self, workload: &mut dyn Workload, pending: &PendingRequest<Sent>) {
-        let (targets, allowed, at) = (&self.core.spec.targets, self.core.spec.attempts, pending.source as usize);
+        let targets = &self.core.spec.targets;
+        let allowed = self.core.spec.attempts;
+        let at = pending.source as usize;
         let source = &mut self.sources[at];
         if self.core.spec.failover
             && let Err(e) = source.fail_over(pending.job.target, targets)

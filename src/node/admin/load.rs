@@ -330,7 +330,8 @@ mod tests {
 
     #[test]
     fn load_covers_last_five_seconds() {
-        let (meter, announces) = (LoadMeter::default(), Histogram::default());
+        let meter = LoadMeter::default();
+        let announces = Histogram::default();
         assert_eq!(meter.load(LOAD_WINDOW), Load::default());
         for second in 0..20 {
             let slow = Duration::from_millis(if second < 10 { 800 } else { 2 });
@@ -354,7 +355,8 @@ mod tests {
         let mut history = History::default();
         let mut add = |second: u64, unix_seconds| {
             let lag_seconds = Some(if second == 3_995 { 9.0 } else { 0.5 });
-            let (uptime, failovers) = (Duration::from_secs(second), u64::from(second >= 3_995));
+            let uptime = Duration::from_secs(second);
+            let failovers = u64::from(second >= 3_995);
             history.add(
                 Reading { uptime, requests: failed(second * 2), failovers, lag_seconds, ..Reading::default() },
                 unix_seconds,

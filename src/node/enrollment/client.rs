@@ -47,7 +47,9 @@ pub async fn join(
     key: &KeyPair,
     requirement: Requirement,
 ) -> Result<(Enrollment, IpAddr), ClientError> {
-    let (secret, node, public_key) = (token.secret, node.to_owned(), key.public_key_raw().into());
+    let secret = token.secret;
+    let node = node.to_owned();
+    let public_key = key.public_key_raw().into();
     let request = |local_ip| Request::Join { secret, node, public_key, local_ip, requirement };
     exchange(&token.address, tls_config(vec![token.pin])?.with_no_client_auth(), request).await
 }
@@ -152,7 +154,8 @@ mod tests {
         let algorithms = tidings_common::tls::server_provider().signature_verification_algorithms;
         let verifier = PinVerifier { pins: vec![pki::current_pin(ours).unwrap()], algorithms };
         let accepts = |chain: &str| {
-            let (chain, name) = (pin::certificates(chain), ISSUER_NAME.try_into().unwrap());
+            let chain = pin::certificates(chain);
+            let name = ISSUER_NAME.try_into().unwrap();
             verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now()).is_ok()
         };
         let read = |name: &str| fs::read_to_string(ours.join(name)).unwrap();

@@ -36,7 +36,8 @@ pub(super) async fn run(settings: Arc<Settings>) {
 
 /// Returns the names of the changed files, separated by commas.
 async fn refresh(settings: Arc<Settings>) -> anyhow::Result<String> {
-    let (id, cluster) = (settings.node.id.clone(), settings.cluster.clone());
+    let id = settings.node.id.clone();
+    let cluster = settings.cluster.clone();
     match (cluster.authority_dir, cluster.issuer, cluster.keys_dir) {
         (Some(dir), ..) => {
             let renew = move || pki::with_dir(&dir, || pki::renew_own(&dir, &id, cluster.certificate_validity));

@@ -60,7 +60,8 @@ pub(super) async fn remember(file: PathBuf, settings: Arc<Settings>, status: Arc
         if live.iter().any(|addr| !known.contains(addr)) {
             known.retain(|addr| !live.contains(addr));
             known = live.into_iter().chain(known).take(MAX_SEEDS).collect();
-            let (file, text) = (file.clone(), known.iter().map(|addr| format!("{addr}\n")).collect::<String>());
+            let file = file.clone();
+            let text = known.iter().map(|addr| format!("{addr}\n")).collect::<String>();
             if let Ok(Err(error)) = spawn_blocking(move || files::replace(&file, text.as_bytes())).await {
                 tracing::warn!(event = "seeds_write_failed", "cannot save the members' addresses: {error}");
             }

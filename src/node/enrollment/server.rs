@@ -42,7 +42,8 @@ pub(super) struct Issuer {
 
 impl Issuer {
     pub(super) async fn serve(self: Arc<Self>, listener: Arc<TcpListener>) {
-        let (mut connections, mut cached) = (JoinSet::new(), None);
+        let mut connections = JoinSet::new();
+        let mut cached = None;
         loop {
             let (stream, _) = accept_with_backoff(|| listener.accept()).await;
             if cached.as_ref().is_none_or(|(built, _): &(Instant, _)| built.elapsed() >= TLS_MAX_AGE) {

@@ -58,7 +58,8 @@ impl Core {
         let local_networks = local_networks(settings);
         let quota = Quota::new(limits.max_swarms, limits.max_peers, MAX_PEERS_PER_SWARM as usize)
             .with_local_networks(local_networks.clone());
-        let (in_swarm, seed) = (limits.max_swarm_peers_per_host as usize, hash.hash(b"hosts"));
+        let in_swarm = limits.max_swarm_peers_per_host as usize;
+        let seed = hash.hash(b"hosts");
         let quota = quota.with_host_caps(in_swarm, limits.max_peers_per_host, seed);
         let common = Arc::new(OwnerContext {
             hash,

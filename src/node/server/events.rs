@@ -24,7 +24,8 @@ pub(super) fn start(
     // The placement key cannot be rotated in a running cluster, so a revoked node would keep reversing pseudonyms.
     let key = Box::new(move || connection_ids.load().derive_key("tidings: key for events"));
     let exporter = Exporter::open(settings, queue, core.common.clock.clone(), key)?;
-    let ((keep_running, stopped), (running, mut exited)) = (mpsc::channel(), oneshot::channel::<()>());
+    let (keep_running, stopped) = mpsc::channel();
+    let (running, mut exited) = oneshot::channel::<()>();
     thread::Builder::new().name("events".into()).spawn(move || {
         let _running = running;
         exporter.run(&stopped);

@@ -60,8 +60,10 @@ impl Checkpoints {
 pub(crate) async fn run(routes: Option<SharedRoutes>, accounting: Option<Arc<Accounting>>) {
     let mut ticks = interval(SCAN_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut advised, mut sparse) = (Vec::new(), Vec::new());
-    let (mut trim_at, mut check_at) = (None, None);
+    let mut advised = Vec::new();
+    let mut sparse = Vec::new();
+    let mut trim_at = None;
+    let mut check_at = None;
     let mut checkpoints = Checkpoints::default();
     let wants_huge_pages = accounting.is_none();
     if !wants_huge_pages {

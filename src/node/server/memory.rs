@@ -27,7 +27,9 @@ fn available_below(root: &Path) -> u64 {
 /// and `9:memory:/group` in v1.
 fn group_limit_files(line: &str) -> Option<(&'static str, &str, &'static str)> {
     let mut parts = line.splitn(3, ':');
-    let (id, controllers, group) = (parts.next()?, parts.next()?, parts.next()?);
+    let id = parts.next()?;
+    let controllers = parts.next()?;
+    let group = parts.next()?;
     if id == "0" && controllers.is_empty() {
         return Some(("sys/fs/cgroup", group, "memory.max"));
     }

@@ -169,8 +169,10 @@ impl Node {
         let exporter = core.workers.group();
         retry.attempt(async || events::start(&settings, &core, frontends.connection_ids.clone(), &exporter)).await?;
 
-        let (mut threads, restarts) = (Threads::start(sockets, &core.workers)?, OwnerRestarts::default());
-        let (background, control_loop) = (core.workers.group(), Arc::new(EventLoop::new("control".into())));
+        let mut threads = Threads::start(sockets, &core.workers)?;
+        let restarts = OwnerRestarts::default();
+        let background = core.workers.group();
+        let control_loop = Arc::new(EventLoop::new("control".into()));
         background::spawn_process_workers(&background, &core, &control_loop, files.tls, settings.private.enabled);
         let supervisor = start_owners(&core, &threads, &restarts, &background).await?;
 
@@ -505,7 +507,8 @@ async fn restore_snapshots(
         emergency: core.common.emergency.clone(),
         key: settings.node.snapshot_key_file.as_deref().map(secret::snapshot_key).transpose()?,
     };
-    let (owners, clock) = (core.router.owners().clone(), core.common.clock.clone());
+    let owners = core.router.owners().clone();
+    let clock = core.common.clock.clone();
     let mut snapshots = Snapshots::start(config, dir, owners, clock, restarts.refill.clone())?;
     workers.monitor("snapshots", snapshots.exited());
     snapshots.restored().await;

@@ -99,7 +99,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn skips_export_in_emergency_mode() {
-        let (settings, clock) = (Settings::default(), Arc::new(SystemClock::start()));
+        let settings = Settings::default();
+        let clock = Arc::new(SystemClock::start());
         let core = Core::new(&settings, &[1; 16], None, clock.clone(), Traces::off());
         let access = Arc::new(Access::new(FileLists::default(), &settings, 7, core.common.emergency.clone()));
         for (left, files) in [(3_600_000, 0), (0, 1)] {

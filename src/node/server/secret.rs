@@ -111,7 +111,8 @@ impl Secret {
     }
 
     fn from_bytes(bytes: [u8; 32]) -> Self {
-        let (mut placement, mut connection_ids) = ([0; 16], [0; 16]);
+        let mut placement = [0; 16];
+        let mut connection_ids = [0; 16];
         placement.copy_from_slice(&bytes[..16]);
         connection_ids.copy_from_slice(&bytes[16..]);
         Self { placement, connection_ids: vec![connection_ids] }
@@ -146,7 +147,8 @@ mod tests {
         let mut settings = Settings::default();
         settings.cluster.secret_file = Some(path.clone());
         assert!(matches!(Secret::load(&settings), Err(SecretError::Read { .. })));
-        let (secret, key) = ("0".repeat(64), format!("\n{}", "1".repeat(32)));
+        let secret = "0".repeat(64);
+        let key = format!("\n{}", "1".repeat(32));
         let more = [format!("{secret}\n00"), format!("{secret}\n{secret}"), format!("{secret}{}", key.repeat(16))];
         for text in ["", "00", &"0".repeat(63), &"x".repeat(64), "# only this", &key]
             .into_iter()

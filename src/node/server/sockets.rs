@@ -182,7 +182,8 @@ impl Sockets {
         optional: bool,
         bind: impl Fn(SocketAddr) -> io::Result<SocketAddr>,
     ) -> Result<Vec<(SocketAddr, SocketAddr)>, (SocketAddr, io::Error)> {
-        let (mut bound, mut missing) = (Vec::new(), Vec::new());
+        let mut bound = Vec::new();
+        let mut missing = Vec::new();
         for &addr in addrs {
             match bind(addr) {
                 Ok(local) => bound.push((addr, local)),

@@ -132,7 +132,8 @@ impl Threads {
                 if discard_queued {
                     listener.close_pending(&http.outcomes)?;
                 }
-                let (context, pauses) = (http.clone(), thread.pauses.clone());
+                let context = http.clone();
+                let pauses = thread.pauses.clone();
                 self.http_frontends.spawn_graceful(&format!("serve-{number}/http-{index}"), |stop| async move {
                     if let Err(error) = http::serve(listener, context, pauses, stop).await {
                         tracing::error!(%error, "cannot poll HTTP listener");
@@ -140,7 +141,9 @@ impl Threads {
                 });
             }
             for index in 0..thread.udp.len() {
-                let (sockets, outbox, pauses) = (thread.udp.clone(), thread.outbox.clone(), thread.pauses.clone());
+                let sockets = thread.udp.clone();
+                let outbox = thread.outbox.clone();
+                let pauses = thread.pauses.clone();
                 let arrivals = match discard_queued {
                     true => Arrivals::inherited(pauses, udp.clock.uptime()),
                     false => Arrivals::new(pauses),
@@ -158,7 +161,8 @@ impl Threads {
                 });
             }
             for (index, socket) in thread.proxied.drain(..).enumerate() {
-                let (context, pauses) = (udp.clone(), thread.pauses.clone());
+                let context = udp.clone();
+                let pauses = thread.pauses.clone();
                 let frontend = Arc::new(ProxiedFrontend { context, proxies: proxies.to_vec(), pauses });
                 let socket = Arc::new(tokio::net::UdpSocket::from_std(socket)?);
                 let name = format!("serve-{number}/udp-proxy-{index}");

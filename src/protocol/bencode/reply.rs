@@ -180,7 +180,8 @@ mod tests {
 
     fn announce(peers: &PeerList, compact: bool) -> Vec<u8> {
         let mut out = Vec::new();
-        let (external_ip, warning) = (None, None);
+        let external_ip = None;
+        let warning = None;
         let reply = AnnounceReply {
             tracker_id: None,
             counts: COUNTS,

@@ -82,7 +82,8 @@ impl UdpClient {
         };
         let socket = UdpSocket::bind((any, 0)).await?;
         socket.connect(addr).await?;
-        let (out, buffer) = (Vec::new(), vec![0; MAX_DATAGRAM_BYTES]);
+        let out = Vec::new();
+        let buffer = vec![0; MAX_DATAGRAM_BYTES];
         Ok(Self { socket, family, retry, first: first.0, requests: 0, retransmissions: 0, out, buffer })
     }
 
@@ -115,7 +116,8 @@ impl UdpClient {
         let mut retries = self.retry.times;
         let len = loop {
             self.socket.send(&self.out).await?;
-            let (requests, first) = (self.requests, self.first);
+            let requests = self.requests;
+            let first = self.first;
             let reply =
                 receive(&self.socket, &mut self.buffer, self.family, id, |id| id.0.wrapping_sub(first) < requests);
             if retries == 0 {

@@ -208,7 +208,9 @@ impl<'a> ScrapeEntries<'a> {
     pub fn iter(&self) -> impl Iterator<Item = Counts> + use<'a> {
         self.0.iter().filter_map(|entry| {
             let mut fields = Fields(entry);
-            let (seeders, completed, leechers) = (fields.u32()?, fields.u32()?, fields.u32()?);
+            let seeders = fields.u32()?;
+            let completed = fields.u32()?;
+            let leechers = fields.u32()?;
             Some(Counts { seeders, leechers, partial_seeds: 0, completed })
         })
     }
@@ -256,7 +258,9 @@ fn parse_connect(transaction_id: TransactionId, mut fields: Fields<'_>) -> Optio
 }
 
 fn parse_announce(transaction_id: TransactionId, mut fields: Fields<'_>, family: Family) -> Option<Response<'_>> {
-    let (interval, leechers, seeders) = (fields.u32()?, fields.u32()?, fields.u32()?);
+    let interval = fields.u32()?;
+    let leechers = fields.u32()?;
+    let seeders = fields.u32()?;
     let peers = Peers::from_compact(family, fields.0)?;
     Some(Response::Announce { transaction_id, interval, leechers, seeders, peers })
 }

@@ -97,7 +97,8 @@ impl<E: Entry> Table<E> {
 
     /// Visits a superset of the positions whose home slot is between `first` and `last`.
     fn run(&self, first: usize, last: usize, mut visit: impl FnMut(usize)) {
-        let (mut at, mut beyond) = (first, false);
+        let mut at = first;
+        let mut beyond = false;
         // Wrap around at most once.
         for _ in 0..self.entries.len() {
             let entry = self.entries[at];
@@ -158,12 +159,14 @@ mod tests {
     fn scan_order_insertion_keeps_probes_short() {
         let mut positions: Vec<usize> = (0..100_000).collect();
         positions.sort_by_key(|at| scan_order(spread(*at)));
-        let (mut index, mut longest) = (Index::default(), 0);
+        let mut index = Index::default();
+        let mut longest = 0;
         for at in positions {
             let mut probes = 0;
             // A lookup of this hash goes from its home to the end of the run.
             fn table(index: &Index, hash: u64) -> Option<&Table<u32>> {
-                let (mut node, mut level) = (index, 0);
+                let mut node = index;
+                let mut level = 0;
                 loop {
                     match node {
                         Index::Narrow(_) => return None,
@@ -190,7 +193,8 @@ mod tests {
     fn scans_split_index_by_range() {
         let mut index = Index::default();
         (0..50_000).for_each(|at| index.insert(spread(at), at, spread));
-        let (mut found, probes) = (BTreeSet::new(), Cell::new(0));
+        let mut found = BTreeSet::new();
+        let probes = Cell::new(0);
         let hash_of = |at| {
             probes.set(probes.get() + 1);
             spread(at)

@@ -78,7 +78,9 @@ impl<F: AddressFamily> Store<F> {
     fn expiring(&mut self, at: usize) -> (&mut Peers<F>, &KeyedHash, impl FnMut(&Record<F>)) {
         let swarm = self.hash.info_hash(&self.swarms[at].info_hash);
         let partition = self.partition(swarm);
-        let (totals, quota, mut digest) = (&mut self.totals, &self.quota, self.digests.get_mut(partition));
+        let totals = &mut self.totals;
+        let quota = &self.quota;
+        let mut digest = self.digests.get_mut(partition);
         let on_remove = move |record: &Record<F>| {
             totals.expire(record, quota);
             if let Some(digest) = &mut digest {

@@ -28,7 +28,8 @@ fn large_swarm_fits_28_bytes_per_peer() {
     tracker.now += u64::from(TTL) - 19;
     for _ in 0..=20 {
         tracker.sweep_all();
-        let (bytes, counts) = (tracker.store.heap_bytes() - empty, tracker.counts(0));
+        let bytes = tracker.store.heap_bytes() - empty;
+        let counts = tracker.counts(0);
         let peers = (counts.seeders + counts.leechers) as usize;
         assert!(peers < 1_000 || bytes <= 28 * peers, "{bytes} bytes for {peers} peers");
         tracker.now += 1;
@@ -39,7 +40,8 @@ fn large_swarm_fits_28_bytes_per_peer() {
 #[test]
 fn million_swarms_fit_85_megabytes() {
     // At one tenth scale, with an even and a random distribution of peers.
-    let (swarms, peers) = (100_000u32, 200_000);
+    let swarms = 100_000u32;
+    let peers = 200_000;
     let even = |number: u32| number % swarms;
     let random = |number: u32| (random(number.into()) % u64::from(swarms)) as u32;
     for swarm_of in [&even as &dyn Fn(u32) -> u32, &random] {
@@ -157,7 +159,9 @@ fn sweep_progresses_under_churn() {
 
 #[test]
 fn selection_scan_is_bounded() {
-    let (hash, mut peers, now) = (keyed_hash(), None::<Peers<V4>>, Second::new(u64::from(TTL) + 1));
+    let hash = keyed_hash();
+    let mut peers = None::<Peers<V4>>;
+    let now = Second::new(u64::from(TTL) + 1);
     for number in 0..50_000 {
         let stamp = Stamp::new(HlcTime::from_millis(1), Role::Leecher, false);
         // One of them is alive.
@@ -165,9 +169,11 @@ fn selection_scan_is_bounded() {
         let record = Record { stamp, seen, key: key::<V4>(number) };
         peers.get_or_insert_with(|| Peers::one(record)).put(record, &hash);
     }
-    let (peers, mut found) = (peers.unwrap(), 0);
+    let peers = peers.unwrap();
+    let mut found = 0;
     for seed in 0..500 {
-        let (requester, random) = (key::<V4>(100_000), random(seed));
+        let requester = key::<V4>(100_000);
+        let random = random(seed);
         let selection =
             PeerSelection { requester, role: Role::Leecher, want: 50, now, ttl: TTL, random, is_public: false };
         let mut out = Vec::new();
@@ -184,7 +190,8 @@ fn announces_uncover_live_peers_without_sweep() {
     let mut tracker = Tracker::<V4>::new();
     (0..20_000).for_each(|number| _ = tracker.announce(0, number, Event::None, number % 2 == 0, 0));
     tracker.now += u64::from(TTL) + 1;
-    let (now, expired) = (tracker.now(), |tracker: &Tracker<V4>| tracker.store.totals().expired);
+    let now = tracker.now();
+    let expired = |tracker: &Tracker<V4>| tracker.store.totals().expired;
     (0..20).for_each(|number| _ = tracker.announce(0, 100_000 + number, Event::None, number % 2 == 0, 0));
     let mut announces = 0;
     while tracker.leecher(0, 200_000).1.len() < 20 {

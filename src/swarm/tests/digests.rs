@@ -31,7 +31,8 @@ fn partition_of(swarm: u32) -> Partition {
 
 #[test]
 fn scrub_repairs_corruption_and_keeps_concurrent_writes() {
-    let (mut tracker, partition) = (Tracker::<V4>::new(), partition_of(0));
+    let mut tracker = Tracker::<V4>::new();
+    let partition = partition_of(0);
     for number in 0..10 {
         tracker.now += 10;
         tracker.leecher(0, number);

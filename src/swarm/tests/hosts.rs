@@ -124,7 +124,8 @@ fn drops_large_swarm_in_steps() {
         tracker.stores(0, at::<V4>(host, 80), event);
     }
     let partition = Partition((keyed_hash().info_hash(&info_hash(0)) % 4) as u16);
-    let (mut steps, mut before) = (1, tracker.held());
+    let mut steps = 1;
+    let mut before = tracker.held();
     while !tracker.store.drop_partition_step(partition, 1_000) {
         let held = tracker.held();
         assert!(before - held <= 8_192 && held == tracker.counted(), "{held} are left of {before}");

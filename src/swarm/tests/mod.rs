@@ -97,7 +97,8 @@ impl<F: AddressFamily> Tracker<F> {
     ) -> (Counts, Vec<F::Key>) {
         let info_hash = info_hash(swarm);
         let announce = Announce { info_hash, peer: peer::<F>(number), event, seeder, num_want };
-        let (hash, time) = (keyed_hash().info_hash(&info_hash), self.clock.tick(self.now * 1000));
+        let hash = keyed_hash().info_hash(&info_hash);
+        let time = self.clock.tick(self.now * 1000);
         self.last = time;
         self.store.prefetch_swarm(hash, &info_hash);
         self.store.prefetch_peers(hash, &info_hash, key::<F>(number), self.random);

@@ -218,7 +218,8 @@ fn drops_partition_while_serving_others() {
 
 #[test]
 fn stop_wins_over_delayed_start() {
-    let (mut elsewhere, mut here) = (Tracker::<V4>::new(), Tracker::<V4>::new());
+    let mut elsewhere = Tracker::<V4>::new();
+    let mut here = Tracker::<V4>::new();
     here.store.keep_all_stops();
     for life in 0..3 {
         let started = elsewhere.replicated(1, Event::Started, life == 1).unwrap();

@@ -92,7 +92,8 @@ impl<F: AddressFamily> Pair<F> {
                 (from..from + count).for_each(|number| self.announce(swarm, number, event, seeder, 7));
             }
             Step::Merge { swarm, number, role, counted, age, skew } => {
-                let (now, wall) = (self.tracker.now, self.tracker.now * 1000);
+                let now = self.tracker.now;
+                let wall = self.tracker.now * 1000;
                 let made = wall - u64::from(age) * 1000;
                 let time = HlcTime::from_millis(made.saturating_add_signed(i64::from(skew) * 1000));
                 self.tracker.clock.observe(time, wall).unwrap();

@@ -12,7 +12,8 @@ fn trap_05_address_identifies_peer() {
 
 #[test]
 fn trap_06_families_do_not_mix() {
-    let (mut v4, mut v6) = (Tracker::<V4>::new(), Tracker::<V6>::new());
+    let mut v4 = Tracker::<V4>::new();
+    let mut v6 = Tracker::<V6>::new();
     v4.leecher(0, 1);
     v6.leecher(0, 1);
     assert_eq!(v4.leecher(0, 2), (Counts { leechers: 2, ..Counts::default() }, vec![key::<V4>(1)]));

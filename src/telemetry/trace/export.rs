@@ -88,7 +88,8 @@ impl<E: SpanExporter> ExportTask<E> {
 
     async fn export(&mut self, spans: Vec<SpanData>) {
         let Some(exporter) = &mut self.exporter else { return };
-        let (count, counts) = (spans.len() as u64, self.queue.counts());
+        let count = spans.len() as u64;
+        let counts = self.queue.counts();
         let exported = exporter.export(spans).await;
         let counter = if exported.is_ok() { &counts.exported } else { &counts.failed };
         let before = counter.fetch_add(count, Relaxed);

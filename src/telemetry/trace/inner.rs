@@ -57,7 +57,8 @@ impl Inner {
     }
 
     pub(super) fn new_trace(&self) -> TraceId {
-        let (high, low) = ((self.random)(), (self.random)());
+        let high = (self.random)();
+        let low = (self.random)();
         // An all-zero ID is invalid.
         TraceId::from(u128::from(high) << 64 | u128::from(low.max(1)))
     }

@@ -150,7 +150,10 @@ pub struct Steps {
 
 impl Steps {
     pub(super) fn children_of(span: &OpenSpan) -> Self {
-        let (inner, parent, anchor, mark) = (span.inner.clone(), span.context, span.anchor, span.start);
+        let inner = span.inner.clone();
+        let parent = span.context;
+        let anchor = span.anchor;
+        let mark = span.start;
         Self { inner, parent, anchor, mark, ended: Vec::new() }
     }
 

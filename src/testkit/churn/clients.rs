@@ -43,7 +43,8 @@ impl<T> Clients<T> {
     /// Creates a host for each entry of `nodes`, which announces to that node from within its region.
     pub fn new(cluster: &Cluster, nodes: &[&str]) -> Self {
         let hosts = (0..).zip(nodes).map(|(host, node)| {
-            let (region, local) = (node.split_once('-').unwrap().0, SocketAddr::from((address(host), 0)));
+            let region = node.split_once('-').unwrap().0;
+            let local = SocketAddr::from((address(host), 0));
             let socket = cluster.network.enter(region, || UdpSocket::bind(local).unwrap());
             socket.connect(cluster.announce(node)).unwrap();
             socket.set_nonblocking(true).unwrap();
@@ -68,7 +69,8 @@ impl<T> Clients<T> {
 
     /// Passes on the replies that have arrived, then sends what is due. Errors count as loss.
     pub fn poll(&mut self, mut on_reply: impl FnMut(T, &[u8])) {
-        let (now, mut buffer) = (Instant::now(), [0; 1500]);
+        let now = Instant::now();
+        let mut buffer = [0; 1500];
         for host in &mut self.hosts {
             while let Ok(length) = host.socket.recv(&mut buffer) {
                 if be32(&buffer) == CONNECT {

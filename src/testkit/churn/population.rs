@@ -112,7 +112,8 @@ pub struct Population {
 impl Population {
     /// Creates a population whose peers each announce to one of `nodes`. Swarms span all of them.
     pub fn new(cluster: &Cluster, nodes: &[&str], schedule: Schedule, start: Instant) -> Self {
-        let (hosts, swarms) = (nodes.repeat(HOSTS_PER_NODE), schedule.peers / MEAN_SWARM_SIZE);
+        let hosts = nodes.repeat(HOSTS_PER_NODE);
+        let swarms = schedule.peers / MEAN_SWARM_SIZE;
         let mut rng = StdRng::seed_from_u64(1);
         Self {
             schedule,
@@ -132,7 +133,8 @@ impl Population {
 
     /// Announces until the end of the schedule.
     pub fn run(&mut self) -> Activity {
-        let (mut turns, end) = (0, self.schedule.end);
+        let mut turns = 0;
+        let end = self.schedule.end;
         loop {
             let now = self.start.elapsed();
             while turns < self.schedule.turns_by(now.min(end)) && now < end && self.clients.has_capacity() {
@@ -185,13 +187,15 @@ impl Population {
     }
 
     fn announce(&mut self, (swarm, at): PeerIndex, role: Role, event: u32) {
-        let (now, ttl) = (self.second(), self.schedule.ttl.as_secs() as u32);
+        let now = self.second();
+        let ttl = self.schedule.ttl.as_secs() as u32;
         let peer = &mut self.swarms[swarm as usize][usize::from(at)];
         peer.role = role;
         if event != 0 || now > peer.acknowledged + ttl / 4 + 2 {
             peer.replicated = now;
         }
-        let (info_hash, left) = (self.info_hashes[swarm as usize], i64::from(role == Role::Leecher));
+        let info_hash = self.info_hashes[swarm as usize];
+        let left = i64::from(role == Role::Leecher);
         self.clients.submit(peer.host, Announce { info_hash, left, event, ..leecher(FIRST_PORT + at) }, (swarm, at));
     }
 
@@ -199,12 +203,14 @@ impl Population {
     pub fn audit(&self, cluster: &Cluster, nodes: &[&str]) -> Vec<Audit> {
         let mut clients = Clients::new(cluster, &nodes.repeat(HOSTS_PER_NODE));
         let mut audits = vec![Audit { unread_swarms: self.swarms.len() as u64, ..Audit::default() }; nodes.len()];
-        let (mut reads, start) = (0..self.swarms.len() * nodes.len(), Instant::now());
+        let mut reads = 0..self.swarms.len() * nodes.len();
+        let start = Instant::now();
         while (!reads.is_empty() || clients.in_flight() > 0) && start.elapsed() < AUDIT_TIMEOUT {
             while clients.has_capacity()
                 && let Some(read) = reads.next()
             {
-                let (swarm, host) = (read / nodes.len(), read % (nodes.len() * HOSTS_PER_NODE));
+                let swarm = read / nodes.len();
+                let host = read % (nodes.len() * HOSTS_PER_NODE);
                 let observer = Announce { info_hash: self.info_hashes[swarm], num_want: 200, ..leecher(u16::MAX) };
                 clients.submit(host as u8, observer, (read % nodes.len(), swarm, self.second()));
             }
@@ -215,7 +221,9 @@ impl Population {
     }
 
     fn compare(&self, node: &str, swarm: usize, sent: u32, reply: &[u8], audit: &mut Audit) {
-        let (peers, now, ttl) = (&self.swarms[swarm], self.second(), self.schedule.ttl.as_secs() as u32);
+        let peers = &self.swarms[swarm];
+        let now = self.second();
+        let ttl = self.schedule.ttl.as_secs() as u32;
         let mut returned = vec![false; peers.len()];
         for [ip @ .., high, low] in reply[20..].as_chunks::<6>().0 {
             let at = usize::from(u16::from_be_bytes([*high, *low]).wrapping_sub(FIRST_PORT));
@@ -224,12 +232,14 @@ impl Population {
                 _ => audit.surplus += 1,
             }
         }
-        let (mut min_seeders, mut max_seeders) = (0, 0);
+        let mut min_seeders = 0;
+        let mut max_seeders = 0;
         for (peer, is_returned) in peers.iter().zip(returned) {
             let has_stopped = peer.role == Role::Stopped;
             let is_alive = !has_stopped && now + EXPIRY_SLACK < peer.replicated + ttl;
             let has_expired = !has_stopped && sent > peer.acknowledged + ttl + EXPIRY_SLACK;
-            let (is_missing, is_surplus) = (is_alive && !is_returned, (has_stopped || has_expired) && is_returned);
+            let is_missing = is_alive && !is_returned;
+            let is_surplus = (has_stopped || has_expired) && is_returned;
             if (is_missing || is_surplus) && audit.missing + audit.surplus < MAX_PRINTED_FAULTS {
                 println!("{node}, swarm {swarm}, second {now}: {peer:?}, returned: {is_returned}");
             }

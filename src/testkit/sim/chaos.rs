@@ -102,7 +102,8 @@ impl Chaos {
                 (time, ActiveFault::Stall(node), Some([true; 3]))
             }
             Event::Cut { from, to, time } => {
-                let (a, b) = (region(from), region(to));
+                let a = region(from);
+                let b = region(to);
                 (time, ActiveFault::Cut(from, to), Some([0, 1, 2].map(|at| a[at] || b[at])))
             }
             Event::Split { region, time } => (time, ActiveFault::Split(region), Some([true; 3])),

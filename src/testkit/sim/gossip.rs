@@ -90,7 +90,8 @@ pub async fn start(
     let (sender, members) = watch::channel(Arc::new(Members(vec![own.member(true)])));
     let scripted = Arc::new(ScriptedGossip { own: Mutex::new(own), changed: Notify::new(), clocks: Clocks::default() });
     let socket = Arc::new(bind(PORT).await?);
-    let (world, script) = (world.clone(), scripted.clone());
+    let world = world.clone();
+    let script = scripted.clone();
     tokio::spawn(async move {
         let gossip = SocketAddr::new(me.link.ip(), PORT);
         let start = GossipId { id: me.id.as_str().into(), generation: me.incarnation, gossip };
@@ -99,7 +100,9 @@ pub async fn start(
         let mut random = SmallRng::seed_from_u64(seed);
         let start_time = world.now();
         let mut guard = PauseGuard::new(GOSSIP_INTERVAL, Duration::ZERO);
-        let (mut rounds, mut heartbeat, clocks) = (interval(GOSSIP_INTERVAL), 0, &script.clocks);
+        let mut rounds = interval(GOSSIP_INTERVAL);
+        let mut heartbeat = 0;
+        let clocks = &script.clocks;
         loop {
             let mut round = false;
             tokio::select! {
@@ -161,8 +164,11 @@ pub async fn start(
 /// state is the last entry.
 fn measure(clocks: &Clocks, message: &GossipMessage, now: Now) -> bool {
     let Some((start, GossipState { heartbeat, wall, advertised })) = message.last() else { return false };
-    let (node, established) = (advertised.me.id.clone(), !advertised.held.is_empty());
-    let (session, counter, wall) = (start.generation, *heartbeat, *wall);
+    let node = advertised.me.id.clone();
+    let established = !advertised.held.is_empty();
+    let session = start.generation;
+    let counter = *heartbeat;
+    let wall = *wall;
     clocks.measure(&SealHeader { session, counter, wall, node, established, starved: false }, now);
     u128::from(wall.abs_diff(now.wall_millis)) <= MAX_SKEW.as_millis() || faults::ADMIT_WRONG_CLOCKS.is_on()
 }

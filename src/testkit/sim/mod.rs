@@ -173,8 +173,10 @@ impl World {
 
     /// Returns the regions of a node and of an address, if they differ.
     fn crossing(&self, node: usize, remote: IpAddr) -> Option<wan::Direction> {
-        let (remote, nodes) = (self.node_at(remote)?, self.nodes.lock());
-        let (from, to) = (nodes[&node].region, nodes[&remote].region);
+        let remote = self.node_at(remote)?;
+        let nodes = self.nodes.lock();
+        let from = nodes[&node].region;
+        let to = nodes[&remote].region;
         (from != to).then_some((from, to))
     }
 

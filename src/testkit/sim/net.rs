@@ -125,7 +125,9 @@ struct FrameInspector {
 
 impl FrameInspector {
     fn new(net: &SimNet, remote: usize, inbound: bool) -> Self {
-        let (world, node, incarnation) = (net.world.clone(), net.node, net.incarnation);
+        let world = net.world.clone();
+        let node = net.node;
+        let incarnation = net.incarnation;
         let (permanent, read, written, fenced) = Default::default();
         Self { world, node, incarnation, remote, permanent, inbound, read, written, fenced }
     }

@@ -65,7 +65,8 @@ pub fn hedge_delay(plan: &Plan) -> Duration {
 /// Returns the settings shared by all nodes.
 pub fn settings(world: &World) -> Settings {
     let mut settings = Settings::default();
-    let (cluster, plan) = (&mut settings.cluster, &world.plan);
+    let cluster = &mut settings.cluster;
+    let plan = &world.plan;
     cluster.name = "sim".into();
     cluster.partitions = plan.partitions;
     cluster.replicas_per_region = plan.replicas;
@@ -141,7 +142,8 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let (restarted, restarted_owners) = mpsc::unbounded_channel();
     let on_restart = Arc::new(move |owner| _ = restarted.send(owner));
     let _supervisor = core.start_owners(vec![OwnerThread::current()], OWNERS, seed, on_restart).await?;
-    let (router, routes) = (core.router.clone(), core.routes.clone().expect("a node of a cluster has routes"));
+    let router = core.router.clone();
+    let routes = core.routes.clone().expect("a node of a cluster has routes");
     let owners = router.owners().clone();
     let frontend = Frontend::new(&world, node, &core);
     tokio::spawn(frontend.clone().tick(owners.clone()));
@@ -249,7 +251,8 @@ struct Frontend {
 
 impl Frontend {
     fn new(world: &Arc<World>, node: usize, core: &Core) -> Self {
-        let (clock, router) = (core.common.clock.clone(), core.router.clone());
+        let clock = core.common.clock.clone();
+        let router = core.router.clone();
         Self { world: world.clone(), node, clock, pauses: Arc::default(), router }
     }
 
@@ -270,7 +273,9 @@ impl Frontend {
     async fn serve(self, mut stopped: oneshot::Receiver<()>) {
         let mut arrivals = Arrivals::new(self.pauses.clone());
         let Ok(socket) = tickets::bind(PORT).await else { return };
-        let (world, socket, started) = (&self.world, Arc::new(socket), self.world.now());
+        let world = &self.world;
+        let socket = Arc::new(socket);
+        let started = self.world.now();
         loop {
             let got = tokio::select! {
                 biased;
@@ -302,7 +307,8 @@ impl Frontend {
     }
 
     async fn respond(self, request: ClientRequest, from: SocketAddr, socket: Arc<UdpSocket>) {
-        let (world, router) = (&self.world, &self.router);
+        let world = &self.world;
+        let router = &self.router;
         let start_time = world.now();
         let metrics = &router.cluster().expect("a node of a cluster").metrics;
         let last_resort_before = metrics.last_resort.load(Relaxed);
@@ -310,7 +316,8 @@ impl Frontend {
         let hedges_before = hedges();
         let mut route = Route::Direct;
         let shed_before = router.owners().shed.load(Relaxed);
-        let (mut reply, mut counts) = (None, None);
+        let mut reply = None;
+        let mut counts = None;
         match &request.operation {
             Operation::Announce(announce) => {
                 world.nodes.lock().get_mut(&self.node).expect("registered").nonces.insert(announce.num_want);

@@ -264,7 +264,8 @@ impl Plan {
 
     fn sequential_faults(&mut self, random: &mut SmallRng, network: bool) {
         let mut at = WARMUP_PERIOD;
-        let (mut total, mut left) = (self.nodes.len(), Vec::new());
+        let mut total = self.nodes.len();
+        let mut left = Vec::new();
         while at < self.faults_end - secs(8) {
             let time = Duration::from_millis(random.random_range(500..9_000));
             let node = random.random_range(0..self.nodes.len());
@@ -297,7 +298,8 @@ impl Plan {
     fn paused_regions(&mut self, random: &mut SmallRng) {
         let max_offset = MAX_SKEW.as_millis() as i64 / 2 - 1_000;
         self.nodes.iter_mut().for_each(|node| node.clock = random.random_range(-max_offset..max_offset));
-        let (clock, region) = (random.random_range(95_000..600_000), random.random_range(0..self.regions));
+        let clock = random.random_range(95_000..600_000);
+        let region = random.random_range(0..self.regions);
         let clock = if random.random_bool(0.7) { clock } else { -clock };
         self.events.push((secs(9), Event::Join { region, clock }));
         let mut at = WARMUP_PERIOD;
@@ -319,9 +321,11 @@ impl Plan {
         self.hint_bytes = 1 << 20;
         for _ in 0..random.random_range(2..5) {
             let at = WARMUP_PERIOD + Duration::from_millis(random.random_range(0..10_000));
-            let (region, peers) = (random.random_range(0..self.regions), random.random_range(500..2_500));
+            let region = random.random_range(0..self.regions);
+            let peers = random.random_range(500..2_500);
             self.bursts.push(Burst { at, region, peers });
-            let (node, time) = (random.random_range(0..self.nodes.len()), random.random_range(300..800));
+            let node = random.random_range(0..self.nodes.len());
+            let time = random.random_range(300..800);
             self.events.push((at, Event::Stall { node, time: Duration::from_millis(time) }));
         }
         (self.faults_end, self.end) = (secs(30), secs(30 + 14));

@@ -57,7 +57,8 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
     let plan = world.plan.clone();
     let mut sim = hosts(&world);
     let mut chaos = Chaos::new(&world);
-    let (mut steps, mut dumps) = (0, None);
+    let mut steps = 0;
+    let mut dumps = None;
     let mut history = invariants::History::default();
     let mut browsers = plan.webtorrent.then(|| Browsers::new(&world));
     loop {

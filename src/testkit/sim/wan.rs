@@ -131,7 +131,9 @@ async fn transmit(
     mut socket: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
     let mut in_flight: VecDeque<(Duration, Vec<u8>)> = VecDeque::new();
-    let (mut segment, mut next_send, mut open) = ([0; MSS], Duration::ZERO, true);
+    let mut segment = [0; MSS];
+    let mut next_send = Duration::ZERO;
+    let mut open = true;
     while open || !in_flight.is_empty() {
         let due = in_flight.front().map(|(due, _)| *due);
         let read = async {

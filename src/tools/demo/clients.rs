@@ -68,7 +68,8 @@ impl Clients {
             let (users, site) = members.next().map(|Members { ids, site }| (ids, site)).unzip();
             let load = Arc::new(LiveLoad::new(trackers, each, seed, site));
             let failure = Arc::new(Mutex::new(None));
-            let (running, failed) = (load.clone(), failure.clone());
+            let running = load.clone();
+            let failed = failure.clone();
             thread::Builder::new().name(format!("clients-{name}")).spawn(move || {
                 if let Err(error) = running.run() {
                     *failed.lock() = Some(format!("{error:#}"));
@@ -115,7 +116,8 @@ impl Clients {
         }
         let mut tasks = Vec::new();
         for region in &self.regions {
-            let (load, tracker) = (region.load.clone(), tracker(region.name)?);
+            let load = region.load.clone();
+            let tracker = tracker(region.name)?;
             tasks.push(spawn_blocking(move || load.census(tracker)));
         }
         let mut peers = PeerCounts::default();
@@ -172,7 +174,8 @@ impl Clients {
     fn within(&self, window: &Window) -> ClientStats {
         let now = self.counts();
         let [responses, errors, retries] = std::array::from_fn(|at| now[at].saturating_sub(window.before[at]));
-        let (seconds, max_latency_seconds) = (window.since.elapsed().as_secs_f64(), window.max_latency.as_secs_f64());
+        let seconds = window.since.elapsed().as_secs_f64();
+        let max_latency_seconds = window.max_latency.as_secs_f64();
         ClientStats { seconds, responses, errors, retries, max_latency_seconds }
     }
 }

@@ -240,7 +240,8 @@ impl Demo {
     }
 
     pub(super) fn status(&self) -> Status {
-        let (topology, nodes) = (self.topology.borrow(), self.nodes.borrow());
+        let topology = self.topology.borrow();
+        let nodes = self.nodes.borrow();
         Status {
             pid: std::process::id(),
             announce_urls: topology.nodes.iter().map(|node| format!("udp://{}/announce", node.announce())).collect(),

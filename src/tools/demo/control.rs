@@ -36,7 +36,8 @@ pub(super) async fn serve(listener: UnixListener, demo: Rc<Demo>, events: mpsc::
             sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        let (demo, events) = (demo.clone(), events.clone());
+        let demo = demo.clone();
+        let events = events.clone();
         tokio::task::spawn_local(async move {
             // The client reports connection errors.
             let _ = connection(stream, &demo, &events).await;

@@ -59,7 +59,8 @@ impl Nodes {
 
     /// Starts a node. Must be called on the main thread, because of the parent-death signal set by [`spawn`].
     pub(super) fn start(&mut self, id: &str) -> anyhow::Result<()> {
-        let (settings, log) = (self.file(id, "toml"), self.file(id, "log"));
+        let settings = self.file(id, "toml");
+        let log = self.file(id, "log");
         let Some(node) = self.list.iter_mut().find(|node| node.spec.id == id) else { return Ok(()) };
         let log = File::options().create(true).append(true).open(&log).context("cannot open the node log")?;
         let settings = settings.to_string_lossy();

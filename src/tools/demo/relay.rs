@@ -146,7 +146,8 @@ async fn datagrams(shared: Arc<Shared>, to: Member) {
         if shared.cuts.connected(Some(from.node.region), to.node.region)
             && let Ok(permit) = in_transit.clone().try_acquire_owned()
         {
-            let (delay, datagram) = (shared.delay(Some(from.node.region), to.node.region), buffer[..length].to_vec());
+            let delay = shared.delay(Some(from.node.region), to.node.region);
+            let datagram = buffer[..length].to_vec();
             tokio::spawn(async move {
                 sleep(delay).await;
                 // Gossip tolerates lost datagrams.
@@ -164,7 +165,8 @@ async fn connections(shared: Arc<Shared>, to: NodeSpec, links: TcpListener) {
             continue;
         };
         let Ok(permit) = shared.permits.clone().try_acquire_owned() else { continue };
-        let (shared, to) = (shared.clone(), to.clone());
+        let shared = shared.clone();
+        let to = to.clone();
         tokio::spawn(async move {
             // The nodes handle broken connections themselves.
             let _ = connection(&shared, stream, from, &to).await;
@@ -174,7 +176,9 @@ async fn connections(shared: Arc<Shared>, to: NodeSpec, links: TcpListener) {
 }
 
 async fn connection(shared: &Arc<Shared>, stream: TcpStream, from: SocketAddr, to: &NodeSpec) -> io::Result<()> {
-    let (at, lookup, accepted) = (stream.local_addr()?, shared.clone(), Instant::now());
+    let at = stream.local_addr()?;
+    let lookup = shared.clone();
+    let accepted = Instant::now();
     let region = spawn_blocking(move || lookup.region_of(from, at, accepted)).await.ok().flatten();
     if !shared.cuts.wait(region, to.region, CUT_CONNECT_TIMEOUT).await {
         return Ok(());
@@ -183,7 +187,8 @@ async fn connection(shared: &Arc<Shared>, stream: TcpStream, from: SocketAddr, t
     let other = timeout(CONNECT_TIMEOUT, TcpStream::connect((ip, RPC_PORT))).await??;
     stream.set_nodelay(true)?;
     other.set_nodelay(true)?;
-    let ((read, write), (other_read, other_write)) = (stream.into_split(), other.into_split());
+    let (read, write) = stream.into_split();
+    let (other_read, other_write) = other.into_split();
     let route = Route { cuts: &shared.cuts, from: region, to: to.region, delay: shared.delay(region, to.region) };
     tokio::try_join!(route.forward(read, other_write), route.forward(other_read, write)).map(|_| ())
 }
@@ -251,9 +256,11 @@ mod tests {
             }
             // The relay attributes this process's connections to eu-1.
             let gossip = |node: &NodeSpec| UdpSocket::bind(SocketAddr::new(node.ip.into(), GOSSIP_PORT));
-            let (eu_gossip, us_gossip) = (gossip(eu).await.unwrap(), gossip(us).await.unwrap());
+            let eu_gossip = gossip(eu).await.unwrap();
+            let us_gossip = gossip(us).await.unwrap();
             let listener = TcpListener::bind(SocketAddr::new(us.ip.into(), RPC_PORT)).await.unwrap();
-            let (mut buffer, mut other) = ([0; 16], [0; 16]);
+            let mut buffer = [0; 16];
+            let mut other = [0; 16];
 
             let to_us = SocketAddr::new(us.advertised.into(), GOSSIP_PORT);
             eu_gossip.send_to(b"one", to_us).await.unwrap();

@@ -113,7 +113,8 @@ async fn run_async(options: &Options, workdir: &WorkDir) -> Result<(), Failure> 
 
 /// Starts the nodes and the relay between them.
 async fn open(options: &Options, workdir: &WorkDir) -> Result<Demo, Failure> {
-    let (topology, cuts) = (Topology::new(options.nodes, options.regions)?, Cuts::default());
+    let topology = Topology::new(options.nodes, options.regions)?;
+    let cuts = Cuts::default();
     let relay = Relay::start(cuts.clone(), !options.no_latency)?;
     for node in &topology.nodes {
         relay.add(node).await?;
@@ -224,7 +225,8 @@ impl Ui {
             KeyAction::Help => self.print(KEY_LIST)?,
             KeyAction::Do(Request::Status) => self.print(&status.to_string())?,
             KeyAction::Do(request) => {
-                let (demo, events) = (demo.clone(), events.clone());
+                let demo = demo.clone();
+                let events = events.clone();
                 spawn_local(async move {
                     let text = match demo.handle(&request).await {
                         Response::Done(report) => report.to_string(),

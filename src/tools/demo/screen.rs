@@ -227,7 +227,9 @@ mod tests {
 
     #[test]
     fn keys_select_action_and_target() {
-        let (mut keys, status, regions) = (Keys::default(), status(), ["eu", "us"]);
+        let mut keys = Keys::default();
+        let status = status();
+        let regions = ["eu", "us"];
         let press = |keys: &mut Keys, letter| keys.press(KeyCode::Char(letter), &status, &regions);
         assert_eq!(press(&mut keys, 'k'), KeyAction::Nothing);
         assert_eq!(keys.line(), "kill: 1 eu-1  2 eu-2  Esc cancel");

@@ -37,7 +37,8 @@ impl Source {
         };
         let clients: Vec<_> = self.nodes.iter().map(|(_, client)| with_timeout(client.clone())).collect();
         let responses = join_all(clients.iter().map(ApiClient::nodes)).await;
-        let (mut reports, mut unreachable) = (Vec::new(), Vec::new());
+        let mut reports = Vec::new();
+        let mut unreachable = Vec::new();
         for ((admin, _), response) in self.nodes.iter().zip(responses) {
             match response {
                 Ok(report) => reports.push((admin.as_str(), report)),

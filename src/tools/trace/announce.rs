@@ -76,7 +76,8 @@ pub async fn announce(options: &AnnounceOptions, node: &AdminTarget) -> Result<A
     let addr = *addresses.first().with_context(|| format!("--at {url} has no address"))?;
 
     let mut random = StdRng::try_from_rng(&mut SysRng).context("cannot seed the random number generator")?;
-    let (clock, trace) = (SystemClock::start(), Trace::new(&mut random));
+    let clock = SystemClock::start();
+    let trace = Trace::new(&mut random);
     let limits = Limits { timeout: ANNOUNCE_TIMEOUT, slow: ANNOUNCE_TIMEOUT, replication: ANNOUNCE_TIMEOUT };
     let spec = Spec { tls, ..Spec::new(vec![url.clone()], limits) };
     let params = params(info_hash, &mut random);
@@ -137,7 +138,8 @@ async fn send(
 /// Polls until the trace is complete or the timeout expires. Returns `None` if no span was found.
 async fn wait(node: &AdminTarget, trace: &str, timeout: Duration) -> Option<TraceReport> {
     let mut last: Option<TraceReport> = None;
-    let (end, mut changed) = (Instant::now() + timeout, Instant::now());
+    let end = Instant::now() + timeout;
+    let mut changed = Instant::now();
     loop {
         let report = node.client.trace(trace).await.ok();
         let now = Instant::now();

@@ -25,7 +25,8 @@ pub fn text(spans: &[NodeSpan], joined: &Joined) -> String {
     }
     let mut text = out.join("\n");
     for (node, shift) in &joined.corrections {
-        let (by, direction) = (millis(shift.abs()), if *shift < 0 { "earlier" } else { "later" });
+        let by = millis(shift.abs());
+        let direction = if *shift < 0 { "earlier" } else { "later" };
         text += &format!("\nTimestamps of {node} are shifted {by} {direction} to correct for clock skew.\n");
     }
     text

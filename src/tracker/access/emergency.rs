@@ -36,7 +36,8 @@ pub struct Emergency {
 impl Emergency {
     /// Creates the state with emergency mode off.
     pub fn new(settings: &Settings) -> Self {
-        let (announce, emergency) = (&settings.announce, &settings.emergency);
+        let announce = &settings.announce;
+        let emergency = &settings.emergency;
         let longer = emergency.interval_secs().max(announce.interval_secs());
         // Extend the TTL by the added interval plus 10 % jitter. That must fit in three quarters of the TTL, because
         // renewals in the first quarter are not replicated (`Record::renewal_due`).

@@ -61,7 +61,8 @@ impl InfoHashes {
         second: impl Iterator<Item = InfoHash>,
         max_len: usize,
     ) -> Self {
-        let (mut first, mut second) = (first.peekable(), second.peekable());
+        let mut first = first.peekable();
+        let mut second = second.peekable();
         let both = std::iter::from_fn(|| match (first.peek(), second.peek()) {
             (Some(a), Some(b)) if a == b => {
                 second.next();
@@ -85,7 +86,8 @@ impl InfoHashes {
             filter[word] |= bits;
         });
         let sorted = if is_large {
-            let (mut tails, mut starts) = (Vec::with_capacity(max_len), vec![0; (1 << PREFIX_BITS) + 1]);
+            let mut tails = Vec::with_capacity(max_len);
+            let mut starts = vec![0; (1 << PREFIX_BITS) + 1];
             for hash in hashes {
                 starts[prefix(&hash) + 1] += 1;
                 tails.push(tail(&hash));

@@ -66,7 +66,9 @@ pub fn read_list(
     let failed = |error| ListError::Read { key, path: path.to_owned(), error };
     let mut file = open(path).map_err(failed)?;
     // Read bytes, so that names and comments need not be UTF-8.
-    let (mut bytes, mut invalid, mut count) = (Vec::new(), Vec::new(), 0);
+    let mut bytes = Vec::new();
+    let mut invalid = Vec::new();
+    let mut count = 0;
     for line in 1.. {
         bytes.clear();
         let length = file.by_ref().take(MAX_LINE_BYTES).read_until(b'\n', &mut bytes).map_err(failed)? as u64;

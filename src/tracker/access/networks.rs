@@ -167,7 +167,8 @@ pub fn parse_blocklist_line(line: &[u8]) -> Option<BlocklistEntry> {
 /// Parses `first - last , level , name` or `first , last , level , name`.
 fn parse_with_level(text: &str) -> Option<BlocklistEntry> {
     let mut fields = text.split(',').map(str::trim);
-    let (first, second) = (fields.next()?, fields.next()?);
+    let first = fields.next()?;
+    let second = fields.next()?;
     let (range, level) = match parse_bounds(first, second) {
         Some(range) => (range, fields.next()?),
         // In `address,number`, the number is a score.
@@ -222,7 +223,8 @@ fn parse_range(text: &str) -> Option<AddrRange> {
 }
 
 fn parse_bounds(first: &str, last: &str) -> Option<AddrRange> {
-    let (first, last) = (parse_address(first.trim())?, parse_address(last.trim())?);
+    let first = parse_address(first.trim())?;
+    let last = parse_address(last.trim())?;
     (first.is_ipv4() == last.is_ipv4() && first <= last).then_some((first, last))
 }
 

@@ -270,7 +270,9 @@ impl Table {
         let bucket = hash as usize % (SLOTS / SLOTS_PER_BUCKET);
         let slots = &self.slots[self.first + bucket * SLOTS_PER_BUCKET..][..SLOTS_PER_BUCKET];
         let client = hash & !TIME_MASK;
-        let (mut slot, mut earliest, mut used) = (&slots[0], u64::MAX, now);
+        let mut slot = &slots[0];
+        let mut earliest = u64::MAX;
+        let mut used = now;
         for candidate in slots {
             let value = candidate.load(Relaxed);
             let until = value & TIME_MASK;
@@ -450,7 +452,8 @@ mod tests {
         for client in &greedy {
             while limits.allow(*client, start) {}
         }
-        let (mut rejected, mut passed) = (0, 0);
+        let mut rejected = 0;
+        let mut passed = 0;
         // One million requests per second, each from a new address.
         for number in 0..2_000_000u32 {
             let now = start + Duration::from_micros(number.into());

@@ -152,7 +152,8 @@ impl<S: Schema> TableSnapshot<S> {
 
     /// Applies updates whose keys are sorted and distinct.
     fn apply(&mut self, updates: impl ExactSizeIterator<Item = (S::Key, Option<S::Value>)>) {
-        let (mut puts, mut deletes) = (Vec::with_capacity(updates.len()), Vec::new());
+        let mut puts = Vec::with_capacity(updates.len());
+        let mut deletes = Vec::new();
         for (key, new) in updates {
             let old = self.index.get(&key);
             if self.tombstones.get(&key).is_some() != new.is_none() {
@@ -408,7 +409,8 @@ impl<S: Schema> Table<S> {
         changes.sort_by_key(|change| Reverse(change.header.version));
         changes.dedup_by_key(|change| change.header.version);
         let (updates, copies) = self.resolve_conflicts(&changes)?;
-        let (mut next, mut batch) = (self.snapshot().fork(), WriteBatch::default());
+        let mut next = self.snapshot().fork();
+        let mut batch = WriteBatch::default();
         // After an interrupted pull, the stored copy of a change may have been compacted against changes that never
         // arrived. The vector may cover it only together with the rows of the new copy.
         for (change, copy) in std::mem::take(&mut changes).into_iter().zip(copies) {

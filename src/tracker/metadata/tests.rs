@@ -208,7 +208,8 @@ fn remote_put(stamp: u64, puts: Vec<(u32, u32)>) -> Change<Numbers> {
 }
 
 fn merge(node: &TestNode, changes: impl IntoIterator<Item = Change<Numbers>>) -> Result<(), MetadataError> {
-    let (mut encoded, mut seen) = (Vec::new(), VersionVector::default());
+    let mut encoded = Vec::new();
+    let mut seen = VersionVector::default();
     for change in changes {
         seen.advance(change.header.version.writer, change.header.version.stamp);
         encoded.push(ByteBuf::from(change.encode().unwrap()));
@@ -333,7 +334,8 @@ fn rejects_malformed_remote_changes() {
 
 #[test]
 fn bounds_local_and_remote_growth() {
-    let ([node], max) = (cluster(), Numbers::MAX_ROWS as u32);
+    let [node] = cluster();
+    let max = Numbers::MAX_ROWS as u32;
     node.put(0..max);
     assert!(matches!(node.table.write(Mutation::Put(rows([max])), audit()), Err(MetadataError::TableFull { .. })));
     merge(&node, [remote_put(1, rows(max..=2 * max))]).expect("concurrent writes may exceed the limit");
@@ -434,7 +436,8 @@ async fn log_stays_small_over_70_000_changes() {
 
 #[tokio::test]
 async fn changes_propagate_over_links() {
-    let (nodes, workers) = (cluster::<2>(), WorkerRegistry::default().group());
+    let nodes = cluster::<2>();
+    let workers = WorkerRegistry::default().group();
     let mut links = Vec::new();
     for (node, id) in nodes.iter().zip(["a", "b"]) {
         let services = Arc::new(Services::new(|_| true));
@@ -485,10 +488,12 @@ struct RunResult {
 
 /// Runs steps on three nodes, heals the network, and asserts that the nodes converge.
 fn run(steps: Vec<(usize, Step)>, millis_per_step: u64) -> RunResult {
-    let (mut nodes, mut result) = (Vec::from(cluster::<3>()), RunResult::default());
+    let mut nodes = Vec::from(cluster::<3>());
+    let mut result = RunResult::default();
     let mut replacements: [Option<(u64, u32)>; 3] = [None; 3];
     for ((index, step), number) in steps.into_iter().zip(0u32..) {
-        let (node, model) = (&nodes[index], &mut result.last_writer_wins);
+        let node = &nodes[index];
+        let model = &mut result.last_writer_wins;
         node.clock.advance(millis_per_step);
         let numbered = |keys: &[u32]| keys.iter().map(|key| (*key, number)).collect::<Vec<_>>();
         match step {

@@ -45,7 +45,8 @@ impl InheritedSockets {
     /// # Errors
     /// Fails if the service manager cannot be notified or does not respond in time.
     pub async fn close_unused(&mut self, udp: &[SocketAddr], tcp: &[SocketAddr], per_addr: usize) -> io::Result<()> {
-        let (udp, tcp) = (udp.iter().map(|addr| (Type::DGRAM, *addr)), tcp.iter().map(|addr| (Type::STREAM, *addr)));
+        let udp = udp.iter().map(|addr| (Type::DGRAM, *addr));
+        let tcp = tcp.iter().map(|addr| (Type::STREAM, *addr));
         let mut wanted = udp.chain(tcp).collect::<Vec<_>>().repeat(per_addr);
         let before = self.0.len();
         self.0.retain(|(key, _)| {

@@ -184,7 +184,8 @@ pub(crate) fn retransmissions(socket: BorrowedFd<'_>) -> Retransmissions {
 /// the range may have been unmapped.
 pub fn advise_huge_pages(range: &Range<u64>, allowed: bool) {
     let advice = if allowed { libc::MADV_HUGEPAGE } else { libc::MADV_NOHUGEPAGE };
-    let (start, len) = (ptr::without_provenance_mut(range.start as usize), (range.end - range.start) as usize);
+    let start = ptr::without_provenance_mut(range.start as usize);
+    let len = (range.end - range.start) as usize;
     // SAFETY: this advice alters neither the contents nor the validity of the range; the kernel checks its bounds.
     unsafe { libc::madvise(start, len, advice) };
 }
@@ -220,7 +221,8 @@ pub fn is_clock_synchronised() -> Option<bool> {
 }
 
 fn set_int(socket: BorrowedFd<'_>, level: c_int, option: c_int, value: c_int) -> io::Result<()> {
-    let (pointer, len) = (ptr::from_ref(&value).cast(), size_of::<c_int>() as libc::socklen_t);
+    let pointer = ptr::from_ref(&value).cast();
+    let len = size_of::<c_int>() as libc::socklen_t;
     // SAFETY: the pointer and length describe `value`, which the call only reads.
     let result = unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, pointer, len) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }

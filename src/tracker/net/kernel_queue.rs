@@ -112,7 +112,8 @@ mod tests {
     #[test]
     fn reports_queue_depth_and_drops() {
         for addr in ["127.0.0.1:0", "[::1]:0"] {
-            let (full, sender) = (UdpSocket::bind(addr).unwrap(), UdpSocket::bind(addr).unwrap());
+            let full = UdpSocket::bind(addr).unwrap();
+            let sender = UdpSocket::bind(addr).unwrap();
             let to = full.local_addr().unwrap();
             assert_eq!(read(&[to]).unwrap(), KernelQueues::default());
             sender.send_to(&[0; 1000], to).unwrap();

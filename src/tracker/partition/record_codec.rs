@@ -180,7 +180,8 @@ impl<F: AddressFamily> Iterator for AgedRecords<'_, F> {
         let (age, rest) = rest.split_first_chunk()?;
         let (key, rest) = rest.split_at_checked(F::LAYOUT.key_len())?;
         self.bytes = rest;
-        let (stamp, age) = (Stamp::from_bits(u64::from_le_bytes(*stamp)), u16::from_le_bytes(*age));
+        let stamp = Stamp::from_bits(u64::from_le_bytes(*stamp));
+        let age = u16::from_le_bytes(*age);
         Some(AgedRecord { stamp, age, key: F::key_from(key)? })
     }
 
@@ -374,14 +375,16 @@ mod tests {
 
     #[test]
     fn long_run_of_deltas_spans_entries() {
-        let (now, mut batch) = (Second::new(300), RecordBatch::default());
+        let now = Second::new(300);
+        let mut batch = RecordBatch::default();
         (0..300).for_each(|stamp| batch.push_one(&InfoHash([9; 20]), &record::<V4>(stamp, 0, 1, now), now));
         assert_eq!((check(batch.bytes()), batch.entries), (Ok(300), 3));
     }
 
     #[test]
     fn encoding_is_stable() {
-        let (now, mut batch) = (Second::new(300), RecordBatch::after(vec![0xAA]));
+        let now = Second::new(300);
+        let mut batch = RecordBatch::after(vec![0xAA]);
         batch.push(&InfoHash([9; 20]), 0x0102, &[record::<V4>(0x1122_3344, 258, 7, now)], now);
         assert!(!batch.is_empty());
         let expected =
@@ -391,7 +394,8 @@ mod tests {
 
     #[test]
     fn only_consecutive_deltas_share_an_entry() {
-        let (now, mut batch) = (Second::new(300), RecordBatch::default());
+        let now = Second::new(300);
+        let mut batch = RecordBatch::default();
         let swarm = InfoHash([9; 20]);
         batch.push(&swarm, 5, &[record::<V4>(1, 0, 1, now)], now);
         batch.push_one(&swarm, &record::<V4>(2, 0, 2, now), now);

@@ -76,10 +76,12 @@ impl Node {
         event: Event,
         seeder: bool,
     ) -> Option<Vec<u8>> {
-        let (info_hash, peer) = (info_hash(swarm), peer(v6, number));
+        let info_hash = info_hash(swarm);
+        let peer = peer(v6, number);
         let announce = Announce { info_hash, peer, event, seeder, num_want: 0 };
         let time = self.clock.tick(self.now.wall_millis);
-        let (hash, second) = (self.hash.info_hash(&info_hash), self.second());
+        let hash = self.hash.info_hash(&info_hash);
+        let second = self.second();
         fn apply<F: StoredFamily>(
             it: &mut Partitions,
             hash: u64,
@@ -107,7 +109,8 @@ impl Node {
     /// Advances the logical clock past the stamps in a batch, as an owner does.
     fn observe(&mut self, bytes: &[u8]) {
         for part in record_codec::swarms(bytes).map(Result::unwrap) {
-            let (v4, v6) = (part.records::<V4>().map(|it| it.stamp), part.records::<V6>().map(|it| it.stamp));
+            let v4 = part.records::<V4>().map(|it| it.stamp);
+            let v6 = part.records::<V6>().map(|it| it.stamp);
             v4.chain(v6).for_each(|stamp| _ = self.clock.observe(stamp.time(), self.now.wall_millis));
         }
     }

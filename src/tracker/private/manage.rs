@@ -120,7 +120,8 @@ impl Private {
     /// Creates or updates users, all or none.
     pub fn save_users(&self, specs: Vec<UserSpec>) -> Result<Vec<SavedUser>, ManageError> {
         let _editing = self.begin_edit(specs.len())?;
-        let (snapshot, now) = (self.directory.users.snapshot(), self.clock.now().wall_millis);
+        let snapshot = self.directory.users.snapshot();
+        let now = self.clock.now().wall_millis;
         let index = snapshot.index();
         let mut names = HashMap::new();
         let mut rows = BTreeMap::<u32, User>::new();

@@ -186,7 +186,8 @@ impl Private {
             Subject::Number(id) => Some(id),
         };
         let scope = claims.info_hash.map(|hash| hash.parse()).transpose().map_err(|_| Refusal::WrongTorrent)?;
-        let (issued, expires) = (claims.iat as u64, claims.exp as u64);
+        let issued = claims.iat as u64;
+        let expires = claims.exp as u64;
         let max = self.settings.max_token_lifetime.as_secs();
         let max = if user.is_some() { max } else { max.min(MAX_INVITE_SECONDS) };
         if expires

@@ -62,7 +62,8 @@ impl Router {
         region: &str,
         dry_run: bool,
     ) -> Result<ReplayCounts, Unavailable> {
-        let (now, mut counts) = (self.clock.now().wall_millis, ReplayCounts::default());
+        let now = self.clock.now().wall_millis;
+        let mut counts = ReplayCounts::default();
         let mut pending = Vec::with_capacity(records.len());
         for record in records {
             let stamp = Stamp::from_bits(u64::from_be_bytes(record.stamp.0));
@@ -79,7 +80,8 @@ impl Router {
                 pending.push(Restored { info_hash: InfoHash(record.info_hash.0), peer, client, stamp, age });
             }
         }
-        let (mut merged, mut tried) = (MergeCounts::default(), Vec::new());
+        let mut merged = MergeCounts::default();
+        let mut tried = Vec::new();
         while !pending.is_empty() {
             let groups = self.group_by_holder(std::mem::take(&mut pending), &tried)?;
             let attempts = groups.iter().map(|(node, records)| self.replay_at(node.as_ref(), records, dry_run));
@@ -132,10 +134,12 @@ impl Router {
 
     /// Merges packed records on this node's owners. Nothing is merged unless it holds all their partitions.
     pub(super) async fn replay_here(&self, records: &[u8], dry_run: bool) -> Result<MergeCounts, RejectReason> {
-        let (owners, mut counts) = (&self.owners, MergeCounts::default());
+        let owners = &self.owners;
+        let mut counts = MergeCounts::default();
         let mut visits = BTreeMap::<_, Vec<(_, RecordBatch)>>::new();
         {
-            let (routes, owner_count) = (self.routes(), owners.load().len());
+            let routes = self.routes();
+            let owner_count = owners.load().len();
             for swarm in record_codec::swarms(records) {
                 let swarm = swarm.map_err(|_| RejectReason::Malformed)?;
                 let partition = owners.partition(owners.hash(&swarm.info_hash));

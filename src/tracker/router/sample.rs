@@ -55,7 +55,8 @@ impl Router {
         audience: Audience,
         num_want: u16,
     ) -> Result<Vec<u8>, Unavailable> {
-        let (key, role) = (self.owners.key(info_hash), if uploader { Role::Seeder } else { Role::Leecher });
+        let key = self.owners.key(info_hash);
+        let role = if uploader { Role::Seeder } else { Role::Leecher };
         self.visit_owner(self.owners.owner_of_swarm(key.hash), move |partitions: &mut Partitions, now| {
             // The clock varies enough to spread clients over a swarm, and keeps simulations deterministic.
             let random = tidings_swarm::mix(key.hash ^ now.uptime.as_nanos() as u64);

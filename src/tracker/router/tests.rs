@@ -96,7 +96,8 @@ fn routes(links: Option<&Links>, members: &[&str], holders: &[&str]) -> Routes {
     let members = Members(members.iter().map(member).collect());
     let placement = Placement::compute(&StableMembers::default(), PARTITIONS, 1);
     let remote = |member: &Member| {
-        let (link, clock) = (links?.link(&member.id)?, Arc::new(SystemClock::start()));
+        let link = links?.link(&member.id)?;
+        let clock = Arc::new(SystemClock::start());
         Some(RemoteHandle { queue: DeltaQueue::new(link.clone(), 0, TEST_TIMEOUT, clock, Traces::off()), link })
     };
     let remotes = members.0.iter().map(remote).collect();
@@ -131,7 +132,8 @@ fn announce() -> Announce {
 /// Routes an announce, replaces the routes, and then dispatches it.
 fn send(router: &Router, meanwhile: Routes) {
     let snapshot = router.snapshot();
-    let (announce, mut batch) = (announce(), RoutedBatch::default());
+    let announce = announce();
+    let mut batch = RoutedBatch::default();
     let hash = router.owners.hash(&announce.info_hash);
     let request = AnnounceRequest {
         announce,
@@ -154,7 +156,8 @@ async fn next(requests: &mut mpsc::UnboundedReceiver<link::ReplyTo<TrackerReply>
 
 #[tokio::test]
 async fn dispatch_survives_shrinking_routing_table() {
-    let ((a, _), (c, mut requests)) = (node("a").await, node("c").await);
+    let (a, _) = node("a").await;
+    let (c, mut requests) = node("c").await;
     testing::connect(&a, &[("c", &c)]).await;
     let router = router(routes(Some(&a), &["a", "b", "c"], &["c"]));
     send(&router, routes(Some(&a), &["a", "b"], &[]));
@@ -163,7 +166,9 @@ async fn dispatch_survives_shrinking_routing_table() {
 
 #[tokio::test]
 async fn retry_tracks_tried_nodes_by_id() {
-    let ((a, _), (b, mut of_b), (c, mut of_c)) = (node("a").await, node("b").await, node("c").await);
+    let (a, _) = node("a").await;
+    let (b, mut of_b) = node("b").await;
+    let (c, mut of_c) = node("c").await;
     testing::connect(&a, &[("b", &b), ("c", &c)]).await;
     let router = router(routes(Some(&a), &["a", "b", "c"], &["b", "c"]));
     send(&router, routes(Some(&a), &["a", "c"], &["c"]));

@@ -199,7 +199,8 @@ impl<S: Schema<Key: Entry, Value = ()>> Acl for AclTable<S> {
     }
 
     fn page(&self, after: Option<&str>, limit: usize) -> Result<AclPage, AclError> {
-        let (snapshot, after) = (self.table.snapshot(), after.map(parse::<S::Key>).transpose()?);
+        let snapshot = self.table.snapshot();
+        let after = after.map(parse::<S::Key>).transpose()?;
         // One extra row shows whether another page follows.
         let rows = snapshot.index().page(after.as_ref(), limit + 1);
         Ok(AclPage {

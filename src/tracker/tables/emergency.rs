@@ -26,7 +26,8 @@ impl Schema for EmergencySchema {
     type Index = RowMap<(), u64>;
 
     fn log_change(header: &ChangeHeader) {
-        let (Audit { author, reason }, active) = (&header.audit, header.rows > 0);
+        let Audit { author, reason } = &header.audit;
+        let active = header.rows > 0;
         let verb = if active { "started" } else { "stopped" };
         tracing::warn!(event = "emergency_changed", active, author, reason, "emergency mode {verb}");
     }
@@ -57,7 +58,8 @@ impl EmergencyTable {
         clock: Arc<dyn Clock>,
     ) -> Result<Self, MetadataError> {
         let table = metadata.open_table({
-            let (access, clock) = (access.clone(), clock.clone());
+            let access = access.clone();
+            let clock = clock.clone();
             move |snapshot| {
                 let now = clock.now();
                 access.emergency().set_end(effective_end(snapshot, now), now);

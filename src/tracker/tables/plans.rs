@@ -97,7 +97,8 @@ impl PlanTable {
             return Err(PlanError::InvalidText);
         }
         let _publishing = self.publishing.lock();
-        let (snapshot, now) = (self.table.snapshot(), self.clock.now().wall_millis);
+        let snapshot = self.table.snapshot();
+        let now = self.clock.now().wall_millis;
         let plans = snapshot.index();
         if plans.iter().any(|(_, row)| row.text == text) {
             return Ok(());

@@ -66,7 +66,9 @@ fn acls_apply_immediately_and_after_restart() {
     let (tables, access) = open(Some(dir.path()), WallClock::at(START));
     let entries = ["01".repeat(20), "02".repeat(20), "203.0.113.0/24".into(), "-XX".into()];
     for (name, entry) in AclName::ALL.into_iter().zip(&entries) {
-        let (entries, author, reason) = (vec![entry.clone()], "ann".into(), "abuse".into());
+        let entries = vec![entry.clone()];
+        let author = "ann".into();
+        let reason = "abuse".into();
         let request = AclRequest { action: AclAction::Add, entries, author, reason, dry_run: false, replacement: None };
         assert_eq!(tables.acls.get(name).update(request).unwrap().name, name);
     }

@@ -46,8 +46,10 @@ impl Admin {
 #[test]
 #[ignore = "slow"]
 fn many_changes_compact_and_survive_restart() {
-    let (changes, dir) = (choose(2500_usize, 200_000), TempDir::new().unwrap());
-    let (admin, mut expected) = (Admin::start(&dir), BTreeSet::new());
+    let changes = choose(2500_usize, 200_000);
+    let dir = TempDir::new().unwrap();
+    let admin = Admin::start(&dir);
+    let mut expected = BTreeSet::new();
     for number in 0..changes {
         // Every tenth change adds a lasting entry. The others toggle one of 101 entries.
         let id = if number % 10 == 0 { 1000 + number } else { number % 101 };

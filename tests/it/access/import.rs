@@ -53,7 +53,8 @@ fn one_connection_proxy(admin: SocketAddr) -> SocketAddr {
         let (mut client, _) = listener.accept().unwrap();
         drop(listener);
         let mut node = TcpStream::connect(admin).unwrap();
-        let (mut requests, mut to_node) = (client.try_clone().unwrap(), node.try_clone().unwrap());
+        let mut requests = client.try_clone().unwrap();
+        let mut to_node = node.try_clone().unwrap();
         spawn(move || copy(&mut requests, &mut to_node));
         copy(&mut node, &mut client)
     });
@@ -102,7 +103,8 @@ fn reimport_never_lifts_a_denial() {
 fn emptying_a_list_requires_a_flag() {
     let dir = TempDir::new().unwrap();
     let tracker = start(&dir);
-    let (mut file, empty) = (NamedTempFile::new().unwrap(), NamedTempFile::new().unwrap());
+    let mut file = NamedTempFile::new().unwrap();
+    let empty = NamedTempFile::new().unwrap();
     writeln!(file, "{}", hex::encode(hash(1))).unwrap();
     import(&dir, tracker.admin, file.path(), &[]).unwrap();
 

@@ -40,7 +40,8 @@ fn replies(
     // Requests from blocked networks are counted without an action.
     let counted = || sum(&["\"udp\"", label]) + sum(&["\"udp\"", "\"blocked\""]);
     let served = || sum(&["\"udp\"", label, "\"ok\""]);
-    let (counted_before, served_before) = (counted(), served());
+    let counted_before = counted();
+    let served_before = served();
     (0..requests).for_each(|number| _ = client.socket.send(&request(number)).unwrap());
     wait_until("all are counted", || counted() >= counted_before + requests);
 
@@ -66,7 +67,8 @@ fn get(tracker: SocketAddr, host: u8, target: &str) -> String {
 fn rate_limit_affects_only_the_offender() {
     let settings = ["rate_limit.exempt_networks=[]", "rate_limit.requests_per_second=1", "rate_limit.burst=10s"];
     let tracker = TrackerProcess::start(&settings.map(str::to_owned));
-    let (udp, http) = (tracker.udp[0], tracker.http[0]);
+    let udp = tracker.udp[0];
+    let http = tracker.http[0];
     // The bucket holds ten tokens and gains one per second.
     let start = SystemClock::start();
     let max_admitted = || 10 + start.uptime().as_secs() as usize + 1;

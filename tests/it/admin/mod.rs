@@ -63,7 +63,9 @@ async fn scrape(admin: SocketAddr) -> HashMap<String, f64> {
     let (status, head, body) = request(admin, "GET /metrics").await;
     assert_eq!(status, 200);
     assert!(head.contains("content-type: text/plain; version=0.0.4"), "{head}");
-    let (mut helped, mut kinds, mut samples) = (HashSet::new(), HashMap::new(), HashMap::new());
+    let mut helped = HashSet::new();
+    let mut kinds = HashMap::new();
+    let mut samples = HashMap::new();
     for line in body.lines() {
         if let Some(help) = line.strip_prefix("# HELP ") {
             let (name, help) = help.split_once(' ').unwrap();

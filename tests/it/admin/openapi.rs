@@ -20,7 +20,8 @@ async fn responses_match_openapi_document() {
     settings.telemetry.sample_ratio = 1.0;
     let export = TraceOptions::new(&settings, |_| None).map(TraceExport::start).transpose().unwrap();
     let node = Node::start(settings, Arc::new(SystemClock::start()), export.as_ref()).await.unwrap();
-    let (admin, http) = (node.addrs().admin.unwrap(), node.addrs().http[0]);
+    let admin = node.addrs().admin.unwrap();
+    let http = node.addrs().http[0];
     announce(&node, 1000, 3, Event::Started, false).await;
     tokio::task::block_in_place(|| http::announce(http, &HASH.0, 7, ""));
     let mut trace = String::new();

@@ -52,7 +52,8 @@ async fn readiness_checks_every_listener_and_owner() {
     let report = ready(admin).await;
     assert_eq!(report["ready"], true, "{report:#}");
     let targets: Vec<_> = report["checks"].as_array().unwrap().iter().map(|check| check["target"].clone()).collect();
-    let (udp, http) = (&node.addrs().udp, &node.addrs().http);
+    let udp = &node.addrs().udp;
+    let http = &node.addrs().http;
     let expected = [
         format!("udp://127.0.0.1:{}", udp[0].port()),
         format!("udp://[::1]:{}", udp[1].port()),

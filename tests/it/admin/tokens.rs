@@ -15,7 +15,8 @@ async fn protected_operations_require_the_token() {
         let parameters = operation["parameters"].as_array();
         parameters.is_some_and(|all| all.iter().any(|parameter| parameter["name"] == "authorization"))
     };
-    let (mut tried, mut changes) = (0, 0);
+    let mut tried = 0;
+    let mut changes = 0;
     for (path, methods) in document["paths"].as_object().unwrap() {
         let path = path.replace("{name}", "denied-torrents");
         for (method, operation) in methods.as_object().unwrap() {

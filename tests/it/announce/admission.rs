@@ -118,7 +118,8 @@ fn counted(node: &Node, transport: Transport, request: Request, reason: Reason) 
 
 fn check_udp(connect: fn(&Node) -> Client) {
     for (request, rule, reason) in CASES {
-        let (node, case) = (start(rule), format!("{request:?}, {rule:?}"));
+        let node = start(rule);
+        let case = format!("{request:?}, {rule:?}");
         let client = connect(&node);
         let datagram = |port| match request {
             Request::Announce => leecher(port).bytes(client.id, 1),
@@ -152,7 +153,8 @@ fn proxied_udp_enforces_every_rule() {
 #[test]
 fn http_enforces_every_rule() {
     for (request, rule, reason) in CASES {
-        let (node, case) = (start(rule), format!("{request:?}, {rule:?}"));
+        let node = start(rule);
+        let case = format!("{request:?}, {rule:?}");
         let get = |target: String| http::get_with(node.get().addrs().http[0], &target, FORWARDED_FOR).body;
         let failure = |port| match request {
             Request::Announce => read_announce(&get(http::announce_target(&HASH, port, ""))).err(),
@@ -170,7 +172,8 @@ fn http_enforces_every_rule() {
 #[test]
 fn scrapes_hide_denied_torrents() {
     let node = start(Refusal::DeniedTorrent);
-    let (direct, proxied) = (direct_client(&node), proxied_client(&node));
+    let direct = direct_client(&node);
+    let proxied = proxied_client(&node);
     direct.announce(&leecher(1));
     let visible_leechers = || {
         let target = format!("/scrape?info_hash={}", http::escaped(&HASH));

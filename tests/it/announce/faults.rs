@@ -16,7 +16,8 @@ fn swarm(number: u8) -> Announce {
 #[test]
 fn owner_panic_is_isolated_and_counted() {
     let node = Node::start(settings());
-    let (client, router) = (node.v4(), node.get().router());
+    let client = node.v4();
+    let router = node.get().router();
     let owner_of = |number| router.owners().owner_of_swarm(router.owners().hash(&InfoHash(swarm(number).info_hash)));
     (0..64).for_each(|number| _ = client.announce(&swarm(number)));
 

@@ -64,7 +64,8 @@ fn sighup_reloads_acl_without_dropping_requests() {
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let good = scope.spawn(|| {
-            let (client, mut replies) = (Client::new(tracker.udp[0]), 0);
+            let client = Client::new(tracker.udp[0]);
+            let mut replies = 0;
             while !done.load(Relaxed) {
                 // No retries, so that a dropped request fails the test.
                 client.socket.send(&served.bytes(client.id, 1)).unwrap();

@@ -33,7 +33,8 @@ fn supports_client_stats_and_node_identity() {
 #[test]
 fn uses_client_address_from_trusted_header() {
     let node = node();
-    let (direct, proxied) = (node.get().addrs().udp[0], node.get().addrs().udp_proxied[0]);
+    let direct = node.get().addrs().udp[0];
+    let proxied = node.get().addrs().udp_proxied[0];
     let proxy = forwarder(proxied);
 
     let [one, two] = ["127.3.0.1", "127.3.0.2"].map(|ip| Client::from_address(proxy, ip.parse::<IpAddr>().unwrap()));

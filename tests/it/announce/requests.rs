@@ -51,8 +51,9 @@ fn trap_03_nodes_sharing_secret_accept_id() {
     std::fs::write(secret.path(), "5a".repeat(32)).unwrap();
     let mut settings = settings();
     settings.cluster.secret_file = Some(secret.path().to_owned());
-    let (one, other, foreign) =
-        (Node::start(settings.clone()), Node::start(settings), Node::start(super::node::settings()));
+    let one = Node::start(settings.clone());
+    let other = Node::start(settings);
+    let foreign = Node::start(super::node::settings());
     let client = one.v4();
     let at = |node: &Node| Client { socket: socket(node.get().addrs().udp[0]), id: client.id };
     assert_eq!(at(&other).announce(&leecher(1)).leechers, 1);
@@ -74,7 +75,8 @@ fn trap_05_peers_are_keyed_by_address() {
 #[test]
 fn trap_06_address_families_are_separate() {
     let node = Node::start(settings());
-    let (v4, v6) = (node.v4(), node.v6());
+    let v4 = node.v4();
+    let v6 = node.v6();
     v4.announce(&leecher(1));
     let reply = v6.announce(&leecher(2));
     assert_eq!((reply.leechers, reply.peers), (2, vec![]));
@@ -161,7 +163,8 @@ fn trap_21_no_amplification_for_unverified_sources() {
     let client = node.v4();
     let socket = socket(node.get().addrs().udp[0]);
     let full = [&leecher(1).bytes(client.id ^ 1, 0)[..], &[0; 100]].concat();
-    let (mut sent, mut replies) = (0, 0);
+    let mut sent = 0;
+    let mut replies = 0;
     // Uses a connect as a barrier, and checks every reply that precedes the connect reply.
     let mut read_up_to = |connect: u32| {
         socket.send(&head(CONNECT_MAGIC, CONNECT, connect)).unwrap();

@@ -29,7 +29,8 @@ fn console_shows_cluster_and_failures() {
     wait_until("the cluster is healthy", || http::get(admin, "/console/").text().contains("No health condition"));
     for view in VIEWS {
         let page = http::get(admin, &format!("/console/{view}"));
-        let (head, text) = (&page.head, page.text());
+        let head = &page.head;
+        let text = page.text();
         assert_eq!(page.status, 200, "{view}: {head}");
         for header in ["content-security-policy: default-src 'none'", "frame-ancestors 'none'", "nosniff", "text/html"]
         {

@@ -8,7 +8,8 @@ fn relative_links_resolve() {
     pages.extend(["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md"].map(|page| root().join(page)));
     pages.extend(["cluster-configs/README.md", "deploy/README.md", "fuzz/README.md"].map(|page| root().join(page)));
 
-    let (mut checked, mut broken) = (0, Vec::new());
+    let mut checked = 0;
+    let mut broken = Vec::new();
     for page in &pages {
         for link in links(&read(page)) {
             let (file, anchor) = link.split_once('#').unwrap_or((&link, ""));

@@ -56,7 +56,8 @@ fn value(text: &str, name: &str, labels: &[&str]) -> f64 {
 #[test]
 fn modules_run_their_phases() {
     let tracker = TrackerProcess::start(&settings());
-    let (udp, http) = (format!("udp://{}", tracker.udp[0]), format!("http://{}/announce", tracker.http[0]));
+    let udp = format!("udp://{}", tracker.udp[0]);
+    let http = format!("http://{}/announce", tracker.http[0]);
     let prober = Prober::start("");
     let phases = |text: &str| {
         let phases = text.lines().filter(|line| line.starts_with("tidings_probe_phase_duration_seconds{"));

@@ -75,7 +75,8 @@ fn report_detected(fault: &str) {
 
 #[test]
 fn correct_responders_pass() {
-    let (udp, http) = (UdpResponder::correct(), HttpResponder::correct());
+    let udp = UdpResponder::correct();
+    let http = HttpResponder::correct();
     probe(&format!("--json --target {} --target {} --independent", udp.url(), http.url())).assert_success();
     assert_eq!((udp.swarms.peers(), http.swarms.peers()), (0, 0), "peers left behind");
     Figures::default().check("responders: without a fault", "passes", "passes", true);

@@ -23,11 +23,14 @@ impl HttpResponder {
     /// `fault` maps each correct body to a full HTTP response, or to `None` to drop it.
     pub fn start(fault: impl FnMut(&Received, Vec<u8>) -> Option<Vec<u8>> + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (addr, swarms) = (listener.local_addr().unwrap(), Swarms::default());
-        let (shared, fault): (_, Arc<Mutex<Box<Fault>>>) = (swarms.clone(), Arc::new(Mutex::new(Box::new(fault))));
+        let addr = listener.local_addr().unwrap();
+        let swarms = Swarms::default();
+        let shared = swarms.clone();
+        let fault: Arc<Mutex<Box<Fault>>> = Arc::new(Mutex::new(Box::new(fault)));
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (swarms, fault) = (shared.clone(), fault.clone());
+                let swarms = shared.clone();
+                let fault = fault.clone();
                 std::thread::spawn(move || serve(stream, &swarms, &fault));
             }
         });
@@ -52,7 +55,8 @@ pub fn response_with(lines: &str, body: &[u8]) -> Vec<u8> {
 
 fn serve(stream: TcpStream, swarms: &Swarms, fault: &Mutex<Box<Fault>>) {
     stream.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
-    let (ip, mut writer) = (stream.peer_addr().unwrap().ip(), stream.try_clone().unwrap());
+    let ip = stream.peer_addr().unwrap().ip();
+    let mut writer = stream.try_clone().unwrap();
     let mut reader = BufReader::new(stream);
     loop {
         let mut head = Vec::new();
@@ -103,7 +107,8 @@ fn serve(stream: TcpStream, swarms: &Swarms, fault: &Mutex<Box<Fault>>) {
 }
 
 fn decoded(value: &str) -> Vec<u8> {
-    let (mut out, mut bytes) = (Vec::new(), value.bytes());
+    let mut out = Vec::new();
+    let mut bytes = value.bytes();
     while let Some(byte) = bytes.next() {
         if byte == b'%' {
             let digits = [bytes.next().unwrap(), bytes.next().unwrap()];

@@ -143,7 +143,8 @@ fn checks_replication_between_targets() {
 
 #[test]
 fn replication_check_skips_failed_target() {
-    let (healthy, silent) = (UdpResponder::correct(), UdpResponder::start(|_, _| None));
+    let healthy = UdpResponder::correct();
+    let silent = UdpResponder::start(|_, _| None);
     let args = format!("--json --timeout 2s --target {} --target {}", silent.url(), healthy.url());
     let probed = probe(&args);
     probed.assert_failed("connect", "timeout");
@@ -166,7 +167,8 @@ fn sends_traceparent_and_prints_id() {
             }
         }
     };
-    let (by_udp, by_http) = (note(&seen), note(&seen));
+    let by_udp = note(&seen);
+    let by_http = note(&seen);
     let udp = UdpResponder::start(move |request, reply| {
         by_udp(request);
         Some(reply)

@@ -43,8 +43,10 @@ impl UdpResponder {
     ) -> Self {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
-        let (addr, stop) = (socket.local_addr().unwrap(), Arc::new(AtomicBool::new(false)));
-        let (stopped, shared) = (stop.clone(), swarms.clone());
+        let addr = socket.local_addr().unwrap();
+        let stop = Arc::new(AtomicBool::new(false));
+        let stopped = stop.clone();
+        let shared = swarms.clone();
         let thread = std::thread::spawn(move || {
             let mut buffer = [0; 2048];
             while !stopped.load(Relaxed) {

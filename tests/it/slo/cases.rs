@@ -36,7 +36,8 @@ impl Case {
 
 /// Builds counter samples from `(increment, steps)` phases.
 fn counter(phases: &[(u64, u64)]) -> String {
-    let (mut value, mut text) = (0, String::new());
+    let mut value = 0;
+    let mut text = String::new();
     for (step, times) in phases {
         text += &format!("{}+{step}x{} ", value + step, times - 1);
         value += step * times;
@@ -247,7 +248,8 @@ fn replication() -> Vec<Case> {
     let repair = "tidings_cluster_pulls_total{purpose=\"repair\"}";
     let lag = "tidings_replication_lag_seconds{node=\"eu-1\"}";
     let alive = "tidings_cluster_node_alive{node=\"eu-1\"}";
-    let (queue, limit) = ("tidings_replication_queue_bytes{node=\"eu-1\"}", "tidings_replication_queue_limit_bytes");
+    let queue = "tidings_replication_queue_bytes{node=\"eu-1\"}";
+    let limit = "tidings_replication_queue_limit_bytes";
     let dropped = "tidings_replication_dropped_records_total{node=\"eu-1\"}";
     let of_eu_1 = |name: &str| format!("ticket {name}{{instance=\"us-1\",job=\"tidings\",node=\"eu-1\"}}");
     vec![
@@ -520,7 +522,8 @@ fn sites() -> Vec<Case> {
 }
 
 fn private() -> Vec<Case> {
-    let (rising, node) = (counter(&[(0, 20), (5, 40), (0, 60)]), "{instance=\"eu-1\"}");
+    let rising = counter(&[(0, 20), (5, 40), (0, 60)]);
+    let node = "{instance=\"eu-1\"}";
     let announces = |outcome| format!("tidings_accounting_announces_total{{instance=\"eu-1\",outcome=\"{outcome}\"}}");
     let members = "tidings_cluster_members{instance=\"eu-1\",state=\"up\"}";
     let failing = format!("page TidingsAccountingFailing{node}");
@@ -549,7 +552,8 @@ fn private() -> Vec<Case> {
 }
 
 fn events() -> Vec<Case> {
-    let (backlog, delivered) = ("tidings_announce_events_backlog", "tidings_announce_events_delivered_total");
+    let backlog = "tidings_announce_events_backlog";
+    let delivered = "tidings_announce_events_delivered_total";
     vec![
         Case::new("the broker is down")
             .with(backlog, "5x20 900x40 5x60")

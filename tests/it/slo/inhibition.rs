@@ -13,7 +13,8 @@ use crate::slo::{alert_names, read, rules};
 
 #[test]
 fn inhibition_rules_name_existing_alerts() {
-    let (config, rules) = (read("deploy/observability/alertmanager.yml"), rules());
+    let config = read("deploy/observability/alertmanager.yml");
+    let rules = rules();
     let words = config.split(|c: char| !c.is_ascii_alphabetic());
     let names: Vec<_> = words.filter(|word| word.starts_with("Tidings") && *word != "Tidings").collect();
     assert!(!names.is_empty());
@@ -25,7 +26,8 @@ fn inhibition_rules_name_existing_alerts() {
 #[test]
 #[ignore = "needs prometheus-alertmanager"]
 fn page_inhibits_only_the_matching_ticket() {
-    let (dir, addr) = (TempDir::new().unwrap(), unused_addr());
+    let dir = TempDir::new().unwrap();
+    let addr = unused_addr();
     fs::write(dir.path().join("alertmanager.yml"), read("deploy/observability/alertmanager.yml")).unwrap();
     let _alertmanager = start_alertmanager(dir.path(), addr);
 

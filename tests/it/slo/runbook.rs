@@ -15,7 +15,8 @@ pub fn sections(runbook: &str) -> Vec<(&str, &str)> {
 
 #[test]
 fn sections_match_alerts() {
-    let (runbook, rules) = (read("docs/guide/runbook.md"), rules());
+    let runbook = read("docs/guide/runbook.md");
+    let rules = rules();
     let described: Vec<String> = sections(&runbook).iter().map(|(name, _)| format!("Tidings{name}")).collect();
     let unique: BTreeSet<&String> = described.iter().collect();
     assert_eq!(unique.len(), described.len(), "duplicate section");
@@ -96,7 +97,8 @@ pub fn spans(text: &str) -> impl Iterator<Item = String> {
 
 /// Splits a line into shell words, honouring quotes.
 fn words(line: &str) -> Vec<String> {
-    let (mut words, mut quote) = (vec![String::new()], None);
+    let mut words = vec![String::new()];
+    let mut quote = None;
     for c in line.chars() {
         match quote {
             Some(open) if c == open => quote = None,

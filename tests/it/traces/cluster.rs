@@ -51,11 +51,9 @@ fn forwarded(receiver: &Receiver, mut announce: impl FnMut([u8; 20], &Caller)) -
 fn check_announce(spans: &[ExportedSpan], caller: &Caller, transport: &str) {
     tree::check(spans, &caller.span);
     assert_eq!(tree::names(spans), FORWARDED);
-    let (root, calls, serves) = (
-        tree::find(spans, "announce", Server),
-        tree::find(spans, ANNOUNCES, ClientSpan),
-        tree::find(spans, ANNOUNCES, Server),
-    );
+    let root = tree::find(spans, "announce", Server);
+    let calls = tree::find(spans, ANNOUNCES, ClientSpan);
+    let serves = tree::find(spans, ANNOUNCES, Server);
     assert_eq!((root.node.as_str(), calls.node.as_str(), serves.node.as_str()), ("eu-1", "eu-1", "eu-2"));
     assert_eq!(calls.span.parent_span_id, root.span.span_id);
     assert_eq!(serves.span.parent_span_id, calls.span.span_id);

@@ -27,7 +27,8 @@ fn only_trusted_probes_can_force_tracing() {
     let receiver = Receiver::start();
     let probes = "telemetry.trusted_probes=[\"::1/128\", \"192.0.2.0/24\"]";
     let tracker = start(&receiver, &["telemetry.sample_ratio=0", "telemetry.slow_threshold=60s", probes]);
-    let (foreign, trusted) = (Client::new(tracker.udp[0]), Client::new(tracker.udp[1]));
+    let foreign = Client::new(tracker.udp[0]);
+    let trusted = Client::new(tracker.udp[1]);
     for _ in 0..20 {
         probe::udp(&foreign, &leecher(1), &Caller::new());
         probe::http(tracker.http[0], &leecher(2), &Caller::new());

@@ -19,7 +19,8 @@ pub fn check(spans: &[ExportedSpan], above: &[u8]) {
         let parent = spans.iter().find(|other| other.span.span_id == seen.span.parent_span_id);
         let parent = parent.unwrap_or_else(|| panic!("{} is an orphan in\n{}", seen.span.name, tree()));
         let skew = if parent.node == seen.node { Duration::ZERO } else { MAX_SKEW }.as_nanos() as u64;
-        let (inner, outer) = (&seen.span, &parent.span);
+        let inner = &seen.span;
+        let outer = &parent.span;
         assert!(
             inner.start_time_unix_nano + skew >= outer.start_time_unix_nano
                 && inner.end_time_unix_nano <= outer.end_time_unix_nano + skew

@@ -98,7 +98,9 @@ impl UdpClient {
         let connection_id = self.connection_id()?;
         let left = i64::from(!seeder);
         let announce = |out: &mut Vec<u8>, transaction_id| {
-            let (event, num_want, options) = (Event::Started, 50, Options::default());
+            let event = Event::Started;
+            let num_want = 50;
+            let options = Options::default();
             let announce = Announce {
                 connection_id,
                 transaction_id,
@@ -179,7 +181,8 @@ impl HttpClient {
 
     /// Announces on the persistent connection.
     pub fn keep_alive_round(&mut self) {
-        let (since, response) = (Instant::now(), request(&mut self.persistent, false));
+        let since = Instant::now();
+        let response = request(&mut self.persistent, false);
         self.check(since, response);
     }
 

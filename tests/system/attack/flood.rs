@@ -146,7 +146,8 @@ impl FloodReport {
 }
 
 fn attack(target: SocketAddr, attackers: &[Attacker], capacity: f64, seconds: u64) -> FloodReport {
-    let (sent, done) = (&AtomicU64::new(0), &AtomicBool::new(false));
+    let sent = &AtomicU64::new(0);
+    let done = &AtomicBool::new(false);
     // A successful connect shows that the previous flood has drained.
     Client::new(target);
     scope(|scope| {
@@ -231,7 +232,9 @@ fn run_clients(target: SocketAddr, done: &AtomicBool) -> Vec<Sample> {
         socket.connect(target).unwrap();
         socket.set_nonblocking(true).unwrap();
         let socket = tokio::net::UdpSocket::from_std(socket).unwrap();
-        let (mut id, mut connected, mut samples) = (0, None::<Instant>, Vec::new());
+        let mut id = 0;
+        let mut connected = None::<Instant>;
+        let mut samples = Vec::new();
         tokio::time::sleep(Duration::from_millis(number)).await;
         let mut ticks = tokio::time::interval(Duration::from_secs(1));
         for transaction in 2.. {

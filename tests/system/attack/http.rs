@@ -67,7 +67,8 @@ fn send_invalid(stream: &mut TcpStream, forge: &mut Forge) {
     let mut reply = Vec::new();
     stream.read_to_end(&mut reply).unwrap();
     let reply = String::from_utf8_lossy(&reply);
-    let (responses, failures) = (reply.matches("HTTP/1.1 200 OK").count(), reply.matches("d14:failure reason").count());
+    let responses = reply.matches("HTTP/1.1 200 OK").count();
+    let failures = reply.matches("d14:failure reason").count();
     assert_eq!((responses, failures), (PIPELINED as usize, PIPELINED as usize), "{}\n{reply}", requests.escape_ascii());
 }
 

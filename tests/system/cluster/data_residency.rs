@@ -56,7 +56,8 @@ fn check_residency(replicate: &str, counted: u32) {
     }
     cluster.wait_ready();
 
-    let (eu_peer, us_peer) = (SocketAddr::new(EU_CLIENT.into(), 7001), SocketAddr::new(US_CLIENT.into(), 7002));
+    let eu_peer = SocketAddr::new(EU_CLIENT.into(), 7001);
+    let us_peer = SocketAddr::new(US_CLIENT.into(), 7002);
     announce(&cluster, "eu-1", EU_CLIENT, 7001);
     announce(&cluster, "us-1", US_CLIENT, 7002);
     wait_until("us returns the eu peer", || announce(&cluster, "us-2", US_CLIENT, 7002) == [eu_peer]);
@@ -84,7 +85,8 @@ fn check_residency(replicate: &str, counted: u32) {
     let seen = capture.finish();
     let found = |client: SocketAddr| Canary { address: client.ip(), peer_id: leecher(0).peer_id }.find_in(&seen);
     assert!(found(eu_peer).contains(&"address in bytes"), "the capture missed the replicated peer");
-    let (mut figures, found) = (Figures::default(), found(us_peer));
+    let mut figures = Figures::default();
+    let found = found(us_peer);
     println!("encodings of the region-local peer in the capture: {found:?}");
     figures.zero(&format!("leaks with replicate = {replicate}"), found.len() as u64);
     figures.assert_passed();

@@ -47,7 +47,8 @@ fn admin(cluster: &Cluster, node: &str) -> SocketAddr {
 /// Sends an authenticated admin API request from the node's own region.
 fn call(cluster: &Cluster, node: &str, request: &str, body: &str) -> Value {
     let token = fs::read_to_string(acl::data_dir(cluster, node).join("admin-token")).unwrap();
-    let (token, length) = (token.trim(), body.len());
+    let token = token.trim();
+    let length = body.len();
     let headers =
         format!("authorization: Bearer {token}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n");
     let send = || http::send_with_body(admin(cluster, node), request, &headers, body.as_bytes());
@@ -104,7 +105,8 @@ fn check_replies_and_views(wan: Wan) {
         }),
         ("top views", &|| has_both_nodes(&top(), "peers")),
     ];
-    let (mut figures, rounds) = (Figures::default(), choose(6, 40));
+    let mut figures = Figures::default();
+    let rounds = choose(6, 40);
     scope(|threads| {
         let count_failures = move |(_, is_complete): &Check<'_>| {
             // The pause outlasts the cache of cluster-wide queries.
@@ -159,7 +161,8 @@ fn complete_at_400_ms_with_loss() {
 fn delayed_announce_is_served_but_cannot_override_newer() {
     let wan = Wan::round_trip_millis(400);
     let cluster = start(Network::wan(&[("eu", "us", wan)]));
-    let (namespaces, address) = (cluster.network.namespaces(), Ipv4Addr::new(10, 77, 9, 9));
+    let namespaces = cluster.network.namespaces();
+    let address = Ipv4Addr::new(10, 77, 9, 9);
     let [far, near] = [("eu", GATEWAY), ("us", HOLDER)].map(|(region, node)| {
         namespaces.add_address(region, address);
         cluster.network.enter(region, || Client::from_address(cluster.announce(node), address))

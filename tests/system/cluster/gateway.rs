@@ -86,7 +86,9 @@ fn survives_loss_of_gateway_or_holders() {
 
     // Without holders, the gateway serves from its stale cache.
     ["eu-1", "eu-2"].into_iter().for_each(|node| cluster.signal(node, Signal::KILL));
-    let (mut failed, mut fresh, mut without_peers) = (0, 0, 0);
+    let mut failed = 0;
+    let mut fresh = 0;
+    let mut without_peers = 0;
     for number in 0..swarms {
         let reply = http::announce(gateway, &swarm(number), 7100, "");
         failed += u64::from(!reply.contains(b"8:interval"));
@@ -171,7 +173,8 @@ fn many_gateways_join_quickly() {
     let not_linked = nodes.iter().filter(|node| node["report_status"] == "not_linked").count();
     assert_eq!(not_linked, count - 1, "gateway nodes must not link to each other");
     // ACL changes still propagate between gateways.
-    let (denied, other) = ([0xa1; 20], &*names[count - 1]);
+    let denied = [0xa1; 20];
+    let other = &*names[count - 1];
     let hash = hex::encode(denied);
     acl::run_acl(&cluster, &names[0], &["add", "denied-torrents", &hash, "--reason", "a notice", "--by", "ann"]);
     acl::wait_until_denied(&cluster, &[other], &denied);

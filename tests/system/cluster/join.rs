@@ -68,7 +68,8 @@ fn unusable_token_leaves_nothing_behind() {
     let [mut eu, us, other] = ["eu-1", "us-1", "ap-1"].map(|id| Host::new(&network, id));
     let token = eu.init("");
     let create = |host: &Host<'_>, flags: &str| host.succeed(&format!("cluster token create --quiet {flags}"));
-    let (expired, revoked) = (create(&eu, "--ttl 0s"), create(&eu, ""));
+    let expired = create(&eu, "--ttl 0s");
+    let revoked = create(&eu, "");
     let tokens: serde_json::Value = serde_json::from_str(&eu.succeed("cluster token list --json")).unwrap();
     eu.succeed(&format!("cluster token revoke {}", tokens[2]["id"].as_str().unwrap()));
     other.succeed(&other.setup("init"));

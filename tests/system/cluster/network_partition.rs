@@ -27,7 +27,8 @@ fn repair_bytes(cluster: &Cluster) -> f64 {
 
 /// Starts one load per region, with disjoint peers.
 fn start_loads(cluster: &Cluster, rate: u64, seconds: u64) -> [Load; 2] {
-    let (peers, swarms) = (60_000, 1000);
+    let peers = 60_000;
+    let swarms = 1000;
     [("eu", 7), ("us", 8)].map(|(region, seed)| {
         let nodes = [format!("{region}-1"), format!("{region}-2")];
         let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
@@ -81,7 +82,8 @@ fn regions_converge_after_partition() {
     let sparse = repair_costs[0];
     figures.check("repair bytes per diverged peer", format!("{sparse:.0}"), "≤ 200", sparse <= 200.0);
     if let Some(&dense) = repair_costs.get(1) {
-        let (name, bound) = ("repair bytes per diverged peer at 4 times the rate", 1.5 * sparse);
+        let name = "repair bytes per diverged peer at 4 times the rate";
+        let bound = 1.5 * sparse;
         figures.check(name, format!("{dense:.0}"), format!("≤ {bound:.0}"), dense <= bound);
     }
     figures.assert_passed();

@@ -40,7 +40,8 @@ fn peers_propagate_to_all_nodes() {
     let cluster = Cluster::start(&SIX_NODES, &[]);
     let clients: HashMap<_, _> = SIX_NODES.map(|node| (node, Client::new(cluster.announce(node)))).into();
     let region = |node: &str| node.split_once('-').unwrap().0.to_owned();
-    let (mut same_region, mut cross_region) = (Duration::ZERO, Duration::ZERO);
+    let mut same_region = Duration::ZERO;
+    let mut cross_region = Duration::ZERO;
     let mut peers = 0;
     for round in 0..choose(3, 20) {
         for (number, from) in SIX_NODES.into_iter().enumerate() {

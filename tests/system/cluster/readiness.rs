@@ -90,7 +90,8 @@ async fn clock_skew_fails_readiness_until_corrected() {
     let dir = TempDir::new().unwrap();
     let a = settings(dir.path(), "a", &[]);
     let seeds = [a.cluster.gossip_listen.unwrap()];
-    let (b, c) = (settings(dir.path(), "b", &seeds), settings(dir.path(), "c", &seeds));
+    let b = settings(dir.path(), "b", &seeds);
+    let c = settings(dir.path(), "c", &seeds);
     let clocks = [0, 0, -86_400].map(SkewedClock::new);
     let [a, b, c] = [(a, 0), (b, 1), (c, 2)].map(|(settings, at)| {
         let clock: Arc<dyn Clock> = clocks[at].clone();
@@ -170,7 +171,8 @@ async fn gossip_without_rpc_fails_readiness() {
         Membership::start(config, Arc::new(transport), clock.clone()),
         Node::start(settings, clock.clone(), None)
     );
-    let (other, node) = (other.unwrap(), node.unwrap());
+    let other = other.unwrap();
+    let node = node.unwrap();
     other.set_held(PartitionSet::all(PartitionCount::new(8)));
     eventually("a is not ready", async || {
         let (ready, error) = readiness(&node);
@@ -189,7 +191,8 @@ async fn last_node_stays_ready() {
     let b = settings(dir.path(), "b", &[a.cluster.gossip_listen.unwrap()]);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::start());
     let (a, b) = tokio::join!(Node::start(a, clock.clone(), None), Node::start(b, clock.clone(), None));
-    let (a, b) = (a.unwrap(), b.unwrap());
+    let a = a.unwrap();
+    let b = b.unwrap();
     eventually("both nodes are ready and a holds all partitions", async || {
         readiness(&a).0 && readiness(&b).0 && members_up(&a) == ["a", "b"] && get(&a, "/api/v1/cluster").1["held"] == 8
     })

@@ -67,7 +67,8 @@ fn counts_replies_from_remote_regions() {
 fn unreachable_owner_yields_marked_stale_replies() {
     // With a single copy, a partition is unavailable when its owner is.
     let mut cluster = Cluster::start(&["eu-1", "eu-2"], &["cluster.replicas_per_region=1"]);
-    let (frontend, other) = (cluster.announce("eu-1"), cluster.announce("eu-2"));
+    let frontend = cluster.announce("eu-1");
+    let other = cluster.announce("eu-2");
     let swarms: Vec<[u8; 20]> = (0..60u8).map(|number| [number.wrapping_mul(37); 20]).collect();
     let peer = [&cluster.network.ip("eu-2").octets()[..], &1111u16.to_be_bytes()].concat();
     let [client, other_client] = [frontend, other].map(Client::new);

@@ -48,7 +48,8 @@ async fn start_pair(dir: &Path, replicas: u8) -> (Node, Node) {
     let a = start("a", &[]).await;
     eventually("a holds all partitions", async || status(&a).now.load().held == 8).await;
     for swarm in 1..=SWARMS {
-        let (info_hash, peer) = (InfoHash([swarm; 20]), PeerAddr::new(Ipv4Addr::new(10, 0, 0, 1).into(), 80));
+        let info_hash = InfoHash([swarm; 20]);
+        let peer = PeerAddr::new(Ipv4Addr::new(10, 0, 0, 1).into(), 80);
         let announce = Announce { info_hash, peer, event: Event::Started, seeder: false, num_want: 0 };
         a.router().announce(announce).await.unwrap();
     }
@@ -67,7 +68,8 @@ async fn restarted_owner_pulls_nothing_that_is_on_disk() {
     })
     .await;
     let received = || b.router().owners().merged.new.load(Relaxed);
-    let (pulls, before) = (status(&b).pulls.load(Relaxed), received());
+    let pulls = status(&b).pulls.load(Relaxed);
+    let before = received();
     let _ = b.router().visit_owner(OwnerIndex(0), |_, _| std::panic::resume_unwind(Box::new("on purpose"))).await;
     eventually("the owner's partitions are pulled", async || status(&b).pulls.load(Relaxed) >= pulls + 4).await;
     assert_eq!((before, received()), (SWARMS.into(), SWARMS.into()));

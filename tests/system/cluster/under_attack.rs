@@ -55,7 +55,8 @@ impl ClientMonitor {
 pub(super) fn check_peak_memory(figures: &mut Figures, cluster: &Cluster, nodes: &[&str]) {
     for node in nodes {
         let peak = cluster.peak_memory(node);
-        let (value, bound) = (format!("{} MiB", peak >> 20), format!("≤ {} MiB", MAX_MEMORY_BYTES >> 20));
+        let value = format!("{} MiB", peak >> 20);
+        let bound = format!("≤ {} MiB", MAX_MEMORY_BYTES >> 20);
         figures.check(&format!("peak memory of {node}"), value, bound, peak <= MAX_MEMORY_BYTES);
     }
 }
@@ -136,7 +137,8 @@ fn limits_peers_from_one_host() {
         assert_eq!(socket.recv(&mut reply).unwrap(), 16);
         let id: [u8; 8] = reply[8..16].try_into().unwrap();
         socket.set_nonblocking(true).unwrap();
-        let (mut sent, mut replies) = (0u32, 0);
+        let mut sent = 0u32;
+        let mut replies = 0;
         while Instant::now() < deadline {
             for _ in 0..10 {
                 sent += 1;
@@ -158,7 +160,8 @@ fn limits_peers_from_one_host() {
         let rejected = sum("tidings_host_peers_rejected_total");
         figures.check("attacker peers rejected", rejected, "≥ 1000", rejected >= 1000.0);
         // Each of the two nodes applies the limit to the peers that it owns, and both store every peer.
-        let (stored, bound) = (sum("tidings_peers"), 2 * (2 * MAX_HOST_PEERS + BACKGROUND_PEERS));
+        let stored = sum("tidings_peers");
+        let bound = 2 * (2 * MAX_HOST_PEERS + BACKGROUND_PEERS);
         figures.check("peers on both nodes", stored, format!("≤ {bound}"), stored <= bound as f64);
     });
 }

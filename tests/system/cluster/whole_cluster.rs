@@ -24,7 +24,8 @@ fn announce(node: SocketAddr, torrent: u8, client: &str, rest: &str) -> http::Re
 
 /// Uses HTTP/1.0, so that the body is not chunked.
 fn full_scrape(node: SocketAddr, client: &str) -> BTreeSet<u8> {
-    let (mut stream, mut reply) = (TcpStream::connect(node).unwrap(), Vec::new());
+    let mut stream = TcpStream::connect(node).unwrap();
+    let mut reply = Vec::new();
     write!(stream, "GET /scrape HTTP/1.0\r\nx-forwarded-for: {client}\r\n\r\n").unwrap();
     stream.read_to_end(&mut reply).unwrap();
     let body = &reply[reply.windows(4).position(|bytes| bytes == b"\r\n\r\n").unwrap() + 4..];

@@ -96,7 +96,8 @@ fn kill_holder(
     let answers =
         || http::try_scrape(cluster.floating(region), &[torrent.info_hash]).is_ok_and(|counts| counts[0][0] == seeders);
     wait_until("the address answers", answers);
-    let (holder, start) = (cluster.holder(region), Instant::now());
+    let holder = cluster.holder(region);
+    let start = Instant::now();
     docker(&["kill", &cluster.container(holder)]);
     wait_until("the address answers again", answers);
     figures.within(&format!("docker kill {holder}: address answers again"), start.elapsed(), Duration::from_secs(4));
@@ -121,7 +122,8 @@ fn start(
         HOST_PATHS.iter().filter(|path| Path::new(path).exists()).map(|path| format!("{path}:{path}:ro")).collect();
     mounts.push(format!("{0}:{0}", directory.display()));
     let mounts: Vec<&str> = mounts.iter().flat_map(|mount| ["--volume", mount.as_str()]).collect();
-    let (label, network) = (cluster.label(), cluster.network(region));
+    let label = cluster.label();
+    let network = cluster.network(region);
     let create = ["create", "--name", &name, "--label", &label, "--network", &network, "--ip", &ip];
     let root =
         ["--no-healthcheck", "--user", "0:0", "--cap-add", "NET_ADMIN", "--env", "HOME=/", "--entrypoint", "/bin/sh"];

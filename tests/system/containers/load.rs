@@ -88,7 +88,8 @@ fn create(cluster: &Cluster, region: &str, spec: &LoadSpec<'_>) -> String {
     let seed = SEED.fetch_add(1, Relaxed);
     let name = format!("{}-load-{seed}", cluster.name);
     let rate = choose(900, 10_000) / REGIONS.len();
-    let (seconds, after) = (spec.seconds, spec.verify_after);
+    let seconds = spec.seconds;
+    let after = spec.verify_after;
     // Swarms fit into one reply. Peers outnumber announces, because a second announce would hide the loss of the first.
     // A container has one address, and so room for 64,512 peers.
     let (peers, swarms) = choose((20_000, 670), (64_000, 2000));
@@ -103,7 +104,8 @@ fn create(cluster: &Cluster, region: &str, spec: &LoadSpec<'_>) -> String {
     if spec.failover {
         args += " --failover";
     }
-    let (label, home) = (cluster.label(), cluster.network(region));
+    let label = cluster.label();
+    let home = cluster.network(region);
     let create = ["create", "--name", &name, "--label", &label, "--network", &home, "--no-healthcheck", "--read-only"];
     let args: Vec<&str> = ["--cap-drop", "ALL", cluster.image.as_str()].into_iter().chain(args.split(' ')).collect();
     docker(&[&create[..], &args[..]].concat());

@@ -41,7 +41,8 @@ fn isolated_region_serves_and_catches_up() {
         loads.end();
     }
     for node in ISOLATED {
-        let (ip, container) = (cluster.backbone(node).to_string(), cluster.keepalived(node));
+        let ip = cluster.backbone(node).to_string();
+        let container = cluster.keepalived(node);
         docker(&["network", "connect", "--ip", &ip, &cluster.network("backbone"), &container]);
     }
     let healed = Instant::now();

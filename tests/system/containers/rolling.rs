@@ -25,7 +25,8 @@ fn rolling_restart_loses_no_peers() {
     cluster.wait_for_peers(NODES[0], choose(1000, 10_000));
     let mut figures = Figures::default();
     for node in choose(&NODES[..2], &NODES[..]) {
-        let (container, start) = (cluster.container(node), Instant::now());
+        let container = cluster.container(node);
+        let start = Instant::now();
         docker(&["stop", "--time", "60", &container]);
         let code = docker(&["inspect", "--format", "{{.State.ExitCode}}", &container]);
         assert_eq!(code, "0", "exit code of {node}");

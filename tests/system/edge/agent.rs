@@ -24,7 +24,8 @@ struct Site {
 
 impl Site {
     fn start() -> Self {
-        let (dir, tracker) = (TempDir::new().unwrap(), TrackerProcess::start(&["node.id=eu-1".into()]));
+        let dir = TempDir::new().unwrap();
+        let tracker = TrackerProcess::start(&["node.id=eu-1".into()]);
         let metrics = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let mut text = EXAMPLE.to_owned();
         for (from, to) in [

@@ -55,7 +55,8 @@ fn clients_fail_over_and_back() {
     });
     sleep(Duration::from_secs(2));
     let mut figures = Figures::default();
-    let (warmup, max_gap) = (Duration::from_millis(500), Duration::from_millis(500));
+    let warmup = Duration::from_millis(500);
+    let max_gap = Duration::from_millis(500);
     figures.within("longest gap, steady state", clients[0].gap_since(warmup), max_gap);
     assert_eq!(lost(&clients, [warmup; 2]), 0, "{}", sites.logs());
 
@@ -91,7 +92,8 @@ fn clients_fail_over_and_back() {
     let (elapsed, started) = gap(&clients, &mut sites, 1, |sites| {
         let log = sites.dir().join("site1.agent.log");
         let count = |event| fs::read_to_string(&log).unwrap().matches(event).count();
-        let (healthy, unhealthy) = (count("site_healthy"), count("site_unhealthy"));
+        let healthy = count("site_healthy");
+        let unhealthy = count("site_unhealthy");
         sites.sites[0].agent.signal(Signal::KILL);
         sites.sites[0].restart_agent();
         let moved = (0..100).filter(|_| {

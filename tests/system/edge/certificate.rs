@@ -45,7 +45,8 @@ impl Authority {
         let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let dir = dir.join(format!("pebble{number}"));
         fs::create_dir(&dir).unwrap();
-        let (roots, key) = (dir.join("pebble.pem"), dir.join("pebble.key"));
+        let roots = dir.join("pebble.pem");
+        let key = dir.join("pebble.key");
         fs::write(&roots, own.cert.pem()).unwrap();
         fs::write(&key, own.signing_key.serialize_pem()).unwrap();
         let [port, management] = [free_port(), free_port()];
@@ -206,7 +207,8 @@ fn renewal_survives_agent_crashes() {
             let counts = [0, 1].map(|at| log(at).matches(&text).count());
             let at = poll_fast(|| (0..2).find(|at| log(*at).matches(&text).count() > counts[*at]));
             agents[at].signal(Signal::KILL);
-            let (killed, is_done) = (Instant::now(), validity() > before);
+            let killed = Instant::now();
+            let is_done = validity() > before;
             wait_until(&format!("the other agent finishes: {}", log(1 - at)), || validity() > before);
             let elapsed = killed.elapsed();
             agents[at] = agent(at);
@@ -233,7 +235,8 @@ fn renewal_survives_agent_crashes() {
         // Without agents the certificate expires. A restarted agent must recover from that.
         agents.iter_mut().for_each(|agent| agent.signal(Signal::KILL));
         wait_until("clients refuse the certificate", || served(nodes[0]).is_none());
-        let (started, _agent) = (Instant::now(), agent(0));
+        let started = Instant::now();
+        let _agent = agent(0);
         wait_until("all nodes serve a new one", || nodes.iter().all(|node| served(node).is_some()));
         figures.within("recovery from an expired certificate", started.elapsed(), Duration::from_secs(30));
     }

@@ -30,9 +30,11 @@ pub struct Client {
 impl Client {
     /// Starts with a socket that is connected to the service.
     pub fn start(socket: UdpSocket) -> Self {
-        let (announces, stop, started) =
-            (Arc::<Mutex<Announces>>::default(), Arc::<AtomicBool>::default(), Instant::now());
-        let (log, stopped) = (announces.clone(), stop.clone());
+        let announces = Arc::<Mutex<Announces>>::default();
+        let stop = Arc::<AtomicBool>::default();
+        let started = Instant::now();
+        let log = announces.clone();
+        let stopped = stop.clone();
         let thread = spawn(move || announce(&socket, started, &log, &stopped));
         Self { announces, started, stop, thread: Some(thread) }
     }
@@ -55,7 +57,8 @@ impl Client {
         let mut answered: Vec<Duration> = sent.filter_map(|(_, answered)| *answered).collect();
         answered.sort();
         answered.push(now);
-        let (mut gap, mut last) = (Duration::ZERO, then);
+        let mut gap = Duration::ZERO;
+        let mut last = then;
         for at in answered {
             gap = gap.max(at.saturating_sub(last));
             last = last.max(at);
@@ -88,7 +91,9 @@ impl Drop for Client {
 /// Announces at a fixed rate, ignoring network errors, and records the responses.
 fn announce(socket: &UdpSocket, started: Instant, log: &Mutex<Announces>, stopped: &AtomicBool) {
     socket.set_nonblocking(true).unwrap();
-    let (mut id, mut connected, mut connect_sent) = (None, Instant::now(), None::<Instant>);
+    let mut id = None;
+    let mut connected = Instant::now();
+    let mut connect_sent = None::<Instant>;
     let mut buffer = [0; 2048];
     let mut next = Instant::now();
     while !stopped.load(Relaxed) {

@@ -35,10 +35,12 @@ fn updates_never_leave_name_without_address() {
     let dir = temporary.path();
     File::create(dir.join("empty")).unwrap();
     let servers: Vec<Server> = (0..4).map(|number| Server::new(dir, number)).collect();
-    let (four, six) = (["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4"], ["2001:db8::1", "2001:db8::2"]);
+    let four = ["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4"];
+    let six = ["2001:db8::1", "2001:db8::2"];
     let make =
         |name: &str, four: &[&str], six: &[&str]| settings(dir, name, &servers, &[four, six].concat(), SECRET, "us");
-    let (all, three) = (make("all", &four, &six), make("three", &four[1..], &six));
+    let all = make("all", &four, &six);
+    let three = make("three", &four[1..], &six);
 
     let (code, text) = summarize(&dns(&all, &["plan"]));
     assert!(code == Some(0) && text.contains("+ 192.0.2.1") && servers[0].addresses() == Some(0), "{text}");
@@ -48,7 +50,9 @@ fn updates_never_leave_name_without_address() {
     assert_eq!(summarize(&dns(&all, &["apply"])).1.matches("is up to date").count(), 4);
 
     let mut figures = Figures::default();
-    let (stop, empty, queried) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let empty = AtomicU64::new(0);
+    let queried = AtomicU64::new(0);
     let watch = |server: &Server| {
         while !stop.load(Relaxed) {
             for kind in [A, AAAA] {
@@ -120,7 +124,8 @@ impl Drop for SetOnDrop<'_> {
 /// Unsafe and unauthorized changes must be rejected with a specific reason.
 fn assert_rejections(dir: &Path, servers: &[Server], all: &Path) {
     let make = |name: &str, addresses: &[&str]| settings(dir, name, servers, addresses, SECRET, "us");
-    let (four, six) = (["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4"], ["2001:db8::1", "2001:db8::2"]);
+    let four = ["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4"];
+    let six = ["2001:db8::1", "2001:db8::2"];
     for (name, addresses, reason) in [
         ("half", [&four[..2], &six].concat(), "would remove 2 of 4 addresses"),
         ("none", vec![], "at least one region address"),

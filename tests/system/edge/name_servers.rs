@@ -169,7 +169,9 @@ impl Server {
 }
 
 fn knot_conf(dir: &Path, addr: SocketAddr) {
-    let (ip, port, path) = (addr.ip(), addr.port(), dir.display());
+    let ip = addr.ip();
+    let port = addr.port();
+    let path = dir.display();
     let conf = format!(
         "server:\n    rundir: {path}\n    listen: {ip}@{port}\n\
          database:\n    storage: {path}\n\
@@ -182,7 +184,9 @@ fn knot_conf(dir: &Path, addr: SocketAddr) {
 }
 
 fn bind_conf(dir: &Path, addr: SocketAddr) {
-    let (ip, port, path) = (addr.ip(), addr.port(), dir.display());
+    let ip = addr.ip();
+    let port = addr.port();
+    let path = dir.display();
     let conf = format!(
         "key ddns {{ algorithm hmac-sha256; secret \"{SECRET}\"; }};\n\
          options {{ directory \"{path}\"; pid-file \"{path}/pid\"; session-keyfile \"{path}/session\"; \
@@ -197,7 +201,9 @@ fn bind_conf(dir: &Path, addr: SocketAddr) {
 
 /// Creates the SQLite zone database. `tests/setup` installs the backend module and schema next to `pdns_server`.
 fn make_powerdns(dir: &Path, addr: SocketAddr, api: SocketAddr) {
-    let (ip, port, path) = (addr.ip(), addr.port(), dir.display());
+    let ip = addr.ip();
+    let port = addr.port();
+    let path = dir.display();
     let program = directory_of("pdns_server").unwrap();
     let conf = format!(
         "launch=gsqlite3\nmodule-dir={}\ngsqlite3-database={path}/db\nlocal-address={ip}\nlocal-port={port}\n\

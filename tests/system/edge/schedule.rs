@@ -104,7 +104,8 @@ fn agent(now: Duration) -> (Health, Duration) {
 #[ignore = "slow"]
 fn model_always_keeps_fallback_route() {
     for seed in 0..choose(2_000, 100_000) {
-        let (mut sites, mut now) = ([(); SITES].map(|()| ModelSite::new()), Duration::ZERO);
+        let mut sites = [(); SITES].map(|()| ModelSite::new());
+        let mut now = Duration::ZERO;
         for (at, event, pause) in fault_schedule(seed, 100) {
             match event {
                 Event::KillAllTrackers => sites.iter_mut().for_each(|site| site.inject(event, now)),
@@ -187,7 +188,8 @@ fn flapping_tracker_is_damped() {
         let metrics = site.enter(|| http::get("127.0.0.1:7081".parse().unwrap(), "/metrics").text());
         Metrics::parse(&metrics).sum("tidings_edge_route_changes_total", &[])
     };
-    let (started, site) = (Instant::now(), &mut sites.sites[0]);
+    let started = Instant::now();
+    let site = &mut sites.sites[0];
     // Long enough for three checks to fail, and for three to pass.
     while started.elapsed() < Duration::from_secs(choose(12, 600)) {
         site.tracker.signal(Signal::STOP);

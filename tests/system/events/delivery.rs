@@ -24,12 +24,16 @@ fn text(event: &Value, field: &str) -> String {
 #[test]
 #[ignore = "needs kafka, kcat"]
 fn outage_and_restart_lose_no_event() {
-    let (mut broker, mut figures) = (Broker::start_durable(), Figures::default());
+    let mut broker = Broker::start_durable();
+    let mut figures = Figures::default();
     let mut cluster = start(Network::loopback(), &NODES, &[ENABLED, &broker.setting()]);
-    let (outage, is_done, addr) = (choose(6, 120), AtomicBool::new(false), cluster.announce("eu-1"));
+    let outage = choose(6, 120);
+    let is_done = AtomicBool::new(false);
+    let addr = cluster.announce("eu-1");
     // Each announce has its own torrent. The client panics on an error or a missing reply.
     let load = || {
-        let (mut client, mut sent) = (Client::new(addr), 0);
+        let mut client = Client::new(addr);
+        let mut sent = 0;
         while !is_done.load(Relaxed) {
             client.announce(&Announce { info_hash: hash(sent), ..leecher(6881) });
             sent += 1;
@@ -41,7 +45,8 @@ fn outage_and_restart_lose_no_event() {
         sent
     };
     let sent = scope(|scope| {
-        let (load, _stop) = (scope.spawn(load), SetOnDrop(&is_done));
+        let load = scope.spawn(load);
+        let _stop = SetOnDrop(&is_done);
         wait_until("events arrive", || count(&cluster, &NODES, "delivered_total") > 100);
         broker.stop();
         sleep(Duration::from_secs(outage / 2));
@@ -64,7 +69,8 @@ fn outage_and_restart_lose_no_event() {
     broker.resume();
     wait_for_export(&cluster, &NODES, 0);
 
-    let (events, mut ids) = (broker.events(&cluster.network), BTreeMap::<_, BTreeSet<_>>::new());
+    let events = broker.events(&cluster.network);
+    let mut ids = BTreeMap::<_, BTreeSet<_>>::new();
     events.iter().for_each(|event| _ = ids.entry(text(event, "info_hash")).or_default().insert(text(event, "id")));
     let missing = (0..sent).filter(|torrent| !ids.contains_key(&hex::encode(hash(*torrent)))).count();
     figures.zero("announces without an event", missing as u64);
@@ -85,7 +91,8 @@ impl Drop for SetOnDrop<'_> {
 #[test]
 #[ignore = "needs kafka, kcat"]
 fn full_spool_drops_the_oldest_events_and_counts_them() {
-    let (mut broker, total) = (Broker::mock(), 8000);
+    let mut broker = Broker::mock();
+    let total = 8000;
     broker.stop();
     let settings = [ENABLED, "events.max_size=1MiB", &broker.setting()];
     let mut cluster = start(Network::loopback(), &["eu-1"], &settings);
@@ -129,7 +136,8 @@ fn forwarded_private_announces_match_the_schema() {
     }
     wait_for_export(&site, &NODES, 4);
 
-    let (events, dump) = (broker.events(&site.network), broker.dump(&site.network, "%k %T %h\\n"));
+    let events = broker.events(&site.network);
+    let dump = broker.dump(&site.network, "%k %T %h\\n");
     let fields = |event: &Value| {
         ["node", "type", "role", "user", "uploaded", "downloaded", "left"].map(|it| event[it].to_string()).join(" ")
     };

@@ -38,7 +38,8 @@ fn hash(number: u32) -> [u8; 20] {
 
 /// Announces a leecher on port 6881 of this host.
 fn announce(cluster: &Cluster, node: &str, torrent: u32, event: u32) {
-    let (addr, announce) = (cluster.announce(node), Announce { info_hash: hash(torrent), event, ..leecher(6881) });
+    let addr = cluster.announce(node);
+    let announce = Announce { info_hash: hash(torrent), event, ..leecher(6881) };
     cluster.network.enter(&node[..2], || Client::new(addr).announce(&announce));
 }
 

@@ -20,7 +20,8 @@ fn announce_canary(cluster: &Cluster, node: &str) {
 #[test]
 #[ignore = "needs kafka, kcat"]
 fn canary_is_absent_from_the_analytics_form() {
-    let (broker, mut figures) = (Broker::start(), Figures::default());
+    let broker = Broker::start();
+    let mut figures = Figures::default();
     let mut cluster = start(Network::loopback(), &[], &[ENABLED]);
     launch(&mut cluster, "eu-1", &[RECOVERY]);
     cluster.wait_ready();
@@ -48,8 +49,11 @@ fn canary_is_absent_from_the_analytics_form() {
 #[test]
 #[ignore = "needs kafka, kcat"]
 fn canary_stays_in_a_region_that_keeps_its_peers() {
-    let (local, shared, mut figures) = (Broker::start(), Broker::start(), Figures::default());
-    let (confined, in_region) = ("cluster.replicate=none", "events.kafka_region=eu");
+    let local = Broker::start();
+    let shared = Broker::start();
+    let mut figures = Figures::default();
+    let confined = "cluster.replicate=none";
+    let in_region = "events.kafka_region=eu";
     let mut cluster = start(Network::loopback(), &[], &[ENABLED, RECOVERY]);
     for (form, region) in [("analytics", "off"), ("recovery", "off"), ("recovery", "us")] {
         let dir = format!("events.dir={}", cluster.dir.path().join("unused").display());

@@ -40,7 +40,8 @@ fn oracle(dump: &str) -> Oracle {
 
 /// Returns the numbers of live peers that a node does not return, and of other peers that it does.
 fn compare(cluster: &Cluster, node: &str, oracle: &Oracle) -> [u64; 2] {
-    let (mut client, mut wrong) = (Client::new(cluster.announce(node)), [0, 0]);
+    let mut client = Client::new(cluster.announce(node));
+    let mut wrong = [0, 0];
     for (number, (info_hash, peers)) in oracle.iter().enumerate() {
         if number % 1000 == 0 {
             client.connect();
@@ -60,7 +61,9 @@ fn compare(cluster: &Cluster, node: &str, oracle: &Oracle) -> [u64; 2] {
 #[test]
 #[ignore = "needs kafka, kcat"]
 fn lost_cluster_is_restored_from_the_topic() {
-    let (broker, mut figures, peers) = (Broker::start(), Figures::default(), choose(5000, 1_000_000));
+    let broker = Broker::start();
+    let mut figures = Figures::default();
+    let peers = choose(5000, 1_000_000);
     let old = start(Network::loopback(), &NODES, &[ENABLED, RECOVERY, &broker.setting()]);
     let mut load = command(None);
     load.args(["load", "--json", "--fill", "--distribution", "uniform", "--stops", "0.4", "--completes", "0.2"]);
@@ -75,8 +78,10 @@ fn lost_cluster_is_restored_from_the_topic() {
     drop(old);
 
     let new = start(Network::loopback(), &NODES, &[]);
-    let (dump, source) = (broker.dump(&new.network, "%s\\n"), format!("--brokers {}", broker.address));
-    let (expected, events) = (oracle(&dump), dump.lines().count() as u64);
+    let dump = broker.dump(&new.network, "%s\\n");
+    let source = format!("--brokers {}", broker.address);
+    let expected = oracle(&dump);
+    let events = dump.lines().count() as u64;
     let stopped = expected.values().flat_map(BTreeMap::values).filter(|(_, state)| state.is_none()).count() as u64;
     figures.note("events, and peers that have stopped", format!("{events}, {stopped}"));
     assert!(stopped > peers / 50);
@@ -149,7 +154,8 @@ fn isolated_region_is_backfilled() {
         let follower = replay(&cluster, "us-1", &format!("{source} --follow")).stdout(Stdio::piped()).spawn().unwrap();
         let is_known = |torrent| leechers(&cluster, "us-2", torrent) == 1;
         wait_until("the backlog is merged", || (1..=torrents).all(is_known) && !is_known(0));
-        let (started, mut figures) = (Instant::now(), Figures::default());
+        let started = Instant::now();
+        let mut figures = Figures::default();
         announce(&cluster, "eu-1", torrents + 1, STARTED);
         announce(&cluster, "eu-1", 1, STOPPED);
         wait_until("new events are merged", || is_known(torrents + 1) && !is_known(1));
@@ -166,9 +172,11 @@ fn isolated_region_is_backfilled() {
 #[test]
 #[ignore = "acceptance"]
 fn distant_broker_and_owner_lose_no_event() {
-    let (wan, peers) = (Wan::round_trip_millis(200).loss_percent(1.0), 20_000);
+    let wan = Wan::round_trip_millis(200).loss_percent(1.0);
+    let peers = 20_000;
     Network::wan(&[("eu", "us", wan)]).within("eu", |network| {
-        let (broker, mut figures) = (Broker::tansu(network.ip("eu-3").into(), MEMORY), Figures::default());
+        let broker = Broker::tansu(network.ip("eu-3").into(), MEMORY);
+        let mut figures = Figures::default();
         let mut cluster = start(network, &["us-1"], &[ENABLED, RECOVERY, &broker.setting()]);
         let mut load = cluster.network.command("us", &binary());
         // All peers share one address, so a large swarm would exceed `limits.max_swarm_peers_per_host`.
@@ -222,7 +230,8 @@ fn shifted(event: &str, torrent: u32, millis: i64) -> String {
 #[test]
 #[ignore = "slow"]
 fn bad_old_and_reordered_events_do_no_harm() {
-    let (mut events, mut cluster) = (sample_events(), start(Network::loopback(), &["eu-1"], &[]));
+    let mut events = sample_events();
+    let mut cluster = start(Network::loopback(), &["eu-1"], &[]);
     events.reverse();
     let first = events[4].clone();
     events.extend([
@@ -280,7 +289,8 @@ fn bad_old_and_reordered_events_do_no_harm() {
 #[test]
 #[ignore = "needs kafka, kcat"]
 fn offsets_lost_to_retention_are_an_error() {
-    let (broker, event) = (Broker::mock(), sample_events().remove(2));
+    let broker = Broker::mock();
+    let event = sample_events().remove(2);
     let cluster = start(Network::loopback(), &["eu-1"], &[]);
     let run = |more: &str| replay(&cluster, "eu-1", &format!("--brokers {} {more}", broker.address)).output().unwrap();
     broker.produce(&format!("junk\n{event}\n"));
@@ -299,7 +309,8 @@ fn offsets_lost_to_retention_are_an_error() {
     broker.produce(&format!("{event}{}\n", " ".repeat(10_000)).repeat(1200));
     kill_process(Pid::from_child(&follower), Signal::CONT).unwrap();
     let first = broker.dump(&cluster.network, "%o\\n").lines().next().unwrap().parse::<u64>().unwrap();
-    let (output, gap) = (run(""), format!("tidings-announces/0: offsets 0 to {} have been deleted", first - 1));
+    let output = run("");
+    let gap = format!("tidings-announces/0: offsets 0 to {} have been deleted", first - 1);
     assert!(output.status.code() == Some(1) && errors(&output).contains(&gap), "{}", errors(&output));
     let output = follower.wait_with_output().unwrap();
     let ending = format!(" to {} have been deleted", first - 1);
@@ -312,7 +323,8 @@ fn offsets_lost_to_retention_are_an_error() {
 #[test]
 #[ignore = "slow"]
 fn standalone_node_remembers_a_stop_that_precedes_the_replay() {
-    let (events, dir) = (sample_events(), tempfile::tempdir().unwrap());
+    let events = sample_events();
+    let dir = tempfile::tempdir().unwrap();
     let node = TrackerProcess::start(&[ENABLED.into(), format!("node.data_dir={}", dir.path().display())]);
     let peer = tidings_events::Event::decode(events[2].as_bytes()).unwrap().address.unwrap();
     let client = Client::from_address(node.udp[0], peer.ip());

@@ -38,11 +38,14 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 
 /// Starts a fake trace collector that records all bytes it receives.
 fn collector() -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
-    let (listener, seen) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<Vec<u8>>>::default());
-    let (addr, all) = (listener.local_addr().unwrap(), seen.clone());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let seen = Arc::<Mutex<Vec<u8>>>::default();
+    let addr = listener.local_addr().unwrap();
+    let all = seen.clone();
     spawn(move || {
         for stream in listener.incoming() {
-            let (mut stream, all) = (stream.unwrap(), all.clone());
+            let mut stream = stream.unwrap();
+            let all = all.clone();
             spawn(move || {
                 // An empty SETTINGS frame, for which the client waits (RFC 9113).
                 stream.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).unwrap();
@@ -107,7 +110,8 @@ fn canaries() {
     let token = fs::read_to_string(dir.path().join("admin-token")).unwrap();
     let authorization = format!("authorization: Bearer {}\r\n", token.trim());
     let outputs = || {
-        let (hex, mut outputs) = (hex::encode(HASH), Vec::new());
+        let hex = hex::encode(HASH);
+        let mut outputs = Vec::new();
         let paths = [
             "/metrics",
             "/readyz",

@@ -53,7 +53,8 @@ fn serves_udp_without_free_descriptors() {
 fn limited(ulimit: &str, udp: SocketAddr) -> Process {
     let addr = |after: u16| SocketAddr::new(udp.ip(), udp.port() + after);
     let mut command = shell_command(ulimit);
-    let (http, admin) = (format!("announce.http_listen=[\"{}\"]", addr(1)), format!("admin.listen={}", addr(2)));
+    let http = format!("announce.http_listen=[\"{}\"]", addr(1));
+    let admin = format!("admin.listen={}", addr(2));
     set(command.arg("serve"), &[&format!("announce.udp_listen=[\"{udp}\"]"), &http, &admin, "announce.threads=1"]);
     let tracker = Process::spawn(command);
     wait_until("the tracker is ready", || {

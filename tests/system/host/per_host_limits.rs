@@ -52,7 +52,8 @@ fn unread_full_scrapes_use_bounded_memory() {
     assert!(output.status.success(), "{output:?}");
     let (before, _) = tracker.memory();
 
-    let (mut unread, mut begun) = (Vec::new(), 0);
+    let mut unread = Vec::new();
+    let mut begun = 0;
     for _ in 0..100 {
         let mut stream = send(&tracker, b"GET /scrape HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
         // Receiving 1 KiB proves that the list was allocated; a rejection is shorter.

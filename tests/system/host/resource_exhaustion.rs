@@ -134,14 +134,20 @@ fn readiness_stays_accurate_under_exhaustion() {
         host.enter(is_ready)
     });
 
-    let (done, began) = (AtomicBool::new(false), Instant::now());
-    let (mut longest, mut samples, mut disk_fills) = (Duration::ZERO, 0u64, 0);
+    let done = AtomicBool::new(false);
+    let began = Instant::now();
+    let mut longest = Duration::ZERO;
+    let mut samples = 0u64;
+    let mut disk_fills = 0;
     scope(|scope| {
         for seed in 0..CLIENTS {
-            let (host, addrs, done) = (&host, &addrs, &done);
+            let host = &host;
+            let addrs = &addrs;
+            let done = &done;
             scope.spawn(move || {
                 host.enter(|| {
-                    let (mut random, mut open) = (StdRng::seed_from_u64(seed), Vec::new());
+                    let mut random = StdRng::seed_from_u64(seed);
+                    let mut open = Vec::new();
                     while !done.load(Relaxed) {
                         let addr = addrs[random.random_range(0..2)];
                         act(&mut random, addr, addr, &mut open);
@@ -151,7 +157,8 @@ fn readiness_stays_accurate_under_exhaustion() {
             });
         }
         host.enter(|| {
-            let (mut wrong_since, mut full) = (None, false);
+            let mut wrong_since = None;
+            let mut full = false;
             while began.elapsed() < time {
                 samples += 1;
                 // The disk is full for half of each minute, or of every four seconds in the quick form.

@@ -105,7 +105,8 @@ fn stop(mut tracker: Process) {
 #[test]
 #[ignore = "slow"]
 fn restart_loses_no_datagrams() {
-    let (mut manager, udp) = (Manager::new(), unique_address(6972));
+    let mut manager = Manager::new();
+    let udp = unique_address(6972);
     let data = format!("node.data_dir={}", manager.dir.path().display());
     let settings = [&*listen(&[udp]), &data, "announce.threads=2"];
     let first = manager.start(&settings);

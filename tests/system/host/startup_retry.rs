@@ -144,7 +144,9 @@ fn waits_for_clock_to_be_set() {
         params.not_before = date_time_ymd(year, 1, 1);
         params.self_signed(&pair).unwrap().pem()
     };
-    let (future, key, secret) = (valid_from(3000), pair.serialize_pem(), "5a".repeat(32));
+    let future = valid_from(3000);
+    let key = pair.serialize_pem();
+    let secret = "5a".repeat(32);
     for (name, text) in [(CA, &future), (CERT, &future), (KEY, &key), (GOSSIP_KEYS, &secret), (SECRET, &secret)] {
         write(name, text);
     }

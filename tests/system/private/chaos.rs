@@ -98,13 +98,17 @@ impl CommitTrap {
             let Ok(server) = TcpStream::connect(database) else { continue };
             let is_muted = Arc::new(AtomicBool::new(false));
             for (from, to) in [(&client, &server), (&server, &client)] {
-                let (mut from, mut to, trap) = (from.try_clone().unwrap(), to.try_clone().unwrap(), self.clone());
+                let mut from = from.try_clone().unwrap();
+                let mut to = to.try_clone().unwrap();
+                let trap = self.clone();
                 let is_muted = is_muted.clone();
                 to.set_nodelay(true).unwrap();
                 thread::spawn(move || {
-                    let (mut buffer, mut has_credit) = (vec![0; 1 << 16], false);
+                    let mut buffer = vec![0; 1 << 16];
+                    let mut has_credit = false;
                     while let Ok(length @ 1..) = from.read(&mut buffer) {
-                        let (data, mut passes) = (&buffer[..length], !is_muted.load(Relaxed));
+                        let data = &buffer[..length];
+                        let mut passes = !is_muted.load(Relaxed);
                         has_credit |= data.windows(19).any(|it| it == b"STRAIGHT_JOIN users");
                         let is_commit = data.ends_with(b"COMMIT") && std::mem::take(&mut has_credit);
                         let trapped = trap.armed.lock().take_if(|_| is_commit);
@@ -169,11 +173,13 @@ fn inject_faults(site: &mut Site, db: &mut Database, trap: &CommitTrap) {
 fn run(users: u32, is_planted: bool, figures: &Figures) -> [u64; 2] {
     let network = Network::wan(&[("eu", "us", Wan::round_trip_millis(100).loss_percent(0.5))]);
     let mut db = Database::create(&network, users, TORRENTS);
-    let (trap, relay_addr) = (Arc::<CommitTrap>::default(), SocketAddr::new(db.addr.ip(), 3307));
+    let trap = Arc::<CommitTrap>::default();
+    let relay_addr = SocketAddr::new(db.addr.ip(), 3307);
     let (eu, listener) =
         (network.namespaces().region("eu").file(), network.enter("eu", || TcpListener::bind(relay_addr).unwrap()));
     thread::spawn({
-        let (trap, database) = (trap.clone(), db.addr);
+        let trap = trap.clone();
+        let database = db.addr;
         move || namespace::enter(&eu, || trap.relay(&listener, database))
     });
     let [url, key] = db.settings(relay_addr);
@@ -190,12 +196,14 @@ fn run(users: u32, is_planted: bool, figures: &Figures) -> [u64; 2] {
         transfers: Transfers::default(),
         tracker_id: String::new(),
     };
-    let (peers, load) = (users * TORRENTS, Arc::<Load>::default());
+    let peers = users * TORRENTS;
+    let load = Arc::<Load>::default();
     load.idle.lock().extend((0..peers).map(peer));
     for region in ["eu", "us"] {
         let nodes: Vec<_> =
             NODES.iter().filter(|node| node.starts_with(region)).map(|node| site.announce(node)).collect();
-        let (file, load) = (site.network.namespaces().region(region).file(), load.clone());
+        let file = site.network.namespaces().region(region).file();
+        let load = load.clone();
         let clients =
             async move { join_all((0..choose(8, 100)).map(|_| load.run(&nodes, Duration::from_millis(100)))).await };
         thread::spawn(move || namespace::enter(&file, || block_on(clients)));

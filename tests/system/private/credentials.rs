@@ -75,7 +75,8 @@ fn every_url_form_works_and_nothing_is_public() {
     site.launch("eu-2", &["cluster.weight=0".into()]);
     let report = || serde_json::from_str::<serde_json::Value>(&site.get("eu-2", "/readyz")?).ok();
     wait_until("the gateway is ready", || report().is_some_and(|it| it["ready"] == true));
-    let (key, hash) = (passkey(1), escaped(&info_hash(1)));
+    let key = passkey(1);
+    let hash = escaped(&info_hash(1));
     for (bytes, url) in
         (0..).zip(["/announce/KEY?", "/KEY/announce?", "/announce.php?passkey=KEY&", "/announce?passkey=KEY?"])
     {
@@ -208,7 +209,8 @@ fn known_user_can_always_stop() {
 #[ignore = "slow"]
 fn tokens_are_checked() {
     let site = single(&[]);
-    let (key, now) = (site.json("eu-1", "private token key"), now());
+    let key = site.json("eu-1", "private token key");
+    let now = now();
     let token = |changes: Value| {
         let mut claims = json!({ "sub": "1", "iat": now, "exp": now + 600 });
         claims.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
@@ -326,13 +328,14 @@ fn client_certificates_identify_users() {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
     };
-    let (ours, other) = (authority(), authority());
+    let ours = authority();
+    let other = authority();
     fs::write(path("ca"), ours.pem()).unwrap();
     for (file, name, issuer) in
         [("server", "server", &ours), ("ann", "1", &ours), ("nobody", "ann", &ours), ("foreign", "1", &other)]
     {
-        let (mut params, key) =
-            (CertificateParams::new(["tracker.test".into()]).unwrap(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::new(["tracker.test".into()]).unwrap();
+        let key = KeyPair::generate().unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         fs::write(path(file), params.signed_by(&key, issuer).unwrap().pem() + &key.serialize_pem()).unwrap();
     }
@@ -373,12 +376,14 @@ fn rotation_causes_no_error_and_revocation_is_prompt() {
     site.populate("eu-1", 2, 1);
     let token =
         || mint(&site.json("eu-1", "private token key"), &json!({ "sub": "2", "iat": now(), "exp": now() + 600 }));
-    let (credentials, is_done) = (Mutex::new(vec![passkey(1), token()]), AtomicBool::new(false));
+    let credentials = Mutex::new(vec![passkey(1), token()]);
+    let is_done = AtomicBool::new(false);
     NODES.iter().for_each(|node| site.wait_for_access(node, &credentials.lock()[1], 1));
     let mut figures = Figures::default();
     thread::scope(|scope| {
         let load = |node| {
-            let (mut sent, mut errors) = (0, 0);
+            let mut sent = 0;
+            let mut errors = 0;
             while !is_done.load(Relaxed) {
                 let current = credentials.lock().clone();
                 // The oldest and the newest, which the site has only just signed.
@@ -474,7 +479,8 @@ fn credentials_appear_in_no_output() {
             output.extend(fs::read(file.unwrap().path()).unwrap_or_default());
         }
     }
-    let (output, mut figures) = (String::from_utf8_lossy(&output), Figures::default());
+    let output = String::from_utf8_lossy(&output);
+    let mut figures = Figures::default();
     let signature = token.rsplit('.').next().unwrap();
     let leaks: usize = [CANARY, &hex::encode(CANARY), signature].iter().map(|it| output.matches(it).count()).sum();
     figures.zero(

@@ -67,7 +67,8 @@ fn totals_equal_what_the_clients_reported() {
             wait_until("the announces are settled", || stage == "before" || is_settled());
             let found = site.json(node, "private user list");
             let is_wrong = |(at, head): &(usize, &Value)| {
-                let (totals, reported) = (&found[at]["totals"], &head["reported"]);
+                let totals = &found[at]["totals"];
+                let reported = &head["reported"];
                 (&totals["uploaded"], &totals["downloaded"]) != (&reported["up"], &reported["down"])
             };
             let wrong = exact().filter(is_wrong).inspect(|(at, head)| println!("{head}: {}", found[at])).count();

@@ -29,10 +29,8 @@ impl Fixture {
     }
 
     fn api(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
-        let (line, body) = (
-            format!("{method} /announce/{API_KEY}/{path}"),
-            if body.is_null() { String::new() } else { body.to_string() },
-        );
+        let line = format!("{method} /announce/{API_KEY}/{path}");
+        let body = if body.is_null() { String::new() } else { body.to_string() };
         let length = format!("content-length: {}\r\n", body.len());
         let reply = http::send_with_body(self.site.announce("eu-1"), &line, &length, body.as_bytes()).unwrap();
         (reply.status, serde_json::from_slice(&reply.body).unwrap())

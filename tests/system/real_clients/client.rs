@@ -85,7 +85,8 @@ fn configure_transmission(config: &Path, torrent: &Path, content: &Path, port: u
 }
 
 fn configure_rtorrent(config: &Path, directory: &Path, content: &Path, port: u16) {
-    let (directory, content) = (directory.display(), content.display());
+    let directory = directory.display();
+    let content = content.display();
     let settings = format!(
         "system.daemon.set = true
         directory.default.set = {content}

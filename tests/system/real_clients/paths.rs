@@ -51,7 +51,8 @@ impl Proxy {
     }
 
     fn start(self, host: &Host, directory: &Path) -> Process {
-        let (tracker, directory_text) = (Scheme::Http4.address(), directory.display());
+        let tracker = Scheme::Http4.address();
+        let directory_text = directory.display();
         let config = directory.join("proxy.conf");
         let mut command = host.command(Path::new(self.program()));
         let text = match self {
@@ -100,7 +101,8 @@ impl Proxy {
 }
 
 fn transfer_via_proxy(proxy: Proxy, seeder: Client, leecher: Client) {
-    let (directory, host) = (tempfile::tempdir().unwrap(), Host::new());
+    let directory = tempfile::tempdir().unwrap();
+    let host = Host::new();
     host.ip(&["addr", "add", PROXY, "dev", "lo"]);
     let settings = [
         format!("announce.trusted_proxies=[\"{PROXY}/32\"]"),
@@ -162,7 +164,8 @@ fn nginx_forwarded_transmission_to_libtorrent() {
 /// Transfers a file with a UDP tracker whose 200-peer replies exceed the path MTU.
 fn transfer_over_small_mtu(seeder: Client, leecher: Client) {
     const OTHERS: u16 = 200;
-    let (directory, path) = (tempfile::tempdir().unwrap(), RoutedPath::new("1200"));
+    let directory = tempfile::tempdir().unwrap();
+    let path = RoutedPath::new("1200");
     let [client, tracker_addr] = ["10.9.1.2:0", "10.9.2.2:6969"].map(|addr| addr.parse::<SocketAddr>().unwrap());
     let tracker = Tracker::start_with(&path.tracker, tracker_addr, &[], directory.path());
     let torrent = Torrent::new("udp://10.9.2.2:6969/announce", false);
@@ -174,7 +177,8 @@ fn transfer_over_small_mtu(seeder: Client, leecher: Client) {
         others.connect();
         for port in 1..=OTHERS {
             // These ports are closed, so connection attempts fail immediately.
-            let (info_hash, peer_id) = (torrent.info_hash, [b'x'; 20]);
+            let info_hash = torrent.info_hash;
+            let peer_id = [b'x'; 20];
             let announce = Announce { info_hash, peer_id, left: 0, event: STARTED, num_want: 0, port };
             others.announce(&announce);
         }

@@ -59,14 +59,18 @@ fn transfer(pairs: &[[Client; 2]]) {
     let mut site = Site::start(network, &NODES, &settings);
     NODES.iter().for_each(|node| site.wait_for_access(node, &passkey(1), 1));
 
-    let (proxy, reported) = (SocketAddr::new(db.addr.ip(), 6969), Arc::<Reported>::default());
-    let (eu, nodes) = (site.network.namespaces().region("eu").file(), NODES.map(|node| site.announce(node)));
-    let (listener, shared) = (site.network.enter("eu", || TcpListener::bind(proxy).unwrap()), reported.clone());
+    let proxy = SocketAddr::new(db.addr.ip(), 6969);
+    let reported = Arc::<Reported>::default();
+    let eu = site.network.namespaces().region("eu").file();
+    let nodes = NODES.map(|node| site.announce(node));
+    let listener = site.network.enter("eu", || TcpListener::bind(proxy).unwrap());
+    let shared = reported.clone();
     thread::spawn(move || {
         namespace::enter(&eu, || listener.incoming().for_each(|it| _ = relay(&it.unwrap(), nodes.into(), &shared)))
     });
 
-    let (mut victims, mut figures) = (NODES.into_iter().cycle(), Figures::default());
+    let mut victims = NODES.into_iter().cycle();
+    let mut figures = Figures::default();
     let mut kill_next = |site: &mut Site| {
         let victim = victims.next().unwrap();
         site.signal(victim, Signal::KILL);
@@ -77,10 +81,12 @@ fn transfer(pairs: &[[Client; 2]]) {
     };
     for ((clients, torrent), seeder) in pairs.iter().zip(&torrents).zip((1..).step_by(2)) {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let (users, ports) = ([seeder, seeder + 1], [50_000 + seeder as u16, 50_001 + seeder as u16]);
+        let users = [seeder, seeder + 1];
+        let ports = [50_000 + seeder as u16, 50_001 + seeder as u16];
         fs::write(dirs[0].path().join(torrent::NAME), &torrent.content).unwrap();
         let start = |site: &Site, at: usize| {
-            let (dir, ip) = (dirs[at].path(), IpAddr::from(site.network.ip("us-1")));
+            let dir = dirs[at].path();
+            let ip = IpAddr::from(site.network.ip("us-1"));
             torrent.write_for(&format!("http://{proxy}/announce/{}", passkey(users[at])), &dir.join("it.torrent"));
             clients[at].start(site.network.namespaces().region("us"), dir, dir, (ip, ports[at]))
         };
@@ -104,7 +110,8 @@ fn transfer(pairs: &[[Client; 2]]) {
                 db.sql(&format!("SELECT active FROM history WHERE user_id = {user}")) == "0"
             });
             let has_moved = up.max(down) >= torrent.content.len() as u64;
-            let (found, expected) = (db.sql(&sql), format!("{up} {down}"));
+            let found = db.sql(&sql);
+            let expected = format!("{up} {down}");
             figures.check(
                 &format!("{client:?}: up and down in MariaDB"),
                 &found,

@@ -67,7 +67,8 @@ impl Region {
     }
 
     fn load(&self, args: &str) -> LocalLoad {
-        let (peers, swarms) = (self.peers, self.peers * 15 / 100);
+        let peers = self.peers;
+        let swarms = self.peers * 15 / 100;
         let args = format!("--peers {peers} --swarms {swarms} --exponent 0.7 --sources 900 {args}");
         LocalLoad::start(&self.cluster, "eu", &args)
     }
@@ -93,9 +94,11 @@ impl Region {
             let written = self.mean(|node| self.cluster.process(node).io().unwrap().write_bytes as f64);
             [ticks / procfs::ticks_per_second() as f64, written]
         };
-        let (before, start) = (totals(), Instant::now());
+        let before = totals();
+        let start = Instant::now();
         let result = call();
-        let (after, seconds) = (totals(), start.elapsed().as_secs_f64());
+        let after = totals();
+        let seconds = start.elapsed().as_secs_f64();
         (result, [0, 1].map(|at| (after[at] - before[at]) / seconds))
     }
 
@@ -118,9 +121,11 @@ impl Region {
         let millis = |column: &str| report.json()["load"]["requests"][column].as_f64().unwrap() / 1e3;
         let [p50, p99, max] = ["p50_us", "p99_us", "max_us"].map(millis);
         figures.note(&name("latency"), format!("p50 {p50:.2} ms, p99 {p99:.2} ms, max {max:.0} ms"));
-        let (written, memory) = (written / 1e6, self.memory_per_peer());
+        let written = written / 1e6;
+        let memory = self.memory_per_peer();
         figures.note(&name("node under load"), format!("{cores:.2} cores, {written:.2} MB/s, {memory:.1} B per peer"));
-        let (failed, served) = (report.errors(), report.responses());
+        let failed = report.errors();
+        let served = report.responses();
         figures.timing(&name("lost or failed"), format!("{failed} of {}", failed + served), 0, failed == 0);
         p99
     }

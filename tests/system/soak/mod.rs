@@ -105,7 +105,8 @@ fn separate_nodes(cluster: &Cluster) {
 fn check_memory(figures: &mut Figures, samples: &Samples, node: &str) {
     let [full, last] =
         [44.0..47.0, 57.0..60.0].map(|window| samples.median(node, window, |it| it.resident_bytes / 1e6));
-    let (name, value) = (format!("{node}: memory at minutes 45 and 60"), format!("{full:.0} and {last:.0} MB"));
+    let name = format!("{node}: memory at minutes 45 and 60");
+    let value = format!("{full:.0} and {last:.0} MB");
     figures.timing(&name, value, "≤ 5 % growth", last <= 1.05 * full);
     if node != JOINING {
         let [early, full] =
@@ -145,7 +146,8 @@ fn copies_stay_equal_for_an_hour() {
     let schedule =
         Schedule { peers, fill: minutes(4.0), interval: minutes(30.0), ttl: minutes(45.0), end: minutes(60.0) };
     let mut cluster = start_cluster(&schedule);
-    let (mut samples, start) = (Samples::create(&dir.join("samples.csv")), Instant::now());
+    let mut samples = Samples::create(&dir.join("samples.csv"));
+    let start = Instant::now();
     let mut population = Population::new(&cluster, &ENTRY_NODES, schedule, start);
     let clients = std::thread::spawn(move || (population.run(), population));
 

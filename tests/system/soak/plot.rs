@@ -70,13 +70,15 @@ pub(super) fn render(samples: &Samples, events: &[(f64, Event)]) -> String {
             Event::Join => ("start", format!("{JOINING} joins")),
             Event::Restart | Event::Heal => continue,
         };
-        let (middle, width) = (x(minute.midpoint(until)), (x(until) - x(minute)).max(2.0).round());
+        let middle = x(minute.midpoint(until));
+        let width = (x(until) - x(minute)).max(2.0).round();
         svg += &path(&format!("M{middle:.0} {}V{BOTTOM}", PANEL_TOPS[0] - 8.0), "#8883", width);
         svg += &text(middle, PANEL_TOPS[0] - 14.0, anchor, &label);
     }
     svg += &linear_panel(samples, PANEL_TOPS[0], "Peers, millions", |it| it.peers / 1e6);
     svg += &linear_panel(samples, PANEL_TOPS[1], "Resident memory, MB", |it| it.resident_bytes / 1e6);
-    let (ticks, height) = ([0.1, 1.0, 10.0, 100.0, 1000.0], |it: &Sample| (it.lag.log10() + 1.0) / 4.0);
+    let ticks = [0.1, 1.0, 10.0, 100.0, 1000.0];
+    let height = |it: &Sample| (it.lag.log10() + 1.0) / 4.0;
     svg += &panel(samples, PANEL_TOPS[2], "Replication lag, seconds", &ticks, height);
     for minute in (0..=60).step_by(10) {
         svg += &text(x(f64::from(minute)), BOTTOM + 20.0, "middle", &minute.to_string());

@@ -53,7 +53,8 @@ fn memory_returns_after_network_partition() {
 
     let mut figures = Figures::default();
     for ((node, before), after) in NODES.iter().zip(before).zip(overhead_mb(&cluster)) {
-        let (value, bound) = (format!("{before:.0} and {after:.0} MB"), format!("≤ {MAX_RETAINED_MB} MB more"));
+        let value = format!("{before:.0} and {after:.0} MB");
+        let bound = format!("≤ {MAX_RETAINED_MB} MB more");
         figures.timing(&format!("{node}: memory without peers"), value, bound, after - before <= MAX_RETAINED_MB);
     }
     figures.assert_passed();

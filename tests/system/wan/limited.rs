@@ -41,7 +41,8 @@ fn check_memory(figures: &mut Figures, cluster: &Cluster, recording: &Recording)
 
     // Both nodes end with the same records, so the difference is the cost of the backlog.
     let [sender, receiver] = [SENDER, RECEIVER].map(|node| cluster.peak_memory(node) as f64 / MIB);
-    let (value, bound) = (format!("{sender:.0} and {receiver:.0} MiB"), 2.0 * limit + 32.0);
+    let value = format!("{sender:.0} and {receiver:.0} MiB");
+    let bound = 2.0 * limit + 32.0;
     let passed = (sender - receiver).abs() <= bound;
     figures.check("peak memory of sender and receiver", value, format!("≤ {bound:.0} MiB apart"), passed);
 }

@@ -30,7 +30,8 @@ fn check_wire(figures: &mut Figures, cluster: &Cluster, wan: Wan, recording: &Re
 
     let peers = recording.increase(|at| at.receiver.sum("tidings_peers", &[]));
     let bytes = recording.increase(|at| at.wire[0] + at.wire[1]) / peers;
-    let (value, bound) = (format!("{bytes:.1}"), format!("≤ {max_bytes_per_peer}"));
+    let value = format!("{bytes:.1}");
+    let bound = format!("≤ {max_bytes_per_peer}");
     figures.check("IP bytes per peer, both directions", value, bound, bytes <= max_bytes_per_peer);
     let [new, redundant] = recording.merged();
     figures.note("records received", format!("{new} new, {redundant} redundant"));

@@ -111,8 +111,11 @@ impl Recording {
     pub fn print_timeline(&self) {
         println!("second    lag  sender records  receiver records  MB sent  MB pulled");
         for sample in self.samples.iter().step_by(self.samples.len().div_ceil(30)) {
-            let (second, lag, sent) = (self.time_of(sample).as_secs(), sample.lag(), sample.wire[0] / 1e6);
-            let (sender, receiver) = (sample.sender.records(), sample.receiver.records());
+            let second = self.time_of(sample).as_secs();
+            let lag = sample.lag();
+            let sent = sample.wire[0] / 1e6;
+            let sender = sample.sender.records();
+            let receiver = sample.receiver.records();
             let pulled = sample.sum("tidings_cluster_pulled_bytes_total", &[]) / 1e6;
             println!("{second:6} {lag:6.2} {sender:15} {receiver:17} {sent:8.1} {pulled:10.1}");
         }
@@ -121,13 +124,15 @@ impl Recording {
     pub fn check_convergence(&self, figures: &mut Figures) {
         let last = self.samples.last().unwrap();
         let value = format!("{:?}, {:.1?} after the load", last.receiver.store_totals(), self.catch_up);
-        let (bound, passed) = (last.sender.store_totals(), last.has_converged() && last.sender.records() > 0.0);
+        let bound = last.sender.store_totals();
+        let passed = last.has_converged() && last.sender.records() > 0.0;
         figures.check("receiver's swarms, leechers, seeders, tombstones", value, format!("{bound:?}"), passed);
     }
 
     /// Checks that the node served the intended load, without which the other figures mean nothing.
     pub fn check_served(&self, figures: &mut Figures, requests: u64) {
-        let (served, bound) = (self.report.responses(), requests * 99 / 100);
+        let served = self.report.responses();
+        let bound = requests * 99 / 100;
         figures.timing("requests served", served, format!("≥ {bound}"), served >= bound);
     }
 }

@@ -281,7 +281,9 @@ fn created_message(dir: &Path, Created { authority, nodes }: &Created) -> String
 }
 
 fn revoked_message(dir: &Path, nodes: &[String], revoked: usize) -> String {
-    let (dir, nodes, revoked) = (dir.display(), nodes.join(", "), counted(revoked, "certificate", "certificates"));
+    let dir = dir.display();
+    let nodes = nodes.join(", ");
+    let revoked = counted(revoked, "certificate", "certificates");
     format!(
         "Revoked {revoked} of {nodes}, and updated {CRL} in every node directory.\n\
          Copy {dir}/{CRL} to the key directory of any running node and send it SIGHUP.\n\

@@ -120,7 +120,8 @@ fn rejects_clients_without_certificate() {
 #[test]
 fn rejects_invalid_key_directories() {
     let (_temporary, dir) = new_cluster(&["a", "b"]);
-    let (a, b) = (Path::new(&dir).join("a"), Path::new(&dir).join("b"));
+    let a = Path::new(&dir).join("a");
+    let b = Path::new(&dir).join("b");
     assert!(matches!(load(&a, "b"), Err(KeyDirError::OtherNode { .. })));
     assert!(matches!(load(&a, "no host"), Err(KeyDirError::Id { .. })));
     for name in [key_dir::KEY, key_dir::GOSSIP_KEYS, key_dir::SECRET] {
@@ -256,7 +257,8 @@ fn connection_id_rotation_keeps_placement_key() {
         assert_eq!((a.placement, &a.connection_ids), (first.placement, &b.connection_ids));
         seen.push(a.connection_ids);
     }
-    let (old, new) = (seen[0][0], seen[1][1]);
+    let old = seen[0][0];
+    let new = seen[1][1];
     assert_ne!(old, new);
     assert_eq!(seen, [vec![old], vec![old, new], vec![new, old], vec![new]]);
 }
@@ -271,7 +273,8 @@ fn verify(by: &KeyDir, dir: &str, id: &str) -> Result<(), rustls::Error> {
 fn certificates_expire_and_are_renewed() {
     let (_temporary, dir) = new_cluster(&["a", "b"]);
     let path = |id: &str| Path::new(&dir).join(id);
-    let (a, now) = (load(&path("a"), "a").unwrap(), SystemClock::start().now());
+    let a = load(&path("a"), "a").unwrap();
+    let now = SystemClock::start().now();
     let days_left = |keys: &KeyDir| {
         let left = keys.verifier.own_expiry(now) - std::time::Duration::from_millis(now.wall_millis);
         (left.as_secs() + 60) / (24 * 3600)
@@ -420,7 +423,8 @@ fn rotates_when_all_nodes_are_revoked() {
 #[test]
 fn fills_existing_directories_in_place() {
     let temporary = tempfile::tempdir().unwrap();
-    let (dir, nodes) = (temporary.path().display().to_string(), ["a", "b", "c"]);
+    let dir = temporary.path().display().to_string();
+    let nodes = ["a", "b", "c"];
     let path = |id: &str| temporary.path().join(id);
     nodes.iter().for_each(|id| fs::create_dir(path(id)).unwrap());
     let inodes = || nodes.map(|id| fs::metadata(path(id)).unwrap().ino());

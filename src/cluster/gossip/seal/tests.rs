@@ -35,7 +35,8 @@ fn from() -> SocketAddr {
 
 #[test]
 fn sealed_datagram_opens_once() {
-    let (ours, theirs) = (seal("c", &[1]), seal("c", &[1]));
+    let ours = seal("c", &[1]);
+    let theirs = seal("c", &[1]);
     let datagram = ours.seal(b"hello").unwrap();
     assert_eq!(theirs.open(&datagram, from()).unwrap(), b"hello");
     assert_eq!(theirs.open(&datagram, from()), Err(OpenError::Replayed));
@@ -80,7 +81,8 @@ fn rejects_control_characters_in_node_id() {
 
 #[test]
 fn detects_bit_flips_and_truncation() {
-    let (ours, theirs) = (seal("c", &[1]), seal("c", &[1]));
+    let ours = seal("c", &[1]);
+    let theirs = seal("c", &[1]);
     let datagram = theirs.seal(b"hello").unwrap();
     for bit in 0..datagram.len() * 8 {
         let mut changed = datagram.clone();

@@ -49,8 +49,10 @@ async fn drain_until(socket: &mut dyn Socket, holds: impl Fn() -> bool) {
 
 #[tokio::test]
 async fn delivers_each_envelope_once() {
-    let (ours, theirs) = (transport("c", Some(keys(1))), transport("c", Some(keys(1))));
-    let ((mut sender, from), (mut receiver, to)) = (open(&ours).await, open(&theirs).await);
+    let ours = transport("c", Some(keys(1)));
+    let theirs = transport("c", Some(keys(1)));
+    let (mut sender, from) = open(&ours).await;
+    let (mut receiver, to) = open(&theirs).await;
     for _ in 0..20 {
         sender.send(to, envelope()).await.unwrap();
         assert_eq!(expect_envelope(&mut *receiver).await, from, "the sender must not be the relay socket");
@@ -107,7 +109,9 @@ async fn recv_is_cancel_safe() {
     let receiving = transport("c", Some(keys(1)));
     let (mut receiver, to) = open(&receiving).await;
     let (mut sender, _) = open(&transport("c", Some(keys(1)))).await;
-    let (mut sent, mut delivered, end) = (0, 0, Instant::now() + TEST_TIMEOUT);
+    let mut sent = 0;
+    let mut delivered = 0;
+    let end = Instant::now() + TEST_TIMEOUT;
     while delivered < 200 && Instant::now() < end {
         if sent < 200 {
             sender.send(to, envelope()).await.unwrap();
@@ -137,7 +141,8 @@ async fn skewed_node_gets_one_clock_notice() {
     const NOW: u64 = 1_700_000_000_000;
     let right = SealedTransport::new("c", "a".into(), Some(keys(1)), Arc::new(FixedClock(NOW)));
     let wrong = SealedTransport::new("c", "b".into(), Some(keys(1)), Arc::new(FixedClock(NOW + 86_400_000)));
-    let ((mut receiver, to), (mut sender, _)) = (open(&right).await, open(&wrong).await);
+    let (mut receiver, to) = open(&right).await;
+    let (mut sender, _) = open(&wrong).await;
     sender.send(to, envelope()).await.unwrap();
     drain_until(&mut *receiver, || right.counts().too_old == 1).await;
     // Both nodes measure the offset.

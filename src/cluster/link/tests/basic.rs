@@ -4,7 +4,8 @@ use super::*;
 
 #[tokio::test]
 async fn all_classes_carry_requests() {
-    let (a, b) = (Node::start(config("a")).await, Node::start(config("b")).await);
+    let a = Node::start(config("a")).await;
+    let b = Node::start(config("b")).await;
     let link = up(&a.links, b.target("b")).await;
     for class in [Class::Request, Class::Bulk, Class::Deltas] {
         assert_eq!(
@@ -26,7 +27,8 @@ async fn all_classes_carry_requests() {
 
 #[tokio::test]
 async fn delivers_partial_and_reordered_replies() {
-    let (a, b) = (Node::start(config("a")).await, Node::start(config("b")).await);
+    let a = Node::start(config("a")).await;
+    let b = Node::start(config("b")).await;
     let link = up(&a.links, b.target("b")).await;
     let recorder: [Recorder; 3] = Default::default();
     for recorder in &recorder {
@@ -58,7 +60,9 @@ async fn delivers_partial_and_reordered_replies() {
 
 #[tokio::test]
 async fn links_follow_remote_node_set() {
-    let (a, b, c) = (Node::start(config("a")).await, Node::start(config("b")).await, Node::start(config("c")).await);
+    let a = Node::start(config("a")).await;
+    let b = Node::start(config("b")).await;
+    let c = Node::start(config("c")).await;
     let link = up(&a.links, b.target("b")).await;
     a.links.set_remote_nodes(&[a.target("a"), b.target("b"), c.target("c")]);
     assert!(Arc::ptr_eq(&link, &a.links.link(&"b".into()).unwrap()), "existing links are kept");
@@ -113,7 +117,8 @@ async fn completions_can_send_further_requests() {
     const ROUNDS: usize = 8;
     let expected = Ok((TrackerReply::Announces(ByteBuf::from([2; 900])), true));
     for [a, b] in [[config("a"), config("b")], tls::pair()] {
-        let (a, b) = (Node::start(a).await, Node::start(b).await);
+        let a = Node::start(a).await;
+        let b = Node::start(b).await;
         let link = up(&a.links, b.target("b")).await;
         for in_flight in [1, 16, 256] {
             let chain = Resend { link: link.clone(), remaining: ROUNDS, recorder: Recorder::default() };

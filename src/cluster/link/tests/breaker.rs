@@ -159,7 +159,8 @@ async fn rejects_requests_over_limits() {
     let mut small = config("a");
     small.limits.max_in_flight = 3;
     small.limits.request_queue = 1000;
-    let (a, b) = (Node::start(small).await, Node::start(config("b")).await);
+    let a = Node::start(small).await;
+    let b = Node::start(config("b")).await;
     let link = up(&a.links, b.target("b")).await;
     let recorder: Vec<Recorder> = (0..5).map(|_| Recorder::default()).collect();
     for recorder in &recorder[..4] {

@@ -50,8 +50,11 @@ async fn carry(
 
 impl Net for SlowNet {
     fn connect(&self, _: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
-        let ((client, near), (server, far)) = (duplex(1 << 20), duplex(1 << 20));
-        let (near, far, gate) = (split(near), split(far), Arc::new(RwLock::new(())));
+        let (client, near) = duplex(1 << 20);
+        let (server, far) = duplex(1 << 20);
+        let near = split(near);
+        let far = split(far);
+        let gate = Arc::new(RwLock::new(()));
         tokio::spawn(carry(near.0, far.1, self.one_way, gate.clone()));
         tokio::spawn(carry(far.0, near.1, self.one_way, gate.clone()));
         self.gates.lock().push(gate);
@@ -116,14 +119,16 @@ impl Pair {
             let config = LinkConfig { limits: limits.clone(), ..config(name) };
             Links::start(([0; 4], 0).into(), config, net.clone(), Arc::new(SystemClock::start()), Arc::new(Sink))
         };
-        let (server, client) = (start("b").await.unwrap(), start("a").await.unwrap());
+        let server = start("b").await.unwrap();
+        let client = start("a").await.unwrap();
         let link = up(&client, target("b", server.local_addr())).await;
         Self { net, link, server, client }
     }
 
     /// Sends `count` requests of `size` bytes at once, and returns the time until all have succeeded.
     async fn upload(&self, class: Class, count: usize, size: usize) -> Duration {
-        let (began, request) = (Instant::now(), Upload(vec![0; size].into()));
+        let began = Instant::now();
+        let request = Upload(vec![0; size].into());
         let replies = join_all((0..count).map(|_| self.link.call(class, &request, 2 * TEST_TIMEOUT))).await;
         assert_eq!(replies, vec![Ok(()); count]);
         began.elapsed()

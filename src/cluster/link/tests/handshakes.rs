@@ -9,7 +9,8 @@ use crate::rpc::Hello;
 async fn refusal(ours: Hello, theirs: Hello, to: &str) -> String {
     let limits = LinkLimits { rejected_backoff: SECOND / 20, ..LinkLimits::default() };
     let node = |hello| Node::start(LinkConfig { hello, security: Security::Plain, limits: limits.clone() });
-    let (a, b) = (node(ours).await, node(theirs).await);
+    let a = node(ours).await;
+    let b = node(theirs).await;
     a.links.set_remote_nodes(&[b.target(to)]);
     let link = a.links.link(&to.into()).unwrap();
     until("the rejection arrives", || a.links.status()[0].refusal.is_some() && b.links.inbound().refused >= 2).await;
@@ -48,7 +49,8 @@ async fn negotiates_highest_common_version() {
     };
     let a = Node::start(versions(config("a"), [1, 8])).await;
     let b = Node::start(versions(config("b"), [2, 3])).await;
-    let (there, back) = (up(&a.links, b.target("b")).await, up(&b.links, a.target("a")).await);
+    let there = up(&a.links, b.target("b")).await;
+    let back = up(&b.links, a.target("a")).await;
     assert_eq!((there.version(), back.version()), (3, 3));
     let recorder = Recorder::default();
     there.send(Class::Request, &announces(b"keep"), TEST_TIMEOUT, Box::new(recorder));
@@ -89,7 +91,8 @@ async fn restarted_node_needs_new_link() {
 #[tokio::test]
 async fn forged_restart_keeps_authenticated_link() {
     let a = Node::start(config("a")).await;
-    let (b, impostor) = (Node::start(config("b")).await, Node::start(config("c")).await);
+    let b = Node::start(config("b")).await;
+    let impostor = Node::start(config("c")).await;
     let link = up(&a.links, b.target("b")).await;
     let forged = RemoteNode { incarnation: 3, ..impostor.target("b") };
     let follow = |to: &RemoteNode| {

@@ -82,7 +82,8 @@ pub(crate) fn pair() -> [LinkConfig; 2] {
 #[tokio::test]
 async fn connects_with_common_ca() {
     let [a, b] = pair();
-    let (a, b) = (Node::start(a).await, Node::start(b).await);
+    let a = Node::start(a).await;
+    let b = Node::start(b).await;
     let link = up(&a.links, b.target("b")).await;
     let long = vec![7; 900_000];
     for class in [Class::Request, Class::Bulk] {
@@ -125,7 +126,8 @@ async fn refused(a: &Node, b: &Node) -> String {
 
 #[tokio::test]
 async fn both_sides_reject_foreign_ca() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+    let ours = Authority::new();
+    let theirs = Authority::new();
     let b = Node::start(secured("b", ours.security("b"))).await;
     let a = Node::start(secured("a", theirs.security("a"))).await;
     let text = refused(&a, &b).await;

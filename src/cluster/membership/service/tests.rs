@@ -95,7 +95,8 @@ async fn until(seconds: u64, what: &str, mut holds: impl FnMut() -> bool) {
 
 #[tokio::test(start_paused = true)]
 async fn detects_crash_but_tolerates_packet_loss() {
-    let (network, first) = (memory(), config("n1", None, 500));
+    let network = memory();
+    let first = config("n1", None, 500);
     let mut nodes = vec![start(&first, network.clone()).await];
     assert_eq!(alive(&nodes[0]), ["n1"], "the first value is this node");
     for id in ["n2", "n3", "n4", "n5"] {
@@ -110,13 +111,15 @@ async fn detects_crash_but_tolerates_packet_loss() {
     nodes[5].set_leaving();
     let known = |node: &Membership| {
         let members = node.members().borrow().clone();
-        let (n2, n6) = (members.get(&"n2".into()).unwrap(), members.get(&"n6".into()).unwrap());
+        let n2 = members.get(&"n2".into()).unwrap();
+        let n6 = members.get(&"n6".into()).unwrap();
         n2.held == held && !n2.leaving && n6.leaving
     };
     until(5, "the state changes propagate", || nodes.iter().all(known)).await;
 
     drop(nodes.remove(2));
-    let (crashed, lossy): (NodeId, NodeId) = ("n3".into(), "n6".into());
+    let crashed: NodeId = "n3".into();
+    let lossy: NodeId = "n6".into();
     until(10, "the crash is detected", || {
         nodes.iter().all(|node| {
             let members = node.members().borrow().clone();
@@ -134,7 +137,8 @@ async fn detects_crash_but_tolerates_packet_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn finds_only_live_seed_quickly() {
-    let (network, first) = (memory(), config("n1", None, 500));
+    let network = memory();
+    let first = config("n1", None, 500);
     let first_node = start(&first, network.clone()).await;
     let mut second = config("n2", None, 500);
     // No node has these addresses.
@@ -146,7 +150,9 @@ async fn finds_only_live_seed_quickly() {
 
 #[tokio::test(start_paused = true)]
 async fn separate_groups_merge_through_late_seed() {
-    let (network, a, c) = (memory(), config("a", None, 500), config("c", None, 500));
+    let network = memory();
+    let a = config("a", None, 500);
+    let c = config("c", None, 500);
     let mut b = config("b", Some(a.advertise), 500);
     b.seeds.extend(["10.0.0.1:7071".into(), c.advertise.to_string()]);
     let mut nodes = vec![start(&a, network.clone()).await, start(&b, network.clone()).await];
@@ -266,7 +272,8 @@ impl Socket for DistantSocket {
     }
 
     async fn send(&mut self, to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
-        let (inbox, from_addr) = (self.network.0.lock()[&to].clone(), self.addr);
+        let inbox = self.network.0.lock()[&to].clone();
+        let from_addr = self.addr;
         tokio::spawn(async move {
             sleep(Duration::from_millis(200)).await;
             let _ = inbox.try_send(RecvOutcome { from_addr, envelope, num_bytes_received: 0 });
@@ -303,7 +310,8 @@ async fn distant_lossy_nodes_do_not_flap() {
 
 #[tokio::test]
 async fn foreign_key_isolates_node() {
-    let (keys_of_all, first) = (keys(1), config("a", None, 100));
+    let keys_of_all = keys(1);
+    let first = config("a", None, 100);
     let transport = Arc::new(sealed(&keys_of_all));
     let second = config("b", Some(first.advertise), 100);
     let foreign = config("x", Some(first.advertise), 100);
@@ -346,7 +354,8 @@ async fn key_rotation_rejects_no_datagram() {
 
 #[tokio::test(start_paused = true)]
 async fn duplicate_id_stops_only_newcomer() {
-    let (network, first) = (memory(), config("a", None, 100));
+    let network = memory();
+    let first = config("a", None, 100);
     let old = start(&first, network.clone()).await;
     let other = start(&config("b", Some(first.advertise), 100), network.clone()).await;
     let young = start(&config("a", Some(first.advertise), 100), network).await;
@@ -362,7 +371,8 @@ async fn duplicate_id_stops_only_newcomer() {
 
 #[tokio::test(start_paused = true)]
 async fn address_change_is_not_a_conflict() {
-    let (network, seed) = (memory(), config("b", None, 100));
+    let network = memory();
+    let seed = config("b", None, 100);
     let other = start(&seed, network.clone()).await;
     let before = start(&config("a", Some(seed.advertise), 100), network.clone()).await;
     until(5, "both alive", || alive(&other).len() == 2).await;
@@ -440,7 +450,8 @@ impl Socket for FragileSocket {
 
 #[tokio::test(start_paused = true)]
 async fn restarts_failed_gossip_indefinitely() {
-    let (network, first) = (memory(), config("a", None, 100));
+    let network = memory();
+    let first = config("a", None, 100);
     let broken = Arc::new(AtomicBool::new(false));
     let fragile = start(&first, Fragile { transport: network.clone(), broken: broken.clone() }).await;
     let other = start(&config("b", Some(first.advertise), 100), network).await;
@@ -488,7 +499,8 @@ impl Clock for SkewedClock {
 async fn skewed_node_is_excluded_until_corrected() {
     let keys = keys(1);
     let mut nodes = Vec::new();
-    let (mut clocks, mut seed) = (Vec::new(), None);
+    let mut clocks = Vec::new();
+    let mut seed = None;
     for id in ["a", "b", "c"] {
         let clock = Arc::new(SkewedClock(SystemClock::start(), AtomicI64::new(if id == "c" { 120_000 } else { 0 })));
         let transport = Arc::new(SealedTransport::new("test", id.into(), Some(keys.clone()), clock.clone()));
@@ -542,7 +554,8 @@ async fn reports_address_in_use() {
 
 #[tokio::test(start_paused = true)]
 async fn modified_local_state_restarts_gossip() {
-    let (network, first) = (memory(), config("a", None, 100));
+    let network = memory();
+    let first = config("a", None, 100);
     let a = start(&first, network.clone()).await;
     let b = start(&config("b", Some(first.advertise), 100), network.clone()).await;
     until(5, "both nodes are alive", || alive(&a).len() == 2 && alive(&b).len() == 2).await;

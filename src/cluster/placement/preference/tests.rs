@@ -97,7 +97,8 @@ fn imbalance_and_movement_are_bounded() {
             };
             let copies = relative(count(before.iter().flatten().cloned()), 2);
             let owned = relative(count(before.iter().map(|list| list[0].clone())), 1);
-            let (join, leave) = (moved(&before, &after, nodes + 1), moved(&after, &before, nodes + 1));
+            let join = moved(&before, &after, nodes + 1);
+            let leave = moved(&after, &before, nodes + 1);
             let what = format!("{nodes} nodes, {partitions} partitions, set {set}");
             assert!(copies < 1.25, "{what}: {copies} copies");
             assert!(owned < 1.3, "{what}: {owned} owned");

@@ -21,7 +21,8 @@ pub(in crate::admin) fn report(context: &Context, all: &NodesReport) -> Partitio
     let mut nodes = match context.router.routes() {
         Some(routes) => from_table(&routes.table),
         None => {
-            let (id, region) = (context.settings.node.id.clone(), context.settings.node.region.clone());
+            let id = context.settings.node.id.clone();
+            let region = context.settings.node.region.clone();
             let every: Vec<u16> = (0..all.partitions).collect();
             vec![NodePartitions { id, region, owned: every.clone(), held: every }]
         }

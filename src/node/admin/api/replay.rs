@@ -44,7 +44,8 @@ pub(super) async fn replay(
     if records.len() > MAX_REPLAY_BATCH {
         return invalid(format!("at most {MAX_REPLAY_BATCH} records are allowed in one request"));
     }
-    let (context, region) = (&state.context, state.context.settings.node.region.clone());
+    let context = &state.context;
+    let region = state.context.settings.node.region.clone();
     let Ok(records) = context.router.replay(records, &region, dry_run).await else {
         return problem(StatusCode::SERVICE_UNAVAILABLE, "a partition has no responsive holder; see `tidings status`");
     };

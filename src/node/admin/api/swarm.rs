@@ -80,7 +80,8 @@ async fn find(context: &Context, hex: &str) -> Result<SwarmReport, SwarmError> {
         (known, families, partitions.counts(&SwarmKey { hash, info_hash }))
     });
     let (known, [ipv4, ipv6], counts) = found.await?;
-    let (owner, partition) = (owners.owner_of_swarm(hash).0, owners.partition(hash));
+    let owner = owners.owner_of_swarm(hash).0;
+    let partition = owners.partition(hash);
     let table = context.router.routes().map(|routes| holders(&routes.table, partition));
     let (held_here, mut regions) = table.unwrap_or((true, Vec::new()));
     join_all(regions.iter_mut().map(|region| fill_counts(region, context, &info_hash, counts))).await;

@@ -312,7 +312,8 @@ pub(super) fn merge_traces(lists: impl Iterator<Item = (String, Vec<TraceSummary
 }
 
 fn merge_part(merged: &mut ListedTrace, other: ListedTrace) {
-    let (mut nodes, spans) = (std::mem::take(&mut merged.nodes), merged.trace.spans + other.trace.spans);
+    let mut nodes = std::mem::take(&mut merged.nodes);
+    let spans = merged.trace.spans + other.trace.spans;
     nodes.extend(other.nodes.iter().cloned());
     // Only the node that received the announce, or started the pull, has its full duration.
     let weight = |listed: &ListedTrace| {

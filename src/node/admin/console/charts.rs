@@ -147,7 +147,8 @@ impl Chart {
 
 /// Returns an SVG path that is interrupted where points are missing. An isolated point is drawn as a dot.
 fn line(series: &Series, window: Window, y: impl Fn(f64) -> f64) -> String {
-    let (mut path, mut previous) = (String::new(), None);
+    let mut path = String::new();
+    let mut previous = None;
     for (&time, &value) in series {
         let is_adjacent = previous.replace(time).is_some_and(|previous| time - previous <= HISTORY_STEP_SECONDS);
         let (command, dot) = if is_adjacent { ("L", "") } else { ("M", "h0") };

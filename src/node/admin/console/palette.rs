@@ -58,7 +58,8 @@ fn luminance(rgb: [u8; 3]) -> f64 {
 }
 
 fn contrast(one: [u8; 3], other: [u8; 3]) -> f64 {
-    let (one, other) = (luminance(one), luminance(other));
+    let one = luminance(one);
+    let other = luminance(other);
     (one.max(other) + 0.05) / (one.min(other) + 0.05)
 }
 
@@ -66,7 +67,8 @@ fn contrast(one: [u8; 3], other: [u8; 3]) -> f64 {
 fn both_themes_meet_contrast_ratios() {
     assert!((contrast([0; 3], [255; 3]) - 21.0).abs() < 1e-9);
     let (light, dark) = STYLE.split_once("prefers-color-scheme: dark").unwrap();
-    let (light, dark) = (palette(light), palette(dark));
+    let light = palette(light);
+    let dark = palette(dark);
     assert_eq!(light.len(), dark.len());
     let mut weak = Vec::new();
     for (scheme, colours) in [("light", &light), ("dark", &dark)] {

@@ -62,7 +62,8 @@ fn grid(report: &PartitionsReport, node: &NodePartitions, failure: Option<&str>)
     let owned: BTreeSet<u16> = node.owned.iter().copied().collect();
     let held: BTreeSet<u16> = node.held.iter().copied().filter(|partition| !owned.contains(partition)).collect();
     let none = (0..report.partitions).filter(|it| ![&moving, &owned, &held].iter().any(|all| all.contains(it)));
-    let (none, rows) = (none.collect(), report.partitions.div_ceil(GRID_COLUMNS));
+    let none = none.collect();
+    let rows = report.partitions.div_ceil(GRID_COLUMNS);
     let mut summary = format!("{} owned, {} held", node.owned.len(), node.held.len());
     if !moving.is_empty() {
         summary += &format!(", {} incoming", moving.len());
@@ -84,7 +85,8 @@ fn grid(report: &PartitionsReport, node: &NodePartitions, failure: Option<&str>)
 fn squares(partitions: &BTreeSet<u16>) -> String {
     let mut path = String::new();
     for partition in partitions {
-        let (x, y) = (partition % GRID_COLUMNS, partition / GRID_COLUMNS);
+        let x = partition % GRID_COLUMNS;
+        let y = partition / GRID_COLUMNS;
         // Writing to a String does not fail.
         let _ = write!(path, "M{x}.1 {y}.1h.8v.8h-.8z");
     }

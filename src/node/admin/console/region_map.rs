@@ -72,7 +72,8 @@ fn link_label(at: [f64; 2], cell: Cell) -> Markup {
 
 fn region_label(report: &NodesReport, region: &str, at: [f64; 2]) -> Markup {
     let nodes = || report.nodes.iter().filter(|node| node.region == region);
-    let (up, all) = (nodes().filter(|node| is_healthy(node)).count(), nodes().count());
+    let up = nodes().filter(|node| is_healthy(node)).count();
+    let all = nodes().count();
     let mut name: String = region.chars().take(MAX_NAME_CHARS).collect();
     if name != region {
         name.push('…');

@@ -22,7 +22,8 @@ pub(super) fn gather(out: &mut Exposition, context: &Context, cluster: &ClusterV
 }
 
 fn manager(out: &mut Exposition, context: &Context, cluster: &ClusterView) {
-    let (counts, now) = (&cluster.status, cluster.status.now.load());
+    let counts = &cluster.status;
+    let now = cluster.status.now.load();
     let members = members::list(context);
     let in_state = |state: MemberState| members.iter().filter(|member| member.state == state).count() as f64;
     out.by_label(&metric::MEMBERS, MemberState::ALL.map(|state| ([state.as_str()], in_state(state))));

@@ -48,7 +48,8 @@ impl AdvertisedAddrs {
     async fn resolve_preferring(settings: &Settings, current: Option<IpAddr>) -> Result<Option<Self>, ClusterError> {
         let cluster = &settings.cluster;
         let (Some(gossip), Some(rpc)) = (cluster.gossip_listen, cluster.rpc_listen) else { return Ok(None) };
-        let (mut ips, mut notice) = ([gossip.ip(), rpc.ip()], None);
+        let mut ips = [gossip.ip(), rpc.ip()];
+        let mut notice = None;
         if let Some(name) = &cluster.advertise_host {
             let found = lookup(name, gossip, current).await;
             let found = found.map_err(|error| ClusterError::Advertise { name: name.clone(), error })?;

@@ -86,7 +86,8 @@ impl Fault {
 
 /// Publishes and logs the node's connectivity, and tells the manager when its copies receive no deltas.
 pub(super) async fn watch(mut me: NodeDescriptor, view: Arc<ClusterView>, manager: ActorRef<ManagerMessage>) {
-    let (mut inbound, mut faults) = (InboundMonitor::default(), LastingFaults::default());
+    let mut inbound = InboundMonitor::default();
+    let mut faults = LastingFaults::default();
     let mut previous = view.status.now.load_full();
     let mut has_found_others = false;
     for check in (0..CHECKS_PER_DIAGNOSIS).cycle() {
@@ -194,9 +195,11 @@ fn diagnose(
         }
     }
 
-    let (members, inbound) = (membership.members().borrow().clone(), view.links.inbound_nodes());
+    let members = membership.members().borrow().clone();
+    let inbound = view.links.inbound_nodes();
     for link in view.links.all() {
-        let (node, addr) = (link.target().id.clone(), link.target().addr);
+        let node = link.target().id.clone();
+        let addr = link.target().addr;
         let loops_back = addr == me.link || addr.ip().is_loopback() && !me.link.ip().is_loopback();
         // Its silence is not the network's fault, and a health condition names the cause.
         if view.clocks.is_starved(&node, view.clock.uptime()) {

@@ -104,7 +104,8 @@ impl Keys {
         links: &Arc<Links>,
         clock: &Arc<dyn Clock>,
     ) {
-        let (state, membership) = ((self.clone(), links.clone(), clock.clone()), membership.clone());
+        let state = (self.clone(), links.clone(), clock.clone());
+        let membership = membership.clone();
         workers.spawn("keys-reload", state.clone(), |(keys, links, clock)| reload_changed(keys, links, clock));
         workers.spawn("revocations-save", self.clone(), save_revocations);
         workers.spawn("revocations", state, move |(keys, links, clock)| {
@@ -283,7 +284,8 @@ mod tests {
     /// Writes the key directory of a node that trusts only itself. Returns its new certificate.
     fn write_keys(dir: &Path, id: &NodeId) -> CertificateDer<'static> {
         let pair = rcgen::generate_simple_self_signed([node_verifier::node_name(id)]).unwrap();
-        let (cert, key) = (pair.cert.pem(), pair.signing_key.serialize_pem());
+        let cert = pair.cert.pem();
+        let key = pair.signing_key.serialize_pem();
         let gossip = "5a".repeat(32);
         for (name, text) in [(CA, &cert), (CERT, &cert), (KEY, &key), (GOSSIP_KEYS, &gossip), (SECRET, &gossip)] {
             fs::write(dir.join(name), text).unwrap();

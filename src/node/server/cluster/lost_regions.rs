@@ -42,9 +42,10 @@ pub(super) async fn watch(
     let mut last_served = outcomes.served_announces();
     loop {
         sleep(CHECK_INTERVAL).await;
-        let (members, now) = (status.proven.load_full(), clock.uptime());
-        let (elapsed, served) =
-            (now.saturating_sub(std::mem::replace(&mut last_check, now)), outcomes.served_announces());
+        let members = status.proven.load_full();
+        let now = clock.uptime();
+        let elapsed = now.saturating_sub(std::mem::replace(&mut last_check, now));
+        let served = outcomes.served_announces();
         let announces = served.saturating_sub(std::mem::replace(&mut last_served, served));
         let is_busy = announces as f64 >= f64::from(settings.region_loss_min_rate) * elapsed.as_secs_f64();
         if elapsed > PAUSE_THRESHOLD {
@@ -190,7 +191,10 @@ mod tests {
         let members = |us: bool| {
             Members(vec![member("ap-1", false, false, 1), member("eu-1", true, false, 1), member("us-1", us, false, 1)])
         };
-        let (mut regions, ap, us, after) = (LostRegions::default(), "ap".into(), "us".into(), at(120));
+        let mut regions = LostRegions::default();
+        let ap = "ap".into();
+        let us = "us".into();
+        let after = at(120);
         regions.update(&members(true), &"eu-1".into(), at(10));
         regions.acknowledge(Some(at(9)));
         assert_eq!(regions.last_overdue(at(129), after), None);
@@ -208,7 +212,9 @@ mod tests {
     #[test]
     fn loss_outlives_gossip_state() {
         let with = |ap: Option<Member>| Members(ap.into_iter().chain([member("eu-1", true, false, 1)]).collect());
-        let (ap, me, after) = ("ap".into(), "eu-1".into(), at(1800));
+        let ap = "ap".into();
+        let me = "eu-1".into();
+        let after = at(1800);
         for (alive, leaving) in [(true, false), (false, true)] {
             let mut regions = LostRegions::default();
             regions.update(&with(Some(member("ap-1", false, false, 1))), &me, at(0));

@@ -62,7 +62,8 @@ impl MembershipHandle {
         let membership =
             Arc::new(membership.map_err(|error| ClusterError::Gossip { addr, reason: error.to_string() })?);
 
-        let (members, conflict) = (membership.members(), membership.conflict());
+        let members = membership.members();
+        let conflict = membership.conflict();
         Ok(Self { members, gossip: Arc::new(GossipHandle(membership.clone())), conflict, membership: Some(membership) })
     }
 }

@@ -127,7 +127,8 @@ impl Cluster {
         let ClusterParts { identity, routes, keys, security, net, limits, members, sealed } = parts;
         let clock = &core.common.clock;
 
-        let (workers, router) = (core.workers.group(), core.router.clone());
+        let workers = core.workers.group();
+        let router = core.router.clone();
         let services = Arc::new(Services::new(move |node| router.accepts_requests_from(node)));
         services.register(router::TrackerService::new(core.router.clone()));
         // Before any link exists, because other nodes take a missing service for the setting being off.

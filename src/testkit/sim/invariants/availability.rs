@@ -37,7 +37,8 @@ fn measured_since(world: &World, node: usize, region: usize) -> Duration {
 
 /// Records that a node is forwarding a request.
 pub fn record_forward(world: &World, from: usize, to: usize) {
-    let (region, now) = (world.nodes.lock()[&to].region, world.now());
+    let region = world.nodes.lock()[&to].region;
+    let now = world.now();
     let since = measured_since(world, to, region);
     // A link that is opened during a sickness takes its neighbour for distant.
     let is_slowed = world.plan.has_slowdown(since, now) || world.faults.lock().spells(since, now).next().is_some();

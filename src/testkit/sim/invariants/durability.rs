@@ -31,7 +31,9 @@ const REFILL_PERIOD: Duration = Duration::from_secs(25);
 /// Checks the reply to `request`, which must list all peers.
 pub fn check_reply(world: &World, requester: Key, request: &Op, returned: &ReturnedPeers) {
     let Op { region, sent, .. } = *request;
-    let (oracle, faults, now) = (world.oracle.lock(), world.faults.lock(), world.now());
+    let oracle = world.oracle.lock();
+    let faults = world.faults.lock();
+    let now = world.now();
     let mut missing = Vec::new();
     let ended = world.plan.end <= sent;
     for (key @ (_, peer), ops) in oracle.ops.iter().filter(|((swarm, _), _)| *swarm == requester.0) {
@@ -105,7 +107,8 @@ fn may_be_lost(world: &World, faults: &FaultLog, last: &Op, acked: Duration) -> 
 
 /// Checks that every holder in every region has each live peer.
 pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
-    let (oracle, faults) = (world.oracle.lock(), world.faults.lock());
+    let oracle = world.oracle.lock();
+    let faults = world.faults.lock();
     let end = world.plan.end;
     for ((swarm, peer), ops) in &oracle.ops {
         let Some(last) = alive(ops) else { continue };

@@ -19,7 +19,8 @@ pub const NAME: &str = "last write wins";
 const MAX_DOWNTIME: Duration = Duration::from_secs(15);
 
 pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
-    let (oracle, faults) = (world.oracle.lock(), world.faults.lock());
+    let oracle = world.oracle.lock();
+    let faults = world.faults.lock();
     for ((swarm, peer), ops) in &oracle.ops {
         let Some(last) = ops.last().filter(|last| last.sent < world.plan.end) else { continue };
         let Some(acked) = last.acked else { continue };

@@ -17,7 +17,8 @@ use crate::sim::plan::info_hash;
 pub const NAME: &str = "no resurrection";
 
 pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
-    let (oracle, faults) = (world.oracle.lock(), world.faults.lock());
+    let oracle = world.oracle.lock();
+    let faults = world.faults.lock();
     for ((swarm, peer), ops) in &oracle.ops {
         let [.., before, stop] = ops[..] else { continue };
         let (Some(_), Some(acked)) = (before.acked, stop.acked) else { continue };

@@ -81,7 +81,8 @@ fn may_resend(world: &World, to: usize) -> bool {
 /// turmoil does not retransmit, so even a brief cut kills the connections that sent during it. A distant link waits
 /// for retransmissions for longer than the repair period before it replaces such a connection.
 fn may_close_dead_connection(world: &World, [a, b]: [&NodeState; 2]) -> bool {
-    let (now, limits) = (world.now(), LinkLimits::default());
+    let now = world.now();
+    let limits = LinkLimits::default();
     let since = now.saturating_sub(limits.inbound_idle_timeout + limits.idle_timeout - REPAIR_PERIOD);
     a.region != b.region && [a, b].iter().any(|node| world.faults.lock().net(node.region, since, now))
 }

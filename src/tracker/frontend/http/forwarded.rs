@@ -77,7 +77,8 @@ pub(super) fn address(text: &[u8]) -> Result<IpAddr, ProxyHeaderError> {
 
 /// Splits `text` at unquoted separators.
 fn split(text: &[u8], separator: u8) -> impl Iterator<Item = &[u8]> {
-    let (mut quoted, mut escaped) = (false, false);
+    let mut quoted = false;
+    let mut escaped = false;
     text.split(move |&byte| {
         match byte {
             _ if escaped => escaped = false,
@@ -92,7 +93,8 @@ fn split(text: &[u8], separator: u8) -> impl Iterator<Item = &[u8]> {
 /// Unescapes a quoted string, or copies a token. Returns `None` if the quotes are unbalanced.
 fn unquoted(value: &[u8]) -> Option<Vec<u8>> {
     let Some(rest) = value.strip_prefix(b"\"") else { return (!value.contains(&b'"')).then(|| value.to_vec()) };
-    let (mut text, mut bytes) = (Vec::new(), rest.iter());
+    let mut text = Vec::new();
+    let mut bytes = rest.iter();
     loop {
         match bytes.next()? {
             b'"' => return bytes.as_slice().is_empty().then_some(text),

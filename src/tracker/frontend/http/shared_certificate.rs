@@ -106,7 +106,8 @@ impl SharedCertificate {
 
     /// Installs the current certificate and every later one in `tls`. Never returns.
     pub async fn serve(self: Arc<Self>, tls: Arc<Tls>) {
-        let (mut updates, mut served) = (self.table.subscribe(), None);
+        let mut updates = self.table.subscribe();
+        let mut served = None;
         loop {
             let shared = self.table.snapshot().index().get(&()).cloned();
             if shared != served {

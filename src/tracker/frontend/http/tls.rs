@@ -319,7 +319,8 @@ mod tests {
     /// Writes a new self-signed certificate and its key to `directory`, and returns their paths.
     fn write_pair(directory: &Path) -> (PathBuf, PathBuf) {
         let pair = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        let (cert, key) = (directory.join("cert.pem"), directory.join("key.pem"));
+        let cert = directory.join("cert.pem");
+        let key = directory.join("key.pem");
         std::fs::write(&cert, pair.cert.pem()).unwrap();
         std::fs::write(&key, pair.signing_key.serialize_pem()).unwrap();
         (cert, key)
@@ -396,7 +397,8 @@ mod tests {
 
     #[test]
     fn rejects_mismatched_or_missing_key() {
-        let (ours, theirs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let ours = tempfile::tempdir().unwrap();
+        let theirs = tempfile::tempdir().unwrap();
         let (cert, _) = write_pair(ours.path());
         let (_, key) = write_pair(theirs.path());
         assert!(matches!(Tls::load(&cert, &key), Err(TlsError::Pair { .. })));

@@ -50,7 +50,8 @@ impl ConnectionIds {
 
     /// Whether `id` was issued for `ip` and has not expired.
     pub fn check(&self, id: ConnectionId, ip: IpAddr, now: u32) -> bool {
-        let (issued, claimed) = ((id.0 >> 32) as u32, id.0 as u32);
+        let issued = (id.0 >> 32) as u32;
+        let claimed = id.0 as u32;
         let age = now.wrapping_sub(issued);
         let is_current = age <= MAX_AGE || age.wrapping_neg() <= MAX_CLOCK_SKEW;
         // No constant-time comparison: a 32-bit compare cannot be timed remotely within the three-minute lifetime.
@@ -142,7 +143,8 @@ mod tests {
 
     #[test]
     fn trap_04_id_changes_over_time() {
-        let (ids, ip) = (ConnectionIds::new(&KEYS), IpAddr::from([192, 0, 2, 1]));
+        let ids = ConnectionIds::new(&KEYS);
+        let ip = IpAddr::from([192, 0, 2, 1]);
         assert_ne!(ids.issue(ip, 1), ids.issue(ip, 2));
         assert_ne!(ids.issue(ip, 1).0 as u32, ids.issue(ip, 2).0 as u32);
     }

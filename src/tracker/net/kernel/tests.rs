@@ -18,7 +18,8 @@ fn echo(listen: &str, destination: &str) {
     let sent: Vec<Vec<u8>> = (1u8..=9).map(|n| vec![n; usize::from(n) * 10]).collect();
     sent.iter().for_each(|data| assert_eq!(client.send(data).unwrap(), data.len()));
 
-    let (mut receiver, mut sender) = (Receiver::new(16, 80, true), Sender::new(16));
+    let mut receiver = Receiver::new(16, 80, true);
+    let mut sender = Sender::new(16);
     assert_eq!(receiver.receive(server.as_fd()).unwrap(), 9);
     assert_eq!(receiver.datagram(8).0, [9; 80], "the last one is longer than the buffer");
     assert_eq!([7, 8].map(|at| receiver.is_truncated(at)), [false, true]);

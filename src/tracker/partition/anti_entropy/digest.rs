@@ -22,7 +22,8 @@ pub(super) async fn read(
     copy: &impl LocalCopy,
     windows: Vec<Window>,
 ) -> Result<(Vec<Checksum>, Checksum), OwnerUnavailable> {
-    let (partition, shareable_only) = (copy.partition(), copy.shareable_only());
+    let partition = copy.partition();
+    let shareable_only = copy.shareable_only();
     copy.visit(move |partitions, _| {
         let records = windows.iter().map(|window| checksum(partitions, partition, *window, shareable_only));
         // The counts include peers that stay in their region.

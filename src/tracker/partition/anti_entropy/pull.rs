@@ -182,7 +182,8 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
     }
 
     async fn repair(&mut self, thorough: bool) -> Result<(), PullError> {
-        let (partition, Window { from, to }) = (self.local.partition(), self.settled);
+        let partition = self.local.partition();
+        let Window { from, to } = self.settled;
         if faults::CORRUPT_DIGEST.take() {
             self.local.visit(move |partitions, _| digest::corrupt(partitions, partition, from.midpoint(to))).await?;
         }

@@ -138,7 +138,8 @@ impl ScanCursor {
         let Some((from, rest)) = rest.split_first_chunk() else {
             return rest.is_empty().then_some(Self { layout, at: Position::After(info_hash) });
         };
-        let (from, completed) = (u32::from_le_bytes(*from), u32::from_le_bytes(rest.try_into().ok()?));
+        let from = u32::from_le_bytes(*from);
+        let completed = u32::from_le_bytes(rest.try_into().ok()?);
         Some(Self { layout, at: Position::Inside { info_hash, from, completed } })
     }
 }

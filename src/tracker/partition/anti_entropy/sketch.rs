@@ -105,7 +105,8 @@ impl Sketch {
     /// Returns the estimated number of items if there are too many to decode.
     pub fn decode(mut self) -> Result<Decoded, usize> {
         let estimate = self.estimate();
-        let (mut decoded, mut candidates) = (Decoded::default(), Vec::from_iter(0..self.0.len()));
+        let mut decoded = Decoded::default();
+        let mut candidates = Vec::from_iter(0..self.0.len());
         // Each item empties a cell for good, unless the table is invalid.
         while decoded.added.len() + decoded.removed < self.0.len()
             && let Some(at) = candidates.pop()
@@ -137,7 +138,8 @@ impl Sketch {
     }
 
     fn positions(&self, fingerprint: u64) -> [usize; HASHES] {
-        let (hash, part) = (mix(fingerprint), self.0.len() / HASHES);
+        let hash = mix(fingerprint);
+        let part = self.0.len() / HASHES;
         std::array::from_fn(|at| at * part + ((usize::from((hash >> (16 * at)) as u16) * part) >> 16))
     }
 

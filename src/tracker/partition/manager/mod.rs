@@ -211,7 +211,8 @@ fn membership_span(before: &Members, after: &Members) -> tracing::Span {
     fn all(members: &Members) -> BTreeSet<(&NodeId, u64, bool, bool)> {
         members.0.iter().map(|it| (&it.id, it.incarnation, it.alive, it.leaving)).collect()
     }
-    let (before, after) = (all(before), all(after));
+    let before = all(before);
+    let after = all(after);
     if before == after {
         return tracing::Span::none();
     }
@@ -340,7 +341,8 @@ impl ManagerState {
     }
 
     fn spawn_pull(&self, myself: &ActorRef<ManagerMessage>, partition: Partition, kind: PullKind, link: Arc<Link>) {
-        let (myself, arguments) = (myself.clone(), &self.arguments);
+        let myself = myself.clone();
+        let arguments = &self.arguments;
         let routes = arguments.routes.load();
         let shareable_only =
             routes.table.index_of(&link.target().id).is_some_and(|node| routes.table.crosses_residency_boundary(node));
@@ -393,7 +395,8 @@ impl ManagerState {
         }
 
         for partition in self.holdings.start_drops(now) {
-            let (myself, owners) = (myself.clone(), self.arguments.owners.clone());
+            let myself = myself.clone();
+            let owners = self.arguments.owners.clone();
             tokio::spawn(async move {
                 pull_job::drop_partition(&owners, partition).await;
                 let _ = myself.cast(ManagerMessage::Dropped(partition));

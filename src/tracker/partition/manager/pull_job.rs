@@ -41,7 +41,8 @@ pub(crate) struct PullJob {
 
 impl PullJob {
     pub(crate) async fn run(self) -> Result<PullReport, PullError> {
-        let (partition, handoff) = (self.local.partition, self.kind == PullKind::Handoff);
+        let partition = self.local.partition;
+        let handoff = self.kind == PullKind::Handoff;
         let from = &self.link.target().id;
         if handoff {
             tracing::debug!(event = "pull_started", %partition, %from, "pulling a partition");

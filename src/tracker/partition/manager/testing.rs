@@ -85,7 +85,8 @@ pub(crate) async fn links(node: &str, incarnation: u64) -> Arc<Links> {
         site: Label::default(),
     };
     let config = LinkConfig { hello, security: Security::Plain, limits: LinkLimits::default() };
-    let (any, clock) = (([127, 0, 0, 1], 0).into(), Arc::new(SystemClock::start()));
+    let any = ([127, 0, 0, 1], 0).into();
+    let clock = Arc::new(SystemClock::start());
     Links::start(any, config, Arc::new(SystemNet), clock, Arc::new(Done)).await.unwrap()
 }
 
@@ -114,7 +115,8 @@ impl View {
     /// The view of the first of these members.
     pub(crate) async fn new(members: impl IntoIterator<Item = Member>) -> Self {
         let mut members: Vec<Member> = members.into_iter().collect();
-        let (me, mut others) = (members[0].id.clone(), Vec::new());
+        let me = members[0].id.clone();
+        let mut others = Vec::new();
         for member in &mut members[1..] {
             let links = links(member.id.as_str(), 1).await;
             member.link = links.local_addr();

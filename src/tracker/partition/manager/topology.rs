@@ -130,7 +130,8 @@ impl Topology {
             if member.id == self.arguments.me {
                 return Some(member.clone());
             }
-            let (proven, remote) = (self.proven.get(&member.id)?, self.remotes.get(&member.id)?);
+            let proven = self.proven.get(&member.id)?;
+            let remote = self.remotes.get(&member.id)?;
             let leaving = proven.leaving || remote.link.is_revoked();
             Some(Member { alive: member.alive, leaving, ..proven.clone() })
         };

@@ -148,8 +148,8 @@ proptest! {
 
 #[test]
 fn new_records_are_relayed_once() {
-    let (mut origin, mut node) =
-        (Node::new(PartitionCount::new(1), 5, WALL), Node::new(PartitionCount::new(1), 900, WALL));
+    let mut origin = Node::new(PartitionCount::new(1), 5, WALL);
+    let mut node = Node::new(PartitionCount::new(1), 900, WALL);
     let delta = origin.announce(true, 3, 1, Event::Started, false).unwrap();
     assert_eq!(node.merge_deltas(&delta, 0), [info_hash(3)]);
     assert_eq!(node.merge_deltas(&delta, 0), []);
@@ -191,8 +191,8 @@ fn record_expires_by_stamp_after_vm_pause() {
 
 #[test]
 fn future_stamp_is_replaced_and_counted() {
-    let (mut ahead, mut node) =
-        (Node::new(PartitionCount::new(1), 5, WALL + 3_600_000), Node::new(PartitionCount::new(1), 900, WALL));
+    let mut ahead = Node::new(PartitionCount::new(1), 5, WALL + 3_600_000);
+    let mut node = Node::new(PartitionCount::new(1), 900, WALL);
     let delta = ahead.announce(false, 0, 1, Event::Started, false).unwrap();
     let taken = node.merge_chunk(&delta, 7);
     assert_eq!(taken, MergeCounts { kept: 1, changed: 1, ahead: 1, ..MergeCounts::default() });
@@ -202,7 +202,9 @@ fn future_stamp_is_replaced_and_counted() {
 #[test]
 fn restamped_stop_overrides_skewed_announce() {
     let node = |ahead| Node::new(PartitionCount::new(1), 900, WALL + ahead);
-    let (mut tolerated, mut far, mut here) = (node(50_000), node(120_000), node(0));
+    let mut tolerated = node(50_000);
+    let mut far = node(120_000);
+    let mut here = node(0);
     here.merge_deltas(&tolerated.announce(false, 0, 1, Event::Started, false).unwrap(), 0);
     far.announce(false, 0, 1, Event::Started, false);
     here.merge_deltas(&far.announce(false, 0, 1, Event::Stopped, false).unwrap(), 0);
@@ -211,7 +213,8 @@ fn restamped_stop_overrides_skewed_announce() {
 
 #[test]
 fn truncated_batch_merges_nothing() {
-    let (mut node, mut batch) = (Node::new(PartitionCount::new(1), 900, WALL), RecordBatch::default());
+    let mut node = Node::new(PartitionCount::new(1), 900, WALL);
+    let mut batch = RecordBatch::default();
     let record = Record::<V4> {
         stamp: Stamp::new(HlcTime::from_millis(WALL), Role::Leecher, false),
         seen: node.second(),

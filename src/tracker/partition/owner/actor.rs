@@ -295,7 +295,8 @@ impl OwnerState {
         let waits_for_replica =
             self.common.replication.as_ref().is_some_and(|replication| replication.waits_for_replica());
         for (request, &random) in requests.iter_mut().zip(&randoms) {
-            let (is_stale, jitter) = (request.source == Source::Stale, self.random.next_u32());
+            let is_stale = request.source == Source::Stale;
+            let jitter = self.random.next_u32();
             // Fast path: a fresh reply with no trace and no acknowledgement to wait for goes straight into the outbox.
             if let (AnnounceReplyTo::Udp(client), Some(writer), false) =
                 (&request.reply_to, &mut out.udp, request.trace.is_traced() || waits_for_replica || is_stale)

@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn replays_records_after_being_stranded() {
-        let (mut node, mut backlog) = (Node::new(PartitionCount::new(4), 5, WALL), Backlog::default());
+        let mut node = Node::new(PartitionCount::new(4), 5, WALL);
+        let mut backlog = Backlog::default();
         let accept = |node: &mut Node, numbers: std::ops::Range<u32>| {
             numbers.for_each(|number| _ = node.announce(number % 2 == 0, number / 8, number, Event::Started, false));
         };
@@ -73,7 +74,8 @@ mod tests {
         backlog.tick(true, &mut node.partitions);
         assert!(node.partitions.changes.v4.is_empty(), "replayed while stranded");
 
-        let (mut sent, mut ticks) = (BTreeSet::new(), 0);
+        let mut sent = BTreeSet::new();
+        let mut ticks = 0;
         loop {
             backlog.tick(false, &mut node.partitions);
             let changes = std::mem::take(&mut node.partitions.changes);

@@ -68,7 +68,8 @@ mod tests {
     #[test]
     fn counts_dual_stack_torrents_once_and_stopped_ones_not_at_all() {
         for torrents in [100, 20_000] {
-            let (mut node, mut count) = (Node::new(PartitionCount::new(4), 5, WALL), TorrentCount::default());
+            let mut node = Node::new(PartitionCount::new(4), 5, WALL);
+            let mut count = TorrentCount::default();
             for (v6, event, expected) in [
                 (false, Event::Started, torrents),
                 (true, Event::Started, torrents),

@@ -78,7 +78,8 @@ mod tests {
             ("other peer", false, delta(1, 2, 6, false), true),
             ("other swarm", false, delta(2, 1, 6, false), true),
         ] {
-            let (mut coalescer, earlier) = (Coalescer::new(2), delta(1, 1, 5, counted));
+            let mut coalescer = Coalescer::new(2);
+            let earlier = delta(1, 1, 5, counted);
             assert_eq!(coalescer.filter(&later, true).bytes(), later, "{case}");
             let expected = if is_kept { &earlier[..] } else { &[] };
             assert_eq!(coalescer.filter(&earlier, true).bytes(), expected, "{case}");

@@ -217,7 +217,8 @@ impl Replication {
         cross_region: &mut CrossRegion,
         now: Now,
     ) {
-        let (routes, second) = (out.routes, Second::new(now.uptime.as_secs()));
+        let routes = out.routes;
+        let second = Second::new(now.uptime.as_secs());
         for RecordChange { hash, info_hash, record, forwarded } in changes.drain(..) {
             let partition = self.partitions.partition(hash);
             for &node in routes.table.replicas(partition) {

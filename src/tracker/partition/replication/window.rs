@@ -38,7 +38,8 @@ mod tests {
 
     #[test]
     fn follows_bandwidth_delay_product() {
-        let (mut window, mut now) = (Window::default(), Duration::ZERO);
+        let mut window = Window::default();
+        let mut now = Duration::ZERO;
         for (per_milli, expected) in [(1_000, MIN_WINDOW + 600_000), (50_000, MAX_WINDOW), (0, MIN_WINDOW)] {
             let mut size = 0;
             for _ in 0..10_000 {

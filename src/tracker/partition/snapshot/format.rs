@@ -150,7 +150,8 @@ impl<R: Read + Seek> FrameReader<R> {
             [1] => Some(key.ok_or(SnapshotError::NoKey)?.clone()),
             _ => return Err(SnapshotError::NotASnapshot),
         };
-        let (created, id) = (u64::from_le_bytes(array(&mut source)?), u64::from_le_bytes(array(&mut source)?));
+        let created = u64::from_le_bytes(array(&mut source)?);
+        let id = u64::from_le_bytes(array(&mut source)?);
         Ok(Self { source, tail: Tail { created, offset: HEADER_LEN, id, key }, in_log: false })
     }
 

@@ -141,7 +141,8 @@ impl<'a> Loader<'a> {
         if !matches!(cause, SnapshotError::Version(_) | SnapshotError::NoKey | SnapshotError::Decryption) {
             control.status.damaged_files.fetch_add(1, Relaxed);
         }
-        let (path, restored) = (dir.snapshot(self.number), self.counts.kept);
+        let path = dir.snapshot(self.number);
+        let restored = self.counts.kept;
         let bytes_lost = path.metadata().map_or(0, |file| file.len().saturating_sub(self.intact_bytes));
         match dir.quarantine(self.number, clock.now().wall_millis) {
             Ok(moved) => tracing::warn!(

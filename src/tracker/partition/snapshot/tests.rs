@@ -58,7 +58,8 @@ impl Tracker {
             Announce { info_hash: info_hash(swarm), peer: PeerAddr::new(ip, 80), event, seeder, num_want: 0 };
         self.announces += 1;
         let time = HlcTime::from_millis(self.now.wall_millis + self.announces % 1_000);
-        let (hash, second) = (self.hash.info_hash(&announce.info_hash), Second::new(self.now.uptime.as_secs()));
+        let hash = self.hash.info_hash(&announce.info_hash);
+        let second = Second::new(self.now.uptime.as_secs());
         fn apply<F: AddressFamily>(store: &mut Store<F>, hash: u64, announce: &Announce, now: Second, time: HlcTime) {
             store.announce(hash, announce, F::key(announce.peer).unwrap(), now, time);
         }
@@ -108,7 +109,8 @@ impl Tracker {
 
     /// Merges a swarm of `other` as a chunk, with the given completed count.
     fn merge_chunk(&mut self, other: &testing::Node, swarm: u32, completed: u32) {
-        let (mut batch, swarm) = (RecordBatch::default(), info_hash(swarm));
+        let mut batch = RecordBatch::default();
+        let swarm = info_hash(swarm);
         batch.push(&swarm, completed, other.partitions.v4.records(&swarm), other.second());
         merge::merge_chunk(batch.bytes(), 0, &mut self.partitions, self.now).unwrap();
     }
@@ -357,7 +359,8 @@ fn log_is_bounded_and_skips_known_records() {
     tracker.merge_deltas(&deltas[1]);
     assert_eq!(logged(&mut tracker), None);
 
-    let (log, records) = (&mut tracker.partitions.log, origin.partitions.v4.records(&info_hash(1)));
+    let log = &mut tracker.partitions.log;
+    let records = origin.partitions.v4.records(&info_hash(1));
     (0..400).for_each(|_| log.push(&info_hash(1), 0, records, tracker.now));
     let full = log.take();
     let bytes: usize = full.frames.iter().map(|frame| frame.batch.bytes().len()).sum();
@@ -368,7 +371,8 @@ fn log_is_bounded_and_skips_known_records() {
 fn clock_rollback_revives_no_stopped_or_expired_peer() {
     let (mut before, mut file) = Tracker::logging();
     let mut origin = testing::Node::new(PartitionCount::new(16), 0, WALL);
-    let (started, stopped) = (Event::Started, Event::Stopped);
+    let started = Event::Started;
+    let stopped = Event::Stopped;
     for (seconds, peer, event) in [(0, 1, started), (2_000, 2, started), (100, 2, stopped), (700, 3, started)] {
         before.advance(seconds);
         origin.advance(seconds * 1_000);
@@ -446,7 +450,8 @@ fn restore_restamps_after_clock_rollback() {
     let file = before.save(100, |_| {});
     let mut after = Tracker::new(1, PartitionCount::new(16), 50_000, before.now.wall_millis - 3_600_000);
     after.load(&file);
-    let ((old, _), (new, _)) = (before.contents(), after.contents());
+    let (old, _) = before.contents();
+    let (new, _) = after.contents();
     assert!(old.keys().eq(new.keys()));
     for ((stamp, age), (old_stamp, old_age)) in new.values().zip(old.values()) {
         assert_eq!((age, stamp.role()), (old_age, old_stamp.role()));

@@ -87,7 +87,8 @@ struct Compaction {
 impl SnapshotWriter {
     /// Restores all owners and enables their change logs.
     pub(super) fn restore(context: Context) -> Self {
-        let (began, handles) = (context.clock.now(), Vec::clone(&context.owners.load()));
+        let began = context.clock.now();
+        let handles = Vec::clone(&context.owners.load());
         let mut restored = restore(&context, &handles, None);
         if let Restored { counts: RestoreCounts { kept: peers, expired, rejected }, files: files @ 1.., .. } = restored
         {
@@ -169,7 +170,8 @@ impl SnapshotWriter {
 
     fn refill(&mut self, owner: usize, handles: &[OwnerHandle]) {
         self.close(owner);
-        let (context, failures) = (&self.context, self.slots[owner].failed_restores);
+        let context = &self.context;
+        let failures = self.slots[owner].failed_restores;
         let mut restored = if failures < MAX_FAILED_RESTORES {
             let restored = restore(context, handles, Some(owner));
             let peers = restored.counts.kept;
@@ -234,9 +236,11 @@ impl SnapshotWriter {
 
     /// Makes the files durable, enforces retention and publishes the status.
     fn sync(&mut self) {
-        let (now, owners) = (self.context.clock.now(), self.slots.len());
+        let now = self.context.clock.now();
+        let owners = self.slots.len();
         for owner in 0..owners {
-            let (slot, dir) = (&mut self.slots[owner], &self.context.dir);
+            let slot = &mut self.slots[owner];
+            let dir = &self.context.dir;
             if slot.failing_since.is_some_and(|since| now.uptime > since + self.context.peer_ttl()) {
                 // These files must not keep expired addresses any longer. Their space may be what compaction lacks.
                 dir.remove(|number| number == owner || number >= owners);
@@ -250,7 +254,8 @@ impl SnapshotWriter {
             }
         }
 
-        let (dir, status) = (&self.context.dir, &self.context.control.status);
+        let dir = &self.context.dir;
+        let status = &self.context.control.status;
         // Retried at the next sync.
         let _ = dir.remove_old_corrupt(now.wall_millis);
         if let Ok((all, available)) = dir.disk() {
@@ -265,7 +270,9 @@ impl SnapshotWriter {
     }
 
     fn start_due_compaction(&mut self) {
-        let (now, interval, ttl) = (self.context.clock.now(), self.context.config.interval, self.context.peer_ttl());
+        let now = self.context.clock.now();
+        let interval = self.context.config.interval;
+        let ttl = self.context.peer_ttl();
         let is_due = |slot: &Slot| match &slot.file {
             Some(file) if slot.failing_since.is_none() => file.needs_compaction(slot.totals, now, interval, ttl),
             _ => now.uptime >= slot.retry_at,
@@ -366,7 +373,8 @@ impl SnapshotWriter {
         if !self.is_failing() {
             tracing::error!(failure = %error, "cannot write a snapshot; the node keeps serving and will retry");
         }
-        let (slot, now) = (&mut self.slots[owner], self.context.uptime());
+        let slot = &mut self.slots[owner];
+        let now = self.context.uptime();
         slot.failing_since.get_or_insert(now);
         slot.retry_at = now + self.context.config.interval;
     }

@@ -27,11 +27,13 @@ fn moves_after_each_fault_and_does_not_fail_back() {
 }
 
 fn repeat(fault: Fault) {
-    let (mut region, mut figures) = (Region::start(CONFIG, &[]), Figures::default());
+    let mut region = Region::start(CONFIG, &[]);
+    let mut figures = Figures::default();
     for round in 0..ROUNDS {
         // Varies the time until the next health check.
         sleep(Duration::from_secs(1) * round / ROUNDS);
-        let (holder, takeovers) = (region.holder(), region.takeovers());
+        let holder = region.holder();
+        let takeovers = region.takeovers();
         let outage = Requests::around(&mut region, |region| region.inject(fault, holder)).expect_outage();
         figures.within(&format!("{fault:?} {round}: outage"), outage, MAX_OUTAGE);
         let repair = Requests::around(&mut region, |region| region.repair(fault, holder));
@@ -67,11 +69,14 @@ fn stop_holder(region: &mut Region) -> Requests {
 #[test]
 #[ignore = "acceptance"]
 fn planned_stop_gives_up_the_address_first() {
-    let (mut region, mut figures) = (Region::start(CONFIG, &["node.shutdown_delay=5s"]), Figures::default());
+    let mut region = Region::start(CONFIG, &["node.shutdown_delay=5s"]);
+    let mut figures = Figures::default();
     for round in 0..ROUNDS {
         let requests = stop_holder(&mut region);
         // VRRP does not drain: once the address has moved, the old holder cannot reply to a request in flight.
-        let (failed, sent, last) = (requests.failed(), requests.sent(), requests.outage());
+        let failed = requests.failed();
+        let sent = requests.sent();
+        let last = requests.outage();
         let value = format!("{failed:?} of {sent}, none after {last:.1?}");
         let only_in_flight = failed.iter().all(|count| *count <= 1) && last <= MAX_HANDOVER_TIME;
         let bound = format!("one in flight per transport and family, none after {MAX_HANDOVER_TIME:?}");
@@ -83,7 +88,8 @@ fn planned_stop_gives_up_the_address_first() {
 #[test]
 #[ignore = "acceptance"]
 fn prefers_ready_nodes_but_always_has_a_holder() {
-    let (mut region, mut figures) = (Region::start(CONFIG, &[]), Figures::default());
+    let mut region = Region::start(CONFIG, &[]);
+    let mut figures = Figures::default();
     // Blocks only the node's checks of its own listener, so that it keeps serving clients.
     let make_unready = |region: &Region, node: usize| {
         region.hosts[node].iptables(&["-A", "INPUT", "-i", "lo", "-p", "udp", "--dport", "6969", "-j", "DROP"]);
@@ -117,7 +123,8 @@ fn works_with_unicast_peers_and_notifies_the_provider() {
     }
     fs::write(&config, text.replace("/etc/keepalived/claim-address", script.to_str().unwrap())).unwrap();
 
-    let (mut region, mut figures) = (Region::start(config.to_str().unwrap(), &[]), Figures::default());
+    let mut region = Region::start(config.to_str().unwrap(), &[]);
+    let mut figures = Figures::default();
     region.hosts.iter().for_each(|host| host.iptables(&["-A", "INPUT", "-d", "224.0.0.0/4", "-j", "DROP"]));
     region.settle();
     let holder = region.holder();

@@ -54,7 +54,8 @@ fn cut_off_holder() {
 }
 
 fn fail_holder(fault: Fault) {
-    let (mut region, mut figures) = (Region::start(CONFIG, &[]), Figures::default());
+    let mut region = Region::start(CONFIG, &[]);
+    let mut figures = Figures::default();
     let swarms = Swarm::all(&[Udp4, Udp6, Http4, Http6, Https4]);
     for swarm in &swarms {
         fs::copy(region.directory.path().join("ca.pem"), swarm.directory.path().join("ca.pem")).unwrap();
@@ -83,8 +84,12 @@ fn fail_holder(fault: Fault) {
 #[test]
 #[ignore = "acceptance"]
 fn restarted_opentracker_loses_the_seeders() {
-    let (lan, directory, mut figures) = (Lan::new(), TempDir::new().unwrap(), Figures::default());
-    let (host, hosts, swarms) = (lan.add_host(FLOATING), &Hosts::new(&lan), Swarm::all(&[Udp4, Http4]));
+    let lan = Lan::new();
+    let directory = TempDir::new().unwrap();
+    let mut figures = Figures::default();
+    let host = lan.add_host(FLOATING);
+    let hosts = &Hosts::new(&lan);
+    let swarms = Swarm::all(&[Udp4, Http4]);
     // Debian's build serves only listed torrents. It reads the list after a chroot, as nobody.
     let root = directory.path().join("root");
     fs::create_dir(&root).unwrap();
@@ -193,9 +198,10 @@ impl Swarm {
     fn search(&self, hosts: &Hosts) -> (Process, Option<Duration>) {
         // Transmission 3.00 and rtorrent 0.9.8 announce over UDP and IPv6, but parse the returned peers as IPv4.
         let client = if self.scheme == Udp6 { Libtorrent } else { self.client };
-        let (downloads, address) = (self.subdirectory("downloads"), (self.ip(LEECHERS), self.port + 1));
-        let (leecher, start) =
-            (client.start(&hosts.leechers, self.directory.path(), &downloads, address), Instant::now());
+        let downloads = self.subdirectory("downloads");
+        let address = (self.ip(LEECHERS), self.port + 1);
+        let leecher = client.start(&hosts.leechers, self.directory.path(), &downloads, address);
+        let start = Instant::now();
         let mut sockets = hosts.seeders.command(Path::new("ss"));
         // Only the leecher counts: a seeder connects to itself if the tracker returns its own address.
         let filter = format!("sport = :{} and dst [{}]", self.port, address.0);
@@ -222,7 +228,8 @@ impl Swarm {
         let peers = || self.counts(lan).map(|[seeders, leechers]| seeders + leechers);
         assert_eq!(peers(), Some(2), "{}", self.name());
 
-        let (start, port) = (Instant::now(), self.port);
+        let start = Instant::now();
+        let port = self.port;
         // Concurrently, because some clients linger after their announce.
         let announced = scope(|scope| {
             scope.spawn(|| self.client.stop(&hosts.seeders, &mut seeder, port));

@@ -44,7 +44,8 @@ pub struct Region {
 impl Region {
     /// Starts the nodes with default settings apart from `settings`, and waits until one holds the address.
     pub fn start(keepalived_config: &str, settings: &[&str]) -> Self {
-        let (lan, directory) = (Lan::new(), TempDir::new().unwrap());
+        let lan = Lan::new();
+        let directory = TempDir::new().unwrap();
         issue_certificate(directory.path());
         let mut keys = binary::command(None);
         keys.args(["cluster", "keys", "init", "keys", "--node"]).args(NODES.map(|(id, _)| id)).current_dir(&directory);
@@ -69,7 +70,8 @@ impl Region {
 
     fn spawn(&self, node: usize) -> Process {
         let (id, host) = NODES[node];
-        let ([ip, _], [seed, _]) = (addresses(host), addresses(NODES[1 - node].1));
+        let [ip, _] = addresses(host);
+        let [seed, _] = addresses(NODES[1 - node].1);
         let own = [
             format!("node.id={id}"),
             "node.region=eu".into(),

@@ -29,7 +29,8 @@ impl Requests {
     pub fn around(region: &mut Region, event: impl FnOnce(&mut Region)) -> Self {
         let observer = &region.lan.observer.file();
         let [ipv4, ipv6] = tracker();
-        let (udp, http): (Announce, Announce) = (announce_udp, announce_http);
+        let udp: Announce = announce_udp;
+        let http: Announce = announce_http;
         let requests = scope(|scope| {
             let senders = [(udp, ipv4), (udp, ipv6), (http, ipv4), (http, ipv6)]
                 .map(|(announce, address)| scope.spawn(move || enter(observer, || repeat(announce, address))));

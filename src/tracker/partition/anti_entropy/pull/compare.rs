@@ -125,7 +125,8 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
         if sample.is_small() {
             return Ok(sample);
         }
-        let (mut records, remote_records) = (Vec::new(), sample.remote_records);
+        let mut records = Vec::new();
+        let remote_records = sample.remote_records;
         loop {
             let mut windows = Vec::new();
             for &(window, sides) in &sample.records {
@@ -170,7 +171,8 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
     async fn sample(&self, windows: Vec<Window>, with_completed: bool) -> Result<Comparison, PullError> {
         let request = self.remote.call(PullRequest::Digest(windows.clone()));
         let (response, ours) = join(request, digest::read(self.local, windows.clone())).await;
-        let (Response { reply, backlogged }, (ours, our_completed)) = (response?, ours?);
+        let Response { reply, backlogged } = response?;
+        let (ours, our_completed) = ours?;
         // Once records have been merged, the pull has to finish, so that the rest of the region learns of them.
         if backlogged && self.kind != PullKind::Handoff && self.report.bytes == 0 {
             return Err(PullError::Backlogged);

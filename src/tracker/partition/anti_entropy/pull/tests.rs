@@ -260,7 +260,8 @@ fn empty_copy_receives_each_record_once() {
 #[ignore = "slow"]
 fn scattered_losses_cost_in_proportion() {
     for period in [PEERS, 5_000, 100, 10, 2] {
-        let (world, lost) = (World::quiet(populated(|number| number % period == 1)), PEERS / period);
+        let world = World::quiet(populated(|number| number % period == 1));
+        let lost = PEERS / period;
         let pulled = world.pull(0, 1).unwrap();
         assert_eq!((pulled.merged.kept, pulled.merged.changed, pulled.is_ahead), (lost.into(), lost.into(), false));
         // Digests take at most 100 bytes for each of the 300 epochs.
@@ -302,7 +303,8 @@ fn both_sides_of_a_partition_cost_in_proportion() {
 
 #[test]
 fn renewals_in_flight_cause_no_scan() {
-    let (mut random, mut late) = (0, Vec::<Vec<u8>>::new());
+    let mut random = 0;
+    let mut late = Vec::<Vec<u8>>::new();
     let world = World::new(populated(|_| false), 500, move |a, b| {
         late.drain(..).for_each(|delta| _ = b.merge_deltas(&delta, 0));
         for _ in 0..20 {
@@ -321,7 +323,8 @@ fn retransmitted_renewal_causes_no_scan() {
     // A sample takes three visits. The longest delay covers the lag that does not yet count as a backlog.
     for delay in [10, 13, 16, 19] {
         let mut nodes = populated(|_| false);
-        let (delta, mut visits) = (start(&mut nodes[0], 1_000), 1..);
+        let delta = start(&mut nodes[0], 1_000);
+        let mut visits = 1..;
         let world = World::new(nodes, 500, move |_, b| {
             if visits.next() == Some(delay) {
                 b.merge_deltas(&delta, 0);
@@ -341,7 +344,8 @@ fn regular_comparison_repairs_a_lasting_difference() {
 
 #[test]
 fn restored_copy_is_handed_off_without_a_scan() {
-    let (mut visits, mut late) = (0, None::<Vec<u8>>);
+    let mut visits = 0;
+    let mut late = None::<Vec<u8>>;
     // A renewal is in flight during each of the first samples.
     let world = World::new(populated(|_| false), 500, move |a, b| {
         late.take().into_iter().for_each(|delta| _ = b.merge_deltas(&delta, 0));
@@ -444,7 +448,8 @@ fn hint_that_reaches_the_source_during_a_repair_counts_once() {
         start(&mut nodes[0], 2);
         advance(&mut nodes, 9_000);
 
-        let (mut visits, early) = (0.., hint.clone());
+        let mut visits = 0..;
+        let early = hint.clone();
         let world = World::new(nodes, 500, move |source, _| {
             if visits.next() == Some(arrival) {
                 source.merge_deltas(&early, 209);
@@ -478,7 +483,8 @@ fn joiner_syncs_under_concurrent_changes() {
     full.advance(5_000);
     let joiner = Node::new(PartitionCount::new(1), 60_000, full.now.wall_millis);
     // Peers start, complete and stop during the pull; the joiner receives the deltas 100 ms later.
-    let (mut number, mut late) = (0u32, Vec::new());
+    let mut number = 0u32;
+    let mut late = Vec::new();
     let world = World::new([full, joiner], 500, move |full, joiner| {
         late.drain(..).for_each(|delta: Vec<u8>| _ = joiner.merge_deltas(&delta, 1));
         [&mut *full, &mut *joiner].into_iter().for_each(|node| node.advance(100));
@@ -492,7 +498,8 @@ fn joiner_syncs_under_concurrent_changes() {
     let [a, b] = world.nodes.each_ref().map(Mutex::lock);
     // Exclude deltas that are still in flight.
     let window = Window { from: 0, to: a.now.wall_millis - 1_000 };
-    let (ours, theirs) = (a.contents(window).0, b.contents(window).0);
+    let ours = a.contents(window).0;
+    let theirs = b.contents(window).0;
     let missing = ours.iter().filter(|(key, stamp)| theirs.get(key) != Some(stamp)).count();
     assert_eq!(missing, 0);
 }
@@ -535,7 +542,8 @@ fn malformed_reply_aborts_pull() {
 
 #[test]
 fn superset_is_reported_as_ahead() {
-    let (mut less, mut more) = (Node::new(PartitionCount::new(1), 5, WALL), Node::new(PartitionCount::new(1), 9, WALL));
+    let mut less = Node::new(PartitionCount::new(1), 5, WALL);
+    let mut more = Node::new(PartitionCount::new(1), 9, WALL);
     for number in 0..500 {
         let delta = less.announce(false, number, number, Event::Started, false).unwrap();
         if number != 7 {
@@ -556,10 +564,12 @@ fn superset_is_reported_as_ahead() {
 
 #[test]
 fn completion_during_transfer_counts_once() {
-    let (mut from, mut to) =
-        (Node::new(PartitionCount::new(1), 5, WALL), Node::new(PartitionCount::new(1), 60_000, WALL));
+    let mut from = Node::new(PartitionCount::new(1), 5, WALL);
+    let mut to = Node::new(PartitionCount::new(1), 60_000, WALL);
     (0..1_000).for_each(|number| _ = from.announce(false, 0, number, Event::Started, false));
-    let (mut cursor, mut deltas, mut number) = (ScanCursor::START, Vec::new(), 0);
+    let mut cursor = ScanCursor::START;
+    let mut deltas = Vec::new();
+    let mut number = 0;
     loop {
         let (batch, next) = from.chunk(cursor, 100);
         to.merge_chunk(&batch, 0);

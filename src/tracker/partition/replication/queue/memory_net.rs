@@ -24,7 +24,8 @@ struct MemoryListener(UnboundedReceiver<DuplexStream>);
 
 /// Creates both ends.
 pub(crate) fn pair() -> [Arc<MemoryNet>; 2] {
-    let ((to_one, at_one), (to_two, at_two)) = (unbounded_channel(), unbounded_channel());
+    let (to_one, at_one) = unbounded_channel();
+    let (to_two, at_two) = unbounded_channel();
     [(to_two, at_one), (to_one, at_two)]
         .map(|(opened, arriving)| Arc::new(MemoryNet { opened, arriving: Mutex::new(Some(arriving)) }))
 }

@@ -66,7 +66,8 @@ async fn serving(name: &str, service: Arc<dyn Dispatch>) -> Arc<Links> {
 }
 
 async fn serving_in(net: Arc<dyn Net>, name: &str, service: Arc<dyn Dispatch>) -> Arc<Links> {
-    let (any, clock) = (([127, 0, 0, 1], 0).into(), Arc::new(SystemClock::start()));
+    let any = ([127, 0, 0, 1], 0).into();
+    let clock = Arc::new(SystemClock::start());
     Links::start(any, testing::config(name), net, clock, service).await.unwrap()
 }
 
@@ -117,13 +118,15 @@ fn ack() -> (PendingAck, Arc<Mutex<Vec<bool>>>) {
 async fn ack_reports_whether_batch_was_replicated() {
     for (reply, expected) in [(Ok(ReplicationReply::Done), true), (Err(RejectReason::Overloaded), false)] {
         let (link, _nodes) = linked(reply).await;
-        let (queue, (ack, acknowledged)) = (queue(&link, 1 << 20), ack());
+        let queue = queue(&link, 1 << 20);
+        let (ack, acknowledged) = ack();
         queue.push(batch(), false, Duration::ZERO, Some(ack));
         until("the ack completes", || !acknowledged.lock().is_empty()).await;
         assert_eq!(*acknowledged.lock(), [expected]);
     }
     let (down, _links) = unreachable().await;
-    let (queue, (ack, acknowledged)) = (queue(&down, 1 << 20), ack());
+    let queue = queue(&down, 1 << 20);
+    let (ack, acknowledged) = ack();
     queue.push(batch(), false, Duration::ZERO, Some(ack));
     assert_eq!(*acknowledged.lock(), [false], "the ack must fail immediately");
 }
@@ -183,7 +186,8 @@ impl Clock for Paused {
 async fn coalescing_bounds_lag_to_distant_node() {
     /// Two for each of 16 cores.
     const OWNERS: usize = 32;
-    let ([near, far], distant) = (memory_net::pair(), Arc::<Distant>::default());
+    let [near, far] = memory_net::pair();
+    let distant = Arc::<Distant>::default();
     let nodes = [
         serving_in(near, "eu-1", Arc::new(FixedReply(Ok(ReplicationReply::Done)))).await,
         serving_in(far, "eu-2", distant.clone()).await,
@@ -215,8 +219,10 @@ async fn malformed_batch_is_dropped_and_flags_gap() {
 
 #[tokio::test]
 async fn gap_moves_to_next_incarnation() {
-    let ((down, _links), (up, _nodes)) = (unreachable().await, linked(Ok(ReplicationReply::Done)).await);
-    let (before, after) = (queue(&down, 100), queue(&up, 1 << 20));
+    let (down, _links) = unreachable().await;
+    let (up, _nodes) = linked(Ok(ReplicationReply::Done)).await;
+    let before = queue(&down, 100);
+    let after = queue(&up, 1 << 20);
     (0..10).for_each(|_| before.push(batch(), true, Duration::ZERO, None));
     assert!(before.status().dropped > 0);
     before.move_to(&after);
@@ -227,7 +233,8 @@ async fn gap_moves_to_next_incarnation() {
 #[tokio::test]
 async fn late_rejection_flags_gap_on_successor() {
     let (link, _nodes) = linked(Err(RejectReason::Malformed)).await;
-    let (before, after) = (queue(&link, 1 << 20), queue(&link, 1 << 20));
+    let before = queue(&link, 1 << 20);
+    let after = queue(&link, 1 << 20);
     // On a single-threaded runtime, the rejection cannot arrive before the test yields.
     before.push(batch(), false, Duration::ZERO, None);
     before.move_to(&after);
@@ -238,7 +245,8 @@ async fn late_rejection_flags_gap_on_successor() {
 #[tokio::test]
 async fn replaced_queue_forwards_to_successor() {
     let (down, _links) = unreachable().await;
-    let (before, after) = (queue(&down, 1 << 20), queue(&down, 1 << 20));
+    let before = queue(&down, 1 << 20);
+    let after = queue(&down, 1 << 20);
     before.push(batch(), false, Duration::ZERO, None);
     before.move_to(&after);
     before.push(batch(), false, Duration::ZERO, None);
@@ -257,7 +265,8 @@ fn changes(second: u64) -> RecordBatch {
 
 /// Returns a queue for a node that acknowledges only when the test does.
 async fn held(limit: usize) -> (Arc<DeltaQueue>, Arc<Hung>, [Arc<Links>; 2]) {
-    let ([near, far], hung) = (memory_net::pair(), Arc::<Hung>::default());
+    let [near, far] = memory_net::pair();
+    let hung = Arc::<Hung>::default();
     let nodes = [serving_in(near, "eu-1", hung.clone()).await, serving_in(far, "eu-2", hung.clone()).await];
     let (link, nodes) = connected(nodes).await;
     (DeltaQueue::new(link, limit, TEST_TIMEOUT, Arc::new(Paused(Instant::now())), Traces::off()), hung, nodes)
